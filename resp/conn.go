@@ -22,10 +22,9 @@ type conn struct {
 	output *output
 	job    job
 
-	session    session
-	subs       *subscriber // nil without subscriptions
-	quits      bool        // disconnect after the replies
-	quietReads int         // reads in a row that timed out while the server closes
+	session session
+	subs    *subscriber // nil without subscriptions
+	quits   bool        // disconnect after the replies
 
 	gone     chan struct{} // closed by giveUp
 	goneOnce sync.Once

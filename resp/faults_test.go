@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -530,32 +532,70 @@ func TestCloseAnswers(t *testing.T) {
 	eventually(t, "all goroutines have ended", func() bool { return runtime.NumGoroutine() <= goroutines+1 })
 }
 
-// TestCloseReadsPipelinesToTheirEnd closes the server when a part of a pipeline has come.
-func TestCloseReadsPipelinesToTheirEnd(t *testing.T) {
+// TestCloseEndsBetweenPipelines closes the server while clients send one pipeline after another, each in several pieces.
+// Libraries send all of a pipeline again if a reply is missing. So of each pipeline, all commands run or none.
+func TestCloseEndsBetweenPipelines(t *testing.T) {
+	const clients, pieces, length = 8, 5, 100
 	m := newModel(8, 2)
 	t.Cleanup(m.close)
 	s := start(t, m, nil)
-	s.quietTime, s.finishTime = testDeadline, testDeadline
-	c := dial(t, s.Addr().String())
-	const n = 1000
-	half := strings.Repeat(array("INCR", "n"), n/2) + "*2\r\n$4\r\nIN"
-	c.send(half)
-	if got := c.reply(); got != ":1\r\n" {
-		t.Fatal(got)
+	s.quietTime, s.finishTime = 500*time.Millisecond, 3*time.Second // a busy machine may delay a piece
+	var answered atomic.Int64
+	var sending sync.WaitGroup
+	for range clients {
+		c := dial(t, s.Addr().String())
+		c.expect("+PONG\r\n", "PING")
+		sending.Go(func() {
+			for {
+				for range pieces {
+					io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), length/pieces))
+					time.Sleep(2 * time.Millisecond)
+				}
+				for i := range length {
+					if _, err := readReply(c.r); err != nil {
+						if i > 0 {
+							t.Errorf("the connection ended after %d of %d replies: %v", i, length, err)
+						}
+						return
+					}
+				}
+				answered.Add(length)
+			}
+		})
 	}
+	eventually(t, "pipelines are under way", func() bool { return answered.Load() > clients*length })
+	if err := s.Close(context.Background()); err != nil {
+		t.Error(err)
+	}
+	sending.Wait()
+	want := fmt.Sprintf(":%d\r\n", answered.Load())
+	dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
+}
+
+// TestCloseAnswersAClientThatNeverPauses: the server stops reading in the end, and the client gets the reply to each
+// command that has run.
+func TestCloseAnswersAClientThatNeverPauses(t *testing.T) {
+	m := newModel(8, 2)
+	t.Cleanup(m.close)
+	s := start(t, m, nil)
+	s.finishTime = 50 * time.Millisecond
+	c := dial(t, s.Addr().String())
+	c.expect(":1\r\n", "INCR", "n")
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	defer c.nc.Close()
+	sending.Go(func() {
+		for err := error(nil); err == nil; {
+			_, err = io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), 100))
+		}
+	})
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(context.Background()) }()
-	eventually(t, "closing has begun", s.closing.Load)
-	c.send("CR\r\n$1\r\nn\r\n" + strings.Repeat(array("INCR", "n"), n/2-1))
-	for i := 2; i <= n; i++ {
-		if got, want := c.reply(), fmt.Sprintf(":%d\r\n", i); got != want {
-			t.Fatalf("%q, want %q", got, want)
-		}
-	}
-	c.nc.Close()
+	want := fmt.Sprintf(":%d\r\n", 1+strings.Count(c.rest(), "\n"))
 	if err := <-closed; err != nil {
 		t.Error(err)
 	}
+	dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
 }
 
 // TestCloseAwaitsUnfinishedCommands closes the server while a client has sent a part of a command, and nothing

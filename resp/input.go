@@ -60,11 +60,11 @@ func newInput(nc *socket, s *Server) *input {
 }
 
 // read reads once. All complete commands must have been parsed.
-func (in *input) read() (n int, received time.Time, err error) {
+func (in *input) read() (received time.Time, err error) {
 	in.forgetPieces()
 	in.countCommand()
 	space := in.parser.ReadBuffer()
-	n, err = in.receive(space)
+	n, err := in.receive(space)
 	received = time.Now()
 	in.drained = n < len(space)
 	if n > 0 {
@@ -72,7 +72,7 @@ func (in *input) read() (n int, received time.Time, err error) {
 	}
 	in.parser.Received(n)
 	in.countCommand()
-	return n, received, err
+	return received, err
 }
 
 // countCommand counts the memory of a large command that has not arrived completely. If the node has no memory left, the
@@ -127,22 +127,54 @@ func (in *input) interrupt(stopped <-chan struct{}) {
 // readAhead reads until the limit, an error or stopAhead. The reader's next read returns the error again.
 func (in *input) readAhead() {
 	defer func() { in.stopped <- struct{}{} }()
-	for in.parser.Unparsed() < min(in.pool.share(), aheadBytesMax) && int(in.pool.held.Load()) < in.pool.max/4*3 { // the rest is for commands and replies
-		space := in.parser.ReadBuffer()
-		space = space[:min(len(space), parser.ChunkBytesMax)]
-		n, err := in.receive(space)
-		if n > 0 {
-			now := time.Now()
-			in.addPiece(now)
-			in.parser.Received(n)
-			in.drained = n < len(space)
-			in.extendDeadline(now)
-			in.hold(in.parser.Unread())
-		}
-		if err != nil {
+	for in.hasRoom() {
+		if _, err := in.readPiece(); err != nil {
 			return
 		}
 	}
+}
+
+// readToPause reads until the client has sent nothing for quiet, twice in a row. One such read says little on a busy
+// machine: if this goroutine got no processor before the deadline, it has not even looked. It returns false if it
+// has reached the limit of reading ahead, or the time until.
+func (in *input) readToPause(quiet time.Duration, until time.Time) bool {
+	for timeouts := 0; timeouts < 2; {
+		now := time.Now()
+		if !in.hasRoom() || now.After(until) {
+			return false
+		}
+		in.nc.SetReadDeadline(now.Add(quiet))
+		switch n, err := in.readPiece(); {
+		case n > 0:
+			timeouts = 0
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			timeouts++
+		case err != nil:
+			return true
+		}
+	}
+	return true
+}
+
+// hasRoom reports whether more may be read ahead. A quarter of the pool stays free for commands and replies.
+func (in *input) hasRoom() bool {
+	return in.parser.Unparsed() < min(in.pool.share(), aheadBytesMax) && int(in.pool.held.Load()) < in.pool.max/4*3
+}
+
+// readPiece reads once, ahead of the parser.
+func (in *input) readPiece() (int, error) {
+	space := in.parser.ReadBuffer()
+	space = space[:min(len(space), parser.ChunkBytesMax)]
+	n, err := in.receive(space)
+	if n > 0 {
+		now := time.Now()
+		in.addPiece(now)
+		in.parser.Received(n)
+		in.drained = n < len(space)
+		in.extendDeadline(now)
+		in.hold(in.parser.Unread())
+	}
+	return n, err
 }
 
 // addPiece begins a new piece of the input, unless the last one is small and has just arrived.

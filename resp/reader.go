@@ -45,19 +45,20 @@ func (c *conn) readOnce() bool {
 		return false
 	}
 	pause := c.input.drained
-	n, received, err := c.input.read()
+	received, err := c.input.read()
 	c.pipe.arrival.received = received
 	if c.pipe.unread && pause {
 		c.pipe.acceptAgain()
 	}
-	if n > 0 {
-		c.quietReads = 0
-	}
+	ends := c.server.closing.Load() && c.readPipeline()
 	more, last, commands := c.runReceived()
 	c.pipe.flush()
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
 		c.note(last)
+	}
+	if ends && !c.input.parser.Unfinished() {
+		return false
 	}
 	return more && (err == nil || c.mayIdle(err))
 }
@@ -78,8 +79,8 @@ func (c *conn) runReceived() (more bool, last *command, commands int64) {
 		if at, another := c.input.nextPiece(); another {
 			c.pipe.flush()
 			c.pipe.arrival.reached = time.Now()
-			if s := c.server; s.closing.Load() && time.Since(s.readsUntil) >= s.finishTime {
-				return false, last, commands - 1 // as if it had not been read; see finishReading
+			if c.cutOff() {
+				return false, last, commands - 1 // as if it had not been read
 			}
 			if at.After(c.pipe.arrival.received) { // a blocking command may have set it to a later time
 				c.pipe.arrival.received = at
@@ -100,7 +101,10 @@ func (c *conn) armRead() bool {
 	}
 	// Check the flag after setting the deadline. Close does the opposite, so that either this
 	// check or the next read notices it.
-	return !c.server.closing.Load() || c.finishReading()
+	if c.server.closing.Load() {
+		c.setQuietDeadline()
+	}
+	return !c.cutOff()
 }
 
 // mayIdle reports whether to read again after err. The idle timeout does not apply while
@@ -110,7 +114,7 @@ func (c *conn) mayIdle(err error) bool {
 	case !errors.Is(err, os.ErrDeadlineExceeded):
 		return false
 	case c.server.closing.Load():
-		return c.moreExpected()
+		return true
 	}
 	return c.pipe.busy() || c.subscribed() || c.server.monitors.has(c)
 }
@@ -253,27 +257,23 @@ func (c *conn) linger() {
 		half.CloseWrite()
 	}
 	c.nc.SetReadDeadline(time.Now().Add(lingerTime))
-	if !c.server.closing.Load() {
-		io.Copy(io.Discard, c.nc)
-	}
+	io.Copy(io.Discard, c.nc)
 }
 
-// finishReading lets the client send the rest of its pipeline. It returns false when reading should end. If the
-// connection ended in the middle of a pipeline, some clients would send all of it again.
-func (c *conn) finishReading() bool {
-	c.setQuietDeadline()
-	late := time.Since(c.server.readsUntil)
-	if late < 0 {
-		return true
-	}
-	return late < c.server.finishTime && !(c.input.drained && c.pipe.waitForAnswers())
+// readPipeline receives the rest of the client's pipeline while the server closes, and reports whether the client has
+// paused. If the connection ended in the middle of a pipeline, some clients would send all of it again.
+//
+// Input does not show where a pipeline ends. But no command runs meanwhile, so a client that waits for its
+// replies cannot begin the next one, and pauses at the end of this one.
+func (c *conn) readPipeline() bool {
+	return c.input.readToPause(c.server.quietTime, c.server.readsUntil)
 }
 
-// moreExpected reports whether to read on although nothing has arrived for quietTime. One such read says
-// little on a busy machine: if this goroutine got no processor before the deadline, it has not even looked.
-func (c *conn) moreExpected() bool {
-	c.quietReads++
-	return c.quietReads < 2 || c.input.parser.Unfinished()
+// cutOff reports whether the server has been closing for so long that no further command runs.
+func (c *conn) cutOff() bool {
+	late := c.server.closing.Load() && time.Now().After(c.server.readsUntil)
+	c.quits = c.quits || late // the client may still be sending
+	return late
 }
 
 // setQuietDeadline gives the current and the next read a short deadline.

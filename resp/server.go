@@ -220,10 +220,10 @@ func (s *Server) remove(c *conn) {
 }
 
 // When the server closes, each connection is read until nothing arrives for quietTime twice in a row, and the last
-// command is whole. After finishTime, reading ends at the next point where all received commands are answered.
+// command is whole. After finishTime, no further command runs.
 const (
 	quietTimeDefault  = 50 * time.Millisecond
-	finishTimeDefault = 500 * time.Millisecond
+	finishTimeDefault = time.Second
 )
 
 // shutdown is how far a server has come with closing.

@@ -62,8 +62,8 @@ func respMutants() []*mutant {
 		{
 			name:    "closing-cuts-a-pipeline",
 			breaks:  "a closing server executes the part of a pipeline that has arrived",
-			changes: in("resp/reader.go", "return !c.server.closing.Load() || c.finishReading()", "return !c.server.closing.Load()"),
-			killers: by(resp, "TestCloseReadsPipelinesToTheirEnd"),
+			changes: in("resp/reader.go", "ends := c.server.closing.Load() && c.readPipeline()", "ends := c.server.closing.Load()"),
+			killers: by(resp, "TestCloseEndsBetweenPipelines"),
 		},
 		{
 			name:    "crossing-request-overtakes",
