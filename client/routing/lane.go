@@ -184,11 +184,12 @@ func (q *laneQueue) dropEnded() {
 
 // popMergeable removes the first waiting call and those behind it that can be merged with it.
 func (q *laneQueue) popMergeable() []*Call {
-	var load mergeLoad
-	n := 0
-	for n < len(q.waiting) && (n == 0 || load.fits(q.waiting[0], q.waiting[n])) {
-		load.add(q.waiting[n])
-		n++
+	first, n := q.waiting[0], 1
+	if len(q.waiting) > 1 && mergeable(first) { // otherwise its size does not matter, and a large transaction is in many queues
+		var load mergeLoad
+		for load.add(first); n < len(q.waiting) && load.fits(first, q.waiting[n]); n++ {
+			load.add(q.waiting[n])
+		}
 	}
 	calls := slices.Clone(q.waiting[:n])
 	q.waiting = slices.Delete(q.waiting, 0, n)

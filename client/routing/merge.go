@@ -25,12 +25,13 @@ func (m *mergeLoad) add(c *Call) {
 	m.bytes += opsBytes(c.Request.GetOps())
 }
 
+// fits reports whether c can join a request that begins with first, which is mergeable.
 func (m *mergeLoad) fits(first, c *Call) bool {
 	limit := limits.MergedOpsMax
 	if c.kind == kindRead {
 		limit = limits.MergedValuesMax
 	}
-	return mergeable(first) && mergeable(c) && first.kind == c.kind && sameReading(first.Request, c.Request) &&
+	return mergeable(c) && first.kind == c.kind && sameReading(first.Request, c.Request) &&
 		m.ops+len(c.Request.GetOps()) <= limit && m.bytes+opsBytes(c.Request.GetOps()) <= limits.MergedBytesMax
 }
 
