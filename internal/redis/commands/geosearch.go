@@ -50,8 +50,12 @@ func runGeoSearch(c *Call) {
 		c.answer(s.reply(found))
 		return
 	}
-	members := new(zmembers)
+	members, seen := new(zmembers), make(map[string]bool)
 	for _, f := range found {
+		if seen[string(f.member)] { // cells of a very coarse grid can be searched twice
+			continue
+		}
+		seen[string(f.member)] = true
 		if s.storeDist {
 			f.score = f.distance / s.unit
 		}

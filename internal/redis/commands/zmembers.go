@@ -42,13 +42,11 @@ func (m *zmembers) nested() reply.Reply {
 }
 
 // store replaces the key that argument i names by a sorted set of these members, and answers how many there
-// are.
+// are. None may be there twice.
 func (c *Call) store(i int, m *zmembers) {
 	c.key(i).Delete()
 	z := c.key(i).ZSet()
-	for i, name := range m.names {
-		z.Put(name, m.scores[i])
-	}
+	z.Fill(m.names, m.scores)
 	c.answerInt(z.Len())
 }
 

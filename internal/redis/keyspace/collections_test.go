@@ -204,6 +204,11 @@ func useAll(space *Space, rng *rand.Rand) {
 			useGroups(s.Stream(), EntryID{rng.Uint64N(60), 0}, name)
 		}
 	}
+	for _, name := range []string{"h", "z", "l"} {
+		if k := space.Key([]byte(name)); k.Exists() {
+			k.CopyTo(space.Key([]byte("copy")))
+		}
+	}
 	space.Take()
 }
 

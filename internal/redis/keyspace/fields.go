@@ -14,9 +14,11 @@ type fields struct{ *tree }
 const placeBytes = 4
 
 func fieldKey(name []byte) []byte {
-	b := binary.BigEndian.AppendUint32(make([]byte, 0, placeBytes+len(name)), uint32(scanPlace(name)>>(63-8*placeBytes)))
+	b := binary.BigEndian.AppendUint32(make([]byte, 0, placeBytes+len(name)), fieldPlace(name))
 	return append(b, name...)
 }
+
+func fieldPlace(name []byte) uint32 { return uint32(scanPlace(name) >> (63 - 8*placeBytes)) }
 
 func (e element) name() []byte {
 	if len(e.key) < placeBytes {

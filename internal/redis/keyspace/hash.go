@@ -80,6 +80,9 @@ func (h *Hash) gone() bool { return h.Len() == 0 }
 func (h *Hash) size() int { return h.large.size() }
 
 func (h *Hash) copyTo(to *Key) {
+	if h.large.copyPages(to) {
+		return
+	}
 	copied := to.Hash
 	if h.set {
 		copied = func() *Hash { return to.Set().hash }

@@ -55,6 +55,9 @@ func (l *List) gone() bool { return l.Len() == 0 }
 func (l *List) size() int { return l.large.size() }
 
 func (l *List) copyTo(to *Key) {
+	if l.large.copyPages(to) {
+		return
+	}
 	l.Each(0, false, func(i int, item []byte) bool { to.List().Insert(i, item); return !l.key.space.Stopped() })
 }
 

@@ -49,7 +49,7 @@ func (s step) String() string {
 var kindOf = map[string]Kind{
 	"hput": KindHash, "hput2": KindHash, "hdelete": KindHash, "sadd": KindSet, "sremove": KindSet,
 	"linsert": KindList, "lput": KindList, "lremove": KindList, "lcut": KindList, "zput": KindZSet, "zremove": KindZSet,
-	"sempty": KindSet, "zcut": KindZSet,
+	"sempty": KindSet, "zcut": KindZSet, "zfill": KindZSet,
 }
 
 // do does a step at the time now, and returns what a program sees of it.
@@ -118,6 +118,12 @@ func (m model) do(s step, now int64) string {
 		c.scores[s.name] = float64(s.n)
 	case "zremove":
 		delete(c.scores, s.name)
+	case "zfill":
+		c = content{there: true, kind: KindZSet, scores: map[string]float64{}}
+		names, scores := s.members()
+		for i, name := range names {
+			c.scores[string(name)] = scores[i]
+		}
 	case "sempty":
 		clear(c.fields)
 	case "zcut":
@@ -148,6 +154,15 @@ func (s step) at(size int) int {
 		return size + 40
 	}
 	return min(size, size*s.n/2)
+}
+
+// members are those of a new sorted set, in no order. Some have the same score, and one may be long.
+func (s step) members() (names [][]byte, scores []float64) {
+	for i := range len(fieldNames) * s.n {
+		names = append(names, []byte(fieldNames[i%len(fieldNames):][:1]+"++"[:i/len(fieldNames)]))
+		scores = append(scores, float64(i*7%5-2))
+	}
+	return append(names, []byte("~"+s.value)), append(scores, 1)
 }
 
 // cut is how many of so many elements go, from number n on.
@@ -213,6 +228,9 @@ func do(space *Space, s step) string {
 		k.ZSet().Put(name, float64(s.n))
 	case "zremove":
 		k.ZSet().Remove(name)
+	case "zfill":
+		k.Delete()
+		k.ZSet().Fill(s.members())
 	case "sempty":
 		k.Set().Pop(nil, len(fieldNames))
 	case "zcut":

@@ -133,7 +133,14 @@ func (n *node) join(right *node, from []byte) {
 
 func (n *node) gone() bool { return false }
 
-// encode stores a node: a 0 and its elements, a 1 and its children, or a 2 and its elements if some are large.
+// The first byte of a stored node.
+const (
+	plainLeaf   = 0 // its elements follow
+	innerNode   = 1 // its children follow
+	dividedLeaf = 2 // its elements follow, of which some are large
+)
+
+// encode stores a node.
 func (n *node) encode() []byte {
 	if n.divided() {
 		return n.encodeDivided()
@@ -143,7 +150,7 @@ func (n *node) encode() []byte {
 		b = appendItem(appendItem(b, e.key), e.value)
 	}
 	if n.inner() {
-		b[0] = 1
+		b[0] = innerNode
 	}
 	for _, k := range n.kids {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(k.number)), uint64(k.count))
@@ -164,11 +171,11 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 	if len(body) == 0 {
 		return n
 	}
-	if body[0] == 2 {
+	if body[0] == dividedLeaf {
 		n.decodeDivided(&pages{owner: owner, id: id}, body[1:])
 		return n
 	}
-	r, inner := reader{rest: body[1:]}, body[0] == 1
+	r, inner := reader{rest: body[1:]}, body[0] == innerNode
 	if inner {
 		n.kids = make([]kid, 0, r.kidsLeft())
 	} else {

@@ -112,15 +112,20 @@ func (p *pages) add(n *node) uint32 {
 
 // fresh returns a page that does not exist yet, and its number.
 func (p *pages) fresh() (number uint32, k *Key) {
-	number = p.next
-	if last := len(p.free) - 1; last >= 0 {
-		number, p.free = p.free[last], p.free[:last]
-	} else {
-		p.next++
-	}
+	number = p.newNumber()
 	k = p.key(number)
 	k.loaded = true
 	return number, k
+}
+
+// newNumber returns a number that no page has.
+func (p *pages) newNumber() (number uint32) {
+	if last := len(p.free) - 1; last >= 0 {
+		number, p.free = p.free[last], p.free[:last]
+		return number
+	}
+	p.next++
+	return p.next - 1
 }
 
 // remove removes a page, which need not have been read.

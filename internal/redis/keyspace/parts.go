@@ -88,7 +88,7 @@ func (n *node) divided() bool {
 
 // encodeDivided stores a leaf with large keys or values.
 func (n *node) encodeDivided() []byte {
-	b := []byte{2}
+	b := []byte{dividedLeaf}
 	for _, e := range n.elements {
 		b = appendDivided(appendDivided(b, e.key, e.keyParts), e.value, e.parts)
 	}

@@ -16,13 +16,16 @@ const scoreBytes = 8
 
 // rankKey is a member's key in the order of scores, which are numbers.
 func rankKey(score float64, member []byte) []byte {
+	return append(binary.BigEndian.AppendUint64(make([]byte, 0, scoreBytes+len(member)), rankBits(score)), member...)
+}
+
+// rankBits are in the same order as the scores.
+func rankBits(score float64) uint64 {
 	bits := math.Float64bits(score)
 	if bits>>63 == 0 {
-		bits |= 1 << 63
-	} else {
-		bits = ^bits
+		return bits | 1<<63
 	}
-	return append(binary.BigEndian.AppendUint64(make([]byte, 0, scoreBytes+len(member)), bits), member...)
+	return ^bits
 }
 
 // scoredOf reads what rankKey returned, or the beginning of that. Then the result is not after the member.

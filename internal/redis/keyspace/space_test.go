@@ -161,9 +161,7 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 			}
 		}
 		for _, e := range n.elements {
-			if e.parts != nil {
-				pages += len(e.parts.numbers)
-			}
+			pages += len(e.keyParts.all()) + len(e.parts.all())
 			count, size = count+1, size+e.bytes()
 			if key := string(e.key); key != "" && (key <= last || key < from) {
 				t.Fatalf("%q comes after %q and from %q", key, last, from)
@@ -183,7 +181,7 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 const names = "abcdef"
 
 func randomStep(rng *rand.Rand, now int64) step {
-	ops := strings.Fields("see see set set write write write read delete expire expire copy copy hput hput hput2 hdelete sadd sadd sremove linsert linsert linsert linsert lput lremove lcut zput zput zput zremove zcut sempty")
+	ops := strings.Fields("see see set set write write write read delete expire expire copy copy hput hput hput2 hdelete sadd sadd sremove linsert linsert linsert linsert lput lremove lcut zput zput zput zremove zcut zfill sempty")
 	pick := func(from string) string { at := rng.IntN(len(from)); return from[at : at+1] }
 	return step{
 		op: ops[rng.IntN(len(ops))], key: pick(names), other: pick(names), name: pick(fieldNames), n: rng.IntN(4),

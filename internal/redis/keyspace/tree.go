@@ -244,7 +244,11 @@ func between(left, right *node) []byte {
 	if right.inner() {
 		return right.kids[0].from
 	}
-	last, first := left.elements[len(left.elements)-1].key, right.elements[0].key
+	return separator(left.elements[len(left.elements)-1].key, right.elements[0].key)
+}
+
+// separator returns the shortest beginning of a key that is above the key before it.
+func separator(last, first []byte) []byte {
 	n := 0
 	for n < len(last) && n < len(first) && last[n] == first[n] {
 		n++

@@ -78,6 +78,9 @@ func (z *ZSet) gone() bool { return z.Len() == 0 }
 func (z *ZSet) size() int { return z.large.size() }
 
 func (z *ZSet) copyTo(to *Key) {
+	if z.large.copyPages(to) {
+		return
+	}
 	z.Each(0, false, func(member []byte, score float64) bool { to.ZSet().Put(member, score); return !z.key.space.Stopped() })
 }
 
