@@ -125,7 +125,10 @@ func (t *transactions) committed(n *machine.TxnChanges) {
 		}
 	}
 	for _, in := range n.Prepared {
-		x := t.openTxn(in.Number, keysOfParts(in.Parts))
+		x := t.open[in.Number] // the leader has it already
+		if x == nil {
+			x = t.openTxn(in.Number, keysOfParts(in.Parts))
+		}
 		t.Hold(&x.Holder)
 		x.intent, x.Committed = in, true
 	}

@@ -27,8 +27,9 @@ func flag(v bool, bit byte) byte {
 // decoder reads fields. After the first failure it returns zero values and keeps the error.
 // Byte slices share memory with the input.
 type decoder struct {
-	b   []byte
-	err error
+	b     []byte
+	err   error
+	owned bool // nothing else uses b, so what is kept for long need not be copied
 }
 
 func (d *decoder) fail() { d.b, d.err = nil, errMalformed }

@@ -383,8 +383,9 @@ func (o *Op) encode(e *encoder) {
 
 // DecodeCommand decodes a command, which shares memory with b. It decodes a write into w and
 // reuses w's memory, unless w is nil.
-func DecodeCommand(b []byte, w *Write) (Command, error) {
-	d := decoder{b: b}
+func DecodeCommand(b []byte, w *Write) (Command, error) { return decodeCommand(decoder{b: b}, w) }
+
+func decodeCommand(d decoder, w *Write) (Command, error) {
 	if version := d.byte(); d.err == nil && version != commandVersion {
 		return nil, fmt.Errorf("command %w: version %d, this release knows %d", raft.ErrNewerVersion, version, commandVersion)
 	}

@@ -92,7 +92,7 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 		return nil, err
 	}
 	m.dropPieces(b)
-	command, err := DecodeCommand(whole, &m.scratch.write)
+	command, err := decodeCommand(decoder{b: whole, owned: true}, &m.scratch.write)
 	if err != nil {
 		return nil, err
 	}

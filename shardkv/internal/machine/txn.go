@@ -207,7 +207,7 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	}
 	s.pins++
 	in := &Intent{Number: at, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), Since: m.tracker.index, lowest: p.number.lowest}
-	m.keep(b, in)
+	m.keep(b, in, c.encoded)
 	a = m.scratch.newAnswer(0)
 	a.Verdict, a.ResultBytes = verdict, in.ResultBytes
 	return a, nil

@@ -52,6 +52,8 @@ type Prepare struct {
 	Home    TxnNumber
 	Moment  int64     // see GroupRecord.Moment
 	Parts   []TxnPart // ascending by shard
+
+	encoded []byte // of Parts, if the command was decoded
 }
 
 // Decide carries out the home's parts and decides the transaction.
@@ -171,8 +173,13 @@ func (c *Prepare) encode(e *encoder) {
 
 // decodePrepare returns a command in its own memory, because the group keeps the parts.
 func decodePrepare(d *decoder) *Prepare {
-	d.b = bytes.Clone(d.b)
-	return &Prepare{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Home: decodeTxnNumber(d), Moment: d.int(), Parts: decodeTxnParts(d)}
+	if !d.owned {
+		d.b = bytes.Clone(d.b)
+	}
+	c := &Prepare{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Home: decodeTxnNumber(d), Moment: d.int()}
+	c.encoded = d.b // nothing follows them
+	c.Parts = decodeTxnParts(d)
+	return c
 }
 
 func (c *Decide) encode(e *encoder) {

@@ -3,7 +3,6 @@ package machine
 import (
 	"bytes"
 	"fmt"
-	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -73,13 +72,13 @@ func (p *TxnPart) EachKey(visit func(key []byte)) {
 	}
 }
 
-// keep stores an intent and locks its keys. The intent must not share memory with the log.
-func (m *Machine) keep(b *statestore.Batch, in *Intent) {
+// keep stores an intent and locks its keys. The intent must not share memory with the log. parts is the encoding of
+// its parts, which may be large.
+func (m *Machine) keep(b *statestore.Batch, in *Intent, parts []byte) {
 	e := m.scratch.empty()
-	e.b = slices.Grow(e.b, partsSize(in.Parts))
-	in.encode(e)
-	b.Set(in.Number.key(kindIntent), e.b)
-	in.size = len(e.b)
+	in.encodeHead(e)
+	b.SetJoined(in.Number.key(kindIntent), e.b, parts)
+	in.size = len(e.b) + len(parts)
 	m.hold(in, false)
 	for i := range in.Parts {
 		sh := m.shards[in.Parts[i].Shard]
@@ -190,7 +189,9 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 			return err
 		}
 		if len(rest.Parts) > 0 {
-			m.keep(b, &rest)
+			var parts encoder
+			encodeTxnParts(&parts, rest.Parts)
+			m.keep(b, &rest, parts.b)
 		}
 	}
 	return nil

@@ -51,13 +51,13 @@ func sortedDecisions(all map[TxnNumber]*Decision) []*Decision {
 	return slices.SortedFunc(maps.Values(all), func(a, b *Decision) int { return a.Home.compare(b.Home) })
 }
 
-func (in *Intent) encode(e *encoder) {
+// encodeHead encodes what stands before the parts.
+func (in *Intent) encodeHead(e *encoder) {
 	in.Home.encode(e)
 	e.byte(byte(in.Verdict))
 	e.int(in.Time)
 	e.uint(in.lowest)
 	e.uint(in.ResultBytes)
-	encodeTxnParts(e, in.Parts)
 }
 
 // decodeIntent returns an intent that shares memory with b.
