@@ -7,6 +7,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/limits"
+
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -14,8 +16,8 @@ const (
 	// ChunkBytes is the largest size of a chunk in a snapshot stream.
 	ChunkBytes = 512 << 10
 	// streamFieldBytesMax limits a key or value in a stream, so that a damaged
-	// length does not allocate memory.
-	streamFieldBytesMax = 64 << 20
+	// length does not allocate memory. A record may have all of a command.
+	streamFieldBytesMax = limits.CommandBytesMax + 1<<20
 
 	streamVersion = 1
 	streamEndTail = 16 // number of records and hash, which follow the final zero

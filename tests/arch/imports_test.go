@@ -58,7 +58,7 @@ var arrows = map[string][]string{
 	"raft/rafttest":            {"raft", "internal/assert"},
 	"raft/peer":                {"raft"},
 	"raft/logstore":            {"raft", "internal/disk", "internal/assert"},
-	"raft/statestore":          {"raft", "internal/disk", "internal/assert"},
+	"raft/statestore":          {"raft", "internal/disk", "internal/assert", "internal/limits"},
 	"raft/transport":           {"internal/limits", "raft", "api/flotilla/v1", "internal/assert", "internal/protocol", "internal/tick", "internal/wire"},
 	"raft/multiraft":           {"internal/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/assert"},
 	"shardctrler/shardmap":     {"internal/keyname", "raft"},
