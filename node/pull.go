@@ -11,8 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pullTimeout limits one request from the target of a shard move to its source.
-const pullTimeout = 3 * time.Second
+// pullTimeout limits one request from the target of a shard move to its source. A page can have a recorded answer of
+// 132 MiB, which may take longer. So the limit doubles each time that it is reached, until the source answers.
+const (
+	pullTimeout    = 3 * time.Second
+	pullTimeoutMax = 96 * time.Second
+)
 
 var errUnknownNode = errors.New("the shard map has no such node")
 
@@ -22,10 +26,11 @@ type puller struct {
 
 	mu      sync.Mutex                   // guards what follows
 	leaders map[raft.GroupID]raft.NodeID // the last node that has answered as the leader
+	slow    map[uint64]time.Duration     // by move: the limit of its next request, if the last one has reached its limit
 }
 
 func newPuller(n *Node) *puller {
-	return &puller{node: n, leaders: make(map[raft.GroupID]raft.NodeID)}
+	return &puller{node: n, leaders: make(map[raft.GroupID]raft.NodeID), slow: make(map[uint64]time.Duration)}
 }
 
 // pull sends a request and calls done with the answer, from a goroutine of its own. Each move has
@@ -33,10 +38,35 @@ func newPuller(n *Node) *puller {
 func (p *puller) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	n := p.node
 	n.life.running.Go(func() {
-		ctx, cancel := context.WithTimeout(n.life.ctx, pullTimeout)
+		limit := p.takeLimit(q.GetMigration())
+		ctx, cancel := context.WithTimeout(n.life.ctx, limit)
 		defer cancel()
-		done(p.ask(ctx, q))
+		r := p.ask(ctx, q)
+		if ctx.Err() != nil {
+			p.setLimit(q.GetMigration(), min(2*limit, pullTimeoutMax))
+		}
+		done(r)
 	})
+}
+
+// takeLimit returns the time limit for the next request of a move.
+func (p *puller) takeLimit(move uint64) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer delete(p.slow, move)
+	return max(p.slow[move], pullTimeout)
+}
+
+// slowMax limits the moves that puller.slow has. A move stays there if another node continues it.
+const slowMax = 1024
+
+func (p *puller) setLimit(move uint64, limit time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.slow) >= slowMax {
+		clear(p.slow)
+	}
+	p.slow[move] = limit
 }
 
 // ask tries the nodes that may lead the group, and those that they name as the leader. It returns

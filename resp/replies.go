@@ -11,7 +11,7 @@ const (
 	freeKept      = 64  // slots and queues kept for reuse
 	writeSlotsMax = 256 // replies that the writer takes at once
 
-	// A larger reply, for example to MGET, becomes an error.
+	// A larger reply with several values, for example to MGET, becomes an error.
 	replyBytesMax    = 64 << 20
 	errReplyTooLarge = unsupported + "the reply would be larger than 64 MiB; ask for fewer keys at a time"
 
@@ -75,8 +75,9 @@ func (r *replies) valueRead(s *slot, n, guessed int) {
 	s.weight += n - guessed
 	r.hold(n - guessed)
 	r.estimate(n)
+	several := s.values > 0
 	s.values += n
-	if s.values > replyBytesMax && s.fault == "" {
+	if several && s.values > replyBytesMax && s.fault == "" {
 		s.fault = errReplyTooLarge
 		s.reply = reply.Reply{}
 	}

@@ -52,11 +52,26 @@ func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.
 		h.Host.Propose(g, encoded, done)
 		return
 	}
+	h.enqueue(&largeCommand{group: g, encoded: encoded, adds: adds(encoded), done: done})
+}
+
+// ProposeUrgent implements Host. Only what no entry has room for goes in pieces, so that the entries of a move stay in
+// order. That is a page with a very large recorded answer. If Activate overtakes it, the move tries again.
+func (h *pieceHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
+	if len(encoded) <= limits.EntryBytesMax || h.level(g) < protocol.Level3 {
+		h.Host.ProposeUrgent(g, encoded, done)
+		return
+	}
+	h.enqueue(&largeCommand{group: g, encoded: encoded, done: done})
+}
+
+// enqueue sends a command in pieces, after the large commands of its group that came before.
+func (h *pieceHost) enqueue(c *largeCommand) {
+	g, encoded, done := c.group, c.encoded, c.done
 	if len(encoded) > limits.CommandBytesMax {
 		done(multiraft.Result{Err: fmt.Errorf("%w: the request changes and answers %d bytes, at most %d", multiraft.ErrTooLarge, len(encoded), limits.CommandBytesMax)})
 		return
 	}
-	c := &largeCommand{group: g, encoded: encoded, adds: adds(encoded), done: done}
 	h.mu.Lock()
 	if h.bytes > 0 && h.bytes+len(encoded) > largeBytesMax {
 		h.mu.Unlock()

@@ -151,3 +151,13 @@ func TestLargeCommandsAreBounded(t *testing.T) {
 		t.Error("at level 2 a command must stay whole")
 	}
 }
+
+// TestOnlyHugePagesOfMovesGoInPieces: all others stay in order with the entries that follow them.
+func TestOnlyHugePagesOfMovesGoInPieces(t *testing.T) {
+	host, pieces := newPieceTest(protocol.Highest)
+	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax), func(multiraft.Result) {})
+	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax+1), func(multiraft.Result) {})
+	if whole, cut := len(host.proposed[0].command), len(host.proposed[1].command); whole != limits.EntryBytesMax || cut > 2*pieceTest {
+		t.Errorf("the first entries have %d and %d bytes", whole, cut)
+	}
+}

@@ -3,11 +3,12 @@
 //	limit                   protects                                                 beyond it
 //	KeyBytesMax             memory: locks, watches and caches hold names of keys     refused
 //	ValueBytesMax           the group, which reads and writes a record as a whole    refused
-//	ElementBytesMax         EntryResultBytesMax: commands such as LPOP answer it     refused
+//	ElementBytesMax         memory: an element is read and answered as a whole       refused
 //	StringBytesMax          memory: a string is sent and answered as a whole         refused
 //	RequestOpsMax           memory of the nodes that it passes through               refused
 //	RequestBytesMax         the same                                                 refused
 //	RequestResultBytesMax   memory of node and client: a read has one answer         refused
+//	ProgramResultBytesMax   CommandBytesMax: replies are recorded, and move          refused
 //	RequestWorkBytesMax     the group, which does nothing else meanwhile             refused
 //	Merged...Max            callers, who wait for all that was merged                another request is sent
 //	CommandOpsMax           the group, which does nothing else meanwhile             refused

@@ -11,7 +11,7 @@ const (
 	KeyBytesMax     = 65_535   // of the name under which a key is stored
 	ValueBytesMax   = 4 << 20  // of a record: a short string, or small elements of a collection
 	StringBytesMax  = 64 << 20 // of a string
-	ElementBytesMax = 10 << 20 // of an element of a collection; below feature level 3 it is ValueBytesMax
+	ElementBytesMax = 64 << 20 // of an element of a collection; below feature level 3 it is ValueBytesMax
 )
 
 // Limits of a request.
@@ -19,6 +19,8 @@ const (
 	RequestOpsMax         = 1 << 19  // operations and compares
 	RequestBytesMax       = 80 << 20 // keys and values
 	RequestResultBytesMax = 68 << 20 // values in the answer to a read
+	// ProgramResultBytesMax limits the replies of Redis commands that write. Scripts of job queues answer with a job twice.
+	ProgramResultBytesMax = 2*ElementBytesMax + 4<<20
 	// RequestWorkBytesMax limits the values that a request reads and writes. Without it, ten thousand
 	// appends to one large value would block the group for minutes.
 	RequestWorkBytesMax = 256 << 20
@@ -45,6 +47,15 @@ func OfString(level uint32) int {
 	return StringBytesMax
 }
 
+// OfReplies returns how many bytes Redis commands that write may reply in a group of a feature level. The replies are
+// recorded, and below level 3 they must fit into one log entry when their shard moves.
+func OfReplies(level uint32) int {
+	if level < protocol.Level3 {
+		return EntryResultBytesMax
+	}
+	return ProgramResultBytesMax
+}
+
 // Limits of a request into which the client merges small ones. A Batch is divided into requests of this size.
 const (
 	MergedOpsMax    = 128
@@ -56,7 +67,7 @@ const (
 // takes several entries from level 3 on.
 const (
 	CommandOpsMax   = 1 << 21   // operations and compares
-	CommandBytesMax = 160 << 20 // encoded
+	CommandBytesMax = 272 << 20 // encoded; room for such replies, and an element in both trees of a sorted set
 	PieceBytes      = 2 << 20
 )
 
@@ -84,6 +95,6 @@ const _ = uint(EntryBytesMax - EntryDataBytesMax - 64*EntryOpsMax)
 // Limits of what nodes tell each other.
 const (
 	MessageBytesMax = 16 << 20  // of a gRPC message, unless it has a request or its answer. The map of 65,536 shards is one
-	ReceiveBytesMax = 192 << 20 // of any gRPC message
+	ReceiveBytesMax = 304 << 20 // of any gRPC message
 	AddressBytesMax = 255       // of a node's HOST:PORT
 )

@@ -11,6 +11,12 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 var (
@@ -89,4 +95,62 @@ func TestLargeTransactions(t *testing.T) {
 	}
 	stop()
 	t.Logf("another client waited for up to %v", <-waits)
+}
+
+// TestALargeReplyIsKept: a client takes a job that is much larger than a log entry, and has not acknowledged the reply
+// when the shard moves. If it repeats the request, it gets the same job.
+func TestALargeReplyIsKept(t *testing.T) {
+	c := startCluster(t, 3)
+	job := strings.Repeat("job ", *largeBytes/2)
+	producer := redis.NewClient(&redis.Options{Addr: c.resp(0), MaxRetries: -1, ReadTimeout: 2 * time.Minute, WriteTimeout: 2 * time.Minute})
+	defer producer.Close()
+	if err := producer.RPush(t.Context(), "jobs", job, "next").Err(); err != nil {
+		t.Fatal(err)
+	}
+	shard := shardmap.Shard([]byte("jobs"), int(statusAt(t, c.grpc(0)).ShardsTotal))
+	request := &flotillav1.Request{
+		Shard: uint64(shard), TimeoutMs: 60_000,
+		Session: &flotillav1.Session{ClientId: 7, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1},
+		Ops:     []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: [][]byte{[]byte("LPOP"), []byte("jobs")}, Keys: []uint32{1}}}}},
+	}
+	for round := range 3 {
+		r := askAll(t, c, request)
+		if got := r.GetResults()[0].GetValue(); !strings.HasSuffix(string(got), job) || r.GetReplayed() != (round > 0) {
+			t.Fatalf("round %d: %d bytes, replayed: %t", round, len(got), r.GetReplayed())
+		}
+		if round == 2 {
+			break
+		}
+		to := fmt.Sprint(2 + (request.Group-1)%4)
+		if _, stderr, code := flotilla(t, "shard", "move", fmt.Sprint(shard), to, "--server", c.servers()); code != 0 {
+			t.Fatal(stderr)
+		}
+		listMoves(t, c) // waits
+	}
+	if left, err := producer.LRange(t.Context(), "jobs", 0, -1).Result(); err != nil || len(left) != 1 || left[0] != "next" {
+		t.Errorf("the list has %.20q, %v", left, err)
+	}
+}
+
+// askAll sends a request to all groups at all nodes until one carries it out, and leaves that group in the request.
+func askAll(t *testing.T, c *cluster, q *flotillav1.Request) *flotillav1.Response {
+	t.Helper()
+	var last *flotillav1.Response
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); wait(t.Context(), 100*time.Millisecond) {
+		for node := range c.nodes {
+			conn, err := grpc.NewClient(c.grpc(node), grpc.WithTransportCredentials(insecure.NewCredentials()))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			for q.Group = 2; q.Group <= 5; q.Group++ {
+				last, err = flotillav1.NewKVClient(conn).Do(t.Context(), q, grpc.MaxCallRecvMsgSize(limits.ReceiveBytesMax))
+				if err == nil && last.GetCode() == flotillav1.Code_OK {
+					return last
+				}
+			}
+		}
+	}
+	t.Fatalf("no group has carried the request out: %v", last)
+	return nil
 }

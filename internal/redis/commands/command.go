@@ -195,9 +195,11 @@ func Run(env *Env, args [][]byte) reply.Reply {
 	}
 	for _, arg := range args { // what collections and replies keep of them has a limit, too
 		env.Space.Work(argBytes + len(arg))
+		env.Space.Handles(len(arg))
 	}
 	call := Call{Env: env, command: c, args: args}
 	c.Run(&call)
 	env.Space.Work(call.reply.Bytes()) // transactions and scripts keep all replies
+	env.Space.Handles(len(call.reply.Data))
 	return call.reply
 }

@@ -46,9 +46,8 @@ func valueOf(k *keyspace.Key) rdb.Value {
 	return v
 }
 
-// restoreBytesMax limits what a payload may become, unless it is a string. The compact forms of Redis need up to twice the bytes
-// of our values.
-const restoreBytesMax = 2 * limits.ElementBytesMax
+// restoreBytesMax limits what a payload may become, unless it is a string. It has room for the largest element.
+const restoreBytesMax = limits.ElementBytesMax + 4<<20
 
 func runRestore(c *Call) {
 	var o restoreOptions

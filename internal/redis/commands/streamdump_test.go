@@ -91,11 +91,9 @@ func TestRestoredStreamsAreLimited(t *testing.T) {
 	}
 	server.Do(t, "config", "set", "stream-node-max-bytes", "0")
 	server.Do(t, "config", "set", "stream-node-max-entries", "0")
-	for range 7500 {
-		server.Do(t, "xadd", "k", "*", string(name), "1")
-	}
+	server.Do(t, "eval", "for i = 1, 24000 do redis.call('xadd', 'k', '*', ARGV[1], 1) end", "0", string(name))
 	dump := bulk(server.Do(t, "dump", "k"))
-	if got := newLocal().do("restore", "k", "0", dump); len(dump) > 100_000 || !strings.Contains(got, "too large") {
+	if got := newLocal().do("restore", "k", "0", dump); len(dump) > 300_000 || !strings.Contains(got, "too large") {
 		t.Errorf("a dump of %d bytes: %s", len(dump), got)
 	}
 }

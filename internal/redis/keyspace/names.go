@@ -4,7 +4,6 @@ import (
 	"bytes"
 
 	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/limits"
 )
 
 // Lister is a Source that can tell which keys there are.
@@ -49,7 +48,7 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 		if k.isThere() {
 			keys = append(keys, k)
 		}
-		if s.work-missingWork*len(s.missing) > limits.RequestWorkBytesMax { // its results do not count; see TooMuch
+		if s.work-missingWork*len(s.missing) > s.workMax() { // its results do not count; see TooMuch
 			return nil
 		}
 	}

@@ -39,6 +39,7 @@ func (p *pages) divide(value []byte) *parts {
 func (s *parts) join() []byte {
 	space := s.pages.owner.space
 	space.work += s.size
+	space.Handles(s.size)
 	value := make([]byte, 0, s.size)
 	for _, number := range s.numbers {
 		k := s.pages.key(number)

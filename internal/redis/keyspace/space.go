@@ -57,6 +57,7 @@ type Space struct {
 	changed []*Key          // since the last Take or Undo
 	missing []*Key          // since the last Take or Undo
 	work    int
+	largest int // see Largest
 	pages   int // that the source had
 	err     error
 
@@ -105,9 +106,18 @@ func (s *Space) Torn() bool { return s.torn }
 // Stopped reports whether the program should stop, because its results do not count.
 func (s *Space) Stopped() bool { return s.err != nil || s.torn || s.TooMuch() || s.unlisted != nil }
 
-// TooMuch reports whether the program has worked on more than 256 MiB of values. Its results do not
-// count then.
-func (s *Space) TooMuch() bool { return s.work > limits.RequestWorkBytesMax }
+// TooMuch reports whether the program has worked on too many bytes of values. Its results do not count then.
+func (s *Space) TooMuch() bool { return s.work > s.workMax() }
+
+// workMax is 256 MiB, and more for the largest value: each time that a command takes, stores or replies it, it counts again.
+func (s *Space) workMax() int { return limits.RequestWorkBytesMax + 8*s.largest }
+
+// Handles notes that the program handles a single value of a size.
+func (s *Space) Handles(bytes int) { s.largest = max(s.largest, min(bytes, limits.ElementBytesMax)) }
+
+// Largest is the size of the largest single value that the program has handled. Limits of its memory leave room for some
+// copies of it, so that whatever was stored can be taken out again.
+func (s *Space) Largest() int { return s.largest }
 
 // Work counts bytes that a command handles besides values that it reads and writes, such as its arguments, or
 // members that it visits again and again.
@@ -223,5 +233,5 @@ func (s *Space) reset() {
 		k.missing = false
 	}
 	s.changed, s.published, s.missing, s.unlisted, s.torn, s.work = s.changed[:0], nil, nil, nil, false, 0
-	s.uncounted = nil
+	s.uncounted, s.largest = nil, 0
 }

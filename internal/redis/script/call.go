@@ -144,7 +144,7 @@ func (c call) work(steps int)     { c.in.work(c.LState, steps) }
 
 // checkLength fails if a string would be too long.
 func (c call) checkLength(bytes int) {
-	if bytes > stringBytesMax || bytes < 0 {
+	if bytes > c.in.stringMax() || bytes < 0 {
 		c.fail("resulting string too large")
 	}
 }

@@ -27,6 +27,7 @@
 //   - goto is a keyword, as in later versions of Lua. string.dump is an error.
 //   - Errors in an expression of several lines may name its first line. Some syntax errors have other texts.
 //   - Settings of cjson hold until the script ends, not until the server does.
-//   - A script may use 64 MiB of memory, run for 30 seconds, and have 16 MiB in one string.
+//   - A script may use 64 MiB of memory, run for 30 seconds, and have 16 MiB in one string. The sizes grow with the
+//     largest value that it is given.
 //   - Sources are at most 1 MiB long, and not nested deeply.
 package script

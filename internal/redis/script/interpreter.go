@@ -137,6 +137,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 func (in *interpreter) strings(list [][]byte) *lua.LTable {
 	t := in.state.CreateTable(len(list), 0)
 	for _, b := range list {
+		in.env.Space.Handles(len(b))
 		t.Append(lua.LString(b))
 	}
 	return t

@@ -27,6 +27,12 @@ const (
 	growthMax   = 32 << 20 // bytes allocated between two measurements of memory
 )
 
+// memoryMax, stringMax and replyMax grow with the largest value that the script has been given. It may hold the value,
+// a decoded form and an encoded one, and reply two of them.
+func (in *interpreter) memoryMax() int { return memoryBytesMax + 4*in.env.Space.Largest() }
+func (in *interpreter) stringMax() int { return stringBytesMax + in.env.Space.Largest() }
+func (in *interpreter) replyMax() int  { return replyBytesMax + 2*in.env.Space.Largest() }
+
 func init() {
 	// The interpreter fills an array up to a new index. Its own limit is 1 GiB of memory for one assignment.
 	lua.MaxArrayIndex = arrayMax
@@ -70,7 +76,7 @@ func (in *interpreter) work(l *lua.LState, steps int) {
 
 // allocate charges memory that a library function is about to use.
 func (in *interpreter) allocate(l *lua.LState, bytes int) {
-	if bytes > memoryBytesMax {
+	if bytes > in.memoryMax() {
 		in.stop(l, "not enough memory")
 	}
 	in.grow(bytes)
@@ -140,7 +146,7 @@ func (in *interpreter) measure() {
 	m.run()
 	in.growth = 0
 	in.steps -= len(m.seen)
-	if m.bytes > memoryBytesMax && in.ended == "" {
+	if m.bytes > in.memoryMax() && in.ended == "" {
 		in.ended = "not enough memory"
 	}
 }

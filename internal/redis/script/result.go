@@ -58,7 +58,7 @@ func (c *result) convert(v lua.LValue, depth int) reply.Reply {
 
 func (c *result) charge(bytes int) {
 	c.bytes += bytes
-	if c.bytes > replyBytesMax {
+	if c.bytes > c.in.replyMax() {
 		c.fault = "the reply of the script is too large"
 	}
 }

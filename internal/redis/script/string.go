@@ -103,8 +103,8 @@ func stringLen(c call) int { return c.resultInt(len(c.text(1))) }
 
 func stringRep(c call) int {
 	s, n := c.text(1), max(c.integer(2), 0)
-	if n > 0 && len(s) > stringBytesMax/n {
-		c.checkLength(stringBytesMax + 1)
+	if n > 0 && len(s) > c.in.stringMax()/n {
+		c.checkLength(c.in.stringMax() + 1)
 	}
 	c.allocate(len(s) * n)
 	return c.results(lua.LString(strings.Repeat(s, n)))

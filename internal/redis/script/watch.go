@@ -250,7 +250,7 @@ func (w *watch) concat(f *frame, code uint32) {
 			}
 		}
 	}
-	if bytes > stringBytesMax {
+	if bytes > w.in.stringMax() {
 		w.fault = "string length overflow"
 		return
 	}

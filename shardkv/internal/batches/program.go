@@ -162,7 +162,7 @@ type Interpreter struct {
 	times   commands.Clock
 }
 
-// ScriptsAtOnce is how many scripts run at the same time. Each may take 64 MiB of memory.
+// ScriptsAtOnce is how many scripts run at the same time. Each may take 64 MiB of memory, and more for a large value.
 const ScriptsAtOnce = 32
 
 // NewInterpreter makes an interpreter without scripts.
@@ -240,7 +240,7 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 		switch {
 		case undo: // a script has exceeded its limits, and nothing of the program must stay
 			why = strings.TrimPrefix(r.Text, reply.Unsupported) // the client adds it again
-		case p.Reads && size > limits.RequestResultBytesMax, !p.Reads && size > limits.EntryResultBytesMax:
+		case p.Reads && size > limits.RequestResultBytesMax, !p.Reads && size > limits.OfReplies(env.Level):
 			why = "the replies are too large: ask for less at once"
 		}
 	}

@@ -192,7 +192,7 @@
 //
 // Limits of a group. Beyond them, Prepare or Decide is answered BUSY:
 //
-//	intents     16,384 or 64 MiB; from level 3 on 320 MiB
+//	intents     16,384 or 64 MiB; from level 3 on 544 MiB
 //	decisions   65,536 or 4 MiB that participants have not confirmed; a Decide without participants needs none
 //
 // # Moves

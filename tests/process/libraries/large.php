@@ -47,7 +47,7 @@ $jobs = array_map(fn ($i) => new Report($i, str_repeat('t', 350)), range(1, $cou
 timed("Laravel: bulk with $count jobs", fn () => $queue->bulk($jobs));
 check('jobs', $queue->size(), $count);
 
-$bytes = 5 * MB; // a pop answers with the job twice, and a write answers with 11 MB at most
+$bytes = 5 * MB * $scale; // a pop answers with the job twice
 timed('Laravel: a job of ' . $bytes / MB . ' MB', fn () => $queue->pushOn('large', new Report(1, str_repeat('t', $bytes))));
 $job = $queue->pop('large');
 check('the text', strlen(unserialize($job->payload()['data']['command'])->text), $bytes);
