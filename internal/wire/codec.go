@@ -47,13 +47,12 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 		}
 		return mem.BufferSlice{mem.SliceBuffer(b)}, nil
 	}
-	pool := mem.DefaultBufferPool()
 	b := pool.Get(size)
 	if err := fill(m, (*b)[:size]); err != nil {
 		pool.Put(b)
 		return nil, err
 	}
-	return mem.BufferSlice{mem.NewBuffer(b, pool)}, nil
+	return mem.BufferSlice{mem.NewBuffer(b, &pool)}, nil
 }
 
 func fill(m fastMarshaler, to []byte) error {
@@ -70,7 +69,7 @@ type reusable interface {
 	ResetVT()
 }
 
-// Borrowed receives one message after another into the same memory, which belongs to gRPC.
+// Borrowed receives one message after another into the same memory, which belongs to a pool.
 // Receiving a message invalidates everything taken from the previous one.
 type Borrowed[M reusable] struct {
 	Message M
@@ -79,12 +78,12 @@ type Borrowed[M reusable] struct {
 
 func (b *Borrowed[M]) receive(data mem.BufferSlice) error {
 	b.Free()
-	b.memory = data.MaterializeToBuffer(mem.DefaultBufferPool())
+	b.memory = data.MaterializeToBuffer(&pool)
 	b.Message.ResetVT()
 	return b.Message.UnmarshalVTUnsafe(b.memory.ReadOnlyData())
 }
 
-// Free returns the memory to gRPC. The Borrowed can be used again.
+// Free returns the memory to its pool. The Borrowed can be used again.
 func (b *Borrowed[M]) Free() {
 	if b.memory != nil {
 		b.memory.Free()
@@ -115,7 +114,7 @@ func unmarshalCopying(data mem.BufferSlice, m interface {
 	Reset()
 	UnmarshalVT(from []byte) error
 }) error {
-	b := data.MaterializeToBuffer(mem.DefaultBufferPool())
+	b := data.MaterializeToBuffer(&pool)
 	defer b.Free()
 	m.Reset()
 	return m.UnmarshalVT(b.ReadOnlyData())
