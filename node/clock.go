@@ -20,7 +20,7 @@ type wallClock struct {
 // has been up for long.
 func newWallClock(clock func() time.Time) *wallClock {
 	if clock == nil {
-		return &wallClock{clock: time.Now, uptime: uptime}
+		return &wallClock{clock: time.Now, uptime: new(quickUptime).read}
 	}
 	began := clock()
 	return &wallClock{clock: clock, uptime: func() time.Duration { return clockSettles + clock().Sub(began) }}
@@ -52,6 +52,22 @@ func (c *wallClock) accept() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.filter.accept()
+}
+
+// quickUptime asks for the machine's uptime once a millisecond at most, because that is a system call. In between it
+// advances with the monotonic clock. Only one goroutine may use it at a time.
+type quickUptime struct {
+	asked, offset time.Duration // by the monotonic clock; uptime minus that
+}
+
+func (u *quickUptime) read() time.Duration {
+	if now := monotonic(); u.asked != 0 && now-u.asked < time.Millisecond {
+		return now + u.offset
+	}
+	up := uptime()
+	u.asked = monotonic() // afterwards: a pause in between must not make later results too large
+	u.offset = up - u.asked
+	return up
 }
 
 // processBegan is the origin of monotonic.
