@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -394,16 +395,22 @@ type bufferView struct {
 // opens the matching view of Pebble. The two agree, because nothing is committed
 // in between, and because data that is being drained is still in a table. The
 // caller must call release.
-func (b *buffer) view(open func() (*pebble.Iterator, error)) (bufferView, *pebble.Iterator, error) {
+//
+// If the view is not frozen, it also shows later commits to the same table. Then these
+// need not keep older versions for it.
+func (b *buffer) view(frozen bool, open func() (*pebble.Iterator, error)) (bufferView, *pebble.Iterator, error) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	iter, err := open()
 	if err != nil {
 		return bufferView{}, nil, err
 	}
-	for seen := b.seen.Load(); seen < b.commit && !b.seen.CompareAndSwap(seen, b.commit); seen = b.seen.Load() {
+	v := bufferView{buffer: b, table: b.table, older: b.older, commit: math.MaxUint64}
+	if frozen {
+		v.commit = b.commit
+		for seen := b.seen.Load(); seen < b.commit && !b.seen.CompareAndSwap(seen, b.commit); seen = b.seen.Load() {
+		}
 	}
-	v := bufferView{buffer: b, table: b.table, older: b.older, commit: b.commit}
 	v.pin(1)
 	return v, iter, nil
 }

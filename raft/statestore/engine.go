@@ -9,11 +9,13 @@ type engine interface {
 	newIter(lo, hi []byte) (rawIter, error)
 	// newDurableIter shows what would be left after a crash now.
 	newDurableIter(lo, hi []byte) (rawIter, error)
-	// newBatch starts a batch for the replica with this prefix.
-	newBatch(prefix []byte) rawBatch
+	// newBatch starts a batch for a replica.
+	newBatch(r *Replica) rawBatch
 	// newView shows the current state of lo..hi. It is for one goroutine and for
 	// a short time.
 	newView(lo, hi []byte) (rawView, error)
+	// newReader is like newView, but its get may also show later commits.
+	newReader(lo, hi []byte) (rawView, error)
 	// newSnapshot is like newView, but may be kept for long.
 	newSnapshot(lo, hi []byte) (rawView, error)
 	newInstall(lo, hi []byte) rawInstall

@@ -196,9 +196,11 @@ func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{tree: e.model.readDurable(), lo: lo, hi: hi}, nil
 }
 
-func (e modelEngine) newBatch(prefix []byte) rawBatch { return &modelBatch{engine: e, prefix: prefix} }
+func (e modelEngine) newBatch(r *Replica) rawBatch { return &modelBatch{engine: e, prefix: r.prefix} }
 
 func (e modelEngine) newView([]byte, []byte) (rawView, error) { return modelView{e.model.read()}, nil }
+
+func (e modelEngine) newReader(lo, hi []byte) (rawView, error) { return e.newView(lo, hi) }
 
 func (e modelEngine) newSnapshot([]byte, []byte) (rawView, error) {
 	return modelView{e.model.read()}, nil

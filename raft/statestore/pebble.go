@@ -289,7 +289,7 @@ func (e *pebbleEngine) newIter(lo, hi []byte) (rawIter, error) {
 		}
 		return asRaw(open())
 	}
-	view, iter, err := e.buffers.of(lo).view(open)
+	view, iter, err := e.buffers.of(lo).view(true, open)
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ type pebbleBatch struct {
 	engine *pebbleEngine
 	buffer *buffer
 	prefix []byte
+	stored Reader // nothing else is committed while the batch is open
 	table  *table
 	ranges *pebble.Batch // nil until a large range is deleted
 	few    int           // number of ranges deleted so far
@@ -34,8 +35,8 @@ const (
 // batchTables keeps the tables of finished batches for reuse.
 var batchTables = sync.Pool{New: func() any { return new(table) }}
 
-func (e *pebbleEngine) newBatch(prefix []byte) rawBatch {
-	return &pebbleBatch{engine: e, buffer: e.buffers.of(prefix), prefix: prefix, table: batchTables.Get().(*table)}
+func (e *pebbleEngine) newBatch(r *Replica) rawBatch {
+	return &pebbleBatch{engine: e, buffer: e.buffers.of(r.prefix), prefix: r.prefix, stored: r.NewReader(), table: batchTables.Get().(*table)}
 }
 
 var errBatchTooLarge = errors.New("batch is too large")
@@ -162,10 +163,7 @@ func (b *pebbleBatch) get(key []byte) ([]byte, bool, error) {
 	if value, there, found := b.table.get(hashKey(key), key, batchCommit); found {
 		return value, there, nil
 	}
-	if value, there, found := b.buffer.get(key); found {
-		return value, there, nil
-	}
-	return getCopy(b.engine.db, b.whole(key))
+	return b.stored.Get(key)
 }
 
 // newIter combines the batch's changes, the buffer and Pebble, in this order.
@@ -182,6 +180,7 @@ func (b *pebbleBatch) newIter(lo, hi []byte) (rawIter, error) {
 }
 
 func (b *pebbleBatch) commit() error {
+	b.stored.Close()
 	if b.err != nil {
 		return b.err
 	}
@@ -195,6 +194,7 @@ func (b *pebbleBatch) commit() error {
 }
 
 func (b *pebbleBatch) close() {
+	b.stored.Close()
 	if b.ranges != nil {
 		_ = b.ranges.Close() // only releases memory and cannot fail
 	}

@@ -14,8 +14,12 @@ type pebbleView struct {
 	iter   *pebble.Iterator
 }
 
-func (e *pebbleEngine) newView(lo, hi []byte) (rawView, error) {
-	buffer, iter, err := e.buffers.of(lo).view(func() (*pebble.Iterator, error) {
+func (e *pebbleEngine) newView(lo, hi []byte) (rawView, error) { return e.openView(lo, hi, true) }
+
+func (e *pebbleEngine) newReader(lo, hi []byte) (rawView, error) { return e.openView(lo, hi, false) }
+
+func (e *pebbleEngine) openView(lo, hi []byte, frozen bool) (rawView, error) {
+	buffer, iter, err := e.buffers.of(lo).view(frozen, func() (*pebble.Iterator, error) {
 		return e.db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi, UseL6Filters: true})
 	})
 	if err != nil {

@@ -64,7 +64,7 @@ func (r *Replica) View() (*View, error) {
 
 // NewBatch starts a batch.
 func (r *Replica) NewBatch() *Batch {
-	return &Batch{replica: r, raw: r.engine.newBatch(r.prefix)}
+	return &Batch{replica: r, raw: r.engine.newBatch(r)}
 }
 
 // Applied returns the current applied record, or zero values if there is none.
