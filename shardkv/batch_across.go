@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -404,6 +405,8 @@ type batchKeys struct {
 	server *Server
 	batch  *batch
 	time   int64
+	own    statestore.Reader // of the batch's group
+	key    []byte            // scratch
 }
 
 var _ batches.Keys = (*batchKeys)(nil)
@@ -441,7 +444,12 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, from batches.Orig
 	if !x.batch.lock(name) {
 		return keyspace.Stored{}, batches.Busy, nil
 	}
-	value, there, err := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, name))
+	get := x.own.Get
+	if g != x.batch.group {
+		get = g.replica.Get
+	}
+	x.key = machine.AppendValueKey(x.key[:0], shard, owner.incarnation, name)
+	value, there, err := get(x.key)
 	if err != nil || !there {
 		return keyspace.Stored{}, batches.Read, err
 	}

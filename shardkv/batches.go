@@ -24,7 +24,8 @@ import (
 //
 // Programs that name the same keys run in one batch, one after another, in the order of arrival. Later ones
 // wait until the batch is committed, and then run together. So a key that all programs use costs one log
-// write for all that wait, and programs on other keys do not wait for it.
+// write for all that wait, and programs on other keys do not wait for it. Quick programs on different keys that
+// arrive together run in one batch too; see batch_shared.go.
 //
 // A batch holds its keys in a lock table that has no other holders. A script may use keys that its request
 // does not name. If another batch holds one of them, the script waits for that batch and runs again. No
@@ -44,7 +45,8 @@ const triesMax = 2
 type batch struct {
 	locks.Holder
 	batches.Batch
-	group *group
+	group  *group
+	shared bool // see batch_shared.go
 }
 
 type program = batches.Program
@@ -54,6 +56,13 @@ func callOf(p *program) *call { return p.Owner.(*call) }
 
 // runProgram runs a program when the keys that it names are free.
 func (s *Server) runProgram(host Host, g *group, p *program) {
+	if s.mayRun(host, g, p) {
+		s.wait(programWaiter(g, p))
+	}
+}
+
+// mayRun reports whether this replica can run a program. If not, it sees to it that the program is answered.
+func (s *Server) mayRun(host Host, g *group, p *program) bool {
 	c := callOf(p)
 	if !c.phase.CompareAndSwap(0, callWaits) {
 		c.phase.CompareAndSwap(callRuns, callWaits) // it has had no effect so far
@@ -61,24 +70,22 @@ func (s *Server) runProgram(host Host, g *group, p *program) {
 	switch {
 	case !s.leads(host, g.id):
 		s.answer(c, s.failure(host, g.id, multiraft.ErrNotLeader))
-		return
+		return false
 	case g.machine.level.Load() < protocol.Level2:
 		s.answer(c, busy("this command needs feature level %d: upgrade all nodes, and then run flotilla upgrade finish", protocol.Level2))
-		return
+		return false
 	case !g.machine.owned.serves(p.Shard):
 		s.sendAway(host, g, p)
-		return
+		return false
 	}
 	if !p.Crosses && slices.ContainsFunc(p.Keys, func(key []byte) bool {
 		owner := s.owner(s.shardOf(key))
 		return owner != 0 && owner != g.id
 	}) {
 		p.Crosses = true
-		if !s.canBeHome(host, g, p) {
-			return
-		}
+		return s.canBeHome(host, g, p)
 	}
-	s.wait(programWaiter(g, p))
+	return true
 }
 
 // programWaiter is a program as a request that locks the keys that it names, for a batch of its own or for one
@@ -120,6 +127,9 @@ func (s *Server) endBatch(b *batch, again []*program) {
 	for _, p := range again {
 		callOf(p).phase.CompareAndSwap(callRuns, callWaits)
 		w := programWaiter(b.group, p)
+		if w.leave == nil { // it has shared a batch, and never waited
+			s.attach(w)
+		}
 		if closed != nil || w.isOver() {
 			continue
 		}
@@ -170,11 +180,13 @@ func (b *batch) lock(key []byte) bool {
 // runBatch runs the programs of a batch in memory, and commits what they have changed.
 func (s *Server) runBatch(b *batch) {
 	host := *s.host.Load()
+	b.seal()
 	if b.Crosses() && b.Fetched == nil && s.fetch(b) {
 		return
 	}
-	keys := &batchKeys{server: s, batch: b, time: s.programTime(host, b.group)}
+	keys := &batchKeys{server: s, batch: b, time: s.programTime(host, b.group), own: b.group.replica.NewReader()}
 	r := b.Run(s.interpreter, keys, keys.time, start)
+	keys.own.Close()
 	var again []*program
 	for i := range r.Unfinished {
 		if s.canRunAgain(host, b.group, &r.Unfinished[i]) {
@@ -255,6 +267,9 @@ func (s *Server) commitHere(host Host, b *batch, entry *machine.ProgramBatch, do
 		a := res.Value.(*machine.Answer)
 		refused := a.Refused != machine.CodeOK || a.Replayed
 		switch {
+		case b.shared && len(done) > 1 && (a.Locked || !refused && !a.Compared):
+			s.unshare(b, append(done, again...))
+			return
 		case a.Locked:
 			s.waitForLocks(b, entry, done)
 		case a.Split || refused && len(done) > 1: // what is said of one does not hold for the others
@@ -356,6 +371,7 @@ func (s *Server) startBatch(b *batch) {
 		return
 	}
 	if !s.runners.run(func() { s.runBatch(b) }) {
+		b.seal()
 		for _, p := range b.Programs {
 			s.answer(callOf(p), stopping())
 		}

@@ -42,6 +42,7 @@ type Server struct {
 	drivers      *moveDrivers
 	txns         *txnDrivers
 	runners      batchRunners
+	shared       sharedBatches
 	interpreter  *batches.Interpreter
 	longReads    chan struct{} // has an element for each read of many pages
 	recent       batches.Recent

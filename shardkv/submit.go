@@ -74,6 +74,7 @@ func (s *Server) SubmitLocal(requests []*flotillav1.Request, done func(*flotilla
 	for _, q := range requests {
 		s.submit(q, &call{id: q.GetId(), since: now, times: q.GetTimes(), done: done, local: q.GetFollower() && q.GetConsistency() == flotillav1.Consistency_LINEARIZABLE})
 	}
+	s.startShared()
 	s.lastRequests.RequestsProposed(requests)
 }
 
@@ -84,6 +85,7 @@ func (s *Server) submitAll(requests []*flotillav1.Request, done func(*flotillav1
 	for _, q := range requests {
 		s.submit(q, &call{id: q.GetId(), since: now, times: q.GetTimes(), done: done, room: room})
 	}
+	s.startShared()
 	s.lastRequests.RequestsProposed(requests)
 }
 
@@ -133,6 +135,7 @@ func (s *Server) parked(host Host, g *group, c *call, q *flotillav1.Request, sha
 	return func() {
 		if r, err := requests.Decode(q, shards); err == nil { // it was valid before
 			s.carryOut(host, g, c, r, q)
+			s.startShared()
 		}
 	}
 }
@@ -155,7 +158,9 @@ func (s *Server) carryOut(host Host, g *group, c *call, r requests.Request, q *f
 		s.transact(host, g, c, r, q)
 	case r.Program.MayChange():
 		r.Program.Owner = c
-		s.runProgram(host, g, r.Program)
+		if s.mayRun(host, g, r.Program) && !s.share(g, r.Program) {
+			s.wait(programWaiter(g, r.Program))
+		}
 	case r.Program != nil:
 		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, program: r.Program}, q)
 	default:

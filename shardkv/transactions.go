@@ -28,7 +28,8 @@ type transactions struct {
 	mu          sync.Mutex // guards what follows; never held while something is proposed, sent or answered
 	locks.Table            // of keys that transactions lock, fences, and shards that move
 	open        map[machine.TxnNumber]*openTxn
-	batches     locks.Table    // of keys on which programs run
+	batches     locks.Table // of keys on which programs run
+	sharing     sharing
 	homes       shardmap.Homes // of programs that other groups run on keys of this one
 	arrivals    []*arrival
 	paces       []*pace

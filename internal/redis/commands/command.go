@@ -160,7 +160,7 @@ const nameBytesMax = 32
 // Find returns the command that arguments call, nil if there is none. If the command has subcommands, it
 // returns the one that the second argument names.
 func Find(args [][]byte) *Command {
-	c := table.byName[lower(args[0])]
+	c := named(args[0])
 	if c == nil || len(c.Subs) == 0 || len(args) < 2 {
 		return c
 	}
@@ -171,6 +171,21 @@ func Find(args [][]byte) *Command {
 		}
 	}
 	return nil
+}
+
+// named returns the command with a name, in any case, nil if there is none.
+func named(name []byte) *Command {
+	var space [nameBytesMax]byte
+	if len(name) > len(space) {
+		return nil
+	}
+	for i, b := range name {
+		if 'A' <= b && b <= 'Z' {
+			b += 'a' - 'A'
+		}
+		space[i] = b
+	}
+	return table.byName[string(space[:len(name)])]
 }
 
 func lower(name []byte) string {
@@ -184,10 +199,9 @@ func lower(name []byte) string {
 // error.
 func Run(env *Env, args [][]byte) reply.Reply {
 	c := Find(args)
-	parent := table.byName[lower(args[0])]
 	switch {
-	case c == nil && parent != nil:
-		return unknownSubcommand(parent, args[1])
+	case c == nil && named(args[0]) != nil:
+		return unknownSubcommand(named(args[0]), args[1])
 	case c == nil:
 		return reply.Error("ERR unknown command '" + string(args[0]) + "'")
 	case !c.takes(len(args)) || c.Run == nil:

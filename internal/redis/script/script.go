@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lua "github.com/yuin/gopher-lua"
@@ -27,11 +28,12 @@ const (
 
 // Script is a compiled script. It may be run concurrently.
 type Script struct {
-	SHA    string // of the source, 40 hex digits
-	Source []byte // must not be changed
-	code   *lua.FunctionProto
-	header header
-	bytes  int
+	SHA      string // of the source, 40 hex digits
+	Source   []byte // must not be changed
+	code     *lua.FunctionProto
+	header   header
+	bytes    int
+	slowRuns atomic.Int32 // see IsQuick
 }
 
 // Options say how a script runs.
@@ -64,11 +66,32 @@ func Compile(source string) (s *Script, fault string) {
 		return nil, "ERR Error compiling script (new function): " + fault
 	}
 	text := []byte(source)
-	return &Script{SHA: SHA1(text), Source: text, code: proto, header: h, bytes: len(source)}, ""
+	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h, bytes: len(source)}
+	s.slowRuns.Store(1) // nothing is known yet
+	return s, ""
 }
 
 // ReadOnly reports whether the script has declared that it writes nothing.
 func (s *Script) ReadOnly() bool { return s.header.noWrites }
+
+// quickAfter is how many runs in a row must be quick after one that was not, and quickCallsMax how many commands
+// such a run may call.
+const (
+	quickAfter    = 1000
+	quickCallsMax = 32
+)
+
+// IsQuick reports whether the latest runs of the script have taken only a few thousand steps, and found all their keys.
+func (s *Script) IsQuick() bool { return s.slowRuns.Load() <= 0 }
+
+// noteRun notes whether a run was quick.
+func (s *Script) noteRun(quick bool) {
+	if !quick {
+		s.slowRuns.Store(quickAfter)
+	} else if !s.IsQuick() {
+		s.slowRuns.Add(-1)
+	}
+}
 
 // compile compiles Lua code. The fault begins with the name and the line.
 func compile(code, name string) (proto *lua.FunctionProto, fault string) {
@@ -158,6 +181,7 @@ func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply
 	in := idle.Get().(*interpreter)
 	o.ReadOnly = o.ReadOnly || s.header.noWrites
 	r = in.run(s, env, keys, args, o)
+	s.noteRun(in.left == stepsMax && in.calls <= quickCallsMax && in.guesses == 0 && !env.Space.Stopped())
 	undo = in.ended != "" && in.ended != errVoid
 	if in.clean {
 		in.env, in.options = nil, Options{}

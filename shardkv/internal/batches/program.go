@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,6 +30,7 @@ type Program struct {
 	Keys     [][]byte // that it is known to use, each once
 	Reads    bool     // it never changes anything
 	Slow     bool     // it may take long, so other reads must not wait for it
+	Fast     bool     // apart from scripts, it has only commands whose time does not depend on the size of a collection
 	Bytes    int
 	Owner    any // for the caller
 
@@ -38,7 +40,7 @@ type Program struct {
 	Listed  map[string][][]byte // names of keys, by their prefix
 	Counted map[string]int      // receivers of messages, by their channel; see channelOf
 	counts  int                 // how often they were counted
-	used    map[string]struct{} // Keys, from the first call of Use on
+	used    map[string]struct{} // Keys, if there are many
 
 	// Of the last run:
 	Answer    *machine.Answer
@@ -89,14 +91,37 @@ type Command struct {
 	Repeats  int            // the place of an earlier command with the same script, from 1 on; 0: the command has its source
 }
 
+func (c *Command) isScript() bool { return RunsScript(commands.Find(c.Args), c.Args) }
+
 // MayChange reports whether the program may have an effect.
 func (p *Program) MayChange() bool { return p != nil && !p.Reads }
+
+// quickBytesMax limits the arguments of a quick program.
+const quickBytesMax = 16 << 10
+
+// IsQuick reports whether the program is expected to take microseconds, and to use only keys of its group that it names.
+// Such programs can share a batch without delaying each other.
+func (p *Program) IsQuick() bool {
+	if !p.Fast || p.Crosses || p.Alone || len(p.Compares) > 0 || p.Bytes > quickBytesMax {
+		return false
+	}
+	return !slices.ContainsFunc(p.Commands, func(c Command) bool { return c.isScript() && (c.Script == nil || !c.Script.IsQuick()) })
+}
 
 // Refused reports whether the program was refused, so that nothing of it may stay.
 func (p *Program) Refused() bool { return p.Answer.Refused != machine.CodeOK }
 
+// fewKeys is up to how many keys a program needs no map of them.
+const fewKeys = 16
+
 // Use notes that the program uses a key.
 func (p *Program) Use(key []byte) {
+	if len(p.Keys) < fewKeys {
+		if !slices.ContainsFunc(p.Keys, func(known []byte) bool { return string(known) == string(key) }) {
+			p.Keys = append(p.Keys, key)
+		}
+		return
+	}
 	if p.used == nil {
 		p.used = make(map[string]struct{}, len(p.Keys))
 		for _, known := range p.Keys {
@@ -181,7 +206,7 @@ func (x *Interpreter) KeepScripts(p *Program) {
 	}
 	for i := range p.Commands {
 		c := &p.Commands[i]
-		if !RunsScript(c.Args) {
+		if !c.isScript() {
 			continue
 		}
 		if c.Repeats != 0 {
@@ -231,7 +256,7 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 		env.Space.Select(p.Commands[i].Database)
 		before := env.Space.Published()
 		r, undo := x.Command(env, &p.Commands[i])
-		if env.Space.Published() > before && !RunsScript(p.Commands[i].Args) {
+		if env.Space.Published() > before && !p.Commands[i].isScript() {
 			p.published = append(p.published, published{i, before})
 		}
 		encoded := r.Append(nil)
@@ -266,15 +291,14 @@ func missesSomething(space *keyspace.Space) bool {
 	return unlisted || space.Err() != nil || space.Torn() || space.Guesses()
 }
 
-// RunsScript reports whether a command has a script as its first argument.
-func RunsScript(args [][]byte) bool {
-	c := commands.Find(args)
+// RunsScript reports whether a command has a script as its first argument. c is nil if there is no such command.
+func RunsScript(c *commands.Command, args [][]byte) bool {
 	return c != nil && c.Group == "scripting" && len(args) > 2
 }
 
 // Command runs one command or script. undo says that a limit has ended it.
 func (x *Interpreter) Command(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
-	if !RunsScript(c.Args) {
+	if !c.isScript() {
 		env.ReplyUnused = true // PUBLISH gets its reply later, see CountReceivers
 		return commands.Run(env, c.Args), false
 	}

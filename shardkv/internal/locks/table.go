@@ -252,6 +252,21 @@ func (t *Table) Extend(h *Holder, k Key) bool {
 	return true
 }
 
+// Join gives a holder keys for one more request, and adds the holder if it is new. It returns false and changes nothing if
+// another holder has one of the keys, or a request waits for one.
+func (t *Table) Join(h *Holder, keys []Key) bool {
+	for _, k := range keys {
+		if q := t.keys[k]; q != nil && (len(q.waiters) > 0 || len(q.holders) > 1 || q.holders[0] != h) {
+			return false
+		}
+	}
+	t.Hold(h)
+	for _, k := range keys {
+		t.Widen(h, k)
+	}
+	return true
+}
+
 // Widen gives a holder another key, even if other holders have it.
 func (t *Table) Widen(h *Holder, k Key) {
 	q := t.queueOf(k)

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
@@ -53,7 +54,9 @@ func decodeProgramBatch(d *decoder) *ProgramBatch {
 }
 
 func decodePrograms(d *decoder) (programs []Program) {
-	for range d.count() {
+	n := d.count()
+	programs = slices.Grow(programs, min(n, limits.EntryProgramsMax))
+	for range n {
 		if d.err != nil {
 			return nil
 		}
@@ -184,6 +187,9 @@ func (m *Machine) numbersOf(b *statestore.Batch, programs []Program, others ...n
 		return nil, split, nil
 	}
 	numbers = make([]number, len(programs))
+	// Only numbers of the same shard can clash. These are lists of them by the shard's lowest byte, with places from 1 on.
+	var latest [256]uint16
+	var earlier [limits.EntryProgramsMax]uint16
 	for i := range programs {
 		p := &programs[i]
 		sh, refused := m.serving(p.Shard)
@@ -202,14 +208,23 @@ func (m *Machine) numbersOf(b *statestore.Batch, programs []Program, others ...n
 			_, a, err := m.open(b, numbers[i])
 			return nil, a, err
 		}
-		for _, other := range append(others, numbers[:i]...) {
-			same := other.seq != 0 && other.shard == sh && other.id == p.Session.ID
-			if same && (other.seq < numbers[i].lowest || numbers[i].seq < other.lowest || other.seq == numbers[i].seq) {
-				return nil, split, nil // one acknowledges the other, or they are the same
+		if slices.ContainsFunc(others, numbers[i].clashes) {
+			return nil, split, nil
+		}
+		last := &latest[byte(p.Shard)]
+		for other := *last; other > 0; other = earlier[other-1] {
+			if numbers[i].clashes(numbers[other-1]) {
+				return nil, split, nil
 			}
 		}
+		earlier[i], *last = *last, uint16(i+1)
 	}
 	return numbers, nil, nil
+}
+
+// clashes reports whether two numbers are the same, or one acknowledges the other.
+func (n *number) clashes(other number) bool {
+	return other.shard == n.shard && other.seq != 0 && other.id == n.id && (other.seq < n.lowest || n.seq < other.lowest || other.seq == n.seq)
 }
 
 // openAll opens the sessions of numbers that have no answer yet, and pins them, so that none ends to make

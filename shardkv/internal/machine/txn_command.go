@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -142,7 +143,9 @@ func encodeTxnParts(e *encoder, parts []TxnPart) {
 }
 
 func decodeTxnParts(d *decoder) (parts []TxnPart) {
-	for range d.count() {
+	n := d.count()
+	parts = slices.Grow(parts, min(n, len(d.b)/opBytesLikely+1))
+	for range n {
 		if d.err != nil {
 			return nil
 		}

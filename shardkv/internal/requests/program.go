@@ -23,11 +23,11 @@ func runs(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun
 // decodeProgram validates a request with Redis commands. The result has its own memory, because programs
 // wait for each other.
 func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error) {
-	p := &batches.Program{Shard: r.Shard, Reads: true}
+	p := &batches.Program{Shard: r.Shard, Reads: true, Fast: true, Commands: make([]batches.Command, 0, len(q.Ops))}
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
 	}
-	seen, scripts := make(map[string]struct{}), make(map[string]int)
+	var scripts map[string]int
 	use := func(key []byte) error {
 		if !batches.IsKey(key) {
 			return fmt.Errorf("a key has 1 to %d bytes", limits.KeyBytesMax)
@@ -35,10 +35,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if keyname.Hidden(key) {
 			return errors.New(batches.ReservedName)
 		}
-		if _, known := seen[string(key)]; !known {
-			seen[string(key)] = struct{}{}
-			p.Keys = append(p.Keys, key)
-		}
+		p.Use(key)
 		return nil
 	}
 	for _, c := range q.Compares {
@@ -57,8 +54,9 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if run == nil || len(run.GetArgs()) == 0 {
 			return Request{}, fmt.Errorf("a request has either Redis commands or other operations")
 		}
-		borrowed := -1
-		if batches.RunsScript(run.GetArgs()) && !slices.Contains(run.Keys, 1) {
+		c := commands.Find(run.GetArgs())
+		borrowed, scripted := -1, batches.RunsScript(c, run.GetArgs())
+		if scripted && !slices.Contains(run.Keys, 1) {
 			borrowed = 1 // the source, until keepScripts
 		}
 		args, size := cloneArgs(run.GetArgs(), borrowed)
@@ -77,7 +75,6 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 				return Request{}, err
 			}
 		}
-		c := commands.Find(args)
 		command := batches.Command{Args: args, Database: int(run.GetDatabase())}
 		switch {
 		case borrowed < 0:
@@ -87,11 +84,15 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 				return Request{}, fmt.Errorf("no earlier command of the request has the script %.40q", args[1])
 			}
 		case len(q.Ops) > 1:
+			if scripts == nil {
+				scripts = make(map[string]int)
+			}
 			scripts[batches.ScriptName(args[1])] = len(p.Commands) + 1
 		}
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
 		p.Reads = p.Reads && run.GetReads() && (c == nil || c.Reads())
+		p.Fast = p.Fast && (scripted || c != nil && c.Has("fast"))
 		p.Slow = p.Slow || c != nil && slowReads[c.Name]
 	}
 	if p.Bytes > limits.RequestBytesMax {
@@ -110,6 +111,9 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 
 // cloneArgs copies the arguments of a command, except for one if that is not -1.
 func cloneArgs(args [][]byte, borrowed int) (clone [][]byte, size int) {
+	if len(args) == 0 {
+		return nil, 0
+	}
 	room := 0
 	for i, a := range args {
 		size += len(a)
