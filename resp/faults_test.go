@@ -295,13 +295,13 @@ func TestPatience(t *testing.T) {
 	p := patience{full: full}
 	left := func(shards []shardmap.ShardID, received float64, bulk bool, want time.Duration) {
 		t.Helper()
-		if got := p.left(shards, at(received), bulk); got != want {
+		if got := p.left(shards, len(shards) > 1, at(received), bulk); got != want {
 			t.Errorf("a command on the shards %v that was received after %v s has %v left, want %v", shards, received, got, want)
 		}
 	}
 	left(one, 0, false, full)
 	left(one, 0, true, 4*full)
-	p.learn(at(10), one, flotillav1.Code_NO_QUORUM)
+	p.learn(at(10), one, false, flotillav1.Code_NO_QUORUM)
 	left(one, 0, false, 0)
 	left(one, 4, false, 0)
 	left(one, 5, false, 5*time.Second)
@@ -311,10 +311,10 @@ func TestPatience(t *testing.T) {
 	left(one, 10, true, 4*full)
 	left(both, 0, false, 0)
 	left(two, 0, false, full)
-	p.learn(at(11), one, flotillav1.Code_INVALID)
+	p.learn(at(11), one, false, flotillav1.Code_INVALID)
 	left(one, 0, false, full)
 
-	p.learn(at(20), both, flotillav1.Code_UNKNOWN)
+	p.learn(at(20), both, true, flotillav1.Code_UNKNOWN)
 	left(both, 10, false, 0)
 	left(two, 10, false, full) // the other shard may be to blame
 	p.forget(at(20))

@@ -239,18 +239,31 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, news string) {
 
 // add adds a part. Inside EXEC it goes into the transaction's request.
 func (j *job) add(p part) {
-	p.item.slot, p.item.dst = j.slot, j.dst
+	p.item.slot, p.item.dst, p.item.shard = j.slot, j.dst, p.shard
 	if j.exec != nil {
 		j.exec.commands = append(j.exec.commands, cmp.Or(p.news, j.cmd.Name))
 		j.exec.hasNews = j.exec.hasNews || p.news != ""
 		j.exec.add(&p)
 		return
 	}
+	if j.maySpread(&p) {
+		p.group = j.c.server.spreadGroup(p.shard)
+	}
 	j.parts = append(j.parts, p)
 	if len(j.parts) >= partsMax {
 		j.push(false)
 		j.c.pipe.submitAndWait()
 	}
+}
+
+// maySpread reports whether a part may share a request with those of other shards. A command that changes a collection and
+// may take long does not, because other clients would wait for all keys of the request.
+func (j *job) maySpread(p *part) bool {
+	if len(p.also) > 0 || p.compares != nil {
+		return false
+	}
+	run := p.op.GetRun()
+	return run == nil || len(run.Keys) > 0 && (!p.write || p.source > 0 || j.cmd.Has("fast"))
 }
 
 // execute collects the operations of a transaction in one request.

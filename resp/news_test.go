@@ -125,7 +125,7 @@ func TestDifferentNewsDuringAnOutage(t *testing.T) {
 	if len(first) != 1 {
 		t.Fatalf("%d requests are submitted at first", len(first))
 	}
-	o.patience.learn(received.Add(full), first[0].shards, flotillav1.Code_NO_QUORUM)
+	o.patience.learn(received.Add(full), first[0].shards, false, flotillav1.Code_NO_QUORUM)
 	others := o.remove(first[0], nil)
 	if len(others) != commands-1 {
 		t.Errorf("%d of %d other commands are submitted", len(others), commands-1)

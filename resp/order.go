@@ -30,16 +30,31 @@ const (
 // shard. Its first request is in flight, and later commands are merged into the last one, so that a long pipeline needs
 // few requests. Commands that tell others of earlier ones enter their queue later; see news.
 //
+// Commands that need not wait for anything share a request with others of their group, whatever their shards are. Such a
+// request is spread; see flotillav1.Request. So one read of the socket makes one request for each group. If the group
+// refuses it, each command gets a request of its own.
+//
 // A request with keys in several shards waits in the queues of all of them. It is submitted when it is the first
 // everywhere. There is no deadlock, because all queues have their requests in the same order.
 type order struct {
 	patience patience
 	news     news
 	queues   map[shardmap.ShardID]*queue
-	fresh    []*queue // new since the last startFresh; nothing of them has been submitted
-	crossing *request // the last one with keys in several shards, until it is answered
-	ops      int      // operations in all requests
+	fresh    []*queue               // new since the last startFresh; nothing of them has been submitted
+	open     map[spreadKey]*request // that commands of further shards may join, as long as they are not submitted
+	crossing *request               // the last one with keys in several shards, until it is answered
+	ops      int                    // operations in all requests
 	free     []*queue
+}
+
+func newOrder(timeout time.Duration) order {
+	return order{patience: patience{full: timeout}, queues: make(map[shardmap.ShardID]*queue), open: make(map[spreadKey]*request)}
+}
+
+// spreadKey is what the commands in a spread request have in common.
+type spreadKey struct {
+	group      raft.GroupID
+	write, run bool
 }
 
 // queue has the requests with keys in a shard.
@@ -56,6 +71,7 @@ type part struct {
 	shard    shardmap.ShardID
 	also     []shardmap.ShardID // further shards, if the keys lie in several
 	groups   []raft.GroupID     // of all these shards; not set if the part must be a request of its own
+	group    raft.GroupID       // of shard; not set if the part must not be in a spread request
 	write    bool
 	run      bool   // the operation is a Run
 	news     string // what it tells others, "" for nothing; equal for commands that need not wait for each other
@@ -73,15 +89,17 @@ type item struct {
 	dst   *reply.Reply // inside slot.reply
 	index int32        // in dst.List
 	shape shape
-	first int32 // index of the first operation in the request
-	n     int32 // number of operations
-	guess int32 // estimated size of the value
+	first int32            // index of the first operation in the request
+	n     int32            // number of operations
+	guess int32            // estimated size of the value
+	shard shardmap.ShardID // the lowest of its keys
 }
 
 // request is a request and the commands in it.
 type request struct {
 	shards []shardmap.ShardID
 	groups []raft.GroupID // of these shards, if other parts with keys in several shards may join
+	group  raft.GroupID   // of all its commands, if it is spread or may become that
 	behind int            // queues in which it is not the first yet
 	write  bool
 	run    bool // all operations are Runs
@@ -97,10 +115,16 @@ type request struct {
 	req    flotillav1.Request
 	sending
 
-	shardSpace [1]shardmap.ShardID
-	itemSpace  [1]item
-	opSpace    [1]*flotillav1.Op
+	shardSpace [requestSpace]shardmap.ShardID
+	itemSpace  [requestSpace]item
+	opSpace    [requestSpace]*flotillav1.Op
 }
+
+// requestSpace is how many commands a request has room for without further allocations.
+const requestSpace = 4
+
+// crosses reports whether a single command in the request may have keys in several shards.
+func (r *request) crosses() bool { return len(r.shards) > 1 && !r.req.Spread }
 
 // sending is what happens to a request after order has released it.
 type sending struct {
@@ -144,6 +168,9 @@ func (r *request) accepts(part *part, bytes int) bool {
 func (r *request) add(part *part, bytes int) {
 	it := part.item
 	it.first, it.n = int32(len(r.req.Ops)), int32(1+len(part.more))
+	if part.group != r.group {
+		r.group = 0
+	}
 	r.items = append(r.items, it)
 	r.req.Ops = append(r.req.Ops, part.op)
 	r.req.Ops = append(r.req.Ops, part.more...)
@@ -175,16 +202,38 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 		o.addCrossing(part, bytes, at)
 		return
 	}
-	if r := o.queue(part.shard).last(); r != nil && len(r.shards) == 1 && r.accepts(part, bytes) {
+	q := o.queue(part.shard)
+	idle, key := q.tail() == nil, spreadKey{part.group, part.write, part.run}
+	r := q.last()
+	if idle && part.group != 0 {
+		r = o.open[key]
+	}
+	if r != nil && r.takes(part, bytes, idle) {
 		r.add(part, bytes)
 		r.latest = at.received
+		if idle {
+			r.shards, r.req.Spread = append(r.shards, part.shard), true
+			r.behind++
+			o.append(q, r)
+		}
 		return
 	}
-	r := newRequest(part.write, part.run)
-	r.news = part.news
+	r = newRequest(part.write, part.run)
+	r.news, r.group = part.news, part.group
 	r.shards = append(r.shardSpace[:0], part.shard)
 	r.add(part, bytes)
 	o.enqueue(r, at)
+	if idle && part.group != 0 && len(o.patience.lost) == 0 { // otherwise the shards may have different times left
+		o.open[key] = r
+	}
+}
+
+// takes reports whether a part of one shard may join a request. further means that the request does not have that shard yet.
+func (r *request) takes(part *part, bytes int, further bool) bool {
+	if further || r.req.Spread {
+		return r.behind > 0 && part.group != 0 && part.group == r.group && r.accepts(part, bytes)
+	}
+	return len(r.shards) == 1 && r.accepts(part, bytes)
 }
 
 // addCrossing adds a part with keys in several shards. It joins the last such request if that keeps the
@@ -299,7 +348,7 @@ func (o *order) append(q *queue, r *request) {
 	if q.inFlight == nil && len(q.waiting) == 1 {
 		o.fresh = append(o.fresh, q)
 	}
-	if len(r.shards) > 1 {
+	if r.crosses() {
 		q.crossing, o.crossing = r, r
 	}
 }
@@ -324,7 +373,8 @@ func (o *order) startFresh() []*request {
 	if len(o.fresh) == 0 {
 		return nil
 	}
-	requests := make([]*request, 0, len(o.fresh))
+	clear(o.open)
+	requests := make([]*request, 0, min(len(o.fresh), 8))
 	for i, q := range o.fresh {
 		if r := o.next(q); r != nil {
 			requests = append(requests, r)
@@ -349,7 +399,7 @@ func (o *order) next(q *queue) *request {
 	if r.behind > 0 {
 		return nil
 	}
-	r.left = o.patience.left(r.shards, r.latest, o.ops >= bulkOps)
+	r.left = o.patience.left(r.shards, r.crosses(), r.latest, o.ops >= bulkOps)
 	if r.news != "" {
 		r.left = min(r.left, o.patience.leftForNews(r.latest))
 	}

@@ -23,7 +23,7 @@ func TestOrder(t *testing.T) {
 	const shards = 8
 	for seed := range uint64(500) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		o := order{patience: patience{full: time.Second}, queues: make(map[shardmap.ShardID]*queue)}
+		o := newOrder(time.Second)
 		waiting := make(map[string][]*slot) // the parts on a key that are not answered
 		keysOf, newsOf := make(map[*slot][]string), make(map[*slot]string)
 		var writes []*slot // that are not answered
@@ -89,6 +89,9 @@ func TestOrder(t *testing.T) {
 				p.shard, p.also = of[0], of[1:]
 				for _, shard := range of {
 					p.groups = append(p.groups, raft.GroupID(shard%2))
+				}
+				if len(of) == 1 && seed%4 > 0 && random.IntN(8) > 0 {
+					p.group = raft.GroupID(1 + p.shard%2)
 				}
 				if p.write {
 					p.news = []string{"", "", "lpush", "xadd"}[random.IntN(4)]

@@ -47,8 +47,9 @@ const (
 )
 
 // left is how long a command may still take when it is the first in its queues. If it is 0, the command fails.
-func (p *patience) left(shards []shardmap.ShardID, received time.Time, bulk bool) time.Duration {
-	full, waited := p.full, p.waited(shards, received)
+// crosses means that it has keys in all of these shards. Otherwise there are several commands, each with one shard.
+func (p *patience) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
+	full, waited := p.full, p.waited(shards, crosses, received)
 	switch {
 	case bulk && waited == 0:
 		return full * bulkTimes
@@ -80,13 +81,13 @@ func (p *patience) lostAfter(received time.Time) (waited time.Duration) {
 }
 
 // waited is how long a command had been waiting when the last request that it waited for was given up.
-func (p *patience) waited(shards []shardmap.ShardID, received time.Time) (longest time.Duration) {
+func (p *patience) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
 	if len(p.lost) == 0 {
 		return 0
 	}
 	for _, shard := range shards {
 		for _, others := range [2]bool{false, true} {
-			if at, there := p.lost[lostKey{shard, others}]; there && (!others || len(shards) > 1) {
+			if at, there := p.lost[lostKey{shard, others}]; there && (!others || crosses) {
 				longest = max(longest, at.Sub(received))
 			}
 		}
@@ -95,14 +96,14 @@ func (p *patience) waited(shards []shardmap.ShardID, received time.Time) (longes
 }
 
 // learn records the result of a request.
-func (p *patience) learn(now time.Time, shards []shardmap.ShardID, code flotillav1.Code) {
+func (p *patience) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
 	switch {
 	case gaveUp(code):
 		if p.lost == nil {
 			p.lost = make(map[lostKey]time.Time)
 		}
 		for _, shard := range shards {
-			p.lost[lostKey{shard, len(shards) > 1}] = now
+			p.lost[lostKey{shard, crosses}] = now
 		}
 	case len(p.lost) > 0:
 		for _, shard := range shards {

@@ -54,7 +54,7 @@ func newPipe(lane Lane, c *cluster, pool *pool, timeout time.Duration) *pipe {
 	p := &pipe{
 		lane:    lane,
 		cluster: c,
-		order:   order{patience: patience{full: timeout}, queues: make(map[shardmap.ShardID]*queue)},
+		order:   newOrder(timeout),
 		replies: replies{memory: memory{pool: pool, guess: valueGuessFirst}, ring: newRing(), packAt: packBytesMin},
 	}
 	p.reader.L, p.writer.L = &p.mu, &p.mu
@@ -307,7 +307,7 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 	r.state = requestAnswered
 	code := answerCode(resp, err)
 	if r.left > 0 {
-		p.order.patience.learn(time.Now(), r.shards, code)
+		p.order.patience.learn(time.Now(), r.shards, r.crosses(), code)
 	}
 	if code != flotillav1.Code_INVALID || !p.order.replace(r, p.cluster.shards()) {
 		r.fill(&p.replies, p.cluster, resp, err)
@@ -323,14 +323,14 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 func (p *pipe) timeLeft(shards []shardmap.ShardID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.order.patience.left(shards, p.arrival.received, false)
+	return p.order.patience.left(shards, len(shards) > 1, p.arrival.received, false)
 }
 
 // learn records the result of such a request.
 func (p *pipe) learn(shards []shardmap.ShardID, code flotillav1.Code) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.order.patience.learn(time.Now(), shards, code)
+	p.order.patience.learn(time.Now(), shards, len(shards) > 1, code)
 }
 
 // holdReply counts memory of a reply that the reader makes. It returns false if the node has none left.

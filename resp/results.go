@@ -75,6 +75,9 @@ func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Respon
 		s := it.slot
 		s.applied = s.applied || r.write && r.state == requestApplied
 		s.asked.path = way
+		if r.req.Spread {
+			s.asked.path.shard = uint32(it.shard)
+		}
 		switch {
 		case s.fault != "":
 		case fault != "":

@@ -334,6 +334,10 @@ func (s *Server) waitForLocks(b *batch, entry *machine.ProgramBatch, locked []*p
 	host, keys := *s.host.Load(), keysOfParts(entry.Parts)
 	for _, p := range locked {
 		callOf(p).begun.Store(false)
+		if p.Spread {
+			s.refuseSpread(host, b.group, callOf(p), p.Shard, p.Session, nil)
+			continue
+		}
 		w := &waiter{group: b.group, call: callOf(p), run: func() { s.runProgram(host, b.group, p) }}
 		w.Mode, w.Bytes, w.Keys = locks.Read, p.Bytes, keys
 		s.wait(w)

@@ -63,6 +63,11 @@
 // describes a batch's life and what happens if one fails. batches.go starts, commits and answers them,
 // batch_across.go does that for keys of several groups.
 //
+// # Requests to several shards of a group
+//
+// A spread request is one message, one read index or log command, and one recorded answer for what a pipeline
+// brings for a group; see spread.go.
+//
 // # Transactions on several shards
 //
 // A client sends one message for each group and step: PREPARE to the participants, DECIDE to the home.

@@ -47,17 +47,30 @@ func (v *movesView) isArriving(shard shardmap.ShardID) bool {
 	return importing && x.Record.State == machine.ShardImporting
 }
 
-// shardToWaitFor is the shard for whose move the request may have to wait: its own one, or a shard of its
-// parts that is moving here.
-func shardToWaitFor(r *requests.Request, moves *movesView) shardmap.ShardID {
-	if r.Txn != nil {
+// shardToWaitFor is the shard for whose move the request may have to wait: its own one, a shard of its
+// parts that is moving here, or one of a spread request that is moving away.
+func shardToWaitFor(r *requests.Request, moves *movesView, shards int) shardmap.ShardID {
+	var named []shardmap.ShardID
+	switch {
+	case r.Txn != nil:
 		for _, p := range r.Txn.Parts() {
-			if _, importing := moves.Importing(p.Shard); importing {
-				return p.Shard
-			}
+			named = append(named, p.Shard)
+		}
+	case r.Program != nil && r.Program.Spread:
+		for _, key := range r.Program.Keys {
+			named = append(named, shardmap.Shard(key, shards))
 		}
 	}
-	return r.Shard
+	wait := r.Shard
+	for _, shard := range named {
+		if _, importing := moves.Importing(shard); importing {
+			return shard
+		}
+		if _, exporting := moves.Exporting(shard); exporting && (r.Spread != nil || r.Program != nil) {
+			wait = shard // it may be slowed down
+		}
+	}
+	return wait
 }
 
 // waitForShard makes a request wait if its shard is being imported, or its requests are slowed down. It then

@@ -86,6 +86,13 @@ func (m *meter) count(r *requests.Request, shards int) {
 		m.countProgram(r, shards)
 		return
 	}
+	if r.Spread != nil {
+		for i, at := range r.Spread {
+			op := r.Read.Ops[i : i+1]
+			m.count(&requests.Request{Shard: at.Shard, Read: machine.Query{Ops: op}, Bytes: len(op[0].Key)}, shards)
+		}
+		return
+	}
 	s := m.shard(r.Shard, shards)
 	if s == nil {
 		return

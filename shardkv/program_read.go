@@ -103,6 +103,8 @@ func (s *Server) answerProgram(view *statestore.View, state machine.GroupRecord,
 		p.Crosses = p.Crosses || source.away != nil
 		p.Owner = r.call
 		s.runProgram(host, r.group, p)
+	case source.locked != nil && p.Spread:
+		s.answer(r.call, invalid(apartMessage))
 	case source.locked != nil:
 		if h, _ := r.group.lockIn(applied, locks.Key{Shard: shardmap.Shard(source.locked, source.shards), Name: string(source.locked)}); h != nil {
 			s.readWhenFree(r, h)

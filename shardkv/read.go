@@ -22,6 +22,7 @@ type readyRead struct {
 	group   *group
 	shard   shardmap.ShardID
 	request machine.Query
+	spread  requests.Spread     // of request, if that has keys in several shards
 	parts   []requests.PartRead // if set, request is empty
 	program *program            // likewise
 	apart   bool                // it is answered by a goroutine of its own
@@ -160,6 +161,9 @@ func (s *Server) answerRead(view *statestore.View, state machine.GroupRecord, ap
 	case r.parts != nil:
 		s.answerParts(view, state, applied, r)
 		return
+	case r.spread != nil:
+		s.readSpread(view, state, applied, r)
+		return
 	case r.program != nil:
 		s.answerProgram(view, state, applied, r)
 		return
@@ -193,8 +197,20 @@ func (s *Server) finishRead(r *readyRead, a *machine.Answer, soonest int64) {
 	case soonest != 0 && r.exact && s.timeFirst(r, soonest):
 	default:
 		w := requests.EncodeAnswer(a, r.call.id)
-		r.group.meter.answered(r.shard, largePart(w))
+		r.meterAnswer(w)
+		r.spread.Restore(w)
 		s.answer(r.call, w)
+	}
+}
+
+// meterAnswer counts the size of an answer, before its results are in the order of the request.
+func (r *readyRead) meterAnswer(w *flotillav1.Response) {
+	if r.spread == nil || len(w.Results) != len(r.spread) {
+		r.group.meter.answered(r.shard, largePart(w))
+		return
+	}
+	for i, at := range r.spread {
+		r.group.meter.answered(at.Shard, resultsBytes(w.Results[i:i+1]))
 	}
 }
 

@@ -123,7 +123,7 @@ func (s *Server) submit(q *flotillav1.Request, c *call) {
 		return
 	}
 	s.wheel.add(c, serverTimeout(q.GetTimeoutMs()))
-	if moves := g.machine.movesNow(); r.Txn.Ends() || len(moves.Imports)+len(moves.Exports) == 0 && !g.txns.slows.Load() || !s.waitForShard(g, c, shardToWaitFor(&r, moves), r.Bytes, func() func() { return s.parked(*host, g, c, q, shards) }) {
+	if moves := g.machine.movesNow(); r.Txn.Ends() || len(moves.Imports)+len(moves.Exports) == 0 && !g.txns.slows.Load() || !s.waitForShard(g, c, shardToWaitFor(&r, moves, shards), r.Bytes, func() func() { return s.parked(*host, g, c, q, shards) }) {
 		s.carryOut(*host, g, c, r, q)
 	}
 }
@@ -164,7 +164,7 @@ func (s *Server) carryOut(host Host, g *group, c *call, r requests.Request, q *f
 	case r.Program != nil:
 		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, program: r.Program}, q)
 	default:
-		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, request: r.Read.Clone()}, q)
+		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, request: r.Read.Clone(), spread: r.Spread}, q)
 	}
 }
 

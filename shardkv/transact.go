@@ -39,6 +39,10 @@ func (s *Server) transact(host Host, g *group, c *call, r requests.Request, q *f
 		}
 		s.prepare(host, g, c, cmd, step)
 	case *machine.Decide:
+		if r.Spread != nil {
+			s.writeSpread(host, g, c, cmd, r.Spread)
+			return
+		}
 		s.decide(host, g, c, cmd, step.Results)
 	case *machine.Resolve:
 		s.resolve(host, g, cmd, func(r *flotillav1.Response) { s.answer(c, r) })

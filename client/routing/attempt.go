@@ -133,7 +133,7 @@ func (c *Call) message(wait time.Duration, moment int64) *flotillav1.Request {
 	to.Shard, to.Group = uint64(c.shard), uint64(c.attempt.group)
 	to.Consistency, to.StalenessMs, to.Follower = q.GetConsistency(), q.GetStalenessMs(), q.GetFollower() || c.attempt.local
 	to.Compares, to.Ops, to.Otherwise, to.Outcome = q.GetCompares(), q.GetOps(), q.GetOtherwise(), q.GetOutcome()
-	to.GraceMs = q.GetGraceMs()
+	to.GraceMs, to.Spread = q.GetGraceMs(), q.GetSpread()
 	to.Txn, to.Times, to.Moment = q.GetTxn(), q.GetTimes(), max(q.GetMoment(), moment)
 	if c.numbered {
 		c.number.fill(&m.session)

@@ -30,7 +30,12 @@ type Call struct {
 	kind  kind
 	state state
 	shard shardmap.ShardID
-	place shardmap.ShardID // the queue of the lane; other than shard if the call closes the number of a transaction
+
+	// places are the shards in whose queues of the lane the call stands, in ascending order. They are other than shard if
+	// it closes the number of a call with several of them. firstIn counts those in which it is the first.
+	places     []shardmap.ShardID
+	firstIn    int
+	placeSpace [6]shardmap.ShardID
 
 	latest time.Time // the end of the grace, if the call had to be prolonged
 

@@ -25,6 +25,8 @@
 //     grow to 100 ms. Waits after "busy" do not lengthen those after failures.
 //   - Requests of one Lane to the same shard take effect in order. The lane has one
 //     request in flight per shard; requests that waited behind it are merged if possible.
+//   - A call with Request.Spread has keys in several shards of one group, and is one request all the same.
+//     If that is not possible, it is refused without an effect.
 //
 // # Transactions on several shards
 //
@@ -65,6 +67,7 @@
 //	retry.go        what follows a failed attempt; rules.go is the table behind it
 //	routes.go       which group serves a shard, and who leads the group
 //	lane.go         order among calls; merge.go sends several as one request
+//	spread.go       one request to several shards of a group
 //	sessions.go     numbers of writes; acknowledge.go lets shards forget answers
 //	births.go       which session numbers a write, and by which clock it is born
 //	transaction.go  the attempts of a transaction; parts.go divides the request

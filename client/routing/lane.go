@@ -35,93 +35,93 @@ type laneQueue struct {
 // waiting, the lane tries again.
 const closingTimeout = 10 * time.Second
 
-// enter puts a call into its lane, and starts it if it is the first.
+// spareMax limits the queues that a router keeps for reuse.
+const spareMax = 4096
+
+// enter puts a call into the queues of all its places. It starts when it is the first in each, and keeps its places until
+// it ends. All queues have the lane's calls in the same order, so no two calls wait for each other.
 func (r *Router) enter(now time.Time, c *Call) {
 	l := c.Lane
 	if l.queues == nil {
 		l.queues = make(map[shardmap.ShardID]*laneQueue)
 	}
 	c.state = stateHeld
-	if c.txn != nil {
-		r.enterAll(now, c)
-		return
+	for _, shard := range c.places {
+		q := l.queues[shard]
+		if q == nil {
+			q = r.newQueue()
+			l.queues[shard] = q
+		}
+		q.waiting = append(q.waiting, c)
 	}
-	c.place = c.shard
-	if q := l.queue(c, c.shard); q.running == nil {
-		r.next(now, l, c.shard, q)
-	}
+	r.nextAll(now, c)
 }
 
-// queue puts a call into a shard's queue.
-func (l *Lane) queue(c *Call, shard shardmap.ShardID) *laneQueue {
-	q := l.queues[shard]
-	if q == nil {
-		q = &laneQueue{}
-		l.queues[shard] = q
+func (r *Router) newQueue() *laneQueue {
+	last := len(r.spare) - 1
+	if last < 0 {
+		return new(laneQueue)
 	}
-	q.waiting = append(q.waiting, c)
+	q := r.spare[last]
+	r.spare = r.spare[:last]
 	return q
 }
 
-// enterAll puts a transaction into the queues of all its shards. It starts when it is the first
-// in each, and keeps its places until it ends. All queues have the lane's calls in the same
-// order, so no two transactions wait for each other.
-func (r *Router) enterAll(now time.Time, c *Call) {
-	for _, p := range c.txn.parts {
-		c.Lane.queue(c, p.shard())
+// dropQueue removes a queue that is empty.
+func (r *Router) dropQueue(l *Lane, shard shardmap.ShardID, q *laneQueue) {
+	delete(l.queues, shard)
+	if len(r.spare) < spareMax && cap(q.waiting) <= 4 {
+		r.spare = append(r.spare, q)
 	}
-	r.nextAll(now, c)
 }
 
-// nextAll starts the next requests to the shards of a transaction, where none is running.
+// nextAll starts the next requests at the places of a call, where none is running.
 func (r *Router) nextAll(now time.Time, c *Call) {
-	for _, p := range c.txn.parts {
-		if q := c.Lane.queues[p.shard()]; q != nil && q.running == nil {
-			r.next(now, c.Lane, p.shard(), q)
+	for _, shard := range c.places {
+		if q := c.Lane.queues[shard]; q != nil && q.running == nil {
+			r.next(now, c.Lane, shard, q)
 		}
 	}
 }
 
-// leaveAll removes a transaction that has ended from the queues of all its shards. If it may
-// still take effect, the queues of the home's shards close its number before the next request.
-// In the other groups, the transaction's keys were locked before the Decide was sent. They stay
-// locked until it has taken effect or never will, and whoever needs them waits there. So a home
-// that is lost does not hold up the lane's other requests to groups that work.
-func (r *Router) leaveAll(now time.Time, c *Call, f *Failure) {
-	unresolved := f != nil && f.Possible && c.numbered
-	for _, p := range c.txn.parts {
-		if q := c.Lane.queues[p.shard()]; q != nil && q.running == c {
-			q.running = nil
-			if unresolved && c.txn.atHome(p) {
+// leave removes a call that has ended from its queues, and starts the next ones. If it may still take effect, the queues of
+// the shards in its own group close its number before the next request.
+//
+// A transaction's keys in other groups were locked before the Decide was sent. They stay locked until it has taken effect
+// or never will, and whoever needs them waits there. So a home that is lost does not hold up the lane's other requests to
+// groups that work.
+func (r *Router) leave(now time.Time, c *Call, f *Failure) {
+	if r.closing {
+		return
+	}
+	for i, shard := range c.places {
+		q := c.Lane.queues[shard]
+		if q == nil || q.running != c {
+			continue // it was waiting; next skips it
+		}
+		q.running = nil
+		switch {
+		case f != nil && f.Possible && c.numbered:
+			if r.inOwnGroup(c, i) {
 				q.unresolved = &c.number
 			}
+		case c.kind == kindOutcome && c.internal && closed(f):
+			q.unresolved.finish()
+			q.unresolved = nil
 		}
 	}
 	r.nextAll(now, c)
 }
 
-// leave removes a call that has ended, and starts the next ones.
-func (r *Router) leave(now time.Time, c *Call, f *Failure) {
+// inOwnGroup reports whether a place of a call is in the group that numbers it.
+func (r *Router) inOwnGroup(c *Call, place int) bool {
 	switch {
-	case r.closing:
-		return
 	case c.txn != nil:
-		r.leaveAll(now, c, f)
-		return
+		return c.txn.atHome(place)
+	case len(c.places) == 1 || c.Request.GetSpread():
+		return true
 	}
-	q := c.Lane.queues[c.place]
-	if q == nil || q.running != c {
-		return // it was waiting; next skips it
-	}
-	q.running = nil
-	switch {
-	case f != nil && f.Possible && c.numbered:
-		q.unresolved = &c.number
-	case c.kind == kindOutcome && c.internal && closed(f):
-		q.unresolved.finish()
-		q.unresolved = nil
-	}
-	r.next(now, c.Lane, c.place, q)
+	return r.routes.owner(c.places[place]) == r.routes.owner(c.shard)
 }
 
 // closed reports whether a request to close a number did so. An expired session has
@@ -135,24 +135,18 @@ func (r *Router) next(now time.Time, l *Lane, shard shardmap.ShardID, q *laneQue
 	q.dropEnded()
 	switch {
 	case len(q.waiting) == 0 && q.unresolved == nil:
-		delete(l.queues, shard)
+		r.dropQueue(l, shard, q)
 		return
 	case len(q.waiting) == 0:
 		return // the next call to enter closes the number first
 	case q.unresolved != nil:
 		q.running = closeNumber(now, l, shard, *q.unresolved)
 	default:
-		calls := q.popMergeable()
-		q.running = calls[0]
-		if len(calls) > 1 {
-			q.running = merge(calls)
-		}
+		q.running = q.pop()
 	}
-	if t := q.running.txn; t != nil {
-		t.places++
-		if t.places < len(t.parts) {
-			return // it has to be the first in other queues too
-		}
+	q.running.firstIn++
+	if q.running.firstIn < len(q.running.places) {
+		return // it has to be the first in other queues too
 	}
 	if q.running.internal {
 		r.timers.set(q.running, q.running.Deadline)
@@ -172,7 +166,7 @@ func closeNumber(now time.Time, l *Lane, place shardmap.ShardID, n number) *Call
 		Lane:     l,
 		kind:     kindOutcome,
 		shard:    n.shard,
-		place:    place,
+		places:   []shardmap.ShardID{place},
 		internal: true,
 		history:  history{last: causeNone},
 	}
@@ -182,8 +176,8 @@ func (q *laneQueue) dropEnded() {
 	q.waiting = slices.DeleteFunc(q.waiting, func(c *Call) bool { return c.state == stateDone })
 }
 
-// popMergeable removes the first waiting call and those behind it that can be merged with it.
-func (q *laneQueue) popMergeable() []*Call {
+// pop removes the first waiting call and those behind it that can be merged with it, and returns them as one call.
+func (q *laneQueue) pop() *Call {
 	first, n := q.waiting[0], 1
 	if len(q.waiting) > 1 && mergeable(first) { // otherwise its size does not matter, and a large transaction is in many queues
 		var load mergeLoad
@@ -191,7 +185,9 @@ func (q *laneQueue) popMergeable() []*Call {
 			load.add(q.waiting[n])
 		}
 	}
-	calls := slices.Clone(q.waiting[:n])
+	if n > 1 {
+		first = merge(slices.Clone(q.waiting[:n]))
+	}
 	q.waiting = slices.Delete(q.waiting, 0, n)
-	return calls
+	return first
 }

@@ -39,7 +39,7 @@ func (m *mergeLoad) fits(first, c *Call) bool {
 // results are the same in a merged request.
 func mergeable(c *Call) bool {
 	q := c.Request
-	if c.txn != nil || c.merging.never || c.kind == kindOutcome || len(q.GetCompares()) > 0 || len(q.GetOtherwise()) > 0 {
+	if c.txn != nil || q.GetSpread() || c.merging.never || c.kind == kindOutcome || len(q.GetCompares()) > 0 || len(q.GetOtherwise()) > 0 {
 		return false
 	}
 	return !slices.ContainsFunc(q.GetOps(), func(op *flotillav1.Op) bool {
@@ -62,7 +62,7 @@ func merge(parts []*Call) *Call {
 		Lane:     first.Lane,
 		kind:     first.kind,
 		shard:    first.shard,
-		place:    first.place,
+		places:   first.places,
 		internal: true,
 		merging:  merging{parts: parts},
 		history:  history{last: causeNone},

@@ -84,6 +84,24 @@ func opsBytes(ops []*flotillav1.Op) (sum int) {
 	return sum
 }
 
+// appendShards adds the shards of the keys of a request's operations, and returns all in ascending order, each once. ok is
+// false if there is a scan or a clear.
+func appendShards(to []shardmap.ShardID, q *flotillav1.Request, shards int) (_ []shardmap.ShardID, ok bool) {
+	ok = true
+	for _, op := range q.GetOps() {
+		if run := op.GetRun(); run != nil {
+			for key := range keyname.Of(run) {
+				to = append(to, shardmap.Shard(key, shards))
+			}
+			continue
+		}
+		key, keyed := wire.Key(op)
+		to, ok = append(to, shardmap.Shard(key, shards)), ok && keyed
+	}
+	slices.Sort(to)
+	return slices.Compact(to), ok
+}
+
 // shardOf is the shard of all keys in a request. If the request names no key, it is
 // the request's own Shard. ok is false if the keys are in different shards or the
 // shard does not exist.

@@ -80,6 +80,7 @@ type Router struct {
 	inFlight map[uint64]*Call // by attempt ID
 	parked   []*Call          // wait for a new map
 	timers   timers
+	spare    []*laneQueue   // for reuse
 	homes    shardmap.Homes // of Redis commands, by their first key
 	moment   int64          // the latest in an answer. Each request carries it
 	lastID   uint64
@@ -148,6 +149,10 @@ func (r *Router) admit(now time.Time, c *Call) {
 			return
 		}
 	}
+	if c.Request.GetSpread() {
+		r.admitSpread(now, c)
+		return
+	}
 	var shard shardmap.ShardID
 	var ok bool
 	if runs(c.Request) {
@@ -157,10 +162,18 @@ func (r *Router) admit(now time.Time, c *Call) {
 			return
 		}
 	} else if shard, ok = shardOf(c.Request, len(r.routes.owners)); !ok || len(c.Request.GetPrograms()) > 0 {
-		r.admitSpread(now, c)
+		r.admitTransaction(now, c)
 		return
 	}
-	c.shard = shard
+	c.shard, c.places = shard, append(c.placeSpace[:0], shard)
+	if c.Lane != nil && runs(c.Request) { // the commands may have keys in other shards than their home
+		c.places, _ = appendShards(c.places, c.Request, len(r.routes.owners))
+	}
+	r.begin(now, c)
+}
+
+// begin starts a call, or puts it into its lane.
+func (r *Router) begin(now time.Time, c *Call) {
 	if c.Lane != nil {
 		r.enter(now, c)
 		return
@@ -199,6 +212,8 @@ func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 		cause = CauseNoSpace
 	case p.GetLocked():
 		cause = CauseLocked
+	case c.Request.GetSpread() && p.GetCode() == flotillav1.Code_INVALID && p.GetReplayed():
+		c.history.possible = false // the number is closed
 	case c.party != nil && p.GetVerdict() == flotillav1.Txn_ABORTED:
 		c.history.possible = false // whatever became of earlier messages
 		if p.GetCode() == flotillav1.Code_OK {

@@ -19,7 +19,6 @@ type transaction struct {
 	call   *Call
 	parts  []*part // ascending by shard
 	method method
-	places int // queues of the lane in which the call is first
 
 	// Of the current attempt:
 	parties []*party // ascending by group. The last is the home
@@ -59,15 +58,17 @@ func (p *party) lead() shardmap.ShardID { return p.parts[len(p.parts)-1].shard()
 
 func (t *transaction) home() *party { return t.parties[len(t.parties)-1] }
 
-// atHome reports whether a part was in the same group as the number of the call, in the last attempt.
-func (t *transaction) atHome(p *part) bool {
-	return slices.ContainsFunc(t.parts, func(lead *part) bool { return lead.shard() == t.call.number.shard && lead.group == p.group })
+// atHome reports whether the part at a place was in the same group as the number of the call, in the last attempt.
+func (t *transaction) atHome(place int) bool {
+	return slices.ContainsFunc(t.parts, func(lead *part) bool {
+		return lead.shard() == t.call.number.shard && lead.group == t.parts[place].group
+	})
 }
 
 func (t *transaction) participants() []*party { return t.parties[:len(t.parties)-1] }
 
-// admitSpread admits a call whose keys are not all in one shard.
-func (r *Router) admitSpread(now time.Time, c *Call) {
+// admitTransaction admits a call whose keys are not all in one shard.
+func (r *Router) admitTransaction(now time.Time, c *Call) {
 	parts, ok := split(c.Request, len(r.routes.owners))
 	why := tooLarge(c.Request, r.routes.current.Level)
 	switch {
@@ -85,11 +86,11 @@ func (r *Router) admitSpread(now time.Time, c *Call) {
 		return
 	}
 	c.txn = &transaction{call: c, parts: parts, method: methodOf(c)}
-	if c.Lane != nil {
-		r.enter(now, c)
-		return
+	c.places = c.placeSpace[:0]
+	for _, p := range parts {
+		c.places = append(c.places, p.shard())
 	}
-	r.start(now, c)
+	r.begin(now, c)
 }
 
 func noShard(shard uint64, shards int) string {

@@ -67,13 +67,13 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "transaction-starts-with-one-place",
 			breaks:  "a transaction starts when it is the first in all its shards",
-			changes: in("client/routing/lane.go", "if t.places < len(t.parts) {", "if t.places != 1 {"),
+			changes: in("client/routing/lane.go", "if q.running.firstIn < len(q.running.places) {", "if q.running.firstIn != 1 {"),
 			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
 		},
 		{
 			name:    "unknown-transaction-overtaken",
 			breaks:  "an unknown transaction cannot take effect after the next call in any shard of its home",
-			changes: in("client/routing/lane.go", "if unresolved && c.txn.atHome(p) {", "if unresolved && p == c.txn.parts[0] {"),
+			changes: in("client/routing/lane.go", "if r.inOwnGroup(c, i) {", "if i == 0 {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{

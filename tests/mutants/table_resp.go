@@ -19,7 +19,7 @@ func respMutants() []*mutant {
 		{
 			name:    "each-command-waits-for-a-shard-that-is-down",
 			breaks:  "a pipeline is answered within about the time limit of one command",
-			changes: in("resp/patience.go", "full, waited := p.full, p.waited(shards, received)", "full, waited := p.full, time.Duration(0)"),
+			changes: in("resp/patience.go", "full, waited := p.full, p.waited(shards, crosses, received)", "full, waited := p.full, time.Duration(0)"),
 			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
 		},
 		{

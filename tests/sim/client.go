@@ -9,7 +9,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // client is a client with the real router. Its connections are simulated.
@@ -132,6 +134,7 @@ func (c *client) begin(op *op) {
 	}
 	if op.kind == opTxn {
 		call.Blind = op.blind
+		call.Request.Spread = op.id%3 > 0 && w.phase == phaseFaulty && !op.patient && c.maySpread(op)
 	}
 	c.calls++
 	op.life = c.number
@@ -140,6 +143,20 @@ func (c *client) begin(op *op) {
 	w.note("begin", c.place, uint64(op.id), uint64(op.kind), op.String)
 	c.router.Submit(c.now(), call)
 	c.pump()
+}
+
+// maySpread reports whether a transaction can be sent as a spread request, as far as the client knows.
+func (c *client) maySpread(o *op) bool {
+	m := c.router.Map()
+	if m == nil || m.Level < protocol.Level3 || len(o.compares) > 0 {
+		return false
+	}
+	group := func(one *op) raft.GroupID { return m.Shards[shardmap.Shard([]byte(one.key), len(m.Shards))].Group }
+	if slices.ContainsFunc(o.then, func(one *op) bool { return group(one) != group(o.then[0]) }) {
+		return false
+	}
+	c.w.counts.Spread++
+	return true
 }
 
 // pump does what the router asks for.

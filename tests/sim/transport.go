@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -294,5 +295,9 @@ func (n *node) serve(q *flotillav1.Request, answer func(*flotillav1.Response)) {
 		}
 		answer(r)
 	})
+	if len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil && q.GetId()%2 == 0 {
+		n.w.after(2*time.Millisecond, n.settleLife(life)) // so that further commands may share its batch
+		return
+	}
 	n.settle()
 }

@@ -47,6 +47,7 @@ type Counts struct {
 	Txns, Steps, Aimed, Vanished        int // transactions and their steps; faults aimed at them; clients that ended
 	Installed, Refused, Mismatches      int // nodes that got another release; starts refused because of the files; connections refused because of the releases
 	Finishes, Finished                  int // attempts to raise the feature level, and successful ones
+	Spread                              int // transactions that were sent as spread requests
 	Backups                             int // that were completed
 	Unchecked                           int // keys for which the search for a valid order took too long
 }
@@ -88,6 +89,7 @@ func (c *Counts) Add(o Counts) {
 	c.Refused += o.Refused
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
+	c.Spread += o.Spread
 	c.Unchecked += o.Unchecked
 }
 

@@ -762,7 +762,15 @@ type Request struct {
 	Times    bool             `protobuf:"varint,15,opt,name=times,proto3" json:"times,omitempty"`   // the answer tells where the time went, even if it was short
 	Moment   int64            `protobuf:"varint,16,opt,name=moment,proto3" json:"moment,omitempty"` // the latest moment that the caller has heard of; see Response
 	// How much longer than timeout_ms the caller waits if the group has begun with the request's Redis commands.
-	GraceMs       uint32 `protobuf:"varint,17,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"`
+	GraceMs uint32 `protobuf:"varint,17,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"`
+	// The ops have keys in several shards of one group, and `shard` is the highest of these. They take effect together,
+	// at the cost of one request. There are no compares, scans or clears.
+	//
+	// Such a request is for callers that only want to save messages, and can send the ops one by one instead. It never
+	// becomes a transaction of the client, and waits for no lock of one: if a key is locked or a shard has moved,
+	// the answer is INVALID. For a write that refusal is recorded, and `replayed` is set, because no attempt will
+	// ever have an effect. It needs feature level 3.
+	Spread        bool `protobuf:"varint,18,opt,name=spread,proto3" json:"spread,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -914,6 +922,13 @@ func (x *Request) GetGraceMs() uint32 {
 		return x.GraceMs
 	}
 	return 0
+}
+
+func (x *Request) GetSpread() bool {
+	if x != nil {
+		return x.Spread
+	}
+	return false
 }
 
 // ProgramAnswer is the answer to a request with Runs. If the number of the session was answered before, the
@@ -3326,7 +3341,7 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x120\n" +
 	"\brequests\x18\x02 \x03(\v2\x14.flotilla.v1.RequestR\brequests\"D\n" +
 	"\rBatchResponse\x123\n" +
-	"\tresponses\x18\x01 \x03(\v2\x15.flotilla.v1.ResponseR\tresponses\"\xe8\x04\n" +
+	"\tresponses\x18\x01 \x03(\v2\x15.flotilla.v1.ResponseR\tresponses\"\x80\x05\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3346,7 +3361,8 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\bprograms\x18\x0e \x03(\v2\x1a.flotilla.v1.ProgramAnswerR\bprograms\x12\x14\n" +
 	"\x05times\x18\x0f \x01(\bR\x05times\x12\x16\n" +
 	"\x06moment\x18\x10 \x01(\x03R\x06moment\x12\x19\n" +
-	"\bgrace_ms\x18\x11 \x01(\rR\agraceMs\"\x8b\x01\n" +
+	"\bgrace_ms\x18\x11 \x01(\rR\agraceMs\x12\x16\n" +
+	"\x06spread\x18\x12 \x01(\bR\x06spread\"\x8b\x01\n" +
 	"\rProgramAnswer\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12.\n" +
 	"\asession\x18\x02 \x01(\v2\x14.flotilla.v1.SessionR\asession\x12\x1a\n" +

@@ -31,6 +31,7 @@ type Program struct {
 	Reads    bool     // it never changes anything
 	Slow     bool     // it may take long, so other reads must not wait for it
 	Fast     bool     // apart from scripts, it has only commands whose time does not depend on the size of a collection
+	Spread   bool     // it is refused instead of waiting for a transaction; see flotillav1.Request
 	Bytes    int
 	Owner    any // for the caller
 

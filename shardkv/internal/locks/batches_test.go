@@ -85,3 +85,23 @@ func TestLocksShareAHolder(t *testing.T) {
 		}
 	}
 }
+
+// TestJoin: a request joins a holder only if that overtakes no other one.
+func TestJoin(t *testing.T) {
+	table := NewTable()
+	a, b, c := Key{Name: "a"}, Key{Name: "b"}, Key{Name: "c"}
+	shared, other := new(Holder), new(Holder)
+	if !table.Join(shared, []Key{a}) || !table.Join(shared, []Key{a, b}) || len(shared.Keys) != 2 {
+		t.Fatalf("the holder has %v", shared.Keys)
+	}
+	if table.Join(other, []Key{c, b}) || other.Held() || len(table.HoldersOf(c)) > 0 {
+		t.Error("a key has two holders, or a refused request has left something")
+	}
+	waiting := &Waiter{Mode: Lock, Keys: []Key{a, c}, Locks: &Holder{Keys: []Key{a, c}}}
+	if o, _ := table.Enter(waiting, true); o != Waits || table.Join(shared, []Key{a}) || table.Join(shared, []Key{c}) {
+		t.Error("a request has overtaken one that waits")
+	}
+	if going := table.Release(shared); len(going) != 1 || len(table.HoldersOf(b)) > 0 {
+		t.Errorf("%d requests go on", len(going))
+	}
+}

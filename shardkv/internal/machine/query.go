@@ -26,7 +26,9 @@ func (q Query) Clone() Query {
 		for i := range ops {
 			o := &ops[i]
 			o.Key = bytes.Clone(o.Key)
-			o.Span.Start, o.Span.End, o.Span.Prefix = bytes.Clone(o.Span.Start), bytes.Clone(o.Span.End), bytes.Clone(o.Span.Prefix)
+			if o.HasSpan() {
+				o.Span.Start, o.Span.End, o.Span.Prefix = bytes.Clone(o.Span.Start), bytes.Clone(o.Span.End), bytes.Clone(o.Span.Prefix)
+			}
 		}
 	}
 	return q
@@ -40,7 +42,18 @@ func (q *Query) IsGet() bool {
 // Run answers the query from a view of the shard's copy at a group time. soonest is the
 // earliest expiry among the keys that the answer depends on, 0 if none expires.
 func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, soonest int64, err error) {
-	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, time: time, third: true}
+	return q.RunIn(view, []Copy{{shard, inc}}, time)
+}
+
+// Copy is a group's copy of a shard.
+type Copy struct {
+	Shard       shardmap.ShardID
+	Incarnation Incarnation
+}
+
+// RunIn is Run for operations in several shards. There is one copy for each operation, or one for all.
+func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answer, soonest int64, err error) {
+	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, third: true}
 	note := func(expires int64) {
 		if expires != 0 && (soonest == 0 || expires < soonest) {
 			soonest = expires
@@ -69,6 +82,9 @@ func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnati
 	}
 	size := 0
 	for i := range ops {
+		if i < len(copies) {
+			v.shard, v.inc = copies[i].Shard, copies[i].Incarnation
+		}
 		var expires int64
 		a.Results[i], expires, err = v.read(&ops[i])
 		if err != nil {

@@ -20,7 +20,8 @@ type Request struct {
 	Txn     *TxnStep         // nil unless the request is a step of a transaction
 	Program *batches.Program // nil unless the request has Redis commands
 	Read    machine.Query
-	Bytes   int // size of keys and values
+	Spread  Spread // of Read or Txn, if the request has Spread
+	Bytes   int    // size of keys and values
 }
 
 // Decode validates a request and decodes it. The result shares memory with q. An error tells
@@ -42,8 +43,13 @@ func Decode(q *flotillav1.Request, shards int) (Request, error) {
 	if n := len(q.Ops) + len(q.Otherwise) + len(q.Compares); n > limits.RequestOpsMax {
 		return Request{}, fmt.Errorf("the request has %d operations and compares: the limit is %d", n, limits.RequestOpsMax)
 	}
-	if runs(q) {
+	switch {
+	case q.Spread && len(q.Compares)+len(q.Otherwise) > 0:
+		return Request{}, fmt.Errorf("a spread request must not have compares")
+	case runs(q):
 		return decodeProgram(q, r, shards)
+	case q.Spread:
+		return decodeSpread(q, r, shards)
 	}
 	c := checker{shard: r.Shard, shards: shards}
 	compares := c.compares(q.Compares)

@@ -1,0 +1,78 @@
+package requests
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/wire"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// Spread says where the operations of a request are that has keys in several shards of a group. They are decoded in the
+// order of their shards.
+type Spread []Place
+
+// Place is the shard of an operation, and its index in the request.
+type Place struct {
+	Shard shardmap.ShardID
+	Index int32
+}
+
+// Restore puts the results of a response into the order of the request.
+func (s Spread) Restore(r *flotillav1.Response) {
+	if len(r.Results) != len(s) { // a refusal
+		return
+	}
+	var space [16]*flotillav1.Result
+	for i, result := range append(space[:0], r.Results...) {
+		r.Results[s[i].Index] = result
+	}
+}
+
+// decodeSpread validates a request with Spread, and decodes it. A write becomes a Decide without participants.
+func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error) {
+	r.Spread = make(Spread, len(q.Ops))
+	for i, op := range q.Ops {
+		key, keyed := wire.Key(op)
+		if !keyed {
+			return Request{}, errors.New("a spread request may only have operations on keys")
+		}
+		r.Spread[i] = Place{shardmap.Shard(key, shards), int32(i)}
+	}
+	slices.SortFunc(r.Spread, func(a, b Place) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), cmp.Compare(a.Index, b.Index)) })
+	c := txnChecker{checker: checker{shards: shards}}
+	ops := make([]machine.Op, len(q.Ops))
+	for i, at := range r.Spread {
+		c.shard = at.Shard
+		ops[i] = c.op(q.Ops[at.Index])
+		c.writes = c.writes || !ops[i].Reads()
+	}
+	switch {
+	case c.shard != r.Shard:
+		return Request{}, fmt.Errorf("the request names shard %d, but the highest shard of its keys is %d", r.Shard, c.shard)
+	case c.bytes > limits.RequestBytesMax:
+		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.bytes, limits.RequestBytesMax)
+	case c.writes:
+		r.Txn = &TxnStep{Command: &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment, Verdict: machine.VerdictCompared, Parts: r.Spread.parts(ops)}}
+	default:
+		r.Read.Ops = ops
+	}
+	r.Bytes = c.bytes
+	return r, c.err
+}
+
+// parts divides the operations by their shards.
+func (s Spread) parts(ops []machine.Op) []machine.TxnPart {
+	parts, from := make([]machine.TxnPart, 0, min(len(s), 64)), 0
+	for i := range s {
+		if i+1 == len(s) || s[i+1].Shard != s[i].Shard {
+			parts, from = append(parts, machine.TxnPart{Shard: s[i].Shard, Ops: ops[from : i+1]}), i+1
+		}
+	}
+	return parts
+}

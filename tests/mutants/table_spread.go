@@ -1,0 +1,56 @@
+package main
+
+// spreadMutants returns bugs in requests to several shards of a group, and in batches that clients share.
+func spreadMutants() []*mutant {
+	const routing, server = "./client/routing", "./shardkv"
+	return []*mutant{
+		{
+			name:    "spread-refusal-not-recorded",
+			breaks:  "no attempt of a refused spread request takes effect later",
+			changes: in("shardkv/spread.go", "if session.Seq == 0 {", "if true {"),
+			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
+		},
+		{
+			name:    "spread-read-ignores-locks",
+			breaks:  "a read returns no value that a decided transaction has replaced",
+			changes: in("shardkv/spread.go", "case locked || !record.State.Serves():", "case locked && false || !record.State.Serves():"),
+			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
+		},
+		{
+			name:    "spread-read-of-a-shard-that-is-gone",
+			breaks:  "at most one group serves a shard",
+			changes: in("shardkv/spread.go", "case locked || !record.State.Serves():", "case locked:"),
+			killers: by(server, "TestASpreadRequestWithAShardOfAnotherGroup"),
+		},
+		{
+			name:    "spread-results-in-the-order-of-shards",
+			breaks:  "each operation gets its own result",
+			changes: in("shardkv/spread.go", "	spread.Restore(r)\n", ""),
+			killers: by(server, "TestASpreadRequestIsOneCommand"),
+		},
+		{
+			name:    "any-refusal-counts-as-recorded",
+			breaks:  `an answer says "no effect" only if no attempt had one`,
+			changes: in("client/routing/router.go", "flotillav1.Code_INVALID && p.GetReplayed():", "flotillav1.Code_INVALID:"),
+			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
+		},
+		{
+			name:    "commands-keep-order-only-in-their-home",
+			breaks:  "a command with an unknown outcome cannot take effect after a later one on any of its keys",
+			changes: in("client/routing/router.go", "if c.Lane != nil && runs(c.Request) {", "if false {"),
+			killers: by(routing, "TestAnUnknownRequestIsClosedInAllItsShards"),
+		},
+		{
+			name:    "shared-batch-waits-for-a-lock",
+			breaks:  "a locked key delays no other key",
+			changes: in("shardkv/batches.go", "case b.shared && len(done) > 1 &&", "case false &&"),
+			killers: by(server, "TestALockDelaysNoOtherKeyOfASharedBatch"),
+		},
+		{
+			name:    "spread-request-overtakes",
+			breaks:  "commands on the same key take effect in order",
+			changes: in("resp/order.go", "return r.behind > 0 && part.group != 0", "return part.group != 0"),
+			killers: by("./resp", "TestOrder"),
+		},
+	}
+}
