@@ -32,7 +32,7 @@ var charts = []chart{
 	{file: "throughput.svg", title: "Throughput", unit: "operations a second", workloads: "put-1,put-64,put-256,get-*", bar: throughput},
 	{file: "latency.svg", title: "Latency: a bar goes from p50 to p99", unit: "milliseconds, logarithmic", workloads: "put-*,get-*",
 		log: true, bar: latency},
-	{file: "cpu.svg", title: "CPU time of all servers for an operation", unit: "microseconds", workloads: "put-64,put-256,get-*,resp-*", bar: serverCPU},
+	{file: "cpu.svg", title: "CPU time of all servers for an operation", unit: "microseconds", workloads: "put-64,put-256,get-*,resp-set,resp-get", bar: serverCPU},
 	{file: "resp.svg", title: "Throughput over the Redis protocol", unit: "operations a second", workloads: "resp-*", bar: throughput},
 }
 

@@ -32,12 +32,15 @@ var peers = []peer{
 	{name: "nats-default", does: []kind{put, get}, start: startNATS(false),
 		caveats: map[kind]string{put: "not durable", get: "leader only"},
 		note:    "as nats-sync, but with the default sync_interval: fsynced every two minutes, not before a write is acknowledged"},
-	{name: "redis", does: []kind{respSet, respGet}, start: startRedis, needs: "redis-server",
-		caveats: map[kind]string{respSet: "one node", respGet: "one node"},
+	{name: "redis", does: []kind{respSet, respGet, respOther}, start: startRedis(0), needs: "redis-server",
+		caveats: map[kind]string{respSet: "one node", respGet: "one node", respOther: "one node"},
 		note:    "1 server, appendfsync always, not replicated"},
+	{name: "redis-replicas", does: []kind{respSet}, start: startRedis(2), needs: "redis-server",
+		caveats: map[kind]string{respSet: "asynchronous"},
+		note:    "1 master and 2 replicas, all with appendfsync always; the master does not wait for the replicas"},
 	{name: "bare", does: []kind{put, get}, start: startBare, caveats: map[kind]string{put: "no database", get: "no database"},
 		note: "3 processes with gRPC streams, a log that is synced and a map, and nothing that makes them a database: what the machine allows"},
-	{name: ours, does: []kind{put, get, respSet, respGet}, start: startFlotilla,
+	{name: ours, does: []kind{put, get, respSet, respGet, respOther}, start: startFlotilla,
 		note: "3 nodes, defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
 }
 

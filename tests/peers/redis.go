@@ -1,37 +1,53 @@
 package main
 
 import (
+	"bytes"
 	"context"
-	"net"
+	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strconv"
 )
 
-// startRedis starts one server that fsyncs before it answers a write.
-func startRedis(ctx context.Context, _ options, dir string, s *system) error {
-	s.version = redisVersion()
-	at, err := freeAddresses(1)
-	if err != nil {
-		return err
-	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
-	s.resp = at[0]
-	host, port := split(s.resp)
-	if err := s.servers.start("redis-server", "--bind", host, "--port", strconv.Itoa(port), "--dir", dir,
-		"--appendonly", "yes", "--appendfsync", "always", "--save", "", "--loglevel", "warning"); err != nil {
-		return err
-	}
-	return until(ctx, "redis", func(ctx context.Context) error {
-		connection, err := new(net.Dialer).DialContext(ctx, "tcp", s.resp)
+// startRedis starts a master and its replicas. Each fsyncs before it answers a write.
+func startRedis(replicas int) func(context.Context, options, string, *system) error {
+	return func(ctx context.Context, _ options, dir string, s *system) error {
+		s.version = redisVersion()
+		at, err := freeAddresses(1 + replicas)
 		if err != nil {
 			return err
 		}
-		return connection.Close()
-	})
+		s.resp = at[0]
+		for i, addr := range at {
+			own := filepath.Join(dir, strconv.Itoa(i))
+			if err := os.MkdirAll(own, 0o755); err != nil {
+				return err
+			}
+			host, port := split(addr)
+			args := []string{"--bind", host, "--port", strconv.Itoa(port), "--dir", own, "--appendonly", "yes", "--appendfsync", "always",
+				"--save", "", "--loglevel", "warning", "--repl-diskless-sync-delay", "0"}
+			if i > 0 {
+				host, port := split(s.resp)
+				args = append(args, "--replicaof", host, strconv.Itoa(port))
+			}
+			if err := s.servers.start("redis-server", args...); err != nil {
+				return err
+			}
+		}
+		return until(ctx, "redis", func(ctx context.Context) error { return replicasOnline(ctx, s.resp, replicas) })
+	}
+}
+
+// replicasOnline returns an error unless a master answers, and has so many replicas.
+func replicasOnline(ctx context.Context, master string, want int) error {
+	host, port := split(master)
+	out, err := exec.CommandContext(ctx, "redis-cli", "-h", host, "-p", strconv.Itoa(port), "info", "replication").Output()
+	if n := bytes.Count(out, []byte("state=online")); err == nil && (n != want || !bytes.Contains(out, []byte("role:master"))) {
+		err = fmt.Errorf("%d of %d replicas are online", n, want)
+	}
+	return err
 }
 
 func redisVersion() string {

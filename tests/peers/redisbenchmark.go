@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os/exec"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -16,18 +17,19 @@ const benchmarkProgram = "redis-benchmark"
 // fillRESP writes the keys that a GET will ask for, nearly all of them.
 func fillRESP(ctx context.Context, o options, s *system) error {
 	o.requests = min(o.requests, 3*o.keys)
-	_, err := benchmarkCommand(ctx, o, s, respSet).Output()
+	_, err := benchmarkCommand(ctx, o, s, workload{kind: respSet}).Output()
 	return explainExit(err)
 }
 
-// measureRESP runs redis-benchmark for one command. SET and GET each have a run,
-// so that the costs of one are not those of the other.
+// measureRESP runs redis-benchmark for one command. Each has a run,
+// so that the costs of one are not those of another.
 func measureRESP(ctx context.Context, o options, s *system, w workload, _ float64) (numbers, error) {
 	before, err := s.servers.spent()
 	if err != nil {
 		return numbers{}, err
 	}
-	cmd := benchmarkCommand(ctx, o, s, w.kind)
+	o.requests = max(1, o.requests/max(1, w.fewer))
+	cmd := benchmarkCommand(ctx, o, s, w)
 	begin := time.Now()
 	out, err := cmd.Output()
 	took := time.Since(begin)
@@ -48,14 +50,20 @@ func measureRESP(ctx context.Context, o options, s *system, w workload, _ float6
 	return n, nil
 }
 
-func benchmarkCommand(ctx context.Context, o options, s *system, k kind) *exec.Cmd {
-	test := "set"
-	if k == respGet {
-		test = "get"
-	}
+func benchmarkCommand(ctx context.Context, o options, s *system, w workload) *exec.Cmd {
 	host, port := split(s.resp)
-	return exec.CommandContext(ctx, benchmarkProgram, "-h", host, "-p", strconv.Itoa(port), "-c", "64", "-P", "16",
-		"-d", strconv.Itoa(o.valueSize), "-r", strconv.Itoa(o.keys), "-n", strconv.Itoa(o.requests), "-t", test, "--csv")
+	args := []string{"-h", host, "-p", strconv.Itoa(port), "-c", "64", "-P", "16",
+		"-d", strconv.Itoa(o.valueSize), "-r", strconv.Itoa(o.keys), "-n", strconv.Itoa(o.requests), "--csv"}
+	switch w.kind {
+	case respSet:
+		args = append(args, "-t", "set")
+	case respGet:
+		args = append(args, "-t", "get")
+	default:
+		words := strings.NewReplacer("KEYS", "KEYS", "KEY", "__rand_int__", "VALUE", strings.Repeat("v", o.valueSize))
+		args = append(args, strings.Fields(words.Replace(w.command))...)
+	}
+	return exec.CommandContext(ctx, benchmarkProgram, args...)
 }
 
 // explainExit adds what a program said to that it failed.

@@ -15,6 +15,7 @@ const (
 	get                 // the same, linearizable
 	respSet             // by redis-benchmark
 	respGet
+	respOther // a command of its own
 )
 
 // workload is what is measured.
@@ -27,10 +28,13 @@ type workload struct {
 	// this round, and counts latencies from when a request was due.
 	paced bool
 	needs string // a program that must be installed
+	// command has the words of a respOther. KEY stands for a random number of the key space, and VALUE for a value.
+	command string
+	fewer   int // it sends the usual number of requests divided by this, if that is not 0
 }
 
 // overRESP says that redis-benchmark sends the requests.
-func (w workload) overRESP() bool { return w.kind == respSet || w.kind == respGet }
+func (w workload) overRESP() bool { return w.kind >= respSet }
 
 // basis is the workload that the paced ones need.
 const basis = "put-256"
@@ -44,6 +48,21 @@ var workloads = []workload{
 	{name: "get-256", title: "linearizable get, 256 callers", kind: get, callers: 256},
 	{name: "resp-set", title: "Redis protocol: SET, 64 connections x 16", kind: respSet, needs: benchmarkProgram},
 	{name: "resp-get", title: "Redis protocol: GET, 64 connections x 16", kind: respGet, needs: benchmarkProgram},
+	other("HSET h:KEY field VALUE", 4),
+	other("LPUSH l:KEY VALUE", 4),
+	other("RPOP l:KEY", 4),
+	other("SADD s:KEY KEY", 4),
+	other("ZADD z:KEY KEY KEY", 4),
+	other("XADD x:KEY * field VALUE", 4),
+	other("EVAL return(redis.call('incr',KEYS[1])) 1 e:KEY", 4),
+	other("MSET"+strings.Repeat(" m:KEY VALUE", 10), 40),
+}
+
+// other is the workload of a Redis command.
+func other(command string, fewer int) workload {
+	name, _, _ := strings.Cut(command, " ")
+	return workload{name: "resp-" + strings.ToLower(name), title: "Redis protocol: " + name + ", 64 connections x 16", kind: respOther,
+		needs: benchmarkProgram, command: command, fewer: fewer}
 }
 
 // pick is those of all whose name matches one of the patterns, which have commas
