@@ -714,3 +714,17 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 		})
 	}
 }
+
+// TestALargeTransactionPreparesOneGroupAtATime: the other groups go on serving meanwhile.
+func TestALargeTransactionPreparesOneGroupAtATime(t *testing.T) {
+	for bytes, want := range map[int]int{1 << 20: 2, 64 << 20: 1} {
+		b := wideBench(t)
+		b.hear(3)
+		b.do(func() {
+			b.r.Submit(b.now, &Call{Request: puts(0, 1, 3), Deadline: b.now.Add(time.Minute), Bytes: bytes})
+		})
+		if len(b.sends) != want {
+			t.Errorf("%d bytes: %d groups prepare at once, want %d", bytes, len(b.sends), want)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -129,6 +130,7 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 		return
 	}
 	c.state = stateStepping
+	t.ordered = t.ordered || c.Bytes > len(t.parties)*limits.PieceBytes // large parts would keep all groups busy at once
 	r.timers.set(c, c.Deadline)
 	switch t.method {
 	case methodCommit:
