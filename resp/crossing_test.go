@@ -378,7 +378,7 @@ func TestLargeTransactions(t *testing.T) {
 	for range 22 { // 66 MiB
 		read = append(read, []string{"GET", "big"})
 	}
-	exec("-"+errUnknownOutcome, read...)
+	exec("*24\r\n+OK\r\n:1\r\n", read...)
 }
 
 // TestNoFaultHidesAnEffect: if a part of a command has taken effect, no error says that it had none.
@@ -392,7 +392,7 @@ func TestNoFaultHidesAnEffect(t *testing.T) {
 			t.Errorf("%q becomes %q", fault, got)
 		}
 	}
-	// The values that a write returns are known only after it.
+	// The values that a write returns may exist nowhere else, so the client gets them however large they are.
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
 	big, exists := strings.Repeat("v", 4<<20), []string{"EXISTS"}
@@ -404,6 +404,8 @@ func TestNoFaultHidesAnEffect(t *testing.T) {
 	for _, key := range exists[1:] {
 		c.expect("+QUEUED\r\n", "GETDEL", key)
 	}
-	c.expect("-"+unknownOutcome("the reply would be larger than 64 MiB")+"\r\n", "EXEC")
+	if got := c.do("EXEC"); strings.Count(got, big) != len(exists)-1 {
+		t.Errorf("EXEC: %.100q", got)
+	}
 	c.expect(":0\r\n", exists...)
 }

@@ -698,3 +698,25 @@ func TestTooManyArguments(t *testing.T) {
 		}
 	}
 }
+
+// TestCloseRunsAllOfAPipelineThatHasArrived: even if the time for reading ends during the pause behind it.
+func TestCloseRunsAllOfAPipelineThatHasArrived(t *testing.T) {
+	const n = 20_000
+	m := newModel(8, 2)
+	t.Cleanup(m.close)
+	s := start(t, m, nil)
+	s.quietTime, s.finishTime = time.Second, 1900*time.Millisecond
+	c := dial(t, s.Addr().String())
+	c.expect("+PONG\r\n", "PING")
+	closed := make(chan error, 1)
+	go func() { closed <- s.Close(context.Background()) }()
+	eventually(t, "closing has begun", s.closing.Load)
+	c.send(strings.Repeat(array("INCR", "n"), n))
+	if replies := strings.Count(c.rest(), "\n"); replies != n && replies != 0 { // none on a very busy machine
+		t.Errorf("%d of %d replies", replies, n)
+	}
+	c.nc.Close()
+	if err := <-closed; err != nil {
+		t.Error(err)
+	}
+}

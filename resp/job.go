@@ -256,14 +256,14 @@ func (j *job) add(p part) {
 	}
 }
 
-// maySpread reports whether a part may share a request with those of other shards. A command that changes a collection and
-// may take long does not, because other clients would wait for all keys of the request.
+// maySpread reports whether a part may share a request with those of other shards. Scripts do not, nor do writes that may take
+// long, because other clients would wait for all keys of the request.
 func (j *job) maySpread(p *part) bool {
 	if len(p.also) > 0 || p.compares != nil {
 		return false
 	}
 	run := p.op.GetRun()
-	return run == nil || len(run.Keys) > 0 && (!p.write || p.source > 0 || j.cmd.Has("fast"))
+	return run == nil || len(run.Keys) > 0 && j.cmd.Group != "scripting" && (!p.write || j.cmd.Has("fast"))
 }
 
 // execute collects the operations of a transaction in one request.

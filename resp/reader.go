@@ -51,20 +51,25 @@ func (c *conn) readOnce() bool {
 		c.pipe.acceptAgain()
 	}
 	ends := c.server.closing.Load() && c.readPipeline()
-	more, last, commands := c.runReceived()
+	if !ends && c.cutOff() {
+		return false
+	}
+	more, last, commands := c.runReceived(ends)
 	c.pipe.flush()
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
 		c.note(last)
 	}
 	if ends && !c.input.parser.Unfinished() {
+		c.quits = c.quits || commands > 0 || c.pipe.busy() // a client that does not wait for its replies may send more
 		return false
 	}
 	return more && (err == nil || c.mayIdle(err))
 }
 
-// runReceived runs the commands received so far. more is false if the connection should end.
-func (c *conn) runReceived() (more bool, last *command, commands int64) {
+// runReceived runs the commands received so far. whole means that they are a pipeline of which a closing server must not
+// run only a part. more is false if the connection should end.
+func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64) {
 	for {
 		args, err := c.input.parser.Next()
 		if err != nil {
@@ -79,7 +84,7 @@ func (c *conn) runReceived() (more bool, last *command, commands int64) {
 		if at, another := c.input.nextPiece(); another {
 			c.pipe.flush()
 			c.pipe.arrival.reached = time.Now()
-			if c.cutOff() {
+			if !whole && c.cutOff() {
 				return false, last, commands - 1 // as if it had not been read
 			}
 			if at.After(c.pipe.arrival.received) { // a blocking command may have set it to a later time

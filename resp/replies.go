@@ -11,7 +11,8 @@ const (
 	freeKept      = 64  // slots and queues kept for reuse
 	writeSlotsMax = 256 // replies that the writer takes at once
 
-	// A larger reply with several values, for example to MGET, becomes an error.
+	// A larger reply with several values, for example to MGET, becomes an error. That of a write does not, because it may
+	// have taken the values out. Its group has limited it before it took effect.
 	replyBytesMax    = 64 << 20
 	errReplyTooLarge = unsupported + "the reply would be larger than 64 MiB; ask for fewer keys at a time"
 
@@ -77,7 +78,7 @@ func (r *replies) valueRead(s *slot, n, guessed int) {
 	r.estimate(n)
 	several := s.values > 0
 	s.values += n
-	if several && s.values > replyBytesMax && s.fault == "" {
+	if several && !s.applied && s.values > replyBytesMax && s.fault == "" {
 		s.fault = errReplyTooLarge
 		s.reply = reply.Reply{}
 	}

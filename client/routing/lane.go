@@ -84,10 +84,10 @@ func (r *Router) nextAll(now time.Time, c *Call) {
 	}
 }
 
-// leave removes a call that has ended from its queues, and starts the next ones. If it may still take effect, the queues of
-// the shards in its own group close its number before the next request.
+// leave removes a call that has ended from its queues, and starts the next ones. If it may still take effect, the queues
+// close its number before the next request.
 //
-// A transaction's keys in other groups were locked before the Decide was sent. They stay locked until it has taken effect
+// For a transaction only those of its home do. Its keys in other groups were locked before the Decide was sent. They stay locked until it has taken effect
 // or never will, and whoever needs them waits there. So a home that is lost does not hold up the lane's other requests to
 // groups that work.
 func (r *Router) leave(now time.Time, c *Call, f *Failure) {
@@ -102,7 +102,7 @@ func (r *Router) leave(now time.Time, c *Call, f *Failure) {
 		q.running = nil
 		switch {
 		case f != nil && f.Possible && c.numbered:
-			if r.inOwnGroup(c, i) {
+			if c.txn == nil || c.txn.atHome(i) {
 				q.unresolved = &c.number
 			}
 		case c.kind == kindOutcome && c.internal && closed(f):
@@ -111,17 +111,6 @@ func (r *Router) leave(now time.Time, c *Call, f *Failure) {
 		}
 	}
 	r.nextAll(now, c)
-}
-
-// inOwnGroup reports whether a place of a call is in the group that numbers it.
-func (r *Router) inOwnGroup(c *Call, place int) bool {
-	switch {
-	case c.txn != nil:
-		return c.txn.atHome(place)
-	case len(c.places) == 1 || c.Request.GetSpread():
-		return true
-	}
-	return r.routes.owner(c.places[place]) == r.routes.owner(c.shard)
 }
 
 // closed reports whether a request to close a number did so. An expired session has

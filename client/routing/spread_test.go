@@ -5,6 +5,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -71,12 +72,12 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 
 // TestAnUnknownRequestIsClosedInAllItsShards: it must not take effect after a later one on any of its keys.
 func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
-	for _, q := range []*flotillav1.Request{spread(puts(1, 3)), spread(commands(1, 3)), commands(3, 1)} {
+	for _, q := range []*flotillav1.Request{spread(puts(1, 3)), spread(commands(1, 3)), commands(3, 1), commands(0, 3)} {
 		b := spreadBench(t)
 		lane := new(Lane)
 		c := b.submitIn(lane, q)
-		number := b.sent(2).Session
-		b.submitIn(lane, put(1))
+		number, other := b.sent(2).Session, c.places[0]
+		b.submitIn(lane, put(other))
 		b.quiet()
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 		b.fails(ReasonCancelled, true)
@@ -85,7 +86,7 @@ func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 			t.Fatalf("sent %v, want a question about %v", closing, number)
 		}
 		b.answer(closing, flotillav1.Code_OK)
-		b.answer(b.sent(2), flotillav1.Code_OK)
+		b.answer(b.sent(raft.NodeID(1+other%2)), flotillav1.Code_OK)
 		b.succeeds()
 	}
 }

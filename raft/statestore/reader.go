@@ -1,8 +1,8 @@
 package statestore
 
 // Reader reads many single keys of a replica, at a third of the cost of Replica.Get. Each value is at least as new as the
-// first call of Get, and as those before it. Only one goroutine may use a Reader at a time. It must be closed soon,
-// because it keeps memory and files in use.
+// first call of Get, and as those before it. Only one goroutine may use a Reader at a time. Like a View, it keeps memory and
+// files in use until it is closed.
 type Reader struct {
 	replica *Replica
 	gets    int

@@ -766,10 +766,11 @@ type Request struct {
 	// The ops have keys in several shards of one group, and `shard` is the highest of these. They take effect together,
 	// at the cost of one request. There are no compares, scans or clears.
 	//
-	// Such a request is for callers that only want to save messages, and can send the ops one by one instead. It never
-	// becomes a transaction of the client, and waits for no lock of one: if a key is locked or a shard has moved,
-	// the answer is INVALID. For a write that refusal is recorded, and `replayed` is set, because no attempt will
-	// ever have an effect. It needs feature level 3.
+	// Such a request is for callers that only want to save messages, and can send the ops one by one instead. The answer
+	// is INVALID if a transaction has locked a key, or if the group serves `shard` but not all others. For a write that
+	// refusal is recorded, and `replayed` is set, because no attempt will ever have an effect. Redis commands whose keys
+	// have moved apart run as on any keys of several groups. The answer to an Outcome has the results of other ops in the
+	// order of their shards. It needs feature level 3.
 	Spread        bool `protobuf:"varint,18,opt,name=spread,proto3" json:"spread,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
