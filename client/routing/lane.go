@@ -87,9 +87,9 @@ func (r *Router) nextAll(now time.Time, c *Call) {
 // leave removes a call that has ended from its queues, and starts the next ones. If it may still take effect, the queues
 // close its number before the next request.
 //
-// For a transaction only those of its home do. Its keys in other groups were locked before the Decide was sent. They stay locked until it has taken effect
-// or never will, and whoever needs them waits there. So a home that is lost does not hold up the lane's other requests to
-// groups that work.
+// For a transaction only those of its home do. Its keys in other groups were locked before the Decide was sent. They stay
+// locked until it has taken effect or never will, and whoever needs them waits there. So a home that is lost does not hold
+// up the lane's other requests to groups that work.
 func (r *Router) leave(now time.Time, c *Call, f *Failure) {
 	if r.closing {
 		return

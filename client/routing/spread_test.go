@@ -72,12 +72,15 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 
 // TestAnUnknownRequestIsClosedInAllItsShards: it must not take effect after a later one on any of its keys.
 func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
-	for _, q := range []*flotillav1.Request{spread(puts(1, 3)), spread(commands(1, 3)), commands(3, 1), commands(0, 3)} {
+	for _, tt := range []struct {
+		request *flotillav1.Request
+		other   shardmap.ShardID // its shard besides 3
+	}{{spread(puts(1, 3)), 1}, {spread(commands(1, 3)), 1}, {commands(3, 1), 1}, {commands(0, 3), 0}} {
 		b := spreadBench(t)
 		lane := new(Lane)
-		c := b.submitIn(lane, q)
-		number, other := b.sent(2).Session, c.places[0]
-		b.submitIn(lane, put(other))
+		c := b.submitIn(lane, tt.request)
+		number := b.sent(2).Session
+		b.submitIn(lane, put(tt.other))
 		b.quiet()
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 		b.fails(ReasonCancelled, true)
@@ -86,7 +89,7 @@ func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 			t.Fatalf("sent %v, want a question about %v", closing, number)
 		}
 		b.answer(closing, flotillav1.Code_OK)
-		b.answer(b.sent(raft.NodeID(1+other%2)), flotillav1.Code_OK)
+		b.answer(b.sent(raft.NodeID(1+tt.other%2)), flotillav1.Code_OK)
 		b.succeeds()
 	}
 }
