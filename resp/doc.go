@@ -41,8 +41,8 @@
 //
 // Each connection has two goroutines, a reader and a writer. The reader parses all commands of one read. For each it adds
 // a slot to the replies, and passes the command's operations to the order. The order decides which operations travel in
-// one request. A connection has one request in flight per shard, and operations that arrive meanwhile are merged into the
-// next one.
+// one request: those of one read that go to the same group. A connection has one request in flight per shard, and
+// operations that arrive meanwhile are merged into the next one.
 //
 // All requests of a connection go through one [Lane], so commands on the same key, or on keys with a common {tag}, take
 // effect in order, even if some are retried. If the outcome of a command is unknown, it can no longer take effect after a

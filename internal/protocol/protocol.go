@@ -16,7 +16,7 @@ const (
 	//   - backups
 	//   - clocks that may be wrong: the time of a group can step back, and no session ends by it
 	Level2 = 2
-	// Level3 brings requests and strings that are too large for one log entry.
+	// Level3 brings requests and strings that are too large for one log entry, and spread requests.
 	Level3 = 3
 )
 
