@@ -73,7 +73,7 @@ var arrows = map[string][]string{
 	"shardkv/rebuild":               {"internal/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},
 	"shardkv/internal/batches":      {"api/flotilla/v1", "internal/keyname", "internal/limits", "internal/protocol", "internal/redis/commands", "internal/redis/keyspace", "internal/redis/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine"},
 	"shardkv/internal/locks":        {"shardctrler/shardmap", "shardkv/internal/machine"},
-	"shardkv/internal/requests":     {"api/flotilla/v1", "internal/keyname", "internal/limits", "internal/protocol", "internal/redis/commands", "shardctrler/shardmap", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/wireform"},
+	"shardkv/internal/requests":     {"api/flotilla/v1", "internal/keyname", "internal/limits", "internal/protocol", "internal/redis/commands", "internal/wire", "shardctrler/shardmap", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/machine":      {"internal/limits", "internal/keyname", "internal/largestring", "shardctrler/shardmap", "raft/statestore", "raft", "internal/protocol"},
 	"shardkv/internal/moves":        {"api/flotilla/v1", "internal/protocol", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/watches":      {"api/flotilla/v1", "internal/limits", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine"},
