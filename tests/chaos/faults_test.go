@@ -4,6 +4,7 @@ package chaos
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -45,7 +46,7 @@ var scenarios = []struct {
 	{"restart-all", func(r *runner) { r.play("restart-all", 0) }},
 	{"stalled-peer", stalledPeer},
 	{"fsync-error", func(r *runner) { r.diskFails("input/output error", func(s *chaos.Settings) { s.SyncFails = true }) }},
-	{"disk-full", func(r *runner) { r.play("disk-full", 0) }},
+	{"disk-full", diskFull},
 	{"slow-disk", slowDisk},
 	{"half-open", halfOpen},
 }
@@ -471,6 +472,24 @@ func (r *runner) diskFails(says string, fail func(*chaos.Settings)) {
 	r.serves(serveWithin)
 	r.must(r.mend(processes, r.order(victim)))
 	r.recovered(time.Now(), "a disk that failed")
+}
+
+// diskFull: the others keep serving. The node takes its disk for full for some
+// seconds after there is room again, and the scenario lasts until that is over.
+// Otherwise the next one would have two impaired nodes.
+func diskFull(r *runner) {
+	victim := r.leader(0)
+	r.during(fault{kind: kindNamed("disk-full"), order: r.order(victim)}, func() { r.wait(2 * time.Second) })
+	n := r.cluster.nodes[victim]
+	if r.must(eventually(recoverWithin, func() error {
+		out, err := r.cluster.flotilla(10*time.Second, "status", "-o", "json", "--server", n.grpc())
+		if err == nil && bytes.Contains(out, []byte("the disk is full")) {
+			return fmt.Errorf("%s still takes its disk for full", n.name)
+		}
+		return err
+	})) {
+		r.note("has room", n.name, "")
+	}
 }
 
 // slowDisk: syncs take half a second on the node with the most leaderships.
