@@ -79,7 +79,7 @@ func (l *library) try(t *testing.T, servers []string) {
 
 // run runs a program beside the libraries and returns what it printed.
 func run(t *testing.T, program, servers []string) (string, error) {
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+*largeScale)*time.Minute)
 	defer cancel()
 	out, err := command(ctx, program, servers).CombinedOutput()
 	return string(out), err
