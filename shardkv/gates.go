@@ -48,7 +48,8 @@ func (v *movesView) isArriving(shard shardmap.ShardID) bool {
 }
 
 // shardToWaitFor is the shard for whose move the request may have to wait: its own one, a shard of its
-// parts that is moving here, or one of a spread request that is moving away.
+// parts that is moving here, or one of a spread request that is moving away. A spread request is refused if another
+// shard than its own is moving here: the client would take the answer of notYetServed for one about its own.
 func shardToWaitFor(r *requests.Request, moves *movesView, shards int) shardmap.ShardID {
 	var named []shardmap.ShardID
 	switch {
@@ -61,12 +62,12 @@ func shardToWaitFor(r *requests.Request, moves *movesView, shards int) shardmap.
 			named = append(named, shardmap.Shard(key, shards))
 		}
 	}
-	wait := r.Shard
+	wait, spread := r.Shard, r.Spread != nil || r.Program != nil
 	for _, shard := range named {
-		if _, importing := moves.Importing(shard); importing {
+		if _, importing := moves.Importing(shard); importing && (!spread || shard == r.Shard) {
 			return shard
 		}
-		if _, exporting := moves.Exporting(shard); exporting && (r.Spread != nil || r.Program != nil) {
+		if _, exporting := moves.Exporting(shard); exporting && spread {
 			wait = shard // it may be slowed down
 		}
 	}

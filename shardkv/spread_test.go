@@ -112,6 +112,21 @@ func TestASpreadRequestWithAShardOfAnotherGroup(t *testing.T) {
 	})
 }
 
+// TestASpreadRequestWithAShardThatDoesNotArrive: the answer must not say that the request's own shard is elsewhere.
+func TestASpreadRequestWithAShardThatDoesNotArrive(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
+		w.begin(w.home, rigGroup, 0, 1, 1)
+		w.want(w.do(w.spread(3, wirePut(keyIn(0), "v"), wirePut(keyIn(3), "v"))), flotillav1.Code_INVALID)
+		if got := w.value(0) + w.value(3); got != "" {
+			t.Errorf("the keys have %q", got)
+		}
+		if r := w.do(w.spread(3, wireRun("rpush", string(keyIn(0)), "x"), wireRun("rpush", string(keyIn(3)), "x"))); r.Code == flotillav1.Code_MOVED {
+			t.Errorf("commands get %v", r)
+		}
+	})
+}
+
 // together sends requests in one message, and returns the replies that arrive without a wait.
 func (w *pair) together(requests ...*flotillav1.Request) map[uint64]int64 {
 	answers := make(chan *flotillav1.Response, len(requests))

@@ -126,7 +126,11 @@ func (r *routes) owner(shard shardmap.ShardID) raft.GroupID {
 // is the owner as far as is known; otherwise the request took an old route. moved
 // reports whether the shard's route now leads to another group than from.
 func (r *routes) moved(shard shardmap.ShardID, from, to raft.GroupID) bool {
-	if r.owner(shard) == from && to != 0 && to != from {
+	switch {
+	case r.owner(shard) != from || to == from:
+	case to == 0: // the group knows nothing of the shard, and no map may ever correct a wrong hint
+		r.dropHint(shard)
+	default:
 		r.hints[shard] = moveHint{base: r.owners[shard].Generation, to: to}
 	}
 	return r.owner(shard) != from

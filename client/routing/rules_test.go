@@ -396,6 +396,16 @@ func TestMovedToAGroupThatDoesNotAnswer(t *testing.T) {
 	t.Fatal("the owner that the map has is not asked again")
 }
 
+// TestMovedToAGroupThatKnowsNothing: the hint was wrong, and there will be no newer map.
+func TestMovedToAGroupThatKnowsNothing(t *testing.T) {
+	b := newBench(t)
+	b.submit(put(0))
+	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(3))
+	b.answer(b.sent(2), flotillav1.Code_MOVED)
+	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.succeeds()
+}
+
 func TestTheHigherGenerationWinsOverANewerMap(t *testing.T) {
 	b := newBench(t)
 	ahead := testMap(20)

@@ -47,6 +47,18 @@ func spreadMutants() []*mutant {
 			killers: by(server, "TestALockDelaysNoOtherKeyOfASharedBatch"),
 		},
 		{
+			name:    "spread-request-waits-for-another-shard",
+			breaks:  "a client learns no wrong owner of a shard",
+			changes: in("shardkv/gates.go", "importing && (!spread || shard == r.Shard) {", "importing {"),
+			killers: by(server, "TestASpreadRequestWithAShardThatDoesNotArrive"),
+		},
+		{
+			name:    "wrong-owner-is-asked-for-ever",
+			breaks:  "a client finds a shard that is served",
+			changes: in("client/routing/routes.go", "case to == 0: //", "case to == 0 && false: //"),
+			killers: by(routing, "TestMovedToAGroupThatKnowsNothing"),
+		},
+		{
 			name:    "spread-request-overtakes",
 			breaks:  "commands on the same key take effect in order",
 			changes: in("resp/order.go", "return r.behind > 0 && part.group != 0", "return part.group != 0"),
