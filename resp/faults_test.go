@@ -706,13 +706,16 @@ func TestCloseRunsAllOfAPipelineThatHasArrived(t *testing.T) {
 	t.Cleanup(m.close)
 	s := start(t, m, nil)
 	s.quietTime, s.finishTime = time.Second, 1900*time.Millisecond
+	began := time.Now()
 	c := dial(t, s.Addr().String())
 	c.expect("+PONG\r\n", "PING")
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(context.Background()) }()
 	eventually(t, "closing has begun", s.closing.Load)
 	c.send(strings.Repeat(array("INCR", "n"), n))
-	if replies := strings.Count(c.rest(), "\n"); replies != n && replies != 0 { // none on a very busy machine
+	replies := strings.Count(c.rest(), "\n")
+	late := replies == 0 && time.Since(began) >= s.quietTime // on a very busy machine the server saw a pause first
+	if replies != n && !late {
 		t.Errorf("%d of %d replies", replies, n)
 	}
 	c.nc.Close()

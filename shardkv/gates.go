@@ -48,8 +48,8 @@ func (v *movesView) isArriving(shard shardmap.ShardID) bool {
 }
 
 // shardToWaitFor is the shard for whose move the request may have to wait: its own one, a shard of its
-// parts that is moving here, or one of a spread request that is moving away. A spread request is refused if another
-// shard than its own is moving here: the client would take the answer of notYetServed for one about its own.
+// parts that is moving here, or one of a spread request that is moving away. A spread request waits for no other
+// shard to arrive than its own, because the client would take the answer of notYetServed to be about that one.
 func shardToWaitFor(r *requests.Request, moves *movesView, shards int) shardmap.ShardID {
 	var named []shardmap.ShardID
 	switch {

@@ -20,7 +20,8 @@
 //     means that no attempt had an effect.
 //   - A session's `lowest` never passes the number of a call whose caller still waits.
 //   - If two maps disagree about a shard's owner, the higher generation wins, whichever
-//     arrives first. A "moved" answer counts until a map has a newer owner.
+//     arrives first. A "moved" answer counts until a map has a newer owner, or until the
+//     group that it names knows nothing of the shard.
 //   - A call that may still succeed is retried until its deadline. Waits between attempts
 //     grow to 100 ms. Waits after "busy" do not lengthen those after failures.
 //   - Requests of one Lane to the same shard take effect in order. The lane has one
