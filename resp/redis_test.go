@@ -1,52 +1,17 @@
 package resp
 
 import (
-	"context"
 	"fmt"
-	"net"
-	"os/exec"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
 // startRedis runs a real redis-server on a free port, or skips the test.
 func startRedis(t *testing.T) string {
 	t.Helper()
-	path, err := exec.LookPath("redis-server")
-	if err != nil {
-		t.Skip("redis-server is not installed: replies are not compared with it")
-	}
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := free.Addr().String()
-	port := strconv.Itoa(free.Addr().(*net.TCPAddr).Port)
-	free.Close()
-	ctx, cancel := context.WithCancel(context.Background())
-	cmd := exec.CommandContext(ctx, path, "--port", port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no",
-		"--daemonize", "no", "--dir", t.TempDir(), "--databases", "16")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		cancel()
-		cmd.Wait()
-	})
-	eventually(t, "redis-server answers", func() bool {
-		nc, err := net.Dial("tcp", addr)
-		if err != nil {
-			return false
-		}
-		defer nc.Close()
-		nc.SetDeadline(time.Now().Add(time.Second))
-		nc.Write([]byte("PING\r\n"))
-		n, _ := nc.Read(make([]byte, 16))
-		return n == len("+PONG\r\n")
-	})
-	return addr
+	return redistest.Start(t).Addr
 }
 
 // sameAsRedis are scripts whose every reply must be Redis' own, byte for byte.

@@ -4,12 +4,14 @@ package redistest
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,6 +21,7 @@ import (
 // Server is a redis-server that the test has started, with one connection to it.
 type Server struct {
 	Addr string
+	log  string // path
 	nc   net.Conn
 	in   *bufio.Reader
 }
@@ -30,34 +33,68 @@ func Start(t testing.TB, options ...string) *Server {
 	if err != nil {
 		t.Skip("redis-server is not installed: replies are not compared with it")
 	}
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := &Server{Addr: free.Addr().String()}
-	free.Close()
-	_, port, _ := net.SplitHostPort(s.Addr)
-	ctx, cancel := context.WithCancel(context.Background())
-	cmd := exec.CommandContext(ctx, path, append([]string{"--port", port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no",
-		"--daemonize", "no", "--dir", t.TempDir()}, options...)...)
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		cancel()
-		cmd.Wait()
-	})
-	for begun := time.Now(); s.nc == nil; {
-		s.nc, err = net.Dial("tcp", s.Addr)
-		if err != nil && time.Since(begun) > 20*time.Second {
-			t.Fatalf("redis-server does not answer: %v", err)
-		} else if err != nil {
-			time.Sleep(10 * time.Millisecond)
+	s := new(Server)
+	for try := 1; !s.launch(t, path, options); try++ {
+		if try == launchTries {
+			t.Fatalf("redis-server does not start:\n%s", s.printed())
 		}
+	}
+	if s.nc, err = net.Dial("tcp", s.Addr); err != nil {
+		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.nc.Close() })
 	s.in = bufio.NewReader(s.nc)
 	return s
+}
+
+// launchTries is how many ports Start tries.
+const launchTries = 5
+
+// launch starts the process and waits until it says that it listens. It returns false if the process ends instead.
+//
+// Tests of other packages run at the same time, and one may take the port first. So a connection that succeeds proves
+// nothing: it may lead to the server of that test, which ends with it.
+func (s *Server) launch(t testing.TB, path string, options []string) bool {
+	t.Helper()
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Addr = free.Addr().String()
+	free.Close()
+	_, port, _ := net.SplitHostPort(s.Addr)
+	dir := t.TempDir()
+	s.log = filepath.Join(dir, "log")
+	cmd := exec.Command(path, append([]string{"--port", port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no",
+		"--daemonize", "no", "--dir", dir, "--logfile", s.log}, options...)...)
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan struct{})
+	go func() {
+		cmd.Wait()
+		close(ended)
+	}()
+	t.Cleanup(func() {
+		cmd.Process.Kill()
+		<-ended
+	})
+	for late := time.After(20 * time.Second); !strings.Contains(s.printed(), "Ready to accept connections"); {
+		select {
+		case <-ended:
+			return false
+		case <-late:
+			t.Fatalf("redis-server does not get ready:\n%s", s.printed())
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+	return true
+}
+
+// printed returns the log of the server.
+func (s *Server) printed() string {
+	log, _ := os.ReadFile(s.log) // it may not exist yet
+	return string(log)
 }
 
 // Do sends a command and returns the reply as it came, line ends included.
@@ -73,7 +110,7 @@ func (s *Server) Do(t testing.TB, args ...string) string {
 	}
 	r, err := s.read(nil)
 	if err != nil {
-		t.Fatalf("%q: %v", args, err)
+		t.Fatalf("%q: %v\nredis-server has logged:\n%s", args, err, s.printed())
 	}
 	return string(r)
 }
