@@ -60,8 +60,13 @@ func (l *Lane) SkipVersions() *Lane {
 	return l
 }
 
-// Submit is like Client.Submit, but keeps the order of the lane. It must not be called
-// concurrently on one lane.
+// SetSerial says that the caller keeps the order itself: it submits a request when those that must
+// come first have ended. Requests that are in progress together then have no order, which saves time. The
+// lane still makes sure that a write with an unknown outcome has no effect after a later request. Call
+// SetSerial before the first Submit.
+func (l *Lane) SetSerial() { l.lane.Serial = true }
+
+// Submit is like Client.Submit, but keeps the order of the lane. Concurrent calls have no order.
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	l.client.submit(request, l, done)
 }

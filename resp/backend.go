@@ -33,6 +33,10 @@ type Lane interface {
 	Submit(req *flotillav1.Request, done func(*flotillav1.Response, error))
 }
 
+// serialLane is a Lane that can be told that it gets a request only when those that must come first are answered.
+// So it need not order them once more.
+type serialLane interface{ SetSerial() }
+
 // Info describes the node for the command INFO. -1 means that a number is not known.
 type Info struct {
 	ClusterID string

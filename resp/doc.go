@@ -44,8 +44,8 @@
 // one request: those of one read that go to the same group. A connection has one request in flight per shard, and
 // operations that arrive meanwhile are merged into the next one.
 //
-// All requests of a connection go through one [Lane], so commands on the same key, or on keys with a common {tag}, take
-// effect in order, even if some are retried. If the outcome of a command is unknown, it can no longer take effect after a
+// So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
+// connection's [Lane] neither orders nor merges them again. It sees to it that a command whose outcome is unknown cannot take effect after a
 // later one has. Other commands have no order, except that those that notify or wake other clients wait for earlier writes;
 // see news.go.
 //

@@ -51,6 +51,9 @@ const (
 )
 
 func newPipe(lane Lane, c *cluster, pool *pool, timeout time.Duration) *pipe {
+	if l, is := lane.(serialLane); is {
+		l.SetSerial() // order sees to that
+	}
 	p := &pipe{
 		lane:    lane,
 		cluster: c,

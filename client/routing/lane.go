@@ -18,6 +18,11 @@ import (
 // request. If the write was a transaction, this is so in the shards of its home. In the
 // others, the order then holds for the keys that it has locked.
 type Lane struct {
+	// Serial says that the caller keeps the order itself: it submits a call when those that must
+	// come first have ended. The lane then only closes numbers, and a call passes no queue
+	// unless one has to be closed.
+	Serial bool
+
 	queues map[shardmap.ShardID]*laneQueue
 }
 
@@ -25,10 +30,9 @@ type Lane struct {
 type laneQueue struct {
 	running *Call
 	waiting []*Call
-	// unresolved is the number of a write that may still take effect although its
-	// caller has given up; nil if there is none. It must be closed before the next
-	// call runs.
-	unresolved *number
+	// unresolved are the numbers of writes that may still take effect although their
+	// caller has given up. They must be closed before the next call runs.
+	unresolved []*number
 }
 
 // closingTimeout bounds one request that closes a number. If it fails and calls are
@@ -42,19 +46,32 @@ const spareMax = 4096
 // it ends. All queues have the lane's calls in the same order, so no two calls wait for each other.
 func (r *Router) enter(now time.Time, c *Call) {
 	l := c.Lane
-	if l.queues == nil {
-		l.queues = make(map[shardmap.ShardID]*laneQueue)
+	if l.Serial && !slices.ContainsFunc(c.places, l.hasQueue) {
+		c.unqueued = true
+		r.start(now, c)
+		return
 	}
 	c.state = stateHeld
 	for _, shard := range c.places {
-		q := l.queues[shard]
-		if q == nil {
-			q = r.newQueue()
-			l.queues[shard] = q
-		}
+		q := r.queue(l, shard)
 		q.waiting = append(q.waiting, c)
 	}
 	r.nextAll(now, c)
+}
+
+func (l *Lane) hasQueue(shard shardmap.ShardID) bool { return l.queues[shard] != nil }
+
+// queue returns a lane's queue for a shard, and makes it if necessary.
+func (r *Router) queue(l *Lane, shard shardmap.ShardID) *laneQueue {
+	if l.queues == nil {
+		l.queues = make(map[shardmap.ShardID]*laneQueue)
+	}
+	q := l.queues[shard]
+	if q == nil {
+		q = r.newQueue()
+		l.queues[shard] = q
+	}
+	return q
 }
 
 func (r *Router) newQueue() *laneQueue {
@@ -91,23 +108,25 @@ func (r *Router) nextAll(now time.Time, c *Call) {
 // locked until it has taken effect or never will, and whoever needs them waits there. So a home that is lost does not hold
 // up the lane's other requests to groups that work.
 func (r *Router) leave(now time.Time, c *Call, f *Failure) {
-	if r.closing {
+	unknown := f != nil && f.Possible && c.numbered
+	if r.closing || c.unqueued && !unknown {
 		return
 	}
 	for i, shard := range c.places {
-		q := c.Lane.queues[shard]
-		if q == nil || q.running != c {
-			continue // it was waiting; next skips it
-		}
-		q.running = nil
-		switch {
-		case f != nil && f.Possible && c.numbered:
-			if c.txn == nil || c.txn.atHome(i) {
-				q.unresolved = &c.number
+		if !c.unqueued {
+			q := c.Lane.queues[shard]
+			if q == nil || q.running != c {
+				continue // it was waiting; next skips it
 			}
-		case c.kind == kindOutcome && c.internal && closed(f):
-			q.unresolved.finish()
-			q.unresolved = nil
+			q.running = nil
+			if c.kind == kindOutcome && c.internal && closed(f) {
+				q.unresolved[0].finish()
+				q.unresolved = slices.Delete(q.unresolved, 0, 1)
+			}
+		}
+		if unknown && (c.txn == nil || c.txn.atHome(i)) {
+			q := r.queue(c.Lane, shard)
+			q.unresolved = append(q.unresolved, &c.number)
 		}
 	}
 	r.nextAll(now, c)
@@ -123,13 +142,13 @@ func closed(f *Failure) bool {
 func (r *Router) next(now time.Time, l *Lane, shard shardmap.ShardID, q *laneQueue) {
 	q.dropEnded()
 	switch {
-	case len(q.waiting) == 0 && q.unresolved == nil:
+	case len(q.waiting) == 0 && len(q.unresolved) == 0:
 		r.dropQueue(l, shard, q)
 		return
 	case len(q.waiting) == 0:
 		return // the next call to enter closes the number first
-	case q.unresolved != nil:
-		q.running = closeNumber(now, l, shard, *q.unresolved)
+	case len(q.unresolved) > 0:
+		q.running = closeNumber(now, l, shard, *q.unresolved[0])
 	default:
 		q.running = q.pop()
 	}

@@ -406,3 +406,48 @@ func TestCallsAreNotMergedAcrossATransaction(t *testing.T) {
 	b.now = b.now.Add(time.Millisecond)
 	b.toStep(0, flotillav1.Txn_PREPARE)
 }
+
+func TestASerialLaneHasNoQueues(t *testing.T) {
+	b := newBench(t)
+	lane := Lane{Serial: true}
+	b.submitIn(&lane, put(0))
+	q := b.sent(1)
+	if len(lane.queues) != 0 {
+		t.Fatal("the call stands in a queue")
+	}
+	b.answer(q, flotillav1.Code_INVALID)
+	b.fails(ReasonInvalid, false)
+	if len(lane.queues) != 0 {
+		t.Fatal("a call without an effect has left a queue")
+	}
+}
+
+// Two calls of a serial lane can share a shard without the caller's knowledge: the one in which scripts run.
+func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
+	b := newBench(t)
+	lane := Lane{Serial: true}
+	var calls []*Call
+	var numbers []uint64
+	for range 2 {
+		calls = append(calls, b.submitIn(&lane, put(0)))
+		numbers = append(numbers, b.sent(1).GetSession().GetSeq())
+	}
+	for _, c := range calls {
+		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
+		b.fails(ReasonCancelled, true)
+	}
+	b.quiet()
+	b.submitIn(&lane, get(0))
+	for _, seq := range numbers {
+		q := b.sent(1)
+		if q.GetOutcome().GetSeq() != seq {
+			t.Fatalf("sent %v: write %d could take effect behind it", q, seq)
+		}
+		b.answer(q, flotillav1.Code_OK)
+	}
+	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.succeeds()
+	if len(lane.queues) != 0 {
+		t.Fatal("the lane keeps a queue")
+	}
+}

@@ -73,7 +73,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unknown-transaction-overtaken",
 			breaks:  "an unknown transaction cannot take effect after the next call in any shard of its home",
-			changes: in("client/routing/lane.go", "if c.txn == nil || c.txn.atHome(i) {", "if i == 0 {"),
+			changes: in("client/routing/lane.go", "(c.txn == nil || c.txn.atHome(i)) {", "i == 0 {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{

@@ -35,6 +35,18 @@ func spreadMutants() []*mutant {
 			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
 		},
 		{
+			name:    "serial-lane-forgets-unknown-writes",
+			breaks:  "a write with an unknown outcome cannot take effect after a later call",
+			changes: in("client/routing/lane.go", "c.unqueued && !unknown {", "c.unqueued {"),
+			killers: by(routing, "TestASerialLaneClosesAllNumbersThatWereGivenUp"),
+		},
+		{
+			name:    "serial-lane-passes-unknown-writes",
+			breaks:  "a write with an unknown outcome cannot take effect after a later call",
+			changes: in("client/routing/lane.go", "l.Serial && !slices.ContainsFunc(c.places, l.hasQueue) {", "l.Serial {"),
+			killers: by(routing, "TestASerialLaneClosesAllNumbersThatWereGivenUp"),
+		},
+		{
 			name:    "commands-keep-order-only-in-their-home",
 			breaks:  "a command with an unknown outcome cannot take effect after a later one on any of its keys",
 			changes: in("client/routing/router.go", "if c.Lane != nil && runs(c.Request) {", "if false {"),
