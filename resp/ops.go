@@ -64,11 +64,19 @@ func newExpire(key []byte, e expiry) *flotillav1.Op {
 }
 
 func newRun(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
-	run := &flotillav1.Run{Args: args, Keys: make([]uint32, len(keys)), Reads: reads, Database: uint32(db)}
-	for i, at := range keys {
-		run.Keys[i] = uint32(at)
+	o := &struct {
+		op   flotillav1.Op
+		as   flotillav1.Op_Run
+		run  flotillav1.Run
+		keys [2]uint32
+	}{}
+	o.run.Args, o.run.Keys, o.run.Reads, o.run.Database = args, o.keys[:0], reads, uint32(db)
+	for _, at := range keys {
+		o.run.Keys = append(o.run.Keys, uint32(at))
 	}
-	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}
+	o.as.Run = &o.run
+	o.op.Op = &o.as
+	return &o.op
 }
 
 // opKeys are the keys of an operation, as they are stored.

@@ -78,57 +78,45 @@ func (m *meter) part() float64 { return max(1-faded(m.at.Sub(m.since)), 1e-9) }
 // count counts a request and the bytes that it brings. answered counts the bytes that it
 // returns.
 func (m *meter) count(r *requests.Request, shards int) {
-	if r.Txn != nil {
+	switch {
+	case r.Txn != nil:
 		m.countTxn(r.Txn, shards)
-		return
-	}
-	if r.Program != nil {
-		m.countProgram(r, shards)
-		return
-	}
-	if r.Spread != nil {
-		for i, at := range r.Spread {
-			op := r.Read.Ops[i : i+1]
-			m.count(&requests.Request{Shard: at.Shard, Read: machine.Query{Ops: op}, Bytes: len(op[0].Key)}, shards)
+	case r.Program != nil: // each key that it names counts as an operation
+		bytes := r.Bytes
+		for _, key := range r.Program.Keys {
+			m.add(shardmap.Shard(key, shards), shards, !r.Program.Reads, []machine.Op{{Key: key}}, bytes)
+			bytes = 0
 		}
-		return
+	case r.Spread != nil:
+		for i, at := range r.Spread {
+			m.add(at.Shard, shards, false, r.Read.Ops[i:i+1], len(r.Read.Ops[i].Key))
+		}
+	case r.Write != nil:
+		m.add(r.Shard, shards, true, r.Write.Ops, r.Bytes)
+	default:
+		m.add(r.Shard, shards, r.Ask != nil, r.Read.Ops, r.Bytes)
 	}
-	s := m.shard(r.Shard, shards)
+}
+
+// add counts operations in one shard.
+func (m *meter) add(shard shardmap.ShardID, shards int, writes bool, ops []machine.Op, bytes int) {
+	s := m.shard(shard, shards)
 	if s == nil {
 		return
 	}
-	ops, counter := r.Read.Ops, &s.reads
-	if r.Write != nil || r.Ask != nil {
+	counter := &s.reads
+	if writes {
 		counter = &s.writes
-	}
-	if r.Write != nil {
-		ops = r.Write.Ops
 	}
 	n := max(len(ops), 1) // for outcomes, and for transactions that only compare
 	before := counter.Add(uint64(n)) - uint64(n)
-	s.bytes.Add(uint64(r.Bytes))
+	s.bytes.Add(uint64(bytes))
 	if k := s.keys.Load(); k != nil {
 		for i := range ops {
 			if scattered(before+uint64(i))%hotSample == 0 && len(ops[i].Key) > 0 {
 				k.note(ops[i].Key)
 			}
 		}
-	}
-}
-
-// countProgram counts each key that a program names as an operation.
-func (m *meter) countProgram(r *requests.Request, shards int) {
-	for i, key := range r.Program.Keys {
-		one := requests.Request{Shard: shardmap.Shard(key, shards)}
-		if ops := []machine.Op{{Kind: machine.OpGet, Key: key}}; r.Program.Reads {
-			one.Read.Ops = ops
-		} else {
-			one.Write = &machine.Write{Ops: ops}
-		}
-		if i == 0 {
-			one.Bytes = r.Bytes
-		}
-		m.count(&one, shards)
 	}
 }
 
@@ -139,10 +127,10 @@ func (m *meter) countTxn(t *requests.TxnStep, shards int) {
 		for i := range p.Ops {
 			size += len(p.Ops[i].Key) + len(p.Ops[i].Value)
 		}
-		m.count(&requests.Request{Shard: p.Shard, Write: &machine.Write{Ops: p.Ops}, Bytes: size}, shards)
+		m.add(p.Shard, shards, true, p.Ops, size)
 	}
 	for i := range t.Reads {
-		m.count(&requests.Request{Shard: t.Reads[i].Shard, Read: t.Reads[i].Query}, shards)
+		m.add(t.Reads[i].Shard, shards, false, t.Reads[i].Query.Ops, 0)
 	}
 }
 

@@ -160,7 +160,7 @@ type Read struct {
 
 // Reads returns all keys on which programs have depended so far.
 func (s *Space) Reads() []Read {
-	var reads []Read
+	reads := make([]Read, 0, len(s.order))
 	for _, k := range s.order {
 		if k.read || k.peeked {
 			reads = append(reads, Read{Key: k.name, Version: k.version, Page: k.owner != nil, Presence: !k.read})
@@ -195,25 +195,31 @@ func (s *Space) Changes() (changes []Change) {
 
 // Take ends a program. It returns its changes, and what it has published.
 func (s *Space) Take() (changes []Change, published []Message) {
+	changes = s.Changes()
+	return changes, s.Keep()
+}
+
+// Keep is Take for a caller that has just called Changes. It does not encode the collections again.
+func (s *Space) Keep() (published []Message) {
 	published = s.published
 	for _, k := range s.changed {
-		c, any := k.result()
-		if any {
-			changes = append(changes, c)
-		}
+		_, any := k.since(k.before, k.changes == written, k.blind)
 		k.keep(any)
 	}
 	s.reset()
-	return changes, published
+	return published
 }
 
 // Net returns what all programs together have changed whose changes were taken, one change for each key.
 func (s *Space) Net() (changes []Change) {
-	for _, k := range s.order {
+	for i, k := range s.order {
 		if !k.altered {
 			continue
 		}
 		if c, any := k.since(k.origin, k.rewritten, k.unseen); any {
+			if changes == nil {
+				changes = make([]Change, 0, len(s.order)-i)
+			}
 			changes = append(changes, c)
 		}
 	}

@@ -122,7 +122,7 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 			r.Done = append(r.Done, p)
 			size += p.size()
 			if !p.Refused() {
-				_, p.Published = env.Space.Take()
+				p.Published = env.Space.Keep()
 				continue
 			}
 		}

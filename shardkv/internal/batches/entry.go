@@ -12,47 +12,91 @@ import (
 // entry is the log entry that commits programs. If what was read of other groups may be older than the key of its
 // collection, the entry compares pages too.
 func (b *Batch) entry(space *keyspace.Space, done []*Program, keys Keys) *machine.ProgramBatch {
+	reads, changes := space.Reads(), space.Net()
+	reads = slices.DeleteFunc(reads, func(r keyspace.Read) bool { return !IsKey(r.Key) || r.Page && b.Fetched == nil })
 	if b.Fetched != nil {
-		b.left = space.Net()
+		b.left = changes
 	}
-	entry := new(machine.ProgramBatch)
-	parts := make(map[shardmap.ShardID]*machine.TxnPart)
-	part := func(key []byte) *machine.TxnPart {
-		shard := keys.Shard(key)
-		if parts[shard] == nil {
-			parts[shard] = &machine.TxnPart{Shard: shard}
-		}
-		return parts[shard]
+	entry := &machine.ProgramBatch{Programs: recorded(done)}
+	read := byShard(len(reads), func(i int) shardmap.ShardID { return keys.Shard(reads[i].Key) })
+	changed := byShard(len(changes), func(i int) shardmap.ShardID { return keys.Shard(changes[i].Key) })
+	compares, ops := make([]machine.Compare, len(reads)), make([]machine.Op, len(changes))
+	for i, at := range read {
+		compares[i] = compareOf(&reads[at.index])
 	}
-	for _, read := range space.Reads() {
-		if !IsKey(read.Key) || read.Page && b.Fetched == nil {
-			continue
-		}
-		p, c := part(read.Key), machine.VersionIs(read.Key, read.Version)
-		if read.Presence && read.Version != 0 {
-			c = machine.Exists(read.Key)
-		}
-		p.Compares = append(p.Compares, c)
+	for i, at := range changed {
+		ops[i] = opOf(&changes[at.index])
 	}
-	for _, c := range space.Net() {
-		p := part(c.Key)
-		p.Ops = append(p.Ops, opOf(&c))
+	for len(read)+len(changed) > 0 {
+		p := machine.TxnPart{Shard: min(read.first(), changed.first())}
+		c, o := read.take(p.Shard), changed.take(p.Shard)
+		p.Compares, compares = compares[:c:c], compares[c:]
+		p.Ops, ops = ops[:o:o], ops[o:]
+		entry.Parts = append(entry.Parts, p)
 	}
+	return entry
+}
+
+// places are indexes of keys, in the order of their shards.
+type places []place
+
+type place struct {
+	shard shardmap.ShardID
+	index int
+}
+
+// byShard sorts n keys. Those of one shard keep their order.
+func byShard(n int, shardOf func(int) shardmap.ShardID) places {
+	all := make(places, n)
+	for i := range all {
+		all[i] = place{shardOf(i), i}
+	}
+	slices.SortFunc(all, func(a, b place) int { return cmp.Or(cmp.Compare(a.shard, b.shard), cmp.Compare(a.index, b.index)) })
+	return all
+}
+
+// first is the lowest shard. If there are no keys, it is above all shards.
+func (p places) first() shardmap.ShardID {
+	if len(p) == 0 {
+		return ^shardmap.ShardID(0)
+	}
+	return p[0].shard
+}
+
+// take removes the keys of a shard from the beginning, and returns their number.
+func (p *places) take(shard shardmap.ShardID) (n int) {
+	for n < len(*p) && (*p)[n].shard == shard {
+		n++
+	}
+	*p = (*p)[n:]
+	return n
+}
+
+// recorded are the answers that the entry records for retries.
+func recorded(done []*Program) (programs []machine.Program) {
+	n := 0
+	for _, p := range done {
+		n += len(p.Answer.Results)
+	}
+	replies := make([][]byte, 0, n)
 	for _, p := range done {
 		if p.Session.Seq == 0 || p.Refused() {
 			continue
 		}
-		one := machine.Program{Shard: p.Shard, Session: p.Session, Compared: p.Answer.Compared}
 		for i := range p.Answer.Results {
-			one.Replies = append(one.Replies, p.Answer.Results[i].Value)
+			replies = append(replies, p.Answer.Results[i].Value)
 		}
-		entry.Programs = append(entry.Programs, one)
+		programs = append(programs, machine.Program{Shard: p.Shard, Session: p.Session, Compared: p.Answer.Compared, Replies: slices.Clip(replies)})
+		replies = replies[len(replies):]
 	}
-	for _, p := range parts {
-		entry.Parts = append(entry.Parts, *p)
+	return programs
+}
+
+func compareOf(r *keyspace.Read) machine.Compare {
+	if r.Presence && r.Version != 0 {
+		return machine.Exists(r.Key)
 	}
-	slices.SortFunc(entry.Parts, func(a, b machine.TxnPart) int { return cmp.Compare(a.Shard, b.Shard) })
-	return entry
+	return machine.VersionIs(r.Key, r.Version)
 }
 
 func opOf(c *keyspace.Change) machine.Op {

@@ -235,7 +235,7 @@ func (x *Interpreter) Env(source keyspace.Source, now int64) *commands.Env {
 }
 
 // Run runs a program, and keeps its answer and changes. It returns false if the results do not count, because
-// keys are missing or the source has failed. The caller ends the program with Take or Undo of the space.
+// keys are missing or the source has failed. The caller ends the program with Keep, Take or Undo of the space.
 func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 	defer func() {
 		e := recover()
@@ -252,6 +252,7 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 	for _, c := range p.Compares {
 		p.Answer.Compared = env.Space.Stored(c.Key).HasVersion(c.Version) && p.Answer.Compared
 	}
+	p.Answer.Results = make([]machine.Result, 0, len(p.Commands))
 	size, why := 0, ""
 	for i := 0; i < len(p.Commands) && p.Answer.Compared && why == ""; i++ {
 		env.Space.Select(p.Commands[i].Database)

@@ -103,6 +103,7 @@ type Table struct {
 type queue struct {
 	holders []*Holder
 	waiters []*Waiter
+	only    [1]*Holder // memory for holders; mostly there is one
 }
 
 // NewTable makes an empty table.
@@ -516,6 +517,7 @@ func (t *Table) queueOf(k Key) *queue {
 	q := t.keys[k]
 	if q == nil {
 		q = new(queue)
+		q.holders = q.only[:0]
 		t.keys[k] = q
 	}
 	return q

@@ -36,8 +36,10 @@ type Incarnation uint64
 // groupKey is the key of the group's own record.
 func groupKey() []byte { return []byte{kindGroup} }
 
-func shardKey(shard shardmap.ShardID) []byte {
-	return binary.BigEndian.AppendUint32([]byte{kindShard}, uint32(shard))
+func shardKey(shard shardmap.ShardID) []byte { return appendShardKey(nil, shard) }
+
+func appendShardKey(to []byte, shard shardmap.ShardID) []byte {
+	return binary.BigEndian.AppendUint32(append(to, kindShard), uint32(shard))
 }
 
 func importKey(shard shardmap.ShardID) []byte {

@@ -147,7 +147,8 @@ func (m *Machine) Finish(b *statestore.Batch) {
 		sh.dirty = false
 		record := sh.ShardRecord
 		record.Writes = sh.saved // later writes are counted in the answers; a different batching must not store another count
-		b.Set(shardKey(sh.ID), record.encode())
+		m.scratch.key = appendShardKey(m.scratch.key[:0], sh.ID)
+		b.Set(m.scratch.key, record.encode(m.scratch.empty()))
 	}
 	m.saved = append(m.saved, m.dirty...)
 	m.dirty = m.dirty[:0]

@@ -56,14 +56,16 @@ func decodeProgramBatch(d *decoder) *ProgramBatch {
 func decodePrograms(d *decoder) (programs []Program) {
 	n := d.count()
 	programs = slices.Grow(programs, min(n, limits.EntryProgramsMax))
-	for range n {
+	var replies [][]byte
+	for i := range n {
 		if d.err != nil {
 			return nil
 		}
 		p := Program{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Compared: d.bool()}
 		for range d.count() {
-			p.Replies = append(p.Replies, d.bytes())
+			replies = append(replies, d.bytes())
 		}
+		p.Replies, replies = carve(replies, 4*(n-i-1))
 		programs = append(programs, p)
 	}
 	return programs
@@ -81,10 +83,13 @@ func programsSize(programs []Program) int {
 }
 
 // Answer is what is recorded, and what a retry gets.
-func (p *Program) Answer() *Answer {
-	a := &Answer{Compared: p.Compared, Results: make([]Result, len(p.Replies))}
-	for i, r := range p.Replies {
-		a.Results[i].Value = r
+func (p *Program) Answer() *Answer { return p.answerIn(new(Answer)) }
+
+// answerIn is Answer in the memory of another one.
+func (p *Program) answerIn(a *Answer) *Answer {
+	*a = Answer{Compared: p.Compared, Results: slices.Grow(a.Results[:0], len(p.Replies))}
+	for _, r := range p.Replies {
+		a.Results = append(a.Results, Result{Value: r})
 	}
 	return a
 }
@@ -145,11 +150,12 @@ func (m *Machine) applyProgramBatch(b *statestore.Batch, c *ProgramBatch) (*Answ
 
 // recordAll records the answers to programs whose sessions were opened together.
 func (m *Machine) recordAll(b *statestore.Batch, programs []Program, numbers []number, opened []*sessionState) error {
+	var a Answer
 	for i, s := range opened {
 		if s == nil {
 			continue
 		}
-		if err := m.record(b, s, numbers[i], programs[i].Answer()); err != nil {
+		if err := m.record(b, s, numbers[i], programs[i].answerIn(&a)); err != nil {
 			return err
 		}
 		numbers[i].shard.sessions.unpin(numbers[i].id, s)

@@ -121,8 +121,7 @@ type Shard struct {
 	export       *Export         // nil unless the shard is exporting or handed off
 }
 
-func (r ShardRecord) encode() []byte {
-	e := encoder{b: make([]byte, 0, 32)}
+func (r *ShardRecord) encode(e *encoder) []byte {
 	e.byte(byte(r.State))
 	e.uint(r.Generation)
 	e.uint(uint64(r.Incarnation))

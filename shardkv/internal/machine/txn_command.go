@@ -145,15 +145,31 @@ func encodeTxnParts(e *encoder, parts []TxnPart) {
 func decodeTxnParts(d *decoder) (parts []TxnPart) {
 	n := d.count()
 	parts = slices.Grow(parts, min(n, len(d.b)/opBytesLikely+1))
-	for range n {
+	var compares []Compare
+	var ops []Op
+	for i := range n {
 		if d.err != nil {
 			return nil
 		}
 		p := TxnPart{Shard: shardmap.ShardID(d.uint())}
-		p.Compares, p.Ops, p.Otherwise = decodeBranches(d, nil, nil, nil)
+		p.Compares, p.Ops, p.Otherwise = decodeBranches(d, compares, ops, nil)
+		p.Compares, compares = carve(p.Compares, n-i-1)
+		p.Ops, ops = carve(p.Ops, n-i-1)
 		parts = append(parts, p)
 	}
 	return parts
+}
+
+// carve separates what was decoded into a slice from the room behind it, so that many short lists share one allocation.
+// If no room is left, it makes some for a number of further lists.
+func carve[T any](s []T, further int) (used, room []T) {
+	if len(s) == 0 {
+		return nil, s
+	}
+	if len(s) == cap(s) {
+		return s, make([]T, 0, min(further, 32))
+	}
+	return slices.Clip(s), s[len(s):]
 }
 
 // partsSize estimates the length of the encoding.

@@ -51,7 +51,7 @@ func (p *partsRun) compare() (verdict Verdict, why string, err error) {
 		if len(p.parts[i].Compares) == 0 {
 			continue
 		}
-		v := p.m.viewOf(p.b, sh)
+		v := &p.m.scratch.effectsOn(p.b, sh, p.m.state.Time, p.m).shardView // has memory for keys
 		for _, c := range p.parts[i].Compares {
 			holds, _, err := v.holds(c)
 			if err != nil {
