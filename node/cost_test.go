@@ -1,0 +1,179 @@
+package node
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"runtime"
+	runtimemetrics "runtime/metrics"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// cost is what one operation takes from the socket to the answer, in the three nodes of a cluster and their client
+// together. Unlike time, it hardly depends on the machine. The limits in the tests leave room for what does: how many
+// operations share a message or an entry. Run them with -v to see the counts.
+type cost struct {
+	objects   float64 // allocated
+	bytes     float64 // allocated; each copy of a value adds its size
+	handOvers float64 // how often a goroutine began to run, after a wait for a channel, a lock or the network
+	commands  float64 // proposed to groups
+}
+
+// valueBytes is the size of values in these tests.
+const valueBytes = 256
+
+// costCluster starts a cluster with four groups whose costs can be counted.
+func costCluster(t *testing.T) []*Node {
+	if testing.Short() {
+		t.Skip("under the race detector pools forget at random")
+	}
+	return cluster(t, t.TempDir())
+}
+
+func TestWhatACallCosts(t *testing.T) {
+	nodes := costCluster(t)
+	c := clientOf(t, nodes[0])
+	value := make([]byte, valueBytes)
+	keys := make([]string, 1000)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("key-%d", i)
+	}
+	put := func(ctx context.Context, i int) error {
+		_, err := c.Put(ctx, keys[i%len(keys)], value)
+		return err
+	}
+	get := func(ctx context.Context, i int) error {
+		_, err := c.Get(ctx, keys[i%len(keys)])
+		return err
+	}
+	for i := range keys {
+		if err := put(t.Context(), i); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, w := range []struct {
+		name    string
+		callers int
+		run     func(ctx context.Context, i int) error
+		most    cost
+	}{
+		{"put", 1, put, cost{210, 40_000, 130, 1.1}},
+		{"get", 1, get, cost{145, 15_000, 90, 0.01}},
+		{"put", 256, put, cost{50, 13_000, 12, 1.1}},
+		{"get", 256, get, cost{50, 9_000, 12, 0.01}},
+	} {
+		t.Run(fmt.Sprintf("%s/%d", w.name, w.callers), func(t *testing.T) {
+			ops := max(1000, 40*w.callers)
+			wantCost(t, nodes, ops, w.most, func() {
+				var callers sync.WaitGroup
+				for caller := range w.callers {
+					callers.Go(func() {
+						for i := range ops / w.callers {
+							if err := w.run(t.Context(), caller+i*w.callers); err != nil {
+								t.Error(err)
+								return
+							}
+						}
+					})
+				}
+				callers.Wait()
+			})
+		})
+	}
+}
+
+// TestWhatAPipelineCosts sends 16 commands on different keys at a time. They must travel as one request for each of the
+// four groups.
+func TestWhatAPipelineCosts(t *testing.T) {
+	const pipelines, pipelined = 200, 16
+	nodes := costCluster(t)
+	conn, err := net.Dial("tcp", nodes[0].Addresses().RESP)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	replies := bufio.NewReader(conn)
+	for _, w := range []struct {
+		command string // # stands for a number, and VALUE for a value
+		lines   int    // of a reply
+		most    cost
+	}{
+		{"SET string-# VALUE", 1, cost{55, 16_000, 28, 0.35}},
+		{"GET string-#", 2, cost{36, 5_000, 16, 0.01}},
+		{"HSET hash-# field VALUE", 1, cost{105, 22_000, 28, 0.35}},
+		{"HGET hash-# field", 2, cost{62, 9_000, 17, 0.01}},
+		{"ZINCRBY sorted-# 1 member", 2, cost{115, 19_000, 28, 0.35}},
+		{`EVAL "return redis.call('incr', KEYS[1])" 1 counter-#`, 1, cost{145, 26_000, 28, 0.35}},
+	} {
+		var pipeline []byte
+		for i := range pipelined {
+			pipeline = append(pipeline, strings.NewReplacer("#", fmt.Sprint(i), "VALUE", strings.Repeat("v", valueBytes)).Replace(w.command)+"\r\n"...)
+		}
+		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
+			wantCost(t, nodes, pipelines*pipelined, w.most, func() {
+				for range pipelines {
+					if _, err := conn.Write(pipeline); err != nil {
+						t.Fatal(err)
+					}
+					for range pipelined * w.lines {
+						if line, err := replies.ReadSlice('\n'); err != nil || line[0] == '-' {
+							t.Fatalf("%q, %v", line, err)
+						}
+					}
+				}
+			})
+		})
+	}
+}
+
+// wantCost runs work, which does ops operations, twice, and counts the second time.
+func wantCost(t *testing.T, nodes []*Node, ops int, most cost, work func()) {
+	t.Helper()
+	work()
+	idle, rested := spend(nodes, func() { time.Sleep(200 * time.Millisecond) }) // what the nodes do anyway
+	busy, took := spend(nodes, work)
+	for _, c := range []struct {
+		name             string
+		busy, idle, most float64
+	}{
+		{"objects", busy.objects, idle.objects, most.objects},
+		{"bytes", busy.bytes, idle.bytes, most.bytes},
+		{"hand-overs", busy.handOvers, idle.handOvers, most.handOvers},
+		{"commands", busy.commands, idle.commands, most.commands},
+	} {
+		got := (c.busy - c.idle*float64(took)/float64(rested)) / float64(ops)
+		t.Logf("%.2f %s", got, c.name)
+		if got > c.most {
+			t.Errorf("an operation takes %.2f %s, want at most %v", got, c.name, c.most)
+		}
+	}
+}
+
+// spend returns what the process spends while something is done.
+func spend(nodes []*Node, do func()) (cost, time.Duration) {
+	before, begin := spent(nodes), time.Now()
+	do()
+	took, after := time.Since(begin), spent(nodes)
+	return cost{after.objects - before.objects, after.bytes - before.bytes, after.handOvers - before.handOvers, after.commands - before.commands}, took
+}
+
+// spent returns what the process has spent since its start.
+func spent(nodes []*Node) cost {
+	var memory runtime.MemStats
+	runtime.ReadMemStats(&memory)
+	c := cost{objects: float64(memory.Mallocs), bytes: float64(memory.TotalAlloc)}
+	const sampled = 8 // the runtime measures one wait in so many
+	waits := []runtimemetrics.Sample{{Name: "/sched/latencies:seconds"}}
+	runtimemetrics.Read(waits)
+	for _, n := range waits[0].Value.Float64Histogram().Counts {
+		c.handOvers += sampled * float64(n)
+	}
+	for _, n := range nodes {
+		c.commands += float64(n.host.Load().Stats().CommandsProposed)
+	}
+	return c
+}
