@@ -46,6 +46,11 @@ func (b *Batch) Delete(key []byte) {
 	b.raw.delete(key)
 }
 
+// Bulk says that this batch and the next ones add many new keys, roughly in
+// ascending order. The store then writes them to disk only once. The hint does
+// not change what is stored.
+func (b *Batch) Bulk() { b.raw.bulk() }
+
 // Changes returns the number of changes, including SetApplied. A key that was set
 // twice may count once.
 func (b *Batch) Changes() int { return b.raw.changes() }

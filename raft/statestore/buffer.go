@@ -50,6 +50,7 @@ type buffer struct {
 // buffers are the buffers of a store.
 type buffers struct {
 	db        *pebble.DB
+	ingest    ingestFunc
 	fail      func(error)   // called when a background drain fails
 	budget    int           // limit for all non-empty tables together; see room
 	used      atomic.Int32  // number of non-empty tables
@@ -66,9 +67,12 @@ type buffers struct {
 	all map[[prefixBytes]byte]*buffer
 }
 
-func newBuffers(db *pebble.DB, bytes uint64, fail func(error)) *buffers {
+// ingestFunc is pebbleEngine.ingest.
+type ingestFunc func(prefix []byte, t *table, sorted []ref) (done bool, err error)
+
+func newBuffers(db *pebble.DB, bytes uint64, ingest ingestFunc, fail func(error)) *buffers {
 	return &buffers{
-		db: db, fail: fail, budget: int(bytes), flushAt: int64(bytes),
+		db: db, ingest: ingest, fail: fail, budget: int(bytes), flushAt: int64(bytes),
 		flushDue: make(chan struct{}, 1), slots: make(chan struct{}, drainsAtOnce), spares: spares{room: int(bytes)},
 		all: make(map[[prefixBytes]byte]*buffer),
 	}
@@ -211,6 +215,7 @@ func (b *buffer) add(batch *table) error {
 		b.set.used.Add(1)
 	}
 	b.commit++
+	b.table.bulk = b.table.bulk || batch.bulk
 	seen := b.seen.Load()
 	b.table.fetch(batch)
 	for _, entries := range batch.entries.pieces {
@@ -349,14 +354,20 @@ func (b *buffer) drainLocked() error {
 // apply writes the newest version of each key in a table to Pebble, sorted. It
 // must be one batch, because half of it must never be durable alone. Pebble uses
 // a large batch directly as a memtable. Small batches are copied to the current
-// memtable, which takes a third of the time if the keys are sorted.
+// memtable, which takes a third of the time if the keys are sorted. Bulk data
+// bypasses the memtable if it can.
 func (b *buffer) apply(t *table) error {
-	batch := b.set.db.NewBatchWithSize(t.drainBytes(), pebble.WithMaxRetainedSizeBytes(batchKeepBytes))
-	defer func() { _ = batch.Close() }() // only releases memory and cannot fail
 	refs := drainRefs.Get().(*[]ref)
 	defer drainRefs.Put(refs)
 	*refs = t.refs((*refs)[:0], nil, nil)
 	t.sort(*refs, 0)
+	if t.bulk {
+		if done, err := b.set.ingest(b.prefix[:], t, *refs); done || err != nil {
+			return err
+		}
+	}
+	batch := b.set.db.NewBatchWithSize(t.drainBytes(), pebble.WithMaxRetainedSizeBytes(batchKeepBytes))
+	defer func() { _ = batch.Close() }() // only releases memory and cannot fail
 	for _, r := range *refs {
 		e := t.entry(r.entry)
 		if err := addTo(batch, b.prefix[:], t.keyOf(e), t.valueOf(e), e.deleted); err != nil {

@@ -44,11 +44,19 @@
 // is flushed, because until then the Raft log must keep these entries. Reads look
 // into the buffer first. See docs/decisions/0007.
 //
+// # Bulk data
+//
+// A buffer with commits that have the hint Batch.Bulk bypasses the memtable. It is
+// written as finished files, which Pebble ingests atomically. Each long run of new
+// keys gets a file of its own. That file overlaps no other data, so it goes to the
+// last level and need not be compacted. If there is no long run, or the disk is
+// full, the buffer is drained as usual. See docs/decisions/0022.
+//
 // # Files
 //
 //	DIR/LOCK, DIR/FORMAT  package disk; kind "statestore"
 //	DIR/pebble/           the Pebble store
-//	DIR/install/          incoming snapshots; emptied by Open
+//	DIR/install/          incoming snapshots and bulk data; emptied by Open
 //
 // # Keys
 //

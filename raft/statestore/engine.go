@@ -54,6 +54,8 @@ type rawBatch interface {
 	set(key, head, tail []byte)
 	delete(key []byte)
 	deleteRange(lo, hi []byte)
+	// bulk is the hint of Batch.Bulk.
+	bulk()
 	// changes returns the number of changes. A key that was set twice may count
 	// once.
 	changes() int

@@ -288,6 +288,7 @@ func (b *modelBatch) deleteRange(lo, hi []byte) {
 	b.do(func(t *modelTree) { deleteSpan(t, lo, hi) })
 }
 
+func (b *modelBatch) bulk()        {}
 func (b *modelBatch) changes() int { return len(b.ops) }
 func (b *modelBatch) bytes() int   { return b.size }
 

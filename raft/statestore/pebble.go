@@ -138,6 +138,7 @@ func (o Options) pebbleOptions(cache *pebble.Cache) *pebble.Options {
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
 	}
 	po.Experimental.DisableIngestAsFlushable = func() bool { return true }
+	po.Experimental.IngestSplit = func() bool { return true } // bulk data may fill a gap within an older file
 	for i := range po.Levels {
 		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		po.Levels[i].Compression = noCompression
@@ -165,7 +166,8 @@ type pebbleEngine struct {
 	db        *pebble.DB
 	buffers   *buffers
 	rangeFew  int    // the constant of this name; smaller in tests
-	installs  string // directory for incoming snapshots
+	runBytes  int    // runBytesMin; smaller in tests
+	installs  string // directory for incoming snapshots and bulk data
 	installed atomic.Uint64
 	reclaims  reclaims
 
@@ -183,6 +185,7 @@ func openPebble(options Options, claim *disk.Claim) (*pebbleEngine, error) {
 	}
 	e := &pebbleEngine{
 		rangeFew: rangeFew,
+		runBytes: runBytesMin,
 		fs:       options.FS,
 		stop:     disk.NewStop(options.Logger.With("store", "state"), options.OnFatal),
 		claim:    claim,
@@ -216,7 +219,7 @@ func openPebble(options Options, claim *disk.Claim) (*pebbleEngine, error) {
 		}
 		return nil, &DamagedError{Dir: options.Dir, Err: err}
 	}
-	e.db, e.buffers = db, newBuffers(db, options.MemTableBytes, e.stop.Fail)
+	e.db, e.buffers = db, newBuffers(db, options.MemTableBytes, e.ingest, e.stop.Fail)
 	go e.flushLoop(options.OnFlushed)
 	return e, nil
 }

@@ -142,6 +142,8 @@ func (b *pebbleBatch) toRanges() error {
 	return nil
 }
 
+func (b *pebbleBatch) bulk() { b.table.bulk = true }
+
 func (b *pebbleBatch) changes() int {
 	if b.ranges != nil {
 		return int(b.ranges.Count())

@@ -43,6 +43,7 @@ func (p *pair) open() {
 		p.t.Fatalf("open: %v", err)
 	}
 	real.engine.(*pebbleEngine).rangeFew = rapid.SampledFrom([]int{0, 1, 3, rangeFew}).Draw(p.t, "range is few")
+	real.engine.(*pebbleEngine).runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "run is long")
 	p.real, p.ms = real, OpenModel(p.model, nil)
 }
 
@@ -78,8 +79,17 @@ func (p *pair) span() (lo, hi []byte) {
 	return lo, hi
 }
 
-// commit applies a batch of several operations, with reads in between.
-func (p *pair) commit(*rapid.T) {
+func (p *pair) commit(*rapid.T) { p.batch(func(*Batch) {}) }
+
+// bulk flushes after the commit, because the model does not know that bulk data
+// becomes durable early.
+func (p *pair) bulk(t *rapid.T) {
+	p.batch((*Batch).Bulk)
+	p.flush(t)
+}
+
+// batch applies a batch of several operations, with reads in between.
+func (p *pair) batch(begin func(*Batch)) {
 	id := p.id()
 	p.index++
 	var ops []func(*Batch) string
@@ -110,6 +120,7 @@ func (p *pair) commit(*rapid.T) {
 	fails := rapid.IntRange(0, 9).Draw(p.t, "dropped") == 0
 	both(p, func(s *Store) string {
 		b := s.Replica(id).NewBatch()
+		begin(b)
 		var text []string
 		for _, op := range ops {
 			text = append(text, op(b))
@@ -350,7 +361,7 @@ func TestModelAgreesWithPebble(t *testing.T) {
 			}
 		}()
 		t.Repeat(map[string]func(*rapid.T){
-			"commit": p.commit, "commit2": p.commit, "commit3": p.commit,
+			"commit": p.commit, "commit2": p.commit, "commit3": p.commit, "bulk": p.bulk,
 			"move": p.move, "destroy": p.destroy, "flush": p.flush,
 			"reopen": p.reopen, "crash": p.crash,
 			"drain": p.drain, "hold": p.hold, "look": p.look, "look2": p.look,

@@ -24,6 +24,7 @@ type table struct {
 	buckets list[int32]  // number of each bucket's first entry; see bucket
 	arena   arena        // keys and values
 	keys    int          // number of entries without older versions
+	bulk    bool         // it has changes of a bulk batch
 	order   order
 	views   atomic.Int32
 }
@@ -366,6 +367,6 @@ func (t *table) reset() {
 	t.firsts.reset()
 	t.buckets.reset()
 	t.arena.reset()
-	t.keys = 0
+	t.keys, t.bulk = 0, false
 	t.order.most, t.order.recent, t.order.seen = nil, nil, 0
 }

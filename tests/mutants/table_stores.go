@@ -57,6 +57,36 @@ func storeMutants() []*mutant {
 			killers: by(statestore, "TestPowerCutDuringInstall"),
 		},
 		{
+			name:    "bulk-deletions-skipped",
+			breaks:  "a key that is deleted among bulk data stays deleted",
+			changes: in("raft/statestore/bulk.go", "options.WritingToLowestLevel = false", "options.WritingToLowestLevel = true"),
+			killers: by(statestore, "TestBulkDataCanDeleteKeys"),
+		},
+		{
+			name:    "bulk-files-one-by-one",
+			breaks:  "bulk data and its applied record become durable together",
+			changes: in("raft/statestore/bulk.go", "return e.db.Ingest(context.Background(), files)", "return errors.Join(e.db.Ingest(context.Background(), files[:1]), e.db.Ingest(context.Background(), files[1:]))"),
+			killers: by(statestore, "TestPowerCutDuringBulkData"),
+		},
+		{
+			name:    "bulk-dropped-on-a-full-disk",
+			breaks:  "bulk data that finds no room goes to the memtable",
+			changes: in("raft/statestore/bulk.go", "return false, e.giveUp(files, err)", "return true, e.giveUp(files, err)"),
+			killers: by(statestore, "TestBulkDataOnAFullDisk"),
+		},
+		{
+			name:    "bulk-in-one-file",
+			breaks:  "bulk data is written only once",
+			changes: in("raft/statestore/bulk.go", "if bounded && bytes", "if false && bounded && bytes"),
+			killers: by(statestore, "TestBulkDataIsWrittenOnce"),
+		},
+		{
+			name:    "bulk-gaps-not-filled",
+			breaks:  "bulk data is written only once, even if requests overtake each other",
+			changes: in("raft/statestore/pebble.go", "IngestSplit = func() bool { return true }", "IngestSplit = func() bool { return false }"),
+			killers: by(statestore, "TestBulkDataIsWrittenOnce"),
+		},
+		{
 			name:    "truncated-stream-installed",
 			breaks:  "an incomplete snapshot stream is not installed",
 			changes: in("raft/statestore/install.go", "if in.err == nil && !in.stream.ended {", "if false {"),

@@ -1,0 +1,127 @@
+package statestore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/disk"
+)
+
+// runBytesMin is the size from which a run gets a file of its own. A file costs a
+// sync, so shorter runs share one with their neighbors.
+const runBytesMin = 256 << 10
+
+// ingest writes the sorted content of a table as finished files, and adds them to
+// Pebble atomically and durably. It returns false, and changes nothing, if the
+// table has no long run or the disk has no room for the files.
+//
+// A run is a series of keys with no stored key among them. Pebble puts a file with
+// just one run into its last level, where nothing has to be merged with it. A
+// flushed memtable cannot go there: it also has the applied record and other keys
+// that every commit changes, so it overlaps all earlier files of its replica.
+//
+// Earlier commits cannot be lost in a crash that these files survive. Each of them
+// has written the applied record, and Pebble flushes a memtable before it ingests
+// a file that overlaps it.
+func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool, err error) {
+	parts, err := e.splitAtRuns(prefix, t, sorted)
+	if err != nil || parts == nil {
+		return false, err
+	}
+	var files []string
+	for _, part := range parts {
+		name := e.fs.PathJoin(e.installs, fmt.Sprintf("bulk-%d.sst", e.installed.Add(1)))
+		files = append(files, name)
+		if err := e.writeFile(name, prefix, t, part); err != nil {
+			return false, e.giveUp(files, err)
+		}
+	}
+	if err := e.stop.Try(func() error { return e.db.Ingest(context.Background(), files) }); err != nil {
+		return false, e.failed(fmt.Errorf("ingest: %w", err))
+	}
+	e.signalFlushed()
+	return true, nil
+}
+
+// splitAtRuns divides sorted keys into long runs and the parts between them. It
+// returns nil if there is no long run.
+func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts [][]ref, err error) {
+	stored, err := e.db.NewIter(nil)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, stored.Close()) }()
+	whole := bytes.Clone(prefix)
+	rest := 0 // the first key that is in no part yet
+	for from, to := 0, 0; from < len(sorted); from = max(to, from+1) {
+		whole = append(whole[:prefixBytes], t.refKey(sorted[from])...)
+		bounded := stored.SeekGE(whole) && bytes.HasPrefix(stored.Key(), prefix)
+		if err := stored.Error(); err != nil {
+			return nil, err
+		}
+		size := 0
+		for to = from; to < len(sorted); to++ {
+			entry := t.entry(sorted[to].entry)
+			if bounded && bytes.Compare(t.keyOf(entry), stored.Key()[prefixBytes:]) >= 0 {
+				break
+			}
+			size += int(entry.keyLen + entry.valueLen)
+		}
+		if size < e.runBytes {
+			continue
+		}
+		if rest < from {
+			parts = append(parts, sorted[rest:from])
+		}
+		parts, rest = append(parts, sorted[from:to]), to
+	}
+	if parts != nil && rest < len(sorted) {
+		parts = append(parts, sorted[rest:])
+	}
+	return parts, nil
+}
+
+// writeFile writes some sorted entries of a table to a new file, and syncs it.
+func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []ref) error {
+	file, err := e.fs.Create(name, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: e.options.BytesPerSync})
+	options := e.options.MakeWriterOptions(len(e.options.Levels)-1, e.db.TableFormat())
+	options.WritingToLowestLevel = false // otherwise readers skip deletions, and find the old values below them
+	writer := sstable.NewWriter(objstorageprovider.NewFileWritable(file), options)
+	whole := bytes.Clone(prefix)
+	for _, r := range sorted {
+		entry := t.entry(r.entry)
+		whole = append(whole[:prefixBytes], t.keyOf(entry)...)
+		if entry.deleted {
+			err = writer.Delete(whole)
+		} else {
+			err = writer.Set(whole, t.valueOf(entry))
+		}
+		if err != nil {
+			break
+		}
+	}
+	return errors.Join(err, writer.Close())
+}
+
+// giveUp handles a failed write. If the disk is only full, it removes the files
+// and returns nil: a memtable can wait for room. Other errors stop the store.
+func (e *pebbleEngine) giveUp(files []string, err error) error {
+	var full *disk.FullError
+	if !errors.As(err, &full) {
+		return e.failed(fmt.Errorf("write bulk data: %w", err))
+	}
+	for _, name := range files {
+		_ = e.fs.Remove(name) // the last one may not exist, and Open removes what is left
+	}
+	return nil
+}

@@ -1,0 +1,283 @@
+package statestore
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/flotilla-kv/flotilla/internal/bubble"
+	"github.com/flotilla-kv/flotilla/internal/disk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	bulkKeys       = 80 // of a part, which is then a long run
+	bulkValueBytes = 4 << 10
+)
+
+func bulkKey(part, i int) []byte { return fmt.Appendf(nil, "k%04d-%04d", part, i) }
+
+// bulkValue cannot be compressed.
+func bulkValue(part, i int) []byte {
+	value := make([]byte, bulkValueBytes)
+	_, _ = rand.NewChaCha8([32]byte{byte(part), byte(i)}).Read(value)
+	return value
+}
+
+// load commits a part of the keys as entry index. Like a state machine, it also
+// changes a key before and a key after them.
+func load(r *Replica, index raft.Index, part int) error {
+	b := r.NewBatch()
+	b.Bulk()
+	for i := range bulkKeys {
+		b.Set(bulkKey(part, i), bulkValue(part, i))
+	}
+	b.Set([]byte("g"), fmt.Append(nil, index))
+	b.Set([]byte("s"), fmt.Append(nil, index))
+	b.SetApplied(index, 1, membership())
+	return b.Commit()
+}
+
+func mustLoad(t *testing.T, r *Replica, index raft.Index, part int) {
+	t.Helper()
+	if err := load(r, index, part); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantLoaded checks that a replica has the first parts and no others, and that
+// entry index has written the last one.
+func wantLoaded(t *testing.T, r *Replica, index raft.Index, parts int) {
+	t.Helper()
+	it, n := r.NewIter([]byte("k"), []byte("l")), 0
+	for ok := it.First(); ok; ok = it.Next() {
+		if part, i := n/bulkKeys, n%bulkKeys; string(it.Key()) != string(bulkKey(part, i)) || string(it.Value()) != string(bulkValue(part, i)) {
+			t.Fatalf("at index %d, key %d is %q or has a wrong value, want %q", index, n, it.Key(), bulkKey(part, i))
+		}
+		n++
+	}
+	closeTest(t, it)
+	if n != parts*bulkKeys {
+		t.Fatalf("%d keys at index %d, want %d", n, index, parts*bulkKeys)
+	}
+	for _, k := range []string{"g", "s"} {
+		if value, _, err := r.Get([]byte(k)); parts > 0 && (err != nil || string(value) != fmt.Sprint(index)) {
+			t.Fatalf("%s is %q at index %d (%v)", k, value, index, err)
+		}
+	}
+}
+
+func mustDrain(t *testing.T, s *Store) {
+	t.Helper()
+	if err := s.engine.(*pebbleEngine).drain(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestBulkDataIsWrittenOnce loads parts that overtake each other, as concurrent
+// requests do. All of them must go straight to Pebble's last level.
+func TestBulkDataIsWrittenOnce(t *testing.T) {
+	o := testOptions(t, vfs.NewMem())
+	o.MemTableBytes = memTableBytesDefault
+	s := openTest(t, o)
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	order := []int{0, 2, 1, 3, 5, 7, 4, 6, 8, 9, 11, 10}
+	for i, part := range order {
+		mustLoad(t, r, raft.Index(1+i), part)
+		if i%2 == 1 {
+			mustDrain(t, s)
+		}
+	}
+	wantLoaded(t, r, raft.Index(len(order)), len(order))
+	levels := s.engine.(*pebbleEngine).db.Metrics().Levels
+	if got, all := levels[len(levels)-1].TableBytesIngested, uint64(len(order)*bulkKeys*bulkValueBytes); got < all {
+		t.Errorf("%d of %d bytes went straight to the last level", got, all)
+	}
+}
+
+// TestOnlyLongRunsOfBulkDataGetFiles: files cost syncs, and would slow down other
+// writes. The hint must not stick to a table that is reused either.
+func TestOnlyLongRunsOfBulkDataGetFiles(t *testing.T) {
+	o := testOptions(t, vfs.NewMem())
+	o.MemTableBytes = memTableBytesDefault
+	s := openTest(t, o)
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	wantOneIngest := func(after string) {
+		t.Helper()
+		mustDrain(t, s)
+		if n := s.engine.(*pebbleEngine).db.Metrics().Ingest.Count; n != 1 {
+			t.Fatalf("%d ingests after %s, want 1", n, after)
+		}
+	}
+	mustLoad(t, r, 1, 0)
+	wantOneIngest("new keys")
+	mustLoad(t, r, 2, 0)
+	wantOneIngest("the same keys again")
+	put(t, r, 3, "z="+string(make([]byte, 2*runBytesMin)))
+	wantOneIngest("a batch without the hint")
+}
+
+// TestBulkDataCanDeleteKeys: keys expire while a backup is restored.
+func TestBulkDataCanDeleteKeys(t *testing.T) {
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	put(t, r, 1, "a=old")
+	mustDrain(t, s)
+	put(t, r, 2, "a")
+	mustLoad(t, r, 3, 0)
+	mustDrain(t, s)
+	if got := content(t, r.NewIter(nil, []byte("b"))); got != "" {
+		t.Errorf("%s is back", got)
+	}
+}
+
+// TestBulkDataIsReportedAsFlushed: the Raft log is trimmed only after OnFlushed.
+func TestBulkDataIsReportedAsFlushed(t *testing.T) {
+	flushed := make(chan struct{}, 16)
+	o := testOptions(t, vfs.NewMem())
+	o.OnFlushed = func() { flushed <- struct{}{} }
+	s := openTest(t, o)
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	mustLoad(t, r, 7, 0)
+	mustDrain(t, s)
+	select {
+	case <-flushed:
+	case <-time.After(testDeadline):
+		t.Fatal("OnFlushed was not called")
+	}
+	if index, err := r.DurableApplied(); index != 7 || err != nil {
+		t.Errorf("index %d is durable (%v), want 7", index, err)
+	}
+}
+
+// TestPowerCutDuringBulkData simulates a power failure before each write
+// operation. Afterwards the replica must have exactly the commits through its
+// applied index, including an ordinary one that was only in Pebble's memtable.
+func TestPowerCutDuringBulkData(t *testing.T) {
+	const parts = 3
+	mem := vfs.NewCrashableMem()
+	var recording atomic.Bool
+	var mu sync.Mutex
+	var clones []*vfs.MemFS
+	s := openTest(t, testOptions(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
+		if recording.Load() && op.Kind != errorfs.OpFileWrite { // it changes nothing durable before a sync
+			mu.Lock()
+			defer mu.Unlock()
+			clones = append(clones, power(mem))
+		}
+		return nil
+	}))))
+	r := s.Replica(key(2, 1))
+	put(t, r, 1, "a=early", "g=1", "s=1")
+	mustDrain(t, s)
+	recording.Store(true)
+	for part := range parts {
+		mustLoad(t, r, raft.Index(2+part), part)
+		mustDrain(t, s)
+	}
+	recording.Store(false)
+	last := power(mem)
+	closeTest(t, s)
+	found := make(map[raft.Index]bool)
+	for _, clone := range append(clones, last) {
+		s := openTest(t, testOptions(t, clone))
+		r := s.Replica(key(2, 1))
+		index, err := r.Index()
+		if err != nil || clone == last && index != 1+parts {
+			t.Fatalf("index %d (%v), want %d after the last drain", index, err, 1+parts)
+		}
+		if _, there, err := r.Get([]byte("a")); there != (index > 0) || err != nil {
+			t.Fatalf("at index %d the key of entry 1 exists: %v (%v)", index, there, err)
+		}
+		wantLoaded(t, r, index, max(0, int(index)-1))
+		found[index] = true
+		closeTest(t, s)
+	}
+	if len(found) != 2+parts {
+		t.Errorf("the power failed at the indexes %v, want all from 0 to %d", found, 1+parts)
+	}
+}
+
+// TestBulkDataOnAFullDisk fills the disk at the n-th operation that needs space,
+// and frees space later. The store must lose nothing and leave no files behind.
+func TestBulkDataOnAFullDisk(t *testing.T) {
+	const parts = 2
+	n := int64(1)
+	for full := true; full && !t.Failed(); n += 1 + n/16 {
+		bubble.Test(t, func(t *testing.T) {
+			var armed, met atomic.Bool
+			var left atomic.Int64
+			left.Store(n)
+			fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if armed.Load() && needsRoom(op) && left.Add(-1) <= 0 {
+					met.Store(true)
+					return syscall.ENOSPC
+				}
+				return nil
+			}))
+			space := disk.NewSpace(fs, "state", quiet())
+			s := openTest(t, testOptions(t, space.FS(fs)))
+			space.Opened()
+			r := s.Replica(key(2, 1))
+			put(t, r, 1, "g=1", "s=1")
+			mustDrain(t, s)
+			armed.Store(true)
+			time.AfterFunc(10*time.Second, func() { armed.Store(false) })
+			for part := range parts {
+				mustLoad(t, r, raft.Index(2+part), part)
+				mustDrain(t, s)
+			}
+			if err := s.Flush(); err != nil {
+				t.Fatalf("full at operation %d: %v", n, err)
+			}
+			armed.Store(false)
+			full = met.Load()
+			if files, err := fs.List("state/install"); len(files) > 0 || err != nil {
+				t.Errorf("full at operation %d: %v are left (%v)", n, files, err)
+			}
+			wantLoaded(t, r, 1+parts, parts)
+			closeTest(t, s)
+		})
+	}
+	if n < 20 {
+		t.Errorf("the disk was full at none but the first %d operations", n)
+	}
+}
+
+// TestAFailedSyncOfBulkDataStopsTheStore: the store must not go on with the
+// memtable, as it does if the disk is only full.
+func TestAFailedSyncOfBulkDataStopsTheStore(t *testing.T) {
+	o := testOptions(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
+		if path.Dir(op.Path) == "state/install" && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {
+			return syscall.EIO
+		}
+		return nil
+	})))
+	fatal := make(chan error, 1)
+	o.OnFatal = func(err error) { fatal <- err }
+	s := openTest(t, o)
+	r := s.Replica(key(2, 1))
+	mustLoad(t, r, 1, 0)
+	if err := s.Flush(); err == nil {
+		t.Fatal("the flush has succeeded")
+	}
+	if err := <-fatal; !errors.Is(err, syscall.EIO) {
+		t.Errorf("the store stopped with %v, want the error of the disk", err)
+	}
+	if index, err := r.DurableApplied(); index != 0 || err != nil {
+		t.Errorf("index %d is durable (%v), want none", index, err)
+	}
+}
