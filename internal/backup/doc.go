@@ -25,5 +25,6 @@
 // # Restore
 //
 // Package shardkv/rebuild finds out what the cluster held at the cut. That is written into another cluster, which may have
-// other nodes, groups and shards.
+// other nodes, groups and shards. The records travel through the groups' logs, in the order of their keys. Each replica
+// writes them to finished files of its state store (docs/decisions/0022).
 package backup

@@ -16,6 +16,12 @@ func backupMutants() []*mutant {
 			killers: by("./internal/backup/repository", "TestAFailedSyncIsNotABackup"),
 		},
 		{
+			name:    "restore-not-bulk",
+			breaks:  "replicas write a restore as finished files",
+			changes: in("shardkv/internal/machine/load.go", "b.Bulk()", ""),
+			killers: by("./shardkv/internal/machine", "TestARestoreIsBulkData"),
+		},
+		{
 			name:    "cut-too-late",
 			breaks:  "a backup has nothing that is later than its cut",
 			changes: in("shardkv/rebuild/rebuild.go", "if g.machine.Moment() > cut {", "if g.machine.Moment() > cut+1 {"),

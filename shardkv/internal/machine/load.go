@@ -157,6 +157,9 @@ func (m *Machine) applyLoad(b *statestore.Batch, c *Load) (*Answer, error) {
 		sh.Writes, sh.historyBegin, m.movesChanged = c.After, c.After, true // show readers where the history begins now
 		m.save(sh)
 	}
+	if c.For != "" { // the group had no keys, and the records of a shard come in order
+		b.Bulk()
+	}
 	c.asIs = true
 	return m.applyWrite(b, &c.Write)
 }

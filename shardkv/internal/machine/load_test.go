@@ -172,3 +172,20 @@ func TestContentsSum(t *testing.T) {
 		}
 	}
 }
+
+// TestARestoreIsBulkData: the store writes what a closed group loads as finished files. They are durable without a flush.
+func TestARestoreIsBulkData(t *testing.T) {
+	r := newPebbleRig(t)
+	r.born(t, epoch, 1)
+	r.raise(t, epoch)
+	r.one(t, epoch, &Close{For: "monday"})
+	r.one(t, epoch, &Load{For: "monday", Write: *plain(0, put("k", strings.Repeat("v", 1<<20)))})
+	snapshot, err := r.replica.Snapshot() // drains the store's buffer
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer snapshot.Close()
+	if index, err := r.replica.DurableApplied(); index != r.index || err != nil {
+		t.Errorf("index %d is durable (%v), want %d", index, err, r.index)
+	}
+}
