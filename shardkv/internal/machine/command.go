@@ -178,6 +178,8 @@ func EncodeCommand(c Command) []byte {
 	switch c := c.(type) {
 	case *Write:
 		size = c.size()
+	case *Load:
+		size = c.size() + len(c.For)
 	case *MoveEntry:
 		size = c.size()
 	case *Prepare:

@@ -189,3 +189,14 @@ func TestARestoreIsBulkData(t *testing.T) {
 		t.Errorf("index %d is durable (%v), want %d", index, err, r.index)
 	}
 }
+
+// TestALoadIsEncodedWithoutGrowing: each time the buffer grew, the leader would copy the records again.
+func TestALoadIsEncodedWithoutGrowing(t *testing.T) {
+	load := &Load{For: "monday"}
+	for range 128 {
+		load.Ops = append(load.Ops, put("k", strings.Repeat("v", 4<<10)))
+	}
+	if n := testing.AllocsPerRun(10, func() { EncodeCommand(load) }); n > 2 {
+		t.Errorf("%v allocations, want at most 2", n)
+	}
+}
