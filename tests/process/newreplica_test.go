@@ -1,0 +1,198 @@
+//go:build process
+
+package process
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"flag"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+var replicaMiB = flag.Int("replica-mib", 1024, "the size of the replica in TestNewReplicaSpeed")
+
+// TestNewReplicaSpeed moves a large replica to a new node, beside 500 requests a second. It compares the time with
+// that of a bare stream of the same keys and values.
+func TestNewReplicaSpeed(t *testing.T) {
+	if *soak == 0 {
+		t.Skip("SKIPPED: make load runs it")
+	}
+	for _, data := range replicaContents() {
+		t.Run(data.name, func(t *testing.T) {
+			c := newCluster(t, 4)
+			c.nodes = c.nodes[:3]
+			c.bringUp("--groups", "1")
+			data.load(t, c)
+			bare := bareStream(t, data)
+			took := moveReplica(t, c)
+			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), bare.Seconds(), bare.Seconds()/took.Seconds())
+			c.nodes[3].WaitLine(`msg="snapshot installed" node=n4 group=2`, time.Second) // and not only log entries
+			shards := shardsAt(t, c.grpc(0))
+			want, _ := replicaDigest(t, c.grpc(0), shards)
+			if got, keys := replicaDigest(t, c.grpc(3), shards); got != want || keys < data.count {
+				t.Errorf("the new replica has %d keys with digest %s, want %d with %s", keys, got, data.count, want)
+			}
+		})
+	}
+}
+
+// replicaContent is the keys and values of a replica.
+type replicaContent struct {
+	name       string
+	count      int
+	key, value func(i int) string
+}
+
+// replicaContents returns large values that can be compressed, and small ones that cannot.
+func replicaContents() []replicaContent {
+	return []replicaContent{
+		{"documents", *replicaMiB << 20 / documentBytes, documentKey, document},
+		{"rows", *replicaMiB << 20 / (len(rowKey(0)) + rowBytes), rowKey, rows{seed: 1}.value},
+	}
+}
+
+func (r replicaContent) load(t *testing.T, c *cluster) {
+	fillCollections(t, c, r.count, func(i int) []string { return []string{"SET", r.key(i), r.value(i)} })
+	waitIdle(t, c)
+}
+
+// waitIdle waits until the nodes have finished their compactions.
+func waitIdle(t *testing.T, c *cluster) {
+	processes.Eventually(t, 10*time.Minute, func() error {
+		before := cpuOfNodes(t, c.nodes)
+		wait(t.Context(), time.Second)
+		if cpuOfNodes(t, c.nodes)-before > 100*time.Millisecond {
+			return errors.New("the nodes are still busy")
+		}
+		return nil
+	})
+}
+
+func cpuOfNodes(t *testing.T, nodes []*processes.Process) (sum time.Duration) {
+	for _, node := range nodes {
+		sum += cpuOf(t, node)
+	}
+	return sum
+}
+
+// moveReplica starts a fourth node and returns how long it takes to drain node 2.
+func moveReplica(t *testing.T, c *cluster) time.Duration {
+	quiet := p99During(t, c.resp(0), func() { wait(t.Context(), 2*time.Second) })
+	c.nodes = append(c.nodes, nil)
+	c.start(3)
+	c.waitReady(3)
+	old, fresh := c.nodes[:3], c.nodes[3:]
+	oldCPU, freshCPU := cpuOfNodes(t, old), cpuOfNodes(t, fresh)
+	var took time.Duration
+	meanwhile := p99During(t, c.resp(0), func() {
+		began := time.Now()
+		if _, stderr, code := flotilla(t, "node", "drain", "n2", "--wait", "--server", c.grpc(0)); code != 0 {
+			t.Fatalf("node drain: exit %d: %s", code, stderr)
+		}
+		took = time.Since(began)
+	})
+	t.Logf("CPU: %v on the old nodes, %v on the new one, which takes %d MiB. p99: %v before, %v meanwhile",
+		cpuOfNodes(t, old)-oldCPU, cpuOfNodes(t, fresh)-freshCPU, rssOf(t, fresh[0])>>20, quiet, meanwhile)
+	return took
+}
+
+// p99During sends 500 requests a second while do runs; half of them write. Latency counts from when a request is due.
+func p99During(t *testing.T, addr string, do func()) time.Duration {
+	client := redisAt(t, addr)
+	var mu sync.Mutex // guards latencies
+	var latencies []time.Duration
+	request := func(i int, due time.Time) {
+		command := []any{"SET", rowKey(-1 - i%100), "value"}
+		if i%2 == 1 {
+			command = []any{"EXISTS", rowKey(-1 - i%100)}
+		}
+		if err := client.Do(t.Context(), command...).Err(); err != nil {
+			t.Errorf("%v: %v", command, err)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		latencies = append(latencies, time.Since(due))
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	defer running.Wait() // do may end the test
+	defer stop()
+	running.Go(func() {
+		for i, began := 0, time.Now(); i == 0 || ctx.Err() == nil; i++ {
+			due := began.Add(time.Duration(i) * 2 * time.Millisecond)
+			wait(ctx, time.Until(due))
+			running.Go(func() { request(i, due) })
+		}
+	})
+	do()
+	stop()
+	running.Wait()
+	slices.Sort(latencies)
+	return latencies[len(latencies)*99/100].Round(100 * time.Microsecond)
+}
+
+// bareStream returns how long it takes to read the content from a file, send it over TCP, write it and sync it.
+func bareStream(t *testing.T, data replicaContent) time.Duration {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir := t.TempDir()
+	from, err := os.Create(filepath.Join(dir, "from"))
+	must(err)
+	defer from.Close()
+	buffered := bufio.NewWriterSize(from, 1<<20)
+	for i := range data.count {
+		buffered.WriteString(data.key(i) + data.value(i)) // Flush reports errors
+	}
+	must(errors.Join(buffered.Flush(), from.Sync()))
+	_, err = from.Seek(0, io.SeekStart)
+	must(err)
+	to, err := os.Create(filepath.Join(dir, "to"))
+	must(err)
+	defer to.Close()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(err)
+	defer listener.Close()
+	out, err := net.Dial("tcp", listener.Addr().String())
+	must(err)
+	in, err := listener.Accept()
+	must(err)
+	defer in.Close()
+
+	began, cpu := time.Now(), ownCPU(t)
+	sent := make(chan error, 1)
+	go func() { sent <- errors.Join(copyThroughMemory(out, from), out.Close()) }()
+	must(copyThroughMemory(to, in))
+	must(errors.Join(to.Sync(), <-sent))
+	t.Logf("CPU: %v for both ends of the bare stream", (ownCPU(t) - cpu).Round(10*time.Millisecond))
+	return time.Since(began)
+}
+
+// ownCPU is the CPU time that the test process has used.
+func ownCPU(t *testing.T) time.Duration {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		t.Fatal(err)
+	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// copyThroughMemory is io.Copy without sendfile and splice, which a stream with checksums or TLS cannot use.
+func copyThroughMemory(to io.Writer, from io.Reader) error {
+	_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 512<<10))
+	return err
+}
