@@ -2,6 +2,7 @@ package statestore
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -289,4 +290,26 @@ func TestInstallTablesAreRemovedByAbort(t *testing.T) {
 		t.Errorf("left behind: %v", left)
 	}
 	want(t, s.Replica(key(2, 1)), "")
+}
+
+// The end of an incoming table is written and synced only when the table is closed. If that fails,
+// the install must report this failure, and must not give the table to Pebble.
+func TestInstallFailsWithItsTable(t *testing.T) {
+	mark, chunks, _ := source(t)
+	for _, kind := range []errorfs.OpKind{errorfs.OpFileWrite, errorfs.OpFileSyncData} {
+		o := testOptions(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
+			if op.Kind == kind && strings.Contains(op.Path, "install") {
+				return syscall.EIO
+			}
+			return nil
+		})))
+		o.OnFatal = func(error) {}
+		s := openTest(t, o)
+		if err := install(s.Replica(key(2, 1)), mark, chunks); !errors.Is(err, syscall.EIO) {
+			t.Errorf("operation %v fails, and the install returns %v", kind, err)
+		}
+		if err := s.Close(); err == nil {
+			t.Errorf("operation %v fails, and the store closes without an error", kind)
+		}
+	}
 }

@@ -1,13 +1,14 @@
 package statestore
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -18,6 +19,10 @@ import (
 // file.
 const installFileBytes = 32 << 20
 
+// installWriteBytes is the size of a write to such a file. Pebble's own writer
+// makes up to two system calls for each block, which do not end at page boundaries.
+const installWriteBytes = 256 << 10
+
 // pebbleInstall writes an incoming snapshot to sorted tables outside of the
 // store. A file is synced when it is complete.
 type pebbleInstall struct {
@@ -27,11 +32,12 @@ type pebbleInstall struct {
 	files  []string
 	writer *sstable.Writer // for the last file; nil if it is complete
 	bytes  int             // size of the last file
+	buffer *bufio.Writer   // for one file after another
 }
 
 func (e *pebbleEngine) newInstall(lo, hi []byte) rawInstall {
 	name := e.fs.PathJoin(e.installs, fmt.Sprintf("%d", e.installed.Add(1)))
-	return &pebbleInstall{engine: e, lo: lo, hi: hi, name: name}
+	return &pebbleInstall{engine: e, lo: lo, hi: hi, name: name, buffer: bufio.NewWriterSize(nil, installWriteBytes)}
 }
 
 func (in *pebbleInstall) add(key, value []byte) error {
@@ -72,9 +78,34 @@ func (in *pebbleInstall) openFile() error {
 	in.files = append(in.files, name)
 	const bottom = 6 // the level whose table options apply
 	options := in.engine.options.MakeWriterOptions(bottom, in.engine.db.TableFormat())
-	in.writer, in.bytes = sstable.NewWriter(objstorageprovider.NewFileWritable(file), options), 0
+	in.buffer.Reset(file)
+	in.writer, in.bytes = sstable.NewWriter(tableFile{file, in.buffer}, options), 0
 	return nil
 }
+
+// tableFile is an objstorage.Writable that writes to file through buffer.
+type tableFile struct {
+	file   vfs.File
+	buffer *bufio.Writer
+}
+
+// Write appends to the file.
+func (f tableFile) Write(p []byte) error {
+	_, err := f.buffer.Write(p)
+	return err
+}
+
+// Finish makes the file durable and closes it.
+func (f tableFile) Finish() error {
+	err := f.buffer.Flush()
+	if err == nil {
+		err = f.file.Sync()
+	}
+	return cmp.Or(err, f.file.Close())
+}
+
+// Abort closes a file that will be removed.
+func (f tableFile) Abort() { _ = f.file.Close() }
 
 func (in *pebbleInstall) closeFile() error {
 	writer := in.writer
