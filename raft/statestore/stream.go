@@ -28,32 +28,22 @@ type streamWriter struct {
 	pending []byte // encoded data; starts with the last chunk until forget
 	given   int    // length of the last chunk
 	records uint64
-	hash    *xxhash.Digest
+	hash    *xxhash.Digest // of everything before pending
 }
 
 func newStreamWriter() *streamWriter {
-	w := &streamWriter{hash: xxhash.New()}
-	w.put([]byte{streamVersion})
-	return w
-}
-
-func (w *streamWriter) put(p []byte) {
-	_, _ = w.hash.Write(p) // never fails
-	w.pending = append(w.pending, p...)
+	return &streamWriter{pending: []byte{streamVersion}, hash: xxhash.New()}
 }
 
 func (w *streamWriter) record(key, value []byte) {
 	w.records++
-	var length [binary.MaxVarintLen64]byte
-	w.put(binary.AppendUvarint(length[:0], uint64(len(key))))
-	w.put(key)
-	w.put(binary.AppendUvarint(length[:0], uint64(len(value))))
-	w.put(value)
+	w.pending = append(binary.AppendUvarint(w.pending, uint64(len(key))), key...)
+	w.pending = append(binary.AppendUvarint(w.pending, uint64(len(value))), value...)
 }
 
 func (w *streamWriter) end() {
-	w.put([]byte{0})
-	w.put(binary.BigEndian.AppendUint64(nil, w.records))
+	w.pending = binary.BigEndian.AppendUint64(append(w.pending, 0), w.records)
+	_, _ = w.hash.Write(w.pending) // never fails
 	w.pending = binary.BigEndian.AppendUint64(w.pending, w.hash.Sum64())
 }
 
@@ -65,6 +55,7 @@ func (w *streamWriter) chunk() []byte {
 
 // forget removes the last chunk.
 func (w *streamWriter) forget() {
+	_, _ = w.hash.Write(w.pending[:w.given])
 	w.pending = append(w.pending[:0], w.pending[w.given:]...)
 	w.given = 0
 }
@@ -73,8 +64,8 @@ func (w *streamWriter) forget() {
 type streamReader struct {
 	pending []byte // received and not yet decoded
 	records uint64
-	last    []byte // the last key
-	hash    *xxhash.Digest
+	last    []byte         // the last key
+	hash    *xxhash.Digest // of everything before pending
 	begun   bool
 	ended   bool
 }
@@ -96,6 +87,7 @@ func (r *streamReader) add(chunk []byte, visit func(key, value []byte) error) er
 		}
 		rest = rest[n:]
 	}
+	_, _ = r.hash.Write(r.pending[:len(r.pending)-len(rest)])
 	r.pending = append(r.pending[:0], rest...)
 	return nil
 }
@@ -116,7 +108,6 @@ func (r *streamReader) step(p []byte, visit func(key, value []byte) error) (int,
 			return 0, fmt.Errorf("%w: unknown version %d", ErrBadStream, p[0])
 		}
 		r.begun = true
-		_, _ = r.hash.Write(p[:1])
 		return 1, nil
 	case p[0] == 0:
 		return r.end(p)
@@ -137,7 +128,6 @@ func (r *streamReader) step(p []byte, visit func(key, value []byte) error) (int,
 	}
 	r.records++
 	r.last = append(r.last[:0], key...)
-	_, _ = r.hash.Write(p[:n+m])
 	return n + m, nil
 }
 
@@ -164,11 +154,12 @@ func field(p []byte) (content []byte, n int, err error) {
 	return p[n : n+int(length)], n + int(length), nil
 }
 
+// end checks the end of the stream. p is the part of pending that begins with it.
 func (r *streamReader) end(p []byte) (int, error) {
 	if len(p) < 1+streamEndTail {
 		return 0, nil
 	}
-	_, _ = r.hash.Write(p[:9])
+	_, _ = r.hash.Write(r.pending[:len(r.pending)-len(p)+9])
 	if records := binary.BigEndian.Uint64(p[1:]); records != r.records {
 		return 0, fmt.Errorf("%w: it has %d records instead of %d", ErrBadStream, r.records, records)
 	}
