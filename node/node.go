@@ -120,6 +120,7 @@ func (n *Node) open() error {
 		Wall:        n.clock.now,
 		Dial:        n.around.dial,
 		Levels:      n.levels,
+		ReuseChunks: true,
 		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
 	})
 	if err != nil {

@@ -84,13 +84,13 @@ type canned struct {
 func (s *canned) Context() context.Context             { return s.ctx }
 func (s *canned) Send(*flotillav1.SnapshotReply) error { return nil }
 
-func (s *canned) Recv() (*flotillav1.SnapshotChunk, error) {
+func (s *canned) RecvMsg(into any) error {
 	if len(s.chunks) == 0 {
-		return nil, io.EOF
+		return io.EOF
 	}
-	c := s.chunks[0]
+	into.(*arrival).Message.SnapshotChunk = s.chunks[0]
 	s.chunks = s.chunks[1:]
-	return c, nil
+	return nil
 }
 
 // taker takes snapshots in, and nothing else.

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/wire"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -30,7 +32,7 @@ func (s *bulkService) Snapshot(stream snapshotServer) error {
 	if !t.enter() {
 		return errStopping
 	}
-	chunks := make(chan *flotillav1.SnapshotChunk)
+	chunks := make(chan *arrival)
 	go func() {
 		defer t.wg.Done()
 		readChunks(stream, chunks)
@@ -42,12 +44,22 @@ func (s *bulkService) Snapshot(stream snapshotServer) error {
 	return t.snapshotsIn.serve(stream, chunks)
 }
 
+// arrival is a message of a stream, in memory from a pool. If nobody calls Free, the garbage
+// collector takes the memory.
+type arrival = wire.Borrowed[chunkMessage]
+
+// chunkMessage adds the method that wire.Borrowed needs.
+type chunkMessage struct{ *flotillav1.SnapshotChunk }
+
+// ResetVT empties the message.
+func (m chunkMessage) ResetVT() { m.Reset() }
+
 // readChunks passes the chunks on until the stream ends.
-func readChunks(stream snapshotServer, to chan<- *flotillav1.SnapshotChunk) {
+func readChunks(stream snapshotServer, to chan<- *arrival) {
 	defer close(to)
 	for {
-		c, err := stream.Recv()
-		if err != nil {
+		c := &arrival{Message: chunkMessage{new(flotillav1.SnapshotChunk)}}
+		if stream.RecvMsg(c) != nil {
 			return
 		}
 		select {
@@ -72,12 +84,15 @@ type transfer struct {
 	header SnapshotHeader
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	chunks chan chunk    // from the stream to the handler
+	chunks chan *arrival // from the stream to the handler
 	done   chan struct{} // closed when the handler has returned
 	err    error         // the handler's result; valid once done is closed
 
 	wanted uint64 // the number of the next chunk
-	ended  bool   // the handler has read the last chunk; owned by the handler's goroutine
+
+	// Only the handler's goroutine uses these.
+	ended bool     // the handler has read the last chunk
+	lent  *arrival // the chunk that the handler has read last; nil: none
 
 	carrier *carrier    // guarded by the receiver's mu; nil: no stream
 	expiry  *time.Timer // guarded likewise; cancels a transfer that has no stream for too long
@@ -108,16 +123,17 @@ func newSnapshotReceiver(t *Transport) *snapshotReceiver {
 }
 
 // serve runs one stream.
-func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *flotillav1.SnapshotChunk) error {
-	var hello *flotillav1.SnapshotChunk
+func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *arrival) error {
+	var first *arrival
 	select {
-	case hello = <-chunks:
+	case first = <-chunks:
 	case <-r.t.ctx.Done():
 		return errStopping
 	}
-	if hello == nil {
+	if first == nil {
 		return nil // the stream ended before its first message
 	}
+	hello := first.Message // never freed, because the envelope and the header may point into it
 	from, err := r.t.admit(hello.GetEnvelope())
 	if err != nil {
 		return err
@@ -180,7 +196,7 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, b
 	if !r.t.enter() {
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is stopping"}
 	}
-	tr := &transfer{key: key, header: header, chunks: make(chan chunk), done: make(chan struct{})}
+	tr := &transfer{key: key, header: header, chunks: make(chan *arrival), done: make(chan struct{})}
 	tr.ctx, tr.cancel = context.WithCancelCause(r.t.ctx)
 	r.transfers[key] = tr
 	r.active++
@@ -239,7 +255,12 @@ func (r *snapshotReceiver) detach(tr *transfer, c *carrier) {
 // install runs the handler and records its result.
 func (r *snapshotReceiver) install(tr *transfer) {
 	defer r.t.wg.Done()
-	err := r.t.handler.HandleSnapshot(tr.ctx, tr.key.from, tr.header, tr.next)
+	next := tr.nextCopy
+	if r.t.opts.ReuseChunks {
+		next = tr.next
+	}
+	err := r.t.handler.HandleSnapshot(tr.ctx, tr.key.from, tr.header, next)
+	tr.takeBack()
 	if err == nil && !tr.ended {
 		err = errors.New("the handler did not read the whole snapshot")
 	}
@@ -268,26 +289,43 @@ func (r *snapshotReceiver) install(tr *transfer) {
 	}
 }
 
-// next returns the next chunk to the handler; see Handler.HandleSnapshot.
+// next returns the next chunk to the handler; see Handler.HandleSnapshot. It is valid until the
+// next call.
 func (tr *transfer) next() ([]byte, error) {
+	tr.takeBack()
 	if tr.ended {
 		return nil, io.EOF
 	}
 	select {
-	case c := <-tr.chunks:
-		tr.ended = c.last
-		if c.last && len(c.data) == 0 {
+	case tr.lent = <-tr.chunks:
+		data := tr.lent.Message.GetData()
+		tr.ended = tr.lent.Message.GetLast()
+		if tr.ended && len(data) == 0 {
 			return nil, io.EOF
 		}
-		return c.data, nil
+		return data, nil
 	case <-tr.ctx.Done():
 		return nil, context.Cause(tr.ctx)
 	}
 }
 
+// nextCopy is next for a handler that may keep the chunks.
+func (tr *transfer) nextCopy() ([]byte, error) {
+	data, err := tr.next()
+	return bytes.Clone(data), err
+}
+
+// takeBack frees the chunk that the handler has read last.
+func (tr *transfer) takeBack() {
+	if tr.lent != nil {
+		tr.lent.Free()
+		tr.lent = nil
+	}
+}
+
 // carry passes the chunks of one stream to the handler and acknowledges them, until the transfer or
 // the stream ends.
-func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer, chunks <-chan *flotillav1.SnapshotChunk) error {
+func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer, chunks <-chan *arrival) error {
 	if err := stream.Send(snapshotReply{next: tr.wanted}.encode()); err != nil {
 		return err
 	}
@@ -312,8 +350,8 @@ func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer
 
 // carryChunk passes one chunk to the handler. A damaged or unexpected chunk cancels the transfer.
 // The reply to the sender follows when the handler has returned.
-func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotServer, in *flotillav1.SnapshotChunk) error {
-	piece, err := decodeChunk(in)
+func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotServer, in *arrival) error {
+	piece, err := decodeChunk(in.Message.SnapshotChunk)
 	switch {
 	case err != nil:
 		tr.cancel(fmt.Errorf("%w: %w", ErrSnapshotDamaged, err))
@@ -328,7 +366,7 @@ func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotS
 		return nil
 	}
 	select {
-	case tr.chunks <- piece:
+	case tr.chunks <- in:
 	case <-tr.ctx.Done():
 		return nil
 	case <-c.superseded:

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"runtime"
 	"testing"
 	"time"
 
@@ -489,5 +490,45 @@ func readInto(got *[]byte) func(context.Context, raft.NodeID, SnapshotHeader, fu
 	return func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) (err error) {
 		*got, err = readAll(next)
 		return err
+	}
+}
+
+// Without ReuseChunks a handler may keep the chunks. With it, each is intact until the handler asks
+// for the next, although later ones arrive meanwhile, and their memory is used again.
+func TestHowLongAChunkIsValid(t *testing.T) {
+	const count, size = 200, 100_000
+	for _, reuse := range []bool{false, true} {
+		a := startNode(t, nodeSpec{id: 1})
+		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.ReuseChunks = reuse }})
+		meet(t, a, b)
+		source, whole := pieces(count, size)
+		var kept [][]byte
+		places := make(map[*byte]bool)
+		b.onSnapshot(func(ctx context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
+			for {
+				piece, err := next()
+				if err != nil {
+					return nil // the transport fails the transfer unless this is io.EOF
+				}
+				places[&piece[0]] = true
+				if reuse {
+					// Wait for the rest of the window, which would overwrite a chunk that was freed too early.
+					for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
+						runtime.Gosched()
+					}
+					piece = bytes.Clone(piece)
+				}
+				kept = append(kept, piece)
+			}
+		})
+		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), source); err != nil {
+			t.Fatal(err)
+		}
+		if !bytes.Equal(bytes.Join(kept, nil), whole) {
+			t.Errorf("ReuseChunks %v: the chunks differ from those that were sent", reuse)
+		}
+		if reused := len(places) < count; reused != reuse {
+			t.Errorf("ReuseChunks %v: %d chunks were in %d places", reuse, count, len(places))
+		}
 	}
 }

@@ -25,9 +25,9 @@ type Handler interface {
 	// for each peer. The call must return quickly, because the peer's next messages wait for it.
 	HandleMessages(from raft.NodeID, ms []raft.Message)
 	// HandleSnapshot installs a snapshot and returns when that is done. next returns the chunks in
-	// order, and then io.EOF; the handler may keep them. After any other error the rest will not
-	// come, and the handler must not install anything. ctx is done when the transfer ends. The
-	// sender is told the error that HandleSnapshot returns.
+	// order, and then io.EOF; the handler may keep them, unless Options.ReuseChunks is set. After
+	// any other error the rest will not come, and the handler must not install anything. ctx is
+	// done when the transfer ends. The sender is told the error that HandleSnapshot returns.
 	HandleSnapshot(ctx context.Context, from raft.NodeID, header SnapshotHeader, next func() ([]byte, error)) error
 	// PeerUp and PeerDown are called in order, from one goroutine, and must return quickly. If a
 	// new process replaces the peer's old one, PeerDown is called and then PeerUp.
