@@ -48,14 +48,20 @@ type line struct {
 	socketSince  time.Time
 }
 
+// The most that gRPC writes to a connection in one system call.
+const (
+	messagesWriteBytes = 32 << 10 // gRPC's default
+	bulkWriteBytes     = 512 << 10
+)
+
 func (t *Transport) newLine(p *peer, addr string) (*line, error) {
 	l := &line{t: t, p: p, addr: addr}
 	var err error
-	l.conn, err = t.newConn(addr, l.dial)
+	l.conn, err = t.newConn(addr, l.dial, messagesWriteBytes)
 	if err != nil {
 		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
 	}
-	l.bulk, err = t.newConn(addr, t.opts.Dial)
+	l.bulk, err = t.newConn(addr, t.opts.Dial, bulkWriteBytes)
 	if err != nil {
 		l.conn.Close()
 		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
@@ -91,7 +97,7 @@ func (l *line) hangUp() {
 	}
 }
 
-func (t *Transport) newConn(addr string, dial dialFunc) (*grpc.ClientConn, error) {
+func (t *Transport) newConn(addr string, dial dialFunc, writeBytes int) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+addr, append(wire.DialOptions(),
 		grpc.WithTransportCredentials(t.opts.Credentials),
 		grpc.WithContextDialer(dial),
@@ -103,6 +109,7 @@ func (t *Transport) newConn(addr string, dial dialFunc) (*grpc.ClientConn, error
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(ReceiveBytesMax)),
 		grpc.WithDisableRetry(),
+		grpc.WithWriteBufferSize(writeBytes),
 		grpc.WithDisableServiceConfig(),
 	)...)
 }
