@@ -94,6 +94,8 @@
 //  4. The state machine is restored from the new state.
 //  5. The core is told. In a synced write, its log begins anew after the snapshot's mark.
 //  6. The core acknowledges the snapshot.
+//  7. For one election timeout, other snapshots are refused. A leader that was elected during the
+//     transfer learns in this time what the follower has.
 //
 // After a crash between steps 3 and 5, the applied index is beyond the end of the log. If the state
 // has the mark of a snapshot, the log begins there. Otherwise the log has lost entries, and all
@@ -109,6 +111,8 @@
 //
 // While a leader streams a snapshot, it keeps the log after the snapshot's mark. It continues to do
 // so as long as the follower, once it has the snapshot, gets closer to the end of the log.
+// While a follower refuses snapshots, the leader keeps all of its log, within LogKeepBytes: the
+// follower may be receiving a snapshot from the previous leader.
 //
 // The state store is flushed if the oldest unflushed batch is older than FlushAfter, or if the log
 // exceeds LogKeepBytes.

@@ -53,6 +53,7 @@ type control struct {
 	suspect    bool            // the log store marks the replica as suspect
 	wasMember  bool            // the replica was a member in the last applied membership
 	installing bool            // a snapshot is arriving; a second one is refused
+	settledAt  time.Time       // snapshots are refused until then, because one was just installed
 	heldAcks   []raft.WriteAck // arrived while frozen
 
 	awakeAt int // position in the worker's awake list; -1: asleep
@@ -65,6 +66,7 @@ type control struct {
 	indexRequests   indexRequests
 	changes         []jointChange // membership changes in their joint phase
 	catchUps        []catchUp     // members that lag after a snapshot
+	keepAllUntil    time.Time     // a member has refused a snapshot, so it may need any entry until then
 
 	peers    peers
 	view     LeaderView // as last published

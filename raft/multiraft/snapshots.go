@@ -198,6 +198,8 @@ func (s *sends) reportResult(done send, index raft.Index, ok bool) {
 			r.core.SnapshotDone(done.to.Replica, index, ok)
 			if ok {
 				r.keepLogFor(done.to, index)
+			} else {
+				r.keepAllUntil = s.h.now().Add(refusalPatience)
 			}
 			r.worker.touch(r)
 		}
@@ -282,6 +284,10 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 	ran := r.worker.run(func() {
 		if r.installing {
 			refused = fmt.Errorf("%w: the replica is receiving another one", ErrSnapshotRefused)
+			return
+		}
+		if r.worker.h.now().Before(r.settledAt) {
+			refused = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
 		refused = r.wants(s)
@@ -400,6 +406,10 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, inPlace bool) {
 	r.worker.touch(r)
 	if inPlace {
 		r.stepInstalled(s)
+		// If the leader has changed, the new one keeps offering its own snapshot. It learns from
+		// the reply to its next heartbeat that the replica may need only the log.
+		h := r.worker.h
+		r.settledAt = h.now().Add(h.opts.Timing.Election)
 	}
 	acks := r.heldAcks
 	r.heldAcks = nil

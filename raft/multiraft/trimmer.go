@@ -218,6 +218,9 @@ func (r *replica) logUse(size int64, durable raft.Index) logUse {
 	if core.NeededFrom != 0 {
 		u.needed = min(u.needed, core.NeededFrom)
 	}
+	if r.worker.h.now().Before(r.keepAllUntil) {
+		u.needed = min(u.needed, u.first)
+	}
 	u.needed = r.copied.first(r.worker.h.now(), u.needed)
 	if first := r.worker.h.trimmer.kept.Load().needed(r.key.Group, u.first, r.worker.h.now()); first <= u.last {
 		u.archive = first

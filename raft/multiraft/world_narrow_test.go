@@ -1,7 +1,9 @@
 package multiraft
 
 import (
+	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"slices"
 	"strings"
@@ -9,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 // narrowLine is the way to one node, over which little passes a second: of
@@ -174,5 +177,41 @@ func TestASnapshotOutlivesItsLeader(t *testing.T) {
 	if w.nodes[3].host.Stats().SnapshotsInstalled == 0 {
 		w.dump()
 		t.Errorf("no snapshot of four seconds has landed in thirty")
+	}
+}
+
+// While the old leader's snapshot is on its way, the new leader offers its own at each heartbeat.
+// The follower must not take that one too, because the new leader's log is enough for the rest.
+func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
+	w := behindANarrowLine(t)
+	w.run(time.Second)
+	w.nodes[2].host.opts.Limits.LogKeepBytes = 64 << 20
+	if err := w.nodes[1].host.Transfer(2, 2); err != nil {
+		t.Fatal(err)
+	}
+	w.until("node 2 leads", func() bool { return w.leader(2) == 2 })
+	w.mustPropose(2, "after the first snapshot")
+	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
+		t.Fatalf("%d snapshots have landed already: the test tests nothing", n)
+	}
+	w.until("the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
+	// On a real network an offer arrives before the leader has the reply to its heartbeat.
+	offer := transport.SnapshotHeader{Group: 2, From: 2, To: 3, Term: 2, Mark: raft.SnapshotMark{Index: 1000, Term: 2}}
+	offered := func() error {
+		return w.nodes[3].host.HandleSnapshot(t.Context(), 2, offer, func() ([]byte, error) { return nil, io.ErrUnexpectedEOF })
+	}
+	if err := offered(); !errors.Is(err, ErrSnapshotRefused) {
+		t.Errorf("an offer right after the snapshot: %v, want a refusal", err)
+	}
+	w.run(15 * time.Second)
+	if err := offered(); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("a later offer: %v, want that the follower reads it", err)
+	}
+	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 {
+		t.Errorf("it took %d snapshots", n)
+	}
+	w.same(2, w.nodes[2].tally[2].count)
+	if kept := w.kept(2); kept > 0 {
+		t.Errorf("the new leader still keeps %d bytes of log", kept)
 	}
 }

@@ -92,5 +92,23 @@ func storeMutants() []*mutant {
 			changes: in("raft/statestore/install.go", "if in.err == nil && !in.stream.ended {", "if false {"),
 			killers: by(statestore, "TestBadStreamsAreRefusedAndChangeNothing"),
 		},
+		{
+			name:    "snapshot-chunk-freed-early",
+			breaks:  "a chunk of a snapshot is intact until the handler asks for the next",
+			changes: in("raft/transport/snapshot_receive.go", "\t\treturn data, nil\n", "\t\ttr.takeBack()\n\t\treturn data, nil\n"),
+			killers: by("./raft/transport", "TestHowLongAChunkIsValid"),
+		},
+		{
+			name:    "snapshot-right-after-another",
+			breaks:  "a follower lets a new leader learn of its snapshot before it takes another",
+			changes: in("raft/multiraft/snapshots.go", "if r.worker.h.now().Before(r.settledAt) {", "if false {"),
+			killers: by("./raft/multiraft", "TestANewLeaderSendsNoSecondSnapshot"),
+		},
+		{
+			name:    "snapshot-of-the-last-leader-has-no-log",
+			breaks:  "a new leader keeps its log for a follower that receives the snapshot of the old one",
+			changes: in("raft/multiraft/trimmer.go", "if r.worker.h.now().Before(r.keepAllUntil) {", "if false {"),
+			killers: by("./raft/multiraft", "TestANewLeaderSendsNoSecondSnapshot"),
+		},
 	}
 }
