@@ -257,7 +257,7 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 	}
 }
 
-// TestAFailedSyncOfBulkDataStopsTheStore: the store must not go on with the
+// TestAFailedSyncOfBulkDataStopsTheStore: the store must not continue with the
 // memtable, as it does if the disk is only full.
 func TestAFailedSyncOfBulkDataStopsTheStore(t *testing.T) {
 	o := testOptions(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {

@@ -139,6 +139,9 @@ func (o Options) pebbleOptions(cache *pebble.Cache) *pebble.Options {
 	}
 	po.Experimental.DisableIngestAsFlushable = func() bool { return true }
 	po.Experimental.IngestSplit = func() bool { return true } // bulk data may fill a gap within an older file
+	// Writes are cheapest with a deep first level, but a read looks into each of its files. So Pebble compacts
+	// a file that many reads pass: after some 25,000 reads of small values instead of a million.
+	po.Experimental.ReadSamplingMultiplier, po.Experimental.ReadCompactionRate = 1, 64_000
 	for i := range po.Levels {
 		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		po.Levels[i].Compression = noCompression

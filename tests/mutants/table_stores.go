@@ -57,6 +57,12 @@ func storeMutants() []*mutant {
 			killers: by(statestore, "TestPowerCutDuringInstall"),
 		},
 		{
+			name:    "reads-compact-late",
+			breaks:  "files that many reads pass are compacted",
+			changes: in("raft/statestore/pebble.go", "ReadCompactionRate = 1, 64_000", "ReadCompactionRate = 16, 16_000"),
+			killers: by(statestore, "TestReadsFlattenTheFirstLevel"),
+		},
+		{
 			name:    "bulk-deletions-skipped",
 			breaks:  "a key that is deleted among bulk data stays deleted",
 			changes: in("raft/statestore/bulk.go", "options.WritingToLowestLevel = false", "options.WritingToLowestLevel = true"),

@@ -1,0 +1,41 @@
+package statestore
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// TestReadsFlattenTheFirstLevel writes too few files for a compaction by their number. Reads that have to pass them
+// must cause one.
+func TestReadsFlattenTheFirstLevel(t *testing.T) {
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	r, db := s.Replica(key(2, 1)), s.engine.(*pebbleEngine).db
+	for i := range 2 {
+		put(t, r, raft.Index(1+i), "key="+strings.Repeat("v", 4<<10))
+		mustDrain(t, s)
+		if err := db.Flush(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := db.Metrics().Levels[0].TablesCount; n != 2 {
+		t.Fatalf("the first level has %d files, want 2", n)
+	}
+	reader := r.NewReader()
+	for range 5000 { // three times as many as are needed, and a fifth of what Pebble needs by default
+		if _, there, err := reader.Get([]byte("key")); !there {
+			t.Fatalf("the key is missing: %v", err)
+		}
+	}
+	reader.Close()
+	for begun := time.Now(); db.Metrics().Levels[0].TablesCount > 0; time.Sleep(time.Millisecond) {
+		if time.Since(begun) > 20*time.Second {
+			t.Fatalf("the files are not compacted:\n%v", db.Metrics())
+		}
+	}
+}
