@@ -24,7 +24,7 @@ type Options struct {
 	Metrics Metrics
 
 	QueueBytes    int           // Append blocks while more than this is queued; default 64 MiB
-	TailBytes     int           // limit for recent entries in memory, for all groups together; default 64 MiB
+	TailBytes     int           // limit for recent entries in memory, for all groups together; default 8 MiB
 	SegmentBytes  int64         // size of a segment once the log has grown; default 16 MiB
 	EvidenceEvery time.Duration // a sync is recorded in the evidence file at most this much later; default 1 s
 }
@@ -39,7 +39,7 @@ type Metrics interface {
 
 const (
 	queueBytesDefault = 64 << 20
-	tailBytesDefault  = 64 << 20
+	tailBytesDefault  = 8 << 20
 	segmentDefault    = 16 << 20
 	// turnBytesMax limits one frame, because a larger one would delay the writes
 	// after it.
