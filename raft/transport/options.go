@@ -74,7 +74,7 @@ type Limits struct {
 	// further send waits, a further receive is refused (ErrSnapshotBusy).
 	SnapshotSendsMax    int
 	SnapshotReceivesMax int
-	// SnapshotBytesPerSecond limits all outgoing snapshots together. Default 512 MiB; negative
+	// SnapshotBytesPerSecond limits all outgoing snapshots together. Default 256 MiB; negative
 	// means no limit. Lower it if snapshots slow down clients.
 	SnapshotBytesPerSecond int
 	// SnapshotWindow is how many chunks may be sent but not acknowledged. Default 4.
@@ -152,7 +152,7 @@ func (l Limits) withDefaults() Limits {
 	l.BatchBytes = cmp.Or(l.BatchBytes, 1<<20)
 	l.SnapshotSendsMax = cmp.Or(l.SnapshotSendsMax, 2)
 	l.SnapshotReceivesMax = cmp.Or(l.SnapshotReceivesMax, 2)
-	l.SnapshotBytesPerSecond = cmp.Or(l.SnapshotBytesPerSecond, 512<<20)
+	l.SnapshotBytesPerSecond = cmp.Or(l.SnapshotBytesPerSecond, 256<<20)
 	l.SnapshotWindow = cmp.Or(l.SnapshotWindow, 4)
 	return l
 }

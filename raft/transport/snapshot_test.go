@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"runtime"
 	"testing"
 	"time"
 
@@ -514,7 +513,7 @@ func TestHowLongAChunkIsValid(t *testing.T) {
 				if reuse {
 					// Wait for the rest of the window, which would overwrite a chunk that was freed too early.
 					for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
-						runtime.Gosched()
+						time.Sleep(100 * time.Microsecond)
 					}
 					piece = bytes.Clone(piece)
 				}
