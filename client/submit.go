@@ -43,7 +43,8 @@ func (c *Client) Submit(request *flotillav1.Request, done func(*flotillav1.Respo
 }
 
 // Lane keeps requests in order. Of two requests with keys in the same shard, the one submitted
-// first takes effect first, even if it has to be retried. Make it with Client.NewLane.
+// first takes effect first, even if it has to be retried. SetSerial turns that off. Make a lane
+// with Client.NewLane.
 type Lane struct {
 	client *Client
 	lane   routing.Lane

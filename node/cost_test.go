@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"math"
 	"net"
 	"runtime"
 	runtimemetrics "runtime/metrics"
@@ -21,6 +22,10 @@ type cost struct {
 	bytes     float64 // allocated; each copy of a value adds its size
 	handOvers float64 // how often a goroutine began to run, after a wait for a channel, a lock or the network
 	commands  float64 // proposed to groups
+}
+
+func (c cost) String() string {
+	return fmt.Sprintf("%.0f objects, %.0f bytes, %.1f hand-overs and %.2f commands", c.objects, c.bytes, c.handOvers, c.commands)
 }
 
 // valueBytes is the size of values in these tests.
@@ -91,38 +96,36 @@ func TestWhatACallCosts(t *testing.T) {
 func TestWhatAPipelineCosts(t *testing.T) {
 	const pipelines, pipelined = 200, 16
 	nodes := costCluster(t)
-	conn, err := net.Dial("tcp", nodes[0].Addresses().RESP)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	replies := bufio.NewReader(conn)
 	for _, w := range []struct {
 		command string // # stands for a number, and VALUE for a value
-		lines   int    // of a reply
 		most    cost
 	}{
-		{"SET string-# VALUE", 1, cost{55, 16_000, 28, 0.35}},
-		{"GET string-#", 2, cost{36, 5_000, 16, 0.01}},
-		{"HSET hash-# field VALUE", 1, cost{105, 22_000, 28, 0.35}},
-		{"HGET hash-# field", 2, cost{62, 9_000, 17, 0.01}},
-		{"ZINCRBY sorted-# 1 member", 2, cost{115, 19_000, 28, 0.35}},
-		{`EVAL "return redis.call('incr', KEYS[1])" 1 counter-#`, 1, cost{145, 26_000, 28, 0.35}},
+		{"SET string-# VALUE", cost{55, 16_000, 28, 0.35}},
+		{"GET string-#", cost{36, 5_000, 16, 0.01}},
+		{"HSET hash-# field VALUE", cost{105, 22_000, 28, 0.35}},
+		{"HGET hash-# field", cost{62, 9_000, 17, 0.01}},
+		{"ZINCRBY sorted-# 1 member", cost{115, 19_000, 28, 0.35}},
+		{`EVAL "return redis.call('incr', KEYS[1])" 1 counter-#`, cost{145, 26_000, 28, 0.35}},
 	} {
 		var pipeline []byte
 		for i := range pipelined {
 			pipeline = append(pipeline, strings.NewReplacer("#", fmt.Sprint(i), "VALUE", strings.Repeat("v", valueBytes)).Replace(w.command)+"\r\n"...)
 		}
 		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
+			conn, err := net.Dial("tcp", nodes[0].Addresses().RESP)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			replies := bufio.NewReader(conn)
 			wantCost(t, nodes, pipelines*pipelined, w.most, func() {
 				for range pipelines {
+					conn.SetDeadline(time.Now().Add(time.Minute))
 					if _, err := conn.Write(pipeline); err != nil {
 						t.Fatal(err)
 					}
-					for range pipelined * w.lines {
-						if line, err := replies.ReadSlice('\n'); err != nil || line[0] == '-' {
-							t.Fatalf("%q, %v", line, err)
-						}
+					for range pipelined {
+						skipReply(t, replies)
 					}
 				}
 			})
@@ -130,27 +133,40 @@ func TestWhatAPipelineCosts(t *testing.T) {
 	}
 }
 
-// wantCost runs work, which does ops operations, twice, and counts the second time.
+// skipReply reads a status, a number or a string without line ends.
+func skipReply(t *testing.T, replies *bufio.Reader) {
+	line, err := replies.ReadSlice('\n')
+	if err == nil && line[0] == '$' && line[1] != '-' {
+		_, err = replies.ReadSlice('\n')
+	} else if err == nil && line[0] == '-' {
+		t.Fatalf("the reply is %q", line)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantCost counts what work costs, which does ops operations. A flush or an election can fall into any run and adds to its
+// counts, so the lowest of several runs decides.
 func wantCost(t *testing.T, nodes []*Node, ops int, most cost, work func()) {
 	t.Helper()
-	work()
-	idle, rested := spend(nodes, func() { time.Sleep(200 * time.Millisecond) }) // what the nodes do anyway
-	busy, took := spend(nodes, work)
-	for _, c := range []struct {
-		name             string
-		busy, idle, most float64
-	}{
-		{"objects", busy.objects, idle.objects, most.objects},
-		{"bytes", busy.bytes, idle.bytes, most.bytes},
-		{"hand-overs", busy.handOvers, idle.handOvers, most.handOvers},
-		{"commands", busy.commands, idle.commands, most.commands},
-	} {
-		got := (c.busy - c.idle*float64(took)/float64(rested)) / float64(ops)
-		t.Logf("%.2f %s", got, c.name)
-		if got > c.most {
-			t.Errorf("an operation takes %.2f %s, want at most %v", got, c.name, c.most)
+	const runsMax = 5
+	work() // fills pools and caches
+	least := cost{math.Inf(1), math.Inf(1), math.Inf(1), math.Inf(1)}
+	for range runsMax {
+		idle, rested := spend(nodes, func() { time.Sleep(200 * time.Millisecond) }) // what the nodes do anyway
+		busy, took := spend(nodes, work)
+		each := func(busy, idle float64) float64 { return (busy - idle*float64(took)/float64(rested)) / float64(ops) }
+		least.objects = min(least.objects, each(busy.objects, idle.objects))
+		least.bytes = min(least.bytes, each(busy.bytes, idle.bytes))
+		least.handOvers = min(least.handOvers, each(busy.handOvers, idle.handOvers))
+		least.commands = min(least.commands, each(busy.commands, idle.commands))
+		if least.objects <= most.objects && least.bytes <= most.bytes && least.handOvers <= most.handOvers && least.commands <= most.commands {
+			t.Log("an operation costs", least)
+			return
 		}
 	}
+	t.Errorf("an operation costs %v, want at most %v", least, most)
 }
 
 // spend returns what the process spends while something is done.

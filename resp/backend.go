@@ -24,7 +24,8 @@ type Lane interface {
 	// block for long. The request must not be changed until done is called.
 	//
 	// The lane routes, numbers and retries the request, and gives up after
-	// Request.timeout_ms. Requests to the same shard take effect in order. A request
+	// Request.timeout_ms. Requests to the same shard take effect in order, unless
+	// the lane has a method SetSerial() and the server has called it. A request
 	// whose outcome is unknown has no effect after a later one has taken effect.
 	//
 	// An error may have a method Code() flotillav1.Code for the kind of failure. Without
@@ -33,8 +34,7 @@ type Lane interface {
 	Submit(req *flotillav1.Request, done func(*flotillav1.Response, error))
 }
 
-// serialLane is a Lane that can be told that it gets a request only when those that must come first are answered.
-// So it need not order them once more.
+// serialLane is a Lane that can leave the ordering to its caller; see client.Lane.SetSerial.
 type serialLane interface{ SetSerial() }
 
 // Info describes the node for the command INFO. -1 means that a number is not known.

@@ -45,9 +45,9 @@
 // operations that arrive meanwhile are merged into the next one.
 //
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
-// connection's [Lane] neither orders nor merges them again. It sees to it that a command whose outcome is unknown cannot take effect after a
-// later one has. Other commands have no order, except that those that notify or wake other clients wait for earlier writes;
-// see news.go.
+// connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot
+// take effect after a later one has. Other commands have no order, except that those that notify or wake other clients wait
+// for earlier writes; see news.go.
 //
 // Most commands travel as they are. The leader of their keys runs them (package commands) and answers with
 // the reply. Some common commands on strings and expiry are operations of the cluster instead, which cost

@@ -52,7 +52,7 @@ const (
 
 func newPipe(lane Lane, c *cluster, pool *pool, timeout time.Duration) *pipe {
 	if l, is := lane.(serialLane); is {
-		l.SetSerial() // order sees to that
+		l.SetSerial() // p.order keeps the order
 	}
 	p := &pipe{
 		lane:    lane,

@@ -35,7 +35,7 @@ type Call struct {
 	// it closes the number of a call with several of them. firstIn counts those in which it is the first.
 	places     []shardmap.ShardID
 	firstIn    int
-	unqueued   bool // it stands in no queue; see Lane.Serial
+	unqueued   bool // it bypassed the queues; see Lane.Serial
 	placeSpace [6]shardmap.ShardID
 
 	latest time.Time // the end of the grace, if the call had to be prolonged

@@ -66,7 +66,7 @@ type control struct {
 	indexRequests   indexRequests
 	changes         []jointChange // membership changes in their joint phase
 	catchUps        []catchUp     // members that lag after a snapshot
-	keepAllUntil    time.Time     // a member has refused a snapshot, so it may need any entry until then
+	keepAllUntil    time.Time     // when to stop keeping the whole log for a member that has refused a snapshot
 
 	peers    peers
 	view     LeaderView // as last published

@@ -12,7 +12,7 @@ import (
 )
 
 // TestNodesAreKilledDuringARestore kills two of three nodes when one of them has stored a part of the backup as finished
-// files. They replay their logs from there, the restore goes on, and all replicas end with the same keys and versions.
+// files. They replay their logs from there, the restore continues, and all replicas end with the same keys and versions.
 func TestNodesAreKilledDuringARestore(t *testing.T) {
 	const count = 30_000 // documents, several times as much as the write buffer of the one group holds
 	from := startCluster(t, 1, "--replicas=1")
@@ -24,11 +24,15 @@ func TestNodesAreKilledDuringARestore(t *testing.T) {
 	to := startCluster(t, 3, "--groups=1")
 	restoring := processes.Begin(t, product(t), "backup", "restore", dir, "--temp", t.TempDir(), "--server", to.servers())
 	processes.Eventually(t, 2*time.Minute, func() error {
-		if files, err := filepath.Glob(filepath.Join(to.dataDir(0), "state/pebble/*.sst")); len(files) < 3 {
+		if files, err := filepath.Glob(filepath.Join(to.dataDir(0), "state/pebble/*.sst")); len(files) < 3 && restoring.Runs() {
 			return errors.Join(errors.New("node 1 has not stored any files"), err)
 		}
 		return nil
 	})
+	if !restoring.Runs() {
+		_, stderr, code := restoring.Wait(time.Second)
+		t.Fatalf("the restore ended before a node was killed: exit %d: %s", code, stderr)
+	}
 	for i := range 2 {
 		to.nodes[i].Kill()
 	}

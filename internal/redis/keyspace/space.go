@@ -54,8 +54,8 @@ type Space struct {
 	db      int             // in which names of keys are looked up
 	keys    map[string]*Key // by their stored names
 	order   []*Key          // by first use
-	changed []*Key          // since the last Take or Undo
-	missing []*Key          // since the last Take or Undo
+	changed []*Key          // by the current program
+	missing []*Key          // by the current program
 	work    int
 	largest int // see Largest
 	pages   int // that the source had
@@ -86,7 +86,7 @@ func (s *Space) Now() int64 { return s.now }
 func (s *Space) Err() error { return s.err }
 
 // Missing are the stored names of keys that commands need and the source does not have yet. If there are any, no results
-// since the last Take count.
+// of the current program count.
 func (s *Space) Missing() [][]byte {
 	var names [][]byte
 	for _, k := range s.missing {
@@ -99,7 +99,7 @@ func (s *Space) Missing() [][]byte {
 func (s *Space) Guesses() bool { return len(s.missing)+len(s.uncounted) > 0 }
 
 // Torn reports whether a page of a collection was gone although its key had been read. Another client has changed
-// the collection meanwhile. No results since the last Take count then, and the program must run again on keys
+// the collection meanwhile. No results of the current program count then, and the program must run again on keys
 // that are read anew.
 func (s *Space) Torn() bool { return s.torn }
 
@@ -199,7 +199,8 @@ func (s *Space) Take() (changes []Change, published []Message) {
 	return changes, s.Keep()
 }
 
-// Keep is Take for a caller that has just called Changes. It does not encode the collections again.
+// Keep ends a program like Take, but does not encode its collections again. It must follow Changes, with no change in
+// between.
 func (s *Space) Keep() (published []Message) {
 	published = s.published
 	for _, k := range s.changed {

@@ -103,7 +103,7 @@ type Table struct {
 type queue struct {
 	holders []*Holder
 	waiters []*Waiter
-	only    [1]*Holder // memory for holders; mostly there is one
+	only    [1]*Holder // memory for holders; usually there is one
 }
 
 // NewTable makes an empty table.

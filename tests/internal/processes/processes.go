@@ -193,6 +193,16 @@ func (c *Command) Kill() {
 	<-c.exited
 }
 
+// Runs reports whether the command has not ended yet.
+func (c *Command) Runs() bool {
+	select {
+	case <-c.exited:
+		return false
+	default:
+		return true
+	}
+}
+
 // Wait waits for the command's end.
 func (c *Command) Wait(within time.Duration) (stdout, stderr string, code int) {
 	c.t.Helper()
