@@ -5,8 +5,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -88,5 +90,23 @@ func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 	}
 	if spread.Load() < rounds {
 		t.Errorf("only %d requests were spread", spread.Load())
+	}
+}
+
+// orderingLane notes whether it may leave the ordering to its caller.
+type orderingLane struct {
+	Lane
+	serial bool
+}
+
+func (l *orderingLane) SetSerial() { l.serial = true }
+
+var _ serialLane = (*client.Lane)(nil)
+
+func TestCommandsAreOrderedOnlyOnce(t *testing.T) {
+	lane := new(orderingLane)
+	newPipe(lane, new(cluster), new(pool), time.Second)
+	if !lane.serial {
+		t.Error("the connection's lane orders its requests again")
 	}
 }

@@ -26,7 +26,7 @@
 //     grow to 100 ms. Waits after "busy" do not lengthen those after failures.
 //   - Requests of one Lane to the same shard take effect in order. The lane has one
 //     request in flight per shard; requests that waited behind it are merged if possible.
-//     The Redis port orders and merges its commands itself, so its lanes are Serial and do neither.
+//     The Redis port orders and merges its commands itself, so the lanes of its connections are Serial.
 //   - A call with Request.Spread has keys in several shards of one group, and is one request all the same.
 //     If that is not possible, it is refused without an effect.
 //

@@ -12,8 +12,9 @@ import (
 // not get closer to the end of the log.
 const catchUpPatience = 10 * time.Second
 
-// refusalPatience is how long the whole log is kept, within LogKeepBytes, after a follower has
-// refused a snapshot. It may be receiving one from an earlier leader, at an index that we do not know.
+// refusalPatience is how long the whole log is kept, within LogKeepBytes, after sending a snapshot has
+// failed. The follower may have refused it because it is receiving one from an earlier leader, at an index that we do
+// not know.
 const refusalPatience = 2 * time.Second
 
 // catchUp is a follower that has received a snapshot and now receives the log after it. The leader

@@ -47,14 +47,14 @@ type control struct {
 	core *raft.Raft
 	log  raft.LogReader
 
-	phase      phase
-	touched    bool            // in the worker's list for this turn
-	noted      bool            // in the worker's changeTracker
-	suspect    bool            // the log store marks the replica as suspect
-	wasMember  bool            // the replica was a member in the last applied membership
-	installing bool            // a snapshot is arriving; a second one is refused
-	settledAt  time.Time       // snapshots are refused until then, because one was just installed
-	heldAcks   []raft.WriteAck // arrived while frozen
+	phase       phase
+	touched     bool            // in the worker's list for this turn
+	noted       bool            // in the worker's changeTracker
+	suspect     bool            // the log store marks the replica as suspect
+	wasMember   bool            // the replica was a member in the last applied membership
+	installing  bool            // a snapshot is arriving; a second one is refused
+	refuseUntil time.Time       // snapshots are refused until then, because one was just installed
+	heldAcks    []raft.WriteAck // arrived while frozen
 
 	awakeAt int // position in the worker's awake list; -1: asleep
 	idle    int // ticks without work
@@ -66,7 +66,7 @@ type control struct {
 	indexRequests   indexRequests
 	changes         []jointChange // membership changes in their joint phase
 	catchUps        []catchUp     // members that lag after a snapshot
-	keepAllUntil    time.Time     // when to stop keeping the whole log for a member that has refused a snapshot
+	keepAllUntil    time.Time     // when to stop keeping the whole log after sending a snapshot has failed
 
 	peers    peers
 	view     LeaderView // as last published

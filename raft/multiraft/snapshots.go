@@ -286,7 +286,7 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 			refused = fmt.Errorf("%w: the replica is receiving another one", ErrSnapshotRefused)
 			return
 		}
-		if r.worker.h.now().Before(r.settledAt) {
+		if r.worker.h.now().Before(r.refuseUntil) {
 			refused = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
@@ -409,7 +409,7 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, inPlace bool) {
 		// If the leader has changed, the new one keeps offering its own snapshot. It learns from
 		// the reply to its next heartbeat that the replica may need only the log.
 		h := r.worker.h
-		r.settledAt = h.now().Add(h.opts.Timing.Election)
+		r.refuseUntil = h.now().Add(h.opts.Timing.Election)
 	}
 	acks := r.heldAcks
 	r.heldAcks = nil

@@ -218,16 +218,7 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 	n := int64(1)
 	for full := true; full && !t.Failed(); n += 1 + n/16 {
 		bubble.Test(t, func(t *testing.T) {
-			var armed, met atomic.Bool
-			var left atomic.Int64
-			left.Store(n)
-			fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-				if armed.Load() && needsRoom(op) && left.Add(-1) <= 0 {
-					met.Store(true)
-					return syscall.ENOSPC
-				}
-				return nil
-			}))
+			fs, armed, met := fillingDisk(n)
 			space := disk.NewSpace(fs, "state", quiet())
 			s := openTest(t, testOptions(t, space.FS(fs)))
 			space.Opened()

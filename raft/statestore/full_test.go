@@ -25,6 +25,20 @@ func needsRoom(op errorfs.Op) bool {
 	return false
 }
 
+// fillingDisk returns a disk that, while armed, is full from the n-th operation
+// that needs space. met says whether an operation has found it full.
+func fillingDisk(n int64) (fs vfs.FS, armed, met *atomic.Bool) {
+	armed, met = new(atomic.Bool), new(atomic.Bool)
+	var needed atomic.Int64
+	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if armed.Load() && needsRoom(op) && needed.Add(1) >= n {
+			met.Store(true)
+			return syscall.ENOSPC
+		}
+		return nil
+	})), armed, met
+}
+
 // TestAFullDiskIsWaitedFor fills the disk at the n-th operation that needs space,
 // during flushes and an incoming snapshot, and frees space later. The store then
 // continues, and all commits are there.
@@ -35,16 +49,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 	for ; full; n += 3 { // until the store needs fewer operations; their number depends on compactions
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				var armed, met atomic.Bool
-				var left atomic.Int64
-				left.Store(n)
-				fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-					if armed.Load() && needsRoom(op) && left.Add(-1) <= 0 {
-						met.Store(true)
-						return syscall.ENOSPC
-					}
-					return nil
-				}))
+				fs, armed, met := fillingDisk(n)
 				space := disk.NewSpace(fs, "state", quiet())
 				o := testOptions(t, space.FS(fs))
 				o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }

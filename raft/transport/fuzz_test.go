@@ -88,7 +88,7 @@ func (s *canned) RecvMsg(into any) error {
 	if len(s.chunks) == 0 {
 		return io.EOF
 	}
-	into.(*arrival).Message.SnapshotChunk = s.chunks[0]
+	into.(*pooledChunk).Message.SnapshotChunk = s.chunks[0]
 	s.chunks = s.chunks[1:]
 	return nil
 }

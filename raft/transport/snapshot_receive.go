@@ -32,7 +32,7 @@ func (s *bulkService) Snapshot(stream snapshotServer) error {
 	if !t.enter() {
 		return errStopping
 	}
-	chunks := make(chan *arrival)
+	chunks := make(chan *pooledChunk)
 	go func() {
 		defer t.wg.Done()
 		readChunks(stream, chunks)
@@ -44,9 +44,9 @@ func (s *bulkService) Snapshot(stream snapshotServer) error {
 	return t.snapshotsIn.serve(stream, chunks)
 }
 
-// arrival is a message of a stream, in memory from a pool. If nobody calls Free, the garbage
+// pooledChunk is a message of a stream, in memory from a pool. If nobody calls Free, the garbage
 // collector takes the memory.
-type arrival = wire.Borrowed[chunkMessage]
+type pooledChunk = wire.Borrowed[chunkMessage]
 
 // chunkMessage adds the method that wire.Borrowed needs.
 type chunkMessage struct{ *flotillav1.SnapshotChunk }
@@ -55,10 +55,10 @@ type chunkMessage struct{ *flotillav1.SnapshotChunk }
 func (m chunkMessage) ResetVT() { m.Reset() }
 
 // readChunks passes the chunks on until the stream ends.
-func readChunks(stream snapshotServer, to chan<- *arrival) {
+func readChunks(stream snapshotServer, to chan<- *pooledChunk) {
 	defer close(to)
 	for {
-		c := &arrival{Message: chunkMessage{new(flotillav1.SnapshotChunk)}}
+		c := &pooledChunk{Message: chunkMessage{new(flotillav1.SnapshotChunk)}}
 		if stream.RecvMsg(c) != nil {
 			return
 		}
@@ -84,15 +84,15 @@ type transfer struct {
 	header SnapshotHeader
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	chunks chan *arrival // from the stream to the handler
-	done   chan struct{} // closed when the handler has returned
-	err    error         // the handler's result; valid once done is closed
+	chunks chan *pooledChunk // from the stream to the handler
+	done   chan struct{}     // closed when the handler has returned
+	err    error             // the handler's result; valid once done is closed
 
 	wanted uint64 // the number of the next chunk
 
 	// Only the handler's goroutine uses these.
-	ended bool     // the handler has read the last chunk
-	lent  *arrival // the chunk that the handler has read last; nil: none
+	ended bool         // the handler has read the last chunk
+	lent  *pooledChunk // the chunk that the handler has read last; nil: none
 
 	carrier *carrier    // guarded by the receiver's mu; nil: no stream
 	expiry  *time.Timer // guarded likewise; cancels a transfer that has no stream for too long
@@ -123,8 +123,8 @@ func newSnapshotReceiver(t *Transport) *snapshotReceiver {
 }
 
 // serve runs one stream.
-func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *arrival) error {
-	var first *arrival
+func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChunk) error {
+	var first *pooledChunk
 	select {
 	case first = <-chunks:
 	case <-r.t.ctx.Done():
@@ -196,7 +196,7 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, b
 	if !r.t.enter() {
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is stopping"}
 	}
-	tr := &transfer{key: key, header: header, chunks: make(chan *arrival), done: make(chan struct{})}
+	tr := &transfer{key: key, header: header, chunks: make(chan *pooledChunk), done: make(chan struct{})}
 	tr.ctx, tr.cancel = context.WithCancelCause(r.t.ctx)
 	r.transfers[key] = tr
 	r.active++
@@ -325,7 +325,7 @@ func (tr *transfer) takeBack() {
 
 // carry passes the chunks of one stream to the handler and acknowledges them, until the transfer or
 // the stream ends.
-func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer, chunks <-chan *arrival) error {
+func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer, chunks <-chan *pooledChunk) error {
 	if err := stream.Send(snapshotReply{next: tr.wanted}.encode()); err != nil {
 		return err
 	}
@@ -350,7 +350,7 @@ func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer
 
 // carryChunk passes one chunk to the handler. A damaged or unexpected chunk cancels the transfer.
 // The reply to the sender follows when the handler has returned.
-func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotServer, in *arrival) error {
+func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotServer, in *pooledChunk) error {
 	piece, err := decodeChunk(in.Message.SnapshotChunk)
 	switch {
 	case err != nil:

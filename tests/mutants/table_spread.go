@@ -35,6 +35,18 @@ func spreadMutants() []*mutant {
 			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
 		},
 		{
+			name:    "commands-ordered-twice",
+			breaks:  "only the Redis port orders the commands of a connection",
+			changes: in("resp/pipe.go", "l.SetSerial()", "_ = l"),
+			killers: by("./resp", "TestCommandsAreOrderedOnlyOnce"),
+		},
+		{
+			name:    "pipeline-not-spread",
+			breaks:  "a pipeline costs one log command for each group",
+			changes: in("resp/order.go", "\t\to.open[key] = r\n", "\t\t_ = key\n"),
+			killers: by("./node", "TestWhatAPipelineCosts"),
+		},
+		{
 			name:    "serial-lane-forgets-unknown-writes",
 			breaks:  "a write with an unknown outcome cannot take effect after a later call",
 			changes: in("client/routing/lane.go", "c.unqueued && !unknown {", "c.unqueued {"),

@@ -107,7 +107,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "snapshot-right-after-another",
 			breaks:  "a follower lets a new leader learn of its snapshot before it takes another",
-			changes: in("raft/multiraft/snapshots.go", "if r.worker.h.now().Before(r.settledAt) {", "if false {"),
+			changes: in("raft/multiraft/snapshots.go", "if r.worker.h.now().Before(r.refuseUntil) {", "if false {"),
 			killers: by("./raft/multiraft", "TestANewLeaderSendsNoSecondSnapshot"),
 		},
 		{

@@ -36,7 +36,7 @@ func stringMutants() []*mutant {
 			name:    "append-overwrites-the-last-page",
 			breaks:  "an append keeps what the last page has",
 			changes: in(strings, "if err == nil && s.From > 0 {", "if false {"),
-			killers: by(machine, "TestLargeStringsAreTheSpec"),
+			killers: by(machine, "TestAppendsKeepTheString"),
 		},
 		{
 			name:    "large-string-below-level-three",

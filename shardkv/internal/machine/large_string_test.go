@@ -117,6 +117,21 @@ func TestNoLargeStringsBelowLevelThree(t *testing.T) {
 	}
 }
 
+// TestAppendsKeepTheString appends at each position of a page, and across pages.
+func TestAppendsKeepTheString(t *testing.T) {
+	defer largestring.SmallPages(4, 3)()
+	r, want := levelled(t, 1), "a string"
+	r.one(t, epoch, plain(0, put("a", want)))
+	for _, more := range []string{"1", "2", "3", "4567", "89"} {
+		r.one(t, epoch, plain(0, appendTo("a", more)))
+		want += more
+		if got := r.one(t, epoch, plain(0, get("a"))).Results[0].Value; string(got) != want {
+			t.Fatalf("the string is %q, want %q", got, want)
+		}
+	}
+	r.checkPages(t)
+}
+
 // TestPagesOfStringsGo: whatever ends a large string, its pages go in small steps.
 func TestPagesOfStringsGo(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()

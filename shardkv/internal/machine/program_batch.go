@@ -82,10 +82,7 @@ func programsSize(programs []Program) int {
 	return size
 }
 
-// Answer is what is recorded, and what a retry gets.
-func (p *Program) Answer() *Answer { return p.answerIn(new(Answer)) }
-
-// answerIn is Answer in the memory of another one.
+// answerIn returns what is recorded, and what a retry gets. It reuses the memory of a.
 func (p *Program) answerIn(a *Answer) *Answer {
 	*a = Answer{Compared: p.Compared, Results: slices.Grow(a.Results[:0], len(p.Replies))}
 	for _, r := range p.Replies {
