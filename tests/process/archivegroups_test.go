@@ -38,10 +38,15 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 			t.Fatalf("group %v: exit %d, %s", order, code, stderr)
 		}
 		processes.Eventually(t, time.Minute, func() error { return groupsAre(t, c, 2, order[0] == "add") })
-		changes = append(changes, [2]time.Time{from, time.Now()})
+		changes = append(changes, [2]time.Time{from, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		wait(ctx, 2*time.Second)
 	}
-	wait(ctx, 4*time.Second)
+	processes.Eventually(t, time.Minute, func() error {
+		if spans := backup.Spans(backupRecords(t, dir)); spans[len(spans)-1].To < changes[1][1].UnixMilli() {
+			return fmt.Errorf("one can go back to %v, want %d too", spans, changes[1][1].UnixMilli())
+		}
+		return nil
+	})
 	archive.Terminate(time.Minute)
 	stop()
 	running.Wait()
@@ -54,7 +59,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	}
 	for _, during := range changes {
 		for range 2 {
-			at := during[0].Add(rand.N(during[1].Sub(during[0]) + time.Second))
+			at := during[0].Add(rand.N(during[1].Sub(during[0])))
 			t.Run(fmt.Sprint("at ", at.Sub(began).Round(time.Millisecond)), func(t *testing.T) {
 				text := at.UTC().Format("2006-01-02T15:04:05.000Z")
 				checkRestored(t, restore(t, dir, 1, "--at", text), all, at.UnixMilli())
