@@ -418,7 +418,7 @@ func (x Put_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Put_Condition.Descriptor instead.
 func (Put_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{13, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{14, 0}
 }
 
 type Result_Status int32
@@ -479,7 +479,7 @@ func (x Result_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Result_Status.Descriptor instead.
 func (Result_Status) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{23, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type WatchFrom_Start int32
@@ -528,7 +528,7 @@ func (x WatchFrom_Start) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchFrom_Start.Descriptor instead.
 func (WatchFrom_Start) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{26, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{27, 0}
 }
 
 type WatchPart_Kind int32
@@ -586,7 +586,7 @@ func (x WatchPart_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchPart_Kind.Descriptor instead.
 func (WatchPart_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{28, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29, 0}
 }
 
 type WatchEvent_Kind int32
@@ -638,7 +638,7 @@ func (x WatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchEvent_Kind.Descriptor instead.
 func (WatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{30, 0}
 }
 
 type BatchRequest struct {
@@ -1729,6 +1729,7 @@ type Run struct {
 	Reads         bool                   `protobuf:"varint,3,opt,name=reads,proto3" json:"reads,omitempty"`       // it never changes anything
 	Database      uint32                 `protobuf:"varint,4,opt,name=database,proto3" json:"database,omitempty"` // in which it runs
 	Others        [][]byte               `protobuf:"bytes,5,rep,name=others,proto3" json:"others,omitempty"`      // keys in other databases, as they are stored
+	Once          *Once                  `protobuf:"bytes,6,opt,name=once,proto3" json:"once,omitempty"`          // from feature level 3 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1798,6 +1799,91 @@ func (x *Run) GetOthers() [][]byte {
 	return nil
 }
 
+func (x *Run) GetOnce() *Once {
+	if x != nil {
+		return x.Once
+	}
+	return nil
+}
+
+// Once makes a command take effect at most once, whoever sends it. A receipt keeps its reply. While
+// that exists, the command does not run again, and gets the same reply.
+type Once struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`       // to which the receipt belongs, as it is stored; one of the command's keys or others
+	Id            []byte                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`         // names the receipt among those of the key
+	Digest        []byte                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"` // of the command; one with another digest gets an error
+	KeepMs        int64                  `protobuf:"varint,4,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	Waits         bool                   `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"` // a null reply is not kept, because the client goes on waiting
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Once) Reset() {
+	*x = Once{}
+	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Once) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Once) ProtoMessage() {}
+
+func (x *Once) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Once.ProtoReflect.Descriptor instead.
+func (*Once) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Once) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Once) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *Once) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *Once) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
+func (x *Once) GetWaits() bool {
+	if x != nil {
+		return x.Waits
+	}
+	return false
+}
+
 type Get struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1809,7 +1895,7 @@ type Get struct {
 
 func (x *Get) Reset() {
 	*x = Get{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1907,7 @@ func (x *Get) String() string {
 func (*Get) ProtoMessage() {}
 
 func (x *Get) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1920,7 @@ func (x *Get) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Get.ProtoReflect.Descriptor instead.
 func (*Get) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Get) GetKey() []byte {
@@ -1878,7 +1964,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +1976,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +1989,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Put) GetKey() []byte {
@@ -1987,7 +2073,7 @@ type Delete struct {
 
 func (x *Delete) Reset() {
 	*x = Delete{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2085,7 @@ func (x *Delete) String() string {
 func (*Delete) ProtoMessage() {}
 
 func (x *Delete) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2098,7 @@ func (x *Delete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delete.ProtoReflect.Descriptor instead.
 func (*Delete) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Delete) GetKey() []byte {
@@ -2046,7 +2132,7 @@ type Append struct {
 
 func (x *Append) Reset() {
 	*x = Append{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +2144,7 @@ func (x *Append) String() string {
 func (*Append) ProtoMessage() {}
 
 func (x *Append) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +2157,7 @@ func (x *Append) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Append.ProtoReflect.Descriptor instead.
 func (*Append) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Append) GetKey() []byte {
@@ -2099,7 +2185,7 @@ type Incr struct {
 
 func (x *Incr) Reset() {
 	*x = Incr{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2197,7 @@ func (x *Incr) String() string {
 func (*Incr) ProtoMessage() {}
 
 func (x *Incr) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2210,7 @@ func (x *Incr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incr.ProtoReflect.Descriptor instead.
 func (*Incr) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Incr) GetKey() []byte {
@@ -2159,7 +2245,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2257,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2270,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Expire) GetKey() []byte {
@@ -2251,7 +2337,7 @@ type Scan struct {
 
 func (x *Scan) Reset() {
 	*x = Scan{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2263,7 +2349,7 @@ func (x *Scan) String() string {
 func (*Scan) ProtoMessage() {}
 
 func (x *Scan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2276,7 +2362,7 @@ func (x *Scan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scan.ProtoReflect.Descriptor instead.
 func (*Scan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Scan) GetStart() []byte {
@@ -2333,7 +2419,7 @@ type Clear struct {
 
 func (x *Clear) Reset() {
 	*x = Clear{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2431,7 @@ func (x *Clear) String() string {
 func (*Clear) ProtoMessage() {}
 
 func (x *Clear) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2444,7 @@ func (x *Clear) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clear.ProtoReflect.Descriptor instead.
 func (*Clear) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Clear) GetStart() []byte {
@@ -2396,7 +2482,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2494,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2507,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Outcome) GetClientId() uint64 {
@@ -2489,7 +2575,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2501,7 +2587,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2514,7 +2600,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2677,7 +2763,7 @@ type TxnAnswer struct {
 
 func (x *TxnAnswer) Reset() {
 	*x = TxnAnswer{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2775,7 @@ func (x *TxnAnswer) String() string {
 func (*TxnAnswer) ProtoMessage() {}
 
 func (x *TxnAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2788,7 @@ func (x *TxnAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnAnswer.ProtoReflect.Descriptor instead.
 func (*TxnAnswer) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TxnAnswer) GetShard() uint64 {
@@ -2751,7 +2837,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2849,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2862,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Result) GetStatus() Result_Status {
@@ -2862,7 +2948,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2874,7 +2960,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2887,7 +2973,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KeyValue) GetKey() []byte {
@@ -2926,19 +3012,21 @@ func (x *KeyValue) GetType() uint32 {
 }
 
 type WatchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"` // as of a BatchRequest
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`                         // the group the caller believes to own the shards
-	Shards        []*WatchFrom           `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
-	Key           []byte                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`       // only this key; it lies in the one shard asked for
-	Prefix        []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"` // only keys with it; both empty: all
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"` // as of a BatchRequest
+	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`                         // the group the caller believes to own the shards
+	Shards    []*WatchFrom           `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
+	Key       []byte                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`       // only this key; it lies in the one shard asked for
+	Prefix    []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"` // only keys with it; both empty: all
+	// names: the keys of all databases, without values, instead of key and prefix. From feature level 3 on.
+	Names         bool `protobuf:"varint,6,opt,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2950,7 +3038,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2963,7 +3051,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WatchRequest) GetClusterId() string {
@@ -3001,6 +3089,13 @@ func (x *WatchRequest) GetPrefix() []byte {
 	return nil
 }
 
+func (x *WatchRequest) GetNames() bool {
+	if x != nil {
+		return x.Names
+	}
+	return false
+}
+
 // WatchFrom is where the watch of a shard begins.
 type WatchFrom struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3013,7 +3108,7 @@ type WatchFrom struct {
 
 func (x *WatchFrom) Reset() {
 	*x = WatchFrom{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3120,7 @@ func (x *WatchFrom) String() string {
 func (*WatchFrom) ProtoMessage() {}
 
 func (x *WatchFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3133,7 @@ func (x *WatchFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchFrom.ProtoReflect.Descriptor instead.
 func (*WatchFrom) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WatchFrom) GetShard() uint64 {
@@ -3076,7 +3171,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3088,7 +3183,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3101,7 +3196,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchResponse) GetCode() Code {
@@ -3161,7 +3256,7 @@ type WatchPart struct {
 
 func (x *WatchPart) Reset() {
 	*x = WatchPart{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3268,7 @@ func (x *WatchPart) String() string {
 func (*WatchPart) ProtoMessage() {}
 
 func (x *WatchPart) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3281,7 @@ func (x *WatchPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPart.ProtoReflect.Descriptor instead.
 func (*WatchPart) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchPart) GetKind() WatchPart_Kind {
@@ -3248,7 +3343,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3260,7 +3355,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3273,7 +3368,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchEvent) GetKind() WatchEvent_Kind {
@@ -3446,13 +3541,20 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"expireAtMs\x12\x12\n" +
 	"\x04from\x18\x04 \x01(\x04R\x04from\x12\x10\n" +
 	"\x03cut\x18\x05 \x01(\x04R\x03cut\x12\x16\n" +
-	"\x06insert\x18\x06 \x01(\fR\x06insert\"w\n" +
+	"\x06insert\x18\x06 \x01(\fR\x06insert\"\x9e\x01\n" +
 	"\x03Run\x12\x12\n" +
 	"\x04args\x18\x01 \x03(\fR\x04args\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\rR\x04keys\x12\x14\n" +
 	"\x05reads\x18\x03 \x01(\bR\x05reads\x12\x1a\n" +
 	"\bdatabase\x18\x04 \x01(\rR\bdatabase\x12\x16\n" +
-	"\x06others\x18\x05 \x03(\fR\x06others\"M\n" +
+	"\x06others\x18\x05 \x03(\fR\x06others\x12%\n" +
+	"\x04once\x18\x06 \x01(\v2\x11.flotilla.v1.OnceR\x04once\"o\n" +
+	"\x04Once\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\fR\x02id\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\fR\x06digest\x12\x17\n" +
+	"\akeep_ms\x18\x04 \x01(\x03R\x06keepMs\x12\x14\n" +
+	"\x05waits\x18\x05 \x01(\bR\x05waits\"M\n" +
 	"\x03Get\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x19\n" +
 	"\bno_value\x18\x02 \x01(\bR\anoValue\x12\x19\n" +
@@ -3574,14 +3676,15 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12 \n" +
 	"\fexpire_at_ms\x18\x04 \x01(\x03R\n" +
 	"expireAtMs\x12\x12\n" +
-	"\x04type\x18\x05 \x01(\rR\x04type\"\x9d\x01\n" +
+	"\x04type\x18\x05 \x01(\rR\x04type\"\xb3\x01\n" +
 	"\fWatchRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12.\n" +
 	"\x06shards\x18\x03 \x03(\v2\x16.flotilla.v1.WatchFromR\x06shards\x12\x10\n" +
 	"\x03key\x18\x04 \x01(\fR\x03key\x12\x16\n" +
-	"\x06prefix\x18\x05 \x01(\fR\x06prefix\"\x97\x01\n" +
+	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05names\x18\x06 \x01(\bR\x05names\"\x97\x01\n" +
 	"\tWatchFrom\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x122\n" +
 	"\x05start\x18\x02 \x01(\x0e2\x1c.flotilla.v1.WatchFrom.StartR\x05start\x12\x18\n" +
@@ -3671,7 +3774,7 @@ func file_flotilla_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_flotilla_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_flotilla_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_flotilla_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),      // 0: flotilla.v1.Consistency
 	(Code)(0),             // 1: flotilla.v1.Code
@@ -3696,34 +3799,35 @@ var file_flotilla_v1_kv_proto_goTypes = []any{
 	(*Op)(nil),            // 20: flotilla.v1.Op
 	(*Splice)(nil),        // 21: flotilla.v1.Splice
 	(*Run)(nil),           // 22: flotilla.v1.Run
-	(*Get)(nil),           // 23: flotilla.v1.Get
-	(*Put)(nil),           // 24: flotilla.v1.Put
-	(*Delete)(nil),        // 25: flotilla.v1.Delete
-	(*Append)(nil),        // 26: flotilla.v1.Append
-	(*Incr)(nil),          // 27: flotilla.v1.Incr
-	(*Expire)(nil),        // 28: flotilla.v1.Expire
-	(*Scan)(nil),          // 29: flotilla.v1.Scan
-	(*Clear)(nil),         // 30: flotilla.v1.Clear
-	(*Outcome)(nil),       // 31: flotilla.v1.Outcome
-	(*Response)(nil),      // 32: flotilla.v1.Response
-	(*TxnAnswer)(nil),     // 33: flotilla.v1.TxnAnswer
-	(*Result)(nil),        // 34: flotilla.v1.Result
-	(*KeyValue)(nil),      // 35: flotilla.v1.KeyValue
-	(*WatchRequest)(nil),  // 36: flotilla.v1.WatchRequest
-	(*WatchFrom)(nil),     // 37: flotilla.v1.WatchFrom
-	(*WatchResponse)(nil), // 38: flotilla.v1.WatchResponse
-	(*WatchPart)(nil),     // 39: flotilla.v1.WatchPart
-	(*WatchEvent)(nil),    // 40: flotilla.v1.WatchEvent
+	(*Once)(nil),          // 23: flotilla.v1.Once
+	(*Get)(nil),           // 24: flotilla.v1.Get
+	(*Put)(nil),           // 25: flotilla.v1.Put
+	(*Delete)(nil),        // 26: flotilla.v1.Delete
+	(*Append)(nil),        // 27: flotilla.v1.Append
+	(*Incr)(nil),          // 28: flotilla.v1.Incr
+	(*Expire)(nil),        // 29: flotilla.v1.Expire
+	(*Scan)(nil),          // 30: flotilla.v1.Scan
+	(*Clear)(nil),         // 31: flotilla.v1.Clear
+	(*Outcome)(nil),       // 32: flotilla.v1.Outcome
+	(*Response)(nil),      // 33: flotilla.v1.Response
+	(*TxnAnswer)(nil),     // 34: flotilla.v1.TxnAnswer
+	(*Result)(nil),        // 35: flotilla.v1.Result
+	(*KeyValue)(nil),      // 36: flotilla.v1.KeyValue
+	(*WatchRequest)(nil),  // 37: flotilla.v1.WatchRequest
+	(*WatchFrom)(nil),     // 38: flotilla.v1.WatchFrom
+	(*WatchResponse)(nil), // 39: flotilla.v1.WatchResponse
+	(*WatchPart)(nil),     // 40: flotilla.v1.WatchPart
+	(*WatchEvent)(nil),    // 41: flotilla.v1.WatchEvent
 }
 var file_flotilla_v1_kv_proto_depIdxs = []int32{
 	13, // 0: flotilla.v1.BatchRequest.requests:type_name -> flotilla.v1.Request
-	32, // 1: flotilla.v1.BatchResponse.responses:type_name -> flotilla.v1.Response
+	33, // 1: flotilla.v1.BatchResponse.responses:type_name -> flotilla.v1.Response
 	18, // 2: flotilla.v1.Request.session:type_name -> flotilla.v1.Session
 	0,  // 3: flotilla.v1.Request.consistency:type_name -> flotilla.v1.Consistency
 	19, // 4: flotilla.v1.Request.compares:type_name -> flotilla.v1.Compare
 	20, // 5: flotilla.v1.Request.ops:type_name -> flotilla.v1.Op
 	20, // 6: flotilla.v1.Request.otherwise:type_name -> flotilla.v1.Op
-	31, // 7: flotilla.v1.Request.outcome:type_name -> flotilla.v1.Outcome
+	32, // 7: flotilla.v1.Request.outcome:type_name -> flotilla.v1.Outcome
 	15, // 8: flotilla.v1.Request.txn:type_name -> flotilla.v1.Txn
 	14, // 9: flotilla.v1.Request.programs:type_name -> flotilla.v1.ProgramAnswer
 	18, // 10: flotilla.v1.ProgramAnswer.session:type_name -> flotilla.v1.Session
@@ -3738,43 +3842,44 @@ var file_flotilla_v1_kv_proto_depIdxs = []int32{
 	20, // 19: flotilla.v1.TxnPart.otherwise:type_name -> flotilla.v1.Op
 	14, // 20: flotilla.v1.TxnPart.programs:type_name -> flotilla.v1.ProgramAnswer
 	5,  // 21: flotilla.v1.Compare.target:type_name -> flotilla.v1.Compare.Target
-	23, // 22: flotilla.v1.Op.get:type_name -> flotilla.v1.Get
-	24, // 23: flotilla.v1.Op.put:type_name -> flotilla.v1.Put
-	25, // 24: flotilla.v1.Op.delete:type_name -> flotilla.v1.Delete
-	26, // 25: flotilla.v1.Op.append:type_name -> flotilla.v1.Append
-	27, // 26: flotilla.v1.Op.incr:type_name -> flotilla.v1.Incr
-	28, // 27: flotilla.v1.Op.expire:type_name -> flotilla.v1.Expire
-	29, // 28: flotilla.v1.Op.scan:type_name -> flotilla.v1.Scan
-	30, // 29: flotilla.v1.Op.clear:type_name -> flotilla.v1.Clear
+	24, // 22: flotilla.v1.Op.get:type_name -> flotilla.v1.Get
+	25, // 23: flotilla.v1.Op.put:type_name -> flotilla.v1.Put
+	26, // 24: flotilla.v1.Op.delete:type_name -> flotilla.v1.Delete
+	27, // 25: flotilla.v1.Op.append:type_name -> flotilla.v1.Append
+	28, // 26: flotilla.v1.Op.incr:type_name -> flotilla.v1.Incr
+	29, // 27: flotilla.v1.Op.expire:type_name -> flotilla.v1.Expire
+	30, // 28: flotilla.v1.Op.scan:type_name -> flotilla.v1.Scan
+	31, // 29: flotilla.v1.Op.clear:type_name -> flotilla.v1.Clear
 	22, // 30: flotilla.v1.Op.run:type_name -> flotilla.v1.Run
 	21, // 31: flotilla.v1.Op.splice:type_name -> flotilla.v1.Splice
-	6,  // 32: flotilla.v1.Put.condition:type_name -> flotilla.v1.Put.Condition
-	1,  // 33: flotilla.v1.Response.code:type_name -> flotilla.v1.Code
-	34, // 34: flotilla.v1.Response.results:type_name -> flotilla.v1.Result
-	2,  // 35: flotilla.v1.Response.outcome:type_name -> flotilla.v1.OutcomeState
-	4,  // 36: flotilla.v1.Response.verdict:type_name -> flotilla.v1.Txn.Verdict
-	33, // 37: flotilla.v1.Response.parts:type_name -> flotilla.v1.TxnAnswer
-	34, // 38: flotilla.v1.TxnAnswer.results:type_name -> flotilla.v1.Result
-	7,  // 39: flotilla.v1.Result.status:type_name -> flotilla.v1.Result.Status
-	35, // 40: flotilla.v1.Result.pairs:type_name -> flotilla.v1.KeyValue
-	37, // 41: flotilla.v1.WatchRequest.shards:type_name -> flotilla.v1.WatchFrom
-	8,  // 42: flotilla.v1.WatchFrom.start:type_name -> flotilla.v1.WatchFrom.Start
-	1,  // 43: flotilla.v1.WatchResponse.code:type_name -> flotilla.v1.Code
-	39, // 44: flotilla.v1.WatchResponse.parts:type_name -> flotilla.v1.WatchPart
-	9,  // 45: flotilla.v1.WatchPart.kind:type_name -> flotilla.v1.WatchPart.Kind
-	40, // 46: flotilla.v1.WatchPart.events:type_name -> flotilla.v1.WatchEvent
-	10, // 47: flotilla.v1.WatchEvent.kind:type_name -> flotilla.v1.WatchEvent.Kind
-	11, // 48: flotilla.v1.KV.Batch:input_type -> flotilla.v1.BatchRequest
-	13, // 49: flotilla.v1.KV.Do:input_type -> flotilla.v1.Request
-	36, // 50: flotilla.v1.KV.Watch:input_type -> flotilla.v1.WatchRequest
-	12, // 51: flotilla.v1.KV.Batch:output_type -> flotilla.v1.BatchResponse
-	32, // 52: flotilla.v1.KV.Do:output_type -> flotilla.v1.Response
-	38, // 53: flotilla.v1.KV.Watch:output_type -> flotilla.v1.WatchResponse
-	51, // [51:54] is the sub-list for method output_type
-	48, // [48:51] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	23, // 32: flotilla.v1.Run.once:type_name -> flotilla.v1.Once
+	6,  // 33: flotilla.v1.Put.condition:type_name -> flotilla.v1.Put.Condition
+	1,  // 34: flotilla.v1.Response.code:type_name -> flotilla.v1.Code
+	35, // 35: flotilla.v1.Response.results:type_name -> flotilla.v1.Result
+	2,  // 36: flotilla.v1.Response.outcome:type_name -> flotilla.v1.OutcomeState
+	4,  // 37: flotilla.v1.Response.verdict:type_name -> flotilla.v1.Txn.Verdict
+	34, // 38: flotilla.v1.Response.parts:type_name -> flotilla.v1.TxnAnswer
+	35, // 39: flotilla.v1.TxnAnswer.results:type_name -> flotilla.v1.Result
+	7,  // 40: flotilla.v1.Result.status:type_name -> flotilla.v1.Result.Status
+	36, // 41: flotilla.v1.Result.pairs:type_name -> flotilla.v1.KeyValue
+	38, // 42: flotilla.v1.WatchRequest.shards:type_name -> flotilla.v1.WatchFrom
+	8,  // 43: flotilla.v1.WatchFrom.start:type_name -> flotilla.v1.WatchFrom.Start
+	1,  // 44: flotilla.v1.WatchResponse.code:type_name -> flotilla.v1.Code
+	40, // 45: flotilla.v1.WatchResponse.parts:type_name -> flotilla.v1.WatchPart
+	9,  // 46: flotilla.v1.WatchPart.kind:type_name -> flotilla.v1.WatchPart.Kind
+	41, // 47: flotilla.v1.WatchPart.events:type_name -> flotilla.v1.WatchEvent
+	10, // 48: flotilla.v1.WatchEvent.kind:type_name -> flotilla.v1.WatchEvent.Kind
+	11, // 49: flotilla.v1.KV.Batch:input_type -> flotilla.v1.BatchRequest
+	13, // 50: flotilla.v1.KV.Do:input_type -> flotilla.v1.Request
+	37, // 51: flotilla.v1.KV.Watch:input_type -> flotilla.v1.WatchRequest
+	12, // 52: flotilla.v1.KV.Batch:output_type -> flotilla.v1.BatchResponse
+	33, // 53: flotilla.v1.KV.Do:output_type -> flotilla.v1.Response
+	39, // 54: flotilla.v1.KV.Watch:output_type -> flotilla.v1.WatchResponse
+	52, // [52:55] is the sub-list for method output_type
+	49, // [49:52] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_kv_proto_init() }
@@ -3800,7 +3905,7 @@ func file_flotilla_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_kv_proto_rawDesc), len(file_flotilla_v1_kv_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1047,6 +1047,7 @@ type LivenessPing struct {
 	RttUs         int64                  `protobuf:"varint,7,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`                     // measured round trip; -1: unknown
 	Leaving       bool                   `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`                              // the sender stops: it takes no leadership
 	DiskFull      uint32                 `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`            // 0: its disk has room, or it does not say; 1: no room for new data; 2: nearly nothing is left
+	Finder        bool                   `protobuf:"varint,10,opt,name=finder,proto3" json:"finder,omitempty"`                               // its finder port is open, so Redis clients may be sent to it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1142,6 +1143,13 @@ func (x *LivenessPing) GetDiskFull() uint32 {
 		return x.DiskFull
 	}
 	return 0
+}
+
+func (x *LivenessPing) GetFinder() bool {
+	if x != nil {
+		return x.Finder
+	}
+	return false
 }
 
 // The first message of a stream has envelope, header and transfer and no data;
@@ -1482,7 +1490,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"6\n" +
 	"\x0eReadIndexReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x98\x02\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb0\x02\n" +
 	"\fLivenessPing\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x19\n" +
@@ -1492,7 +1500,9 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\recho_delay_us\x18\x06 \x01(\x03R\vechoDelayUs\x12\x15\n" +
 	"\x06rtt_us\x18\a \x01(\x03R\x05rttUs\x12\x18\n" +
 	"\aleaving\x18\b \x01(\bR\aleaving\x12\x1b\n" +
-	"\tdisk_full\x18\t \x01(\rR\bdiskFull\"\x87\x02\n" +
+	"\tdisk_full\x18\t \x01(\rR\bdiskFull\x12\x16\n" +
+	"\x06finder\x18\n" +
+	" \x01(\bR\x06finder\"\x87\x02\n" +
 	"\rSnapshotChunk\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x123\n" +
 	"\x06header\x18\x02 \x01(\v2\x1b.flotilla.v1.SnapshotHeaderR\x06header\x12\x16\n" +

@@ -1005,6 +1005,16 @@ func (m *LivenessPing) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Finder {
+		i--
+		if m.Finder {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x50
+	}
 	if m.DiskFull != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.DiskFull))
 		i--
@@ -1845,6 +1855,9 @@ func (m *LivenessPing) SizeVT() (n int) {
 	}
 	if m.DiskFull != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.DiskFull))
+	}
+	if m.Finder {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -4200,6 +4213,26 @@ func (m *LivenessPing) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
+		case 10:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Finder", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Finder = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
