@@ -36,6 +36,7 @@ type Machine struct {
 	timed func()                    // called when NextDue has become earlier
 	scan  func(*machine.DigestScan) // runs a scan, perhaps in the background
 	txns  func(*machine.TxnChanges) // called with each commit, before readers may know of it
+	sweep func(keys [][]byte)       // called with hashes whose fields have expired
 }
 
 var _ multiraft.StateMachine = (*Machine)(nil)
@@ -49,6 +50,7 @@ func NewMachine(group raft.GroupID) *Machine {
 		timed: func() {},
 		scan:  func(s *machine.DigestScan) { _ = s.Run() },
 		txns:  func(*machine.TxnChanges) {},
+		sweep: func([][]byte) {},
 	}
 	m.nextDue.Store(math.MaxInt64)
 	m.nextOver.Store(math.MaxInt64)
@@ -96,6 +98,9 @@ func (m *Machine) publish(n machine.Update, restored bool) {
 	}
 	for _, s := range n.Scans {
 		m.scan(s)
+	}
+	if len(n.Sweeps) > 0 {
+		m.sweep(n.Sweeps)
 	}
 	if n.Changes {
 		m.watchers.wake()

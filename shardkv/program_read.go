@@ -68,8 +68,9 @@ func (x *viewSource) Load(name []byte) (keyspace.Stored, bool, error) {
 	if keyspace.Kind(r.Type) == keyspace.KindPage {
 		x.space.Work(pageMemory * len(r.Value))
 	}
-	if r.Expires != 0 && (x.soonest == 0 || r.Expires < x.soonest) {
-		x.soonest = r.Expires
+	x.soonest = machine.Sooner(x.soonest, r.Expires)
+	if due := r.FieldsDue(); due > x.time {
+		x.soonest = machine.Sooner(x.soonest, due)
 	}
 	return keyspace.Stored{Version: r.Version, Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}, true, nil
 }

@@ -54,6 +54,7 @@ type Server struct {
 	timings      timings
 	latestMoment atomic.Int64 // the latest moment that clients and other groups have sent
 	history      atomic.Int64 // bytes that the groups' histories may still take
+	sweeps       atomic.Int64 // under way
 	stats        stats
 	levels       levels
 
@@ -174,6 +175,7 @@ func (s *Server) NewStateMachine(id raft.GroupID) func(*statestore.Replica) mult
 		g.machine.timed = func() { s.timings.add(g) }
 		g.machine.txns = func(n *machine.TxnChanges) { s.txnsCommitted(g, n) }
 		g.txns.Table, g.txns.batches, g.txns.open = locks.NewTable(), locks.NewTable(), make(map[machine.TxnNumber]*openTxn)
+		g.machine.sweep = func(keys [][]byte) { s.sweep(g, keys) }
 		g.machine.scan = s.runDigestScan
 		g.machine.clock = s.now
 		l := s.options.Limits

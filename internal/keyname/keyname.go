@@ -3,7 +3,7 @@
 // All of them begin with the same 8 bytes, and the server refuses such names from clients:
 //
 //	prefix 'd' database name                 a key in one of the databases 1 to 15
-//	prefix 'p' owner end collection number   a page of a large collection, see package keyspace
+//	prefix 'p' owner end collection number   a page of a large collection, or a receipt; see package keyspace
 //	prefix 'r' owner end collection          says that the pages of a deleted collection are to be removed
 //
 // The owner is the key that has the collection. It stands there in a form without a zero byte followed by 1, so
@@ -12,6 +12,7 @@ package keyname
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/binary"
 	"iter"
 )
@@ -73,6 +74,13 @@ func Hidden(name []byte) bool {
 func Page(owner []byte, collection uint64, number uint32) []byte {
 	b := appendOwner(head(page, len(owner)+More), owner)
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, collection), number)
+}
+
+// Receipt is the name of what a command has left that must not run twice. It is that of a page whose collection and number are a hash
+// of the command's ID.
+func Receipt(owner, id []byte) []byte {
+	sum := sha256.Sum256(id)
+	return Page(owner, binary.BigEndian.Uint64(sum[:]), binary.BigEndian.Uint32(sum[collectionBytes:]))
 }
 
 // ownerMax is the limit of names that can own pages. The names of pages are up to twice as long.

@@ -98,3 +98,11 @@ const (
 	ReceiveBytesMax = 304 << 20 // of any gRPC message
 	AddressBytesMax = 255       // of a node's HOST:PORT
 )
+
+// Limits of ONCE.
+const (
+	OnceIDBytesMax    = 128
+	OnceSecondsMax    = 7 * 24 * 60 * 60
+	OnceReplyBytesMax = 64 << 10
+	OnceDigestBytes   = 16
+)

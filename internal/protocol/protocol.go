@@ -16,7 +16,9 @@ const (
 	//   - backups
 	//   - clocks that may be wrong: the time of a group can step back, and no session ends by it
 	Level2 = 2
-	// Level3 brings requests and strings that are too large for one log entry, and spread requests.
+	// Level3 brings
+	//   - requests and strings that are too large for one log entry, and spread requests
+	//   - fields of hashes that expire, receipts of ONCE, and watches of names
 	Level3 = 3
 )
 

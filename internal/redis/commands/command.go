@@ -87,12 +87,13 @@ type commandTable struct {
 }
 
 func newTable() commandTable {
-	t := commandTable{byName: make(map[string]*Command)}
+	t := commandTable{byName: map[string]*Command{Sweep: sweepRow()}}
 	for _, rows := range [][]*Command{
 		stringRows(),
 		bitRows(),
 		hyperLogLogRows(),
-		keyRows(), hashRows(),
+		keyRows(),
+		hashRows(), hashExpiryRows(),
 		listRows(),
 		setRows(),
 		streamRows(),

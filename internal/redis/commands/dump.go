@@ -1,6 +1,8 @@
 package commands
 
 import (
+	"slices"
+
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
@@ -17,7 +19,7 @@ func dumpRows() []*Command {
 func runDump(c *Call) {
 	k := c.key(1)
 	c.answer(reply.Null())
-	if k.Exists() {
+	if k.Exists() && !(k.Kind() == keyspace.KindHash && k.Hash().OnlyExpired()) {
 		c.answer(reply.Bulk(rdb.Encode(valueOf(k))))
 	}
 }
@@ -34,7 +36,11 @@ func valueOf(k *keyspace.Key) rdb.Value {
 	case keyspace.KindSet:
 		k.Set().Each(add)
 	case keyspace.KindHash:
-		k.Hash().Each(func(name, value []byte) bool { return add(name) && add(value) })
+		h := k.Hash()
+		h.Each(func(name, value []byte) bool {
+			v.Expiries = append(v.Expiries, h.Expires(name))
+			return add(name) && add(value)
+		})
 	case keyspace.KindZSet:
 		k.ZSet().Each(0, false, func(member []byte, score float64) bool {
 			v.Scores = append(v.Scores, score)
@@ -70,6 +76,9 @@ func runRestore(c *Call) {
 	v, fault := rdb.Decode(c.arg(3), most)
 	if fault != "" {
 		c.fail(fault)
+	}
+	if len(v.Expiries) > 0 {
+		c.checkFieldExpiry(k, slices.Max(v.Expiries))
 	}
 	if c.failed() {
 		return
@@ -128,6 +137,9 @@ func setValue(k *keyspace.Key, v rdb.Value) {
 		h := k.Hash()
 		for i := 0; i < len(v.Items); i += 2 {
 			h.Put(v.Items[i], v.Items[i+1])
+		}
+		for i, at := range v.Expiries {
+			h.Expire(v.Items[2*i], at)
 		}
 	case keyspace.KindZSet:
 		z := k.ZSet()

@@ -65,14 +65,7 @@ func runHGet(c *Call) {
 	}
 }
 
-func runHMGet(c *Call) {
-	h, values := c.hash(1), make([][]byte, len(c.args)-2)
-	for i := range values {
-		values[i], _ = h.Get(c.arg(2 + i))
-		c.Space.Work(len(values[i]))
-	}
-	c.answer(reply.Bulks(values))
-}
+func runHMGet(c *Call) { c.answerValues(c.hash(1), c.args[2:], func([]byte) {}) }
 
 func runHGetAll(c *Call) {
 	h := c.hash(1)
@@ -117,7 +110,7 @@ func runHIncrBy(c *Call) {
 	}
 	n = c.sum(n, by)
 	if !c.failed() {
-		h.Put(c.arg(2), strconv.AppendInt(nil, n, 10))
+		h.Update(c.arg(2), strconv.AppendInt(nil, n, 10))
 		c.answer(reply.Int(n))
 	}
 }
@@ -133,7 +126,7 @@ func runHIncrByFloat(c *Call) {
 	}
 	sum := c.sumLongDoubles(n, by)
 	if !c.failed() {
-		h.Put(c.arg(2), sum)
+		h.Update(c.arg(2), sum)
 		c.answer(reply.Bulk(sum))
 	}
 }

@@ -43,6 +43,7 @@
 //	numbers of pages              the first that was never used, then how many are free and these (uvarint)
 //	tree                          number of elements, their bytes (uvarint), and the top node (an item)
 //	sorted set                    a second tree: the first one is in the order of scores, this one finds members
+//	hash with Timed set           a second tree (see hashexpiry.go), then the earliest expiry of a field (8 bytes)
 //	stream                        entries and bytes of the last block (uvarint), then as without pages, but no blocks
 //
 // The entries that are pending in a group of a stream are a tree of their own, with the same pages. Its top is in the

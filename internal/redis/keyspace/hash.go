@@ -14,6 +14,9 @@ type Hash struct {
 	index  map[string]int // where each field is; nil until lookups pay for it
 	looked int            // fields that lookups have passed
 	bytes  int
+
+	due     int64 // the earliest expiry of a field that is stored, 0 for none
+	expired int   // how many of the stored fields have expired
 }
 
 type field struct{ name, value []byte }
@@ -40,6 +43,9 @@ func decodeHash(k *Key, body []byte) *Hash { return (&Hash{key: k}).decode(body)
 func decodeSet(k *Key, body []byte) *Hash  { return (&Hash{key: k, set: true}).decode(body) }
 
 func (h *Hash) decode(body []byte) *Hash {
+	if h.key.pages != 0 && h.key.timed && !h.set {
+		return h.decodeTimed(body)
+	}
 	if h.key.pages != 0 {
 		h.large = decodeLarge(h.key, body)
 		return h
@@ -63,7 +69,7 @@ func (h *Hash) decode(body []byte) *Hash {
 
 func (h *Hash) encode() []byte {
 	if h.large != nil {
-		return h.large.encode()
+		return h.appendDue(h.key, h.large.encode())
 	}
 	b := make([]byte, 0, h.bytes+8)
 	for _, f := range h.fields {
@@ -75,12 +81,13 @@ func (h *Hash) encode() []byte {
 	return b
 }
 
-func (h *Hash) gone() bool { return h.Len() == 0 }
+func (h *Hash) gone() bool { return h.Len()+h.expired == 0 }
 
 func (h *Hash) size() int { return h.large.size() }
 
 func (h *Hash) copyTo(to *Key) {
 	if h.large.copyPages(to) {
+		to.body = h.appendDue(to, to.body)
 		return
 	}
 	copied := to.Hash
@@ -98,9 +105,12 @@ func (h *Hash) keepsOrder() bool {
 
 // grow moves the fields to pages, if they have become too many for the key's record.
 func (h *Hash) grow() {
-	if h.bytes <= packedMax || h.keepsOrder() || !h.key.hasPages() {
-		return
+	if h.bytes > packedMax && !h.keepsOrder() && h.key.hasPages() {
+		h.makeTree()
 	}
+}
+
+func (h *Hash) makeTree() {
 	h.large = newLarge(h.key)
 	for _, f := range h.fields {
 		h.large.fields().put(f.name, f.value)
@@ -141,13 +151,16 @@ func (h *Hash) find(name []byte) int {
 // Len is the number of fields.
 func (h *Hash) Len() int {
 	if h.large != nil {
-		return h.large.first.count
+		return h.large.first.count - h.expired
 	}
 	return len(h.fields)
 }
 
 // Get returns the value of a field.
 func (h *Hash) Get(name []byte) (value []byte, there bool) {
+	if h.hasExpired(name) {
+		return nil, false
+	}
 	if h.large != nil {
 		return h.large.fields().get(name)
 	}
@@ -157,11 +170,18 @@ func (h *Hash) Get(name []byte) (value []byte, there bool) {
 	return nil, false
 }
 
-// Put sets a field and keeps both slices. It reports whether the field is new.
+// Put sets a field without an expiry, and keeps both slices. It reports whether the field is new.
 func (h *Hash) Put(name, value []byte) (added bool) {
+	expired := h.persist(name)
+	return h.Update(name, value) || expired
+}
+
+// Update is like Put, but a field that exists keeps its expiry.
+func (h *Hash) Update(name, value []byte) (added bool) {
 	h.key.touch()
 	if h.large != nil {
-		return h.large.fields().put(name, value)
+		expired := h.hasExpired(name) && h.persist(name)
+		return h.large.fields().put(name, value) || expired
 	}
 	defer h.grow()
 	if i := h.find(name); i >= 0 {
@@ -176,7 +196,8 @@ func (h *Hash) Put(name, value []byte) (added bool) {
 // Delete removes a field. It reports whether there was one.
 func (h *Hash) Delete(name []byte) bool {
 	if h.large != nil {
-		return h.large.fields().delete(name)
+		expired := h.persist(name)
+		return h.large.fields().delete(name) && !expired
 	}
 	i := h.find(name)
 	if i < 0 {
@@ -207,7 +228,7 @@ func (h *Hash) clear() {
 // Each visits all fields until visit returns false. visit must not change the hash.
 func (h *Hash) Each(visit func(name, value []byte) bool) {
 	if h.large != nil {
-		h.large.fields().all(func(e element) bool { return visit(e.name(), e.value) })
+		h.large.fields().all(func(e element) bool { return h.hasExpired(e.name()) || visit(e.name(), e.value) })
 		return
 	}
 	for _, f := range h.fields {
@@ -222,7 +243,7 @@ func (h *Hash) Each(visit func(name, value []byte) bool) {
 // hash changes meanwhile.
 func (h *Hash) Scan(cursor uint64, count int, visit func(name, value []byte)) (next uint64) {
 	if h.large != nil {
-		return h.large.fields().scan(cursor, count, func(e element) { visit(e.name(), e.value) })
+		return h.large.fields().scan(cursor, count, h.present(visit))
 	}
 	return scan(h.fields, func(f field) []byte { return f.name }, cursor, count, func(f field) { visit(f.name, f.value) })
 }
@@ -230,7 +251,12 @@ func (h *Hash) Scan(cursor uint64, count int, visit func(name, value []byte)) (n
 // Sample visits n random fields, each at most once, or fewer if there are not so many.
 func (h *Hash) Sample(rng *rand.Rand, n int, visit func(name, value []byte)) {
 	if h.large != nil {
-		h.large.first.sample(rng, n, func(e element) { visit(e.name(), e.value) })
+		left := min(n, h.Len())
+		h.large.first.sample(rng, left+h.expired, h.present(func(name, value []byte) {
+			if left--; left >= 0 {
+				visit(name, value)
+			}
+		}))
 		return
 	}
 	sample(rng, n, len(h.fields), func(i int) { visit(h.fields[i].name, h.fields[i].value) })

@@ -36,6 +36,7 @@ type state struct {
 	there   bool
 	kind    Kind
 	pages   uint64 // the ID of a collection or string that has pages, otherwise 0
+	timed   bool   // with pages: the body ends with the earliest expiry of a field
 	expires int64
 	body    []byte // if value was changed, out of date until the program ends
 }
@@ -109,7 +110,7 @@ func (k *Key) load() {
 	if k.owner != nil {
 		k.space.pages++
 	}
-	k.state = state{there: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), expires: stored.Expires, body: stored.Body}
+	k.state = state{there: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), timed: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
 	k.value = nil // what a command may have seen while the key was missing
 	k.space.work += len(stored.Body)
 }
@@ -287,11 +288,14 @@ func (k *Key) result() (c Change, any bool) {
 // since is what has changed since the key had another state. rewritten is false if only the expiry may have
 // changed. blind means that the key was not read from the source.
 func (k *Key) since(old state, rewritten, blind bool) (c Change, any bool) {
-	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil}
+	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil || k.kind == KindReceipt}
 	if k.pages != 0 {
 		c.Kind |= Large
 	}
-	if known := k.read || !k.peeked; known && old.there && old.kind == k.kind && old.pages == k.pages {
+	if k.pages != 0 && k.timed {
+		c.Kind |= Timed
+	}
+	if known := k.read || !k.peeked; known && old.there && old.kind == k.kind && old.pages == k.pages && old.timed == k.timed {
 		c.before = old.body
 	}
 	switch {

@@ -19,14 +19,19 @@ func SmallPages(packed, node int) (restore func()) {
 	return func() { packedMax, nodeMax, partBytes = packedBefore, nodeBefore, partBefore; strings() }
 }
 
-// Large is set in the stored Kind if a collection or string has pages.
-const Large Kind = 0x40
+// Flags in the stored Kind.
+const (
+	Large Kind = 0x40 // a collection or string has pages
+	Timed Kind = 0x10 // a large hash has fields that expire
+)
 
 // Kinds of records that are no keys.
 const (
 	KindPage Kind = 0x20 // a page of a collection
 	KindRest Kind = 0x21 // a deleted collection, or large string, whose pages are not removed yet
 	KindText Kind = 0x22 // a page of a large string, or of a large value in a collection
+
+	KindReceipt Kind = 0x23 // see Receipt
 )
 
 // pagesID is the ID of a collection that has pages, otherwise 0.
@@ -37,8 +42,8 @@ func (s *Stored) pagesID() uint64 {
 	return binary.BigEndian.Uint64(s.Body)
 }
 
-// Plain is the kind without Large.
-func (k Kind) Plain() Kind { return k &^ Large }
+// Plain is the kind without its flags.
+func (k Kind) Plain() Kind { return k &^ (Large | Timed) }
 
 // pages are the pages of a collection. Each change of a page also changes the collection's key. So whoever knows
 // the key's version knows all pages.

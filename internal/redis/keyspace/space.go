@@ -178,7 +178,7 @@ type Change struct {
 	Expires int64 // unix ms, 0 for never
 	Kind    Kind
 	Body    []byte
-	Page    bool // the key is a page of a collection, not one that a program has named
+	Page    bool // the key is a page of a collection or a receipt, not one that a program has named
 
 	before []byte // the body that it replaces, if the key had the same kind
 }

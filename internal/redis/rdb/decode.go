@@ -20,7 +20,7 @@ const (
 // decompressing it yields more than bytesMax, fault is the error that RESTORE replies.
 func Decode(payload []byte, bytesMax int) (v Value, fault string) {
 	end := len(payload) - footerBytes
-	if end < 0 || binary.LittleEndian.Uint16(payload[end:]) > version ||
+	if end < 0 || binary.LittleEndian.Uint16(payload[end:]) > newestVersion(payload[0]) ||
 		binary.LittleEndian.Uint64(payload[end+2:]) != checksum(payload[:end+2]) {
 		return v, errChecksum
 	}
@@ -59,6 +59,12 @@ func (d *decoder) value() Value {
 		return Value{Kind: keyspace.KindSet, Items: d.strings(1)}
 	case typeHash:
 		return Value{Kind: keyspace.KindHash, Items: d.strings(2)}
+	case typeHashTimed:
+		return d.timedHash()
+	case typeHashTimedListpack:
+		return d.timedListpack()
+	case typeHashTimedValkey:
+		return d.valkeyHash()
 	case typeZSet:
 		return d.zset(func() float64 { return math.Float64frombits(uint64(signed(d.take(8)))) })
 	case typeZSetText:

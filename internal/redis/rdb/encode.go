@@ -5,6 +5,7 @@ import (
 	"hash/crc64"
 	"math"
 	"math/bits"
+	"slices"
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
@@ -16,6 +17,8 @@ type Value struct {
 	Items  [][]byte  // the string, or the elements; of a hash, fields and values in turn
 	Scores []float64 // of the elements of a sorted set
 	Stream *Stream   // of a stream, which has no items
+
+	Expiries []int64 // of the fields of a hash, in unix ms, 0 for never; nil if none expires
 }
 
 // version is the version of the format that Redis 7.0 writes.
@@ -71,6 +74,9 @@ const (
 
 // Encode returns the payload of a value.
 func Encode(v Value) []byte {
+	if slices.ContainsFunc(v.Expiries, func(at int64) bool { return at != 0 }) {
+		return withFooter(encodeTimed(v), versionTimed)
+	}
 	b := []byte{types[v.Kind]}
 	switch v.Kind {
 	case keyspace.String:
@@ -87,6 +93,10 @@ func Encode(v Value) []byte {
 			b = binary.LittleEndian.AppendUint64(b, math.Float64bits(v.Scores[i]))
 		}
 	}
+	return withFooter(b, version)
+}
+
+func withFooter(b []byte, version byte) []byte {
 	b = append(b, version, 0)
 	return binary.LittleEndian.AppendUint64(b, checksum(b))
 }

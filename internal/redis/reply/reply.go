@@ -128,6 +128,9 @@ func Encoded(b []byte) Reply { return Reply{Kind: KindEncoded, Data: b} }
 // IsError reports whether the reply is an error.
 func (r *Reply) IsError() bool { return r.Kind == KindError }
 
+// IsNull reports whether the reply is one of the two nulls.
+func (r *Reply) IsNull() bool { return r.Kind == KindNull || r.Kind == KindNullArray }
+
 // Bytes is the approximate size of the reply in memory and on the wire.
 func (r *Reply) Bytes() int {
 	n := 16 + len(r.Text) + len(r.Data)

@@ -90,6 +90,7 @@ type Command struct {
 	Database int
 	Script   *script.Script // if the command is a script, and it is compiled
 	Repeats  int            // the place of an earlier command with the same script, from 1 on; 0: the command has its source
+	Once     *Once          // nil: it runs whenever it is sent
 }
 
 func (c *Command) isScript() bool { return RunsScript(commands.Find(c.Args), c.Args) }
@@ -257,7 +258,11 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 	for i := 0; i < len(p.Commands) && p.Answer.Compared && why == ""; i++ {
 		env.Space.Select(p.Commands[i].Database)
 		before := env.Space.Published()
-		r, undo := x.Command(env, &p.Commands[i])
+		run := x.Command
+		if p.Commands[i].Once != nil {
+			run = x.commandOnce
+		}
+		r, undo := run(env, &p.Commands[i])
 		if env.Space.Published() > before && !p.Commands[i].isScript() {
 			p.published = append(p.published, published{i, before})
 		}
@@ -265,7 +270,7 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 		p.Answer.Results = append(p.Answer.Results, machine.Result{Value: encoded})
 		size += len(encoded)
 		switch {
-		case undo: // a script has exceeded its limits, and nothing of the program must stay
+		case undo: // a limit has ended the command, and nothing of the program must stay
 			why = strings.TrimPrefix(r.Text, reply.Unsupported) // the client adds it again
 		case p.Reads && size > limits.RequestResultBytesMax, !p.Reads && size > limits.OfReplies(env.Level):
 			why = "the replies are too large: ask for less at once"

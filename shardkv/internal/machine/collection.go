@@ -23,6 +23,10 @@ import (
 const (
 	typeLarge byte = 0x40 // set in the type of a collection with pages: its value begins with an ID (8 bytes)
 	typeRest  byte = 0x21 // of a rest: its value is the number of the first page that may be left (uvarint)
+
+	// typeReceipt is that of what a command has left that must not run twice. It has the name of a page, so it is in the shard of
+	// its key, and is cleared with it. But it belongs to no collection, and stays until it expires.
+	typeReceipt byte = 0x23
 )
 
 // pagesGone is how many pages of deleted collections one entry removes.

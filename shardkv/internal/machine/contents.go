@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Contents visits what a shard's copy holds at a time, in order of names: the pages of large collections, or everything
-// else. It leaves out what has expired or was deleted, whether it is still stored or not. visit must not keep its
+// Contents visits what a shard's copy holds at a time, in order of names: the pages of large collections and receipts, or
+// everything else. It leaves out what has expired or was deleted, whether it is still stored or not. visit must not keep its
 // arguments.
 func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, pages bool, visit func(name []byte, r Record) error) error {
 	c := contents{view: view, shard: shard, inc: inc, time: time, visit: visit}
@@ -174,6 +174,12 @@ func (c *contents) key(name []byte, r Record) error {
 }
 
 func (c *contents) page(name []byte, r Record) error {
+	if r.Type == typeReceipt {
+		if !r.liveAt(c.time) {
+			return nil
+		}
+		return c.visit(name, r)
+	}
 	if owner := keyname.Owner(name); c.owner == nil || !bytes.Equal(owner, c.owner) {
 		c.owner, c.present = bytes.Clone(owner), 0
 		stored, there, err := c.view.Get(valueKey(c.shard, c.inc, owner))

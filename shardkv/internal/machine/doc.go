@@ -22,7 +22,7 @@
 //	txn_command.go, txn_record.go                               their log entries and stored records
 //	program_batch.go                                            Redis programs that share an entry
 //	pieces.go                                                   commands that are too large for one entry
-//	expiry.go                                                   removal of expired keys
+//	expiry.go, fields.go                                        removal of expired keys, and of expired fields of hashes
 //	collection.go, large_string.go                              pages of large collections and strings
 //	move_apply.go, move_export.go, move_import.go, settle.go    moves
 //	change_tracker.go, export_digest.go                         what a move needs to know about changes

@@ -79,13 +79,13 @@ func (x *effects) store(key []byte, r Record) (version uint64, err error) {
 	if r.Type == 0 && x.third && !x.asIs && largestring.Has(len(r.Value)) && keyname.HasPages(key) {
 		return x.storeLarge(key, r)
 	}
-	value, expires := r.Value, r.Expires
+	value := r.Value
 	inside := r.Type != 0 && keyname.Hidden(key)
 	r.Version = x.held.Writes + 1
 	if !inside {
 		x.held.Writes++
 	}
-	x.held.Paged = x.held.Paged || r.Type&typeLarge != 0
+	x.held.Paged = x.held.Paged || r.Type&typeLarge != 0 || r.Type == typeReceipt
 	x.head = r.appendHead(x.head[:0])
 	*x.spent += len(key) + len(value)
 	at := x.at(key)
@@ -96,12 +96,7 @@ func (x *effects) store(key []byte, r Record) (version uint64, err error) {
 	if !inside {
 		x.history.put(x.held, key, r)
 	}
-	if expires != 0 {
-		x.batch.Set(expiryKey(x.shard, x.inc, expires, key), nil)
-		if x.soonest == 0 || expires < x.soonest {
-			x.soonest = expires
-		}
-	}
+	x.soonest = Sooner(x.soonest, x.held.index(x.batch, key, &r))
 	return r.Version, err
 }
 

@@ -191,6 +191,7 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 		return err
 	}
 	if r.Expires != d.at {
+		m.askForSweep(b, d, key, &r)
 		return nil
 	}
 	if id := r.collection(); id != 0 {

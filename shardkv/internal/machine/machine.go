@@ -35,6 +35,7 @@ type Machine struct {
 	txns     txns
 	pieces   pieces
 	relocked []*Shard // shards that got their first lock or lost their last one in this batch
+	sweeps   [][]byte // for the next Update
 
 	tracker      changeTracker
 	History      History
@@ -69,6 +70,7 @@ type Update struct {
 	Moves    *Moves        // the moves that the group takes part in; nil if they cannot have changed
 	Changes  bool          // whether readers of History have to look
 	Txns     TxnChanges    // transactions on several shards
+	Sweeps   [][]byte      // hashes with fields that have expired; see fields.go
 }
 
 // New makes the state machine of a group. Call Restored before anything else.
@@ -97,6 +99,7 @@ func (m *Machine) publish(u Update) Update {
 func (m *Machine) Committed(applied raft.Index) Update {
 	u := Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: append(m.saved, m.relocked...), Txns: m.takeTxnChanges()}
 	m.saved, m.relocked = m.saved[:0], m.relocked[:0]
+	u.Sweeps, m.sweeps = m.sweeps, nil
 	if m.movesChanged {
 		m.retryScans()
 	}

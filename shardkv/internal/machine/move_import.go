@@ -122,9 +122,8 @@ func (m *Machine) takeKey(b *statestore.Batch, sh *Shard, key, stored []byte) er
 	}
 	sh.imported.Digest.Keys.add(kindValue, key, stored)
 	b.Set(at, stored)
-	if r.Expires != 0 {
-		b.Set(expiryKey(sh.ID, sh.Incarnation, r.Expires, key), nil)
-		sh.due = min(sh.due, r.Expires)
+	if at := sh.index(b, key, &r); at != 0 {
+		sh.due = min(sh.due, at)
 	}
 	return nil
 }

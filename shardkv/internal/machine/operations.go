@@ -52,7 +52,8 @@ func (o *Op) AddsData() bool {
 
 // level is the feature level that the operation needs.
 func (o *Op) level() uint32 {
-	if o.Type == typeLargeString || o.Type == typeStringPage || max(len(o.Value), len(o.Expected)) > limits.ValueBytesMax {
+	if o.Type == typeLargeString || o.Type == typeStringPage || o.Type == typeReceipt || o.Type&typeTimed != 0 ||
+		max(len(o.Value), len(o.Expected)) > limits.ValueBytesMax {
 		return protocol.Level3
 	}
 	if o.Type != 0 {

@@ -11,10 +11,14 @@ import (
 type Selection struct {
 	Key    []byte // if not empty, only this key
 	Prefix []byte // otherwise all keys that begin with this
+	All    bool   // all keys of all databases instead
 }
 
 // Match reports whether an event changes a selected key.
 func (w *Selection) Match(e *Event) (bool, error) {
+	if w.All {
+		return !keyname.Hidden(e.Key), nil
+	}
 	if e.Kind != EventClear {
 		return w.has(e.Key), nil
 	}

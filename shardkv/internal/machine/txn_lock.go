@@ -136,9 +136,8 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (failed error) {
 		if err != nil {
 			failed = err
 		}
-		if r.Expires != 0 {
-			b.Set(expiryKey(sh.ID, sh.Incarnation, r.Expires, key), nil)
-			sh.expires(r.Expires)
+		if at := sh.index(b, key, &r); at != 0 {
+			sh.expires(at)
 		}
 	})
 	m.noteDue(sh)

@@ -76,6 +76,16 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 			}
 		}
 		command := batches.Command{Args: args, Database: int(run.GetDatabase())}
+		if once := run.GetOnce(); once != nil {
+			var err error
+			if command.Once, err = decodeOnce(once); err == nil {
+				err = use(command.Once.Key)
+			}
+			if err != nil {
+				return Request{}, err
+			}
+			size += len(once.Key) + len(once.Id) + len(once.Digest)
+		}
 		switch {
 		case borrowed < 0:
 		case strings.HasPrefix(c.Name, "evalsha"):
@@ -91,7 +101,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		}
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
-		p.Reads = p.Reads && run.GetReads() && (c == nil || c.Reads())
+		p.Reads = p.Reads && run.GetReads() && command.Once == nil && (c == nil || c.Reads())
 		p.Fast = p.Fast && (scripted || c != nil && c.Has("fast"))
 		p.Slow = p.Slow || c != nil && slowReads[c.Name]
 	}
@@ -107,6 +117,19 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 	}
 	r.Program, r.Bytes = p, p.Bytes
 	return r, nil
+}
+
+func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
+	switch {
+	case len(o.Id) == 0 || len(o.Id) > limits.OnceIDBytesMax || len(o.Digest) != limits.OnceDigestBytes:
+		return nil, fmt.Errorf("ONCE needs an ID of 1 to %d bytes and a digest of %d", limits.OnceIDBytesMax, limits.OnceDigestBytes)
+	case o.KeepMs < 1 || o.KeepMs > limits.OnceSecondsMax*1000:
+		return nil, fmt.Errorf("ONCE keeps a reply for up to %d seconds", limits.OnceSecondsMax)
+	case !keyname.HasPages(o.Key):
+		return nil, errors.New("the name of the first key is too long for ONCE")
+	}
+	own, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1)
+	return &batches.Once{Key: own[0], ID: own[1], Digest: own[2], KeepMs: o.KeepMs, Waits: o.Waits}, nil
 }
 
 // cloneArgs copies the arguments of a command, except for one if that is not -1.

@@ -1,0 +1,293 @@
+package commands
+
+import (
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// hashExpiryRows are the commands for hash fields that expire. They are newer than Redis 7.0. If Redis 8 and Valkey 9 differ,
+// they accept what one of the two accepts, and have the errors of Redis.
+func hashExpiryRows() []*Command {
+	row := func(name string, arity int, flags string, since, summary string, run func(*Call)) *Command {
+		return row("hash", name, arity, flags, oneKey, since, summary, run)
+	}
+	return []*Command{
+		row("hexpire", -6, "write fast", "7.4.0", "Let fields expire after seconds", expireFields(inSeconds)),
+		row("hpexpire", -6, "write fast", "7.4.0", "Let fields expire after milliseconds", expireFields(inMillis)),
+		row("hexpireat", -6, "write fast", "7.4.0", "Let fields expire at a unix time", expireFields(atSecond)),
+		row("hpexpireat", -6, "write fast", "7.4.0", "Let fields expire at a unix time in milliseconds", expireFields(atMilli)),
+		row("httl", -5, "readonly fast", "7.4.0", "Read the seconds until fields expire", readFieldExpiry(inSeconds)),
+		row("hpttl", -5, "readonly fast", "7.4.0", "Read the milliseconds until fields expire", readFieldExpiry(inMillis)),
+		row("hexpiretime", -5, "readonly fast", "7.4.0", "Read the unix time at which fields expire", readFieldExpiry(atSecond)),
+		row("hpexpiretime", -5, "readonly fast", "7.4.0", "Read the unix time in milliseconds at which fields expire", readFieldExpiry(atMilli)),
+		row("hpersist", -5, "write fast", "7.4.0", "Remove the expiry of fields", runHPersist),
+		row("hgetex", -5, "write fast", "8.0.0", "Read fields and change their expiry", runHGetEx),
+		row("hsetex", -6, "write denyoom fast", "8.0.0", "Set fields and their expiry", runHSetEx),
+		row("hgetdel", -5, "write fast", "8.0.0", "Read fields and delete them", runHGetDel),
+	}
+}
+
+// What the commands reply for a field.
+const (
+	fieldAbsent    = -2
+	fieldPermanent = -1
+	fieldUnchanged = 0
+	fieldChanged   = 1
+	fieldDeleted   = 2
+)
+
+// fieldExpiryMax is the latest expiry of a field, as in Valkey's and Redis' payloads of DUMP.
+const fieldExpiryMax = 1<<48 - 1
+
+// Sweep is the command with which a leader removes expired fields of a hash. Clients do not have it.
+const Sweep = "hsweep"
+
+// sweptMax limits the fields of one sweep. If more have expired, the next one follows at once.
+const sweptMax = 256
+
+func sweepRow() *Command {
+	return row("hash", Sweep, 2, "write fast noscript", oneKey, "", "", func(c *Call) {
+		c.hash(1).Sweep(sweptMax)
+		c.answer(reply.OK())
+	})
+}
+
+// hash returns the hash that argument i names, an empty one if the key is absent. A hash ends with its last field.
+func (c *Call) hash(i int) *keyspace.Hash {
+	k := c.typed(i, keyspace.KindHash)
+	if k.Hash().OnlyExpired() {
+		k.Delete()
+	}
+	return k.Hash()
+}
+
+// expiringHash is hash(1) for a command that is going to set the expiry of fields to a time, 0 for never.
+func (c *Call) expiringHash(at int64) *keyspace.Hash {
+	c.checkFieldExpiry(c.typed(1, keyspace.KindHash), at)
+	return c.hash(1)
+}
+
+// checkFieldExpiry fails the call if fields of a key cannot expire at a time.
+func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
+	switch {
+	case at <= c.Space.Now():
+	case c.Level < protocol.Level3:
+		c.fail(reply.Unsupported + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish")
+	case !k.FieldsMayExpire():
+		c.fail(reply.Unsupported + "the name of the hash is too long for fields that expire")
+	}
+}
+
+// fieldExpiry parses argument i as the expiry of fields. It may be in the past, but is never 0.
+func (c *Call) fieldExpiry(i int, t timing) int64 {
+	if c.int(i) < 0 {
+		c.fail("ERR invalid expire time, must be >= 0")
+	}
+	at := c.expireTime(i, t)
+	if at > fieldExpiryMax {
+		c.failExpiry()
+	}
+	return at
+}
+
+// lastFields parses "FIELDS count name ..." after the key.
+func (c *Call) lastFields() (names [][]byte) {
+	switch n, ok := ParseInt(c.arg(3)); {
+	case !c.is(2, "fields"):
+		c.fail("ERR Mandatory argument FIELDS is missing or not at the right position")
+	case !ok || n < 1:
+		c.fail("ERR Number of fields must be a positive integer")
+	case n != int64(len(c.args)-4):
+		c.fail("ERR The `numfields` parameter must match the number of arguments")
+	default:
+		return c.args[4:]
+	}
+	return nil
+}
+
+// fieldsAndOptions parses the arguments from one on: "FIELDS count" with width arguments for each field, and options before or
+// after them. option parses the one at argument i, and returns how many arguments it has, 0 if it is unknown. errCount is the error
+// for a wrong count.
+func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i int) int) (fields [][]byte) {
+	for i := from; i < len(c.args) && !c.failed(); {
+		if !c.is(i, "fields") {
+			n := option(i)
+			if n == 0 {
+				c.fail("ERR unknown argument: " + string(c.arg(i)[:min(len(c.arg(i)), 128)]))
+			}
+			i += n
+			continue
+		}
+		n, ok := ParseInt(c.arg(min(i+1, len(c.args)-1)))
+		switch i += 2; {
+		case fields != nil:
+			c.fail("ERR FIELDS keyword specified multiple times")
+		case !ok || n < 1:
+			c.fail(errCount)
+		case n > int64((len(c.args)-i)/width):
+			c.fail("ERR wrong number of arguments")
+		default:
+			fields = c.args[i : i+int(n)*width]
+			i += len(fields)
+		}
+	}
+	if fields == nil {
+		c.fail("ERR missing FIELDS argument")
+	}
+	return fields
+}
+
+// answerFields replies a number for each field, fieldAbsent for those that do not exist.
+func (c *Call) answerFields(h *keyspace.Hash, names [][]byte, number func(name []byte) int64) {
+	numbers := make([]reply.Reply, len(names))
+	for i, name := range names {
+		numbers[i] = reply.Int(fieldAbsent)
+		if _, there := h.Get(name); there {
+			numbers[i] = reply.Int(number(name))
+		}
+	}
+	c.answer(reply.Array(numbers...))
+}
+
+// answerValues replies the value of each field, and then changes the field if it exists.
+func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name []byte)) {
+	values := make([][]byte, len(names))
+	for i, name := range names {
+		value, there := h.Get(name)
+		if values[i] = value; there {
+			change(name)
+		}
+		c.Space.Work(len(value))
+	}
+	c.answer(reply.Bulks(values))
+}
+
+func expireFields(t timing) func(*Call) {
+	return func(c *Call) {
+		at := c.fieldExpiry(2, t)
+		var nx, xx, gt, lt bool
+		names := c.fieldsAndOptions(3, 1, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
+			return c.flag(i, "nx", &nx) + c.flag(i, "xx", &xx) + c.flag(i, "gt", &gt) + c.flag(i, "lt", &lt)
+		})
+		if nx && (xx || gt || lt) || gt && lt {
+			c.fail("ERR Multiple condition flags specified")
+		}
+		h := c.expiringHash(at)
+		c.answerFields(h, names, func(name []byte) int64 {
+			before := h.Expires(name)
+			if never := before == 0; nx && !never || xx && never || gt && (never || at <= before) || lt && !never && at >= before {
+				return fieldUnchanged
+			}
+			if h.Expire(name, at); at <= c.Space.Now() {
+				return fieldDeleted
+			}
+			return fieldChanged
+		})
+	}
+}
+
+// flag sets a flag if argument i is its word, and returns how many arguments that were.
+func (c *Call) flag(i int, word string, set *bool) int {
+	if !c.is(i, word) {
+		return 0
+	}
+	*set = true
+	return 1
+}
+
+func readFieldExpiry(t timing) func(*Call) {
+	return func(c *Call) {
+		h := c.hash(1)
+		c.answerFields(h, c.lastFields(), func(name []byte) int64 {
+			at := h.Expires(name)
+			if at == 0 {
+				return fieldPermanent
+			}
+			if !t.at {
+				at -= c.Space.Now()
+			}
+			return (at + t.unit - 1) / t.unit
+		})
+	}
+}
+
+func runHPersist(c *Call) {
+	h := c.hash(1)
+	c.answerFields(h, c.lastFields(), func(name []byte) int64 {
+		if h.Expires(name) == 0 {
+			return fieldPermanent
+		}
+		h.Expire(name, 0)
+		return fieldChanged
+	})
+}
+
+func runHGetDel(c *Call) {
+	h := c.hash(1)
+	c.answerValues(h, c.lastFields(), func(name []byte) { h.Delete(name) })
+}
+
+const errFieldCount = "ERR invalid number of fields"
+
+// expiryOption is EX, PX, EXAT or PXAT with a time, or another word instead of them.
+type expiryOption struct {
+	other string // in upper case
+	given bool
+	at    int64 // 0 if it is the other word, or not given
+}
+
+// parse returns how many arguments the option has, 0 if argument i is not such an option.
+func (o *expiryOption) parse(c *Call, i int) (n int) {
+	t, timed := timingOf(c.arg(i))
+	switch {
+	case !timed && !c.is(i, lower([]byte(o.other))):
+		return 0
+	case o.given:
+		c.fail("ERR Only one of EX, PX, EXAT, PXAT or " + o.other + " arguments can be specified")
+	case timed && i+1 == len(c.args):
+		c.fail("ERR missing expire time")
+	case timed:
+		o.at, n = c.fieldExpiry(i+1, t), 1
+	}
+	o.given = true
+	return n + 1
+}
+
+func runHGetEx(c *Call) {
+	expiry := expiryOption{other: "PERSIST"}
+	names := c.fieldsAndOptions(2, 1, errFieldCount, func(i int) int { return expiry.parse(c, i) })
+	h := c.expiringHash(expiry.at)
+	c.answerValues(h, names, func(name []byte) {
+		if expiry.given {
+			h.Expire(name, expiry.at)
+		}
+	})
+}
+
+func runHSetEx(c *Call) {
+	expiry := expiryOption{other: "KEEPTTL"}
+	var fnx, fxx, nx, xx bool
+	pairs := c.fieldsAndOptions(2, 2, errFieldCount, func(i int) int {
+		return expiry.parse(c, i) + c.flag(i, "fnx", &fnx) + c.flag(i, "fxx", &fxx) + c.flag(i, "nx", &nx) + c.flag(i, "xx", &xx)
+	})
+	if fnx && fxx {
+		c.fail("ERR Only one of FXX or FNX arguments can be specified")
+	}
+	if nx && xx {
+		c.fail(errSyntax)
+	}
+	h := c.expiringHash(expiry.at)
+	allowed := !(nx && h.Len() > 0) && !(xx && h.Len() == 0)
+	for i := 0; i < len(pairs) && allowed && (fnx || fxx); i += 2 {
+		_, there := h.Get(pairs[i])
+		allowed = there == fxx
+	}
+	for i := 0; i < len(pairs) && allowed; i += 2 {
+		h.Update(pairs[i], pairs[i+1])
+		if keeps := expiry.given && expiry.at == 0; !keeps {
+			h.Expire(pairs[i], expiry.at)
+		}
+	}
+	c.answerBool(allowed)
+}

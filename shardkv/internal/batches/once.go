@@ -1,0 +1,52 @@
+package batches
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// Once makes a command take effect at most once, whoever sends it; see flotillav1.Once. Its receipt is one of the changes of the
+// program. So both take effect together, and whatever keeps or moves keys does the same with receipts.
+type Once struct {
+	Key, ID, Digest []byte
+	KeepMs          int64
+	Waits           bool
+}
+
+const (
+	errOnceOther = "ERR the ID of ONCE was used for another command on this key"
+	errOnceLevel = reply.Unsupported + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
+)
+
+// commandOnce is like Command, but returns the kept reply if the command has run before.
+func (x *Interpreter) commandOnce(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
+	if env.Level < protocol.Level3 {
+		return reply.Error(errOnceLevel), false
+	}
+	receipt := env.Space.Receipt(c.Once.Key, c.Once.ID)
+	if body := receipt.Body(); body != nil {
+		encoded, same := bytes.CutPrefix(body, c.Once.Digest)
+		kept, err := reply.Decode(encoded)
+		if !same || err != nil {
+			return reply.Error(errOnceOther), false
+		}
+		return kept, false
+	}
+	r, undo = x.Command(env, c)
+	// Only a script can fail and still have changed something.
+	if undo || r.IsError() && !c.isScript() || c.Once.Waits && r.IsNull() {
+		return r, undo
+	}
+	body := r.Append(slices.Clone(c.Once.Digest))
+	if len(body)-len(c.Once.Digest) > limits.OnceReplyBytesMax {
+		return reply.Error(fmt.Sprintf("ONCE keeps replies of up to %d KiB", limits.OnceReplyBytesMax>>10)), true
+	}
+	receipt.Keep(body, env.Space.Now()+c.Once.KeepMs)
+	return r, false
+}

@@ -1,0 +1,35 @@
+package shardkv
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	sweepsMax      = 1024 // under way at a node
+	sweepTimeoutMs = 2_000
+)
+
+// sweep removes the expired fields of hashes, if this node leads their group. A sweep may fail or be left out, because the state
+// machine names the key again.
+func (s *Server) sweep(g *group, keys [][]byte) {
+	host := s.host.Load()
+	if host == nil || s.options.Send == nil || !s.leads(*host, g.id) {
+		return
+	}
+	for _, key := range keys {
+		if s.sweeps.Add(1) > sweepsMax {
+			s.sweeps.Add(-1)
+			return
+		}
+		db, name := keyname.Split(key)
+		run := &flotillav1.Run{Args: [][]byte{[]byte(commands.Sweep), name}, Keys: []uint32{1}, Database: uint32(db)}
+		s.options.Send(&flotillav1.Request{
+			Shard:     uint64(shardmap.Shard(key, s.options.Shards())),
+			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
+			TimeoutMs: sweepTimeoutMs,
+		}, func(*flotillav1.Response, error) { s.sweeps.Add(-1) })
+	}
+}
