@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -58,6 +59,8 @@ type Event struct {
 	Expires time.Time // zero if the key does not expire
 	// End and Prefix are set by EventClear only.
 	End, Prefix string
+	// Database is that of the key. Only WatchNames reports others than the client's.
+	Database int
 }
 
 // WatchOption says where a watch begins. By default it begins with the first change after
@@ -70,6 +73,7 @@ type watchSpec struct {
 	version     uint64
 	token       []byte
 	tokenGiven  bool
+	names       bool // see WatchNames
 }
 
 // FromVersion begins after the given version of a key, which a Get or an Event has returned.
@@ -173,7 +177,7 @@ func (c *Client) newWatcher(ctx context.Context, about watchSpec, options []Watc
 	}
 	n := names{database: c.database}
 	n.key(&about.key)
-	if about.key == nil {
+	if about.key == nil && !about.names {
 		n.prefix(&about.prefix)
 	}
 	if err := n.fault(); err != nil {
@@ -206,7 +210,7 @@ func (c *Client) newWatcher(ctx context.Context, about watchSpec, options []Watc
 	w.ctx, w.stop = context.WithCancel(ctx)
 	for _, s := range shards {
 		w.delivered[s.id] = delivered{version: s.version, partial: s.start == flotillav1.WatchFrom_STATE}
-		if s.start == flotillav1.WatchFrom_NOW {
+		if s.start == flotillav1.WatchFrom_NOW && !about.names {
 			w.unready++
 		}
 	}
@@ -443,6 +447,7 @@ func (s *watchSpec) readToken(shards []*watchShard, m *shardmap.Map) error {
 // eventOf decodes an event.
 func eventOf(shard shardmap.ShardID, p *flotillav1.WatchEvent) (Event, error) {
 	e := Event{Shard: int(shard), Version: p.GetVersion(), Key: string(plain(p.GetKey())), Value: p.GetValue(), Expires: expiry(p.GetExpireAtMs())}
+	e.Database, _ = keyname.Split(p.GetKey())
 	switch p.GetKind() {
 	case flotillav1.WatchEvent_PUT:
 		e.Value = thereIs(e.Value)

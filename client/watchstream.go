@@ -28,6 +28,8 @@ type watchShard struct {
 	tries   int // streams since the last event
 	foreign int // streams in a row that met a node of another cluster
 	retryAt time.Time
+
+	continuous bool // of a watch of names: the last mark was an EventComplete
 }
 
 // watchBack returns shards from a stream to the watchPlacer.
@@ -182,6 +184,9 @@ func (s *watchStream) run() {
 	b := watchBack{stream: s, wait: wait, stopped: stopped, last: true}
 	for _, sh := range s.shards {
 		b.shards = append(b.shards, sh)
+		if s.watcher.about.names && !stopped {
+			s.interrupt(sh)
+		}
 	}
 	s.watcher.back <- b
 }
@@ -315,7 +320,7 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 }
 
 func (s *watchStream) request(to Target) *flotillav1.WatchRequest {
-	q := &flotillav1.WatchRequest{ClusterId: to.ClusterID, Group: uint64(s.group), Key: s.watcher.about.key, Prefix: s.watcher.about.prefix}
+	q := &flotillav1.WatchRequest{ClusterId: to.ClusterID, Group: uint64(s.group), Key: s.watcher.about.key, Prefix: s.watcher.about.prefix, Names: s.watcher.about.names}
 	for _, sh := range s.shards {
 		q.Shards = append(q.Shards, &flotillav1.WatchFrom{Shard: uint64(sh.id), Start: sh.start, Version: sh.version})
 	}
@@ -340,10 +345,17 @@ func (s *watchStream) part(to Target, p *flotillav1.WatchPart) error {
 			return s.gap(sh, p.GetVersion())
 		}
 		s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.WatchMoved(sh.id, s.group, raft.GroupID(p.GetGroup())) })
+		if s.watcher.about.names && !sh.begun { // it may be served nowhere for long
+			s.interrupt(sh)
+		}
 		s.giveBack(sh, false)
 		return nil
 	case flotillav1.WatchPart_COMPACTED:
 		sh.start = flotillav1.WatchFrom_STATE
+		if s.watcher.about.names {
+			sh.start = flotillav1.WatchFrom_NOW
+			s.interrupt(sh)
+		}
 		s.giveBack(sh, true)
 		return nil
 	}
@@ -374,7 +386,9 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 	switch sh.start {
 	case flotillav1.WatchFrom_NOW:
 		sh.start, sh.version = flotillav1.WatchFrom_AFTER, version
-		s.watcher.hasBegun(sh.id, version)
+		if !s.watcher.about.names {
+			s.watcher.hasBegun(sh.id, version)
+		}
 	case flotillav1.WatchFrom_STATE:
 		sh.version = version
 		return s.push(sh, []Event{{Kind: EventReset, Shard: int(sh.id), Version: version}}, true)
@@ -382,6 +396,9 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 		if version != sh.version {
 			return s.gap(sh, version)
 		}
+	}
+	if s.watcher.about.names {
+		s.resume(sh)
 	}
 	return nil
 }

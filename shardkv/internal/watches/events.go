@@ -160,6 +160,9 @@ func (w *Watch) readEvents(piece []byte) error {
 }
 
 func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
+	if w.about.All { // a watch of names
+		e.Value, e.Large, e.Type = nil, false, 0
+	}
 	if e.Large && e.Kind == machine.EventClear { // the span was not kept
 		w.endLost(e, c)
 		return nil
@@ -224,7 +227,7 @@ func (w *Watch) closeView() {
 // eventToWire copies an event.
 func eventToWire(e *machine.Event) (*flotillav1.WatchEvent, error) {
 	p := &flotillav1.WatchEvent{Kind: flotillav1.WatchEvent_Kind(e.Kind), Version: e.Version, ExpireAtMs: e.Expires, Type: uint32(e.Type)}
-	if e.Kind == machine.EventClear {
+	if e.Kind == machine.EventClear && e.Value != nil {
 		s, err := machine.DecodeSpan(slices.Clone(e.Value))
 		p.Key, p.End, p.Prefix = s.Start, s.End, s.Prefix
 		return p, err

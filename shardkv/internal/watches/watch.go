@@ -68,7 +68,7 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 	}
 	w := &Watch{
 		source:  source,
-		about:   machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix()},
+		about:   machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
 		send:    send,
 		since:   source.Clock(),
 		stalled: make(chan struct{}, 1),
@@ -80,6 +80,9 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		id := shardmap.ShardID(from.GetShard())
 		if from.GetShard() >= uint64(shards) || w.cursors[id] != nil {
 			return nil, invalid("shard %d is given twice, or does not exist: the cluster has %d shards", from.GetShard(), shards)
+		}
+		if q.GetNames() && from.GetStart() == flotillav1.WatchFrom_STATE {
+			return nil, invalid("a watch of names cannot begin with the keys")
 		}
 		w.cursors[id] = &cursor{from: from}
 		w.shards = append(w.shards, id)
