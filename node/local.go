@@ -149,6 +149,28 @@ func (b *backend) Follow(ctx context.Context, key []byte, changed func()) error 
 	return err
 }
 
+// changeKinds are the kinds of events, as the Redis port calls them.
+var changeKinds = map[client.EventKind]resp.ChangeKind{
+	client.EventPut: resp.KeyWritten, client.EventDelete: resp.KeyDeleted, client.EventExpired: resp.KeyExpired,
+	client.EventClear: resp.KeysCleared, client.EventReset: resp.NamesInterrupted, client.EventComplete: resp.NamesResumed,
+}
+
+// FollowNames implements resp.Names.
+func (b *backend) FollowNames(ctx context.Context, tell func(resp.Change)) error {
+	w, err := b.node.servers.client.WatchNames(ctx)
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	for {
+		e, err := w.Next(ctx)
+		if err != nil {
+			return err
+		}
+		tell(resp.Change{Kind: changeKinds[e.Kind], Shard: e.Shard, Database: e.Database, Key: e.Key})
+	}
+}
+
 // Info returns what the command INFO tells about the node.
 func (b *backend) Info() resp.Info {
 	id, _ := b.node.ctrl.Identity()

@@ -123,6 +123,10 @@ func (n *Node) waits(from raft.GroupID) iter.Seq2[raft.GroupID, string] {
 			yield(0, "the first groups: more nodes must join")
 			return
 		}
+		if !n.servers.finderKnown.Load() {
+			yield(0, "the finder port")
+			return
+		}
 		id, _ := n.ctrl.Identity()
 		if what := n.isolation(m, id.Node); what != "" && !yield(0, what) {
 			return

@@ -35,6 +35,8 @@ type servers struct {
 	resp *resp.Server
 	http *httpServer
 
+	finderKnown atomic.Bool // the finder port is open, or stays closed
+
 	calls   grpcCalls
 	history *requests.History // of both ports
 }
@@ -85,6 +87,7 @@ func (n *Node) startServers(each clients) error {
 		PubSub:           n.pubsub,
 		Scripts:          n.scripts,
 		Changes:          &backend{node: n},
+		Names:            &backend{node: n},
 		Version:          release(),
 		Logger:           n.logger,
 	})
@@ -110,6 +113,7 @@ func (n *Node) startServers(each clients) error {
 			n.fail(fmt.Errorf("the RESP port failed: %w", err))
 		}
 	})
+	n.life.running.Go(func() { n.serveFinder(ctx) })
 	if n.security.files != nil {
 		n.life.running.Go(func() { n.security.files.Watch(ctx) })
 	}

@@ -24,7 +24,7 @@ func runBlocking(j *job) {
 		return
 	}
 	args, failed := commands.FixLastIDs(args, func(args [][]byte) reply.Reply {
-		r, _ := j.runAndWait(args)
+		r, _ := j.runAndWait(args, nil)
 		return r
 	})
 	if failed != nil {
@@ -32,11 +32,14 @@ func runBlocking(j *job) {
 		return
 	}
 	w := newWaiter(j.c, j.cmd.Command, args, keys, names)
+	if w.call.receipt = j.receipt(); w.call.receipt != nil {
+		w.call.receipt.Waits = true
+	}
 	if j.c.server.blocked.enter(w) {
-		r, ok := j.runAndWait(args)
+		r, ok := j.runAndWait(args, w.call.receipt)
 		w.newcomer = !ok && strings.HasPrefix(r.Text, notApplied)
 		w.failed = w.newcomer
-		if !w.newcomer && (!ok || !isNull(&r)) {
+		if !w.newcomer && (!ok || !r.IsNull()) {
 			j.replyOrDisconnect(r)
 			return
 		}
@@ -46,6 +49,10 @@ func runBlocking(j *job) {
 	j.c.server.blocked.join(w)
 	r := j.wait(w, timeout)
 	stop()
+	if j.once != nil && r.IsNull() && !isClosed(j.c.gone) {
+		// The same command may wait at another node. It may have got something, and must get nothing after this reply.
+		r, _ = j.runAndWait(args, j.receipt())
+	}
 	j.c.pipe.arrival.received = time.Now() // the client wanted to wait, so this is no latency
 	j.replyOrDisconnect(r)
 }
@@ -79,18 +86,19 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 	case <-j.c.server.closed:
 	}
 	r := j.c.server.blocked.leave(w)
-	if isNull(&r) && fault != "" {
+	if r.IsNull() && fault != "" {
 		return reply.Error(fault)
 	}
 	return r
 }
 
 // runAndWait runs a command at the leader of its keys and returns its reply. If that fails, ok is false, and the reply
-// is the error.
-func (j *job) runAndWait(args [][]byte) (r reply.Reply, ok bool) {
+// is the error. receipt may be nil.
+func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once) (r reply.Reply, ok bool) {
 	c := commands.Find(args)
 	at, _ := c.KeysOf(args)
 	op := newRun(j.c.session.database, args, at, c.Reads())
+	op.GetRun().Once = receipt
 	shards, ok := j.shardsOf(opKeys(op))
 	if !ok || !j.mayCross(shards) {
 		return *j.dst, false

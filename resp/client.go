@@ -29,11 +29,10 @@ func clientCommand() *command {
 		own("client|pause", "Let commands of clients of this node wait", 0, runClientPause),
 		own("client|unpause", "End that", 0, runClientUnpause),
 		own("client|unblock", "End the wait of a blocked client", 0, runClientUnblock),
-		own("client|tracking", "OFF is accepted, ON refused", 0, runClientTracking),
-		own("client|trackinginfo", "Answer that no keys are tracked", 0, always(reply.Map(
-			reply.Text("flags"), reply.Set(reply.Text("off")), reply.Text("redirect"), reply.Int(-1), reply.Text("prefixes"), reply.Array()))),
-		own("client|caching", "Refused: no keys are tracked", 0, always(reply.Error("ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"))),
-		own("client|getredir", "Answer that no keys are tracked", 0, always(reply.Int(-1))),
+		own("client|tracking", "Tell this client when keys change that it caches", 0, runClientTracking),
+		own("client|trackinginfo", "Describe that", 0, runClientTrackingInfo),
+		own("client|caching", "Choose whether the keys of the next command are tracked", 0, runClientCaching),
+		own("client|getredir", "The connection that is told", 0, runClientGetRedir),
 		own("client|help", "Describe CLIENT's subcommands", 0, help(
 			"GETNAME", "    Return the name of the current connection.",
 			"ID", "    Return the ID of the current connection.",

@@ -144,18 +144,6 @@ func runClientUnpause(j *job) {
 	j.reply(reply.OK())
 }
 
-// runClientTracking refuses to track keys. Clients then read without a cache of their own.
-func runClientTracking(j *job) {
-	switch {
-	case isWord(j.arg(2), "off"):
-		j.reply(reply.OK())
-	case isWord(j.arg(2), "on"):
-		j.fail(unsupported + "client-side caching is not supported: this server does not tell clients which keys change")
-	default:
-		j.fail(errSyntax)
-	}
-}
-
 func runClientList(j *job) {
 	keep, ok := j.clientFilter(j.args[2:])
 	if !ok {

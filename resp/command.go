@@ -29,6 +29,7 @@ const (
 	afterAnswers                            // runs after all earlier commands are answered
 	atLeaderInMulti                         // inside MULTI, it runs at the leader; see runAtLeader
 	hasNews                                 // it may tell others of earlier commands; see news.go
+	wraps                                   // it stands before another command; see once.go
 )
 
 func (c *command) is(m commandMode) bool { return c.mode&m != 0 }

@@ -39,13 +39,13 @@ func commandCommand() *command {
 
 func runCommand(j *job) { j.infoOf(nil) }
 
-func runCommandCount(j *job) { j.reply(reply.Int(int64(len(j.c.server.commands.all)))) }
+func runCommandCount(j *job) { j.reply(reply.Int(int64(len(j.c.commands.all)))) }
 
 func runCommandInfo(j *job) { j.infoOf(j.args[2:]) }
 
 // infoOf describes the named commands, or all if there are no names.
 func (j *job) infoOf(names [][]byte) {
-	table := j.c.server.commands
+	table := j.c.commands
 	if len(names) == 0 {
 		elems := make([]reply.Reply, len(table.all))
 		for i, c := range table.all {
@@ -131,7 +131,7 @@ func wordsReply(words string) reply.Reply {
 }
 
 func runCommandDocs(j *job) {
-	table := j.c.server.commands
+	table := j.c.commands
 	var elems []reply.Reply
 	if len(j.args) == 2 {
 		for _, c := range table.all {
@@ -183,7 +183,7 @@ func runCommandList(j *job) {
 		}
 	}
 	names := [][]byte{}
-	for _, c := range j.c.server.commands.all {
+	for _, c := range j.c.commands.all {
 		if keep(c) {
 			names = append(names, []byte(c.Name))
 		}
@@ -198,8 +198,8 @@ func runCommandList(j *job) {
 
 func runCommandGetKeys(j *job) {
 	args := j.args[2:]
-	c, _ := j.c.server.commands.lookup(args)
-	switch named := j.c.server.commands.find(args[0]); {
+	c, _ := j.c.commands.lookup(args)
+	switch named := j.c.commands.find(args[0]); {
 	case named == nil:
 		j.fail("ERR Invalid command specified")
 		return

@@ -3,6 +3,7 @@ package resp
 import (
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/limits"
@@ -34,7 +35,7 @@ func parameters() []parameter {
 		{"maxmemory", is("0"), evicts},
 		{"maxmemory-policy", is("noeviction"), evicts},
 		{"min-replicas-to-write", is("0"), "each write is on a majority of its nodes"},
-		{"notify-keyspace-events", is(""), "there are no keyspace notifications"},
+		{topicNotifications, notificationsOn, "the only events are del (g) and expired (x), with K and E"},
 		{"proto-max-bulk-len", func(s *Server) string { return itoa(int64(limits.OfString(s.level()))) }, "the largest size of values is fixed"},
 		{"requirepass", func(s *Server) string { return s.options.Password }, running},
 		{"save", is(""), ""},
@@ -43,9 +44,19 @@ func parameters() []parameter {
 	}
 }
 
+func notificationsOn(s *Server) string {
+	if !s.feed.available() {
+		return ""
+	}
+	return s.feed.notifier.classes()
+}
+
 // refuses returns why the parameter cannot have a value, "" if it can.
 func (p *parameter) refuses(s *Server, value string) string {
 	now := p.value(s)
+	if p.name == topicNotifications && s.feed.available() && strings.Trim(value, notificationClasses) == "" {
+		return ""
+	}
 	asked, isSize := parseBytes(value)
 	if p.fixed == "" || value == now || isSize && strconv.FormatUint(asked, 10) == now {
 		return ""
@@ -76,6 +87,9 @@ func runConfigGet(j *job) {
 		}
 	}
 	for _, p := range parameters() {
+		if p.name == "databases" && j.c.finder != nil { // as in Redis Cluster
+			p.value = func(*Server) string { return "1" }
+		}
 		tell(p.name, func() string { return p.value(j.c.server) })
 	}
 	for _, s := range allSettings() {
@@ -99,6 +113,7 @@ func runConfigSet(j *job) {
 		return
 	}
 	all, settings, kept := parameters(), allSettings(), make(map[string]string)
+	var classes [][]byte // of notifications, if they are set
 	for i := 0; i < len(pairs); i += 2 {
 		value, name := string(pairs[i+1]), clip(pairs[i], unknownBytesMax)
 		failed := "CONFIG SET failed (possibly related to argument '" + name + "') - "
@@ -122,6 +137,9 @@ func runConfigSet(j *job) {
 		}
 		switch why := all[at].refuses(j.c.server, value); why {
 		case "":
+			if all[at].name == topicNotifications && j.c.server.feed.available() {
+				classes = pairs[i+1 : i+2]
+			}
 		case errImmutable:
 			j.fail("ERR " + failed + why)
 			return
@@ -131,6 +149,9 @@ func runConfigSet(j *job) {
 		}
 	}
 	j.c.server.settings.set(kept)
+	for _, value := range classes {
+		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value)) // the client may subscribe at another node
+	}
 	if from, ok := commands.ParseInt([]byte(kept[slowLogFrom])); ok {
 		j.c.server.stats.slowFrom.Store(from)
 	}

@@ -5,14 +5,16 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/pubsub"
 )
 
-// conn is a connection. Only its reader uses the fields, except for pipe, gone and profile.
+// conn is a connection. Only its reader uses the fields, except for pipe, mailbox, gone and profile.
 type conn struct {
+	port
 	server *Server
 	nc     net.Conn
 	id     uint64
@@ -22,6 +24,8 @@ type conn struct {
 	output *output
 	job    job
 
+	mailbox *mailbox
+
 	session session
 	subs    *subscriber // nil without subscriptions
 	quits   bool        // disconnect after the replies
@@ -30,6 +34,23 @@ type conn struct {
 	goneOnce sync.Once
 
 	profile profile
+}
+
+// port is what differs between the Redis port and the finder port.
+type port struct {
+	commands *commandTable
+	finder   *finder // nil at the Redis port
+}
+
+// roster is that of the finder port.
+func (p *port) roster() *roster { return p.finder.roster.Load() }
+
+// mode is what HELLO and INFO call the server.
+func (p *port) mode() string {
+	if p.finder != nil {
+		return "cluster"
+	}
+	return "standalone"
 }
 
 // session is what a client has set for its connection. RESET resets it.
@@ -43,6 +64,7 @@ type session struct {
 	libraryVer    string
 	tx            *transaction // between MULTI and EXEC
 	watched       []watched
+	tracker       *tracker // nil unless the client caches keys
 }
 
 // mute is the mode that CLIENT REPLY has set.
@@ -54,8 +76,9 @@ const (
 	muteNext      // no reply to the next command
 )
 
-func newConn(s *Server, nc net.Conn, id uint64) *conn {
+func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 	c := &conn{
+		port:   at,
 		server: s,
 		nc:     nc,
 		id:     id,
@@ -64,6 +87,10 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 		gone:   make(chan struct{}),
 	}
 	c.job.c = c
+	c.mailbox = &mailbox{pipe: c.pipe, giveUp: c.dropSlow}
+	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
+		c.mailbox.seeker = from.AddrPort().Addr().Unmap()
+	}
 	c.output = newOutput(nc, c.pipe, s.options.WriteTimeout, &s.buffers, &s.stats.traffic)
 	c.input = newInput(&c.output.socket, s)
 	c.pipe.input, c.pipe.stallTime = c.input, s.options.WriteTimeout/4
@@ -77,7 +104,9 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 func (c *conn) resetSession() {
 	c.endSubscriptions()
 	c.endTransaction()
+	c.endTracking()
 	c.session = session{authenticated: c.server.options.Password == ""}
+	c.speak(false)
 	c.input.parser.Limited = !c.session.authenticated
 }
 
@@ -89,9 +118,7 @@ func (c *conn) subscribed() bool {
 // speak sets the version of the protocol.
 func (c *conn) speak(resp3 bool) {
 	c.session.resp3 = resp3
-	if c.subs != nil {
-		c.subs.resp3.Store(resp3)
-	}
+	c.mailbox.resp3.Store(resp3)
 }
 
 // endSubscriptions ends all subscriptions, without confirmations.
@@ -100,6 +127,23 @@ func (c *conn) endSubscriptions() {
 		c.subs.unsubscribeAll()
 		c.subs = nil
 	}
+}
+
+// endTracking ends client-side caching.
+func (c *conn) endTracking() {
+	if t := c.session.tracker; t != nil {
+		c.server.trackers.remove(t)
+		c.server.feed.leave()
+		c.session.tracker = nil
+	}
+}
+
+// redirect is the ID of the connection that gets the client's invalidations: 0 for its own, -1 if it caches nothing.
+func (c *conn) redirect() int64 {
+	if c.session.tracker == nil {
+		return -1
+	}
+	return int64(c.session.tracker.redirect)
 }
 
 // giveUp ends the connection without waiting for replies.
@@ -120,7 +164,7 @@ func (c *conn) dropSlow() {
 func (c *conn) note(last *command) {
 	now := seen{
 		at: time.Now(), command: last, queued: -1, resp3: c.session.resp3, database: c.session.database,
-		name: c.session.name, library: c.session.library, version: c.session.libraryVer,
+		name: c.session.name, library: c.session.library, version: c.session.libraryVer, redirect: c.redirect(),
 	}
 	if c.session.tx != nil {
 		now.queued = len(c.session.tx.queued)
@@ -150,10 +194,13 @@ func (c *conn) describe(now time.Time) string {
 	if s.subscribed() {
 		flags = "P"
 	}
+	if s.redirect >= 0 {
+		flags = strings.TrimPrefix(flags, "N") + "t"
+	}
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=0 name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d "+
-		"qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=%s user=default redir=-1 resp=%d lib-name=%s lib-ver=%s",
+		"qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=%s user=default redir=%d resp=%d lib-name=%s lib-ver=%s",
 		c.id, c.nc.RemoteAddr(), c.nc.LocalAddr(), s.name, int(now.Sub(c.since).Seconds()), int(now.Sub(s.at).Seconds()),
-		flags, s.database, s.subs[pubsub.Channels], s.subs[pubsub.Patterns], s.subs[pubsub.ShardChannels], s.queued, name, version, s.library, s.version)
+		flags, s.database, s.subs[pubsub.Channels], s.subs[pubsub.Patterns], s.subs[pubsub.ShardChannels], s.queued, name, s.redirect, version, s.library, s.version)
 }
 
 // connTable holds the open connections.
@@ -161,6 +208,13 @@ type connTable struct {
 	mu   sync.Mutex
 	byID map[uint64]*conn
 	last uint64
+}
+
+// find returns a connection, nil if there is none with that ID.
+func (t *connTable) find(id uint64) *conn {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byID[id]
 }
 
 // all returns the connections in no particular order.

@@ -157,7 +157,7 @@ func runHello(j *job) {
 		reply.Text("version"), reply.Text(redisVersion),
 		reply.Text("proto"), reply.Int(version),
 		reply.Text("id"), reply.Int(int64(j.c.id)),
-		reply.Text("mode"), reply.Text("standalone"),
+		reply.Text("mode"), reply.Text(j.c.mode()),
 		reply.Text("role"), reply.Text("master"),
 		reply.Text("modules"), reply.Array(),
 	))

@@ -22,6 +22,7 @@ const (
 type position struct {
 	shard shardmap.ShardID
 	start []byte
+	end   int // the first shard that is not scanned
 }
 
 // cursors holds the positions of all scans on this node. Each step of a scan gets a new cursor. The previous one

@@ -18,9 +18,15 @@
 //	          job.go                     How does it name its keys, its operations and its reply?
 //	session   waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
+//	          finder.go                  Which nodes take clients? Who hears if that changes?
 //	          monitor.go                 Who sees the commands of all clients?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
+//	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
+//	          feed.go                    Which keys of the cluster change?
+//	          trackers.go                Which clients cache them?
+//	          notifications.go           Which subscribers hear of them?
+//	          mailbox.go                 How does a message reach a client?
 //	          pipe.go                    How do reader, writer and cluster work at the same time?
 //	order     order.go, patience.go      Which operations travel in one request? When, and for how long?
 //	          news.go                    Which commands wait until earlier ones have taken effect?

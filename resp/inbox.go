@@ -22,7 +22,7 @@ type frame struct {
 }
 
 // inbox has the messages that wait for a client. Messages may overtake replies that are not complete, but not
-// the confirmation of a subscription. The pipe's lock guards it.
+// those that were announced. The pipe's lock guards it.
 type inbox struct {
 	pool   *pool
 	frames []waitingFrame

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"os"
@@ -38,6 +39,9 @@ func infoSections() []infoSection {
 	}
 }
 
+// finderLines are the lines that differ at the finder port.
+var finderLines = map[string]string{"redis_mode:standalone": "redis_mode:cluster", "cluster_enabled:0": "cluster_enabled:1"}
+
 func runInfo(j *job) {
 	var b strings.Builder
 	for _, section := range infoSections() {
@@ -49,6 +53,9 @@ func runInfo(j *job) {
 		}
 		b.WriteString("# " + section.name + "\r\n")
 		for _, line := range section.lines(j.c.server) {
+			if j.c.finder != nil {
+				line = cmp.Or(finderLines[line], line)
+			}
 			b.WriteString(line + "\r\n")
 		}
 	}
@@ -91,19 +98,13 @@ func serverLines(s *Server) []string {
 	}
 }
 
-// runID has 40 hex digits, as in Redis.
-func runID(cluster string, node uint64) string {
-	digits := strings.ReplaceAll(cluster, "-", "")
-	return fmt.Sprintf("%024.24s%016x", digits, node)
-}
-
 func clientLines(s *Server) []string {
 	return []string{
 		fmt.Sprintf("connected_clients:%d", s.Stats().Clients),
 		"cluster_connections:0",
 		fmt.Sprintf("maxclients:%d", s.options.MaxClients),
 		fmt.Sprintf("blocked_clients:%d", s.blocked.blocked()),
-		"tracking_clients:0",
+		fmt.Sprintf("tracking_clients:%d", s.trackers.count()),
 	}
 }
 

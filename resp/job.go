@@ -27,6 +27,11 @@ const (
 	errValueBytes = errTooLarge
 )
 
+// errUpgradeFirst refuses something that needs the highest feature level.
+func errUpgradeFirst(what string) string {
+	return unsupported + "there is no " + what + " until the upgrade of the cluster is finished: run flotilla upgrade finish"
+}
+
 var errKeyBytes = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
 
 // job is the command that a connection's reader is working on. A handler either sets the reply, or
@@ -35,6 +40,7 @@ type job struct {
 	c     *conn
 	cmd   *command
 	args  [][]byte
+	once  *once // nil unless ONCE stands before the command
 	slot  *slot
 	dst   *reply.Reply // the reply in slot, or an element of EXEC's reply
 	exec  *execute     // set while EXEC runs its commands
@@ -215,9 +221,13 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, news string) {
 	if len(at) > 0 && at[0] != 1 {
 		j.slot.asked.key = args[at[0]]
 	}
+	var receipt *flotillav1.Once
+	if !reads {
+		receipt = j.receipt()
+	}
 	reads = reads && (j.exec == nil || !j.exec.watches) // conditions on keys in several shards are for writes only
 	op := newRun(j.c.session.database, args, at, reads)
-	op.GetRun().Others = j.cmd.Others(args)
+	op.GetRun().Others, op.GetRun().Once = j.cmd.Others(args), receipt
 	shards, ok := j.shardsOf(opKeys(op))
 	if !ok || !j.mayCross(shards) {
 		return
@@ -229,12 +239,22 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, news string) {
 		}
 	}
 	p := j.on(shards)
-	p.run, p.write, p.news, p.bytes, p.op, p.item.shape = true, !reads, news, argsBytes(args), op, shapeRun
+	p.run, p.write, p.news, p.bytes, p.op, p.item.shape = true, !reads, news, argsBytes(args)+receipt.SizeVT(), op, shapeRun
 	if j.cmd.Group == "scripting" { // its source is neither data nor memory of this command
 		p.source = len(args[1])
 		p.bytes -= p.source
 	}
 	j.add(p)
+}
+
+// receipt returns what makes the job's command take effect once, nil without ONCE.
+func (j *job) receipt() *flotillav1.Once {
+	if j.once == nil {
+		return nil
+	}
+	at, _ := j.cmd.KeysOf(j.args)
+	key := slices.Clone(j.key(at[0]))
+	return &flotillav1.Once{Key: key, Id: j.once.id, Digest: j.once.digest, KeepMs: j.once.keepMs}
 }
 
 // add adds a part. Inside EXEC it goes into the transaction's request.

@@ -51,16 +51,15 @@ func onAllKeys(name, summary string, run func(*job)) *command {
 type keyScan struct {
 	db     int
 	at     position
-	shards int
 	prefix []byte
 }
 
-func (s *keyScan) done() bool { return int(s.at.shard) >= s.shards }
+func (s *keyScan) done() bool { return int(s.at.shard) >= s.at.end }
 
 // step reads up to limit keys from each of the next n shards. It passes the pages to each in
 // order, until each returns stop. The next step continues after the last page that was passed.
 func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool)) bool {
-	n = min(n, s.shards-int(s.at.shard))
+	n = min(n, s.at.end-int(s.at.shard))
 	requests := make([]*flotillav1.Request, n)
 	for i := range requests {
 		scan := &flotillav1.Scan{Prefix: keyname.In(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
@@ -83,7 +82,7 @@ func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool
 			each(keysOf(page))
 			return true
 		}
-		s.at = position{shard: s.at.shard + 1}
+		s.at.shard, s.at.start = s.at.shard+1, nil
 		if each(keysOf(page)) {
 			return true
 		}
@@ -217,16 +216,27 @@ func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 	return some, ok
 }
 
+// share returns the shards of which a command on all keys tells. Clients of the finder port ask all nodes and add up the replies, but each
+// node deletes all keys. If it returns false, the reply is an error.
+func (j *job) share() (from, to int, ok bool) {
+	switch shards := j.shards(); {
+	case shards == 0:
+		return 0, 0, j.failed(errNoShards)
+	case j.c.finder == nil || !j.cmd.Reads():
+		return 0, shards, true
+	default:
+		from, to = j.c.roster().share(shards)
+		return from, to, true
+	}
+}
+
 // scanFrom returns a scan from the position of a cursor. If it returns false, the reply is an error.
 func (j *job) scanFrom(id uint64, pattern []byte) (*keyScan, bool) {
-	s := &keyScan{db: j.c.session.database, shards: j.shards(), prefix: glob.Prefix(pattern)}
-	if s.shards == 0 {
-		return nil, j.failed(errNoShards)
+	from, to, ok := j.share()
+	s := &keyScan{db: j.c.session.database, at: position{shard: shardmap.ShardID(from), end: to}, prefix: glob.Prefix(pattern)}
+	if id == 0 || !ok {
+		return s, ok
 	}
-	if id == 0 {
-		return s, true
-	}
-	var ok bool
 	s.at, ok = j.c.server.cursors.find(id)
 	if !ok {
 		return nil, j.failed(errCursor)
@@ -267,12 +277,13 @@ func runRandomKey(j *job) {
 	if !ok {
 		return
 	}
-	begin, found := shardmap.ShardID(rand.IntN(s.shards)), [][]byte(nil)
+	first := s.at.shard
+	begin, found := first+shardmap.ShardID(rand.IntN(max(s.at.end-int(first), 1))), [][]byte(nil)
 	collect := func(page [][]byte) bool {
 		found = append(found, page...)
 		return len(found) > 0
 	}
-	for _, s.at.shard = range []shardmap.ShardID{begin, 0} { // from there to the end, then all
+	for _, s.at.shard = range []shardmap.ShardID{begin, first} { // from there to the end, then all
 		for width := 1; !s.done() && len(found) == 0; width = min(2*width, shardsAtOnce) {
 			if !s.step(j, width, randomKeys, collect) {
 				return
@@ -323,17 +334,17 @@ func runFlush(j *job) {
 	j.reply(reply.OK())
 }
 
-// eachShard runs an operation on every shard, several at a time. If a result says that the
+// eachShard runs an operation on every shard of the share, several at a time. If a result says that the
 // operation stopped before the last key, eachShard continues from there. It ends early if each returns false.
 func (j *job) eachShard(op func(shardmap.ShardID, []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
-	shards := j.shards()
-	if shards == 0 {
-		return j.failed(errNoShards)
+	first, shards, ok := j.share()
+	if !ok {
+		return false
 	}
 	begin := j.c.pipe.arrival.received
 	defer func() { j.c.pipe.arrival.received = begin }()
 	var requests []*flotillav1.Request
-	for next := 0; next < shards || len(requests) > 0; {
+	for next := first; next < shards || len(requests) > 0; {
 		for ; next < shards && len(requests) < shardsAtOnce; next++ {
 			requests = append(requests, &flotillav1.Request{Shard: uint64(next), Ops: []*flotillav1.Op{op(shardmap.ShardID(next), nil)}})
 		}

@@ -163,7 +163,7 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 	}
 	for _, q := range queued {
 		switch at, _ := q.cmd.KeysOf(q.args); {
-		case q.cmd.is(atLeaderInMulti):
+		case q.cmd.is(atLeaderInMulti) || q.once != nil:
 			return true
 		case q.cmd.Name == "select":
 			if n, fault := databaseOf(q.args[1]); fault == "" {
@@ -181,6 +181,16 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 	return reads && len(distinct(shards)) > 1
 }
 
+// start runs the handler of the job's command. led sends it to the leader as it is, even if it has operations.
+func (j *job) start(led bool) {
+	j.track()
+	if led && j.cmd.Run != nil {
+		runAtLeader(j)
+	} else {
+		j.cmd.run(j)
+	}
+}
+
 // collect runs the handlers of the queued commands. Commands on keys add operations to the request, the
 // others set their reply at once.
 func (j *job) collect(queued []queued, keys []watched) *execute {
@@ -191,12 +201,8 @@ func (j *job) collect(queued []queued, keys []watched) *execute {
 	cmd, args, dst := j.cmd, j.args, j.dst
 	j.exec = e
 	for i, q := range queued {
-		j.cmd, j.args, j.dst = q.cmd, q.args, &elems[i]
-		if led && q.cmd.Run != nil {
-			runAtLeader(j)
-		} else {
-			q.cmd.run(j)
-		}
+		j.cmd, j.args, j.once, j.dst = q.cmd, q.args, q.once, &elems[i]
+		j.start(led)
 	}
 	j.exec = nil
 	j.cmd, j.args, j.dst = cmd, args, dst

@@ -88,3 +88,17 @@ func opKeys(op *flotillav1.Op) [][]byte {
 	}
 	return slices.AppendSeq(make([][]byte, 0, len(run.Keys)), keyname.Of(run))
 }
+
+// once is what ONCE adds to a command.
+type once struct {
+	id, digest []byte
+	keepMs     int64
+}
+
+// bytes is its approximate size. o may be nil.
+func (o *once) bytes() int {
+	if o == nil {
+		return 0
+	}
+	return opBytes + len(o.id) + len(o.digest)
+}

@@ -381,15 +381,14 @@ func (p *pipe) acceptAgain() {
 	p.unread = !p.replies.ring.empty()
 }
 
-// announce says that the reader's next reply confirms subscriptions.
+// announce makes later messages wait for the reader's next reply. It confirms subscriptions, or has values that the client caches.
 func (p *pipe) announce(s *slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.replies.inbox == nil {
-		p.replies.inbox = &inbox{pool: p.replies.pool}
+	if !s.confirms {
+		p.replies.openInbox().announced++
+		s.confirms = true
 	}
-	p.replies.inbox.announced++
-	s.confirms = true
 }
 
 // deliver puts a message into the inbox. It returns false once if the client has to be disconnected, because
@@ -400,7 +399,7 @@ func (p *pipe) deliver(f *frame) bool {
 	if p.abandoned() {
 		return true
 	}
-	ok := p.replies.inbox.add(f)
+	ok := p.replies.openInbox().add(f)
 	if p.replies.inbox.due() {
 		p.writer.Signal()
 	}

@@ -73,17 +73,21 @@ func (c *command) whileListening() bool {
 func runSubscribe(j *job, space pubsub.Space) {
 	c := j.c
 	if c.subs == nil {
-		c.subs = &subscriber{hub: c.server.pubsub, pool: &c.server.pool, pipe: c.pipe, giveUp: c.dropSlow}
-		c.subs.resp3.Store(c.session.resp3)
+		c.subs = &subscriber{hub: c.server.pubsub, feed: c.server.feed, pool: &c.server.pool, mailbox: c.mailbox}
 	}
 	if fault := c.subs.refuses(j.args[1:]); fault != "" {
 		j.fail(fault)
 		return
 	}
 	c.pipe.announce(j.slot)
+	notified := false
 	for _, name := range j.args[1:] {
 		c.subs.subscribe(space, string(name))
 		j.confirm(name, c.subs.count(space))
+		notified = notified || wantsNotifications(space, string(name))
+	}
+	if notified {
+		c.server.feed.wait(c.gone)
 	}
 }
 
@@ -109,13 +113,10 @@ func runUnsubscribe(j *job, space pubsub.Space) {
 func (j *job) confirm(name []byte, count int) {
 	b := appendPush(j.slot.packed, j.c.session.resp3, 3)
 	b = appendBulk(b, []byte(j.cmd.Name))
-	switch {
-	case name != nil:
+	if name != nil {
 		b = appendBulk(b, name)
-	case j.c.session.resp3:
-		b = append(b, "_\r\n"...)
-	default:
-		b = append(b, "$-1\r\n"...)
+	} else {
+		b = appendNull(b, j.c.session.resp3)
 	}
 	b = append(b, ':')
 	b = append(b, itoa(int64(count))...)

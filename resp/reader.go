@@ -31,6 +31,7 @@ func (c *conn) serve() {
 	c.endSubscriptions()
 	c.server.monitors.remove(c)
 	c.endTransaction()
+	c.endTracking()
 	c.pipe.finish()
 	<-c.output.ended
 	if c.quits {
@@ -151,12 +152,14 @@ func (c *conn) run(args [][]byte) bool {
 		return false
 	}
 	j := &c.job
-	j.slot, j.dst, j.args = s, &s.reply, args
+	j.slot, j.dst, j.args, j.once = s, &s.reply, args, nil
 	s.silent = c.session.mute != muteNot
 	if c.session.mute == muteNext {
 		c.session.mute = muteNot
 	}
 	c.dispatch(j)
+	c.endCaching(j.cmd)
+	args = j.args // without ONCE
 	s.resp3 = c.session.resp3
 	s.asked.cmd, s.asked.arrived, s.asked.args, s.asked.database = j.cmd, c.pipe.arrival.counted(), int32(len(args)), uint8(c.session.database)
 	if len(args) > 1 {
@@ -187,18 +190,26 @@ func (c *conn) dispatch(j *job) {
 		c.refuse(j, fault)
 		return
 	}
-	cmd, fault := c.server.commands.lookup(j.args)
+	sent := j.args
+	cmd, fault := c.commands.lookup(sent)
+	if j.cmd = cmd; fault == "" && cmd.is(wraps) && c.session.authenticated {
+		fault = j.unwrap()
+	}
 	if fault != "" {
 		c.refuse(j, fault)
 		return
 	}
-	j.cmd = cmd
+	cmd = j.cmd
 	switch {
 	case !c.session.authenticated && !cmd.is(beforeAuth):
 		c.refuse(j, "NOAUTH Authentication required.")
 	case c.listens() && !cmd.whileListening():
 		c.refuse(j, "ERR Can't execute '"+cmd.Name+"': "+errSubscribed)
 	case c.session.tx == nil || cmd.is(inMulti):
+		if moved := j.redirection(); moved != "" {
+			c.refuse(j, moved)
+			return
+		}
 		if c.server.pause.blocks(cmd) && !c.waitForUnpause(cmd) {
 			j.fail(errGivenUp)
 			return
@@ -206,16 +217,16 @@ func (c *conn) dispatch(j *job) {
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
 			return
 		}
-		c.server.monitors.show(c, cmd, j.args)
-		cmd.run(j)
+		c.server.monitors.show(c, cmd, sent)
+		j.start(j.once != nil && cmd.Blocks == nil)
 	case cmd.is(notInMulti):
 		c.refuse(j, "ERR Command not allowed inside a transaction")
 	default:
-		if fault := c.session.tx.queue(cmd, j.args); fault != "" {
+		if fault := c.session.tx.queue(cmd, j.args, j.once); fault != "" {
 			j.fail(fault)
 			return
 		}
-		c.server.monitors.show(c, cmd, j.args)
+		c.server.monitors.show(c, cmd, sent)
 		j.slot.asked.queued = true
 		j.reply(reply.Status("QUEUED"))
 	}

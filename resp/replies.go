@@ -30,11 +30,18 @@ type replies struct {
 	memory
 	ring     ring
 	open     int      // incomplete slots in the ring
-	inbox    *inbox   // nil without subscriptions
+	inbox    *inbox   // nil until it is needed
 	recorder recorder // counts the commands with complete replies
 	refusing *slot    // the reply to refused commands, until the writer takes it
 	packAt   int      // pack when the connection holds this much
 	free     []*slot
+}
+
+func (r *replies) openInbox() *inbox {
+	if r.inbox == nil {
+		r.inbox = &inbox{pool: r.pool}
+	}
+	return r.inbox
 }
 
 func (r *replies) newSlot() *slot {

@@ -58,6 +58,8 @@ type Options struct {
 	ClusterClock ClusterClock
 	// Changes wakes clients that wait for keys, as BLPOP does. Default: the server looks from time to time.
 	Changes Changes
+	// Names is for client-side caching and keyspace notifications. Default: there are neither.
+	Names Names
 	// PubSub passes messages between clients. Default: only those of this server.
 	PubSub *pubsub.Hub
 	// Scripts keeps the scripts of clients; nil: the server makes its own cache.
@@ -67,7 +69,7 @@ type Options struct {
 	Logger  *slog.Logger // nil: no logging
 }
 
-// Server serves the Redis protocol on one listener.
+// Server serves the Redis port, and the finder port if ServeFinder is called.
 type Server struct {
 	cluster
 	options  Options // with defaults
@@ -77,6 +79,9 @@ type Server struct {
 	scripts  *script.Cache
 	times    commands.Clock // of TIME
 	blocked  *waitQueues
+	trackers *trackers
+	feed     *feed
+	finder   atomic.Pointer[finder] // nil without a finder port
 	pause    pause
 	stats    stats
 	settings settings
@@ -127,6 +132,9 @@ func New(o Options) (*Server, error) {
 	}
 	s.stats.slowFrom.Store(requests.SlowTime.Microseconds())
 	s.blocked = newWaitQueues(&s.cluster, &s.options)
+	s.trackers = newTrackers()
+	s.feed = &feed{names: o.Names, cluster: &s.cluster, trackers: s.trackers, notifier: &notifier{hub: s.pubsub}, logger: o.Logger}
+	s.pubsub.Handle(topicNotifications, s.feed.notifier.choose)
 	s.shareScripts()
 	s.conns.byID = make(map[uint64]*conn)
 	s.buffers.New = func() any { return new([]byte) }
@@ -138,20 +146,46 @@ func (s *Server) Addr() net.Addr { return s.options.Listener.Addr() }
 
 // Serve accepts connections until Close, and then returns nil. If the listener fails for
 // another reason, Serve returns the error.
-func (s *Server) Serve() error {
+func (s *Server) Serve() error { return s.serve(s.options.Listener, port{commands: s.commands}) }
+
+// ServeFinder is like Serve for the finder port, at which the node is also a node of Redis Cluster and a Sentinel. It closes the
+// listener. The shard map must have this node.
+func (s *Server) ServeFinder(l net.Listener, peers Peers) error {
+	defer l.Close()
+	f := &finder{peers: peers, backend: s.backend, hub: s.pubsub}
+	if f.update(time.Now()); f.roster.Load() == nil {
+		return errors.New("resp: the shard map does not have this node")
+	}
+	s.finder.Store(f)
+	ended := make(chan struct{})
+	var following sync.WaitGroup
+	defer following.Wait()
+	defer close(ended)
+	following.Go(func() { f.follow(ended) })
+	following.Go(func() {
+		select {
+		case <-s.closed:
+			l.Close()
+		case <-ended:
+		}
+	})
+	return s.serve(l, port{commands: s.commands.ofFinder(), finder: f})
+}
+
+func (s *Server) serve(l net.Listener, at port) error {
 	var pause time.Duration
 	for {
-		nc, err := s.options.Listener.Accept()
+		nc, err := l.Accept()
 		if err == nil {
 			pause = 0
-			s.accept(nc)
+			s.accept(nc, at)
 			continue
 		}
 		if s.closing.Load() {
 			return nil
 		}
 		if !isTemporary(err) {
-			return fmt.Errorf("resp: accept on %s: %w", s.options.Listener.Addr(), err)
+			return fmt.Errorf("resp: accept on %s: %w", l.Addr(), err)
 		}
 		pause = min(max(2*pause, acceptPauseMin), acceptPauseMax)
 		s.options.Logger.Warn("resp: cannot accept a connection now", "error", err, "retry_in", pause)
@@ -180,8 +214,11 @@ func isTemporary(err error) bool {
 const refusalTime = 100 * time.Millisecond
 
 // accept starts a connection, or refuses it if there are too many.
-func (s *Server) accept(nc net.Conn) {
-	c := s.add(nc)
+func (s *Server) accept(nc net.Conn, at port) {
+	if at.finder != nil {
+		at.finder.update(time.Now()) // a client that connects has often noticed a change
+	}
+	c := s.add(nc, at)
 	if c == nil {
 		s.stats.rejected.Add(1)
 		if _, ok := nc.(handshaker); !ok { // a handshake would delay other connections
@@ -200,14 +237,14 @@ func (s *Server) accept(nc net.Conn) {
 }
 
 // add adds a connection to the table. It returns nil if there are too many.
-func (s *Server) add(nc net.Conn) *conn {
+func (s *Server) add(nc net.Conn, at port) *conn {
 	s.conns.mu.Lock()
 	defer s.conns.mu.Unlock()
 	if s.closing.Load() || len(s.conns.byID) >= s.options.MaxClients {
 		return nil
 	}
 	s.conns.last++
-	c := newConn(s, nc, s.conns.last)
+	c := newConn(s, nc, at, s.conns.last)
 	s.conns.byID[c.id] = c
 	s.running.Add(1)
 	return c
@@ -217,6 +254,7 @@ func (s *Server) remove(c *conn) {
 	s.conns.mu.Lock()
 	defer s.conns.mu.Unlock()
 	delete(s.conns.byID, c.id)
+	c.mailbox.closed.Store(true)
 }
 
 // When the server closes, each connection is read until nothing arrives for quietTime twice in a row, and the last
@@ -243,6 +281,9 @@ func (s *Server) Close(ctx context.Context) error {
 	if s.closeBegun.Swap(true) {
 		return nil
 	}
+	if f := s.finder.Load(); f != nil {
+		f.update(time.Now()) // Sentinel clients learn where to go
+	}
 	s.readsUntil = time.Now().Add(s.finishTime)
 	s.closing.Store(true)
 	close(s.closed)
@@ -251,6 +292,7 @@ func (s *Server) Close(ctx context.Context) error {
 		c.setQuietDeadline()
 	}
 	defer s.blocked.stop()
+	defer s.feed.close()
 	done := make(chan struct{})
 	go func() {
 		s.running.Wait()

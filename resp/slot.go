@@ -22,7 +22,7 @@ type slot struct {
 	pushed  bool
 
 	frames   []*frame // messages instead of a reply
-	confirms bool     // messages of a new subscription must come after it
+	confirms bool     // messages that arrive later must come after it; see pipe.announce
 }
 
 // asked is what statistics need to know of the command for which a slot waits.

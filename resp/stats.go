@@ -316,6 +316,7 @@ type seen struct {
 	name     string
 	library  string
 	version  string
+	redirect int64              // see conn.redirect
 	subs     [pubsub.Spaces]int // number of subscriptions
 }
 

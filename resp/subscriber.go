@@ -1,8 +1,6 @@
 package resp
 
 import (
-	"sync/atomic"
-
 	"github.com/flotilla-kv/flotilla/internal/pubsub"
 )
 
@@ -19,13 +17,12 @@ const (
 
 // subscriber has the subscriptions of a connection. Its reader uses all fields.
 type subscriber struct {
-	hub    *pubsub.Hub
-	pool   *pool
-	pipe   *pipe
-	giveUp func() // disconnects the client, because it reads its messages too slowly
-	names  [pubsub.Spaces]map[string]struct{}
-	bytes  int         // of memory, which count in the pool
-	resp3  atomic.Bool // how to encode messages; the hub's goroutines read it
+	*mailbox
+	hub   *pubsub.Hub
+	feed  *feed
+	pool  *pool
+	names [pubsub.Spaces]map[string]struct{}
+	bytes int // of memory, which count in the pool
 }
 
 // count returns the number that confirmations show. Channels and patterns count together.
@@ -47,6 +44,11 @@ func (s *subscriber) subscribe(space pubsub.Space, name string) {
 	s.names[space][name] = struct{}{}
 	s.hold(len(name) + subscriptionBytes)
 	s.hub.Subscribe(space, name, s)
+	s.subscribed.Store(true)
+	if wantsNotifications(space, name) {
+		s.feed.notifier.subscriptions.Add(1)
+		s.feed.join()
+	}
 }
 
 func (s *subscriber) all(space pubsub.Space) (names [][]byte) {
@@ -64,10 +66,16 @@ func (s *subscriber) hold(bytes int) {
 
 // unsubscribe ends a subscription if there is one.
 func (s *subscriber) unsubscribe(space pubsub.Space, name string) {
-	if _, there := s.names[space][name]; there {
-		s.hub.Unsubscribe(space, name, s)
-		delete(s.names[space], name)
-		s.hold(-len(name) - subscriptionBytes)
+	if _, there := s.names[space][name]; !there {
+		return
+	}
+	s.hub.Unsubscribe(space, name, s)
+	delete(s.names[space], name)
+	s.hold(-len(name) - subscriptionBytes)
+	s.subscribed.Store(s.bytes > 0)
+	if wantsNotifications(space, name) {
+		s.feed.notifier.subscriptions.Add(-1)
+		s.feed.leave()
 	}
 }
 
@@ -92,22 +100,6 @@ func (s *subscriber) refuses(names [][]byte) (fault string) {
 	return ""
 }
 
-// appendPush begins a message or a confirmation with n elements.
-func appendPush(b []byte, resp3 bool, n int64) []byte {
-	mark := byte('*')
-	if resp3 {
-		mark = '>'
-	}
-	b = append(append(b, mark), itoa(n)...)
-	return append(b, "\r\n"...)
-}
-
-func appendBulk(b, data []byte) []byte {
-	b = append(append(b, '$'), itoa(int64(len(data)))...)
-	b = append(append(b, "\r\n"...), data...)
-	return append(b, "\r\n"...)
-}
-
 // encodings are a message in RESP 2 and 3. Subscribers make them when they are needed.
 type encodings [2]*frame
 
@@ -125,9 +117,7 @@ func (s *subscriber) Deliver(m *pubsub.Message) {
 	if all[i] == nil {
 		all[i] = &frame{bytes: encodeMessage(m, resp3)}
 	}
-	if !s.pipe.deliver(all[i]) {
-		go s.giveUp() // closing the connection may take long
-	}
+	s.put(all[i])
 }
 
 func encodeMessage(m *pubsub.Message, resp3 bool) []byte {

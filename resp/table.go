@@ -14,8 +14,24 @@ func newCommandTable() *commandTable {
 	for _, c := range slices.Concat(keyCommands(), keyspaceCommands(), transactionCommands(), connectionCommands(), pubsubCommands(), serverCommands()) {
 		t.add(c)
 	}
+	t.add(onceCommand(t))
 	t.each(func(c *command) { c.calls = new(callCounts) })
 	return t
+}
+
+// ofFinder returns the table of the finder port. It shares the rows that are the same.
+func (t *commandTable) ofFinder() *commandTable {
+	f := &commandTable{byName: make(map[string]*command)}
+	for _, c := range append(clusterCommands(), sentinelCommand()) {
+		f.add(c)
+	}
+	f.each(func(c *command) { c.calls = new(callCounts) })
+	for _, c := range t.all {
+		if f.byName[c.Name] == nil {
+			f.add(c)
+		}
+	}
+	return f
 }
 
 // keyCommands are the commands of package commands. They run at the leader, except the directCommands.

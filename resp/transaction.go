@@ -16,6 +16,7 @@ type transaction struct {
 type queued struct {
 	cmd  *command
 	args [][]byte
+	once *once
 }
 
 // beginTransaction begins a transaction, and endTransaction ends it and forgets the watched keys.
@@ -32,8 +33,8 @@ func (c *conn) endTransaction() {
 
 // queue adds a command to the transaction. It copies the arguments, because they may wait for a
 // long time and would keep whole chunks of input in memory.
-func (t *transaction) queue(cmd *command, args [][]byte) (fault string) {
-	size := argsBytes(args)
+func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string) {
+	size := argsBytes(args) + o.bytes()
 	opsMax, bytesMax := t.cluster.requestMax()
 	switch {
 	case len(t.queued) >= opsMax || t.bytes+size > bytesMax:
@@ -46,7 +47,7 @@ func (t *transaction) queue(cmd *command, args [][]byte) (fault string) {
 		return errUsedUp
 	}
 	t.bytes += size
-	t.queued = append(t.queued, queued{cmd, cloneArgs(args)})
+	t.queued = append(t.queued, queued{cmd, cloneArgs(args), o})
 	return ""
 }
 

@@ -34,10 +34,11 @@ type waitingCall struct {
 	cmd      *commands.Command
 	args     [][]byte
 	database int
-	keys     []int    // positions of the keys for which it waits
-	names    [][]byte // of these keys, as they are stored
-	kind     string   // of the values that it uses, as TYPE names it
-	rivals   string   // equal for commands of which only one can get an element; "" if the command takes nothing away
+	keys     []int            // positions of the keys for which it waits
+	names    [][]byte         // of these keys, as they are stored
+	kind     string           // of the values that it uses, as TYPE names it
+	rivals   string           // equal for commands of which only one can get an element; "" if the command takes nothing away
+	receipt  *flotillav1.Once // nil without ONCE
 }
 
 // queueCall is a request with the commands of clients in a queue. Its first operation asks for the type of the key. If
@@ -93,7 +94,11 @@ func (p *place) op() *flotillav1.Op {
 		args = commands.OnKey(args, p.call.keys, p.at)
 	}
 	positions, _ := p.call.cmd.KeysOf(args)
-	return newRun(p.call.database, args, positions, p.call.cmd.Reads())
+	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
+	if receipt := p.call.receipt; receipt != nil { // it may belong to a key that was left out
+		op.GetRun().Once, op.GetRun().Others = receipt, [][]byte{receipt.Key}
+	}
+	return op
 }
 
 // choose returns the clients whose commands run next. They are either all that only read, or the first of those that
@@ -199,7 +204,7 @@ func (c *queueCall) serve(results []*flotillav1.Result) {
 			p.tell(reply.Error("UNBLOCKED the stream key no longer exists"))
 		case !p.newcomer && strings.HasPrefix(r.Text, "NOGROUP"):
 			p.tell(reply.Error("NOGROUP the consumer group this client was blocked on no longer exists"))
-		case isNull(&r), !p.newcomer && kind.Text != p.call.kind:
+		case r.IsNull(), !p.newcomer && kind.Text != p.call.kind:
 			p.foundNothing(c.changes)
 			enough = enough && q.read
 		default:
@@ -370,8 +375,6 @@ func (c *pollCall) answered(resp *flotillav1.Response, err error) {
 		}
 	})
 }
-
-func isNull(r *reply.Reply) bool { return r.Kind == reply.KindNull || r.Kind == reply.KindNullArray }
 
 func isClosed(c <-chan struct{}) bool {
 	select {

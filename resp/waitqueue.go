@@ -131,7 +131,7 @@ func (all *waitQueues) update(change func()) {
 }
 
 // enter gives a client its turn. It returns false if the client must not run its command by itself, because others
-// wait for the same and come first. That is so only for clients with one key.
+// wait for the same and come first. That is so only for clients with one key, and without a receipt that may have their reply.
 func (all *waitQueues) enter(w *waiter) (first bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -142,7 +142,7 @@ func (all *waitQueues) enter(w *waiter) (first bool) {
 		w.places = append(w.places, p)
 		if p.queue != nil {
 			p.seen = p.queue.changes // the client's own command will see them
-			w.newcomer = len(w.call.names) == 1 && slices.ContainsFunc(p.queue.places, p.competes)
+			w.newcomer = len(w.call.names) == 1 && w.call.receipt == nil && slices.ContainsFunc(p.queue.places, p.competes)
 		}
 	}
 	return !w.newcomer

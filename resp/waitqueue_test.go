@@ -91,7 +91,7 @@ func TestTimeoutsDuringAnOutage(t *testing.T) {
 			time.Sleep(500 * time.Millisecond)
 			left.Go(func() {
 				timeout := time.Now()
-				if r := all.leave(w); !isNull(&r) || time.Since(timeout) > limit {
+				if r := all.leave(w); !r.IsNull() || time.Since(timeout) > limit {
 					t.Errorf("client %d got %v, %v after its timeout", i, r, time.Since(timeout))
 				}
 			})

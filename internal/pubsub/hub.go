@@ -81,6 +81,14 @@ func (h *Hub) Publish(space Space, channel, payload []byte, done func(receivers 
 	h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(space), Channel: channel, Payload: payload}, done)
 }
 
+// Filter says whether a subscriber gets a message. name is the channel or pattern of its subscription. It must not use the hub.
+type Filter func(who Subscriber, name []byte) bool
+
+// PublishHere passes a message of the node itself to some of its own subscribers.
+func (h *Hub) PublishHere(channel, payload []byte, to Filter) {
+	h.delivered.Add(uint64(h.local.deliver(Channels, channel, payload, to)))
+}
+
 // Handle sets the function that runs for the control messages on a topic. It must be called before the node serves.
 // The function gets the messages of one node in order, but those of several nodes at the same time. It must be
 // quick, and must not use the hub.
@@ -117,7 +125,7 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodes i
 func (h *Hub) receive(m *flotillav1.Publication) (receivers int) {
 	switch m.Space {
 	case flotillav1.SubscriptionSpace_CHANNELS, flotillav1.SubscriptionSpace_SHARD_CHANNELS:
-		receivers = h.local.deliver(Space(m.Space), m.Channel, m.Payload)
+		receivers = h.local.deliver(Space(m.Space), m.Channel, m.Payload, nil)
 		h.delivered.Add(uint64(receivers))
 	case flotillav1.SubscriptionSpace_CONTROL:
 		if run := h.handlers[string(m.Channel)]; run != nil {

@@ -80,28 +80,31 @@ func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
 	}
 }
 
-// deliver passes a message to its subscribers, and returns their number.
-func (s *subscriptions) deliver(space Space, channel, payload []byte) (receivers int) {
+// deliver passes a message to its subscribers, and returns their number. to may be nil.
+func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter) (receivers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t := s.topics[space][string(channel)]; t != nil {
-		receivers += t.deliver(&Message{Space: space, Channel: channel, Payload: payload})
+		receivers += t.deliver(&Message{Space: space, Channel: channel, Payload: payload}, to)
 	}
 	if space == Channels {
 		for _, t := range s.topics[Patterns] {
 			if glob.Match(t.name, channel) {
-				receivers += t.deliver(&Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload})
+				receivers += t.deliver(&Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload}, to)
 			}
 		}
 	}
 	return receivers
 }
 
-func (t *topic) deliver(m *Message) int {
+func (t *topic) deliver(m *Message, to Filter) (receivers int) {
 	for who := range t.subscribers {
-		who.Deliver(m)
+		if to == nil || to(who, t.name) {
+			who.Deliver(m)
+			receivers++
+		}
 	}
-	return len(t.subscribers)
+	return receivers
 }
 
 func (s *subscriptions) size(space Space) int {

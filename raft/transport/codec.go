@@ -343,7 +343,7 @@ func encodePing(first *flotillav1.Envelope, p ping) *flotillav1.LivenessPing {
 		Seq:      p.seq, ClockMs: p.clock,
 		EchoBoot: p.echoBoot, EchoSeq: p.echoSeq, EchoDelayUs: p.echoDelay.Microseconds(),
 		RttUs:   -1,
-		Leaving: p.leaving, DiskFull: p.diskFull,
+		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finder,
 	}
 	if p.rtt >= 0 {
 		out.RttUs = p.rtt.Microseconds()
@@ -357,7 +357,7 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 	out := ping{
 		boot: boot, seq: p.GetSeq(), clock: p.GetClockMs(),
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
-		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(),
+		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finder: p.GetFinder(),
 	}
 	if us := p.GetEchoDelayUs(); us >= 0 && us < math.MaxInt64/int64(time.Microsecond) {
 		out.echoDelay = time.Duration(us) * time.Microsecond

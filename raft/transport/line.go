@@ -384,7 +384,7 @@ func (l *line) sendPings() error {
 		}
 		if !isStuck(l.t.handler) {
 			next := l.p.nextPing(l.t.opts.Clock(), l.t.opts.Wall())
-			next.leaving = l.t.leaving.Load()
+			next.leaving, next.finder = l.t.leaving.Load(), l.t.finder.Load()
 			if stream.Send(encodePing(first, next)) != nil {
 				return out.end()
 			}

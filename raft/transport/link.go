@@ -17,6 +17,7 @@ type ping struct {
 	rtt       time.Duration // round trip measured by the sender; -1: unknown
 	leaving   bool          // the sender is about to stop
 	diskFull  uint32        // how full the sender's disk is; see Transport.TellDiskFull
+	finder    bool          // see Transport.TellFinder
 }
 
 // sentMax is how many of our last pings we remember, with the time at which each was sent. An echo
@@ -52,6 +53,7 @@ type link struct {
 	clockAt  time.Time // zero: unknown
 
 	leaving      bool   // the peer is about to stop
+	finder       bool   // the peer's finder port is open
 	diskFull     uint32 // how full the peer's disk is
 	selfDiskFull uint32 // how full our disk is, for the next ping
 
@@ -91,7 +93,7 @@ func (l *link) heard(now time.Time, p ping, suspectAfter time.Duration) (newBoot
 	if p.seq <= l.heardSeq {
 		return newBoot // a late ping: our echoes must not go backwards
 	}
-	l.heardSeq, l.heardAt, l.leaving, l.diskFull = p.seq, now, p.leaving, p.diskFull
+	l.heardSeq, l.heardAt, l.leaving, l.diskFull, l.finder = p.seq, now, p.leaving, p.diskFull, p.finder
 	l.echoed(now, p)
 	l.readClock(now, p.clock)
 	if !l.up && l.fresh(now, suspectAfter) {

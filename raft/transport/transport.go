@@ -61,6 +61,7 @@ type Transport struct {
 	wg      sync.WaitGroup // every goroutine except those of the lines
 	changed chan struct{}  // has an element if the handler may have to be told of a peer
 	leaving atomic.Bool    // Leave was called
+	finder  atomic.Bool    // see TellFinder
 
 	// peers is never modified, only replaced, so that reading it takes no lock.
 	peers atomic.Pointer[map[raft.NodeID]*peer]

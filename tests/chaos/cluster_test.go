@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/chaos"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // The clusters have few shards, so that each can be tested after each fault, and
@@ -295,22 +296,13 @@ func (c *cluster) servers() (all []string) {
 	return all
 }
 
-// freePorts finds n free ports whose next three ports are free too. They are
+// freePorts finds n free ports whose next four ports are free too. They are
 // below the range from which the system assigns ports, so that a restarted node
 // gets the same ones again.
 func freePorts(t testing.TB, n int) (bases []int) {
 	t.Helper()
-	for base := 10_000 + os.Getpid()%4_000*4; len(bases) < n && base < 32_000; base += 4 {
-		free := true
-		for port := base; port < base+4; port++ {
-			listener, err := net.Listen("tcp", loopback(port))
-			if err != nil {
-				free = false
-				break
-			}
-			listener.Close()
-		}
-		if free {
+	for base := 10_000 + os.Getpid()%2_000*processes.PortsOfNode; len(bases) < n && base < 32_000; base += processes.PortsOfNode {
+		if processes.PortsFree(base) {
 			bases = append(bases, base)
 		}
 	}

@@ -225,14 +225,17 @@ func (c *Command) Interrupt() {
 // portsTried counts the ports that FreePorts has tried, so that no two tests of a process get the same.
 var portsTried atomic.Int64
 
-// FreePorts finds n base ports with their three followers free. They are let
+// PortsOfNode is how many ports in a row a node takes: gRPC, gossip, Redis, HTTP and the finder port.
+const PortsOfNode = 5
+
+// FreePorts finds n base ports with their followers free. They are let
 // go before the node takes them; nothing else on the machine asks for
 // particular ports in this range.
 func FreePorts(t testing.TB, n int) []int {
 	t.Helper()
 	var bases []int
 	for base := 0; len(bases) < n && base < 60_000; {
-		base = 21_000 + os.Getpid()%2_000*4 + int(portsTried.Add(4))
+		base = 21_000 + os.Getpid()%1_600*PortsOfNode + int(portsTried.Add(PortsOfNode))
 		if PortsFree(base) {
 			bases = append(bases, base)
 		}
@@ -243,9 +246,9 @@ func FreePorts(t testing.TB, n int) []int {
 	return bases
 }
 
-// PortsFree reports whether a base port and its three followers are free on loopback.
+// PortsFree reports whether a base port and its followers are free on loopback.
 func PortsFree(base int) bool {
-	for port := base; port < base+4; port++ {
+	for port := base; port < base+PortsOfNode; port++ {
 		listener, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 		if err != nil {
 			return false

@@ -1,0 +1,77 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/resp"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// serveFinder opens the finder port as soon as the node knows the ports of the others, and serves it until the Redis port closes.
+// Releases before 0.3.0 do not have this port, so something else may. Then the node goes on without it, and no upgrade fails.
+func (n *Node) serveFinder(ctx context.Context) {
+	peers := finderPeers{n}
+	registered := func() bool {
+		m := n.ctrl.Maps().Current()
+		return m != nil && slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return node.ID == peers.Self() })
+	}
+	if n.listeners.ports[2].Opens.Port() == 0 || until(ctx, registered) != nil { // the port after a chosen one may be anybody's
+		n.servers.finderKnown.Store(true)
+		return
+	}
+	listener, err := n.listeners.listenFinder(n.ctrl.Maps().Current())
+	n.transport.TellFinder(err == nil)
+	n.servers.finderKnown.Store(true)
+	if err == nil {
+		err = n.servers.resp.ServeFinder(n.security.respListener(listener, n.options.RespPassword), peers)
+		n.transport.TellFinder(false)
+	}
+	if err != nil && ctx.Err() == nil {
+		n.logger.Warn("the finder port is closed, so clients for Redis Cluster and Sentinel do not use this node", "error", err)
+	}
+}
+
+// listenFinder opens the finder port, unless a node of the map has that address. It may be down now, and need it again.
+func (l *listeners) listenFinder(m *shardmap.Map) (net.Listener, error) {
+	port := l.ports[2]
+	number := int(port.Opens.Port()) + resp.FinderOffset
+	if number > math.MaxUint16 {
+		return nil, errors.New("the Redis port is too high: the finder port is 2 above it")
+	}
+	port.Opens = netip.AddrPortFrom(port.Opens.Addr(), uint16(number))
+	addr := withPortOf(l.hosts[2], port.Opens.String())
+	for _, other := range m.Nodes {
+		if other.State != shardmap.NodeRemoved && slices.Contains([]string{other.Addr, other.GossipAddr, other.RespAddr, other.HTTPAddr}, addr) {
+			return nil, fmt.Errorf("%s is a port of node %s", addr, other.Name)
+		}
+	}
+	return net.Listen("tcp", port.at())
+}
+
+// finderPeers implements resp.Peers.
+type finderPeers struct{ node *Node }
+
+// Self implements resp.Peers.
+func (p finderPeers) Self() raft.NodeID {
+	id, _ := p.node.ctrl.Identity()
+	return id.Node
+}
+
+// Serves implements resp.Peers.
+func (p finderPeers) Serves(id raft.NodeID) bool {
+	if id == p.Self() {
+		return !p.node.life.stopping.Load()
+	}
+	t := p.node.transport
+	return t.Alive(id) && t.Finder(id) && !t.Leaving(id)
+}
+
+// Alone implements resp.Peers.
+func (p finderPeers) Alone() bool { return p.node.isAlone() }

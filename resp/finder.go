@@ -1,0 +1,174 @@
+package resp
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Peers is what a node knows of the others, for its finder port.
+type Peers interface {
+	// Self is this node.
+	Self() raft.NodeID
+	// Serves reports whether a node is heard, has its finder port open and is not about to stop. It may be asked of this node.
+	Serves(raft.NodeID) bool
+	// Alone reports whether this node hears no other one.
+	Alone() bool
+}
+
+const (
+	finderPeriod = 50 * time.Millisecond // between two looks at the peers
+	returnAfter  = 10 * time.Second      // for which a node that was lost must serve before it gets its clients back
+)
+
+// masterName is the only master that Sentinel clients can ask for.
+const masterName = "mymaster"
+
+// finder keeps the roster of the finder port up to date.
+type finder struct {
+	peers   Peers
+	backend Backend
+	hub     *pubsub.Hub
+	roster  atomic.Pointer[roster]
+
+	mu      sync.Mutex // guards history, and changes of roster
+	history map[raft.NodeID]presence
+}
+
+// presence is what was seen of a node.
+type presence struct {
+	served bool      // it has served at some time
+	lost   time.Time // when it last did not serve after that
+}
+
+// follow updates the roster until closed.
+func (f *finder) follow(closed <-chan struct{}) {
+	ticker := time.NewTicker(finderPeriod)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			f.update(time.Now())
+		case <-closed:
+			return
+		}
+	}
+}
+
+// update makes a new roster if anything has changed, and tells Sentinel clients.
+func (f *finder) update(now time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	all, before := membersOf(f.backend.Map()), f.roster.Load()
+	self := slices.IndexFunc(all, func(m member) bool { return m.id == f.peers.Self() })
+	if self < 0 { // the node is being removed
+		return
+	}
+	for _, i := range f.choose(all, self, now) {
+		all[i].since = cmp.Or(before.since(all[i].id), now)
+	}
+	if before != nil && slices.Equal(before.all, all) {
+		return
+	}
+	next := newRoster(all, self)
+	f.roster.Store(next)
+	if before != nil {
+		f.switchMasters(before, next)
+	}
+}
+
+// since is member.since of a node. r may be nil.
+func (r *roster) since(id raft.NodeID) time.Time {
+	if r != nil {
+		if i := slices.IndexFunc(r.all, func(m member) bool { return m.id == id }); i >= 0 {
+			return r.all[i].since
+		}
+	}
+	return time.Time{}
+}
+
+// membersOf returns the nodes of a map. None of them takes clients yet.
+func membersOf(m *shardmap.Map) (all []member) {
+	if m == nil {
+		return nil
+	}
+	for _, n := range m.Nodes {
+		host, text, _ := net.SplitHostPort(n.RespAddr)
+		if port, err := strconv.Atoi(text); err == nil && n.State != shardmap.NodeRemoved {
+			all = append(all, member{id: n.ID, runID: runID(m.ClusterID, uint64(n.ID)), host: host, port: port})
+		}
+	}
+	slices.SortFunc(all, func(a, b member) int { return cmp.Compare(a.id, b.id) })
+	return all
+}
+
+// choose returns the nodes that take clients, at least one.
+func (f *finder) choose(all []member, self int, now time.Time) []int {
+	// If a node hears none of several others, it cannot serve, and is more likely cut off than the only one left.
+	cutOff := len(all) > 2 && f.peers.Alone()
+	var steady, serving, others []int
+	history := make(map[raft.NodeID]presence, len(all))
+	for i := range all {
+		p, serves := f.history[all[i].id], !cutOff && f.peers.Serves(all[i].id)
+		switch {
+		case serves && now.Sub(p.lost) >= returnAfter:
+			steady = append(steady, i)
+			fallthrough
+		case serves:
+			serving, p.served = append(serving, i), true
+		case p.served && (!cutOff || i == self):
+			p.lost = now
+		}
+		if history[all[i].id] = p; cutOff && i != self {
+			others = append(others, i)
+		}
+	}
+	f.history = history
+	for _, some := range [][]int{steady, serving, others} {
+		if len(some) > 0 {
+			return some
+		}
+	}
+	return []int{self}
+}
+
+// switchMasters sends +switch-master to the subscribers whose master has changed. No connection breaks if a machine is lost, so
+// without it they would wait for their timeouts.
+func (f *finder) switchMasters(before, now *roster) {
+	message := func(who pubsub.Subscriber) string {
+		s, is := who.(*subscriber)
+		if !is || !s.seeker.IsValid() {
+			return ""
+		}
+		old, next := before.master(s.seeker), now.master(s.seeker)
+		if old.host == next.host && old.port == next.port {
+			return ""
+		}
+		return fmt.Sprintf("%s %s %d %s %d", masterName, old.host, old.port, next.host, next.port)
+	}
+	channel, messages := []byte("+switch-master"), make(map[string]struct{})
+	f.hub.PublishHere(channel, nil, func(who pubsub.Subscriber, _ []byte) bool { // only to find out which messages there are
+		messages[message(who)] = struct{}{}
+		return false
+	})
+	delete(messages, "")
+	for text := range messages {
+		f.hub.PublishHere(channel, []byte(text), func(who pubsub.Subscriber, _ []byte) bool { return message(who) == text })
+	}
+}
+
+// runID has 40 hex digits, as in Redis.
+func runID(cluster string, node uint64) string {
+	digits := strings.ReplaceAll(cluster, "-", "")
+	return fmt.Sprintf("%024.24s%016x", digits, node)
+}

@@ -1,0 +1,47 @@
+package resp
+
+import (
+	"net/netip"
+	"sync/atomic"
+)
+
+// mailbox is how any goroutine sends a client something that is not a reply.
+type mailbox struct {
+	pipe   *pipe
+	giveUp func()     // disconnects the client, because it reads its messages too slowly
+	seeker netip.Addr // of a client of the finder port; otherwise invalid
+
+	resp3      atomic.Bool // how to encode messages
+	subscribed atomic.Bool
+	closed     atomic.Bool
+}
+
+// put adds a message to the client's inbox.
+func (m *mailbox) put(f *frame) {
+	if !m.pipe.deliver(f) {
+		go m.giveUp() // closing the connection may take long
+	}
+}
+
+// appendPush begins a message or a confirmation with n elements.
+func appendPush(b []byte, resp3 bool, n int64) []byte {
+	mark := byte('*')
+	if resp3 {
+		mark = '>'
+	}
+	b = append(append(b, mark), itoa(n)...)
+	return append(b, "\r\n"...)
+}
+
+func appendBulk(b, data []byte) []byte {
+	b = append(append(b, '$'), itoa(int64(len(data)))...)
+	b = append(append(b, "\r\n"...), data...)
+	return append(b, "\r\n"...)
+}
+
+func appendNull(b []byte, resp3 bool) []byte {
+	if resp3 {
+		return append(b, "_\r\n"...)
+	}
+	return append(b, "$-1\r\n"...)
+}

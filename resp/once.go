@@ -1,0 +1,85 @@
+package resp
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
+)
+
+// "ONCE id seconds command ..." is no command of its own, but a prefix. The reader takes it off, and the command goes its usual way to the
+// leader, which keeps a receipt; see flotillav1.Once.
+
+// onceArgs is how many arguments stand before the command.
+const onceArgs = 3
+
+// onceCommand is the row of ONCE. Its keys are those of the command that follows, which it looks up in a table.
+func onceCommand(t *commandTable) *command {
+	c := own("once", "Run a command, unless it has run under this ID before", wraps, func(*job) {})
+	c.FindKeys = func(args [][]byte) ([]int, bool) {
+		inner, _ := t.lookup(args[onceArgs:])
+		if inner == nil || inner.is(wraps) {
+			return nil, false
+		}
+		at, ok := inner.KeysOf(args[onceArgs:])
+		for i := range at {
+			at[i] += onceArgs
+		}
+		return at, ok
+	}
+	return c
+}
+
+// unwrap makes the job that of the command after ONCE, or returns an error line.
+func (j *job) unwrap() (fault string) {
+	id, args := j.arg(1), j.args[onceArgs:]
+	seconds, isNumber := commands.ParseInt(j.arg(2))
+	switch {
+	case len(id) == 0 || len(id) > limits.OnceIDBytesMax:
+		return fmt.Sprintf("ERR the ID of ONCE has 1 to %d bytes", limits.OnceIDBytesMax)
+	case !isNumber || seconds < 1 || seconds > limits.OnceSecondsMax:
+		return fmt.Sprintf("ERR ONCE keeps a reply for 1 to %d seconds", limits.OnceSecondsMax)
+	case j.shards() == 0:
+		return errNoShards
+	case j.c.server.level() < protocol.Level3:
+		return errUpgradeFirst("ONCE")
+	}
+	cmd, fault := j.c.commands.lookup(args)
+	if fault != "" {
+		return fault
+	}
+	if cmd.is(wraps) || cmd.Group == "pubsub" || cmd.Group == "transactions" {
+		return "ERR '" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
+	}
+	at, valid := cmd.KeysOf(args) // otherwise the command fails without an effect
+	if valid && len(at) == 0 {
+		return "ERR ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
+	}
+	if valid && !cmd.Reads() {
+		j.once = &once{id: bytes.Clone(id), digest: digestOf(cmd, args), keepMs: seconds * 1000}
+	}
+	j.cmd, j.args = cmd, args
+	return ""
+}
+
+// digestOf tells commands apart. EVAL and EVALSHA of one script are the same, because libraries fall back from one to the other.
+func digestOf(cmd *command, args [][]byte) []byte {
+	h, first := sha256.New(), cmd.Name
+	switch first {
+	case "eval":
+		first, args = script.SHA1(args[1]), args[1:]
+	case "evalsha":
+		first, args = strings.ToLower(string(args[1])), args[1:]
+	}
+	for _, arg := range append([][]byte{[]byte(first)}, args[1:]...) {
+		h.Write(binary.AppendUvarint(nil, uint64(len(arg))))
+		h.Write(arg)
+	}
+	return h.Sum(nil)[:limits.OnceDigestBytes]
+}

@@ -1,0 +1,143 @@
+package resp
+
+import (
+	"bytes"
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// FinderOffset is how much higher than a node's Redis port its finder port is.
+const FinderOffset = 2
+
+// member is a node of the cluster, as clients are told of it.
+type member struct {
+	id    raft.NodeID
+	runID string
+	host  string
+	port  int       // its Redis port
+	since time.Time // from when it takes clients; zero if it takes none
+}
+
+func (m *member) takesClients() bool { return !m.since.IsZero() }
+func (m *member) finderPort() int    { return m.port + FinderOffset }
+
+// finderAddr has no brackets around an IPv6 address, as in Redis.
+func (m *member) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
+
+// roster says to which nodes clients are sent. Any node is a right one for any command, so it does no harm if the rosters of
+// nodes differ. A roster never changes.
+type roster struct {
+	all    []member // in the order of their IDs
+	active []int    // those of all that take clients; never empty
+	self   int      // this node in all
+}
+
+func newRoster(all []member, self int) *roster {
+	r := &roster{all: all, self: self}
+	for i := range all {
+		if all[i].takesClients() {
+			r.active = append(r.active, i)
+		}
+	}
+	return r
+}
+
+// master is the node for a Sentinel client: that with the highest hash of its ID and the client's address. So all nodes name the same one,
+// and only the clients of a lost node move.
+func (r *roster) master(client netip.Addr) *member {
+	var best *member
+	highest := uint64(0)
+	for _, i := range r.active {
+		if hash := xxhash.Sum64(binary.BigEndian.AppendUint64(client.AsSlice(), uint64(r.all[i].id))); best == nil || hash > highest {
+			best, highest = &r.all[i], hash
+		}
+	}
+	return best
+}
+
+// share is the shards of which this node tells clients that ask all nodes for their keys.
+func (r *roster) share(shards int) (from, to int) {
+	i := slices.Index(r.active, r.self)
+	if i < 0 {
+		return 0, 0
+	}
+	return i * shards / len(r.active), (i + 1) * shards / len(r.active)
+}
+
+// Slots have nothing to do with shards, so they are only spread evenly. With n nodes, each is the home of one nth of them, and
+// divides these into n parts, one kept for each node.
+//
+// Many clients fetch the map of slots again only after a MOVED. So while a node takes no clients, each home gives the part
+// that it keeps for this node to the next one, and answers MOVED there. When the node is back, the others answer MOVED for the part
+// that it keeps for itself. No node answers MOVED for its own part of its own slots, or for any other slots than these. So no
+// command goes in a circle, whatever the nodes believe.
+const slots = 16384
+
+// place returns a slot's home, and for which node it is kept.
+func (r *roster) place(slot int) (home, keptFor int) {
+	n := len(r.all)
+	part := slot * n * n / slots
+	return part / n, part % n
+}
+
+// owner is the node to which clients are told to send a slot's commands.
+func (r *roster) owner(slot int) int {
+	home, keptFor := r.place(slot)
+	i := slices.Index(r.active, home)
+	switch {
+	case i < 0:
+		return r.active[(home+keptFor)%len(r.active)]
+	case !r.all[keptFor].takesClients():
+		return r.active[(i+1)%len(r.active)]
+	}
+	return home
+}
+
+// moved returns the node to which a command is redirected, nil if this one runs it. connected is when its connection began.
+func (r *roster) moved(slot int, connected time.Time) *member {
+	home, keptFor := r.place(slot)
+	owner := r.owner(slot)
+	gaveAway := home == r.self && keptFor != home
+	returned := home == keptFor && owner == home && connected.Before(r.all[home].since)
+	if owner != r.self && (gaveAway || returned) {
+		return &r.all[owner]
+	}
+	return nil
+}
+
+// slotRange is the slots from first through last, and their owner.
+type slotRange struct{ first, last, owner int }
+
+func (r *roster) ranges() (ranges []slotRange) {
+	for slot := range slots {
+		if owner, n := r.owner(slot), len(ranges); n > 0 && ranges[n-1].owner == owner {
+			ranges[n-1].last = slot
+		} else {
+			ranges = append(ranges, slotRange{slot, slot, owner})
+		}
+	}
+	return ranges
+}
+
+// slotOf is the slot of a key in Redis Cluster: the CRC-16 (XMODEM) of the key or its {tag}.
+func slotOf(key []byte) int {
+	if _, rest, open := bytes.Cut(key, []byte("{")); open {
+		if tag, _, closed := bytes.Cut(rest, []byte("}")); closed && len(tag) > 0 {
+			key = tag
+		}
+	}
+	crc := uint16(0)
+	for _, b := range key {
+		x := crc>>8 ^ uint16(b)
+		x ^= x >> 4
+		crc = crc<<8 ^ x<<12 ^ x<<5 ^ x
+	}
+	return int(crc % slots)
+}

@@ -1,0 +1,210 @@
+package resp
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// A client may keep a value until it is told that the key has changed. Two rules make sure that it is told:
+//
+//   - A key is noted before its read is sent. So each write that the read does not see is told later than that.
+//   - What a client is told follows the replies to the reads that were noted before; see pipe.announce. Otherwise it could overtake
+//     an old value, which the client would then keep for ever.
+//
+// Telling a client too much only costs it a read. So if changes may be missing, all clients are told to forget everything.
+
+// Limits of the keys that a node notes. At the limit it invalidates others, as Redis does.
+const (
+	trackedBytesMax = 128 << 20
+	trackedKeyBytes = 96 // memory of a key, without its name and its readers
+	readerBytes     = 16
+)
+
+// tracker is a client with CLIENT TRACKING ON.
+type tracker struct {
+	own *mailbox
+	trackingOptions
+	id      uint64 // never used again
+	caching bool   // CLIENT CACHING came before this command; only the reader uses it
+}
+
+// trackingOptions are those of CLIENT TRACKING ON. The reader changes them with the lock of trackers.
+type trackingOptions struct {
+	redirect uint64   // the ID of the connection that gets the messages, 0 for the client's own
+	to       *mailbox // of that connection
+	prefixes []string // with bcast, at least one
+
+	bcast, optIn, optOut, noLoop bool
+}
+
+// trackers knows which clients of this node may have which keys. Like Redis, it does not tell databases apart.
+type trackers struct {
+	bytesMax int
+
+	mu       sync.Mutex // guards the fields below
+	last     uint64
+	byID     map[uint64]*tracker
+	readers  map[string][]uint64 // by key; some may be gone
+	bytes    int                 // of readers
+	byPrefix map[string][]*tracker
+	forget   *time.Timer // nil unless clients are going to be told to forget everything
+}
+
+func newTrackers() *trackers {
+	return &trackers{bytesMax: trackedBytesMax, byID: make(map[uint64]*tracker), readers: make(map[string][]uint64), byPrefix: make(map[string][]*tracker)}
+}
+
+// set adds a client, or changes its options. It keeps its prefixes.
+func (all *trackers) set(t *tracker, o trackingOptions) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if t.id == 0 {
+		all.last++
+		t.id = all.last
+		all.byID[t.id] = t
+	}
+	for _, prefix := range o.prefixes {
+		all.byPrefix[prefix] = append(all.byPrefix[prefix], t)
+	}
+	o.prefixes = append(t.prefixes, o.prefixes...)
+	t.trackingOptions = o
+}
+
+func (all *trackers) remove(t *tracker) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	delete(all.byID, t.id)
+	for _, prefix := range t.prefixes {
+		all.byPrefix[prefix] = slices.DeleteFunc(all.byPrefix[prefix], func(other *tracker) bool { return other == t })
+		if len(all.byPrefix[prefix]) == 0 {
+			delete(all.byPrefix, prefix)
+		}
+	}
+	if len(all.byID) == 0 {
+		all.readers, all.bytes = make(map[string][]uint64), 0
+	}
+}
+
+func (all *trackers) count() int {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return len(all.byID)
+}
+
+// read notes that a client is about to read a key.
+func (all *trackers) read(t *tracker, key []byte) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	ids := all.readers[string(key)]
+	if slices.Contains(ids, t.id) {
+		return
+	}
+	if len(ids) >= 2*len(all.byID) { // a key that never changes would collect all clients that there ever were
+		ids = slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return all.byID[id] == nil })
+	}
+	all.setReaders(string(key), append(ids, t.id))
+	for other := range all.readers {
+		if all.bytes <= all.bytesMax {
+			break
+		}
+		all.invalidate(other)
+	}
+}
+
+// written tells a client of a key that it is about to write, if it may have it.
+func (all *trackers) written(t *tracker, key []byte) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	ids := all.readers[string(key)]
+	if at := slices.Index(ids, t.id); at >= 0 {
+		all.setReaders(string(key), slices.Concat(ids[:at], ids[at+1:]))
+		t.tell(key)
+	}
+}
+
+func (all *trackers) setReaders(key string, ids []uint64) {
+	size := func(ids []uint64) int { return min(len(ids), 1)*(trackedKeyBytes+len(key)) + len(ids)*readerBytes }
+	all.bytes += size(ids) - size(all.readers[key])
+	if all.readers[key] = ids; len(ids) == 0 {
+		delete(all.readers, key)
+	}
+}
+
+// changed tells the clients that may have a key.
+func (all *trackers) changed(key string) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.invalidate(key)
+	for prefix, trackers := range all.byPrefix {
+		if strings.HasPrefix(key, prefix) {
+			for _, t := range trackers {
+				t.tell([]byte(key))
+			}
+		}
+	}
+}
+
+// invalidate tells the clients that have read a key, and forgets them.
+func (all *trackers) invalidate(key string) {
+	ids := all.readers[key]
+	if ids == nil {
+		return
+	}
+	all.setReaders(key, nil)
+	for _, id := range ids {
+		if t := all.byID[id]; t != nil {
+			t.tell([]byte(key))
+		}
+	}
+}
+
+// forgetSoon tells all clients to forget all keys, after forgetAfter at the latest.
+func (all *trackers) forgetSoon() {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.forget == nil && len(all.byID) > 0 {
+		all.forget = time.AfterFunc(forgetAfter, all.forgetIfDue)
+	}
+}
+
+// forgetIfDue does now what forgetSoon has asked for.
+func (all *trackers) forgetIfDue() {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.forget == nil {
+		return
+	}
+	all.forget.Stop()
+	all.forget, all.readers, all.bytes = nil, make(map[string][]uint64), 0
+	for _, t := range all.byID {
+		t.tell(nil)
+	}
+}
+
+// tell sends the invalidation of a key, or of all keys if it is nil. In RESP 2, only a subscribed connection can get it.
+func (t *tracker) tell(key []byte) {
+	var b []byte
+	resp3 := t.to.resp3.Load()
+	switch {
+	case t.to.closed.Load():
+		if t.own.resp3.Load() {
+			b = appendBulk(appendPush(b, true, 2), []byte("tracking-redir-broken"))
+			t.own.put(&frame{bytes: append(b, ":"+itoa(int64(t.redirect))+"\r\n"...)})
+		}
+		return
+	case resp3:
+		b = appendBulk(appendPush(b, true, 2), []byte("invalidate"))
+	case t.redirect != 0 && t.to.subscribed.Load():
+		b = appendBulk(appendBulk(appendPush(b, false, 3), []byte("message")), []byte("__redis__:invalidate"))
+	default:
+		return
+	}
+	if key == nil {
+		b = appendNull(b, resp3)
+	} else {
+		b = appendBulk(append(b, "*1\r\n"...), key)
+	}
+	t.to.put(&frame{bytes: b})
+}
