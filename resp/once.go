@@ -42,9 +42,9 @@ func (j *job) unwrap() (fault string) {
 	seconds, isNumber := commands.ParseInt(j.arg(2))
 	switch {
 	case len(id) == 0 || len(id) > limits.OnceIDBytesMax:
-		return fmt.Sprintf("ERR the ID of ONCE has 1 to %d bytes", limits.OnceIDBytesMax)
+		return fmt.Sprintf(unsupported+"the ID of ONCE has 1 to %d bytes", limits.OnceIDBytesMax)
 	case !isNumber || seconds < 1 || seconds > limits.OnceSecondsMax:
-		return fmt.Sprintf("ERR ONCE keeps a reply for 1 to %d seconds", limits.OnceSecondsMax)
+		return fmt.Sprintf(unsupported+"ONCE keeps a reply for 1 to %d seconds", limits.OnceSecondsMax)
 	case j.shards() == 0:
 		return errNoShards
 	case j.c.server.level() < protocol.Level3:
@@ -55,11 +55,11 @@ func (j *job) unwrap() (fault string) {
 		return fault
 	}
 	if cmd.is(wraps) || cmd.Group == "pubsub" || cmd.Group == "transactions" {
-		return "ERR '" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
+		return unsupported + "'" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
 	}
 	at, valid := cmd.KeysOf(args) // otherwise the command fails without an effect
 	if valid && len(at) == 0 {
-		return "ERR ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
+		return unsupported + "ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
 	}
 	if valid && !cmd.Reads() {
 		j.once = &once{id: bytes.Clone(id), digest: digestOf(cmd, args), keepMs: seconds * 1000}

@@ -130,7 +130,7 @@ func (o *trackingOptions) refused(before *tracker) (fault string) {
 	case o.bcast && (o.optIn || o.optOut):
 		return "ERR OPTIN and OPTOUT are not compatible with BCAST"
 	case o.optIn && o.optOut:
-		return "ERR You can't use both OPTIN and OPTOUT"
+		return "ERR You can't specify both OPTIN mode and OPTOUT mode"
 	case before != nil && (o.optIn && before.optOut || o.optOut && before.optIn):
 		return "ERR You can't switch OPTIN/OPTOUT mode" + offFirst
 	case len(has)+len(o.prefixes) > prefixesMax || slices.ContainsFunc(o.prefixes, func(p string) bool { return len(p) > prefixBytesMax }):

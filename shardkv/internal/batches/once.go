@@ -20,7 +20,7 @@ type Once struct {
 }
 
 const (
-	errOnceOther = "ERR the ID of ONCE was used for another command on this key"
+	errOnceOther = reply.Unsupported + "the ID of ONCE was used for another command on this key"
 	errOnceLevel = reply.Unsupported + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
 )
 
