@@ -45,7 +45,7 @@ func serveDark(t *testing.T, b *darkBackend, heldBytesMax int, run func(t *testi
 			t.Fatal(err)
 		}
 		client, server := net.Pipe()
-		s.accept(server)
+		s.accept(server, port{commands: s.commands})
 		defer func() {
 			client.Close()
 			if err := s.Close(context.Background()); err != nil {

@@ -79,7 +79,7 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	}
 	texts := errorLines(t, "*.go", "internal/*/*.go")
 	for text, name := range texts {
-		if found := invites(text); found != "" {
+		if found := invites(text); found != "" && (found != "MOVED" || name != "slots.go") { // clients of Redis Cluster repeat only that command
 			t.Errorf("%s: after %q %s sends commands again", name, text, repeated[found])
 		}
 	}
@@ -153,7 +153,8 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 		if param := strings.IndexAny(words, "'%\"-0123456789"); param >= 0 {
 			words = words[:param]
 		}
-		if isERR && !slices.Contains(swallowed, text) && !bytes.Contains(program, []byte(strings.ToLower(words))) {
+		newer := filepath.Base(name) == "hashexpiry.go" // package commands compares these with replies of Redis 8
+		if isERR && !newer && !slices.Contains(swallowed, text) && !bytes.Contains(program, []byte(strings.ToLower(words))) {
 			t.Errorf("%s: Redis does not have the error %q", name, text)
 		}
 	}

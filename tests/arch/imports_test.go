@@ -38,7 +38,7 @@ var arrows = map[string][]string{
 	"internal/redis/reply":     {},
 	"internal/redis/keyspace":  {"internal/limits", "internal/keyname", "internal/largestring"},
 	"internal/redis/rdb":       {"internal/redis/keyspace", "internal/redis/reply"},
-	"internal/redis/commands":  {"internal/limits", "internal/keyname", "internal/redis/glob", "internal/redis/keyspace", "internal/redis/rdb", "internal/redis/reply"},
+	"internal/redis/commands":  {"internal/limits", "internal/protocol", "internal/keyname", "internal/redis/glob", "internal/redis/keyspace", "internal/redis/rdb", "internal/redis/reply"},
 	"internal/redis/script":    {"internal/redis/commands", "internal/redis/keyspace", "internal/redis/reply"},
 	"internal/redis/redistest": {"internal/redis/reply"},
 	"internal/report":          {"api/flotilla/v1", "raft", "shardctrler"},
@@ -67,7 +67,7 @@ var arrows = map[string][]string{
 	"client":                   {"internal/limits", "internal/largestring", "client/routing", "internal/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/assert", "internal/hosts", "internal/mapcodec", "internal/redis/commands", "internal/redis/reply", "internal/wire", "internal/protocol", "internal/tick"},
 	"client/routing":           {"internal/limits", "internal/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/assert", "internal/protocol", "internal/wire"},
 	"gossip":                   {"raft", "internal/assert", "internal/hosts", "internal/limits"},
-	"resp":                     {"internal/limits", "internal/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/assert", "internal/pubsub", "internal/redis/commands", "internal/redis/glob", "internal/redis/reply", "internal/redis/script", "internal/requests", "internal/protocol", "resp/internal/parser", "internal/wire"},
+	"resp":                     {"internal/limits", "internal/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/assert", "internal/pubsub", "internal/redis/commands", "internal/redis/glob", "internal/redis/reply", "internal/redis/script", "internal/requests", "internal/protocol", "resp/internal/parser", "internal/tick", "internal/wire"},
 
 	"internal/backup/repository":    {"internal/disk", "internal/textfile", "internal/tick"},
 	"shardkv/rebuild":               {"internal/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/chaos"
-	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+	ports "github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // The clusters have few shards, so that each can be tested after each fault, and
@@ -301,8 +301,8 @@ func (c *cluster) servers() (all []string) {
 // gets the same ones again.
 func freePorts(t testing.TB, n int) (bases []int) {
 	t.Helper()
-	for base := 10_000 + os.Getpid()%2_000*processes.PortsOfNode; len(bases) < n && base < 32_000; base += processes.PortsOfNode {
-		if processes.PortsFree(base) {
+	for base := 10_000 + os.Getpid()%2_000*ports.PortsOfNode; len(bases) < n && base < 32_000; base += ports.PortsOfNode {
+		if ports.PortsFree(base) {
 			bases = append(bases, base)
 		}
 	}

@@ -1,0 +1,162 @@
+package resp
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// threeNodes is a model whose map has three nodes. It is node 1 of them.
+type threeNodes struct {
+	*model
+	silent [4]atomic.Bool // by ID
+}
+
+func (c *threeNodes) Map() *shardmap.Map {
+	m := c.model.Map()
+	for id := raft.NodeID(1); id <= 3; id++ {
+		m.Nodes = append(m.Nodes, shardmap.Node{ID: id, RespAddr: fmt.Sprintf("n%d:7002", id)})
+	}
+	return m
+}
+
+func (c *threeNodes) Self() raft.NodeID          { return 1 }
+func (c *threeNodes) Serves(id raft.NodeID) bool { return !c.silent[id].Load() }
+func (c *threeNodes) Alone() bool                { return c.silent[2].Load() && c.silent[3].Load() }
+
+// startFinder returns the addresses of the Redis port and the finder port.
+func startFinder(t *testing.T) (nodes *threeNodes, redis, finder string) {
+	nodes = &threeNodes{model: newModel(16, 4)}
+	t.Cleanup(nodes.close)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	served := make(chan error, 1)
+	t.Cleanup(func() {
+		if err := <-served; err != nil {
+			t.Error(err)
+		}
+	})
+	s := start(t, nodes, nil)
+	go func() { served <- s.ServeFinder(listener, nodes) }()
+	return nodes, s.Addr().String(), listener.Addr().String()
+}
+
+func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
+	_, redisAddr, finderAddr := startFinder(t)
+	redis, finder := dial(t, redisAddr), dial(t, finderAddr)
+	for _, test := range []struct{ command, redis, finder string }{
+		{"info", "redis_mode:standalone", "redis_mode:cluster"},
+		{"info cluster", "cluster_enabled:0", "cluster_enabled:1"},
+		{"hello", "standalone", "cluster"},
+		{"config get databases", bulkOf("16"), bulkOf("1")},
+		{"cluster slots", "-ERR This instance has cluster support disabled", ":0\r\n:5461\r\n*4\r\n" + bulkOf("n1") + ":7004"},
+		{"cluster nodes", "-ERR", " n1:7004@0 myself,master - 0 0 1 connected 0-5461\n"},
+		{"cluster shards", "-ERR", bulkOf("slots") + "*2\r\n:10923\r\n:16383\r\n"},
+		{"cluster info", "-ERR", "cluster_state:ok"},
+		{"readonly", "-ERR", "+OK"},
+		{"sentinel masters", "-ERR unknown command 'sentinel'", bulkOf("name") + bulkOf("mymaster")},
+		{"sentinel sentinels mymaster", "-ERR", bulkOf("n3") + bulkOf("port") + bulkOf("7004")},
+		{"sentinel get-master-addr-by-name mymaster", "-ERR", bulkOf("7002")},
+		{"sentinel get-master-addr-by-name other", "-ERR", "*-1\r\n"},
+		{"sentinel master other", "-ERR", "-ERR No such master"},
+		{"sentinel master", "-ERR", "-ERR wrong number of arguments"},
+		{"command info sentinel", "*1\r\n$-1", "sentinel|masters"},
+		{"mset a 1 b 2", "+OK", "+OK"},
+	} {
+		for c, want := range map[*rawClient]string{redis: test.redis, finder: test.finder} {
+			if got := c.do(strings.Fields(test.command)...); !strings.Contains(got, want) {
+				t.Errorf("%s: %.300q, want %q in it", test.command, got, want)
+			}
+		}
+	}
+}
+
+func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
+	_, redisAddr, finderAddr := startFinder(t)
+	redis, finder := dial(t, redisAddr), dial(t, finderAddr)
+	share := 0
+	for i := range 100 {
+		key := fmt.Sprint("key", i)
+		redis.expect("+OK\r\n", "set", key, "v")
+		if shardmap.Shard([]byte(key), 16) < 16/3 {
+			share++
+		}
+	}
+	finder.expect(fmt.Sprintf(":%d\r\n", share), "dbsize")
+	for _, command := range []string{"keys *", "scan 0 count 1000"} {
+		if got := strings.Count(finder.do(strings.Fields(command)...), "key"); got != share {
+			t.Errorf("%s has %d keys, want %d", command, got, share)
+		}
+	}
+	finder.expect("+OK\r\n", "flushall")
+	redis.expect(":0\r\n", "dbsize")
+}
+
+func TestALostNode(t *testing.T) {
+	nodes, redisAddr, finderAddr := startFinder(t)
+	plain, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)
+	plain.do("psubscribe", "*")
+	listener.do("subscribe", "+switch-master")
+	client := netip.MustParseAddr("127.0.0.1")
+	old := rosterOf(3, 0, 0b111, time.Now()).master(client).id
+	next := rosterOf(3, 0, 0b111&^(1<<(old-1)), time.Now()).master(client).id
+	nodes.silent[old].Store(true)
+	if got, want := listener.reply(), bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", old, next)); !strings.HasSuffix(got, want) {
+		t.Errorf("the subscriber got %q, want %q", got, want)
+	}
+	c.expect(array(fmt.Sprint("n", next), "7002"), "sentinel", "get-master-addr-by-name", "mymaster")
+	plain.expect(array("pong", ""), "ping")
+
+	moved := ""
+	for i := 0; moved == "" && i < 1000; i++ {
+		if key := fmt.Sprint(i); strings.HasPrefix(c.do("get", key), "-MOVED ") {
+			moved = key
+		}
+	}
+	c.expect("*2\r\n$-1\r\n$-1\r\n", "mget", moved, "other")
+	c.do("multi")
+	c.do("set", moved, "v")
+	c.expect("*1\r\n+OK\r\n", "exec")
+	dial(t, redisAddr).expect(bulkOf("v"), "get", moved)
+}
+
+func TestWhoTakesClients(t *testing.T) {
+	nodes := &threeNodes{model: newModel(1, 0)}
+	f := &finder{peers: nodes, backend: nodes, hub: pubsub.New(pubsub.Options{})}
+	began := time.Now()
+	for _, step := range []struct {
+		second int
+		silent string
+		want   []int
+		why    string
+	}{
+		{0, "3", []int{0, 1}, "one has not started"},
+		{1, "", []int{0, 1, 2}, "a new node takes clients at once"},
+		{2, "2", []int{0, 2}, "one is lost"},
+		{3, "", []int{0, 2}, "it may be lost again"},
+		{12, "", []int{0, 1, 2}, "it has been back for ten seconds"},
+		{13, "23", []int{1, 2}, "this node is cut off"},
+		{14, "", []int{1, 2}, "it may be cut off again"},
+		{15, "13", []int{1}, "it stops, and another is lost"},
+		{16, "2", []int{0, 2}, "nodes that have just come back are better than none"},
+	} {
+		for id := range nodes.silent {
+			nodes.silent[id].Store(strings.Contains(step.silent, fmt.Sprint(id)))
+		}
+		f.update(began.Add(time.Duration(step.second) * time.Second))
+		if got := f.roster.Load().active; !slices.Equal(got, step.want) {
+			t.Errorf("%s: nodes %v take clients, want %v", step.why, got, step.want)
+		}
+	}
+}

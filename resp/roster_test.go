@@ -1,0 +1,130 @@
+package resp
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestSlotsAsInRedisCluster(t *testing.T) {
+	for key, want := range map[string]int{"123456789": 0x31c3, "foo": 12182, "{foo}.bar": 12182, "a{foo}{b}": 12182, "": 0, "somekey": 11058} {
+		if got := slotOf([]byte(key)); got != want {
+			t.Errorf("%q is in slot %d, want %d", key, got, want)
+		}
+	}
+	if slotOf([]byte("{}foo")) == slotOf([]byte("{}bar")) {
+		t.Error("an empty tag counts")
+	}
+}
+
+// rosterOf is that of one of n nodes. active has a bit for each node that takes clients.
+func rosterOf(n, self, active int, since time.Time) *roster {
+	all := make([]member, n)
+	for i := range all {
+		all[i].id, all[i].port = raft.NodeID(i+1), i
+		if active>>i&1 == 1 {
+			all[i].since = since
+		}
+	}
+	return newRoster(all, self)
+}
+
+// someSlots has a slot of each part.
+func someSlots(n int) (some []int) {
+	for part := range n * n {
+		some = append(some, (2*part+1)*slots/(2*n*n))
+	}
+	return some
+}
+
+// TestNoCommandGoesInACircle, whatever each of the nodes believes.
+func TestNoCommandGoesInACircle(t *testing.T) {
+	const n = 4
+	now := time.Now()
+	for _, slot := range someSlots(n) {
+		var redirects [n][n]bool
+		for self := range n {
+			for active := 1; active < 1<<n; active++ {
+				if to := rosterOf(n, self, active, now).moved(slot, now.Add(-time.Hour)); to != nil {
+					redirects[self][to.port] = true
+				}
+			}
+		}
+		for from := range n {
+			for to := range n {
+				if redirects[from][to] && redirects[to] != [n]bool{} {
+					t.Errorf("slot %d may go from node %d to node %d, and on: %v", slot, from, to, redirects[to])
+				}
+			}
+		}
+	}
+}
+
+// TestOldMapsGetMoved: a client with the current map never gets MOVED. One with the map from before a node was lost or came back does.
+func TestOldMapsGetMoved(t *testing.T) {
+	now := time.Now()
+	for n := 3; n <= 6; n++ {
+		for node := range n {
+			all := 1<<n - 1
+			getsMoved := func(known, current int) bool {
+				for _, slot := range someSlots(n) {
+					asked := rosterOf(n, 0, known, now).owner(slot)
+					if current>>asked&1 == 1 && rosterOf(n, asked, current, now).moved(slot, now.Add(-time.Second)) != nil {
+						return true
+					}
+				}
+				return false
+			}
+			without := all &^ (1 << node)
+			if getsMoved(all, all) || getsMoved(without, without) || !getsMoved(all, without) || !getsMoved(without, all) {
+				t.Errorf("%d nodes, with and without node %d: MOVED is wrong", n, node)
+			}
+		}
+		for slot := range slots {
+			if rosterOf(n, 0, 1<<n-1, now).moved(slot, now) != nil {
+				t.Fatalf("a new connection to a whole cluster gets MOVED for slot %d", slot)
+			}
+		}
+	}
+}
+
+func TestSlotsAndShardsAreShared(t *testing.T) {
+	const n, shards = 5, 16
+	for active := 1; active < 1<<n; active++ {
+		next := 0
+		for _, s := range rosterOf(n, 0, active, time.Now()).ranges() {
+			if s.first != next || active>>s.owner&1 == 0 {
+				t.Fatalf("active %b: after slot %d comes %+v", active, next-1, s)
+			}
+			next = s.last + 1
+		}
+		var told [shards]int
+		for self := range n {
+			for from, to := rosterOf(n, self, active, time.Now()).share(shards); from < to; from++ {
+				told[from]++
+			}
+		}
+		for shard, times := range told {
+			if times != 1 || next != slots {
+				t.Fatalf("active %b: %d slots, and %d nodes tell of shard %d", active, next, times, shard)
+			}
+		}
+	}
+}
+
+func TestMastersSpreadAndStay(t *testing.T) {
+	before, after := rosterOf(3, 0, 0b111, time.Now()), rosterOf(3, 2, 0b101, time.Now())
+	var clients [3]int
+	for i := range 900 {
+		client := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
+		old, next := before.master(client).port, after.master(client).port
+		if clients[old]++; next == 1 || old != 1 && next != old {
+			t.Fatalf("%s goes from node %d to node %d", client, old, next)
+		}
+	}
+	if min(clients[0], clients[1], clients[2]) < 240 {
+		t.Errorf("the nodes have %v clients", clients)
+	}
+}

@@ -1,0 +1,253 @@
+package resp
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+)
+
+// toldNames is a cluster whose changes a test tells.
+type toldNames struct {
+	changes chan Change
+	told    chan struct{}
+	running atomic.Int32
+}
+
+func (n *toldNames) FollowNames(ctx context.Context, tell func(Change)) error {
+	n.running.Add(1)
+	defer n.running.Add(-1)
+	for shard := range 16 {
+		tell(Change{Kind: NamesResumed, Shard: shard})
+	}
+	for {
+		select {
+		case c := <-n.changes:
+			tell(c)
+			n.told <- struct{}{}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// tell returns when the server has handled a change of each key.
+func (n *toldNames) tell(kind ChangeKind, keys ...string) {
+	for _, key := range keys {
+		n.changes <- Change{Kind: kind, Database: 3, Key: key}
+		<-n.told
+	}
+}
+
+func startNames(t *testing.T) (*Server, *model, *toldNames) {
+	names := &toldNames{changes: make(chan Change), told: make(chan struct{})}
+	s, m := startModel(t, 16, func(o *Options) { o.Names = names })
+	m.level = protocol.Level3
+	return s, m, names
+}
+
+// tracking returns a client of RESP 3 that has turned tracking on.
+func tracking(t *testing.T, s *Server, options ...string) *rawClient {
+	c := dial(t, s.Addr().String())
+	c.do("hello", "3")
+	c.expect("+OK\r\n", append([]string{"client", "tracking", "on"}, options...)...)
+	return c
+}
+
+const invalidate = ">2\r\n$10\r\ninvalidate\r\n"
+
+// wasTold checks that a client was told of these keys, and of no others.
+func (c *rawClient) wasTold(keys ...string) {
+	c.t.Helper()
+	want, got := "", ""
+	for _, key := range keys {
+		want += invalidate + array(key)
+	}
+	for r := c.do("ping"); r != "+PONG\r\n"; r = c.reply() {
+		got += r
+	}
+	if got != want {
+		c.t.Errorf("the client was told %q, want %q", got, want)
+	}
+}
+
+func TestTrackingCommandsAsRedis(t *testing.T) {
+	s, _, _ := startNames(t)
+	redis, ours := dial(t, startRedis(t)), dial(t, s.Addr().String())
+	for line := range strings.SplitSeq(`caching yes, tracking maybe, tracking on junk, tracking on prefix, tracking on prefix a, tracking on redirect x,
+		tracking on redirect 99999, tracking on bcast optin, tracking on optin optout, tracking on bcast prefix ab prefix a, tracking on noloop, caching yes,
+		caching no, caching maybe, tracking on bcast, tracking on optin, caching yes, caching no, tracking on optout, tracking off, tracking on optout,
+		caching no, tracking off, tracking on bcast prefix b prefix a, tracking on bcast prefix bc, tracking on bcast prefix c, tracking on, tracking off,
+		tracking on bcast, tracking off`, ",") {
+		for _, args := range [][]string{strings.Fields("client " + line), {"client", "trackinginfo"}, {"client", "getredir"}} {
+			if want, got := redis.do(args...), ours.do(args...); got != want {
+				t.Errorf("%s after %q:\n ours: %q\nRedis: %q", args[1], line, got, want)
+			}
+		}
+	}
+}
+
+func TestWhichKeysAreTracked(t *testing.T) {
+	s, _, names := startNames(t)
+	all, optIn, optOut, prefix := tracking(t, s), tracking(t, s, "optin"), tracking(t, s, "optout"), tracking(t, s, "bcast", "prefix", "b", "prefix", "z")
+	for c, word := range map[*rawClient]string{all: "", optIn: "yes", optOut: "no"} {
+		c.do("get", "a")
+		c.do("client", "caching", word)
+		c.do("mget", "b", "c")
+		c.do("hget", "d", "field")
+		c.do("client", "caching", word)
+		for _, command := range []string{"multi", "get e", "get f", "exec", "set g 1"} {
+			c.do(strings.Fields(command)...)
+		}
+		c.do("eval", "return redis.call('get', KEYS[1])", "1", "h")
+	}
+	names.tell(KeyWritten, strings.Fields("a a b b c d e f g h z")...)
+	all.wasTold(strings.Fields("a b c d e f h")...)
+	optIn.wasTold("b", "c", "e", "f")
+	optOut.wasTold("a", "d", "h")
+	prefix.wasTold("b", "b", "z")
+
+	all.do("get", "a")
+	all.expect("+OK\r\n", "set", "a", "its own")
+	all.wasTold("a")
+	all.do("get", "a")
+	all.do("reset")
+	names.tell(KeyExpired, "a")
+	all.wasTold()
+	if info := all.do("info", "clients"); !strings.Contains(info, "tracking_clients:3\r\n") {
+		t.Errorf("INFO says %q", info)
+	}
+}
+
+// TestNoInvalidationOvertakesAValue: the client would keep the value for ever.
+func TestNoInvalidationOvertakesAValue(t *testing.T) {
+	for _, options := range [][]string{nil, {"bcast"}} {
+		s, m, names := startNames(t)
+		c, hold := tracking(t, s, options...), make(chan struct{})
+		release := sync.OnceFunc(func() { close(hold) })
+		t.Cleanup(release)
+		m.mu.Lock()
+		m.hold = hold
+		m.mu.Unlock()
+		c.send(array("get", "k"))
+		eventually(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
+		names.tell(KeyWritten, "k")
+		release()
+		if got := c.reply(); got != "_\r\n" {
+			t.Fatalf("%v: first %q, want the value", options, got)
+		}
+		c.wasTold("k")
+	}
+}
+
+// TestATransactionIsTrackedWhenItRuns: a change before EXEC must not use up the invalidation.
+func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
+	s, _, names := startNames(t)
+	c := tracking(t, s)
+	c.do("multi")
+	c.do("get", "k")
+	names.tell(KeyWritten, "k")
+	c.expect("*1\r\n_\r\n", "exec")
+	names.tell(KeyWritten, "k")
+	c.wasTold("k")
+}
+
+func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
+	s, _, names := startNames(t)
+	c := tracking(t, s)
+	for _, kind := range []ChangeKind{KeysCleared, NamesInterrupted, NamesResumed} {
+		names.tell(kind, "")
+		if got := c.reply(); got != invalidate+"_\r\n" {
+			t.Errorf("after change %d: %q", kind, got)
+		}
+	}
+}
+
+func TestRedirectedInvalidations(t *testing.T) {
+	s, _, names := startNames(t)
+	listener := dial(t, s.Addr().String())
+	id := strings.Trim(listener.do("client", "id"), ":\r\n")
+	listener.do("subscribe", "__redis__:invalidate")
+	c := tracking(t, s, "redirect", id)
+	c.do("mget", "a", "b")
+	names.tell(KeyDeleted, "a")
+	if got, want := listener.reply(), "*3\r\n"+bulkOf("message")+bulkOf("__redis__:invalidate")+array("a"); got != want {
+		t.Errorf("the listener got %q, want %q", got, want)
+	}
+	c.wasTold()
+	listener.nc.Close()
+	eventually(t, "the server notices", func() bool { return strings.Contains(c.do("client", "trackinginfo"), "broken_redirect") })
+	names.tell(KeyDeleted, "b")
+	if got := c.reply(); !strings.Contains(got, "tracking-redir-broken") {
+		t.Errorf("the client got %q", got)
+	}
+}
+
+func TestTrackedKeysHaveALimit(t *testing.T) {
+	const limit = 10
+	s, _, _ := startNames(t)
+	s.trackers.bytesMax = limit * (trackedKeyBytes + len("k00") + readerBytes)
+	c, cached := tracking(t, s), make(map[string]bool)
+	for i := range 100 {
+		key := fmt.Sprintf("k%02d", i)
+		c.do("get", key)
+		cached[array(key)] = true
+		for r := c.do("ping"); r != "+PONG\r\n"; r = c.reply() {
+			delete(cached, strings.TrimPrefix(r, invalidate))
+		}
+	}
+	if len(cached) != limit {
+		t.Errorf("the client has %d keys, want %d", len(cached), limit)
+	}
+}
+
+func TestNotifications(t *testing.T) {
+	s, _, names := startNames(t)
+	c, everything, other := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
+	everything.do("psubscribe", "*")
+	if names.running.Load() != 0 {
+		t.Error("changes are followed although nobody wants them")
+	}
+	c.do("psubscribe", "__key*__:*")
+	gets := func(want string) {
+		t.Helper()
+		names.tell(KeyWritten, "a")
+		names.tell(KeyDeleted, "b")
+		names.tell(KeyExpired, "c")
+		got := ""
+		for r := c.do("ping"); r != array("pong", ""); r = c.reply() {
+			words := strings.Fields(r)
+			got += words[6] + " " + words[8] + ","
+		}
+		if got != want {
+			t.Errorf("the subscriber got %q, want %q", got, want)
+		}
+	}
+	other.expect(array("notify-keyspace-events", "gxKE"), "config", "get", "notify-keyspace-events")
+	gets("__keyspace@3__:b del,__keyevent@3__:del b,__keyspace@3__:c expired,__keyevent@3__:expired c,")
+	other.expect("+OK\r\n", "config", "set", "notify-keyspace-events", "Ex")
+	if got := other.do("config", "set", "notify-keyspace-events", "KEA"); !strings.Contains(got, "the only events are") {
+		t.Errorf("all classes: %q", got)
+	}
+	gets("__keyevent@3__:expired c,")
+	everything.expect(array("pong", ""), "ping")
+
+	c.do("punsubscribe")
+	s.feed.stopIfIdle()
+	eventually(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
+}
+
+func TestWhatNeedsTheUpgrade(t *testing.T) {
+	s, _ := startModel(t, 16, func(o *Options) { o.Names = new(toldNames) })
+	c := dial(t, s.Addr().String())
+	for _, command := range []string{"client tracking on", "once id 60 incr n"} {
+		if got := c.do(strings.Fields(command)...); !strings.Contains(got, "run flotilla upgrade finish") {
+			t.Errorf("%s: %q", command, got)
+		}
+	}
+	c.expect(array("notify-keyspace-events", ""), "config", "get", "notify-keyspace-events")
+}

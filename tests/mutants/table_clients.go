@@ -1,0 +1,62 @@
+package main
+
+// clientMutants returns bugs in what lets Redis clients find nodes, repeat commands and cache values.
+func clientMutants() []*mutant {
+	const resp, node = "./resp", "./node"
+	return []*mutant{
+		{
+			name:    "moved-in-a-circle",
+			breaks:  "no command is redirected twice, whatever the nodes believe",
+			changes: in("resp/roster.go", "gaveAway := home == r.self && keptFor != home", "gaveAway := home == r.self"),
+			killers: by(resp, "TestNoCommandGoesInACircle"),
+		},
+		{
+			name:    "old-maps-stay",
+			breaks:  "a cluster client learns that a node has come back",
+			changes: in("resp/roster.go", "(gaveAway || returned)", "(gaveAway || returned && false)"),
+			killers: by(resp, "TestOldMapsGetMoved"),
+		},
+		{
+			name:    "cut-off-node-keeps-clients",
+			breaks:  "a node that is cut off sends its clients to the others",
+			changes: in("resp/finder.go", "cutOff := len(all) > 2 && f.peers.Alone()", "cutOff := false"),
+			killers: by(resp, "TestWhoTakesClients"),
+		},
+		{
+			name:    "invalidation-overtakes-value",
+			breaks:  "an invalidation follows the value that it is for",
+			changes: in("resp/tracking.go", "if notes || writes || reads && t.bcast {", "if writes {"),
+			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
+		},
+		{
+			name:    "interrupted-watch-keeps-caches",
+			breaks:  "caches hear of it if changes may be late",
+			changes: in("client/watchstream.go", "if s.watcher.about.names && !stopped {", "if false {"),
+			killers: by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"),
+		},
+		{
+			name:    "hidden-names-are-told",
+			breaks:  "no client hears of pages and receipts",
+			changes: in("shardkv/internal/machine/selection.go", "return !keyname.Hidden(e.Key), nil", "return true, nil"),
+			killers: by(node, "TestNotificationsAtAnyNode"),
+		},
+		{
+			name:    "failed-script-runs-again",
+			breaks:  "a script that has failed after a change has a receipt",
+			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.isScript() ||", "r.IsError() ||"),
+			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "timeout-has-no-receipt",
+			breaks:  "a command that has waited in vain gets the same reply again",
+			changes: in("resp/blocking.go", "if j.once != nil && r.IsNull()", "if false && r.IsNull()"),
+			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "receipts-outlive-flushdb",
+			breaks:  "clearing a database clears its receipts",
+			changes: in("shardkv/internal/machine/effects.go", " || r.Type == typeReceipt", ""),
+			killers: by(node, "TestOnce"),
+		},
+	}
+}

@@ -1,0 +1,124 @@
+//go:build process
+
+package process
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// TestOnceThroughEverything: callers increment counters with ONCE, a million times with make load. They drop one reply in ten, and send
+// the command again to any node. Meanwhile nodes are killed and shards move. Each increment counts once, and has a reply of its own.
+func TestOnceThroughEverything(t *testing.T) {
+	const shards, callers, counters, pipelined = 16, 16, 16, 32
+	total := sized[int64](1_000_000, 30_000)
+	c := startCluster(t, 3, "--shards", strconv.Itoa(shards))
+	nodes := []*redis.Client{c.redis(0), c.redis(1), c.redis(2)}
+	name := func(i int) string { return fmt.Sprint("counter-", i%counters) }
+	ctx, stop := context.WithCancel(t.Context())
+	var disturbing, counting sync.WaitGroup
+	defer disturbing.Wait()
+	defer stop()
+	var kills, last, repeated atomic.Int64
+	disturbing.Go(func() { moveAbout(ctx, t, c, 200*time.Millisecond, shards, name) })
+	disturbing.Go(func() {
+		defer kills.Add(1) // so that the callers end if the test has failed here
+		for wait(ctx, 2*time.Second) {
+			killAndRestart(ctx, t, c)
+			kills.Add(1)
+		}
+	})
+	var replies sync.Map // of counter and value: the ID
+	began := time.Now()
+	for range callers {
+		counting.Go(func() {
+			open, answered := make(map[int64]int64), time.Now() // by ID: a reply that was dropped, or 0
+			for {
+				for len(open) < pipelined && (last.Load() < total || kills.Load() == 0) {
+					open[last.Add(1)] = 0
+				}
+				if len(open) == 0 || t.Failed() {
+					return
+				}
+				pipe, sent := nodes[rand.IntN(3)].Pipeline(), make(map[int64]*redis.Cmd)
+				for id := range open {
+					sent[id] = pipe.Do(t.Context(), "ONCE", id, 3600, "INCR", name(int(id)))
+				}
+				_, failure := pipe.Exec(t.Context())
+				for id, cmd := range sent {
+					n, err := cmd.Int64()
+					if err == nil && open[id] != 0 && open[id] != n {
+						t.Errorf("increment %d got %d and then %d", id, open[id], n)
+					}
+					if err != nil || rand.IntN(10) == 0 {
+						open[id] = max(open[id], n)
+						repeated.Add(1)
+						continue
+					}
+					if other, twice := replies.LoadOrStore([2]int64{id % counters, n}, id); twice {
+						t.Errorf("increments %d and %d both got %d", id, other, n)
+					}
+					delete(open, id)
+					answered = time.Now()
+				}
+				if time.Since(answered) > time.Minute {
+					t.Errorf("no reply for a minute: %v", failure)
+				}
+			}
+		})
+	}
+	counting.Wait()
+	took := time.Since(began)
+	stop()
+	disturbing.Wait()
+	_, moves := listMoves(t, c)
+	sum, from := int64(0), c.redis(0)
+	for i := range counters {
+		n, err := from.Get(t.Context(), name(i)).Int64()
+		if err != nil {
+			t.Fatal(err)
+		}
+		sum += n
+	}
+	if sum != last.Load() {
+		t.Errorf("%d increments were made, the counters hold %d", last.Load(), sum)
+	}
+	t.Logf("%d increments in %v, %d sent again: %d kills, %d moves", sum, took.Round(time.Second), repeated.Load(), kills.Load()-1, moves)
+}
+
+// TestReceiptsAreInBackups, whatever shards the restored cluster has.
+func TestReceiptsAreInBackups(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, "--shards=4", "--replicas=1")
+	dir := filepath.Join(t.TempDir(), "backups")
+	send := func(to *redis.Client) {
+		t.Helper()
+		for i := range 50 {
+			key := fmt.Sprint("queue", i)
+			pushed, popped := to.Do(t.Context(), "ONCE", "push", 3600, "RPUSH", key, i), to.Do(t.Context(), "ONCE", "pop", 3600, "LPOP", key)
+			if pushed.Val() != int64(1) || popped.Val() != fmt.Sprint(i) {
+				t.Fatalf("%v, %v", pushed, popped)
+			}
+			if got := to.Do(t.Context(), "ONCE", "count", 3600, "INCR", fmt.Sprint("n", i)); got.Val() != int64(1) {
+				t.Fatal(got)
+			}
+		}
+		if n := to.DBSize(t.Context()); n.Val() != 50 {
+			t.Error(n)
+		}
+	}
+	send(c.redis(0))
+	flotillaBackup(t, "create", dir, "--server", c.servers())
+	to := startDev(t, t.TempDir(), "--nodes=1", "--shards=16")
+	flotillaBackup(t, "restore", dir, "--temp", t.TempDir(), "--server", to.grpc(0))
+	send(redisAt(t, to.resp(0)))
+}
