@@ -58,8 +58,9 @@ func newDevCommand() *cobra.Command {
 		Long: `Run a whole cluster in one process, for development and tests. The nodes use
 real gRPC, gossip and disks, and listen on loopback only.
 
-The first node uses --base-port for gRPC and the next three ports for gossip,
-the Redis protocol and HTTP. The ports of each further node are 10 higher.
+The first node uses --base-port for gRPC and the next four ports for gossip,
+the Redis protocol, HTTP, and clients of Redis Sentinel and Redis Cluster. The
+ports of each further node are 10 higher.
 
 The command prints "flotilla: ready" when all nodes serve. Stop it with Ctrl-C.
 Without --data-dir the data is then deleted. With --data-dir it is kept, and

@@ -44,7 +44,8 @@ Configuration file: --config names a file that sets flags, one in a line, as in
 file wins over the environment. Lines that begin with # are comments.
 
 Ports: gossip, the Redis protocol and HTTP use the three ports after that of
---listen, unless their flags say otherwise.
+--listen, unless their flags say otherwise. The finder port, for clients of
+Redis Sentinel and Redis Cluster, is 2 above the Redis port.
 
 Addresses: other nodes and clients connect to the host in --listen. If that is
 0.0.0.0 or empty, they get the address from which this machine reaches the

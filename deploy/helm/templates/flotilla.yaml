@@ -16,6 +16,7 @@ spec:
     - {name: redis, port: 6379, targetPort: redis}
     - {name: grpc, port: 7000, targetPort: grpc}
     - {name: http, port: 7003, targetPort: http}
+    - {name: finder, port: 7004, targetPort: finder}
 ---
 apiVersion: v1
 kind: Service
@@ -100,6 +101,7 @@ spec:
             - {name: gossip, containerPort: 7001}
             - {name: redis, containerPort: 7002}
             - {name: http, containerPort: 7003}
+            - {name: finder, containerPort: 7004}
           startupProbe: # reading a large log takes a while
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
