@@ -59,7 +59,7 @@
 //
 // A [Watcher] delivers each change of a key or prefix once. It continues when nodes fail or shards
 // move, and a later watch can resume from its token. If the cluster no longer has all changes, the
-// watcher says so and sends the current keys.
+// watcher says so and sends the current keys. [Client.WatchNames] only tells which keys change.
 //
 // # How it works
 //

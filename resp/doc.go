@@ -66,6 +66,11 @@
 // replies. They may overtake replies that are not complete, but not the confirmation of a subscription.
 // PUBLISH waits until earlier commands on keys are answered.
 //
+// Invalidations for client-side caching and keyspace notifications take the same way. They come from one watch of all keys, which
+// runs only while a client wants them.
+//
+// At the finder port the same server also answers CLUSTER and SENTINEL (docs/decisions/0023).
+//
 // SCAN, KEYS, DBSIZE, FLUSHALL and WATCH need several steps. They run in the reader after all
 // earlier commands are answered.
 //
