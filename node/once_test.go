@@ -70,6 +70,7 @@ func TestOnce(t *testing.T) {
 		{"once l 60 rpush q x y; once m 60 blpop none q 0", "[q x]"},
 		{"once n 60 blpop late 0.05", "redis: nil"},
 		{"once o 60 rpush late x; once n 60 blpop late 0.05", "redis: nil"},
+		{"multi; once t 60 rename src n; once u 60 set src v; exec; getdel src; get n", "6"},
 		{"once p 60 rpush large " + strings.Repeat("x", 65<<10) + "; once q 60 lpop large", "UNSUPPORTED invalid request: ONCE keeps replies of up to 64 KiB"},
 		{"llen large", "1"},
 		{"once r 60 set " + strings.Repeat("k", 32_000) + " v", "UNSUPPORTED invalid request: the name of the first key is too long"},
@@ -88,6 +89,8 @@ func TestOnce(t *testing.T) {
 		{"select 5; keys *", "[n]"},
 		{"flushdb; once a 60 incr n; exists n", "1"},
 		{"select 0; once a 60 incr n; get n", "6"},
+		{"select 7; once a 60 incr alone; del alone; select 0; flushdb; select 7; once a 60 incr alone; exists alone", "0"},
+		{"select 0", "OK"},
 	} {
 		everywhere(test[0], test[1])
 	}
@@ -95,17 +98,29 @@ func TestOnce(t *testing.T) {
 	everywhere("once short 1 incr fresh; del fresh; exists fresh", "0")
 	eventually(t, "the receipt expires", func() bool { return said(t, conns[0], "once short 1 decr fresh") == "-1" })
 
-	// The same command waits at two nodes, and both get the one element that it takes.
-	replies := make(chan string)
-	for _, c := range conns[:2] {
-		go func() { replies <- said(t, c, "once w 60 blpop first jobs 0") }()
+	// wait sends a command that waits to some nodes, and returns their replies.
+	wait := func(command string, at ...int) chan string {
+		replies := make(chan string, len(at))
+		for _, i := range at {
+			go func() { replies <- said(t, conns[i], command) }()
+			c := redisClient(t, nodes[i])
+			eventually(t, "the client waits", func() bool { return strings.Contains(c.Info(t.Context(), "clients").Val(), "blocked_clients:1") })
+		}
+		return replies
 	}
-	for _, n := range nodes[:2] {
-		c := redisClient(t, n)
-		eventually(t, "the client waits", func() bool { return strings.Contains(c.Info(t.Context(), "clients").Val(), "blocked_clients:1") })
+	for i, jobs := range []string{"1", "1 2 3"} {
+		replies := wait(fmt.Sprintf("once w%d 60 blpop first jobs 0", i), 0, 1)
+		said(t, conns[2], "rpush jobs "+jobs)
+		if a, b, left := <-replies, <-replies, said(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || left != fmt.Sprint(2*i) {
+			t.Errorf("the same command at two nodes got %s and %s, and %s of the jobs %s are left", a, b, left, jobs)
+		}
 	}
-	said(t, conns[2], "rpush jobs 1 2 3")
-	if a, b, left := <-replies, <-replies, said(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || left != "2" {
-		t.Errorf("the clients got %s and %s, and %s jobs are left", a, b, left)
+	id := said(t, conns[0], "client id")
+	replies := wait("once x 60 blpop empty 0", 0)
+	other := redisClient(t, nodes[0])
+	eventually(t, "the wait ends", func() bool { return other.Do(t.Context(), "client", "unblock", id).Val() == int64(1) })
+	if got := <-replies; got != "redis: nil" {
+		t.Errorf("after CLIENT UNBLOCK: %s", got)
 	}
+	everywhere("rpush empty x; once x 60 blpop empty 0", "redis: nil")
 }

@@ -32,16 +32,21 @@ func runBlocking(j *job) {
 		return
 	}
 	w := newWaiter(j.c, j.cmd.Command, args, keys, names)
-	if w.call.receipt = j.receipt(); w.call.receipt != nil {
-		w.call.receipt.Waits = true
+	if j.once != nil {
+		j.replyOrDisconnect(j.blockOnce(w, timeout))
+	} else {
+		j.replyOrDisconnect(j.block(w, timeout))
 	}
+}
+
+// block returns the reply to a command that waits for up to timeout, 0 for ever.
+func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	if j.c.server.blocked.enter(w) {
-		r, ok := j.runAndWait(args, w.call.receipt)
+		r, ok := j.runAndWait(w.call.args, w.call.receipt)
 		w.newcomer = !ok && strings.HasPrefix(r.Text, notApplied)
 		w.failed = w.newcomer
 		if !w.newcomer && (!ok || !r.IsNull()) {
-			j.replyOrDisconnect(r)
-			return
+			return r
 		}
 	}
 	var stop func()
@@ -49,12 +54,37 @@ func runBlocking(j *job) {
 	j.c.server.blocked.join(w)
 	r := j.wait(w, timeout)
 	stop()
-	if j.once != nil && r.IsNull() && !isClosed(j.c.gone) {
-		// The same command may wait at another node. It may have got something, and must get nothing after this reply.
-		r, _ = j.runAndWait(args, j.receipt())
-	}
 	j.c.pipe.arrival.received = time.Now() // the client wanted to wait, so this is no latency
-	j.replyOrDisconnect(r)
+	return r
+}
+
+// receiptPause is the longest time for which a client waits without looking for its receipt.
+const receiptPause = time.Second
+
+// blockOnce is block for a command with ONCE. The same command may also wait on a connection that the client has given up, and get
+// an element there. Wait queues do not notice that, so the command runs again from time to time. At the end it runs once more, which keeps
+// the null, so that the other one gets nothing after this reply.
+func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
+	call, began := w.call, time.Now()
+	call.receipt = j.receipt()
+	call.receipt.Waits = true
+	for over := false; !over; {
+		pause := min(receiptPause, time.Duration(j.once.keepMs)*time.Millisecond/4)
+		if left := timeout - time.Since(began); timeout > 0 && left <= pause {
+			pause, over = max(left, 1), true
+		}
+		w = w.again(call)
+		r = j.block(w, pause)
+		over = over || !r.IsNull() || w.unblocked || isClosed(j.c.gone) || isClosed(j.c.server.closed)
+	}
+	if keptNull := r.Kind == reply.KindStatus; !keptNull && !r.IsNull() || isClosed(j.c.gone) {
+		return r
+	}
+	r, ok := j.runAndWait(call.args, j.receipt())
+	if !ok {
+		return reply.Error(errUnknownOutcome)
+	}
+	return r
 }
 
 // replyOrDisconnect replies to a blocking command. If the outcome is unknown, it closes the connection: programs with
@@ -79,6 +109,7 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 	case r := <-w.answer:
 		return r
 	case fault = <-w.unblock:
+		w.unblocked = true
 	case <-w.lost:
 		j.c.giveUp()
 	case <-over:

@@ -254,7 +254,7 @@ func (j *job) receipt() *flotillav1.Once {
 	}
 	at, _ := j.cmd.KeysOf(j.args)
 	key := slices.Clone(j.key(at[0]))
-	return &flotillav1.Once{Key: key, Id: j.once.id, Digest: j.once.digest, KeepMs: j.once.keepMs}
+	return &flotillav1.Once{Key: key, Id: j.once.id, Digest: j.once.digest, KeepMs: j.once.keepMs, KeepsErrors: j.exec != nil || j.cmd.Group == "scripting"}
 }
 
 // add adds a part. Inside EXEC it goes into the transaction's request.

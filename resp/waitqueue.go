@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -82,6 +83,8 @@ type waiter struct {
 	lost     <-chan struct{}  // closed if the client has disconnected
 	answer   chan reply.Reply // has room for the only one
 	unblock  chan string      // CLIENT UNBLOCK: the error, or "" for the reply after a timeout
+
+	unblocked bool // the client's reader has taken something from unblock
 }
 
 // place is the place of a waiter in a queue.
@@ -118,6 +121,11 @@ func newWaiter(c *conn, cmd *commands.Command, args [][]byte, keys []int, names 
 	return &waiter{conn: c, call: call, answer: make(chan reply.Reply, 1), unblock: make(chan string, 1)}
 }
 
+// again returns a waiter for the same client, which keeps its turn.
+func (w *waiter) again(call waitingCall) *waiter {
+	return &waiter{conn: w.conn, call: call, turn: w.turn, answer: make(chan reply.Reply, 1), unblock: w.unblock}
+}
+
 // update changes queues, and then submits the requests that have become due.
 func (all *waitQueues) update(change func()) {
 	all.mu.Lock()
@@ -136,7 +144,7 @@ func (all *waitQueues) enter(w *waiter) (first bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.turns++
-	w.turn = all.turns
+	w.turn = cmp.Or(w.turn, all.turns)
 	for i, key := range w.call.names {
 		p := &place{waiter: w, queue: all.byKey[string(key)], at: w.call.keys[i]}
 		w.places = append(w.places, p)

@@ -137,6 +137,11 @@ func PagesBetween(from, to []byte) (lo, hi []byte) {
 	return appendOwner(head(page, len(from)+len(end)), from), appendOwner(head(page, len(to)+len(end)), to)
 }
 
+// PagesWithPrefix is how the names of the pages of all owners with a prefix begin.
+func PagesWithPrefix(prefix []byte) []byte {
+	return bytes.TrimSuffix(appendOwner(head(page, len(prefix)+len(end)), prefix), []byte(end))
+}
+
 // appendOwner appends an owner so that the order stays the same, whatever follows.
 func appendOwner(to, owner []byte) []byte {
 	for {

@@ -43,13 +43,19 @@ func clientMutants() []*mutant {
 		{
 			name:    "failed-script-runs-again",
 			breaks:  "a script that has failed after a change has a receipt",
-			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.isScript() ||", "r.IsError() ||"),
+			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.Once.KeepsErrors ||", "r.IsError() ||"),
 			killers: by(node, "TestOnce"),
 		},
 		{
 			name:    "timeout-has-no-receipt",
 			breaks:  "a command that has waited in vain gets the same reply again",
-			changes: in("resp/blocking.go", "if j.once != nil && r.IsNull()", "if false && r.IsNull()"),
+			changes: in("resp/blocking.go", "!keptNull && !r.IsNull() ||", "!keptNull ||"),
+			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "flushdb-clears-other-receipts",
+			breaks:  "clearing a database leaves the receipts of others",
+			changes: in("shardkv/internal/machine/effects.go", "if x.third { // receipts", "if false { // receipts"),
 			killers: by(node, "TestOnce"),
 		},
 		{

@@ -1809,12 +1809,15 @@ func (x *Run) GetOnce() *Once {
 // Once makes a command take effect at most once, whoever sends it. A receipt keeps its reply. While
 // that exists, the command does not run again, and gets the same reply.
 type Once struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`       // to which the receipt belongs, as it is stored; one of the command's keys or others
-	Id            []byte                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`         // names the receipt among those of the key
-	Digest        []byte                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"` // of the command; one with another digest gets an error
-	KeepMs        int64                  `protobuf:"varint,4,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
-	Waits         bool                   `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"` // a null reply is not kept, because the client goes on waiting
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Key    []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`       // to which the receipt belongs, as it is stored; one of the command's keys or others
+	Id     []byte                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`         // names the receipt among those of the key
+	Digest []byte                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"` // of the command; one with another digest gets an error
+	KeepMs int64                  `protobuf:"varint,4,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	// waits: the client goes on waiting after a null reply. So that is not kept, and one that was kept comes as the status OK.
+	Waits bool `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
+	// keeps_errors: an error is kept too, because something takes effect with it: a part of a script, or the rest of a transaction.
+	KeepsErrors   bool `protobuf:"varint,6,opt,name=keeps_errors,json=keepsErrors,proto3" json:"keeps_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1880,6 +1883,13 @@ func (x *Once) GetKeepMs() int64 {
 func (x *Once) GetWaits() bool {
 	if x != nil {
 		return x.Waits
+	}
+	return false
+}
+
+func (x *Once) GetKeepsErrors() bool {
+	if x != nil {
+		return x.KeepsErrors
 	}
 	return false
 }
@@ -3548,13 +3558,14 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\x05reads\x18\x03 \x01(\bR\x05reads\x12\x1a\n" +
 	"\bdatabase\x18\x04 \x01(\rR\bdatabase\x12\x16\n" +
 	"\x06others\x18\x05 \x03(\fR\x06others\x12%\n" +
-	"\x04once\x18\x06 \x01(\v2\x11.flotilla.v1.OnceR\x04once\"o\n" +
+	"\x04once\x18\x06 \x01(\v2\x11.flotilla.v1.OnceR\x04once\"\x92\x01\n" +
 	"\x04Once\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\fR\x06digest\x12\x17\n" +
 	"\akeep_ms\x18\x04 \x01(\x03R\x06keepMs\x12\x14\n" +
-	"\x05waits\x18\x05 \x01(\bR\x05waits\"M\n" +
+	"\x05waits\x18\x05 \x01(\bR\x05waits\x12!\n" +
+	"\fkeeps_errors\x18\x06 \x01(\bR\vkeepsErrors\"M\n" +
 	"\x03Get\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x19\n" +
 	"\bno_value\x18\x02 \x01(\bR\anoValue\x12\x19\n" +

@@ -17,6 +17,7 @@ type Once struct {
 	Key, ID, Digest []byte
 	KeepMs          int64
 	Waits           bool
+	KeepsErrors     bool
 }
 
 const (
@@ -36,11 +37,13 @@ func (x *Interpreter) commandOnce(env *commands.Env, c *Command) (r reply.Reply,
 		if !same || err != nil {
 			return reply.Error(errOnceOther), false
 		}
+		if c.Once.Waits && kept.IsNull() {
+			return reply.OK(), false
+		}
 		return kept, false
 	}
 	r, undo = x.Command(env, c)
-	// Only a script can fail and still have changed something.
-	if undo || r.IsError() && !c.isScript() || c.Once.Waits && r.IsNull() {
+	if undo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {
 		return r, undo
 	}
 	body := r.Append(slices.Clone(c.Once.Digest))

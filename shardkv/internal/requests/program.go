@@ -129,7 +129,7 @@ func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
 		return nil, errors.New("the name of the first key is too long for ONCE")
 	}
 	own, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1)
-	return &batches.Once{Key: own[0], ID: own[1], Digest: own[2], KeepMs: o.KeepMs, Waits: o.Waits}, nil
+	return &batches.Once{Key: own[0], ID: own[1], Digest: own[2], KeepMs: o.KeepMs, Waits: o.Waits, KeepsErrors: o.KeepsErrors}, nil
 }
 
 // cloneArgs copies the arguments of a command, except for one if that is not -1.
