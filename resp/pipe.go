@@ -391,6 +391,13 @@ func (p *pipe) announce(s *slot) {
 	}
 }
 
+// announces reports whether a reply was announced that the writer has not taken yet.
+func (p *pipe) announces() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.replies.inbox != nil && p.replies.inbox.announced > p.replies.inbox.confirmed
+}
+
 // deliver puts a message into the inbox. It returns false once if the client has to be disconnected, because
 // it reads too slowly.
 func (p *pipe) deliver(f *frame) bool {

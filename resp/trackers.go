@@ -105,11 +105,14 @@ func (all *trackers) read(t *tracker, key []byte) {
 		ids = slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return all.byID[id] == nil })
 	}
 	all.setReaders(string(key), append(ids, t.id))
-	for other := range all.readers {
-		if all.bytes <= all.bytesMax {
-			break
+	if all.bytes <= all.bytesMax {
+		return
+	}
+	for other, ids := range all.readers {
+		all.setReaders(other, nil)
+		if all.tell(ids, other); all.bytes <= all.bytesMax {
+			return
 		}
-		all.invalidate(other)
 	}
 }
 
@@ -136,7 +139,10 @@ func (all *trackers) setReaders(key string, ids []uint64) {
 func (all *trackers) changed(key string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.invalidate(key)
+	if ids := all.readers[key]; ids != nil {
+		all.tell(ids, key)
+		all.setReaders(key, slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return !all.byID[id].mayBeOvertaken() }))
+	}
 	for prefix, trackers := range all.byPrefix {
 		if strings.HasPrefix(key, prefix) {
 			for _, t := range trackers {
@@ -146,13 +152,11 @@ func (all *trackers) changed(key string) {
 	}
 }
 
-// invalidate tells the clients that have read a key, and forgets them.
-func (all *trackers) invalidate(key string) {
-	ids := all.readers[key]
-	if ids == nil {
-		return
-	}
-	all.setReaders(key, nil)
+// mayBeOvertaken reports whether an invalidation on another connection may arrive before a value. Then the client stays noted, because the
+// change may be older than the value. t may be nil.
+func (t *tracker) mayBeOvertaken() bool { return t != nil && t.to != t.own && t.own.pipe.announces() }
+
+func (all *trackers) tell(ids []uint64, key string) {
 	for _, id := range ids {
 		if t := all.byID[id]; t != nil {
 			t.tell([]byte(key))

@@ -187,6 +187,26 @@ func TestRedirectedInvalidations(t *testing.T) {
 	}
 }
 
+// TestAnEarlyInvalidationIsNotTheLast: on another connection it may come before the value, and be for an earlier write.
+func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
+	s, m, names := startNames(t)
+	listener, hold := dial(t, s.Addr().String()), make(chan struct{})
+	listener.do("hello", "3")
+	c := tracking(t, s, "redirect", strings.Trim(listener.do("client", "id"), ":\r\n"))
+	m.mu.Lock()
+	m.hold = hold
+	m.mu.Unlock()
+	release := sync.OnceFunc(func() { close(hold) })
+	t.Cleanup(release)
+	c.send(array("get", "k"))
+	eventually(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
+	names.tell(KeyWritten, "k")
+	release()
+	c.reply()
+	names.tell(KeyWritten, "k", "k")
+	listener.wasTold("k", "k")
+}
+
 func TestTrackedKeysHaveALimit(t *testing.T) {
 	const limit = 10
 	s, _, _ := startNames(t)

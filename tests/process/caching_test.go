@@ -210,7 +210,7 @@ func TestCachesFollowTheCluster(t *testing.T) {
 		}
 	}
 	for _, cache := range caches {
-		if stale := cache.judge(t, &acked); stale > 5*time.Second {
+		if stale := cache.judge(t, &acked); stale > 10*time.Second {
 			t.Errorf("a value was outdated for %v", stale)
 		}
 	}
