@@ -41,12 +41,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 		changes = append(changes, [2]time.Time{from, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		wait(ctx, 2*time.Second)
 	}
-	processes.Eventually(t, time.Minute, func() error {
-		if spans := backup.Spans(backupRecords(t, dir)); spans[len(spans)-1].To < changes[1][1].UnixMilli() {
-			return fmt.Errorf("one can go back to %v, want %d too", spans, changes[1][1].UnixMilli())
-		}
-		return nil
-	})
+	waitArchived(t, dir, changes[1][1])
 	archive.Terminate(time.Minute)
 	stop()
 	running.Wait()

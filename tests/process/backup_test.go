@@ -99,7 +99,7 @@ func backUpUnderLoad(t *testing.T, c *cluster, dir string, all []*series) (names
 		t.Log(report)
 		names = append(names, strings.TrimSuffix(strings.Fields(report)[1], ":"))
 	}
-	wait(ctx, 2*time.Second) // for the archive
+	waitArchived(t, dir, time.Now())
 	archive.Terminate(time.Minute)
 	stop()
 	running.Wait()
@@ -117,6 +117,17 @@ func startArchive(t *testing.T, c *cluster, dir, every string) *processes.Proces
 	archive := launch(t, "archive", "backup", "archive", dir, "--every", every, "--server", c.servers())
 	archive.WaitLine("The archive begins", time.Minute)
 	return archive
+}
+
+// waitArchived waits until an archive has saved a moment.
+func waitArchived(t *testing.T, dir string, moment time.Time) {
+	t.Helper()
+	processes.Eventually(t, time.Minute, func() error {
+		if !slices.ContainsFunc(backupRecords(t, dir), func(r *backup.Record) bool { return r.Archived && r.Cut >= moment.UnixMilli() }) {
+			return fmt.Errorf("the archive does not have %s", backup.TimeText(moment.UnixMilli()))
+		}
+		return nil
+	})
 }
 
 // runAll has all series write until ctx ends.
