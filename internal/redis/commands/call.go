@@ -149,6 +149,7 @@ func (c *Call) typed(i int, kind keyspace.Kind) *keyspace.Key {
 }
 
 // These return the collection that argument i names, an empty one if the key is absent.
+func (c *Call) hash(i int) *keyspace.Hash     { return c.typed(i, keyspace.KindHash).Hash() }
 func (c *Call) set(i int) *keyspace.Set       { return c.typed(i, keyspace.KindSet).Set() }
 func (c *Call) list(i int) *keyspace.List     { return c.typed(i, keyspace.KindList).List() }
 func (c *Call) zset(i int) *keyspace.ZSet     { return c.typed(i, keyspace.KindZSet).ZSet() }

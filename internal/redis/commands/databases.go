@@ -26,8 +26,7 @@ func runMove(c *Call) {
 		return
 	}
 	free := from.Exists() && !to.Exists()
-	if free {
-		from.CopyTo(to)
+	if free && c.copyKey(from, to) {
 		from.Delete()
 	}
 	c.answerBool(free)

@@ -19,7 +19,7 @@ func dumpRows() []*Command {
 func runDump(c *Call) {
 	k := c.key(1)
 	c.answer(reply.Null())
-	if k.Exists() && !(k.Kind() == keyspace.KindHash && k.Hash().OnlyExpired()) {
+	if k.Exists() {
 		c.answer(reply.Bulk(rdb.Encode(valueOf(k))))
 	}
 }
@@ -36,9 +36,11 @@ func valueOf(k *keyspace.Key) rdb.Value {
 	case keyspace.KindSet:
 		k.Set().Each(add)
 	case keyspace.KindHash:
-		h := k.Hash()
+		h, timed := k.Hash(), k.LastFieldExpiry() != 0
 		h.Each(func(name, value []byte) bool {
-			v.Expiries = append(v.Expiries, h.Expires(name))
+			if timed {
+				v.Expiries = append(v.Expiries, h.Expires(name))
+			}
 			return add(name) && add(value)
 		})
 	case keyspace.KindZSet:

@@ -37,7 +37,7 @@ const (
 	fieldDeleted   = 2
 )
 
-// fieldExpiryMax is the latest expiry of a field, as in Valkey's and Redis' payloads of DUMP.
+// fieldExpiryMax is the latest expiry of a field, in the year 10889. Redis restores no payload with a later one.
 const fieldExpiryMax = 1<<48 - 1
 
 // Sweep is the command with which a leader removes expired fields of a hash. Clients do not have it.
@@ -48,18 +48,9 @@ const sweptMax = 256
 
 func sweepRow() *Command {
 	return row("hash", Sweep, 2, "write fast noscript", oneKey, "", "", func(c *Call) {
-		c.hash(1).Sweep(sweptMax)
+		c.key(1).Sweep(sweptMax)
 		c.answer(reply.OK())
 	})
-}
-
-// hash returns the hash that argument i names, an empty one if the key is absent. A hash ends with its last field.
-func (c *Call) hash(i int) *keyspace.Hash {
-	k := c.typed(i, keyspace.KindHash)
-	if k.Hash().OnlyExpired() {
-		k.Delete()
-	}
-	return k.Hash()
 }
 
 // expiringHash is hash(1) for a command that is going to set the expiry of fields to a time, 0 for never.
@@ -77,6 +68,15 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
 	case !k.FieldsMayExpire():
 		c.fail(reply.Unsupported + "the name of the hash is too long for fields that expire")
 	}
+}
+
+// copyKey gives a key the value and expiry of another one. It reports false, and fails the call, if fields would lose their expiry.
+func (c *Call) copyKey(from, to *keyspace.Key) bool {
+	if c.checkFieldExpiry(to, from.LastFieldExpiry()); c.failed() {
+		return false
+	}
+	from.CopyTo(to)
+	return true
 }
 
 // fieldExpiry parses argument i as the expiry of fields. It may be in the past, but is never 0.
@@ -165,6 +165,7 @@ func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name [
 
 func expireFields(t timing) func(*Call) {
 	return func(c *Call) {
+		c.typed(1, keyspace.KindHash) // Redis checks that before the arguments
 		at := c.fieldExpiry(2, t)
 		var nx, xx, gt, lt bool
 		names := c.fieldsAndOptions(3, 1, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
@@ -255,6 +256,7 @@ func (o *expiryOption) parse(c *Call, i int) (n int) {
 }
 
 func runHGetEx(c *Call) {
+	c.typed(1, keyspace.KindHash) // Redis checks that before the arguments
 	expiry := expiryOption{other: "PERSIST"}
 	names := c.fieldsAndOptions(2, 1, errFieldCount, func(i int) int { return expiry.parse(c, i) })
 	h := c.expiringHash(expiry.at)

@@ -62,8 +62,7 @@ func runRename(c *Call) {
 	case nx && to.Exists():
 		c.answerBool(false)
 		return
-	case from != to:
-		from.CopyTo(to)
+	case from != to && c.copyKey(from, to):
 		from.Delete()
 	}
 	c.answer(reply.OK())
@@ -79,11 +78,7 @@ func runCopy(c *Call) {
 		c.fail(errSameObject)
 		return
 	}
-	free := from.Exists() && (replace || !to.Exists())
-	if free {
-		from.CopyTo(to)
-	}
-	c.answerBool(free)
+	c.answerBool(from.Exists() && (replace || !to.Exists()) && c.copyKey(from, to))
 }
 
 func (c *Call) copyOptions() (db int, replace bool) {

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bytes"
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 	"github.com/flotilla-kv/flotilla/internal/redis/reply"
@@ -24,12 +26,15 @@ type local struct {
 	used   []string // keys that the last command has read
 	listed bool     // it has asked for the names of all keys
 
-	shortStrings bool // as below feature level 3
+	shortStrings bool  // as below feature level 3
+	now          int64 // unix ms; 0: the clock
 }
 
 func newLocal() *local {
 	return &local{stored: make(map[string]keyspace.Stored), random: rand.New(rand.NewPCG(1, 2))}
 }
+
+func (l *local) time() int64 { return cmp.Or(l.now, time.Now().UnixMilli()) }
 
 // Load implements keyspace.Source.
 func (l *local) Load(name []byte) (keyspace.Stored, bool, error) {
@@ -37,7 +42,7 @@ func (l *local) Load(name []byte) (keyspace.Stored, bool, error) {
 		l.used = append(l.used, string(name))
 	}
 	s := l.stored[string(name)]
-	if s.Expires != 0 && s.Expires <= time.Now().UnixMilli() {
+	if s.Expires != 0 && s.Expires <= l.time() {
 		s = keyspace.Stored{}
 	}
 	return s, true, nil
@@ -62,17 +67,24 @@ func (l *local) do(args ...string) string {
 		bytes[i] = []byte(a)
 	}
 	l.used, l.listed = nil, false
-	space := keyspace.New(l, time.Now().UnixMilli())
+	space := keyspace.New(l, l.time())
 	space.Select(l.db)
+	env := &Env{Space: space, Random: l.random, Level: protocol.Level2}
 	if !l.shortStrings {
 		space.AllowLargeStrings()
+		env.Level = protocol.Level3
 	}
-	r := Run(&Env{Space: space, Random: l.random}, bytes)
+	r := Run(env, bytes)
 	changes, _ := space.Take()
 	if fault := l.fault(bytes, r, changes); fault != "" {
 		panic(strings.Join(args, " ") + ": " + fault)
 	}
 	l.db = space.Database()
+	l.store(changes)
+	return redistest.Written(r, l.resp3)
+}
+
+func (l *local) store(changes []keyspace.Change) {
 	for _, c := range changes {
 		l.writes++
 		old := l.stored[string(c.Key)]
@@ -86,7 +98,6 @@ func (l *local) do(args ...string) string {
 			l.stored[string(c.Key)] = keyspace.Stored{Version: l.writes, Expires: c.Expires, Kind: c.Kind, Body: c.Body}
 		}
 	}
-	return redistest.Written(r, l.resp3)
 }
 
 // fault says what is wrong with a command that has run, whatever its reply should be.

@@ -21,6 +21,9 @@ func TestRowsLikeRedis(t *testing.T) {
 		if c.Name == "spublish" {
 			continue // here every node has all channels, so the channel is not a key
 		}
+		if c.Since > "7.0.9" {
+			continue // CI has Redis 7.0; see TestHashExpiryAsRecorded
+		}
 		flags, categories := statuses(c.Flags), statuses(c.Categories)
 		row := fmt.Sprintf("*1\r\n*10\r\n$%d\r\n%s\r\n:%d\r\n%s:%d\r\n:%d\r\n:%d\r\n%s",
 			len(c.Name), c.Name, c.Arity, flags, c.Keys[0], c.Keys[1], c.Keys[2], categories)
@@ -43,7 +46,7 @@ func statuses(words string) string {
 func TestOddArguments(t *testing.T) {
 	odd := strings.Fields(`s h l t z x none s h l t z <empty> 0 1 2 -1 -9223372036854775808 9223372036854775807 4294967296 1e308 -inf nan 0.5
 		f m 1-1 * - + ( [ (1 [f $ > = ~ #1 u8 i64 get set ex px limit count withscores withvalues by nosort store left right min max
-		and not bit byte byscore bylex rev nx xx gt lt incr match idx len weights aggregate sum maxlen minid group streams block`)
+		and not bit byte byscore bylex rev nx xx gt lt incr match idx len weights aggregate sum maxlen minid group streams block fields`)
 	rng := rand.New(rand.NewPCG(5, 0))
 	for _, c := range All() {
 		here := newLocal()

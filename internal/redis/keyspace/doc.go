@@ -29,7 +29,7 @@
 //	sorted set  score, member ...                ascending; a score has 8 bytes (IEEE 754, big-endian)
 //	stream      see stream.go
 //
-// An empty hash, set, list or sorted set does not exist.
+// An empty hash, set, list or sorted set does not exist. Neither does a hash whose fields have all expired.
 //
 // # Pages
 //
@@ -43,7 +43,7 @@
 //	numbers of pages              the first that was never used, then how many are free and these (uvarint)
 //	tree                          number of elements, their bytes (uvarint), and the top node (an item)
 //	sorted set                    a second tree: the first one is in the order of scores, this one finds members
-//	hash with Timed set           a second tree (see hashexpiry.go), then the earliest expiry of a field (8 bytes)
+//	hash with Timed set           a second tree (see hashexpiry.go), then the latest and the earliest expiry (8 bytes each)
 //	stream                        entries and bytes of the last block (uvarint), then as without pages, but no blocks
 //
 // The entries that are pending in a group of a stream are a tree of their own, with the same pages. Its top is in the

@@ -9,14 +9,13 @@ import (
 type Hash struct {
 	key    *Key
 	set    bool   // values are not stored
-	large  *large // nil if all fields are in the key's record; then only key, set and large are used
+	large  *large // nil if all fields are in the key's record; otherwise the next four are not used
 	fields []field
 	index  map[string]int // where each field is; nil until lookups pay for it
 	looked int            // fields that lookups have passed
 	bytes  int
 
-	due     int64 // the earliest expiry of a field that is stored, 0 for none
-	expired int   // how many of the stored fields have expired
+	due, last int64 // the earliest and the latest expiry of the fields that are stored, 0 for none
 }
 
 type field struct{ name, value []byte }
@@ -81,7 +80,13 @@ func (h *Hash) encode() []byte {
 	return b
 }
 
-func (h *Hash) gone() bool { return h.Len()+h.expired == 0 }
+// gone is Len() == 0, but reads no pages.
+func (h *Hash) gone() bool {
+	if h.large == nil {
+		return len(h.fields) == 0
+	}
+	return 2*h.large.first.count == h.large.second.count && h.last <= h.key.space.now
+}
 
 func (h *Hash) size() int { return h.large.size() }
 
@@ -151,7 +156,7 @@ func (h *Hash) find(name []byte) int {
 // Len is the number of fields.
 func (h *Hash) Len() int {
 	if h.large != nil {
-		return h.large.first.count - h.expired
+		return max(h.large.first.count-h.expired(), 0)
 	}
 	return len(h.fields)
 }
@@ -250,13 +255,12 @@ func (h *Hash) Scan(cursor uint64, count int, visit func(name, value []byte)) (n
 
 // Sample visits n random fields, each at most once, or fewer if there are not so many.
 func (h *Hash) Sample(rng *rand.Rand, n int, visit func(name, value []byte)) {
+	if h.isDue() {
+		h.samplePresent(rng, n, visit)
+		return
+	}
 	if h.large != nil {
-		left := min(n, h.Len())
-		h.large.first.sample(rng, left+h.expired, h.present(func(name, value []byte) {
-			if left--; left >= 0 {
-				visit(name, value)
-			}
-		}))
+		h.large.first.sample(rng, n, h.present(visit))
 		return
 	}
 	sample(rng, n, len(h.fields), func(i int) { visit(h.fields[i].name, h.fields[i].value) })

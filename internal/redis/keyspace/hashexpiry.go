@@ -2,6 +2,7 @@ package keyspace
 
 import (
 	"encoding/binary"
+	"math/rand/v2"
 	"slices"
 )
 
@@ -10,8 +11,8 @@ import (
 //	0, expiry (8 bytes), name    no value    the fields in the order in which they expire
 //	1, name                      the expiry
 //
-// A field that has expired is absent for all commands, but stays in both trees until [Hash.Sweep] removes it. So no command
-// takes long because many fields expire at once.
+// A field that has expired is absent for all commands, but stays in both trees until [Key.Sweep] removes it. So no command
+// has to remove many fields that expire at once.
 const (
 	byExpiry = 0
 	byName   = 1
@@ -25,15 +26,22 @@ func expiryKey(at int64, name []byte) []byte {
 
 func nameKey(name []byte) []byte { return append([]byte{byName}, name...) }
 
-// decodeTimed reads a hash whose Kind has Timed set.
+// decodeTimed reads a hash whose Kind has Timed set. It reads no pages, so the result stays valid if some are missing.
 func (h *Hash) decodeTimed(body []byte) *Hash {
-	end := max(len(body)-expiryBytes, 0)
-	h.large, h.due = decodeLarge(h.key, body[:end]), expiryIn(body[end:])
-	if now, times := h.key.space.now, h.large.second; h.due <= now {
-		at, _ := times.find(expiryKey(now+1, nil))
-		h.expired = times.rank(at)
-	}
+	end := max(len(body)-2*expiryBytes, 0)
+	h.large = decodeLarge(h.key, body[:end])
+	h.last, h.due = expiryIn(body[end:]), expiryIn(body[max(len(body)-expiryBytes, 0):])
 	return h
+}
+
+// hideLapsed makes a key that was just read absent, if it is a hash whose fields have all expired.
+func (k *Key) hideLapsed() {
+	if !k.timed || k.kind != KindHash {
+		return
+	}
+	if k.value = decodeHash(k, k.body); k.value.gone() {
+		k.state, k.value = state{lapsed: true}, nil
+	}
 }
 
 func expiryIn(b []byte) int64 {
@@ -49,14 +57,40 @@ func (h *Hash) appendDue(to *Key, body []byte) []byte {
 	if !to.timed {
 		return body
 	}
-	return binary.BigEndian.AppendUint64(body, uint64(h.due))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(body, uint64(h.last)), uint64(h.due))
 }
 
 // FieldsMayExpire reports whether the key can have a hash with fields that expire.
 func (k *Key) FieldsMayExpire() bool { return k.hasPages() }
 
-// OnlyExpired reports whether the hash has fields, and all of them have expired.
-func (h *Hash) OnlyExpired() bool { return h.expired > 0 && h.Len() == 0 }
+// LastFieldExpiry is the latest expiry of a field of the key, in unix ms. It is 0 if none has one, or if the key is not a hash.
+func (k *Key) LastFieldExpiry() int64 {
+	if k.Kind() != KindHash || k.pages == 0 {
+		return 0
+	}
+	return k.Hash().last
+}
+
+// isDue reports whether the hash stores fields that have expired.
+func (h *Hash) isDue() bool { return h.due != 0 && h.due <= h.key.space.now }
+
+// expired is how many of the stored fields have expired.
+func (h *Hash) expired() int {
+	if !h.isDue() {
+		return 0
+	}
+	at, _ := h.large.second.find(expiryKey(h.key.space.now+1, nil))
+	return h.large.second.rank(at)
+}
+
+// ranked returns the field with a rank in the order of expiry. Its expiry is 0 if there is none.
+func (h *Hash) ranked(rank int) (name []byte, at int64) {
+	e, there := h.large.second.at(rank).element()
+	if !there || len(e.key) < 1+expiryBytes {
+		return nil, 0
+	}
+	return e.key[1+expiryBytes:], expiryIn(e.key[1:])
+}
 
 // Expires is when a field expires, in unix ms, 0 for never.
 func (h *Hash) Expires(name []byte) int64 {
@@ -73,7 +107,7 @@ func (h *Hash) Expires(name []byte) int64 {
 
 // hasExpired reports whether a field is stored, but absent for commands.
 func (h *Hash) hasExpired(name []byte) bool {
-	if h.expired == 0 {
+	if !h.isDue() {
 		return false
 	}
 	at := h.Expires(name)
@@ -104,6 +138,7 @@ func (h *Hash) Expire(name []byte, at int64) {
 	if h.due == 0 || at < h.due {
 		h.due = at
 	}
+	h.last = max(h.last, at)
 }
 
 // persist removes the expiry of a field, if it has one. It reports whether the field had expired.
@@ -115,32 +150,46 @@ func (h *Hash) persist(name []byte) (expired bool) {
 	times := h.large.second
 	times.removeAll([][]byte{expiryKey(at, name), nameKey(name)})
 	if at == h.due {
-		h.due = 0
-		if first, there := times.at(0).element(); there && len(first.key) > 0 {
-			h.due = expiryIn(first.key[1:])
-		}
+		_, h.due = h.ranked(0)
 	}
-	if at > h.key.space.now {
-		return false
+	if at == h.last {
+		_, h.last = h.ranked(times.count/2 - 1)
 	}
-	h.expired--
-	return true
+	return at <= h.key.space.now
 }
 
-// Sweep removes up to n fields that have expired.
-func (h *Hash) Sweep(n int) {
-	n = min(n, h.expired)
-	if n <= 0 {
+// sweepBytes is how much a sweep reads before it ends early. Large fields must not make it exceed the limits of a program, because
+// it would fail each time.
+const sweepBytes = 4 << 20
+
+// Sweep removes up to n fields that have expired, or the key if all have. It does nothing to other kinds of values.
+func (k *Key) Sweep(n int) {
+	if k.Kind() != KindHash {
+		if k.lapsed && !k.there {
+			k.remove()
+		}
 		return
 	}
-	var names [][]byte
-	h.large.second.each(h.large.second.at(0), false, func(e element) bool {
-		names = append(names, slices.Clone(e.key[min(1+expiryBytes, len(e.key)):]))
-		return len(names) < n
-	})
-	for _, name := range names {
-		h.Delete(name)
+	h := k.Hash()
+	for until := k.space.work + sweepBytes; n > 0 && h.isDue() && k.space.work < until; n-- {
+		name, _ := h.ranked(0)
+		h.Delete(slices.Clone(name))
 	}
+}
+
+// skipWork is what it costs to pass over a field that has expired, compared with reading a byte.
+const skipWork = 64
+
+// samplePresent is Sample for a hash that stores expired fields. It draws more and more fields until enough of them are present.
+func (h *Hash) samplePresent(rng *rand.Rand, n int, visit func(name, value []byte)) {
+	n = min(n, h.Len())
+	var found []field
+	for drawn, all := n, false; len(found) < n && !all && !h.key.space.Stopped(); drawn *= 4 {
+		found, all = found[:0], drawn >= h.large.first.count
+		h.large.first.sample(rng, drawn, h.present(func(name, value []byte) { found = append(found, field{name, value}) }))
+		h.key.space.Work(skipWork * (min(drawn, h.large.first.count) - len(found)))
+	}
+	sample(rng, n, len(found), func(i int) { visit(found[i].name, found[i].value) })
 }
 
 // present makes a visitor of the tree that passes over fields that have expired.

@@ -36,7 +36,8 @@ type state struct {
 	there   bool
 	kind    Kind
 	pages   uint64 // the ID of a collection or string that has pages, otherwise 0
-	timed   bool   // with pages: the body ends with the earliest expiry of a field
+	timed   bool   // with pages: the body ends with the latest and the earliest expiry of a field
+	lapsed  bool   // the key was absent when it was read, but the source still stores a hash with only expired fields
 	expires int64
 	body    []byte // if value was changed, out of date until the program ends
 }
@@ -113,6 +114,7 @@ func (k *Key) load() {
 	k.state = state{there: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), timed: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
 	k.value = nil // what a command may have seen while the key was missing
 	k.space.work += len(stored.Body)
+	k.hideLapsed()
 }
 
 // Name is the key's name in its database.
@@ -132,7 +134,7 @@ func (k *Key) Exists() bool {
 func (k *Key) isThere() bool {
 	before := k.read
 	there := k.Exists()
-	if k.read && !before && k.owner == nil {
+	if k.read && !before && k.owner == nil && !k.lapsed {
 		k.read, k.peeked = false, true
 	}
 	return there
@@ -234,7 +236,8 @@ func (k *Key) expireNow() {
 	}
 }
 
-// CopyTo gives another key the value and expiry of this one, which exists.
+// CopyTo gives another key the value and expiry of this one, which exists. If it has fields that expire, the other
+// key must allow that; see FieldsMayExpire.
 func (k *Key) CopyTo(to *Key) {
 	k.load()
 	if k.pages != 0 && to == k {
@@ -301,7 +304,7 @@ func (k *Key) since(old state, rewritten, blind bool) (c Change, any bool) {
 	switch {
 	case k.owner != nil && k.owner.pages != k.of:
 		return c, false // the state machine removes all stored pages of a collection that is gone
-	case !k.there && !old.there && !blind:
+	case !k.there && !old.there && !old.lapsed && !blind:
 		return c, false // it did not exist and does not exist
 	case !k.there:
 		c.Deleted = true
@@ -329,7 +332,7 @@ func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T
 		if k.kind != kind {
 			k.value, k.pages = nil, 0 // otherwise it is empty, and another caller may have it
 		}
-		k.state = state{kind: kind, pages: k.pages}
+		k.state = state{kind: kind, pages: k.pages, lapsed: k.lapsed}
 	}
 	if k.value == nil {
 		k.value = decode(k, k.body)

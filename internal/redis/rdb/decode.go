@@ -29,6 +29,9 @@ func Decode(payload []byte, bytesMax int) (v Value, fault string) {
 	if d.fault == "" && v.Stream == nil && (len(v.Items) == 0 || repeats(v)) {
 		d.fail(errFormat)
 	}
+	if !v.hasExpiries() {
+		v.Expiries = nil
+	}
 	return v, d.fault
 }
 

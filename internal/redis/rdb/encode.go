@@ -5,7 +5,6 @@ import (
 	"hash/crc64"
 	"math"
 	"math/bits"
-	"slices"
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
@@ -74,7 +73,7 @@ const (
 
 // Encode returns the payload of a value.
 func Encode(v Value) []byte {
-	if slices.ContainsFunc(v.Expiries, func(at int64) bool { return at != 0 }) {
+	if v.hasExpiries() {
 		return withFooter(encodeTimed(v), versionTimed)
 	}
 	b := []byte{types[v.Kind]}

@@ -3,6 +3,7 @@ package rdb
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
@@ -35,6 +36,10 @@ func newestVersion(of byte) uint16 {
 
 // expiryMax is the latest expiry in a payload.
 const expiryMax = 1<<48 - 1
+
+func (v *Value) hasExpiries() bool {
+	return slices.ContainsFunc(v.Expiries, func(at int64) bool { return at != 0 })
+}
 
 func encodeTimed(v Value) []byte {
 	earliest := int64(math.MaxInt64)

@@ -96,7 +96,7 @@ func (x *effects) store(key []byte, r Record) (version uint64, err error) {
 	if !inside {
 		x.history.put(x.held, key, r)
 	}
-	x.soonest = Sooner(x.soonest, x.held.index(x.batch, key, &r))
+	x.soonest = Sooner(x.soonest, x.machine.index(x.batch, x.held, key, &r))
 	return r.Version, err
 }
 
@@ -375,11 +375,17 @@ func (x *effects) widened(s Span) (Span, error) {
 	if x.machine.state.Level < protocol.Level2 || string(s.Start) != "\x00" || len(s.End)+len(s.Prefix) > 0 {
 		return s, nil
 	}
-	from := x.stored(keyname.OtherDatabases())
-	it := x.iter(from, successor(from))
-	others := it.First()
-	if err := it.Close(); err != nil || others {
-		return s, err
+	others := [][]byte{keyname.OtherDatabases()}
+	if x.third { // receipts stay after their keys
+		others = append(others, keyname.PagesWithPrefix(keyname.OtherDatabases()))
+	}
+	for _, prefix := range others {
+		from := x.stored(prefix)
+		it := x.iter(from, successor(from))
+		found := it.First()
+		if err := it.Close(); err != nil || found {
+			return s, err
+		}
 	}
 	return Span{}, nil
 }

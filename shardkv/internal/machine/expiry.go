@@ -177,10 +177,6 @@ func (sh *Shard) expires(at int64) {
 func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	b.Delete(d.index)
 	_, key, _ := splitExpiryKey(d.index)
-	if d.shard.locked(key) {
-		d.shard.locks[string(key)] = true
-		return nil // unlockPart puts the entry back
-	}
 	at := valueKey(d.shard.ID, d.shard.Incarnation, key)
 	stored, ok, err := b.Get(at)
 	if err != nil || !ok {
@@ -193,6 +189,10 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	if r.Expires != d.at {
 		m.askForSweep(b, d, key, &r)
 		return nil
+	}
+	if d.shard.locked(key) {
+		d.shard.locks[string(key)] = true
+		return nil // unlockPart puts the entry back
 	}
 	if id := r.collection(); id != 0 {
 		m.resting = true

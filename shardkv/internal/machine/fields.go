@@ -3,6 +3,7 @@ package machine
 import (
 	"encoding/binary"
 
+	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -24,9 +25,17 @@ func (r *Record) FieldsDue() int64 {
 	return max(int64(binary.BigEndian.Uint64(r.Value[len(r.Value)-8:])), 0)
 }
 
+// fieldsDue is FieldsDue from level 3 on. Older releases know no typeTimed, and must store the same.
+func (m *Machine) fieldsDue(r *Record) int64 {
+	if m.state.Level < protocol.Level3 {
+		return 0
+	}
+	return r.FieldsDue()
+}
+
 // index adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
-func (sh *Shard) index(b *statestore.Batch, key []byte, r *Record) (soonest int64) {
-	for _, at := range [...]int64{r.Expires, r.FieldsDue()} {
+func (m *Machine) index(b *statestore.Batch, sh *Shard, key []byte, r *Record) (soonest int64) {
+	for _, at := range [...]int64{r.Expires, m.fieldsDue(r)} {
 		if at != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, at, key), nil)
 			soonest = Sooner(soonest, at)
@@ -44,8 +53,11 @@ func Sooner(a, b int64) int64 {
 }
 
 // askForSweep names a key in the next Update if an entry of the expiry index is for its fields.
+//
+// It does so for a locked key too. If unlockPart had to put the entry back, replicas would differ: one that was restarted does not
+// know whether the entry was due before the lock or under it.
 func (m *Machine) askForSweep(b *statestore.Batch, d dueKey, key []byte, r *Record) {
-	if due := r.FieldsDue(); due == 0 || due > d.at {
+	if due := m.fieldsDue(r); due == 0 || due > d.at {
 		return
 	}
 	m.sweeps = append(m.sweeps, key)

@@ -122,7 +122,7 @@ func (m *Machine) takeKey(b *statestore.Batch, sh *Shard, key, stored []byte) er
 	}
 	sh.imported.Digest.Keys.add(kindValue, key, stored)
 	b.Set(at, stored)
-	if at := sh.index(b, key, &r); at != 0 {
+	if at := m.index(b, sh, key, &r); at != 0 {
 		sh.due = min(sh.due, at)
 	}
 	return nil

@@ -28,6 +28,7 @@ type rig struct {
 	unheard bool              // no proposal waits for the answers
 	changes int               // of the store, by the last batch
 	scan    func(*DigestScan) // runs scans; nil to run them at once
+	sweeps  []string          // keys that commits have named
 }
 
 const (
@@ -84,6 +85,9 @@ func (r *rig) restart(t fataler) {
 
 // hears does what a commit asks for.
 func (r *rig) hears(t fataler, n Update) {
+	for _, key := range n.Sweeps {
+		r.sweeps = append(r.sweeps, string(key))
+	}
 	for _, s := range n.Scans {
 		if r.scan != nil {
 			r.scan(s)

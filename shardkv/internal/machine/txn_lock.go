@@ -136,8 +136,9 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (failed error) {
 		if err != nil {
 			failed = err
 		}
-		if at := sh.index(b, key, &r); at != 0 {
-			sh.expires(at)
+		if r.Expires != 0 {
+			b.Set(expiryKey(sh.ID, sh.Incarnation, r.Expires, key), nil)
+			sh.expires(r.Expires)
 		}
 	})
 	m.noteDue(sh)

@@ -1,0 +1,164 @@
+package commands
+
+import (
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+const someTime = 1_800_000_000_000
+
+// stoppedClock is a database whose time passes only if the test says so.
+func stoppedClock() *local {
+	l := newLocal()
+	l.now = someTime
+	return l
+}
+
+// replay runs lines of the form "command => reply". Line ends in replies are spaces. What begins with 0x is hex.
+func (l *local) replay(t *testing.T, script string) {
+	t.Helper()
+	for line := range strings.Lines(script) {
+		command, want, is := strings.Cut(line, " => ")
+		if !is {
+			continue
+		}
+		args := words(command)
+		for i := range args {
+			args[i] = unhex(args[i])
+		}
+		if want = strings.TrimSpace(want); strings.HasPrefix(want, "0x") {
+			want = fmt.Sprintf("$%d %s", len(unhex(want)), unhex(want))
+		}
+		if got := strings.TrimRight(strings.ReplaceAll(l.do(args...), "\r\n", " "), " "); got != want {
+			t.Errorf("%.100s\n got %q\nwant %q", strings.TrimSpace(command), got, want)
+		}
+	}
+}
+
+func unhex(word string) string {
+	if digits, is := strings.CutPrefix(word, "0x"); is {
+		b, _ := hex.DecodeString(digits)
+		return string(b)
+	}
+	return word
+}
+
+func recordedHashExpiry(t *testing.T) string {
+	script, err := os.ReadFile("testdata/hashexpiry.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(script)
+}
+
+// CI has Redis 7.0, which lacks these commands.
+func TestHashExpiryAsRecorded(t *testing.T) {
+	stoppedClock().replay(t, recordedHashExpiry(t))
+	inPages(t)
+	stoppedClock().replay(t, recordedHashExpiry(t))
+}
+
+func TestDamagedDumpsOfFieldsThatExpire(t *testing.T) {
+	here := stoppedClock()
+	for _, word := range strings.Fields(recordedHashExpiry(t)) {
+		if !strings.HasPrefix(word, "0x") {
+			continue
+		}
+		value := []byte(unhex(word))
+		value = value[:len(value)-10]
+		for i := range value {
+			if got := here.do("restore", "d", "0", signedDump(value[:i]), "replace"); got[0] != '-' {
+				t.Errorf("%d bytes of %s are restored", i, word)
+			}
+			for _, b := range []byte{0, 1, 0x7f, 0x80, 0x81, 0xc3, 0xff} {
+				here.do("restore", "d", "0", signedDump(slices.Concat(value[:i], []byte{b}, value[i+1:])), "replace")
+				here.do("dump", "d")
+			}
+		}
+	}
+}
+
+// A hash ends with its last field, also if no sweep has come yet.
+func TestAHashWithOnlyExpiredFieldsIsAbsent(t *testing.T) {
+	for _, script := range []string{
+		"exists h => :0\n type h => +none\n ttl h => :-2\n dump h => $-1\n object encoding h => $-1\n keys * => *0",
+		"hlen h => :0\n hgetall h => *0\n hscan h 0 => *2 $1 0 *0\n hrandfield h -2 => *0\n httl h fields 1 a => *1 :-2",
+		"del h => :0\n expire h 5 => :0\n copy h g => :0\n move h 1 => :0\n rename h g => -ERR no such key",
+		"hset h a 2 => :1\n ttl h => :-1\n httl h fields 2 a b => *2 :-1 :-2",
+		"hsetex h xx fields 1 a 2 => :0\n hincrby h a 5 => :5\n ttl h => :-1",
+		"get h => $-1\n rpush h a => :1\n ttl h => :-1\n hsweep h => +OK\n llen h => :1",
+		"set s v => +OK\n renamenx s h => :1\n get h => $1 v",
+	} {
+		here := stoppedClock()
+		here.replay(t, "hsetex h px 10 fields 2 a 1 b 1 => :1\n expire h 100 => :1")
+		here.now += 10
+		here.replay(t, script)
+	}
+}
+
+func TestFieldsDoNotLoseTheirExpiry(t *testing.T) {
+	const refusal = " => -" + reply.Unsupported + "the name of the hash is too long for fields that expire\n"
+	here := stoppedClock()
+	here.replay(t, "hsetex h px 10 fields 1 a 1 => :1\n hset h b 2 => :1")
+	_, dump, _ := strings.Cut(strings.TrimSuffix(here.do("dump", "h"), "\r\n"), "\r\n")
+	names := strings.NewReplacer("LONG", strings.Repeat("x", 32_000), "ALMOST", strings.Repeat("x", 31_999), "DUMP", "0x"+hex.EncodeToString([]byte(dump)))
+	here.replay(t, names.Replace("copy h LONG"+refusal+"rename h LONG"+refusal+"renamenx h LONG"+refusal+"restore LONG 0 DUMP"+refusal+
+		"hsetex LONG ex 1 fields 1 a 1"+refusal+"exists LONG => :0\n copy h ALMOST => :1\n move ALMOST 1"+refusal+"hlen ALMOST => :2"))
+	here.now += 10
+	here.replay(t, names.Replace("rename h LONG => +OK\n hgetall LONG => *2 $1 b $1 2\n hexpire LONG 1 fields 1 b"+refusal+"hexpire LONG 0 fields 1 b => *1 :2"))
+}
+
+func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
+	const refusal = " => -" + reply.Unsupported + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish\n"
+	here := stoppedClock()
+	here.do("hsetex", "g", "ex", "1", "fields", "1", "a", "1")
+	_, dump, _ := strings.Cut(strings.TrimSuffix(here.do("dump", "g"), "\r\n"), "\r\n")
+	here.shortStrings = true
+	here.replay(t, "hsetex h fields 2 a 1 b 2 => :1\n hexpire h 1 fields 1 a"+refusal+"hgetex h ex 1 fields 1 a"+refusal+"hsetex h ex 1 fields 1 a 1"+refusal+
+		"restore r 0 0x"+hex.EncodeToString([]byte(dump))+refusal+"httl h fields 1 a => *1 :-1\n hgetdel h fields 1 b => *1 $1 2")
+}
+
+// A sweep that exceeded the limits of a program would fail each time.
+func TestSweepsAreBounded(t *testing.T) {
+	for _, test := range []struct{ fields, bytes, sweeps int }{{2*sweptMax + 1, 1, 3}, {60, 100 << 10, 2}} {
+		here := stoppedClock()
+		args := []string{"hsetex", "h", "px", "10", "fields", strconv.Itoa(test.fields)}
+		for i := range test.fields {
+			args = append(args, strconv.Itoa(i), strings.Repeat("v", test.bytes))
+		}
+		here.do(args...)
+		here.do("hset", "h", "stays", "1")
+		here.now += 10
+		sweeps := 0
+		for ; here.stored["h"].Kind&keyspace.Timed != 0 && sweeps < 10; sweeps++ {
+			here.do(Sweep, "h")
+		}
+		if size := keyspace.New(here, here.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {
+			t.Errorf("%+v: %d bytes are left after %d sweeps", test, size, sweeps)
+		}
+	}
+}
+
+func TestRandomFieldsAreFairAmongExpiredOnes(t *testing.T) {
+	here := stoppedClock()
+	for i := range 40 {
+		here.do("hsetex", "h", "px", strconv.Itoa(10+i/36), "fields", "1", strconv.Itoa(i), "v")
+	}
+	here.now += 10
+	drawn := make(map[string]int)
+	for range 1000 {
+		drawn[here.do("hrandfield", "h")]++
+	}
+	if counts := slices.Sorted(maps.Values(drawn)); len(counts) != 4 || counts[0] < 200 {
+		t.Errorf("drawn: %v", drawn)
+	}
+}

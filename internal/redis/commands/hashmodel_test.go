@@ -1,0 +1,314 @@
+package commands
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// plainHashes is a model of hashes in which all that expires is removed at once. The keys are stored names.
+type plainHashes map[string]plainHash
+
+type plainHash struct {
+	expires int64
+	fields  map[string]plainField
+}
+
+type plainField struct{ value, expires int64 }
+
+// at returns a copy without what has expired by a time.
+func (m plainHashes) at(now int64) plainHashes {
+	left := make(plainHashes)
+	for name, h := range m {
+		h.fields = maps.Clone(h.fields)
+		maps.DeleteFunc(h.fields, func(_ string, f plainField) bool { return f.expires != 0 && f.expires <= now })
+		if len(h.fields) > 0 && (h.expires == 0 || h.expires > now) {
+			left[name] = h
+		}
+	}
+	return left
+}
+
+// change does a command of hashGrammar. It returns the reply as flat shows it.
+func (m plainHashes) change(args []string, now int64) (want string) {
+	key, number := args[1], func(i int) int64 { n, _ := strconv.ParseInt(args[i], 10, 64); return n }
+	h, there := m[key]
+	if !there {
+		h.fields = make(map[string]plainField)
+	}
+	count := func(b bool) string { return map[bool]string{false: "0", true: "1"}[b] }
+	switch args[0] {
+	case "hset":
+		_, had := h.fields[args[2]]
+		h.fields[args[2]], want = plainField{value: number(3)}, count(!had)
+	case "hincrby":
+		f := h.fields[args[2]]
+		f.value += number(3)
+		h.fields[args[2]], want = f, fmt.Sprint(f.value)
+	case "hdel":
+		_, had := h.fields[args[2]]
+		delete(h.fields, args[2])
+		want = count(had)
+	case "hsetex":
+		for i := 6; i < len(args); i += 2 {
+			f := plainField{number(i + 1), h.fields[args[i]].expires}
+			if args[2] == "px" {
+				f.expires = now + number(3)
+			} else if args[2] == "xx" && !there {
+				return "0"
+			}
+			h.fields[args[i]], want = f, "1"
+		}
+	case "hpexpire", "hpersist":
+		name := args[len(args)-1]
+		f, had := h.fields[name]
+		switch {
+		case !had:
+			return "-2"
+		case args[0] == "hpersist" && f.expires == 0:
+			return "-1"
+		case args[0] == "hpersist":
+			f.expires, want = 0, "1"
+		default:
+			f.expires, want = now+number(2), map[bool]string{false: "1", true: "2"}[number(2) == 0]
+		}
+		h.fields[name] = f
+	case "pexpire":
+		h.expires, want = now+number(2), count(there)
+	case "del":
+		h, want = plainHash{}, count(there)
+	case "copy", "renamenx", "move":
+		to := args[2]
+		if args[0] == "move" {
+			to = string(keyname.In(1, []byte(key)))
+		}
+		_, taken := m[to]
+		switch {
+		case !there && args[0] == "renamenx":
+			return errNoSuchKey
+		case !there || taken && args[0] != "copy":
+			return "0"
+		}
+		m[to], want = h, "1"
+		if args[0] != "copy" {
+			h = plainHash{}
+		}
+	case Sweep:
+		want = "OK"
+	}
+	m[key] = h
+	return want
+}
+
+var hashGrammar = grammar{
+	"COMMAND": {"SET", "SET", "SET", "hset KEY FIELD VALUE", "hincrby KEY FIELD VALUE", "hdel KEY FIELD", "hdel KEY FIELD", "hpexpire KEY MS fields 1 FIELD",
+		"hpersist KEY fields 1 FIELD", "hsweep KEY", "WHOLE"},
+	"SET":   {"hsetex KEY px 1MS fields 1 PAIR", "hsetex KEY px 1MS fields 4 PAIR PAIR PAIR PAIR", "hsetex KEY xx keepttl fields 1 PAIR"},
+	"WHOLE": {"pexpire KEY 2MS", "pexpire KEY 2MS", "del KEY", "copy g h replace", "copy h g replace", "renamenx g h", "renamenx h g", "move KEY 1"},
+	"KEY":   {"g", "h"},
+	"PAIR":  {"FIELD VALUE"},
+	"VALUE": {"1", "22", "333333333333333"},
+	"MS":    {"0", "1", "5", "9", "20", "21", "50"},
+}
+
+// flat shows the strings and numbers of a reply.
+func flat(r reply.Reply) (all []string) {
+	for _, e := range r.Elems {
+		all = append(all, flat(e)...)
+	}
+	for _, b := range r.List {
+		all = append(all, string(b))
+	}
+	switch {
+	case r.Kind == reply.KindInt || r.Kind == reply.KindBool:
+		return []string{fmt.Sprint(r.N)}
+	case r.Text != "" || r.Data != nil:
+		return []string{r.Text + string(r.Data)}
+	}
+	return all
+}
+
+// hashProgram runs commands in a space, and notes replies that differ from the model's.
+type hashProgram struct {
+	env    *Env
+	faults []string
+}
+
+func (p *hashProgram) do(args ...string) []string {
+	var bytes [][]byte
+	for _, a := range args {
+		bytes = append(bytes, []byte(a))
+	}
+	return flat(Run(p.env, bytes))
+}
+
+func (p *hashProgram) same(what string, got []string, want ...string) {
+	if !slices.Equal(got, want) {
+		p.faults = append(p.faults, fmt.Sprintf("%s: got %q, want %q", what, got, want))
+	}
+}
+
+func (p *hashProgram) want(line string, want ...string) { p.same(line, p.do(words(line)...), want...) }
+
+func sortedPairs(list []string) (pairs []string) {
+	for pair := range slices.Chunk(list, 2) {
+		pairs = append(pairs, strings.Join(pair, "="))
+	}
+	slices.Sort(pairs)
+	return pairs
+}
+
+// read reads a hash in all ways.
+func (p *hashProgram) read(key string, h plainHash, names []string) {
+	var list, expiries, scanned []string
+	for _, name := range names {
+		f, there := h.fields[name]
+		switch {
+		case !there:
+			f.expires = fieldAbsent
+		case f.expires == 0:
+			f.expires = fieldPermanent
+		}
+		if expiries = append(expiries, fmt.Sprint(f.expires)); there {
+			list = append(list, name, fmt.Sprint(f.value))
+		}
+	}
+	pairs := sortedPairs(list)
+	p.want("hlen "+key, fmt.Sprint(len(pairs)))
+	p.want("exists "+key, fmt.Sprint(min(len(pairs), 1)))
+	p.want(fmt.Sprint("hpexpiretime ", key, " fields ", len(names), " ", strings.Join(names, " ")), expiries...)
+	p.same("hgetall "+key, sortedPairs(p.do("hgetall", key)), pairs...)
+	for page := p.do("hscan", key, "0"); ; page = p.do("hscan", key, page[0]) {
+		if scanned = append(scanned, page[1:]...); page[0] == "0" || p.env.Space.Guesses() {
+			break
+		}
+	}
+	p.same("hscan "+key, sortedPairs(scanned), pairs...)
+	drawn := slices.DeleteFunc(slices.Compact(sortedPairs(p.do("hrandfield", key, "3", "withvalues"))), func(s string) bool { return !slices.Contains(pairs, s) })
+	p.same("fields of hrandfield "+key, []string{fmt.Sprint(len(drawn))}, fmt.Sprint(min(3, len(pairs))))
+	if len(pairs) > 0 {
+		p.want("pexpiretime "+key, map[bool]string{false: fmt.Sprint(h.expires), true: "-1"}[h.expires == 0])
+	}
+	if p.env.Space.Database() == 0 {
+		p.want("sort list"+key+" by *->"+names[0]+" get *->"+names[0], strings.Join(p.do("hget", key, names[0]), ""))
+	}
+}
+
+// run runs commands, and then reads what they have left. It returns the model after them.
+func (p *hashProgram) run(m plainHashes, lines, names []string) plainHashes {
+	now := p.env.Space.Now()
+	for _, line := range lines {
+		p.want(line, m.change(words(line), now))
+		m = m.at(now)
+	}
+	key := []string{"g", "h"}[len(lines)%2]
+	p.read(key, m[key], names)
+	if len(lines) == 0 {
+		p.env.Space.Select(1)
+		p.read(key, m[string(keyname.In(1, []byte(key)))], names)
+		p.env.Space.Select(0)
+	}
+	if dump := p.do("dump", key); len(lines) == 1 && len(dump) == 1 {
+		p.do("restore", "r", "0", dump[0], "replace")
+		p.do("rpush", "listr", "r")
+		p.read("r", plainHash{fields: m[key].fields}, names)
+		p.do("del", "listr")
+	}
+	return m
+}
+
+// forgetful is a source that has only the keys that were fetched, unless that is nil.
+type forgetful struct {
+	*local
+	fetched map[string]bool
+}
+
+func (f forgetful) Load(name []byte) (keyspace.Stored, bool, error) {
+	if f.fetched != nil && !f.fetched[string(name)] {
+		return keyspace.Stored{}, false, nil
+	}
+	return f.local.Load(name)
+}
+
+// TestFieldsExpireAsInAModel runs batches of programs while time passes. Some lack pages at first, and some are undone.
+func TestFieldsExpireAsInAModel(t *testing.T) {
+	inPages(t)
+	for seed, fields := range []int{2, 2, 4, 4, 12, 12, 60, 60} {
+		rng := rand.New(rand.NewPCG(uint64(seed), 0))
+		g, here, m := maps.Clone(hashGrammar), stoppedClock(), make(plainHashes)
+		for i := range fields {
+			g["FIELD"] = append(g["FIELD"], fmt.Sprint("f", i, strings.Repeat("x", 25*(i%5/3)))) // some have pages of their own
+		}
+		here.replay(t, "rpush listg g => :1\n rpush listh h => :1")
+		for range 200 {
+			here.now += rng.Int64N(int64(2 + 80/fields))
+			source := forgetful{local: here}
+			if seed%2 == 1 {
+				source.fetched = make(map[string]bool)
+			}
+			env := &Env{Space: keyspace.New(source, here.now), Random: here.random, Level: protocol.Level3}
+			env.Space.DrawIDs(here.random.Uint64)
+			for range 1 + rng.IntN(3) {
+				lines := make([]string, rng.IntN(5))
+				for i := range lines {
+					lines[i] = g.line(rng)
+				}
+				p := hashProgram{env: env}
+				next := p.run(m.at(here.now), lines, g["FIELD"])
+				for env.Space.Guesses() {
+					for _, name := range env.Space.Missing() {
+						source.fetched[string(name)] = true
+					}
+					env.Space.Undo()
+					p.faults = nil
+					next = p.run(m.at(here.now), lines, g["FIELD"])
+				}
+				if len(lines) == 0 && len(env.Space.Changes()) > 0 {
+					p.faults = append(p.faults, "reads have changed a key")
+				}
+				if len(p.faults) > 0 || env.Space.Stopped() {
+					t.Fatalf("seed %d at %d, stopped %v: %q\n%s", seed, here.now, env.Space.Stopped(), lines, strings.Join(p.faults, "\n"))
+				}
+				if rng.IntN(5) == 0 {
+					env.Space.Undo()
+					continue
+				}
+				env.Space.Take()
+				m = next
+			}
+			here.store(env.Space.Net())
+			checkSwept(t, here, []string{"g", "h"}[rng.IntN(2)], m.at(here.now))
+		}
+	}
+}
+
+// checkSwept checks that a sweep would leave just what the state machine has to know: the key if it has fields, and when the
+// first one expires.
+func checkSwept(t *testing.T, here *local, key string, m plainHashes) {
+	t.Helper()
+	after := stoppedClock()
+	after.now, after.stored = here.now, maps.Clone(here.stored)
+	after.do(Sweep, key)
+	stored, _, _ := after.Load([]byte(key))
+	var got, want string
+	if stored.Kind&keyspace.Timed != 0 {
+		got = fmt.Sprintf("%x", stored.Body[len(stored.Body)-8:])
+	}
+	for _, f := range m[key].fields {
+		if at := fmt.Sprintf("%016x", f.expires); f.expires != 0 && (want == "" || at < want) {
+			want = at
+		}
+	}
+	if _, there := m[key]; got != want || there != (stored.Version != 0) {
+		t.Fatalf("at %d, a sweep of %s leaves version %d and the expiry %q, want %q: %v", here.now, key, stored.Version, got, want, m[key])
+	}
+}

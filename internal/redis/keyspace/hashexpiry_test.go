@@ -1,0 +1,91 @@
+package keyspace
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"testing"
+)
+
+// withTimedHash is a cluster with a hash "h" whose field i expires at 100+i.
+func withTimedHash(t *testing.T, fields int, rng *rand.Rand) *cluster {
+	c := &cluster{stored: make(map[string]Stored), now: 1}
+	space := c.space()
+	space.DrawIDs(rng.Uint64)
+	h := space.Key([]byte("h")).Hash()
+	for i := range fields {
+		name := []byte(strconv.Itoa(i))
+		h.Put(name, name)
+		h.Expire(name, int64(100+i))
+	}
+	changes, _ := space.Take()
+	c.apply(t, changes)
+	return c
+}
+
+func TestSweepsLeaveNoPages(t *testing.T) {
+	defer SmallPages(40, 100)()
+	c := withTimedHash(t, 200, rand.New(rand.NewPCG(1, 0)))
+	for c.now = 99; c.now < 310; c.now += 7 {
+		space := c.space()
+		space.Key([]byte("h")).Sweep(5)
+		changes, _ := space.Take()
+		c.apply(t, changes)
+		c.checkPages(t)
+		if got, want := c.space().Key([]byte("h")).Hash().Len(), max(299-int(c.now), 0); got != want {
+			t.Fatalf("%d fields at %d, want %d", got, c.now, want)
+		}
+	}
+	if len(c.stored) > 0 {
+		t.Errorf("%d records are left", len(c.stored))
+	}
+}
+
+// The state machine still has the key. If DEL compared only that, it would miss a field that another client sets meanwhile.
+func TestALapsedHashIsComparedByVersion(t *testing.T) {
+	c := withTimedHash(t, 1, rand.New(rand.NewPCG(1, 0)))
+	c.now = 100
+	space := c.space()
+	if space.Key([]byte("h")).Delete() {
+		t.Error("the hash exists")
+	}
+	if reads := space.Reads(); len(reads) != 1 || reads[0].Presence || reads[0].Version != c.stored["h"].Version {
+		t.Errorf("the reads are %+v", reads)
+	}
+}
+
+// TestDamagedTimedHashes is like TestDamagedPages.
+func TestDamagedTimedHashes(t *testing.T) {
+	defer SmallPages(40, 100)()
+	rng := rand.New(rand.NewPCG(4, 0))
+	whole := withTimedHash(t, 40, rng).stored
+	for range 1000 {
+		c := &cluster{stored: maps.Clone(whole), now: 95 + rng.Int64N(50)}
+		for _, name := range slices.Sorted(maps.Keys(whole)) {
+			s := whole[name]
+			s.Body = slices.Clone(s.Body)
+			switch rng.IntN(8) {
+			case 0, 1:
+				s.Body[rng.IntN(len(s.Body))] = byte(rng.Uint32())
+			case 2:
+				s.Body = s.Body[:rng.IntN(len(s.Body))]
+			}
+			c.stored[name] = s
+		}
+		space := c.space()
+		k := space.Key([]byte("h"))
+		for range 10 {
+			name := []byte(strconv.Itoa(rng.IntN(45)))
+			k.Hash().Update(name, name)
+			k.Hash().Expire(name, 90+rng.Int64N(80))
+			k.Hash().Scan(0, 10, func(_, _ []byte) {})
+			k.Hash().Sample(rng, 3, func(_, _ []byte) {})
+			k.Sweep(2)
+		}
+		if k.Exists() {
+			k.CopyTo(space.Key([]byte("copy")))
+		}
+		space.Take()
+	}
+}
