@@ -2840,7 +2840,7 @@ type Result struct {
 	Count         uint64                 `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`                               // Scan: keys; Clear: an estimate
 	Pairs         []*KeyValue            `protobuf:"bytes,8,rep,name=pairs,proto3" json:"pairs,omitempty"`
 	Next          []byte                 `protobuf:"bytes,9,opt,name=next,proto3" json:"next,omitempty"`   // Scan: continue from here; empty: the page was the last
-	Type          uint32                 `protobuf:"varint,10,opt,name=type,proto3" json:"type,omitempty"` // of the key's value, as found: 0 string, 1 hash, 2 list, 3 set, 4 sorted set, 5 stream; 64 more if it is large
+	Type          uint32                 `protobuf:"varint,10,opt,name=type,proto3" json:"type,omitempty"` // of the key's value, as found: 0 string, 1 hash, 2 list, 3 set, 4 sorted set, 5 stream; 64 more if it is large, 16 more if fields expire
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

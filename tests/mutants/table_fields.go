@@ -1,0 +1,47 @@
+package main
+
+// fieldMutants returns bugs in the expiry of hash fields.
+func fieldMutants() []*mutant {
+	const (
+		machine  = "./shardkv/internal/machine"
+		commands = "./internal/redis/commands"
+	)
+	return []*mutant{
+		{
+			name:    "fields-swept-once",
+			breaks:  "a sweep that has failed is asked for again",
+			changes: in("shardkv/internal/machine/fields.go", "	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, again, key), nil)\n", ""),
+			killers: by(machine, "TestSweepsAreAskedForUntilOneIsDone"),
+		},
+		{
+			name:    "fields-indexed-at-unlock",
+			breaks:  "a replica that was restarted under a lock has the same expiry index as the others",
+			changes: in("shardkv/internal/machine/txn_lock.go", "		if r.Expires != 0 {\n", "		if m.index(b, sh, key, &r); r.Expires != 0 {\n"),
+			killers: by(machine, "TestReplicasAgreeOnSweeps"),
+		},
+		{
+			name:    "fields-leave-an-empty-hash",
+			breaks:  "a hash ends with its last field, also before a sweep",
+			changes: in("internal/redis/keyspace/key.go", "	k.hideLapsed()\n", ""),
+			killers: by(commands, "TestFieldsExpireAsInAModel"),
+		},
+		{
+			name:    "fields-keep-the-latest-expiry",
+			breaks:  "a hash knows when its last field expires, after a later one was deleted",
+			changes: in("internal/redis/keyspace/hashexpiry.go", "	if at == h.last {", "	if times.count == 0 {"),
+			killers: by(commands, "TestFieldsExpireAsInAModel"),
+		},
+		{
+			name:    "fields-lose-their-expiry",
+			breaks:  "RENAME refuses a name under which fields cannot expire",
+			changes: in("internal/redis/commands/hashexpiry.go", "c.checkFieldExpiry(to, from.LastFieldExpiry())", "c.checkFieldExpiry(to, 0)"),
+			killers: by(commands, "TestFieldsDoNotLoseTheirExpiry"),
+		},
+		{
+			name:    "fields-swept-in-database-0",
+			breaks:  "the leader sweeps a hash in its own database",
+			changes: in("shardkv/sweeps.go", "Database: uint32(db)}", "Database: uint32(db) * 0}"),
+			killers: by("./node", "TestExpiredFieldsAreSwept"),
+		},
+	}
+}
