@@ -38,7 +38,7 @@ func fieldMutants() []*mutant {
 			killers: by(commands, "TestFieldsDoNotLoseTheirExpiry"),
 		},
 		{
-			name:    "fields-swept-in-database-0",
+			name:    "fields-swept-in-another-database",
 			breaks:  "the leader sweeps a hash in its own database",
 			changes: in("shardkv/sweeps.go", "Database: uint32(db)}", "Database: uint32(db) * 0}"),
 			killers: by("./node", "TestExpiredFieldsAreSwept"),
