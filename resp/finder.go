@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -40,6 +41,7 @@ type finder struct {
 	backend Backend
 	hub     *pubsub.Hub
 	roster  atomic.Pointer[roster]
+	loops   redirectLoops
 
 	mu      sync.Mutex // guards history, and changes of roster
 	history map[raft.NodeID]presence
@@ -125,7 +127,8 @@ func (f *finder) choose(all []member, self int, now time.Time) []int {
 			steady = append(steady, i)
 			fallthrough
 		case serves:
-			serving, p.served = append(serving, i), true
+			// The first node of a new cluster learns of the others before it hears them. That is no loss.
+			serving, p.served = append(serving, i), p.served || i != self || len(all) > 2
 		case p.served && (!cutOff || i == self):
 			p.lost = now
 		}
@@ -143,20 +146,34 @@ func (f *finder) choose(all []member, self int, now time.Time) []int {
 }
 
 // switchMasters sends +switch-master to the subscribers whose master has changed. No connection breaks if a machine is lost, so
-// without it they would wait for their timeouts.
+// without it they would wait for their timeouts. If the old master takes no clients, +sdown goes first, as in Redis.
+// node-redis hears only that one, because its pattern for the other lacks the plus sign.
 func (f *finder) switchMasters(before, now *roster) {
-	message := func(who pubsub.Subscriber) string {
-		s, is := who.(*subscriber)
-		if !is || !s.seeker.IsValid() {
+	f.announce("+sdown", func(client netip.Addr) string {
+		old := before.master(client)
+		if !now.since(old.id).IsZero() {
 			return ""
 		}
-		old, next := before.master(s.seeker), now.master(s.seeker)
+		return fmt.Sprintf("master %s %s %d", masterName, old.host, old.port)
+	})
+	f.announce("+switch-master", func(client netip.Addr) string {
+		old, next := before.master(client), now.master(client)
 		if old.host == next.host && old.port == next.port {
 			return ""
 		}
 		return fmt.Sprintf("%s %s %d %s %d", masterName, old.host, old.port, next.host, next.port)
+	})
+}
+
+// announce sends each subscriber of the finder port the message for its address, unless that is "".
+func (f *finder) announce(name string, messageFor func(client netip.Addr) string) {
+	message := func(who pubsub.Subscriber) string {
+		if s, is := who.(*subscriber); is && s.seeker.IsValid() {
+			return messageFor(s.seeker)
+		}
+		return ""
 	}
-	channel, messages := []byte("+switch-master"), make(map[string]struct{})
+	channel, messages := []byte(name), make(map[string]struct{})
 	f.hub.PublishHere(channel, nil, func(who pubsub.Subscriber, _ []byte) bool { // only to find out which messages there are
 		messages[message(who)] = struct{}{}
 		return false

@@ -108,12 +108,17 @@ func TestALostNode(t *testing.T) {
 	plain, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)
 	plain.do("psubscribe", "*")
 	listener.do("subscribe", "+switch-master")
+	nodeRedis := dial(t, finderAddr)
+	nodeRedis.do("psubscribe", "[-+]sdown")
 	client := netip.MustParseAddr("127.0.0.1")
 	old := rosterOf(3, 0, 0b111, time.Now()).master(client).id
 	next := rosterOf(3, 0, 0b111&^(1<<(old-1)), time.Now()).master(client).id
 	nodes.silent[old].Store(true)
 	if got, want := listener.reply(), bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", old, next)); !strings.HasSuffix(got, want) {
 		t.Errorf("the subscriber got %q, want %q", got, want)
+	}
+	if got, want := nodeRedis.reply(), bulkOf(fmt.Sprintf("master mymaster n%d 7002", old)); !strings.HasSuffix(got, want) {
+		t.Errorf("the subscriber of +sdown got %q, want %q", got, want)
 	}
 	c.expect(array(fmt.Sprint("n", next), "7002"), "sentinel", "get-master-addr-by-name", "mymaster")
 	plain.expect(array("pong", ""), "ping")
@@ -129,6 +134,21 @@ func TestALostNode(t *testing.T) {
 	c.do("set", moved, "v")
 	c.expect("*1\r\n+OK\r\n", "exec")
 	dial(t, redisAddr).expect(bulkOf("v"), "get", moved)
+}
+
+// TestTheFirstNodeTakesClients: a node that is alone in the map, and then learns of others before it hears them, was not lost.
+func TestTheFirstNodeTakesClients(t *testing.T) {
+	nodes := &threeNodes{model: newModel(1, 0)}
+	f, all, now := &finder{peers: nodes}, membersOf(nodes.Map()), time.Now()
+	nodes.silent[2].Store(true)
+	nodes.silent[3].Store(true)
+	f.choose(all[:1], 0, now)
+	f.choose(all, 0, now)
+	nodes.silent[2].Store(false)
+	nodes.silent[3].Store(false)
+	if got := f.choose(all, 0, now); len(got) != 3 {
+		t.Errorf("nodes %v take clients, want all", got)
+	}
 }
 
 func TestWhoTakesClients(t *testing.T) {

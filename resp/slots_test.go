@@ -1,0 +1,33 @@
+package resp
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// TestRedirectLoops: only a connection that repeats one command often and for some time is spared MOVED.
+func TestRedirectLoops(t *testing.T) {
+	var loops redirectLoops
+	began := time.Now()
+	stuck := func(conn uint64, command string, after time.Duration) bool {
+		return loops.stuck(conn, bytes.Fields([]byte(command)), began.Add(after))
+	}
+	for i := range 10 * loopRepeats {
+		if stuck(1, fmt.Sprint("set k ", i), time.Duration(i)*loopTime) || stuck(2, "incr k", 0) {
+			t.Fatalf("command %d of a pipeline is taken for a loop", i)
+		}
+	}
+	if stuck(3, "incr k", 0) || stuck(3, "incr k", time.Hour) {
+		t.Error("two commands are taken for a loop")
+	}
+	if !stuck(2, "incr k", loopTime) || !stuck(2, "get other", loopTime) {
+		t.Error("a connection in a loop still gets MOVED")
+	}
+	for conn := range uint64(2 * loopsMax) {
+		if stuck(conn, "incr k", 0); len(loops.byConn) > loopsMax {
+			t.Fatalf("%d connections are remembered", len(loops.byConn))
+		}
+	}
+}
