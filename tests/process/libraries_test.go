@@ -44,6 +44,8 @@ var libraries = []library{
 // TestLibraries runs each program on a cluster, with connections to all nodes, and on a
 // Redis server, which shows that the program itself is right.
 func TestLibraries(t *testing.T) {
+	// Compiling rueidis takes longer than a program may run. If this fails, the subtest says why.
+	exec.Command("go", "-C", "libraries/golang", "test", "-run", "^$", ".").Run()
 	c := startCluster(t, 3)
 	servers := map[string][]string{"Flotilla": {c.resp(0), c.resp(1), c.resp(2)}}
 	if path, err := exec.LookPath("redis-server"); err == nil {

@@ -1,5 +1,3 @@
-//go:build rueidis
-
 package golang
 
 import (
@@ -12,12 +10,41 @@ import (
 	"github.com/redis/rueidis"
 )
 
-// TestRueidis needs the tag rueidis, because that library takes a minute to compile.
+// withDefaults connects rueidis without any option. It then turns on client-side caching, and looks for a Redis Cluster.
+func withDefaults(t *testing.T) rueidis.Client {
+	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address(0)}})
+	must(t, err)
+	t.Cleanup(c.Close)
+	if c.Mode() != rueidis.ClientModeStandalone {
+		t.Fatalf("rueidis is in mode %s on the Redis port", c.Mode())
+	}
+	return c
+}
+
+// TestRueidisCache: a value is served from the client's cache until it is changed through another node.
+func TestRueidisCache(t *testing.T) {
+	ctx, _, there := connect(t)
+	c := withDefaults(t)
+	for _, price := range []string{"10", "11", "12"} {
+		must(t, there.Set(ctx, "price", price, 0).Err())
+		for { // the cache outlives ctx, so only an invalidation ends this loop
+			r := c.DoCache(ctx, c.B().Get().Key("price").Cache(), time.Hour)
+			got, err := r.ToString()
+			must(t, err)
+			if got == price && r.IsCacheHit() {
+				break
+			}
+			if ctx.Err() != nil {
+				t.Fatalf("got %s (cached: %t), want %s from the cache", got, r.IsCacheHit(), price)
+			}
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
+}
+
 func TestRueidis(t *testing.T) {
 	ctx, _, there := connect(t)
-	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address(0)}, ForceSingleClient: true, DisableCache: true})
-	must(t, err)
-	defer c.Close()
+	c := withDefaults(t)
 	must(t, c.Do(ctx, c.B().Set().Key("name").Value("Ada").ExSeconds(300).Build()).Error())
 	if got := there.Get(ctx, "name").Val(); got != "Ada" {
 		t.Errorf("the name is %q", got)
