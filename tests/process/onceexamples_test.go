@@ -1,0 +1,92 @@
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+)
+
+// TestOnceExamples runs the programs of examples/once while replies are lost. Each increment counts once, and gets its own reply.
+func TestOnceExamples(t *testing.T) {
+	const increments = 40
+	var want strings.Builder
+	for i := range increments {
+		fmt.Fprintln(&want, i+1)
+	}
+	c := startCluster(t, 3)
+	for _, l := range []library{
+		python("redis-py", "once_example.py", "python3-redis", "redis"),
+		withRedisRB("once_example.rb"),
+		javaScript("ioredis", "once_example.js", "ioredis"),
+		withPHPRedis("once_example.php"),
+	} {
+		t.Run(l.name, func(t *testing.T) {
+			l.needed(t)
+			proxy := startReplyDropper(t, c.resp(0), c.resp(1), c.resp(2))
+			out, err := run(t, slices.Concat(l.program, []string{l.name, fmt.Sprint(increments)}), []string{proxy.addr})
+			if err != nil || out != want.String() {
+				t.Errorf("want the replies 1 to %d, got (%v):\n%s", increments, err, out)
+			}
+			if got, err := c.redis(0).Get(t.Context(), l.name).Int(); got != increments {
+				t.Errorf("the counter is %d (%v), want %d", got, err, increments)
+			}
+			if lost := proxy.numbers.Load() / dropEvery; lost < increments/dropEvery {
+				t.Errorf("only %d replies were lost", lost)
+			}
+		})
+	}
+}
+
+const dropEvery = 10
+
+// replyDropper is a proxy that closes the connection in place of every tenth integer reply. Each connection goes to the next node.
+// Clients must wait for each reply, so that a read returns one at a time.
+type replyDropper struct {
+	addr    string
+	numbers atomic.Int64 // integer replies, including the lost ones
+}
+
+func startReplyDropper(t *testing.T, nodes ...string) *replyDropper {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &replyDropper{addr: listener.Addr().String()}
+	var running sync.WaitGroup
+	running.Go(func() {
+		for i := 0; ; i++ {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			node, err := net.Dial("tcp", nodes[i%len(nodes)])
+			if err != nil {
+				client.Close()
+				continue
+			}
+			running.Go(func() { io.Copy(node, client); node.Close() })
+			running.Go(func() { d.reply(client, node); client.Close() })
+		}
+	})
+	t.Cleanup(func() { listener.Close(); running.Wait() })
+	return d
+}
+
+func (d *replyDropper) reply(client, node net.Conn) {
+	for buffer := make([]byte, 64<<10); ; {
+		n, err := node.Read(buffer)
+		if err != nil || buffer[0] == ':' && d.numbers.Add(1)%dropEvery == 0 {
+			return
+		}
+		if _, err := client.Write(buffer[:n]); err != nil {
+			return
+		}
+	}
+}
