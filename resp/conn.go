@@ -24,7 +24,8 @@ type conn struct {
 	output *output
 	job    job
 
-	mailbox *mailbox
+	mailbox    *mailbox
+	redirected redirected
 
 	session session
 	subs    *subscriber // nil without subscriptions

@@ -41,7 +41,6 @@ type finder struct {
 	backend Backend
 	hub     *pubsub.Hub
 	roster  atomic.Pointer[roster]
-	loops   redirectLoops
 
 	mu      sync.Mutex // guards history, and changes of roster
 	history map[raft.NodeID]presence

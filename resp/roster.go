@@ -112,6 +112,39 @@ func (r *roster) moved(slot int, connected time.Time) *member {
 	return nil
 }
 
+// A connection is stuck if it gets MOVED for the same command so often in a row, and for so long. A pipeline must not look like that:
+// its later commands would run before those that were redirected.
+const (
+	loopRepeats = 100
+	loopTime    = 250 * time.Millisecond
+)
+
+// redirected is the last command of a connection that got MOVED. It finds clients that cannot follow it: phpredis 5 never connects again
+// to a node that has once refused it. It sends the command to another node instead, without a limit, so it would hang when that node is back.
+type redirected struct {
+	command uint64 // a hash of its arguments
+	repeats int
+	since   time.Time
+	loops   bool
+}
+
+// stuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
+func (r *redirected) stuck(args [][]byte, now time.Time) bool {
+	if r.loops {
+		return true
+	}
+	command := uint64(0)
+	for _, arg := range args {
+		command = command*31 + xxhash.Sum64(arg)
+	}
+	if r.repeats == 0 || r.command != command {
+		*r = redirected{command: command, since: now}
+	}
+	r.repeats++
+	r.loops = r.repeats >= loopRepeats && now.Sub(r.since) >= loopTime
+	return r.loops
+}
+
 // slotRange is the slots from first through last, and their owner.
 type slotRange struct{ first, last, owner int }
 

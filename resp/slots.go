@@ -4,10 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
-
-	"github.com/cespare/xxhash/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
@@ -57,57 +54,10 @@ func (j *job) redirection() string {
 	if to == nil || slices.ContainsFunc(at[1:], func(i int) bool { return slotOf(j.args[i]) != slot }) {
 		return ""
 	}
-	if c.finder.loops.stuck(c.id, j.args, time.Now()) {
+	if c.redirected.stuck(j.args, time.Now()) {
 		return ""
 	}
 	return fmt.Sprintf("MOVED %d %s", slot, to.finderAddr())
-}
-
-// A connection is stuck if it gets MOVED for the same command so often in a row, and for so long. A pipeline must not look like that:
-// its later commands would run before those that were redirected.
-const (
-	loopRepeats = 100
-	loopTime    = 250 * time.Millisecond
-	loopsMax    = 4096 // connections that are remembered; at the limit all are forgotten, and stuck ones are found again
-)
-
-// redirectLoops finds clients that cannot follow MOVED. phpredis 5 never connects again to a node that has once refused it.
-// It sends the command to another node instead, without a limit, so it would hang when that node is back.
-type redirectLoops struct {
-	mu     sync.Mutex // guards byConn
-	byConn map[uint64]redirectLoop
-}
-
-// redirectLoop is the last command of a connection that got MOVED.
-type redirectLoop struct {
-	command uint64 // a hash of its arguments
-	repeats int
-	since   time.Time
-	stuck   bool
-}
-
-// stuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
-func (l *redirectLoops) stuck(conn uint64, args [][]byte, now time.Time) bool {
-	command := uint64(0)
-	for _, arg := range args {
-		command = command*31 + xxhash.Sum64(arg)
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	loop, known := l.byConn[conn]
-	if loop.stuck {
-		return true
-	}
-	if l.byConn == nil || !known && len(l.byConn) == loopsMax {
-		l.byConn = make(map[uint64]redirectLoop)
-	}
-	if !known || loop.command != command {
-		loop = redirectLoop{command: command, since: now}
-	}
-	loop.repeats++
-	loop.stuck = loop.repeats >= loopRepeats && now.Sub(loop.since) >= loopTime
-	l.byConn[conn] = loop
-	return loop.stuck
 }
 
 func runMyID(j *job) {

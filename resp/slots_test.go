@@ -9,10 +9,10 @@ import (
 
 // TestRedirectLoops: only a connection that repeats one command often and for some time is spared MOVED.
 func TestRedirectLoops(t *testing.T) {
-	var loops redirectLoops
+	var conns [4]redirected
 	began := time.Now()
 	stuck := func(conn uint64, command string, after time.Duration) bool {
-		return loops.stuck(conn, bytes.Fields([]byte(command)), began.Add(after))
+		return conns[conn].stuck(bytes.Fields([]byte(command)), began.Add(after))
 	}
 	for i := range 10 * loopRepeats {
 		if stuck(1, fmt.Sprint("set k ", i), time.Duration(i)*loopTime) || stuck(2, "incr k", 0) {
@@ -24,10 +24,5 @@ func TestRedirectLoops(t *testing.T) {
 	}
 	if !stuck(2, "incr k", loopTime) || !stuck(2, "get other", loopTime) {
 		t.Error("a connection in a loop still gets MOVED")
-	}
-	for conn := range uint64(2 * loopsMax) {
-		if stuck(conn, "incr k", 0); len(loops.byConn) > loopsMax {
-			t.Fatalf("%d connections are remembered", len(loops.byConn))
-		}
 	}
 }
