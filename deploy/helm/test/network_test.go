@@ -83,7 +83,7 @@ func newNetwork(t *testing.T, namespace string) *network {
 	}
 	for _, line := range []string{
 		"ip link set lo up",
-		"ip link add pods type bridge",
+		"ip link add pods address 02:00:00:00:00:01 type bridge", // otherwise it changes with the ports, and pods lose their DNS server
 		"ip addr add 10.244.0.1/16 dev pods",
 		"ip link set pods up",
 		"mount --bind " + resolver + " /etc/resolv.conf",
