@@ -34,7 +34,7 @@ func TestOnceThroughEverything(t *testing.T) {
 		defer kills.Add(1) // so that the callers end if the test has failed here
 		for wait(ctx, 2*time.Second) {
 			killAndRestart(ctx, t, c)
-			kills.Add(1)
+			t.Logf("kill %d, after %d increments", kills.Add(1), last.Load())
 		}
 	})
 	var replies sync.Map // of counter and value: the ID
