@@ -43,6 +43,9 @@ func TestInstall(t *testing.T) {
 			}
 		case strings.HasPrefix(c.text, "export "):
 			exports += c.text + "; "
+		case c.text == "flotilla status --check": // a reader takes longer than a new cluster needs for its last replicas
+			c.text = exports + `for _ in $(seq 300); do [ -z "$(` + c.text + ` 2>&1)" ] && exit; sleep 0.1; done; ` + c.text
+			runCommand(t, packages, c, machines[0].inside()...)
 		default:
 			c.text = exports + c.text
 			runCommand(t, packages, c, machines[0].inside()...)
