@@ -129,7 +129,7 @@ func (f *feed) close() {
 
 func (f *feed) run(ctx context.Context, begun func()) {
 	defer f.trackers.forgetIfDue()
-	for ctx.Err() == nil {
+	for {
 		if f.available() {
 			err := f.follow(ctx, begun)
 			if ctx.Err() != nil {
@@ -138,7 +138,9 @@ func (f *feed) run(ctx context.Context, begun func()) {
 			f.logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
 			f.trackers.forgetSoon()
 		}
-		_ = tick.Sleep(ctx, feedPause) // the loop looks at ctx
+		if tick.Sleep(ctx, feedPause) != nil {
+			return
+		}
 	}
 }
 

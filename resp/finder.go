@@ -70,8 +70,8 @@ func (f *finder) follow(closed <-chan struct{}) {
 func (f *finder) update(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	all, before := membersOf(f.backend.Map()), f.roster.Load()
-	self := slices.IndexFunc(all, func(m member) bool { return m.id == f.peers.Self() })
+	all, before := listNodes(f.backend.Map()), f.roster.Load()
+	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == f.peers.Self() })
 	if self < 0 { // the node is being removed
 		return
 	}
@@ -88,33 +88,33 @@ func (f *finder) update(now time.Time) {
 	}
 }
 
-// since is member.since of a node. r may be nil.
+// since is listedNode.since of a node. r may be nil.
 func (r *roster) since(id raft.NodeID) time.Time {
 	if r != nil {
-		if i := slices.IndexFunc(r.all, func(m member) bool { return m.id == id }); i >= 0 {
+		if i := slices.IndexFunc(r.all, func(m listedNode) bool { return m.id == id }); i >= 0 {
 			return r.all[i].since
 		}
 	}
 	return time.Time{}
 }
 
-// membersOf returns the nodes of a map. None of them takes clients yet.
-func membersOf(m *shardmap.Map) (all []member) {
+// listNodes returns the nodes of a map. None of them takes clients yet.
+func listNodes(m *shardmap.Map) (all []listedNode) {
 	if m == nil {
 		return nil
 	}
 	for _, n := range m.Nodes {
 		host, text, _ := net.SplitHostPort(n.RespAddr)
 		if port, err := strconv.Atoi(text); err == nil && n.State != shardmap.NodeRemoved {
-			all = append(all, member{id: n.ID, runID: runID(m.ClusterID, uint64(n.ID)), host: host, port: port})
+			all = append(all, listedNode{id: n.ID, runID: runID(m.ClusterID, uint64(n.ID)), host: host, port: port})
 		}
 	}
-	slices.SortFunc(all, func(a, b member) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(all, func(a, b listedNode) int { return cmp.Compare(a.id, b.id) })
 	return all
 }
 
 // choose returns the nodes that take clients, at least one.
-func (f *finder) choose(all []member, self int, now time.Time) []int {
+func (f *finder) choose(all []listedNode, self int, now time.Time) []int {
 	// If a node hears none of several others, it cannot serve, and is more likely cut off than the only one left.
 	cutOff := len(all) > 2 && f.peers.Alone()
 	var steady, serving, others []int
@@ -148,14 +148,14 @@ func (f *finder) choose(all []member, self int, now time.Time) []int {
 // without it they would wait for their timeouts. If the old master takes no clients, +sdown goes first, as in Redis.
 // node-redis hears only that one, because its pattern for the other lacks the plus sign.
 func (f *finder) switchMasters(before, now *roster) {
-	f.announce("+sdown", func(client netip.Addr) string {
+	f.publish("+sdown", func(client netip.Addr) string {
 		old := before.master(client)
 		if !now.since(old.id).IsZero() {
 			return ""
 		}
 		return fmt.Sprintf("master %s %s %d", masterName, old.host, old.port)
 	})
-	f.announce("+switch-master", func(client netip.Addr) string {
+	f.publish("+switch-master", func(client netip.Addr) string {
 		old, next := before.master(client), now.master(client)
 		if old.host == next.host && old.port == next.port {
 			return ""
@@ -164,8 +164,8 @@ func (f *finder) switchMasters(before, now *roster) {
 	})
 }
 
-// announce sends each subscriber of the finder port the message for its address, unless that is "".
-func (f *finder) announce(name string, messageFor func(client netip.Addr) string) {
+// publish sends each subscriber of the finder port the message for its address, unless that is "".
+func (f *finder) publish(name string, messageFor func(client netip.Addr) string) {
 	message := func(who pubsub.Subscriber) string {
 		if s, is := who.(*subscriber); is && s.seeker.IsValid() {
 			return messageFor(s.seeker)

@@ -139,7 +139,7 @@ func TestALostNode(t *testing.T) {
 // TestTheFirstNodeTakesClients: a node that is alone in the map, and then learns of others before it hears them, was not lost.
 func TestTheFirstNodeTakesClients(t *testing.T) {
 	nodes := &threeNodes{model: newModel(1, 0)}
-	f, all, now := &finder{peers: nodes}, membersOf(nodes.Map()), time.Now()
+	f, all, now := &finder{peers: nodes}, listNodes(nodes.Map()), time.Now()
 	nodes.silent[2].Store(true)
 	nodes.silent[3].Store(true)
 	f.choose(all[:1], 0, now)

@@ -16,8 +16,8 @@ import (
 // FinderOffset is how much higher than a node's Redis port its finder port is.
 const FinderOffset = 2
 
-// member is a node of the cluster, as clients are told of it.
-type member struct {
+// listedNode is a node of the cluster, as clients are told of it.
+type listedNode struct {
 	id    raft.NodeID
 	runID string
 	host  string
@@ -25,21 +25,21 @@ type member struct {
 	since time.Time // from when it takes clients; zero if it takes none
 }
 
-func (m *member) takesClients() bool { return !m.since.IsZero() }
-func (m *member) finderPort() int    { return m.port + FinderOffset }
+func (m *listedNode) takesClients() bool { return !m.since.IsZero() }
+func (m *listedNode) finderPort() int    { return m.port + FinderOffset }
 
 // finderAddr has no brackets around an IPv6 address, as in Redis.
-func (m *member) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
+func (m *listedNode) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
 
 // roster says to which nodes clients are sent. Any node is a right one for any command, so it does no harm if the rosters of
 // nodes differ. A roster never changes.
 type roster struct {
-	all    []member // in the order of their IDs
-	active []int    // those of all that take clients; never empty
-	self   int      // this node in all
+	all    []listedNode // in the order of their IDs
+	active []int        // those of all that take clients; never empty
+	self   int          // this node in all
 }
 
-func newRoster(all []member, self int) *roster {
+func newRoster(all []listedNode, self int) *roster {
 	r := &roster{all: all, self: self}
 	for i := range all {
 		if all[i].takesClients() {
@@ -51,8 +51,8 @@ func newRoster(all []member, self int) *roster {
 
 // master is the node for a Sentinel client: that with the highest hash of its ID and the client's address. So all nodes name the same one,
 // and only the clients of a lost node move.
-func (r *roster) master(client netip.Addr) *member {
-	var best *member
+func (r *roster) master(client netip.Addr) *listedNode {
+	var best *listedNode
 	highest := uint64(0)
 	for _, i := range r.active {
 		if hash := xxhash.Sum64(binary.BigEndian.AppendUint64(client.AsSlice(), uint64(r.all[i].id))); best == nil || hash > highest {
@@ -101,7 +101,7 @@ func (r *roster) owner(slot int) int {
 }
 
 // moved returns the node to which a command is redirected, nil if this one runs it. connected is when its connection began.
-func (r *roster) moved(slot int, connected time.Time) *member {
+func (r *roster) moved(slot int, connected time.Time) *listedNode {
 	home, keptFor := r.place(slot)
 	owner := r.owner(slot)
 	gaveAway := home == r.self && keptFor != home

@@ -21,7 +21,7 @@ func TestSlotsAsInRedisCluster(t *testing.T) {
 
 // rosterOf is that of one of n nodes. active has a bit for each node that takes clients.
 func rosterOf(n, self, active int, since time.Time) *roster {
-	all := make([]member, n)
+	all := make([]listedNode, n)
 	for i := range all {
 		all[i].id, all[i].port = raft.NodeID(i+1), i
 		if active>>i&1 == 1 {

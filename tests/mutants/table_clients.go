@@ -61,7 +61,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "receipts-outlive-flushdb",
 			breaks:  "clearing a database clears its receipts",
-			changes: in("shardkv/internal/machine/effects.go", " || r.Type == typeReceipt", ""),
+			changes: in("shardkv/internal/machine/effects.go", " || x.third && r.Type == typeReceipt", ""),
 			killers: by(node, "TestOnce"),
 		},
 	}

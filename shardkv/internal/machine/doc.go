@@ -313,7 +313,7 @@
 //	                                                  | writes uv (the shard's slots may hold a larger count)
 //	                                                  | migration uv | other group uv | beginExport at uv | handOff at uv
 //	                                                  | time of that v (0 from level 2 on) | not verified 1 | pause v | copied uv | ended v
-//	                                                  | 1 if the shard has had a collection with pages
+//	                                                  | 1 if the shard has had a collection with pages, or a receipt
 //	'i' shard 4                                       an import until it is verified: generation uv | attempt uv
 //	                                                  | scan bytes | position bytes | flags 1 (1 scanned, 2 unequal, 4 cleared, 8 refused,
 //	                                                  | 16 to be cancelled, 32 verified) | writes at HandOff uv | compared bytes | digest

@@ -85,7 +85,7 @@ func (x *effects) store(key []byte, r Record) (version uint64, err error) {
 	if !inside {
 		x.held.Writes++
 	}
-	x.held.Paged = x.held.Paged || r.Type&typeLarge != 0 || r.Type == typeReceipt
+	x.held.Paged = x.held.Paged || r.Type&typeLarge != 0 || x.third && r.Type == typeReceipt
 	x.head = r.appendHead(x.head[:0])
 	*x.spent += len(key) + len(value)
 	at := x.at(key)

@@ -96,7 +96,7 @@ type ShardRecord struct {
 	Copied      uint64       // of the same move: bytes that were handed off
 	Ended       int64        // unix ms; unknown sessions that were born before have ended early
 	Writes      uint64       // write count, the last version given; the stored one may be too low, see Shard
-	Paged       bool         // the shard has had a collection with pages
+	Paged       bool         // the shard has had a collection with pages, or a receipt
 }
 
 // Shard is a shard as the machine holds it in memory.
