@@ -42,6 +42,9 @@ var (
 	ErrSessionExpired = errors.New("session expired")
 	// ErrInvalid means that the request is wrong, for example too large.
 	ErrInvalid = errors.New("invalid request")
+	// ErrDenied means that the user may not do this. The text names the rule that is missing. The user is the
+	// common name of the client's certificate, or default without TLS.
+	ErrDenied = errors.New("permission denied")
 	// ErrWrongType means that the key holds a value of another type than the operation needs, such as
 	// a hash instead of a string.
 	ErrWrongType = errors.New("the key holds a value of another type")
@@ -106,9 +109,11 @@ func commandError(text string) *CommandError {
 // Error returns the error as Redis clients see it.
 func (e *CommandError) Error() string { return e.Code + " " + e.Message }
 
-// Is makes the error match ErrWrongType, ErrNotAnInteger or ErrOverflow if it means the same.
+// Is makes the error match ErrDenied, ErrWrongType, ErrNotAnInteger or ErrOverflow if it means the same.
 func (e *CommandError) Is(target error) bool {
 	switch target {
+	case ErrDenied:
+		return e.Code == "NOPERM" || strings.HasPrefix(e.Message, "The user executing the script can't")
 	case ErrWrongType:
 		return e.Code == "WRONGTYPE"
 	case ErrNotAnInteger:

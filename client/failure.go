@@ -3,9 +3,11 @@ package client
 import (
 	"context"
 	"errors"
+	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/wire"
 )
 
 // explained is an error with a text of its own that matches other errors. Their texts
@@ -58,11 +60,19 @@ func explain(f *routing.Failure) error {
 	case routing.ReasonCrossShard:
 		return &explained{label(ErrCrossShard.Error(), detail), []error{ErrCrossShard}}
 	case routing.ReasonInvalid:
-		return &explained{label(ErrInvalid.Error(), detail), []error{ErrInvalid}}
+		return invalidOrDenied(detail)
 	case routing.ReasonSessionExpired:
 		return &explained{label(ErrSessionExpired.Error(), detail), []error{ErrSessionExpired}}
 	}
 	return &explained{label(ErrInternal.Error(), detail), []error{ErrInternal}}
+}
+
+// invalidOrDenied is the error for the message of an answer INVALID.
+func invalidOrDenied(message string) error {
+	if strings.HasPrefix(message, wire.Denied) {
+		return &explained{message, []error{ErrDenied}}
+	}
+	return &explained{label(ErrInvalid.Error(), message), []error{ErrInvalid}}
 }
 
 // interrupted is the error of something that was not done when its context ended: ended

@@ -217,7 +217,7 @@ func (s *watchStream) read() (wait, stopped bool) {
 		return false, true
 	case errors.Is(err, errNotRead) || errors.Is(err, errStringNotRead):
 		return true, false
-	case errors.Is(err, ErrInternal) || errors.Is(err, ErrInvalid) || s.foreign(errors.Is(err, ErrOtherCluster)):
+	case errors.Is(err, ErrInternal) || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || s.foreign(errors.Is(err, ErrOtherCluster)):
 		w.fail(err)
 		return true, false
 	}
@@ -294,7 +294,7 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 		switch p.GetCode() {
 		case flotillav1.Code_OK:
 		case flotillav1.Code_INVALID:
-			return p, fmt.Errorf("%w: %s", ErrInvalid, p.GetMessage())
+			return p, invalidOrDenied(p.GetMessage())
 		case flotillav1.Code_INTERNAL:
 			return p, fmt.Errorf("%w: %w: %s", ErrInternal, errWatchGap, p.GetMessage())
 		default:
@@ -311,6 +311,8 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 	}
 	// Other codes, even Internal, may come from the connection instead of the node.
 	switch status.Code(err) {
+	case codes.PermissionDenied:
+		err = invalidOrDenied(status.Convert(err).Message())
 	case codes.Unimplemented:
 		err = fmt.Errorf("%w: the node does not support watches: %w", ErrInvalid, err)
 	case codes.FailedPrecondition:

@@ -28,6 +28,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			Version:    release(),
 		},
 		Levels: n.levels,
+		Users:  n.users,
 		Home:   n,
 		Shards: n.kv,
 		Peers:  peers{n.gossip.Gossip},

@@ -42,9 +42,9 @@ type readiness interface {
 
 // httpOptions say what an HTTP port serves, besides metrics and health checks.
 type httpOptions struct {
-	pages     *console.Console
-	passwords [2]string // either opens all but metrics and health checks; "": none
-	pprof     bool
+	pages   *console.Console
+	protect func(http.Handler) http.Handler // asks for a password, for all but metrics and health checks
+	pprof   bool
 }
 
 func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readiness, o httpOptions, logger *slog.Logger) *httpServer {
@@ -59,7 +59,7 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	open.HandleFunc("OPTIONS /readyz", readyz)
 	open.HandleFunc("OPTIONS /{$}", readyz)
 	mux := http.NewServeMux()
-	open.Handle("/", askPassword(o.passwords, mux))
+	open.Handle("/", o.protect(mux))
 	mux.HandleFunc("GET /{$}", o.pages.Page)
 	o.pages.AddTo(mux)
 	if o.pprof {

@@ -35,6 +35,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		Pull:      newPuller(n).pull,
 		Send:      n.send,
 		Scripts:   n.scripts,
+		Users:     n.users,
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {
 			go func() { done(n.pubsub.Receivers(messages)) }()

@@ -38,7 +38,7 @@ func (g *grpcCalls) serverOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, q any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 			request, is := q.(*flotillav1.Request)
-			if !is || fromNode(ctx) {
+			if !is || wire.FromNode(ctx) {
 				return handle(ctx, q)
 			}
 			c := newClientCalls(g, ctx)
@@ -50,7 +50,7 @@ func (g *grpcCalls) serverOptions() []grpc.ServerOption {
 			return r, err
 		}),
 		grpc.ChainStreamInterceptor(func(s any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-			if info.FullMethod == flotillav1.KV_Batch_FullMethodName && !fromNode(stream.Context()) {
+			if info.FullMethod == flotillav1.KV_Batch_FullMethodName && !wire.FromNode(stream.Context()) {
 				stream = &measuredStream{stream, newClientCalls(g, stream.Context())}
 			}
 			return handle(s, stream)

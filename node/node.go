@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -31,6 +32,7 @@ type Node struct {
 
 	listeners *listeners
 	security  security
+	users     *access.Users
 	stores    stores
 	levels    *protocol.Levels
 	identity  identity
@@ -61,7 +63,7 @@ func Start(options Options) (*Node, error) {
 	if err := finishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}
-	n := &Node{options: options, logger: options.Logger, replays: newReplays()}
+	n := &Node{options: options, logger: options.Logger, users: access.NewUsers(), replays: newReplays()}
 	n.assigned = newAssignments(n)
 	n.life.makeContext()
 	if err := n.open(); err != nil {

@@ -4,14 +4,12 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
@@ -179,7 +177,7 @@ func (g *gate) called(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	if fromNode(ctx) {
+	if wire.FromNode(ctx) {
 		g.prove(from.Addr.String(), nil)
 		return nil
 	}
@@ -189,10 +187,4 @@ func (g *gate) called(ctx context.Context) error {
 		return status.Error(codes.Unavailable, "the node has too many connections")
 	}
 	return nil
-}
-
-// fromNode reports whether a call comes from a node, and not from a client.
-func fromNode(ctx context.Context) bool {
-	agent := metadata.ValueFromIncomingContext(ctx, "user-agent")
-	return len(agent) == 1 && strings.HasPrefix(agent[0], wire.NodeAgent)
 }

@@ -1,14 +1,14 @@
 package node
 
 import (
-	"crypto/sha256"
-	"crypto/subtle"
 	"net"
 	"net/http"
 	"net/netip"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/console"
+	"github.com/flotilla-kv/flotilla/internal/guard"
 )
 
 // newPages returns the page that shows the cluster. It may use half of the HTTP port's connections, so that metrics and
@@ -21,33 +21,18 @@ func (n *Node) newPages(connections int) *console.Console {
 		Name:     n.options.Name,
 		Version:  release(),
 		PagesMax: connections / 2,
-		KeyNames: func(r *http.Request) bool { return n.options.HTTPPassword != "" || isLocal(r) },
+		KeyNames: func(r *http.Request) bool {
+			return guard.VisitorOf(r) == guard.Reader || guard.VisitorOf(r) == guard.Anybody && isLocal(r)
+		},
 	})
 }
 
 // Console writes the page that a browser shows at the HTTP port.
 func (n *Node) Console(w http.ResponseWriter, r *http.Request) { n.servers.http.pages.Page(w, r) }
 
-// askPassword passes requests on that have one of the passwords, with any user name. If the first is empty, it passes
-// all on.
-func askPassword(passwords [2]string, next http.Handler) http.Handler {
-	if passwords[0] == "" {
-		return next
-	}
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, given, _ := r.BasicAuth()
-		got, right := sha256.Sum256([]byte(given)), false
-		for _, accepted := range passwords {
-			want := sha256.Sum256([]byte(accepted))
-			right = subtle.ConstantTimeCompare(got[:], want[:]) == 1 && accepted != "" || right
-		}
-		if !right {
-			w.Header().Set("WWW-Authenticate", `Basic realm="Flotilla", charset="UTF-8"`)
-			http.Error(w, "the password in --http-password-file is required, with any user name", http.StatusUnauthorized)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
+// protectPage passes requests on that have the node's password or that of a user, if any is needed.
+func (n *Node) protectPage(next http.Handler) http.Handler {
+	return n.servers.guard.Page(access.HashGiven(n.options.HTTPPassword, n.options.HTTPPasswordTyped), next)
 }
 
 // isLocal reports whether a request comes from a browser on this machine. A proxy here tells that it is one by its

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/guard"
 	"github.com/flotilla-kv/flotilla/internal/requests"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/resp"
@@ -28,6 +29,7 @@ const (
 // servers are the node's servers: gRPC for nodes and clients, RESP and HTTP.
 type servers struct {
 	grpc   *grpc.Server
+	guard  *guard.Guard
 	health *healthService
 	client *client.Client // runs the commands of the Redis port
 	// own is the same client, for the replica groups' server, which may need it before it is there.
@@ -46,13 +48,16 @@ type servers struct {
 func (n *Node) startServers(each clients) error {
 	d := &n.servers
 	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, nodes: true, logger: n.logger}
-	d.grpc = grpc.NewServer(slices.Concat(transport.ServerOptions(), n.security.serverOptions(), n.ctrl.ServerOptions(), callers.serverOptions(), d.calls.serverOptions())...)
+	d.guard = n.newGuard()
+	d.grpc = grpc.NewServer(slices.Concat(transport.ServerOptions(), n.security.serverOptions(), n.ctrl.ServerOptions(), d.guard.ServerOptions(),
+		callers.serverOptions(), d.calls.serverOptions())...)
 	d.health = newHealthService(n.serves)
 	n.transport.Register(d.grpc)
 	flotillav1.RegisterKVServer(d.grpc, n.kv)
 	flotillav1.RegisterClusterServer(d.grpc, n.ctrl)
 	flotillav1.RegisterFoundingServer(d.grpc, n.ctrl.Founding())
 	flotillav1.RegisterUpgradesServer(d.grpc, n.ctrl.Upgrades())
+	flotillav1.RegisterAccessServer(d.grpc, d.guard)
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
 	n.kv.RegisterBackup(d.grpc, n.copies)
 	n.pubsub.Register(d.grpc)
@@ -79,6 +84,8 @@ func (n *Node) startServers(each clients) error {
 	d.resp, err = resp.New(resp.Options{
 		Listener:         n.security.respListener(n.listeners.resp, n.options.RespPassword),
 		Backend:          &backend{node: n},
+		Users:            n.users,
+		Access:           d.guard,
 		Password:         n.options.RespPassword,
 		PasswordTyped:    n.options.RespPasswordTyped,
 		MaxClients:       each.resp,
@@ -97,7 +104,7 @@ func (n *Node) startServers(each clients) error {
 	d.history = requests.NewHistory(func() requests.Counts { return d.resp.Requests().Plus(d.calls.counts()) })
 	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger}
 	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
-		httpOptions{pages: n.newPages(each.http), passwords: [2]string{n.options.HTTPPassword, n.options.HTTPPasswordTyped}, pprof: n.options.Pprof}, n.logger)
+		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, pprof: n.options.Pprof}, n.logger)
 
 	if err := n.listeners.admit(); err != nil {
 		return fmt.Errorf("the gRPC port failed: %w", err)
@@ -117,6 +124,7 @@ func (n *Node) startServers(each clients) error {
 	if n.security.files != nil {
 		n.life.running.Go(func() { n.security.files.Watch(ctx) })
 	}
+	n.life.running.Go(func() { n.saveClients(ctx) })
 	n.life.running.Go(func() { n.assigned.follow(ctx) })
 	n.life.running.Go(func() { d.history.Follow(ctx) })
 	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })

@@ -24,7 +24,7 @@ func runBlocking(j *job) {
 		return
 	}
 	args, failed := commands.FixLastIDs(args, func(args [][]byte) reply.Reply {
-		r, _ := j.runAndWait(args, nil)
+		r, _ := j.runAndWait(args, nil, false)
 		return r
 	})
 	if failed != nil {
@@ -42,7 +42,7 @@ func runBlocking(j *job) {
 // block returns the reply to a command that waits for up to timeout, 0 for ever.
 func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	if j.c.server.blocked.enter(w) {
-		r, ok := j.runAndWait(w.call.args, w.call.receipt)
+		r, ok := j.runAndWait(w.call.args, w.call.receipt, true)
 		w.newcomer = !ok && strings.HasPrefix(r.Text, notApplied)
 		w.failed = w.newcomer
 		if !w.newcomer && (!ok || !r.IsNull()) {
@@ -52,6 +52,7 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	var stop func()
 	w.lost, stop = j.c.input.watch()
 	j.c.server.blocked.join(w)
+	j.c.follow()
 	r := j.wait(w, timeout)
 	stop()
 	j.c.pipe.arrival.received = time.Now() // the client wanted to wait, so this is no latency
@@ -80,7 +81,7 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 	if keptNull := r.Kind == reply.KindStatus; !keptNull && !r.IsNull() || isClosed(j.c.gone) {
 		return r
 	}
-	r, ok := j.runAndWait(call.args, j.receipt())
+	r, ok := j.runAndWait(call.args, j.receipt(), true)
 	if !ok {
 		return reply.Error(errUnknownOutcome)
 	}
@@ -124,12 +125,15 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 }
 
 // runAndWait runs a command at the leader of its keys and returns its reply. If that fails, ok is false, and the reply
-// is the error. receipt may be nil.
-func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once) (r reply.Reply, ok bool) {
+// is the error. receipt may be nil. signed is false for a question that the node asks by itself.
+func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, signed bool) (r reply.Reply, ok bool) {
 	c := commands.Find(args)
 	at, _ := c.KeysOf(args)
 	op := newRun(j.c.session.database, args, at, c.Reads())
 	op.GetRun().Once = receipt
+	if signed {
+		j.c.mailbox.login.sign(op)
+	}
 	shards, ok := j.shardsOf(opKeys(op))
 	if !ok || !j.mayCross(shards) {
 		return *j.dst, false

@@ -58,10 +58,10 @@ func (j *job) killOption(option, value []byte) (test func(*conn) bool, ok bool) 
 	case isWord(option, "laddr"):
 		return func(c *conn) bool { return c.nc.LocalAddr().String() == string(value) }, true
 	case isWord(option, "user"):
-		if string(value) != "default" {
+		if j.c.server.users.Table().User(string(value)) == nil {
 			return nil, j.failed("ERR No such user '" + clip(value, unknownBytesMax) + "'")
 		}
-		return func(*conn) bool { return true }, true
+		return func(c *conn) bool { return c.mailbox.login.name() == string(value) }, true
 	}
 	return nil, j.failed(errSyntax)
 }
@@ -75,7 +75,7 @@ func (j *job) killClients(chosen func(*conn) bool) (n int) {
 		case c == j.c:
 			c.quits = true
 		default:
-			go c.giveUp() // closing the connection may take long
+			c.disconnect()
 		}
 		n++
 	}
@@ -155,7 +155,7 @@ func runClientList(j *job) {
 	var b strings.Builder
 	now := time.Now()
 	for _, c := range all {
-		if keep(c) {
+		if keep(c) && !isClosed(c.gone) {
 			b.WriteString(c.describe(now))
 			b.WriteByte('\n')
 		}

@@ -1,11 +1,11 @@
 package resp
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
@@ -13,6 +13,7 @@ import (
 // command. Package commands has the first for all commands on keys.
 type command struct {
 	*commands.Command
+	entry *catalog.Entry
 	run   func(*job)
 	mode  commandMode
 	subs  []*command // subcommands
@@ -71,16 +72,10 @@ func (t *commandTable) add(c *command) {
 
 // own returns a row for a command that is not in package commands.
 func own(name, summary string, mode commandMode, run func(*job), subs ...*command) *command {
-	c := &commands.Command{Name: name, Summary: summary}
-	for line := range strings.Lines(commandInfo) {
-		if rest, ok := strings.CutPrefix(line, name+"\trow\t"); ok {
-			fields := strings.Split(strings.TrimSuffix(rest, "\n"), "\t")
-			c.Arity, _ = strconv.Atoi(fields[0])
-			fmt.Sscan(fields[2], &c.Keys[0], &c.Keys[1], &c.Keys[2])
-			c.Flags, c.Categories, c.Group, c.Since = fields[1], fields[3], fields[4], fields[5]
-		}
-	}
-	return &command{Command: c, run: run, mode: mode, subs: subs}
+	e := catalog.Named(name)
+	c := *e.Command
+	c.Summary, c.Run, c.Subs = summary, nil, nil
+	return &command{Command: &c, entry: e, run: run, mode: mode, subs: subs}
 }
 
 // nameBytesMax is longer than the name of any command.

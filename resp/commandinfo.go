@@ -1,23 +1,13 @@
 package resp
 
 import (
-	_ "embed"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/glob"
 	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
-
-// commandInfo is what COMMAND INFO of Redis 7.0 says beyond the table of package commands. A line begins with
-// the name of a command. Then come
-//
-//   - "row" and what the table would have, for commands that are not there
-//   - "tips" and the tips
-//   - or a key specification: flags, begin_search, find_keys and notes
-//
-//go:embed commandinfo.tsv
-var commandInfo string
 
 // commandCommand is the command COMMAND with its subcommands. It also runs without a subcommand.
 func commandCommand() *command {
@@ -78,29 +68,20 @@ func (c *command) info() reply.Reply {
 	)
 }
 
-// details returns what commandInfo says about the command.
+// details returns the tips and the key specifications.
 func (c *command) details() (tips, specs reply.Reply) {
-	tips, specs = reply.Set(), reply.Set()
-	for line := range strings.Lines(commandInfo) {
-		fields := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
-		switch {
-		case fields[0] != c.Name || fields[1] == "row":
-		case fields[1] == "tips":
-			for _, tip := range strings.Fields(fields[2]) {
-				tips.Elems = append(tips.Elems, reply.Text(tip))
-			}
-		default:
-			specs.Elems = append(specs.Elems, keySpec(fields[1:]))
-		}
+	tips, specs = reply.Set(wordsOf(c.entry.Tips)...), reply.Set()
+	for i := range c.entry.Specs {
+		specs.Elems = append(specs.Elems, keySpec(&c.entry.Specs[i]))
 	}
 	return tips, specs
 }
 
 // keySpec is one key specification of COMMAND INFO.
-func keySpec(fields []string) reply.Reply {
+func keySpec(s *catalog.Spec) reply.Reply {
 	spec := reply.Map()
-	if len(fields) == 4 {
-		spec = reply.Map(reply.Text("notes"), reply.Text(fields[3]))
+	if s.Notes != "" {
+		spec = reply.Map(reply.Text("notes"), reply.Text(s.Notes))
 	}
 	names := map[string][]string{"index": {"index"}, "keyword": {"keyword", "startfrom"},
 		"range": {"lastkey", "keystep", "limit"}, "keynum": {"keynumidx", "firstkey", "keystep"}}
@@ -115,9 +96,9 @@ func keySpec(fields []string) reply.Reply {
 		}
 		return reply.Map(reply.Text("type"), reply.Text(words[0]), reply.Text("spec"), values)
 	}
-	spec.Elems = append(spec.Elems, reply.Text("flags"), wordsReply(fields[0]),
-		reply.Text("begin_search"), search(strings.Fields(fields[1])),
-		reply.Text("find_keys"), search(strings.Fields(fields[2])))
+	spec.Elems = append(spec.Elems, reply.Text("flags"), wordsReply(s.Flags),
+		reply.Text("begin_search"), search(s.Begin),
+		reply.Text("find_keys"), search(s.Find))
 	return spec
 }
 

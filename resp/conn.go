@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/pubsub"
 )
 
@@ -27,8 +28,11 @@ type conn struct {
 	mailbox    *mailbox
 	redirected redirected
 
+	reviewed *access.Table // by the reader; see follow
+	unnamed  bool          // the client is default without a password, and Options.Access has not been told yet
+
 	session session
-	subs    *subscriber // nil without subscriptions
+	subs    *subscriber // nil without subscriptions; changed with the lock of the login
 	quits   bool        // disconnect after the replies
 
 	gone     chan struct{} // closed by giveUp
@@ -56,16 +60,15 @@ func (p *port) mode() string {
 
 // session is what a client has set for its connection. RESET resets it.
 type session struct {
-	authenticated bool
-	resp3         bool
-	database      int
-	mute          mute
-	name          string
-	library       string
-	libraryVer    string
-	tx            *transaction // between MULTI and EXEC
-	watched       []watched
-	tracker       *tracker // nil unless the client caches keys
+	resp3      bool
+	database   int
+	mute       mute
+	name       string
+	library    string
+	libraryVer string
+	tx         *transaction // between MULTI and EXEC
+	watched    []watched
+	tracker    *tracker // nil unless the client caches keys
 }
 
 // mute is the mode that CLIENT REPLY has set.
@@ -88,7 +91,7 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 		gone:   make(chan struct{}),
 	}
 	c.job.c = c
-	c.mailbox = &mailbox{pipe: c.pipe, giveUp: c.dropSlow}
+	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow}
 	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
 		c.mailbox.seeker = from.AddrPort().Addr().Unmap()
 	}
@@ -101,14 +104,13 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 	return c
 }
 
-// resetSession sets the state of a new connection.
+// resetSession sets the state of a new connection, except for its user.
 func (c *conn) resetSession() {
 	c.endSubscriptions()
 	c.endTransaction()
 	c.endTracking()
-	c.session = session{authenticated: c.server.options.Password == ""}
+	c.session = session{}
 	c.speak(false)
-	c.input.parser.Limited = !c.session.authenticated
 }
 
 // subscribed reports whether the client gets messages, so that it may send only few commands in RESP 2.
@@ -126,6 +128,8 @@ func (c *conn) speak(resp3 bool) {
 func (c *conn) endSubscriptions() {
 	if c.subs != nil {
 		c.subs.unsubscribeAll()
+		c.mailbox.login.mu.Lock()
+		defer c.mailbox.login.mu.Unlock()
 		c.subs = nil
 	}
 }
@@ -152,6 +156,15 @@ func (c *conn) giveUp() {
 	c.goneOnce.Do(func() { close(c.gone) })
 	c.pipe.abandon()
 	c.nc.Close()
+}
+
+// disconnect is giveUp for another goroutine that must not wait, because closing the connection may take long.
+func (c *conn) disconnect() {
+	c.pipe.abandon()
+	c.goneOnce.Do(func() {
+		close(c.gone)
+		go c.nc.Close()
+	})
 }
 
 // dropSlow disconnects a client that reads its messages too slowly.
@@ -199,9 +212,9 @@ func (c *conn) describe(now time.Time) string {
 		flags = strings.TrimPrefix(flags, "N") + "t"
 	}
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=0 name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d "+
-		"qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=%s user=default redir=%d resp=%d lib-name=%s lib-ver=%s",
+		"qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s",
 		c.id, c.nc.RemoteAddr(), c.nc.LocalAddr(), s.name, int(now.Sub(c.since).Seconds()), int(now.Sub(s.at).Seconds()),
-		flags, s.database, s.subs[pubsub.Channels], s.subs[pubsub.Patterns], s.subs[pubsub.ShardChannels], s.queued, name, s.redirect, version, s.library, s.version)
+		flags, s.database, s.subs[pubsub.Channels], s.subs[pubsub.Patterns], s.subs[pubsub.ShardChannels], s.queued, name, c.mailbox.login.name(), s.redirect, version, s.library, s.version)
 }
 
 // connTable holds the open connections.

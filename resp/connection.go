@@ -2,9 +2,8 @@ package resp
 
 import (
 	"bytes"
-	"crypto/sha256"
-	"crypto/subtle"
 
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/reply"
@@ -53,6 +52,7 @@ func runQuit(j *job) {
 func runReset(j *job) {
 	j.c.server.monitors.remove(j.c)
 	j.c.resetSession()
+	j.c.logInAnew()
 	j.slot.silent = false
 	j.reply(reply.Status("RESET"))
 }
@@ -86,10 +86,10 @@ const (
 )
 
 func runAuth(j *job) {
-	user, password := "default", j.arg(1)
+	user, password := access.Default, j.arg(1)
 	switch len(j.args) {
 	case 2:
-		if j.c.server.options.Password == "" {
+		if u := j.c.server.users.Table().User(user); u.NoPass && !j.c.server.hasOwnPassword(u) {
 			j.fail(errNoPassword)
 			return
 		}
@@ -104,20 +104,13 @@ func runAuth(j *job) {
 	}
 }
 
-// authenticate checks user and password. If they are wrong, the reply is an error. The only user is the default one.
-// It compares hashes, so that the time taken does not depend on the password or its length.
+// authenticate checks user and password. If they are wrong, the reply is an error.
 func (j *job) authenticate(user string, password []byte) bool {
-	options := &j.c.server.options
-	given, right := sha256.Sum256(password), options.Password == ""
-	for _, accepted := range [...]string{options.Password, options.PasswordTyped} {
-		wanted := sha256.Sum256([]byte(accepted))
-		right = subtle.ConstantTimeCompare(given[:], wanted[:]) == 1 && accepted != "" || right
-	}
-	if user != "default" || !right {
+	if !j.c.logIn(user, proof{password: access.Hash(password)}) {
+		j.c.record(&access.Refusal{User: user, Reason: access.ReasonAuth, Object: string(j.arg(0))})
 		return j.failed(errWrongPass)
 	}
-	j.c.session.authenticated = true
-	j.c.input.parser.Limited = false
+	j.c.follow()
 	return true
 }
 
@@ -144,7 +137,7 @@ func runHello(j *job) {
 	if !ok {
 		return
 	}
-	if !j.c.session.authenticated {
+	if !j.c.authenticated() {
 		j.fail(errHelloAuth)
 		return
 	}

@@ -20,6 +20,7 @@
 //	          cursor.go                  Where does a SCAN continue?
 //	          finder.go                  Which nodes take clients? Who hears if that changes?
 //	          monitor.go                 Who sees the commands of all clients?
+//	          review.go                  Who may log in? What if the rights of a client change?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
@@ -36,6 +37,7 @@
 //	          slot.go, inbox.go          What does the server know about one reply? Which messages wait?
 //	input     input.go, internal/parser  What has the client sent, and when?
 //	basics    memory.go, cluster.go      How much may a connection hold? How many shards are there?
+//	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
 //	          errors.go, command.go      Which error does a client get? What is a row of the command table?
@@ -80,6 +82,9 @@
 // does not matter which node leads the key's group, or whether the leader dies meanwhile: an element is taken only by a
 // request, and each request has effect once.
 //
+// The reader checks the rights of the client's user (package access) before a command runs or is queued, and again at EXEC. Commands
+// for a leader name the user, so that each key that they use is checked there. Names from scans and from the watch of all keys are filtered here.
+//
 // # Guarantees
 //
 //   - Replies come in the order of the commands.
@@ -117,7 +122,7 @@
 //
 //   - A header and a bulk string must end with CR LF. Redis accepts any two bytes.
 //   - Keys have 1 to 65,535 bytes. In other databases than 0 it is 10 bytes less.
-//   - HELLO, AUTH, CLIENT REPLY and SUBSCRIBE are not allowed inside MULTI.
+//   - HELLO, AUTH, ACL SETUSER, ACL DELUSER, CLIENT REPLY and SUBSCRIBE are not allowed inside MULTI.
 //   - SCAN returns at most 10,240 keys at a time, and KEYS up to 64 MiB.
 //   - CONFIG SET refuses what would change a promise. It keeps the settings that only tune Redis, see settings.go.
 package resp

@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/wire"
 )
 
 // codeOf is the kind of an error of Submit.
@@ -107,6 +108,9 @@ func codeText(code flotillav1.Code, message string) string {
 	case flotillav1.Code_MOVED:
 		return notApplied + cmp.Or(message, "the shard is moving")
 	case flotillav1.Code_INVALID:
+		if strings.HasPrefix(message, wire.Denied) {
+			return message
+		}
 		return unsupported + cmp.Or(message, "invalid request")
 	case flotillav1.Code_UNKNOWN:
 		return unknownOutcome(cmp.Or(message, "no answer in time"))

@@ -148,7 +148,7 @@ func (f *feed) follow(ctx context.Context, begun func()) error {
 	followed := make(map[int]struct{})
 	return f.names.FollowNames(ctx, func(c Change) {
 		if c.Kind <= KeyExpired {
-			f.trackers.changed(c.Key)
+			f.trackers.changed(c.Database, c.Key)
 			f.notifier.changed(&c)
 			return
 		}

@@ -227,6 +227,7 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, news string) {
 	}
 	reads = reads && (j.exec == nil || !j.exec.watches) // conditions on keys in several shards are for writes only
 	op := newRun(j.c.session.database, args, at, reads)
+	j.c.mailbox.login.sign(op)
 	op.GetRun().Others, op.GetRun().Once = j.cmd.Others(args), receipt
 	shards, ok := j.shardsOf(opKeys(op))
 	if !ok || !j.mayCross(shards) {

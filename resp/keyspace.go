@@ -78,23 +78,35 @@ func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool
 	for _, resp := range responses {
 		page := resp.Results[0]
 		if len(page.GetNext()) > 0 {
-			_, s.at.start = keyname.Split(page.GetNext())
-			each(keysOf(page))
-			return true
+			_, next := keyname.Split(page.GetNext())
+			if s.at.start = j.skipHidden(next); s.at.start != nil {
+				each(j.keysOf(page))
+				return true
+			}
 		}
 		s.at.shard, s.at.start = s.at.shard+1, nil
-		if each(keysOf(page)) {
+		if each(j.keysOf(page)) {
 			return true
 		}
 	}
 	return true
 }
 
-// keysOf returns the names that clients know.
-func keysOf(page *flotillav1.Result) [][]byte {
-	keys := make([][]byte, len(page.GetPairs()))
-	for i, pair := range page.GetPairs() {
-		_, keys[i] = keyname.Split(pair.GetKey())
+// skipHidden returns where a scan of a shard goes on that has come to a name, nil if the client may read no further keys there.
+func (j *job) skipHidden(name []byte) []byte {
+	if u := j.c.mailbox.login.restricted(); u != nil {
+		name, _ = u.NextReadable(j.c.session.database, name)
+	}
+	return name
+}
+
+// keysOf returns the names that clients know, of the keys that this one may read.
+func (j *job) keysOf(page *flotillav1.Result) [][]byte {
+	keys := make([][]byte, 0, len(page.GetPairs()))
+	for _, pair := range page.GetPairs() {
+		if db, name := keyname.Split(pair.GetKey()); j.c.mailbox.login.sees(db, name) {
+			keys = append(keys, name)
+		}
 	}
 	return keys
 }
@@ -254,7 +266,7 @@ func runKeys(j *job) {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: literal, Limit: keysAtOnce, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
 		held := 0
-		for _, key := range keysOf(page) {
+		for _, key := range j.keysOf(page) {
 			if glob.Match(pattern, key) {
 				keys = append(keys, key)
 				held += len(key) + keyBytes
@@ -297,13 +309,15 @@ func runRandomKey(j *job) {
 	j.reply(reply.Bulk(found[rand.IntN(len(found))]))
 }
 
-// runDBSize counts shard by shard. The result is not a snapshot.
+// runDBSize counts shard by shard. The result is not a snapshot. It has only keys that the client may read.
 func runDBSize(j *job) {
 	total, all := int64(0), keyname.In(j.c.session.database, nil)
+	u := j.c.mailbox.login.restricted()
+	named := u != nil && !u.ReadsDatabase(j.c.session.database)
 	ok := j.eachShard(func(shard shardmap.ShardID, start []byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: all, CountOnly: true}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: all, KeysOnly: named, CountOnly: !named}}}
 	}, func(r *flotillav1.Result) bool {
-		total += int64(r.GetCount())
+		total += int64(r.GetCount()) - int64(len(r.GetPairs())-len(j.keysOf(r)))
 		return true
 	})
 	if ok {
@@ -359,9 +373,9 @@ func (j *job) eachShard(op func(shardmap.ShardID, []byte) *flotillav1.Op, each f
 			if !each(r) {
 				return false
 			}
-			if len(r.GetNext()) > 0 {
+			if db, next := keyname.Split(r.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
 				shard := requests[i].Shard
-				again = append(again, &flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{op(shardmap.ShardID(shard), r.GetNext())}})
+				again = append(again, &flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{op(shardmap.ShardID(shard), keyname.In(db, j.skipHidden(next)))}})
 			}
 		}
 		requests = again

@@ -8,6 +8,7 @@ import (
 // mailbox is how any goroutine sends a client something that is not a reply.
 type mailbox struct {
 	pipe   *pipe
+	login  *login
 	giveUp func()     // disconnects the client, because it reads its messages too slowly
 	seeker netip.Addr // of a client of the finder port; otherwise invalid
 

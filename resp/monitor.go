@@ -2,10 +2,14 @@ package resp
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
 )
 
 // Limits of what MONITOR shows of a command. Redis shows all, but a line has up to four times the bytes of its arguments.
@@ -68,10 +72,24 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 		if to == c && cmd.Name == "reset" {
 			continue // it is no monitor any more
 		}
+		if u := to.mailbox.login.restricted(); u != nil && !u.ReadsAll() && !showsTo(u, c, cmd, args) {
+			continue
+		}
 		if !to.pipe.deliver(f) {
 			go to.dropSlow() // closing the connection may take long
 		}
 	}
+}
+
+// showsTo reports whether a monitor who may not read all keys sees a command of c. It must be able to read the keys, and arguments of scripts may be
+// anything.
+func showsTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
+	call, err := access.ParseCall(c.session.database, args)
+	if err != nil || cmd.Group == "scripting" || c.session.tx != nil && c.session.tx.database != call.Database {
+		return false
+	}
+	keys := call.Command.AppendKeys(nil, call.Args)
+	return len(keys) > 0 && !slices.ContainsFunc(keys, func(k catalog.Key) bool { return !u.May(catalog.Read, call.Database, call.Args[k.At]) })
 }
 
 func monitorLine(now time.Time, database int, client string, cmd *command, args [][]byte) []byte {

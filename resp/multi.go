@@ -202,6 +202,11 @@ func (j *job) collect(queued []queued, keys []watched) *execute {
 	j.exec = e
 	for i, q := range queued {
 		j.cmd, j.args, j.once, j.dst = q.cmd, q.args, q.once, &elems[i]
+		if r := j.c.permit(q.cmd, q.args, j.c.session.database); r != nil {
+			j.fail("NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. " +
+				"This command is no longer allowed for the following reason: " + r.Explain())
+			continue
+		}
 		j.start(led)
 	}
 	j.exec = nil

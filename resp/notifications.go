@@ -58,8 +58,9 @@ func (n *notifier) changed(c *Change) {
 	}
 	tell := func(kind, channel, name, payload string) {
 		if strings.Contains(classes, class) && strings.Contains(classes, kind) {
-			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(_ pubsub.Subscriber, name []byte) bool {
-				return bytes.HasPrefix(name, []byte(notificationPrefix))
+			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(who pubsub.Subscriber, name []byte) bool {
+				s, is := who.(*subscriber)
+				return is && bytes.HasPrefix(name, []byte(notificationPrefix)) && s.login.sees(c.Database, []byte(c.Key))
 			})
 		}
 	}

@@ -73,7 +73,9 @@ func (c *command) whileListening() bool {
 func runSubscribe(j *job, space pubsub.Space) {
 	c := j.c
 	if c.subs == nil {
+		c.mailbox.login.mu.Lock()
 		c.subs = &subscriber{hub: c.server.pubsub, feed: c.server.feed, pool: &c.server.pool, mailbox: c.mailbox}
+		c.mailbox.login.mu.Unlock()
 	}
 	if fault := c.subs.refuses(j.args[1:]); fault != "" {
 		j.fail(fault)
@@ -86,6 +88,7 @@ func runSubscribe(j *job, space pubsub.Space) {
 		j.confirm(name, c.subs.count(space))
 		notified = notified || wantsNotifications(space, string(name))
 	}
+	c.follow()
 	if notified {
 		c.server.feed.wait(c.gone)
 	}
@@ -126,8 +129,7 @@ func (j *job) confirm(name []byte, count int) {
 func listChannels(space pubsub.Space) func(*job) {
 	return func(j *job) {
 		pattern := []byte("*")
-		if len(j.args) > 3 {
-			j.fail("ERR unknown subcommand or wrong number of arguments for '" + clip(j.arg(1), unknownBytesMax) + "'. Try PUBSUB HELP.")
+		if !j.hasArgsMax(3) {
 			return
 		}
 		if len(j.args) == 3 {

@@ -24,6 +24,7 @@ func (c *conn) serve() {
 		c.nc.Close()
 		return
 	}
+	c.logInAnew()
 	go c.output.run()
 	for c.readOnce() {
 	}
@@ -190,10 +191,14 @@ func (c *conn) dispatch(j *job) {
 		c.refuse(j, fault)
 		return
 	}
+	c.follow()
 	sent := j.args
 	cmd, fault := c.commands.lookup(sent)
-	if j.cmd = cmd; fault == "" && cmd.is(wraps) && c.session.authenticated {
+	if j.cmd = cmd; fault == "" && cmd.is(wraps) && c.authenticated() {
 		fault = j.unwrap()
+	}
+	if fault == "" && !j.cmd.is(beforeAuth) {
+		fault = j.admit()
 	}
 	if fault != "" {
 		c.refuse(j, fault)
@@ -201,8 +206,6 @@ func (c *conn) dispatch(j *job) {
 	}
 	cmd = j.cmd
 	switch {
-	case !c.session.authenticated && !cmd.is(beforeAuth):
-		c.refuse(j, "NOAUTH Authentication required.")
 	case c.listens() && !cmd.whileListening():
 		c.refuse(j, "ERR Can't execute '"+cmd.Name+"': "+errSubscribed)
 	case c.session.tx == nil || cmd.is(inMulti):
@@ -226,17 +229,48 @@ func (c *conn) dispatch(j *job) {
 			j.fail(fault)
 			return
 		}
+		if j.is("select") {
+			if db, fault := databaseOf(j.arg(1)); fault == "" {
+				c.session.tx.database = db
+			}
+		}
 		c.server.monitors.show(c, cmd, sent)
 		j.slot.asked.queued = true
 		j.reply(reply.Status("QUEUED"))
 	}
 }
 
+// admit returns the error for a command that the client may not run, "" if it may.
+func (j *job) admit() (fault string) {
+	c := j.c
+	if c.reviewed.Provisional && (j.cmd.entry.InDatabase || j.is("exec")) && c.authenticated() {
+		if j.shards() == 0 && !j.is("exec") && c.session.tx == nil { // the users come with the shards
+			return errNoShards
+		}
+		c.follow()
+	}
+	if !c.authenticated() {
+		return "NOAUTH Authentication required."
+	}
+	if c.unnamed && c.server.options.Access != nil {
+		c.unnamed = false
+		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
+	}
+	db := c.session.database
+	if c.session.tx != nil {
+		db = c.session.tx.database
+	}
+	if r := c.permit(j.cmd, j.args, db); r != nil {
+		return r.Reply()
+	}
+	return ""
+}
+
 // refuse replies with an error without running the command. Inside MULTI, this makes EXEC fail. A
 // refused EXEC ends the transaction.
 func (c *conn) refuse(j *job, fault string) {
 	j.cmd = nil
-	if isWord(j.args[0], "exec") && c.session.authenticated {
+	if isWord(j.args[0], "exec") && c.authenticated() {
 		c.endTransaction()
 		j.fail("EXECABORT Transaction discarded because of: " + withoutCode(fault))
 		return

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -35,7 +36,11 @@ type Options struct {
 	// method HandshakeContext, as those of TLS do, the server calls it first.
 	Listener net.Listener
 	Backend  Backend
-	// Password is what clients must give to AUTH or HELLO. Empty means no password.
+	// Users says who may do what. Default: there is only the user default, who may do everything.
+	Users *access.Users
+	// Access is for the subcommands of ACL that need the cluster. Default: they are refused.
+	Access Access
+	// Password is that of the user default, as long as its rules say nopass. Empty means no password.
 	Password string
 	// PasswordTyped is accepted too. Empty means none.
 	PasswordTyped string
@@ -72,6 +77,7 @@ type Options struct {
 // Server serves the Redis port, and the finder port if ServeFinder is called.
 type Server struct {
 	cluster
+	gate
 	options  Options // with defaults
 	commands *commandTable
 	cursors  *cursors
@@ -119,7 +125,11 @@ func New(o Options) (*Server, error) {
 	if o.Scripts == nil {
 		o.Scripts = script.NewCache(script.CacheBytes)
 	}
+	if o.Users == nil {
+		o.Users = access.NewUsers()
+	}
 	s := &Server{
+		gate:     gate{users: o.Users, passwords: access.HashGiven(o.Password, o.PasswordTyped)},
 		cluster:  cluster{backend: o.Backend, clock: o.ClusterClock},
 		options:  o,
 		commands: newCommandTable(),
@@ -146,7 +156,14 @@ func (s *Server) Addr() net.Addr { return s.options.Listener.Addr() }
 
 // Serve accepts connections until Close, and then returns nil. If the listener fails for
 // another reason, Serve returns the error.
-func (s *Server) Serve() error { return s.serve(s.options.Listener, port{commands: s.commands}) }
+func (s *Server) Serve() error {
+	ended := make(chan struct{})
+	var following sync.WaitGroup
+	defer following.Wait()
+	defer close(ended)
+	following.Go(func() { s.followUsers(ended) })
+	return s.serve(s.options.Listener, port{commands: s.commands})
+}
 
 // ServeFinder is like Serve for the finder port, at which the node is also a node of Redis Cluster and a Sentinel. It closes the
 // listener. The shard map must have this node.

@@ -29,9 +29,7 @@ func serverCommands() []*command {
 		own("save", "Accepted: all writes are on disk", notInMulti, always(reply.OK())),
 		own("bgsave", "Likewise", 0, always(reply.Status("Background saving started"))),
 		own("bgrewriteaof", "Likewise", 0, always(reply.Status("Background append only file rewriting started"))),
-		own("acl", "There is only the user default", 0, nil,
-			own("acl|whoami", "Name of the user", 0, always(reply.Text("default"))),
-		),
+		aclCommand(),
 		own("module", "There are no modules", 0, nil,
 			own("module|list", "Modules: none", 0, always(reply.Array())),
 		),
@@ -68,6 +66,7 @@ func serverCommands() []*command {
 
 func runMonitor(j *job) {
 	j.c.server.monitors.add(j.c, j.slot)
+	j.c.follow()
 	j.reply(reply.OK())
 }
 

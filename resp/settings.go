@@ -16,7 +16,7 @@ import (
 
 // setting is a parameter of Redis that tunes its memory or speed, but promises nothing. Programs set them and stop if that
 // is refused. So CONFIG SET checks a value as Redis does and keeps it until the node restarts. Only those of the slow log
-// have an effect.
+// and of ACL LOG have an effect.
 type setting struct {
 	names    []string // more than one if it has been renamed
 	standard string
@@ -30,7 +30,7 @@ func allSettings() []setting {
 	)
 	named := func(names ...string) []string { return names }
 	return []setting{
-		{named("acllog-max-len"), "128", number(0, most)},
+		{named(aclLogMax), "128", number(0, most)},
 		{named("active-defrag-cycle-max"), "25", number(1, 99)},
 		{named("active-defrag-cycle-min"), "1", number(1, 99)},
 		{named("active-defrag-ignore-bytes"), "104857600", bytesFrom(1)},

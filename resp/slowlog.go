@@ -47,8 +47,7 @@ func slowLogCommand() *command {
 func runSlowLogGet(j *job) {
 	count := int64(10)
 	switch n, ok := int64(0), true; {
-	case len(j.args) > 3:
-		j.fail("ERR unknown subcommand or wrong number of arguments for '" + clip(j.arg(1), unknownBytesMax) + "'. Try SLOWLOG HELP.")
+	case !j.hasArgsMax(3):
 		return
 	case len(j.args) == 3:
 		n, ok = commands.ParseInt(j.arg(2))

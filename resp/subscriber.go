@@ -15,7 +15,7 @@ const (
 	errSubscribed    = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
 )
 
-// subscriber has the subscriptions of a connection. Its reader uses all fields.
+// subscriber has the subscriptions of a connection. Its reader uses all fields, and changes names with the lock of the login.
 type subscriber struct {
 	*mailbox
 	hub   *pubsub.Hub
@@ -38,10 +38,12 @@ func (s *subscriber) subscribe(space pubsub.Space, name string) {
 	if _, there := s.names[space][name]; there {
 		return
 	}
+	s.login.mu.Lock()
 	if s.names[space] == nil {
 		s.names[space] = make(map[string]struct{})
 	}
 	s.names[space][name] = struct{}{}
+	s.login.mu.Unlock()
 	s.hold(len(name) + subscriptionBytes)
 	s.hub.Subscribe(space, name, s)
 	s.subscribed.Store(true)
@@ -70,7 +72,9 @@ func (s *subscriber) unsubscribe(space pubsub.Space, name string) {
 		return
 	}
 	s.hub.Unsubscribe(space, name, s)
+	s.login.mu.Lock()
 	delete(s.names[space], name)
+	s.login.mu.Unlock()
 	s.hold(-len(name) - subscriptionBytes)
 	s.subscribed.Store(s.bytes > 0)
 	if wantsNotifications(space, name) {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
@@ -53,7 +54,7 @@ var newsCommands = strings.Fields("lpush rpush lpushx rpushx lmove blmove rpoplp
 	"geoadd geosearchstore georadius georadiusbymember sort rename renamenx copy move restore eval evalsha publish spublish")
 
 func leaderCommand(c *commands.Command) *command {
-	row := &command{Command: c, mode: atLeaderInMulti}
+	row := &command{Command: c, entry: catalog.Named(c.Name), mode: atLeaderInMulti}
 	if slices.Contains(newsCommands, c.Name) {
 		row.mode |= hasNews
 	}

@@ -135,8 +135,8 @@ func (all *trackers) setReaders(key string, ids []uint64) {
 	}
 }
 
-// changed tells the clients that may have a key.
-func (all *trackers) changed(key string) {
+// changed tells the clients that may have a key. Those that have not named it hear of it only if they may read it.
+func (all *trackers) changed(db int, key string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if ids := all.readers[key]; ids != nil {
@@ -146,7 +146,9 @@ func (all *trackers) changed(key string) {
 	for prefix, trackers := range all.byPrefix {
 		if strings.HasPrefix(key, prefix) {
 			for _, t := range trackers {
-				t.tell([]byte(key))
+				if t.own.login.sees(db, []byte(key)) {
+					t.tell([]byte(key))
+				}
 			}
 		}
 	}

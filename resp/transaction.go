@@ -6,11 +6,12 @@ import (
 
 // transaction holds the commands after MULTI.
 type transaction struct {
-	cluster *cluster
-	pool    *pool // counts bytes
-	queued  []queued
-	bytes   int
-	broken  bool // a command could not be queued, so EXEC must fail
+	cluster  *cluster
+	pool     *pool // counts bytes
+	queued   []queued
+	bytes    int
+	database int  // that is selected after the queued commands
+	broken   bool // a command could not be queued, so EXEC must fail
 }
 
 type queued struct {
@@ -21,7 +22,7 @@ type queued struct {
 
 // beginTransaction begins a transaction, and endTransaction ends it and forgets the watched keys.
 func (c *conn) beginTransaction() {
-	c.session.tx = &transaction{cluster: &c.server.cluster, pool: &c.server.pool}
+	c.session.tx = &transaction{cluster: &c.server.cluster, pool: &c.server.pool, database: c.session.database}
 }
 
 func (c *conn) endTransaction() {

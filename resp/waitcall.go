@@ -95,6 +95,7 @@ func (p *place) op() *flotillav1.Op {
 	}
 	positions, _ := p.call.cmd.KeysOf(args)
 	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
+	p.conn.mailbox.login.sign(op)
 	if receipt := p.call.receipt; receipt != nil { // it may belong to a key that was left out
 		op.GetRun().Once, op.GetRun().Others = receipt, [][]byte{receipt.Key}
 	}

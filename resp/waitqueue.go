@@ -298,6 +298,16 @@ func (all *waitQueues) unblock(id uint64, fault string) bool {
 	return true
 }
 
+// command returns the command with which a connection's client waits, nil if it does not.
+func (all *waitQueues) command(id uint64) (args [][]byte, db int) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if w := all.byConn[id]; w != nil {
+		return w.call.args, w.call.database
+	}
+	return nil, 0
+}
+
 // blocked is the number of clients that wait.
 func (all *waitQueues) blocked() int {
 	all.mu.Lock()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -52,7 +53,9 @@ type Options struct {
 	LastMap []byte
 	// SaveMap stores a map for the next start. nil: it is not stored.
 	SaveMap func([]byte) error
-	Logger  *slog.Logger
+	// Users gets the users of each new map. nil: the controller makes its own.
+	Users  *access.Users
+	Logger *slog.Logger
 	// Levels are the feature levels of this node. nil: those of this build, and its files need
 	// no preparation.
 	Levels *protocol.Levels
@@ -115,6 +118,10 @@ func New(options Options) *Controller {
 	c.candidacy.self = options.Registration.RandomID
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	c.maps = newMapSource(c, options.SaveMap, options.Logger)
+	c.maps.users = cmp.Or(options.Users, c.maps.users)
+	if last, err := DecodeMap(options.LastMap); err == nil {
+		c.maps.users.Follow(last) // even if the cluster has a new ID after a recovery
+	}
 	return c
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -49,7 +50,7 @@ func hopsOf(ctx context.Context) int {
 
 // oneMoreHop returns the context for forwarding a call.
 func oneMoreHop(ctx context.Context) context.Context {
-	return metadata.NewOutgoingContext(ctx, metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1)))
+	return metadata.NewOutgoingContext(ctx, metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1), access.NameHeader, access.CallerOf(ctx).Name()))
 }
 
 // errElsewhere is returned by the local part of a call if another node has to answer it.
@@ -128,7 +129,7 @@ func forwardOnce[A any](ctx context.Context, c *Controller, patience time.Durati
 		last = c.noCluster()
 	}
 	for _, node := range c.configLeaders() {
-		for _, conn := range c.conns(node) {
+		for _, conn := range c.Conns(node) {
 			attempt, cancel := context.WithTimeout(oneMoreHop(ctx), patience)
 			v, err = remote(attempt, conn)
 			cancel()
@@ -184,7 +185,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, err := at.host.Propose(ctx, topology.EncodeCommand(command))
+	answer, err := at.host.Propose(ctx, topology.EncodeCommand(signed(ctx, at.machine.State(), command)))
 	var notLeader *NotLeaderError
 	if errors.As(err, &notLeader) || errors.Is(err, ErrNoReplica) {
 		return nil, errElsewhere

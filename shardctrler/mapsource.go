@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -32,6 +33,7 @@ const (
 // higher revision wins, and for a single shard the higher generation.
 type MapSource struct {
 	view    view
+	users   *access.Users
 	save    func([]byte) error
 	logger  *slog.Logger
 	changed signal
@@ -68,7 +70,7 @@ type view interface {
 }
 
 func newMapSource(v view, save func([]byte) error, logger *slog.Logger) *MapSource {
-	return &MapSource{view: v, save: save, logger: logger, kick: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
+	return &MapSource{view: v, users: access.NewUsers(), save: save, logger: logger, kick: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
 }
 
 // Current returns the latest map; nil if there is none yet. It is never modified.
@@ -124,6 +126,7 @@ func (s *MapSource) merge(m *shardmap.Map) bool {
 	if merged == s.current {
 		return false
 	}
+	s.users.Follow(merged) // first, so that no request finds the map and not its users
 	s.current = merged
 	return true
 }
@@ -154,6 +157,7 @@ func (w *watcher) follow(ctx context.Context) {
 		w.backoff = 0
 		changed := machine.Changed()
 		s.offer(machine.Map())
+		s.remember(time.Now())
 		sleep(ctx, freshCheck, changed, news, s.kick)
 		return
 	}
@@ -232,7 +236,7 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	if m := s.Current(); m != nil {
 		after = m.Revision
 	}
-	stream, err := flotillav1.NewClusterClient(conn).WatchMap(ctx, &flotillav1.WatchMapRequest{AfterRevision: after, Origin: true})
+	stream, err := flotillav1.NewClusterClient(conn).WatchMap(ctx, &flotillav1.WatchMapRequest{AfterRevision: after, Origin: true, Users: true})
 	if err != nil {
 		return false
 	}
@@ -294,14 +298,14 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan s
 	return ended
 }
 
-// remember saves the map for the next start: at once if nodes or groups have changed,
+// remember saves the map for the next start: at once if nodes, groups or users have changed,
 // otherwise now and then.
 func (s *MapSource) remember(now time.Time) {
 	m := s.Current()
 	if s.save == nil || m == nil || m == s.saved.m {
 		return
 	}
-	if !placesDiffer(s.saved.m, m) && now.Sub(s.saved.at) < saveEvery {
+	if !placesDiffer(s.saved.m, m) && s.saved.m.Access.Revision == m.Access.Revision && now.Sub(s.saved.at) < saveEvery {
 		return
 	}
 	b, err := EncodeMap(m)

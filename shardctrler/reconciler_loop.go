@@ -237,7 +237,7 @@ func (c *Controller) executeAt(ctx context.Context, node raft.NodeID, request *f
 		return c.Execute(ctx, request)
 	}
 	last := error(&NotLeaderError{Group: raft.GroupID(request.Group)})
-	for _, conn := range c.conns(node) {
+	for _, conn := range c.Conns(node) {
 		answer, err := flotillav1.NewClusterClient(conn).Execute(ctx, request)
 		if err == nil {
 			return answer, nil

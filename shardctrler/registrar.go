@@ -59,7 +59,7 @@ func (r *registrar) failure(err error, addrs int) time.Duration {
 // definite reports whether an error is a refusal, not a failure that may pass.
 func definite(err error) bool {
 	switch status.Code(err) {
-	case codes.InvalidArgument, codes.AlreadyExists, codes.FailedPrecondition, codes.ResourceExhausted, codes.NotFound:
+	case codes.InvalidArgument, codes.AlreadyExists, codes.FailedPrecondition, codes.ResourceExhausted, codes.NotFound, codes.PermissionDenied:
 		return true
 	}
 	return false

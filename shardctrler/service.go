@@ -152,7 +152,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 }
 
 func registerResponse(s *topology.State, node raft.NodeID) *flotillav1.RegisterResponse {
-	return &flotillav1.RegisterResponse{ClusterId: s.ClusterID, NodeId: uint64(node), Map: mapcodec.Encode(s.Map())}
+	return &flotillav1.RegisterResponse{ClusterId: s.ClusterID, NodeId: uint64(node), Map: mapcodec.EncodeForNodes(s.Map())}
 }
 
 func identityOf(r *flotillav1.RegisterResponse) Identity {
@@ -183,10 +183,14 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 	if r.Origin {
 		look = freshCheck
 	}
+	encode := mapcodec.Encode
+	if r.Users {
+		encode = mapcodec.EncodeForNodes
+	}
 	for {
 		changed, news := c.maps.Changed(), (<-chan struct{})(nil)
 		if m := c.maps.Current(); m != nil && m != sent && (m.Revision > after || sent != nil) {
-			if err := stream.Send(mapcodec.Encode(m)); err != nil {
+			if err := stream.Send(encode(m)); err != nil {
 				return err
 			}
 			sent = m

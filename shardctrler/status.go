@@ -105,7 +105,7 @@ func (c *Controller) askReport(ctx context.Context, node raft.NodeID, r *flotill
 		}
 		return report
 	}
-	for _, conn := range c.conns(node) {
+	for _, conn := range c.Conns(node) {
 		report, err := flotillav1.NewClusterClient(conn).GetNodeReport(ctx, r)
 		if err == nil && raft.NodeID(report.NodeId) == node {
 			return report
@@ -385,7 +385,7 @@ func (c *Controller) movesUnderWay(ctx context.Context, reports []report) []*flo
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	for _, node := range configNodes(c.maps.Current()) {
-		for _, conn := range c.conns(node) {
+		for _, conn := range c.Conns(node) {
 			if answer, err := flotillav1.NewClusterClient(conn).ListMoves(oneMoreHop(ctx), &flotillav1.ListMovesRequest{Active: true}); err == nil {
 				return answer.Moves
 			}

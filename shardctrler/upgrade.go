@@ -292,7 +292,7 @@ func (c *Controller) askLevel(ctx context.Context, node raft.NodeID, level uint3
 	if node == id.Node {
 		return upgrades{controller: c}.PrepareLevel(ctx, request)
 	}
-	return askFirst(ctx, c.conns(node), request, grpc.WaitForReady(c.options.Alive(node)))
+	return askFirst(ctx, c.Conns(node), request, grpc.WaitForReady(c.options.Alive(node)))
 }
 
 // askFirst asks a node at all its addresses at once, because an outdated one may never answer. A node

@@ -112,8 +112,8 @@ func (c *Controller) peerAddrs() []string {
 	return addrs
 }
 
-// conns returns a connection to each address of a node.
-func (c *Controller) conns(node raft.NodeID) (conns []grpc.ClientConnInterface) {
+// Conns returns a connection to each address of a node.
+func (c *Controller) Conns(node raft.NodeID) (conns []grpc.ClientConnInterface) {
 	for _, addr := range c.addrs(node) {
 		if conn, err := c.dial(addr); err == nil {
 			conns = append(conns, conn)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -56,13 +57,13 @@ func configToWire(c topology.Config) *flotillav1.Config {
 }
 
 func eventToWire(e topology.Event, name nodeNamer) *flotillav1.Event {
-	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: name.ofSubject(e.Subject), Reason: name.in(e.Reason),
-		Operation: uint64(e.Operation), Decision: uint64(e.Decision)}
+	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: name.ofSubject(e.Subject), Reason: strings.ToValidUTF8(name.in(e.Reason), "?"),
+		Operation: uint64(e.Operation), Decision: uint64(e.Decision), User: e.User}
 }
 
 // EncodeMap encodes a map for the data directory, where a node keeps the last map
 // it knew. DecodeMap reads it.
-func EncodeMap(m *shardmap.Map) ([]byte, error) { return proto.Marshal(mapcodec.Encode(m)) }
+func EncodeMap(m *shardmap.Map) ([]byte, error) { return proto.Marshal(mapcodec.EncodeForNodes(m)) }
 
 // DecodeMap decodes what EncodeMap returned. Bytes that are no valid map are an
 // InvalidError.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 )
@@ -18,9 +19,10 @@ type call struct {
 	id          uint64
 	group       *group
 	done        func(*flotillav1.Response)
-	room        func() bool // whether a large answer can be taken; nil means always
-	changes     bool        // whether the request may have an effect
-	local       bool        // if this replica cannot answer, the caller will ask the leader
+	caller      access.Caller // nil: this node
+	room        func() bool   // whether a large answer can be taken; nil means always
+	changes     bool          // whether the request may have an effect
+	local       bool          // if this replica cannot answer, the caller will ask the leader
 	answered    atomic.Bool
 	waiter      atomic.Pointer[waiter] // if it waits for a transaction, or did
 	batchWaiter *waiter                // of a program: in the table of batches

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -52,7 +53,9 @@ type Options struct {
 	Receivers func(messages []keyspace.Message, done func(receivers []int))
 	// Scripts has the scripts of Redis clients that the node knows; nil: those that this server has run.
 	Scripts *script.Cache
-	Logger  *slog.Logger
+	// Users has the rights of those for whom Redis commands run; nil: there is only the user default.
+	Users  *access.Users
+	Logger *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
 	Random func() uint64
 	// Manual servers have no goroutines. The caller drives them with RunOnce.

@@ -87,6 +87,7 @@ func NewServer(options Options) *Server {
 	s.interpreter = batches.NewInterpreter(options.Random, options.Logger)
 	s.interpreter.Now = s.now
 	s.interpreter.Scripts = cmp.Or(options.Scripts, s.interpreter.Scripts)
+	s.interpreter.Users = cmp.Or(options.Users, s.interpreter.Users)
 	s.longReads = make(chan struct{}, longReadsMax)
 	s.history.Store(machine.HistoryNodeBytes)
 	s.ctx, s.stop = context.WithCancel(context.Background())

@@ -12,6 +12,7 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 )
 
 // Limits of one stream. If a stream has streamRequestsMax unanswered requests, the server stops
@@ -74,7 +75,7 @@ type batchStream struct {
 
 // read submits the requests that arrive.
 func (b *batchStream) read(ctx context.Context) error {
-	answer, room := b.answer, b.room // created once, not for each request
+	caller, answer, room := access.CallerOf(ctx), b.answer, b.room // created once, not for each request
 	for {
 		batch, err := b.stream.Recv()
 		if err != nil {
@@ -86,7 +87,7 @@ func (b *batchStream) read(ctx context.Context) error {
 		if err := b.admit(ctx, len(batch.GetRequests())); err != nil {
 			return err
 		}
-		b.server.submitAll(batch.GetRequests(), answer, room)
+		b.server.submitAll(caller, batch.GetRequests(), answer, room)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -60,10 +61,10 @@ func (s *Server) expired(c *call) {
 }
 
 // Submit carries out requests. It calls done once for each, from any goroutine, perhaps before
-// Submit returns. done must not block. The context is not used: each request ends by its own
-// timeout.
-func (s *Server) Submit(_ context.Context, requests []*flotillav1.Request, done func(*flotillav1.Response)) {
-	s.submitAll(requests, done, nil)
+// Submit returns. done must not block. The context only says who the caller is: each request
+// ends by its own timeout.
+func (s *Server) Submit(ctx context.Context, requests []*flotillav1.Request, done func(*flotillav1.Response)) {
+	s.submitAll(access.CallerOf(ctx), requests, done, nil)
 }
 
 // SubmitLocal is Submit for the client of this node. A follower read is answered soon and as
@@ -80,10 +81,10 @@ func (s *Server) SubmitLocal(requests []*flotillav1.Request, done func(*flotilla
 
 // submitAll carries out requests. room, if not nil, reports whether there is room for the answer
 // to a read.
-func (s *Server) submitAll(requests []*flotillav1.Request, done func(*flotillav1.Response), room func() bool) {
+func (s *Server) submitAll(caller access.Caller, requests []*flotillav1.Request, done func(*flotillav1.Response), room func() bool) {
 	now := s.now()
 	for _, q := range requests {
-		s.submit(q, &call{id: q.GetId(), since: now, times: q.GetTimes(), done: done, room: room})
+		s.submit(q, &call{id: q.GetId(), since: now, times: q.GetTimes(), done: done, caller: caller, room: room})
 	}
 	s.startShared()
 	s.lastRequests.RequestsProposed(requests)
@@ -100,10 +101,16 @@ func (s *Server) submit(q *flotillav1.Request, c *call) {
 	case host == nil || shards == 0:
 		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "the node does not belong to a cluster yet"})
 		return
+	case !s.permitted(q, c):
+		return
 	}
 	r, err := requests.Decode(q, shards)
 	if err != nil {
 		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: err.Error()})
+		return
+	}
+	if r.Program != nil && r.Program.UserRevision > s.interpreter.Users.Table().Revision {
+		s.answer(c, busy("this node has not heard of the last change to the user yet"))
 		return
 	}
 	g := s.group(raft.GroupID(q.GetGroup()))

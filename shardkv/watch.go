@@ -10,6 +10,7 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -118,7 +119,11 @@ func (s *Server) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingSe
 	if err := s.checkCluster(q.GetClusterId()); err != nil {
 		return err
 	}
-	w, refused := s.newWatch(q, stream.Send)
+	caller := access.CallerOf(stream.Context())
+	if refused := refuseWatch(caller, caller.User(), q); refused != nil {
+		return stream.Send(refused)
+	}
+	w, refused := s.newWatch(q, guardWatch(caller, q, stream.Send))
 	if refused == nil {
 		refused = s.watches.add(w)
 	}

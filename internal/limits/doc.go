@@ -21,6 +21,7 @@
 //	MessageBytesMax         memory of the node that receives the message             the message is not sent
 //	ReceiveBytesMax         the same                                                 gRPC refuses the message
 //	AddressBytesMax         gossip, which has one byte for the length                the node does not start
+//	User...Max              shard maps and segments of the log, which have all users refused
 //
 // EntryOpsMax and EntryDataBytesMax limit requests below feature level 3, and messages with records of a backup.
 //
@@ -35,7 +36,7 @@
 // # Changing a limit
 //
 // State machines check KeyBytesMax, ValueBytesMax, StringBytesMax, RequestWorkBytesMax, CommandBytesMax,
-// EntryProgramsMax, EntryResultBytesMax and EntryWorkBytesMax when they apply an entry, and all replicas must decide
+// EntryProgramsMax, EntryResultBytesMax, EntryWorkBytesMax and those of users when they apply an entry, and all replicas must decide
 // alike. So a new value for one of these needs a feature level; see package protocol. A higher
 // MessageBytesMax needs one too, because older nodes refuse the messages.
 //

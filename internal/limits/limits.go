@@ -106,3 +106,11 @@ const (
 	OnceReplyBytesMax = 64 << 10
 	OnceDigestBytes   = 16
 )
+
+// Limits of users. Nodes get all of them with each shard map, and store that with each segment of their log.
+const (
+	UserNameBytesMax = 256
+	UserBytesMax     = 64 << 10 // of its rules
+	UsersMax         = 10_000
+	UsersBytesMax    = 2 << 20 // of all names and rules
+)

@@ -12,7 +12,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Encode returns m as a protobuf message.
+// EncodeForNodes is Encode with the users, which clients must not get.
+func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
+	w := Encode(m)
+	if a := &m.Access; a.Revision != 0 {
+		w.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced}
+		for _, u := range a.Users {
+			w.Users.Users = append(w.Users.Users, &flotillav1.User{Name: u.Name, Rules: []byte(u.Rules), Revision: u.Revision})
+		}
+	}
+	return w
+}
+
+// Encode returns m as a protobuf message, without the users.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level}
 	for _, a := range m.Shards {
@@ -46,6 +58,10 @@ func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 		Groups:    make([]shardmap.Group, len(w.GetGroups())),
 		Nodes:     make([]shardmap.Node, len(w.GetNodes())),
 		Level:     w.GetLevel(),
+		Access:    shardmap.Access{Revision: w.GetUsers().GetRevision(), Enforced: w.GetUsers().GetEnforced()},
+	}
+	for _, u := range w.GetUsers().GetUsers() {
+		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})
 	}
 	for i, a := range w.GetShards() {
 		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(a.GetGroup()), Generation: shardmap.Generation(a.GetGeneration())}

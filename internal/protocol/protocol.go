@@ -19,6 +19,7 @@ const (
 	// Level3 brings
 	//   - requests and strings that are too large for one log entry, and spread requests
 	//   - fields of hashes that expire, receipts of ONCE, and watches of names
+	//   - users, and their names in events
 	Level3 = 3
 )
 

@@ -2,7 +2,13 @@
 // about the operations of requests.
 package wire
 
-import "google.golang.org/grpc"
+import (
+	"context"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
 
 // Flow-control windows. They are fixed, because gRPC would otherwise measure them with a ping
 // and a window update for nearly every message, which costs system calls on both sides. 8 MiB
@@ -14,6 +20,15 @@ const (
 
 // NodeAgent is the user agent of connections between nodes.
 const NodeAgent = "flotilla-node"
+
+// FromNode reports whether a call says that it comes from a node.
+func FromNode(ctx context.Context) bool {
+	agent := metadata.ValueFromIncomingContext(ctx, "user-agent")
+	return len(agent) == 1 && strings.HasPrefix(agent[0], NodeAgent)
+}
+
+// Denied begins the message of an answer or a status that refuses a user something.
+const Denied = "NOPERM "
 
 // DialOptions are the options for clients. Connections ignore HTTPS_PROXY, because such a proxy
 // leads to the internet and cannot reach the cluster.

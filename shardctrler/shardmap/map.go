@@ -18,6 +18,7 @@ type Map struct {
 	Groups   []Group      // ascending by ID
 	Nodes    []Node       // ascending by ID
 	Level    uint32       // feature level of the cluster; 0 and 1 are the same
+	Access   Access
 }
 
 // Assignment says which group serves a shard.

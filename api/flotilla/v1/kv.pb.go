@@ -79,7 +79,7 @@ const (
 	Code_BUSY            Code = 3  // no effect; back off and retry
 	Code_UNKNOWN         Code = 4  // may have had or may yet have an effect; retry with the same number
 	Code_SESSION_EXPIRED Code = 5  // the session has ended: this attempt had no effect, earlier ones are not known
-	Code_INVALID         Code = 6  // the request is wrong; message says how
+	Code_INVALID         Code = 6  // the request is wrong; message says how. It begins with "NOPERM " if the user lacks a right
 	Code_UNAVAILABLE     Code = 7  // no effect; this node cannot serve now (starting, stopping, no such group here)
 	Code_NO_QUORUM       Code = 8  // no effect; the group has no majority; message says which
 	Code_INTERNAL        Code = 9  // this node is wrong: what it stores cannot be read, or a watch was to leave a change out
@@ -1723,13 +1723,16 @@ func (x *Splice) GetInsert() []byte {
 // Run is a Redis command. All operations of a request with a Run are Runs. They run at the leader, in
 // order, on any keys, and take effect together. The value of a result is the encoded reply.
 type Run struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Args          [][]byte               `protobuf:"bytes,1,rep,name=args,proto3" json:"args,omitempty"`          // with the command's name
-	Keys          []uint32               `protobuf:"varint,2,rep,packed,name=keys,proto3" json:"keys,omitempty"`  // which of them are keys. A script may use others too
-	Reads         bool                   `protobuf:"varint,3,opt,name=reads,proto3" json:"reads,omitempty"`       // it never changes anything
-	Database      uint32                 `protobuf:"varint,4,opt,name=database,proto3" json:"database,omitempty"` // in which it runs
-	Others        [][]byte               `protobuf:"bytes,5,rep,name=others,proto3" json:"others,omitempty"`      // keys in other databases, as they are stored
-	Once          *Once                  `protobuf:"bytes,6,opt,name=once,proto3" json:"once,omitempty"`          // from feature level 3 on
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Args     [][]byte               `protobuf:"bytes,1,rep,name=args,proto3" json:"args,omitempty"`          // with the command's name
+	Keys     []uint32               `protobuf:"varint,2,rep,packed,name=keys,proto3" json:"keys,omitempty"`  // which of them are keys. A script may use others too
+	Reads    bool                   `protobuf:"varint,3,opt,name=reads,proto3" json:"reads,omitempty"`       // it never changes anything
+	Database uint32                 `protobuf:"varint,4,opt,name=database,proto3" json:"database,omitempty"` // in which it runs
+	Others   [][]byte               `protobuf:"bytes,5,rep,name=others,proto3" json:"others,omitempty"`      // keys in other databases, as they are stored
+	Once     *Once                  `protobuf:"bytes,6,opt,name=once,proto3" json:"once,omitempty"`          // from feature level 3 on
+	// The user for whom a node sends the command; empty: one who may do everything. From other callers it is ignored.
+	User          string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
+	UserRevision  uint64 `protobuf:"varint,8,opt,name=user_revision,json=userRevision,proto3" json:"user_revision,omitempty"` // of the user's last change. A node that does not know it yet answers BUSY
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1804,6 +1807,20 @@ func (x *Run) GetOnce() *Once {
 		return x.Once
 	}
 	return nil
+}
+
+func (x *Run) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Run) GetUserRevision() uint64 {
+	if x != nil {
+		return x.UserRevision
+	}
+	return 0
 }
 
 // Once makes a command take effect at most once, whoever sends it. A receipt keeps its reply. While
@@ -3551,14 +3568,16 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"expireAtMs\x12\x12\n" +
 	"\x04from\x18\x04 \x01(\x04R\x04from\x12\x10\n" +
 	"\x03cut\x18\x05 \x01(\x04R\x03cut\x12\x16\n" +
-	"\x06insert\x18\x06 \x01(\fR\x06insert\"\x9e\x01\n" +
+	"\x06insert\x18\x06 \x01(\fR\x06insert\"\xd7\x01\n" +
 	"\x03Run\x12\x12\n" +
 	"\x04args\x18\x01 \x03(\fR\x04args\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\rR\x04keys\x12\x14\n" +
 	"\x05reads\x18\x03 \x01(\bR\x05reads\x12\x1a\n" +
 	"\bdatabase\x18\x04 \x01(\rR\bdatabase\x12\x16\n" +
 	"\x06others\x18\x05 \x03(\fR\x06others\x12%\n" +
-	"\x04once\x18\x06 \x01(\v2\x11.flotilla.v1.OnceR\x04once\"\x92\x01\n" +
+	"\x04once\x18\x06 \x01(\v2\x11.flotilla.v1.OnceR\x04once\x12\x12\n" +
+	"\x04user\x18\a \x01(\tR\x04user\x12#\n" +
+	"\ruser_revision\x18\b \x01(\x04R\fuserRevision\"\x92\x01\n" +
 	"\x04Once\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x16\n" +

@@ -76,14 +76,6 @@ func runFlush(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	var keys []*keyspace.Key
-	if c.command.Name == "flushall" {
-		keys = c.Space.AllKeys()
-	} else {
-		keys = c.Space.Keys(nil, keyspace.Any)
-	}
-	for _, k := range keys {
-		k.Delete()
-	}
+	c.Space.Clear(c.command.Name == "flushall")
 	c.answer(reply.OK())
 }

@@ -16,6 +16,15 @@ type Env struct {
 	Time   func() int64 // for TIME, in unix microseconds; nil: the time of the space
 	// ReplyUnused says that nobody looks at the reply of the next command, unless it is an error.
 	ReplyUnused bool
+	Rights      Rights // nil: all commands may run
+}
+
+// Rights says which commands the user of a program may run.
+type Rights interface {
+	// Begin returns the error reply, "" if the command may run now.
+	Begin(db int, args [][]byte) (fault string)
+	// Allows only answers the question.
+	Allows(db int, args [][]byte) bool
 }
 
 // Errors of many commands.
@@ -55,17 +64,11 @@ func (c *Call) answer(r reply.Reply) {
 func (c *Call) fail(text string) {
 	if !c.failed() {
 		c.reply = reply.Error(text)
-		c.Env = &Env{Space: keyspace.New(nothing{}, c.Space.Now()), Random: c.Random}
+		c.Env = &Env{Space: keyspace.New(keyspace.Empty{}, c.Space.Now()), Random: c.Random}
 	}
 }
 
 func (c *Call) failed() bool { return c.reply.IsError() }
-
-// nothing is a source without keys.
-type nothing struct{}
-
-func (nothing) Load([]byte) (s keyspace.Stored, known bool, err error) { return s, true, nil }
-func (nothing) List([]byte) (names [][]byte, known bool)               { return nil, true }
 
 // is reports whether argument i is a word, ignoring case. word must be in lower case.
 func (c *Call) is(i int, word string) bool { return i < len(c.args) && isWord(c.args[i], word) }

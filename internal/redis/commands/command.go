@@ -208,6 +208,11 @@ func Run(env *Env, args [][]byte) reply.Reply {
 	case !c.takes(len(args)) || c.Run == nil:
 		return reply.Error("ERR wrong number of arguments for '" + c.Name + "' command")
 	}
+	if env.Rights != nil {
+		if fault := env.Rights.Begin(env.Space.Database(), args); fault != "" {
+			return reply.Error(fault)
+		}
+	}
 	for _, arg := range args { // what collections and replies keep of them has a limit, too
 		env.Space.Work(argBytes + len(arg))
 		env.Space.Handles(len(arg))

@@ -13,6 +13,8 @@
 //     what those before them have left.
 //  4. Have the changes committed together, if all keys still have the versions that [Space.Reads] says.
 //
+// A [Guard] decides which keys a command may see and change. If [Space.Denied] says that it has refused one, undo the program.
+//
 // Reading and writing a key never fails for the caller. If the source fails, keys appear to be absent,
 // and [Space.Err] returns the error.
 //

@@ -261,6 +261,7 @@ func (k *Key) CopyTo(to *Key) {
 
 // change notes that the program changes the key.
 func (k *Key) change(c change) {
+	k.checkChange()
 	if k.changes == unchanged {
 		k.before, k.blind = k.state, !k.loaded
 		k.loaded = true // what the source has is overwritten

@@ -13,15 +13,25 @@ type Lister interface {
 	List(prefix []byte) (names [][]byte, known bool)
 }
 
-// Keys returns the keys of the database that have a prefix and match, in no order. A key that another client creates
-// while the program runs may be missing. Keys that are deleted meanwhile are not there: the results depend on each key.
+// Keys returns the keys of the database that have a prefix and match, in no order, as far as the guard shows them. A key that another
+// client creates while the program runs may be missing. Keys that are deleted meanwhile are not there: the results depend on each key.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
-	return s.list(keyname.In(s.db, prefix), matches)
+	return s.list(keyname.In(s.db, prefix), func(name []byte) bool {
+		return matches(name) && (s.guard == nil || s.guard.Shows(keyname.In(s.db, name)))
+	})
 }
 
-// AllKeys returns the keys of all databases.
-func (s *Space) AllKeys() []*Key {
-	return append(s.list(nil, Any), s.list(keyname.OtherDatabases(), Any)...)
+// Clear deletes all keys of the database, or of all databases.
+func (s *Space) Clear(all bool) {
+	prefixes := [][]byte{keyname.In(s.db, nil)}
+	if all {
+		prefixes = [][]byte{nil, keyname.OtherDatabases()}
+	}
+	for _, prefix := range prefixes {
+		for _, k := range s.list(prefix, Any) {
+			k.Delete()
+		}
+	}
 }
 
 // Any matches all names.

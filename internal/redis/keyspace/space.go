@@ -3,10 +3,9 @@ package keyspace
 import (
 	"math/rand/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/limits"
 )
-
-import "github.com/flotilla-kv/flotilla/internal/keyname"
 
 // Kind is the type of a key's value. The numbers are stored.
 type Kind uint8
@@ -64,6 +63,9 @@ type Space struct {
 	largeStrings bool            // see AllowLargeStrings
 	newTexts     map[uint64]bool // IDs of large strings that programs have made: the source has no pages of them
 
+	guard  Guard // nil: all keys may be used
+	denied error // see Denied
+
 	torn     bool   // see Torn
 	unlisted []byte // see Unlisted
 
@@ -104,7 +106,9 @@ func (s *Space) Guesses() bool { return len(s.missing)+len(s.uncounted) > 0 }
 func (s *Space) Torn() bool { return s.torn }
 
 // Stopped reports whether the program should stop, because its results do not count.
-func (s *Space) Stopped() bool { return s.err != nil || s.torn || s.TooMuch() || s.unlisted != nil }
+func (s *Space) Stopped() bool {
+	return s.err != nil || s.torn || s.TooMuch() || s.unlisted != nil || s.denied != nil
+}
 
 // TooMuch reports whether the program has worked on too many bytes of values. Its results do not count then.
 func (s *Space) TooMuch() bool { return s.work > s.workMax() }
@@ -127,15 +131,15 @@ func (s *Space) Work(bytes int) { s.work += bytes }
 func (s *Space) Select(db int) { s.db = db }
 
 // Key returns a key, whether it exists or not. It reads nothing yet.
-func (s *Space) Key(name []byte) *Key { return s.Stored(keyname.In(s.db, name)) }
+func (s *Space) Key(name []byte) *Key { return s.KeyIn(s.db, name) }
 
 // KeyIn returns a key of another database.
-func (s *Space) KeyIn(db int, name []byte) *Key { return s.Stored(keyname.In(db, name)) }
+func (s *Space) KeyIn(db int, name []byte) *Key { return s.guarded(keyname.In(db, name)) }
 
 // Database is the database that was selected.
 func (s *Space) Database() int { return s.db }
 
-// Stored returns the key with a stored name.
+// Stored returns the key with a stored name. It does not ask the guard, so it is not for commands.
 func (s *Space) Stored(name []byte) *Key {
 	k := s.keys[string(name)]
 	if k == nil {
@@ -240,5 +244,5 @@ func (s *Space) reset() {
 		k.missing = false
 	}
 	s.changed, s.published, s.missing, s.unlisted, s.torn, s.work = s.changed[:0], nil, nil, nil, false, 0
-	s.uncounted, s.largest = nil, 0
+	s.uncounted, s.largest, s.denied = nil, 0, nil
 }

@@ -227,7 +227,8 @@ func redisACLCheck(c call) int {
 	if commands.Find(args) == nil {
 		c.failRedis("Invalid command passed to redis.acl_check_cmd()")
 	}
-	return c.results(lua.LTrue)
+	env := c.in.env
+	return c.results(lua.LBool(env.Rights == nil || env.Rights.Allows(env.Space.Database(), args)))
 }
 
 // toLua converts a reply to what scripts see of it in the version of RESP that they have chosen.

@@ -69,6 +69,15 @@ func (d *draft) apply(c Command) any {
 		return d.order(c, func() any { return outcome(d.raiseLevel(c)) })
 	case RecoverGroup:
 		return d.order(c, func() any { return outcome(d.recoverGroup(c)) })
+	case PutUser:
+		return outcome(d.putUser(c))
+	case DeleteUsers:
+		return d.deleteUsers(c)
+	case Enforce:
+		d.enforce(c)
+		return nil
+	case Signed:
+		return d.signed(c)
 	}
 	return Invalidf("unknown command %T", c)
 }

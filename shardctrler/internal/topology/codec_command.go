@@ -33,6 +33,11 @@ const (
 	tagRaiseLevel
 	tagRegisterAt
 	tagInitAt
+	// From feature level 3 on.
+	tagPutUser
+	tagDeleteUsers
+	tagEnforce
+	tagSigned
 )
 
 // Likewise for the body of an operation.
@@ -146,9 +151,34 @@ func (c *codec) command(tag byte, v Command) Command {
 			c.fields(&v.Nodes)
 			c.reason(&v.By)
 		})
+	case tagPutUser:
+		return coded(v, func(v *PutUser) {
+			c.fields(&v.Name, &v.Rules, &v.Before)
+			c.reason(&v.Told)
+		})
+	case tagDeleteUsers:
+		return coded(v, func(v *DeleteUsers) { list(c, &v.Names, c.text) })
+	case tagEnforce:
+		return coded(v, func(v *Enforce) { c.fields(&v.On) })
+	case tagSigned:
+		return coded(v, c.signed)
 	}
 	c.failTag("a command", tag)
 	return nil
+}
+
+func (c *codec) signed(v *Signed) {
+	var tag byte
+	if !c.reading {
+		tag = v.Order.tag()
+	}
+	c.text(&v.User)
+	c.byte(&tag)
+	if tag == tagSigned {
+		c.fail("an order that is signed twice")
+		return
+	}
+	v.Order = c.command(tag, v.Order)
 }
 
 // coded writes the fields of v, or reads them into a new T if v is nil.

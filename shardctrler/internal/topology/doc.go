@@ -80,6 +80,10 @@
 //	20 RaiseLevel   level u, prepared node u*, by t
 //	21 Register     highest level of the node u, then as 2; from level 2 on
 //	22 Init         level u, then as 1; for a cluster that begins with level 2 or higher
+//	23 PutUser      name t, rules t, revision before u, told t; this and the following from level 3 on
+//	24 DeleteUsers  name t*
+//	25 Enforce      on b
+//	26 Signed       user t, then the tag and the fields of another command
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
@@ -109,9 +113,11 @@
 //	'o' operation  as above
 //	'v' move       id u, shard u, from u, to u, generation u, state b, reason t, decision u, started i, ended i,
 //	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned), cancel b, pause i, bytes i, turn i if its flag is set
-//	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u
+//	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u, user t if there is one
 //	'd' decision   id u, time i, (operation, made u)*, order t, digest u, scene t
 //	'l' 0          ids that may have been given and are forgotten: nodes, groups, moves (after u, through u)
 //	'f' 0          feature level u; from level 2 on
+//	'a' 0          revision of the users u, enforced b; from level 3 on
+//	'p' user       id u, name t, rules t, revision u; likewise
 //	'u' group      in doubt: id u, members b, flags b (1 settled, 2 told), missing shard u*, shard to remake u*
 package topology

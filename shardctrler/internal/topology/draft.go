@@ -18,6 +18,7 @@ type draft struct {
 	State
 	base     *State     // before the entry
 	decision DecisionID // that is being made; 0: none
+	author   string     // of the order that is being applied; "": none
 	copied   map[recordKind]bool
 	touched  map[recordKey]bool
 }
@@ -286,7 +287,7 @@ func (d *draft) addMoveEvent(m Move, kind, text string) {
 func (d *draft) appendEvent(e Event) {
 	d.LastEvent++
 	d.touchMeta()
-	e.ID, e.Time, e.Reason = d.LastEvent, d.Time, clip(e.Reason)
+	e.ID, e.Time, e.Reason, e.User = d.LastEvent, d.Time, clip(e.Reason), d.author
 	put(d, &d.Events, e)
 	if len(d.Events) > eventsMax {
 		removeOldest(d, &d.Events)

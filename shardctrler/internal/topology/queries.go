@@ -278,6 +278,7 @@ func (s *State) Map() *shardmap.Map {
 		Groups:    make([]shardmap.Group, 0, len(s.Groups)),
 		Nodes:     make([]shardmap.Node, 0, len(s.Nodes)),
 		Level:     s.Level,
+		Access:    s.access(),
 	}
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: g.Preferred, Epoch: g.Epoch})

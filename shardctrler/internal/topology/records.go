@@ -30,6 +30,8 @@ const (
 	recordLost      recordKind = 'l'
 	recordDoubt     recordKind = 'u'
 	recordLevel     recordKind = 'f' // exists from feature level 2 on
+	recordUser      recordKind = 'p' // from level 3 on
+	recordAccess    recordKind = 'a' // likewise
 )
 
 // shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
@@ -65,6 +67,7 @@ func (o Operation) key() recordKey { return recordKey{recordOperation, uint64(o.
 func (m Move) key() recordKey      { return recordKey{recordMove, uint64(m.ID)} }
 func (e Event) key() recordKey     { return recordKey{recordEvent, uint64(e.ID)} }
 func (d Decision) key() recordKey  { return recordKey{recordDecision, uint64(d.ID)} }
+func (u User) key() recordKey      { return recordKey{recordUser, u.ID} }
 func (u Doubt) key() recordKey     { return recordKey{recordDoubt, uint64(u.Group)} }
 
 // search returns the place of an element in the ascending s.
@@ -136,6 +139,11 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordLevel:
 		c.level(&s.Level, protocol.Level2)
 		return s.Level > protocol.Level1
+	case recordUser:
+		return element(c, &s.Users, k, func(u *User) { c.fields(&u.ID, &u.Name, &u.Rules, &u.Revision) })
+	case recordAccess:
+		c.fields(&s.Access.Revision, &s.Access.Enforced)
+		return s.Access.Revision != 0
 	}
 	c.failNewer("a record of kind %q", k.kind)
 	return false
@@ -225,6 +233,9 @@ func (c *codec) move(m *Move) {
 
 func (c *codec) event(e *Event) {
 	c.fields(&e.ID, &e.Time, &e.Kind, &e.Subject, &e.Reason, &e.Operation, &e.Decision)
+	if e.User != "" || c.reading && len(c.b) > 0 {
+		c.text(&e.User)
+	}
 }
 
 func (c *codec) lost(l *Lost) {

@@ -59,6 +59,8 @@ type State struct {
 	Decisions  []Decision            // the latest, ascending by ID, without gaps
 	Doubts     []Doubt               // ascending by group
 	Lost       Lost
+	Users      []User // ascending by ID
+	Access     Access
 
 	LastNode      raft.NodeID // the highest ID ever given; likewise below
 	LastGroup     raft.GroupID
@@ -233,6 +235,7 @@ type Event struct {
 	// 0: none.
 	Operation OperationID
 	Decision  DecisionID
+	User      string // who gave the order; "": it was none, or that is not known
 }
 
 // Doubt marks a group whose shards may not be those in the shard table.

@@ -25,14 +25,17 @@ const (
 	errOnceLevel = reply.Unsupported + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
 )
 
-// commandOnce is like Command, but returns the kept reply if the command has run before.
-func (x *Interpreter) commandOnce(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
+// commandOrOnce is like Command, but returns the kept reply if the command has run before with ONCE.
+func (x *Interpreter) commandOrOnce(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
+	if c.Once == nil {
+		return x.Command(env, c)
+	}
 	if env.Level < protocol.Level3 {
 		return reply.Error(errOnceLevel), false
 	}
-	receipt := env.Space.Receipt(c.Once.Key, c.Once.ID)
+	receipt, digest := env.Space.Receipt(c.Once.Key, c.Once.ID), digestOf(c)
 	if body := receipt.Body(); body != nil {
-		encoded, same := bytes.CutPrefix(body, c.Once.Digest)
+		encoded, same := bytes.CutPrefix(body, digest)
 		kept, err := reply.Decode(encoded)
 		if !same || err != nil {
 			return reply.Error(errOnceOther), false
@@ -46,8 +49,8 @@ func (x *Interpreter) commandOnce(env *commands.Env, c *Command) (r reply.Reply,
 	if undo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {
 		return r, undo
 	}
-	body := r.Append(slices.Clone(c.Once.Digest))
-	if len(body)-len(c.Once.Digest) > limits.OnceReplyBytesMax {
+	body := r.Append(slices.Clone(digest))
+	if len(body)-len(digest) > limits.OnceReplyBytesMax {
 		return reply.Error(fmt.Sprintf("ONCE keeps replies of up to %d KiB", limits.OnceReplyBytesMax>>10)), true
 	}
 	receipt.Keep(body, env.Space.Now()+c.Once.KeepMs)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
@@ -23,17 +24,18 @@ import (
 
 // Program is a request that consists of Redis commands. They run one after another, and take effect together.
 type Program struct {
-	Shard    shardmap.ShardID
-	Session  machine.Session
-	Compares []machine.Compare // versions of keys that the client watches
-	Commands []Command
-	Keys     [][]byte // that it is known to use, each once
-	Reads    bool     // it never changes anything
-	Slow     bool     // it may take long, so other reads must not wait for it
-	Fast     bool     // apart from scripts, it has only commands whose time does not depend on the size of a collection
-	Spread   bool     // it is refused instead of waiting for a transaction; see flotillav1.Request
-	Bytes    int
-	Owner    any // for the caller
+	Shard        shardmap.ShardID
+	Session      machine.Session
+	Compares     []machine.Compare // versions of keys that the client watches
+	Commands     []Command
+	Keys         [][]byte // that it is known to use, each once
+	Reads        bool     // it never changes anything
+	Slow         bool     // it may take long, so other reads must not wait for it
+	Fast         bool     // apart from scripts, it has only commands whose time does not depend on the size of a collection
+	UserRevision uint64   // the latest among the users of its commands, as their nodes know them
+	Spread       bool     // it is refused instead of waiting for a transaction; see flotillav1.Request
+	Bytes        int
+	Owner        any // for the caller
 
 	Crosses bool                // it uses keys of other groups
 	Alone   bool                // it must not share a batch
@@ -91,6 +93,7 @@ type Command struct {
 	Script   *script.Script // if the command is a script, and it is compiled
 	Repeats  int            // the place of an earlier command with the same script, from 1 on; 0: the command has its source
 	Once     *Once          // nil: it runs whenever it is sent
+	User     string         // whose rights count; "": it may do everything
 }
 
 func (c *Command) isScript() bool { return RunsScript(commands.Find(c.Args), c.Args) }
@@ -182,6 +185,7 @@ func (p *Program) unfit(level uint32) string {
 // Interpreter runs the commands of programs.
 type Interpreter struct {
 	Scripts *script.Cache
+	Users   *access.Users
 	Random  func() uint64
 	Logger  *slog.Logger
 	Now     func() time.Time // for the time that passes while a program runs
@@ -194,7 +198,7 @@ const ScriptsAtOnce = 32
 
 // NewInterpreter makes an interpreter without scripts.
 func NewInterpreter(random func() uint64, logger *slog.Logger) *Interpreter {
-	return &Interpreter{Scripts: script.NewCache(script.CacheBytes), Random: random, Logger: logger, Now: time.Now, Running: make(chan struct{}, ScriptsAtOnce)}
+	return &Interpreter{Scripts: script.NewCache(script.CacheBytes), Users: access.NewUsers(), Random: random, Logger: logger, Now: time.Now, Running: make(chan struct{}, ScriptsAtOnce)}
 }
 
 // ScriptName is how a command names the script of an earlier one in its request.
@@ -255,14 +259,11 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 	}
 	p.Answer.Results = make([]machine.Result, 0, len(p.Commands))
 	size, why := 0, ""
+	var refused []access.Refused
 	for i := 0; i < len(p.Commands) && p.Answer.Compared && why == ""; i++ {
 		env.Space.Select(p.Commands[i].Database)
 		before := env.Space.Published()
-		run := x.Command
-		if p.Commands[i].Once != nil {
-			run = x.commandOnce
-		}
-		r, undo := run(env, &p.Commands[i])
+		r, undo := x.commandAs(env, &p.Commands[i], &refused)
 		if env.Space.Published() > before && !p.Commands[i].isScript() {
 			p.published = append(p.published, published{i, before})
 		}
@@ -281,6 +282,12 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 	}
 	if env.Space.TooMuch() {
 		why = fmt.Sprintf("the commands read and write more than %d MiB of values: ask for less at once", limits.RequestWorkBytesMax>>20)
+	}
+	for _, r := range refused {
+		x.Users.Log.Add(r.Refusal, r.Context, "user="+r.User)
+	}
+	if err := env.Space.Denied(); err != nil {
+		why = err.Error()
 	}
 	if why == "" {
 		p.changes = env.Space.Changes()

@@ -28,6 +28,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
 	}
 	var scripts map[string]int
+	user := "" // of the last command
 	use := func(key []byte) error {
 		if !batches.IsKey(key) {
 			return fmt.Errorf("a key has 1 to %d bytes", limits.KeyBytesMax)
@@ -76,6 +77,10 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 			}
 		}
 		command := batches.Command{Args: args, Database: int(run.GetDatabase())}
+		if run.User != user {
+			user = strings.Clone(run.User)
+		}
+		command.User, p.UserRevision = user, max(p.UserRevision, run.UserRevision)
 		if once := run.GetOnce(); once != nil {
 			var err error
 			if command.Once, err = decodeOnce(once); err == nil {

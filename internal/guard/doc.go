@@ -1,0 +1,22 @@
+// Package guard decides who may call what at the gRPC port and at the web page of a node. It also has the Access service.
+//
+//	caller.go    who is calling?
+//	methods.go   what does each method need?
+//	guard.go     the interceptors that compare the two, for each call and for each message of a stream
+//	clients.go   who has called in the last days, and who of them would be refused?
+//	service.go   the Access service
+//	page.go      the same for the web page
+//
+// # Callers
+//
+// With TLS the certificate decides, in this order:
+//
+//  1. A node has a certificate for servers that names the host of a registered node. It may do everything, and may name the user for whom it acts.
+//  2. A user has a certificate with its name as the common name. Its rules count.
+//  3. Any other certificate may do everything until rights are enforced. After that it may do nothing, except that one for servers may register
+//     a node at a host that it names.
+//
+// Without TLS nothing can be proved. A caller that says that it is a node counts as one, and all others are the user default.
+//
+// A method that the table does not have is refused, also for nodes. Requests on keys are checked by package shardkv.
+package guard

@@ -1,0 +1,187 @@
+package catalog
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+)
+
+// Use is what a command does with a key. 0 means that it only tells whether the key exists, or its type or size.
+type Use uint8
+
+// The uses of a key.
+const (
+	Read  Use = 1 << iota // the command returns or copies data of the key
+	Write                 // it changes the key
+)
+
+// Key is an argument that names a key.
+type Key struct {
+	At  int
+	Use Use
+}
+
+// Spec is a key specification. Begin and Find have the type of the search first, and then its values.
+type Spec struct {
+	Flags, Notes string
+	Begin, Find  []string
+
+	use     Use
+	notKey  bool
+	keyword []byte // nil: the keys begin at from
+	from    int
+	counted bool   // find is the place of the number of keys, that of the first key, and the step
+	find    [3]int // otherwise the last key, the step, and by what the rest of the arguments is divided
+}
+
+func readSpec(fields []string) Spec {
+	s := Spec{Flags: fields[0], Begin: strings.Fields(fields[1]), Find: strings.Fields(fields[2]), Notes: strings.Join(fields[3:], "")}
+	for _, flag := range strings.Fields(s.Flags) {
+		switch flag {
+		case "access":
+			s.use |= Read
+		case "insert", "update", "delete":
+			s.use |= Write
+		case "not_key":
+			s.notKey = true
+		}
+	}
+	s.from, _ = strconv.Atoi(s.Begin[len(s.Begin)-1])
+	if s.Begin[0] == "keyword" {
+		s.keyword = []byte(s.Begin[1])
+	}
+	s.counted = s.Find[0] == "keynum"
+	for i, number := range s.Find[1:] {
+		s.find[i], _ = strconv.Atoi(number)
+	}
+	return s
+}
+
+// AppendKeys appends the keys that arguments name. If they are malformed, so that the command fails, there may be none.
+func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
+	switch {
+	case !e.Takes(len(args)):
+		return keys
+	case e.special != noSpecial:
+		return e.special.appendKeys(keys, args)
+	}
+	before := len(keys)
+	for i := range e.Specs {
+		s := &e.Specs[i]
+		first := s.begin(args)
+		if first == 0 {
+			continue
+		}
+		first, last, step := s.span(args, first)
+		if last < first || last >= len(args) {
+			return keys[:before]
+		}
+		for at := first; at <= last; at += step {
+			keys = append(keys, Key{at, s.use})
+		}
+	}
+	return keys
+}
+
+// begin returns where the search for keys begins, 0 if the call has no such keys.
+func (s *Spec) begin(args [][]byte) int {
+	switch {
+	case s.notKey:
+		return 0
+	case s.keyword == nil:
+		return s.from
+	}
+	for at := s.from; at < len(args)-1; at++ {
+		if bytes.EqualFold(args[at], s.keyword) {
+			return at + 1
+		}
+	}
+	return 0
+}
+
+func (s *Spec) span(args [][]byte, begin int) (first, last, step int) {
+	switch {
+	case s.counted:
+		n, _ := commands.ParseInt(args[begin+s.find[0]])
+		first = begin + s.find[1]
+		return first, first + int(max(0, min(n, int64(len(args))))) - 1, s.find[2]
+	case s.find[0] >= 0:
+		return begin, begin + s.find[0], s.find[1]
+	case s.find[2] == 0:
+		return begin, len(args) + s.find[0], s.find[1]
+	}
+	return begin, begin + (len(args)-begin)/s.find[2] - 1, s.find[1]
+}
+
+// special names a command whose options decide which keys it has, or how it uses them.
+type special uint8
+
+const (
+	noSpecial special = iota
+	specialSet
+	specialBitField
+	specialSort
+	specialSortRO
+	specialMigrate
+)
+
+func specialKeys(name string) special {
+	return special(1 + slices.Index([]string{"set", "bitfield", "sort", "sort_ro", "migrate"}, name))
+}
+
+func (s special) appendKeys(keys []Key, args [][]byte) []Key {
+	switch s {
+	case specialSet:
+		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return is(arg, "get") }) {
+			return append(keys, Key{1, Read | Write})
+		}
+		return append(keys, Key{1, Write})
+	case specialBitField:
+		return append(keys, Key{1, bitFieldUse(args[2:])})
+	case specialMigrate:
+		return appendMigrated(keys, args)
+	}
+	keys = append(keys, Key{1, Read})
+	if at, _ := Named("sort").KeysOf(args); s == specialSort && len(at) > 1 {
+		keys = append(keys, Key{at[1], Write})
+	}
+	return keys
+}
+
+func bitFieldUse(args [][]byte) Use {
+	for len(args) > 0 {
+		switch {
+		case is(args[0], "get") && len(args) > 2:
+			args = args[3:]
+		case is(args[0], "overflow") && len(args) > 1:
+			args = args[2:]
+		default:
+			return Read | Write
+		}
+	}
+	return Read
+}
+
+func appendMigrated(keys []Key, args [][]byte) []Key {
+	for i := 6; i < len(args); i++ {
+		switch {
+		case is(args[i], "auth"):
+			i++
+		case is(args[i], "auth2"):
+			i += 2
+		case is(args[i], "keys"):
+			for at := i + 1; at < len(args) && len(args[3]) == 0; at++ {
+				keys = append(keys, Key{at, Read | Write})
+			}
+			return keys
+		}
+	}
+	return append(keys, Key{3, Read | Write})
+}
+
+func is(arg []byte, word string) bool {
+	return len(arg) == len(word) && strings.EqualFold(string(arg), word)
+}

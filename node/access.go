@@ -1,0 +1,74 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/flotilla-kv/flotilla/internal/guard"
+	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// clientsFile is where the data dir has the clients of the last days, for flotilla access status. Nothing else depends on it.
+const clientsFile = "clients.json"
+
+// clientsSaved is how often that file is written while clients call.
+const clientsSaved = time.Minute
+
+// newGuard returns what checks the callers of the gRPC port and of the page.
+func (n *Node) newGuard() *guard.Guard {
+	g := guard.New(guard.Options{Users: n.users, TLS: n.security.files != nil, Name: n.options.Name, Moved: n.heardAddresses, Cluster: n.ctrl,
+		HasRedisPassword: n.options.RespPassword != "", HasPagePassword: n.options.HTTPPassword != ""})
+	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, clientsFile))
+	if err == nil {
+		err = g.DecodeClients(encoded)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		n.logger.Warn("the record of clients is unreadable and begins anew", "file", clientsFile, "error", err)
+	}
+	for reason := range n.users.Log.Counts() {
+		n.metrics.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Namespace: "flotilla", Name: "access_refusals_total", ConstLabels: prometheus.Labels{"reason": reason.String()},
+			Help: "Requests and logins that were refused because of the rules of users; see ACL LOG.",
+		}, func() float64 { return float64(n.users.Log.Counts()[reason]) }))
+	}
+	return g
+}
+
+// heardAddresses returns the addresses that the nodes of a map tell in gossip. Without a key anybody could tell them, so then there are none.
+func (n *Node) heardAddresses(m *shardmap.Map) (addrs []string) {
+	if len(n.options.GossipKey) == 0 {
+		return nil
+	}
+	for _, member := range n.gossip.Members() {
+		if _, listed := m.Node(member.Node); listed && member.ClusterID == m.ClusterID {
+			addrs = append(addrs, member.Addr)
+		}
+	}
+	return addrs
+}
+
+// saveClients writes the record of clients from time to time, and when ctx ends.
+func (n *Node) saveClients(ctx context.Context) {
+	path := filepath.Join(n.options.DataDir, clientsFile)
+	for last := false; !last; {
+		last = tick.Sleep(ctx, clientsSaved) != nil
+		encoded := n.servers.guard.EncodeClients()
+		if encoded == nil {
+			continue
+		}
+		err := os.WriteFile(path+".new", encoded, 0o600)
+		if err == nil {
+			err = os.Rename(path+".new", path)
+		}
+		if err != nil {
+			n.logger.Warn("cannot save the record of clients", "error", err)
+		}
+	}
+}

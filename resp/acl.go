@@ -1,0 +1,263 @@
+package resp
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// Access changes the users of the cluster, and collects what its nodes have refused; see the Access service.
+type Access interface {
+	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
+	GetAccessRecord(context.Context, *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error)
+	// SawUnnamed is told of a client that works as default without a password, with the name in its certificate.
+	SawUnnamed(certificateName string, from net.Addr)
+}
+
+const (
+	errNoFile = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command " +
+		"and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration."
+	errNoAccess = unsupported + "this server has only the user default"
+)
+
+func aclCommand() *command {
+	return own("acl", "Users and their rights", 0, nil,
+		own("acl|setuser", "Create or change a user in the whole cluster", notInMulti|afterAnswers, runSetUser),
+		own("acl|deluser", "Delete users, and disconnect their clients", notInMulti|afterAnswers, runDelUser),
+		own("acl|getuser", "The rules of a user", 0, runGetUser),
+		own("acl|list", "All users with their rules", 0, runListUsers),
+		own("acl|users", "The names of all users", 0, runListUsers),
+		own("acl|whoami", "Name of the user", 0, func(j *job) { j.reply(reply.Text(j.c.mailbox.login.name())) }),
+		own("acl|cat", "The categories, or the commands of one", 0, runCategories),
+		own("acl|dryrun", "Whether a user may run a command", 0, runDryRun),
+		own("acl|log", "What the nodes of the cluster have refused", afterAnswers, runLog),
+		own("acl|genpass", "A random password", 0, runGenPass),
+		own("acl|load", "Refused: there is no file", 0, always(reply.Error(errNoFile))),
+		own("acl|save", "Likewise: users are always stored", 0, always(reply.Error(errNoFile))),
+		own("acl|help", "Describe ACL's subcommands", 0, help(
+			"CAT [<category>]", "    List the categories of commands, or the commands of one.",
+			"DELUSER <username> [<username> ...]", "    Delete users, and disconnect their clients.",
+			"DRYRUN <username> <command> [<arg> ...]", "    Tell whether the user may run the command.",
+			"GETUSER <username>", "    Return the rules of a user.",
+			"GENPASS [<bits>]", "    Return a random password, of 256 bits by default.",
+			"LIST", "    Return all users with their rules.",
+			"LOG [<count> | RESET]", "    Return or forget what the nodes of the cluster have refused.",
+			"SETUSER <username> [<rule> ...]", "    Create or change a user in the whole cluster.",
+			"USERS", "    Return the names of all users.",
+			"WHOAMI", "    Return the name of this connection's user.")),
+	)
+}
+
+func runSetUser(j *job) {
+	set := &flotillav1.SetUser{Name: j.arg(2), Rules: j.args[3:]}
+	if j.changeAccess(j.args[2:3], &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}}) != nil {
+		j.reply(reply.OK())
+	}
+}
+
+func runDelUser(j *job) {
+	names := &flotillav1.DeleteUsers{Names: j.args[2:]}
+	if answer := j.changeAccess(names.Names, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{DeleteUsers: names}}); answer != nil {
+		j.reply(reply.Int(int64(answer.Deleted)))
+	}
+}
+
+// changeAccess changes the users with these names, and applies that to the clients of this node. If it returns nil, the reply is an error.
+func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *flotillav1.ChangeAccessResponse {
+	s, l := j.c.server, j.c.mailbox.login
+	if s.options.Access == nil {
+		j.fail(errNoAccess)
+		return nil
+	}
+	edit := func(editing bool) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.editing = editing
+	}
+	edit(slices.ContainsFunc(names, func(name []byte) bool { return string(name) == l.name() }))
+	defer edit(false)
+	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), access.OnBehalfOf(l.name())), s.options.RequestTimeout)
+	defer cancel()
+	answer, err := s.options.Access.ChangeAccess(ctx, r)
+	s.reviewAll()
+	j.c.quits = j.c.quits || s.users.Table().User(l.name()) == nil
+	switch why := status.Convert(err); why.Code() {
+	case codes.OK:
+		return answer
+	case codes.InvalidArgument:
+		j.fail("ERR " + why.Message())
+	case codes.FailedPrecondition:
+		j.fail(unsupported + why.Message())
+	default:
+		j.fail(unknownOutcome(why.Message()))
+	}
+	return nil
+}
+
+// shown returns a user as clients of this node can log in.
+func (s *Server) shown(u *access.User) *access.User {
+	if !s.hasOwnPassword(u) {
+		return u
+	}
+	shown := *u
+	shown.NoPass, shown.Passwords = false, s.passwords[:1]
+	return &shown
+}
+
+func wordsOf(words []string) (elems []reply.Reply) {
+	for _, w := range words {
+		elems = append(elems, reply.Text(w))
+	}
+	return elems
+}
+
+func runGetUser(j *job) {
+	u := j.c.server.users.Table().User(string(j.arg(2)))
+	if u == nil {
+		j.reply(reply.Null())
+		return
+	}
+	u = j.c.server.shown(u)
+	describe := func(s *access.Selector) []reply.Reply {
+		return wordsOf([]string{"commands", strings.Join(s.Commands(), " "), "keys", strings.Join(s.Keys(), " "), "channels", strings.Join(s.Channels(), " ")})
+	}
+	databases := func(s *access.Selector) []reply.Reply { // last and only if needed, because some libraries count the fields of Redis 7
+		if s.Databases() == "" {
+			return nil
+		}
+		return wordsOf([]string{"databases", s.Databases()})
+	}
+	passwords, selectors := reply.Array(), reply.Array()
+	for _, p := range u.Passwords {
+		passwords.Elems = append(passwords.Elems, reply.Text(p.String()))
+	}
+	for _, s := range u.Selectors[1:] {
+		selectors.Elems = append(selectors.Elems, reply.Map(slices.Concat(describe(&s), databases(&s))...))
+	}
+	j.reply(reply.Map(slices.Concat([]reply.Reply{reply.Text("flags"), reply.Set(wordsOf(u.Flags())...), reply.Text("passwords"), passwords},
+		describe(&u.Selectors[0]), []reply.Reply{reply.Text("selectors"), selectors}, databases(&u.Selectors[0]))...))
+}
+
+func runListUsers(j *job) {
+	var lines []string
+	for _, u := range j.c.server.users.Table().Users() {
+		line := u.Name
+		if j.is("acl|list") {
+			line = "user " + u.Name + " " + strings.Join(j.c.server.shown(u).Rules(), " ")
+		}
+		lines = append(lines, line)
+	}
+	j.reply(reply.Array(wordsOf(lines)...))
+}
+
+// hasArgsMax reports whether a subcommand has at most n arguments with its name. If not, the reply is an error.
+func (j *job) hasArgsMax(n int) bool {
+	name, _, _ := strings.Cut(j.cmd.Name, "|")
+	return len(j.args) <= n || j.failed("ERR unknown subcommand or wrong number of arguments for '"+clip(j.arg(1), unknownBytesMax)+"'. Try "+strings.ToUpper(name)+" HELP.")
+}
+
+func runCategories(j *job) {
+	if !j.hasArgsMax(3) {
+		return
+	}
+	names := access.Categories()
+	if len(j.args) == 3 {
+		category := string(lowerOf(j.arg(2)))
+		if !slices.Contains(names, category) {
+			j.fail("ERR Unknown category '" + clip(j.arg(2), unknownBytesMax) + "'")
+			return
+		}
+		names = nil
+		for _, e := range catalog.All() {
+			if e.In(category) {
+				names = append(names, e.Name)
+			}
+		}
+	}
+	j.reply(reply.Array(wordsOf(names)...))
+}
+
+func runDryRun(j *job) {
+	u := j.c.server.users.Table().User(string(j.arg(2)))
+	if u == nil {
+		j.fail("ERR User '" + clip(j.arg(2), unknownBytesMax) + "' not found")
+		return
+	}
+	call, err := access.ParseCall(j.c.session.database, j.args[3:])
+	if err != nil {
+		j.fail("ERR " + err.Error())
+		return
+	}
+	j.reply(reply.OK())
+	if r := u.DryRun(call); r != nil {
+		j.reply(reply.Text(r.DryRunReply()))
+	}
+}
+
+const (
+	aclLogMax  = "acllog-max-len"
+	aclLogTime = 2 * time.Second
+)
+
+func runLog(j *job) {
+	count, forget := int64(10), len(j.args) == 3 && isWord(j.arg(2), "reset")
+	ok := j.hasArgsMax(3)
+	if ok && len(j.args) == 3 && !forget {
+		count, ok = j.integer(j.arg(2))
+	}
+	if !ok || j.c.server.options.Access == nil && !j.failed(errNoAccess) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), aclLogTime)
+	defer cancel()
+	record, err := j.c.server.options.Access.GetAccessRecord(ctx, &flotillav1.GetAccessRecordRequest{Forget: forget})
+	switch {
+	case err != nil:
+		j.fail(notApplied + status.Convert(err).Message())
+		return
+	case forget:
+		j.reply(reply.OK())
+		return
+	}
+	keep, _ := commands.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMax)))))
+	entries := reply.Array()
+	for _, e := range record.Refusals[:max(0, min(count, keep, int64(len(record.Refusals))))] {
+		age := max(0, time.Since(time.Unix(0, e.LastNs))).Round(time.Millisecond)
+		entries.Elems = append(entries.Elems, reply.Map(reply.Text("count"), reply.Int(int64(e.Count)), reply.Text("reason"), reply.Text(e.Reason),
+			reply.Text("context"), reply.Text(e.Context), reply.Text("object"), reply.Text(string(e.Object)), reply.Text("username"), reply.Text(string(e.User)),
+			reply.Text("age-seconds"), reply.Double(age.Seconds()), reply.Text("client-info"), reply.Text(string(e.Client))))
+	}
+	j.reply(entries)
+}
+
+// passwordBitsMax is the limit of ACL GENPASS.
+const passwordBitsMax = 4096
+
+func runGenPass(j *job) {
+	bits, ok := int64(256), j.hasArgsMax(3)
+	if ok && len(j.args) == 3 {
+		bits, ok = j.integer(j.arg(2))
+	}
+	switch {
+	case !ok:
+	case bits <= 0 || bits > passwordBitsMax:
+		j.fail("ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to " + itoa(passwordBitsMax))
+	default:
+		random := make([]byte, (bits+7)/8)
+		rand.Read(random) // never fails
+		j.reply(reply.Text(hex.EncodeToString(random)[:(bits+3)/4]))
+	}
+}

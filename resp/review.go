@@ -1,0 +1,180 @@
+package resp
+
+import (
+	"crypto/tls"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+)
+
+// gate knows who may log in.
+type gate struct {
+	users *access.Users
+	// passwords are those of Options. They stand for nopass of the user default.
+	passwords []access.Password
+}
+
+// hasOwnPassword reports whether the passwords of Options open a user.
+func (g *gate) hasOwnPassword(u *access.User) bool {
+	return u.Name == access.Default && u.NoPass && len(g.passwords) > 0
+}
+
+// accepts reports whether a proof opens a user, which may be nil.
+func (g *gate) accepts(t *access.Table, u *access.User, p proof) bool {
+	switch {
+	case u == nil || !u.On:
+		return false
+	case p.certified:
+		return true
+	case g.hasOwnPassword(u):
+		return p.password.Among(g.passwords)
+	}
+	return t.Accepts(u, p.password)
+}
+
+// certificateName is the common name in the client's certificate, "" if it has shown none.
+func (c *conn) certificateName() string {
+	if secure, is := c.nc.(interface{ ConnectionState() tls.ConnectionState }); is {
+		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
+			return chains[0][0].Subject.CommonName
+		}
+	}
+	return ""
+}
+
+// logIn makes a user that of the connection, if the proof opens it.
+func (c *conn) logIn(name string, p proof) bool {
+	l := c.mailbox.login
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	t := c.server.users.Table()
+	u := t.User(name)
+	if !c.server.accepts(t, u, p) {
+		return false
+	}
+	l.user.Store(u)
+	l.proof, l.excused, c.reviewed = p, nil, nil
+	c.input.parser.Limited = false
+	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.hasOwnPassword(u)
+	return true
+}
+
+// logInAnew gives the connection the user that it has without AUTH: that of its certificate, or default.
+func (c *conn) logInAnew() {
+	l := c.mailbox.login
+	l.mu.Lock()
+	l.user.Store(nil)
+	l.mu.Unlock()
+	c.input.parser.Limited = true
+	if name := c.certificateName(); name != access.Default && c.server.users.Table().User(name) != nil {
+		c.logIn(name, proof{certified: true})
+	} else {
+		c.logIn(access.Default, proof{})
+	}
+}
+
+func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil }
+
+// follow reviews the connection if the users have changed since its reader has last done so. The reader calls it before each command,
+// and when the client has begun to wait for something: a review by the server may have come just before that.
+func (c *conn) follow() {
+	if t := c.server.users.Table(); t != c.reviewed {
+		c.reviewed = t
+		c.review(true)
+	}
+}
+
+// review applies the latest rules to a connection. It ends one that could not log in again, or that has a subscription that it could not
+// make again. A blocked command that is no longer allowed gets an error. Unless thorough is set, it does not look further if the user is the same.
+func (c *conn) review(thorough bool) {
+	l := c.mailbox.login
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	t, before := c.server.users.Table(), l.user.Load()
+	if before == nil {
+		return
+	}
+	u := t.UserOrNobody(before.Name)
+	if l.editing {
+		l.excused = u
+	}
+	if u != l.excused && !c.server.accepts(t, u, l.proof) {
+		l.user.Store(access.Nobody(u.Name))
+		c.disconnect()
+		return
+	}
+	l.user.Store(u)
+	if u.Unrestricted() || u == before && !thorough {
+		return
+	}
+	if !c.subs.permitted(u) || c.server.monitors.has(c) && u.PermitCommand(catalog.Named("monitor")) != nil {
+		c.disconnect()
+	}
+	if args, db := c.server.blocked.command(c.id); args != nil {
+		if _, r := u.PermitArgs(db, args); r != nil {
+			c.server.users.Log.Add(r, access.AtTop, c.describe(time.Now()))
+			c.server.blocked.unblock(c.id, r.Reply())
+		}
+	}
+}
+
+// reviewAll reviews all connections.
+func (s *Server) reviewAll() {
+	for _, c := range s.conns.all() {
+		c.review(false)
+	}
+}
+
+// followUsers reviews all connections whenever the users change, until ended is closed.
+func (s *Server) followUsers(ended <-chan struct{}) {
+	for {
+		replaced := s.users.Table().Replaced()
+		s.reviewAll()
+		select {
+		case <-replaced:
+		case <-ended:
+			return
+		}
+	}
+}
+
+// permitted reports whether a user may make all the subscriptions. s may be nil.
+func (s *subscriber) permitted(u *access.User) bool {
+	commands := [pubsub.Spaces]string{pubsub.Channels: "subscribe", pubsub.Patterns: "psubscribe", pubsub.ShardChannels: "ssubscribe"}
+	for space, command := range commands {
+		if s == nil || len(s.names[space]) == 0 {
+			continue
+		}
+		for _, name := range s.all(pubsub.Space(space)) {
+			if _, r := u.PermitArgs(0, [][]byte{[]byte(command), name}); r != nil {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// permit returns why the client may not run a command in a database, nil if it may.
+func (c *conn) permit(cmd *command, args [][]byte, db int) *access.Refusal {
+	u := c.mailbox.login.restricted()
+	if u == nil {
+		return nil
+	}
+	r := u.Permit(access.Call{Command: cmd.entry, Args: args, Database: db})
+	if r != nil {
+		c.record(r)
+	}
+	return r
+}
+
+// record adds a refusal to ACL LOG.
+func (c *conn) record(r *access.Refusal) {
+	context := access.AtTop
+	if c.session.tx != nil {
+		context = access.InMulti
+	}
+	c.note(c.job.cmd)
+	c.server.users.Log.Add(r, context, c.describe(time.Now()))
+}

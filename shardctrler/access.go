@@ -1,0 +1,134 @@
+package shardctrler
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// ChangeAccess changes the users; see the Access service.
+func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) { return c.changeAccess(ctx, r) },
+		func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ChangeAccessResponse, error) {
+			return flotillav1.NewAccessClient(conn).ChangeAccess(ctx, r)
+		})
+	if err == nil && hopsOf(ctx) == 0 {
+		c.awaitMap(ctx, answer.Revision)
+	}
+	return answer, err
+}
+
+// changeAccess makes a change at the leader.
+func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	at, leads := c.leads()
+	if !leads {
+		return nil, errElsewhere
+	}
+	for {
+		s, err := c.current(ctx)
+		if err != nil {
+			return nil, err
+		}
+		command, err := accessCommand(s, r)
+		if err != nil {
+			return nil, err
+		}
+		var answer any
+		if command != nil {
+			answer, err = c.propose(ctx, command)
+		}
+		if !errors.Is(err, topology.ErrUserChanged) {
+			deleted, _ := answer.(int)
+			return &flotillav1.ChangeAccessResponse{Revision: at.machine.State().Access.Revision, Deleted: uint32(deleted)}, err
+		}
+	}
+}
+
+// accessCommand converts a request to a command; nil if it changes nothing.
+func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topology.Command, error) {
+	if !s.Has(protocol.Level3) {
+		return nil, topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
+	}
+	switch change := r.Change.(type) {
+	case *flotillav1.ChangeAccessRequest_SetUser:
+		name := string(change.SetUser.GetName())
+		before, _ := s.User(name)
+		rules, err := access.Edit(name, before.Rules, texts(change.SetUser.GetRules()))
+		switch {
+		case err != nil:
+			return nil, topology.Invalidf("%v", err)
+		case rules == before.Rules:
+			return nil, nil
+		}
+		return topology.PutUser{Name: name, Rules: rules, Before: before.Revision, Told: told(rules)}, nil
+	case *flotillav1.ChangeAccessRequest_DeleteUsers:
+		var existing []string
+		for _, name := range texts(change.DeleteUsers.GetNames()) {
+			if name == access.Default {
+				return nil, topology.Invalidf("%v", access.ErrDeleteDefault)
+			}
+			if _, exists := s.User(name); exists && len(existing) < limits.UsersMax {
+				existing = append(existing, name)
+			}
+		}
+		return topology.DeleteUsers{Names: existing}, nil
+	case *flotillav1.ChangeAccessRequest_Enforce:
+		return topology.Enforce{On: change.Enforce}, nil
+	}
+	return nil, topology.Invalidf("the request names no change")
+}
+
+func texts(all [][]byte) []string {
+	texts := make([]string, len(all))
+	for i, b := range all {
+		texts[i] = string(b)
+	}
+	return texts
+}
+
+var storedPassword = regexp.MustCompile(`(?m)^#.*$`)
+
+// told returns stored rules as events show them. More users may read events than hashes of passwords.
+func told(rules string) string {
+	return strings.ToValidUTF8(strings.ReplaceAll(storedPassword.ReplaceAllString(rules, "(password)"), "\n", " "), "?")
+}
+
+// Limits of awaitMap.
+const (
+	mapPatience = 100 * time.Millisecond // before it asks for the map
+	mapWaitMax  = 2 * time.Second
+)
+
+// awaitMap waits until this node's map has a revision, but not for long.
+func (c *Controller) awaitMap(ctx context.Context, revision uint64) {
+	ctx, cancel := context.WithTimeout(ctx, mapWaitMax)
+	defer cancel()
+	for began := time.Now(); ctx.Err() == nil && c.ctx.Err() == nil; {
+		changed := c.maps.Changed()
+		if m := c.maps.Current(); m != nil && m.Revision >= revision {
+			return
+		}
+		if time.Since(began) >= mapPatience {
+			c.maps.Refresh(revision - 1)
+		}
+		sleep(ctx, mapPatience, changed)
+	}
+}
+
+// signed adds the caller to an order, from the level on that can record it.
+func signed(ctx context.Context, s *topology.State, command topology.Command) topology.Command {
+	if name := access.CallerOf(ctx).Name(); name != "" && topology.IsOrder(command) && s.Has(protocol.Level3) {
+		return topology.Signed{User: strings.ToValidUTF8(name[:min(len(name), limits.UserNameBytesMax)], "?"), Order: command}
+	}
+	return command
+}

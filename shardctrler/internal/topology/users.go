@@ -1,0 +1,143 @@
+package topology
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// The commands in this file exist from feature level 3 on. The state machine does not read the rules of users, so what they mean
+// may change from release to release.
+
+// User is a user in the state.
+type User struct {
+	ID uint64 // names its record
+	shardmap.User
+}
+
+// Access is what the state has of rights besides the users.
+type Access struct {
+	Revision uint64 // the index of the last entry that changed it or a user
+	Enforced bool
+}
+
+// PutUser creates or replaces a user. Answer: nil.
+type PutUser struct {
+	Name, Rules string
+	// Before is the revision of the user from whose rules the new ones were made, 0 if there was none. If the user has another
+	// one, the command is refused with ErrUserChanged.
+	Before uint64
+	Told   string // the rules for the event, without passwords
+}
+
+// DeleteUsers deletes those of the users that exist. Answer: their number, an int.
+type DeleteUsers struct{ Names []string }
+
+// Enforce sets whether rights are enforced. Answer: nil.
+type Enforce struct{ On bool }
+
+// Signed is an order with the user who gave it, whom its events name. Answer: that of the order.
+type Signed struct {
+	User  string
+	Order Command
+}
+
+func (PutUser) tag() byte     { return tagPutUser }
+func (DeleteUsers) tag() byte { return tagDeleteUsers }
+func (Enforce) tag() byte     { return tagEnforce }
+func (Signed) tag() byte      { return tagSigned }
+
+// ErrUserChanged refuses a PutUser that another one has overtaken. It can be made again at once.
+var ErrUserChanged = errors.New("the user has just been changed by another call")
+
+// IsOrder reports whether a command is one that operators give.
+func IsOrder(c Command) bool {
+	switch c.(type) {
+	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, PutUser, DeleteUsers, Enforce:
+		return true
+	}
+	return false
+}
+
+// User finds a user by its name.
+func (s *State) User(name string) (User, bool) {
+	if i := slices.IndexFunc(s.Users, func(u User) bool { return u.Name == name }); i >= 0 {
+		return s.Users[i], true
+	}
+	return User{}, false
+}
+
+func (s *State) access() shardmap.Access {
+	a := shardmap.Access{Revision: s.Access.Revision, Enforced: s.Access.Enforced}
+	for _, u := range s.Users {
+		a.Users = append(a.Users, u.User)
+	}
+	return a
+}
+
+func (d *draft) signed(c Signed) any {
+	d.author = c.User
+	defer func() { d.author = "" }()
+	return d.apply(c.Order)
+}
+
+func (d *draft) putUser(c PutUser) error {
+	u, exists := d.User(c.Name)
+	if u.Revision != c.Before || exists && u.Revision == uint64(d.Applied) {
+		return ErrUserChanged
+	}
+	size := len(c.Name) + len(c.Rules)
+	for i := range d.Users {
+		if d.Users[i].ID != u.ID {
+			size += len(d.Users[i].Name) + len(d.Users[i].Rules)
+		}
+	}
+	switch {
+	case len(c.Rules) > limits.UserBytesMax:
+		return Invalidf("the rules of the user would have %d bytes: the limit is %d", len(c.Rules), limits.UserBytesMax)
+	case size > limits.UsersBytesMax:
+		return Stalef("the rules of all users would have %d bytes: the limit is %d", size, limits.UsersBytesMax)
+	case !exists && len(d.Users) >= limits.UsersMax:
+		return Stalef("there are %d users, which is the limit", len(d.Users))
+	case !exists && len(d.Users) > 0:
+		u.ID = d.Users[len(d.Users)-1].ID + 1
+	case !exists:
+		u.ID = 1
+	}
+	u.User = shardmap.User{Name: c.Name, Rules: c.Rules, Revision: uint64(d.Applied)}
+	put(d, &d.Users, u)
+	d.accessChanged("set-user", "user "+c.Name, c.Told)
+	return nil
+}
+
+func (d *draft) deleteUsers(c DeleteUsers) (deleted int) {
+	for _, name := range c.Names {
+		if u, exists := d.User(name); exists {
+			remove(d, &d.Users, u.ID)
+			d.accessChanged("delete-user", "user "+name, "the user is deleted")
+			deleted++
+		}
+	}
+	return deleted
+}
+
+func (d *draft) enforce(c Enforce) {
+	if d.Access.Enforced == c.On {
+		return
+	}
+	d.Access.Enforced = c.On
+	if c.On {
+		d.accessChanged("enforce-access", "cluster", "a certificate must be that of a node or a user")
+	} else {
+		d.accessChanged("relax-access", "cluster", "a certificate without a user may do everything")
+	}
+}
+
+func (d *draft) accessChanged(kind, subject, reason string) {
+	d.Access.Revision = uint64(d.Applied)
+	d.touched[recordKey{kind: recordAccess}] = true
+	d.mapChanged()
+	d.addEvent(kind, subject, reason)
+}

@@ -1,0 +1,166 @@
+package requests
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+)
+
+// In the rules of users, an operation counts as the Redis command that does the same.
+var (
+	asGet    = catalog.Named("get")
+	asExists = catalog.Named("exists")
+	asSet    = catalog.Named("set")
+	asDel    = catalog.Named("del")
+	asAppend = catalog.Named("append")
+	asIncr   = catalog.Named("incrby")
+	asExpire = catalog.Named("pexpire")
+	asScan   = catalog.Named("scan")
+	asFlush  = catalog.Named("flushdb")
+)
+
+const readWrite = catalog.Read | catalog.Write
+
+// Permit returns why a user may not make a request, nil if it may. It refuses whatever it does not know. It names the user in the
+// Redis commands of the request, because only their leader sees all keys that they use.
+//
+// A scan is permitted if the user may read some keys of its range. The caller has to leave out the others; see NeedsFilter.
+func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
+	t := q.Txn
+	switch {
+	case len(q.Programs) > 0, t.GetRuns(), t.GetStep() == flotillav1.Txn_ASK, t.GetStep() == flotillav1.Txn_RESOLVE && t.Verdict != flotillav1.Txn_ABORTED:
+		return access.ForNodes(u.Name, "this step of a transaction")
+	case NeedsFilter(u, q):
+		s := q.Ops[0].GetScan()
+		db, prefix, _ := spanOf(s.Start, s.Prefix)
+		return u.PermitListing(asScan, db, prefix)
+	}
+	for _, p := range t.GetParts() {
+		if len(p.GetPrograms()) > 0 {
+			return access.ForNodes(u.Name, "this step of a transaction")
+		}
+		if r := permitAll(u, p.GetCompares(), p.GetOps(), p.GetOtherwise()); r != nil {
+			return r
+		}
+	}
+	return permitAll(u, q.Compares, q.Ops, q.Otherwise)
+}
+
+// NeedsFilter reports whether a request is a single scan, of a range of which the user may not read all.
+func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
+	return q.Txn == nil && len(q.Ops) == 1 && len(q.Compares)+len(q.Otherwise) == 0 && q.Ops[0].GetScan() != nil && permitOp(u, q.Ops[0]) != nil
+}
+
+func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
+	for _, c := range compares {
+		use := catalog.Read
+		if t := c.GetTarget(); t == flotillav1.Compare_EXISTS || t == flotillav1.Compare_ABSENT || t == flotillav1.Compare_VERSION {
+			use = 0
+		}
+		if r := u.PermitKey(nil, use, c.GetKey()); r != nil {
+			return r
+		}
+	}
+	for _, ops := range branches {
+		for _, op := range ops {
+			if r := permitOp(u, op); r != nil {
+				return r
+			}
+		}
+	}
+	return nil
+}
+
+// writeUse is the use of a key by a write. tells says that its result may have the value.
+func writeUse(tells bool) catalog.Use {
+	if tells {
+		return readWrite
+	}
+	return catalog.Write
+}
+
+func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
+	switch o := op.GetOp().(type) {
+	case *flotillav1.Op_Get:
+		if o.Get.GetNoValue() && u.PermitKey(asExists, 0, o.Get.GetKey()) == nil {
+			return nil
+		}
+		return u.PermitKey(asGet, catalog.Read, o.Get.GetKey())
+	case *flotillav1.Op_Put:
+		if p := o.Put; p.GetType() == 0 {
+			return u.PermitKey(asSet, writeUse(p.GetPrevious() || p.GetCondition() >= flotillav1.Put_IF_VERSION), p.GetKey())
+		}
+	case *flotillav1.Op_Delete:
+		return u.PermitKey(asDel, writeUse(o.Delete.GetPrevious() || o.Delete.GetVersion() != 0), o.Delete.GetKey())
+	case *flotillav1.Op_Append:
+		return u.PermitKey(asAppend, catalog.Write, o.Append.GetKey())
+	case *flotillav1.Op_Incr:
+		return u.PermitKey(asIncr, readWrite, o.Incr.GetKey())
+	case *flotillav1.Op_Expire:
+		return u.PermitKey(asExpire, catalog.Write, o.Expire.GetKey())
+	case *flotillav1.Op_Scan:
+		if db, prefix, ok := spanOf(o.Scan.GetStart(), o.Scan.GetPrefix()); ok {
+			return u.PermitPrefix(asScan, catalog.Read, db, prefix)
+		}
+	case *flotillav1.Op_Clear:
+		return permitClear(u, o.Clear)
+	case *flotillav1.Op_Run:
+		return permitRun(u, o.Run)
+	}
+	return access.ForNodes(u.Name, "this operation")
+}
+
+// spanOf returns the database of a range, and the prefix of its keys there. It returns false if the range may have names of
+// several databases.
+func spanOf(start, stored []byte) (db int, prefix []byte, ok bool) {
+	db, prefix = keyname.Split(stored)
+	if keyname.Hidden(stored) || db == 0 && keyname.Reserved(start) {
+		return 0, nil, false
+	}
+	return db, prefix, true
+}
+
+func permitClear(u *access.User, c *flotillav1.Clear) *access.Refusal {
+	switch db, prefix, ok := spanOf(c.GetStart(), c.GetPrefix()); {
+	case !ok || len(c.GetStart())+len(c.GetEnd())+len(c.GetPrefix()) == 0:
+		return u.Permit(access.CallOf("flushall"))
+	case len(prefix) == 0:
+		return u.PermitPrefix(asFlush, catalog.Write, db, nil)
+	default:
+		return u.PermitPrefix(asDel, catalog.Write, db, prefix)
+	}
+}
+
+func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
+	if len(run.GetArgs()) == 0 || run.Database >= keyname.Databases {
+		return access.ForNodes(u.Name, "this operation")
+	}
+	run.User, run.UserRevision = u.Name, 0
+	if _, r := u.PermitArgs(int(run.Database), run.Args); r != nil {
+		return r
+	}
+	for key := range keyname.Of(run) { // they are locked and fetched, whatever the command is
+		if r := u.PermitKey(nil, 0, key); r != nil {
+			return r
+		}
+	}
+	if once := run.Once; once != nil {
+		return u.PermitKey(nil, catalog.Write, once.Key)
+	}
+	return nil
+}
+
+// PermitWatch is Permit for a watch. The caller has to leave out the keys that the user may not read.
+func PermitWatch(u *access.User, q *flotillav1.WatchRequest) *access.Refusal {
+	switch db, prefix, _ := spanOf(nil, q.GetPrefix()); {
+	case !u.On:
+		return &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "watch"}
+	case q.GetNames():
+		return u.PermitCommand(asScan)
+	case len(q.GetKey()) > 0:
+		return u.PermitKey(asGet, catalog.Read, q.GetKey())
+	default:
+		return u.PermitListing(asGet, db, prefix)
+	}
+}

@@ -1,0 +1,154 @@
+package shardkv
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+)
+
+// permitted checks the rights of a request's caller. If it returns false, it has taken care of the answer.
+func (s *Server) permitted(q *flotillav1.Request, c *call) bool {
+	if c.caller == nil {
+		return true
+	}
+	u := c.caller.User()
+	if u == nil {
+		return true
+	}
+	if !u.On {
+		return s.deny(c, &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "request"})
+	}
+	if u.Unrestricted() {
+		for _, op := range q.Ops {
+			if run := op.GetRun(); run != nil {
+				run.User, run.UserRevision = "", 0 // only nodes may name a user
+			}
+		}
+		return true
+	}
+	if r := requests.Permit(u, q); r != nil {
+		return s.deny(c, r)
+	}
+	if requests.NeedsFilter(u, q) {
+		f := &filteredScan{server: s, call: c, user: u, request: proto.CloneOf(q), until: s.now().Add(serverTimeout(q.TimeoutMs))}
+		f.begin()
+		return false
+	}
+	return true
+}
+
+// deny refuses a request. It returns false.
+func (s *Server) deny(c *call, r *access.Refusal) bool {
+	c.caller.Refused(r)
+	s.answer(c, invalid("%v", r))
+	return false
+}
+
+// filteredScan reads a page without the keys that a user may not read. The page also names the key with which the next one begins. So the
+// scan goes on until it finds one that the user may know.
+type filteredScan struct {
+	server  *Server
+	call    *call
+	user    *access.User
+	request *flotillav1.Request // of the next step
+	until   time.Time
+
+	counts bool
+	page   *flotillav1.Response // nil until the first step is answered
+}
+
+func (f *filteredScan) begin() {
+	scan := f.request.Ops[0].GetScan()
+	f.counts = scan.CountOnly
+	scan.KeysOnly, scan.CountOnly = scan.KeysOnly || f.counts, false
+	f.step()
+}
+
+func (f *filteredScan) step() {
+	f.server.submit(f.request, &call{room: f.call.room, done: f.answered})
+}
+
+func (f *filteredScan) shows(key []byte) bool { return f.user.MayStored(catalog.Read, key) }
+
+func (f *filteredScan) answered(r *flotillav1.Response) {
+	if r.Code != flotillav1.Code_OK {
+		f.server.answer(f.call, r)
+		return
+	}
+	found := r.Results[0]
+	found.Pairs = slices.DeleteFunc(found.Pairs, func(p *flotillav1.KeyValue) bool { return !f.shows(p.Key) })
+	next := found.Next
+	switch {
+	case f.page == nil:
+		f.page, found.Count = r, uint64(len(found.Pairs))
+		if f.counts {
+			found.Pairs = nil
+		}
+	case len(found.Pairs) > 0:
+		next = found.Pairs[0].Key
+	}
+	if len(next) > 0 && !f.shows(next) {
+		db, name := keyname.Split(next)
+		if from, any := f.user.NextReadable(db, name); any {
+			f.goOn(keyname.In(db, from))
+			return
+		}
+		next = nil
+	}
+	f.page.Results[0].Next = next
+	f.server.answer(f.call, f.page)
+}
+
+// goOn looks for the first key from a name on that the user may read.
+func (f *filteredScan) goOn(from []byte) {
+	if f.server.now().After(f.until) {
+		f.server.answer(f.call, busy("the range has too many keys that the user may not read: give a longer prefix"))
+		return
+	}
+	scan := f.request.Ops[0].GetScan()
+	scan.Start, scan.KeysOnly, scan.Limit = from, true, 0
+	f.step()
+}
+
+// guardWatch returns a function that sends what the caller of a watch may see. If the caller loses the right to the watch, it sends the
+// refusal instead, and fails.
+func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flotillav1.WatchResponse) error) func(*flotillav1.WatchResponse) error {
+	return func(r *flotillav1.WatchResponse) error {
+		u := caller.User()
+		if u == nil || u.Unrestricted() {
+			return send(r)
+		}
+		if refused := refuseWatch(caller, u, q); refused != nil {
+			return cmp.Or(send(refused), grpcstatus.Error(codes.PermissionDenied, refused.Message))
+		}
+		for _, part := range r.Parts {
+			part.Events = slices.DeleteFunc(part.Events, func(e *flotillav1.WatchEvent) bool {
+				return e.Kind != flotillav1.WatchEvent_CLEAR && !u.MayStored(catalog.Read, e.Key)
+			})
+		}
+		return send(r)
+	}
+}
+
+// refuseWatch returns the last message of a watch that a user may not have, otherwise nil. u is nil if nothing has to be checked.
+func refuseWatch(caller access.Caller, u *access.User, q *flotillav1.WatchRequest) *flotillav1.WatchResponse {
+	if u == nil {
+		return nil
+	}
+	r := requests.PermitWatch(u, q)
+	if r == nil {
+		return nil
+	}
+	caller.Refused(r)
+	return watchRefusal(invalid("%v", r))
+}
