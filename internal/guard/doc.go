@@ -13,8 +13,8 @@
 //
 //  1. A node has a certificate for servers that names the host of a registered node. It may do everything, and may name the user for whom it acts.
 //  2. A user has a certificate with its name as the common name. Its rules count.
-//  3. Any other certificate may do everything until rights are enforced. After that it may do nothing, except that one for servers may register
-//     a node at a host that it names.
+//  3. Any other certificate may do everything until rights are enforced. After that it only gets the shard map, and one for servers may
+//     register a node at a host that it names.
 //
 // Without TLS nothing can be proved. A caller that says that it is a node counts as one, and all others are the user default.
 //

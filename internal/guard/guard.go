@@ -110,7 +110,7 @@ func (c *caller) refusal(s *standing, n need, request any) (r *access.Refusal, w
 			return nil, ""
 		}
 		return access.ForNodes(name, c.method), fmt.Sprintf("the certificate %q may not register a node at %.255q, because it does not name that host", name, register.Addr)
-	case s.user == nil, s.stranger && c.isServer() && (n == needMap || n == needJoining):
+	case s.user == nil, s.stranger && c.isServer() && n == needJoining:
 		return nil, ""
 	case c.certificate == nil && s.user.Unrestricted(): // it could as well say that it is a node
 		return nil, ""
@@ -126,7 +126,7 @@ func permit(u *access.User, n need, what string) *access.Refusal {
 	switch {
 	case !u.On:
 		return &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: what}
-	case n == needMap, n == needKeys:
+	case n == needKeys:
 		return nil
 	case n == needNode, n == needJoining:
 		return access.ForNodes(u.Name, what)

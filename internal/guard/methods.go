@@ -14,7 +14,6 @@ type need string
 const (
 	needNothing need = "nothing"
 	needKeys    need = "keys"     // package shardkv checks each request
-	needMap     need = "map"      // any user, or a node that is going to register
 	needJoining need = "register" // a node, or one that is going to register
 	needNode    need = "node"
 
@@ -40,8 +39,9 @@ var methods = map[string]need{
 	v1.KV_Do_FullMethodName:    needKeys,
 	v1.KV_Watch_FullMethodName: needKeys,
 
-	v1.Cluster_GetMap_FullMethodName:   needMap,
-	v1.Cluster_WatchMap_FullMethodName: needMap,
+	// With the map, a client reaches a node that tells it at once why its requests are refused.
+	v1.Cluster_GetMap_FullMethodName:   needNothing,
+	v1.Cluster_WatchMap_FullMethodName: needNothing,
 
 	v1.Cluster_GetStatus_FullMethodName:     needStatus,
 	v1.Cluster_GetNodeReport_FullMethodName: needStatus,
