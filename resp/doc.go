@@ -16,11 +16,11 @@
 //	          all files not named here   What does that function do?
 //	          steps.go                   How does it ask the cluster several times?
 //	          job.go                     How does it name its keys, its operations and its reply?
-//	session   waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
+//	session   review.go                  Who may log in? What if the rights of a client change?
+//	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
 //	          finder.go                  Which nodes take clients? Who hears if that changes?
 //	          monitor.go                 Who sees the commands of all clients?
-//	          review.go                  Who may log in? What if the rights of a client change?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?

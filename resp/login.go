@@ -17,6 +17,7 @@ type login struct {
 	proof   proof
 	editing bool         // the client is changing its own user
 	excused *access.User // what it has made of it. It stays connected with that, even if the user is off
+	leaves  bool         // it has deleted it. It still gets the reply
 }
 
 // proof is what a client has shown.

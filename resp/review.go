@@ -98,9 +98,9 @@ func (c *conn) review(thorough bool) {
 	}
 	u := t.UserOrNobody(before.Name)
 	if l.editing {
-		l.excused = u
+		l.excused, l.leaves = u, t.User(u.Name) == nil
 	}
-	if u != l.excused && !c.server.accepts(t, u, l.proof) {
+	if u != l.excused && !l.leaves && !c.server.accepts(t, u, l.proof) {
 		l.user.Store(access.Nobody(u.Name))
 		c.disconnect()
 		return

@@ -42,7 +42,7 @@ func (h *halfDown) waitFor(all *waitQueues, id uint64, line string) *waiter {
 	args := argsOf(line)
 	cmd := commands.Find(args)
 	keys, _ := cmd.Wait(args)
-	w := newWaiter(&conn{id: id, gone: make(chan struct{})}, cmd, args, keys, argsAt(args, keys))
+	w := newWaiter(&conn{id: id, mailbox: &mailbox{login: new(login)}, gone: make(chan struct{})}, cmd, args, keys, argsAt(args, keys))
 	all.enter(w)
 	w.newcomer = true
 	all.join(w)

@@ -711,7 +711,7 @@ func TestAnotherClusterIsNoAnswer(t *testing.T) {
 		mustInit(t, a, initRequest(16, 1, 1))
 		waitFor(t, "b to be registered", time.Minute, func() bool { _, known := b.controller().Identity(); return known })
 		ask := func() error {
-			conns := b.controller().conns(1)
+			conns := b.controller().Conns(1)
 			if len(conns) == 0 {
 				t.Fatal("node 1 has no address")
 			}

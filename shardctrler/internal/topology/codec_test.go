@@ -53,6 +53,10 @@ func everyCommand() []Command {
 		RaiseLevel{Level: 300, Nodes: []raft.NodeID{1, 300}, By: "who"},
 		Register{ClusterID: "c", Node: 7, Registration: r, Highest: 2},
 		Init{ClusterID: "c", Shards: 1024, Replicas: 3, Groups: 4, ReplaceAfter: 70_000, First: r, Level: 2},
+		PutUser{Name: "app", Rules: "on\n~*", Before: 300, Told: "on ~*"},
+		DeleteUsers{Names: []string{"a", "b"}},
+		Enforce{On: true},
+		Signed{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
 	}
 }
 

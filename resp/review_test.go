@@ -1,0 +1,299 @@
+package resp
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// keptUsers is a config group that keeps users.
+type keptUsers struct {
+	users *access.Users
+	mu    sync.Mutex
+	kept  shardmap.Access
+}
+
+// change sets the rules of a user, or deletes it if there are none, as if a client of another node had asked for it.
+func (k *keptUsers) change(name string, rules ...string) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	before := ""
+	all := slices.DeleteFunc(slices.Clone(k.kept.Users), func(u shardmap.User) bool {
+		if u.Name == name {
+			before = u.Rules
+		}
+		return u.Name == name
+	})
+	k.kept.Revision++
+	if len(rules) > 0 {
+		after, err := access.Edit(name, before, rules)
+		if err != nil {
+			return err
+		}
+		all = append(all, shardmap.User{Name: name, Rules: after, Revision: k.kept.Revision})
+	}
+	k.kept.Users = all
+	k.users.Follow(&shardmap.Map{Access: k.kept})
+	return nil
+}
+
+func (k *keptUsers) ChangeAccess(_ context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	if set := r.GetSetUser(); set != nil {
+		var rules []string
+		for _, rule := range set.Rules {
+			rules = append(rules, string(rule))
+		}
+		return new(flotillav1.ChangeAccessResponse), k.change(string(set.Name), rules...)
+	}
+	return &flotillav1.ChangeAccessResponse{Deleted: 1}, k.change(string(r.GetDeleteUsers().Names[0]))
+}
+
+func (k *keptUsers) GetAccessRecord(context.Context, *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
+	return new(flotillav1.AccessRecord), nil
+}
+
+func (k *keptUsers) SawUnnamed(string, net.Addr) {}
+
+// signedRuns is a model that notes the users of commands.
+type signedRuns struct {
+	*model
+	mu   sync.Mutex
+	seen []string // command and user
+}
+
+func (m *signedRuns) NewLane() Lane { return m }
+
+func (m *signedRuns) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	m.mu.Lock()
+	for _, op := range req.Ops {
+		if run := op.GetRun(); run != nil {
+			m.seen = append(m.seen, string(run.Args[0])+" "+run.User)
+		}
+	}
+	m.mu.Unlock()
+	m.model.Submit(req, done)
+}
+
+// withUsers is a server with users, and a client of the user default.
+type withUsers struct {
+	*Server
+	t     *testing.T
+	kept  *keptUsers
+	model *signedRuns
+	names *toldNames
+	admin *rawClient
+}
+
+func startUsers(t *testing.T, password string) *withUsers {
+	w := &withUsers{t: t, kept: &keptUsers{users: access.NewUsers()}, model: &signedRuns{model: newModel(16, 2)},
+		names: &toldNames{changes: make(chan Change), told: make(chan struct{})}}
+	t.Cleanup(w.model.close)
+	w.model.level = protocol.Level3
+	w.Server = start(t, w.model, func(o *Options) { o.Users, o.Access, o.Names, o.Password = w.kept.users, w.kept, w.names, password })
+	w.admin = dial(t, w.Addr().String())
+	return w
+}
+
+func (w *withUsers) set(name, rules string) {
+	w.t.Helper()
+	if err := w.kept.change(name, strings.Fields(rules)...); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// login creates a user, and returns a client of it.
+func (w *withUsers) login(name, rules string) *rawClient {
+	w.t.Helper()
+	w.set(name, "reset on >secret "+rules)
+	c := dial(w.t, w.Addr().String())
+	c.expect("+OK\r\n", "auth", name, "secret")
+	return c
+}
+
+// gets checks how the reply to a command begins.
+func (c *rawClient) gets(want, command string) {
+	c.t.Helper()
+	if got := c.do(strings.Fields(command)...); !strings.HasPrefix(got, want) {
+		c.t.Errorf("%s: got %q, want %q", command, got, want)
+	}
+}
+
+func TestCommandsAreCheckedWhenTheyArrive(t *testing.T) {
+	w := startUsers(t, "")
+	w.admin.do("mset", "other", "1", "app:1", "2", "shared", "3")
+	c := w.login("app", "+@all -incr ~app:* %R~shared &news db=0,2")
+	for _, row := range [][2]string{
+		{"$1\r\n2", "get app:1"}, {"$1\r\n3", "get shared"}, {"-NOPERM", "get other"}, {"-NOPERM", "set shared x"}, {"-NOPERM", "mget app:1 other"},
+		{"-NOPERM", "incr app:1"}, {"-NOPERM", "once id 60 incr app:1"}, {"-NOPERM", "once id 60 del other"}, {"-NOPERM", "watch other"},
+		{"-NOPERM", "publish other x"}, {":0", "publish news x"}, {"-NOPERM", "flushdb"}, {"-NOPERM", "flushall"}, {"-NOPERM", "select 1"},
+		{"-NOPERM", "copy app:1 app:2 db 1"}, {"-NOPERM", "move app:1 1"}, {"-ERR BY option", "sort app:l by w*"}, {"-NOPERM", "blpop other 0"},
+		{"+OK", "multi"}, {"+QUEUED", "set app:1 x"}, {"-NOPERM", "set other x"}, {"-EXECABORT", "exec"},
+	} {
+		c.gets(row[0], row[1])
+	}
+	w.admin.expect(array("1", "2", "3"), "mget", "other", "app:1", "shared")
+	if log := w.users.Log.Entries(); log[0].Object != "other" || log[0].Context != access.InMulti || !strings.Contains(log[0].Client, "user=app") {
+		t.Errorf("the last refusal is %+v", log[0])
+	}
+}
+
+func TestATransactionIsCheckedInItsDatabaseAndAtExec(t *testing.T) {
+	w := startUsers(t, "")
+	c := w.login("app", "+@connection +@transaction (+set ~* db=2)")
+	for _, row := range [][2]string{{"-NOPERM", "set k v"}, {"+OK", "multi"}, {"+QUEUED", "select 2"}, {"+QUEUED", "set k v"}, {"*2\r\n+OK\r\n+OK", "exec"},
+		{"+OK", "multi"}, {"+QUEUED", "set k late"}} {
+		c.gets(row[0], row[1])
+	}
+	w.set("app", "clearselectors")
+	c.gets("*1\r\n-NOPERM ACLs rules changed", "exec")
+	w.admin.do("select", "2")
+	w.admin.gets("$1\r\nv", "get k")
+}
+
+func TestCommandsForLeadersNameTheUser(t *testing.T) {
+	w := startUsers(t, "")
+	c := w.login("app", "+@all ~app:*")
+	c.do("hset", "app:h", "f", "v")
+	c.do("eval", "return 1", "0")
+	c.send(array("blpop", "app:l", "0"))
+	eventually(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
+	w.admin.do("rpush", "app:l", "x")
+	c.reply()
+	w.model.mu.Lock()
+	defer w.model.mu.Unlock()
+	seen := slices.DeleteFunc(slices.Clone(w.model.seen), func(s string) bool { return strings.HasPrefix(s, "type") || strings.HasPrefix(s, "xinfo") })
+	if want := []string{"hset app", "eval app", "blpop app", "rpush ", "blpop app"}; !slices.Equal(seen, want) {
+		t.Errorf("the leader got %q, want %q", seen, want)
+	}
+}
+
+func TestListingsHaveOnlyReadableKeys(t *testing.T) {
+	w := startUsers(t, "")
+	var want []string
+	for i := range 300 {
+		w.admin.do("mset", fmt.Sprint("a:", i), "v", fmt.Sprint("m:", i), "v", fmt.Sprint("w:", i), "v", fmt.Sprint("x:", i), "v")
+		if want = append(want, fmt.Sprint("m:", i)); i%10 == 7 {
+			want = append(want, fmt.Sprint("x:", i))
+		}
+	}
+	slices.Sort(want)
+	c := w.login("app", "+@all %R~m:* %W~w:* ~x:*7 (~a:* db=1)")
+	keysIn := func(reply string) (keys []string) {
+		return slices.DeleteFunc(strings.Fields(reply), func(s string) bool { return !strings.Contains(s, ":") })
+	}
+	var scanned []string
+	for cursor := ""; cursor != "0"; {
+		r := c.do("scan", "0"+cursor, "count", "3")
+		cursor, scanned = strings.Fields(r)[2], append(scanned, keysIn(r)...)
+	}
+	for what, got := range map[string][]string{"SCAN": scanned, "KEYS": keysIn(c.do("keys", "*"))} {
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("%s has %d keys, want %d: %.100q", what, len(got), len(want), got)
+		}
+	}
+	c.expect(":330\r\n", "dbsize")
+	for range 30 {
+		if key := keysIn(c.do("randomkey")); len(key) != 1 || !slices.Contains(want, key[0]) {
+			t.Fatalf("RANDOMKEY is %q", key)
+		}
+	}
+}
+
+func TestOnlyReadableKeysAreTold(t *testing.T) {
+	w := startUsers(t, "")
+	const rules = "+@all &* ~app:* (~* db=1)"
+	caches, listens, monitors := w.login("a", rules), w.login("b", rules), w.login("c", rules)
+	caches.do("hello", "3")
+	caches.expect("+OK\r\n", "client", "tracking", "on", "bcast")
+	listens.do("psubscribe", "__keyevent*")
+	monitors.do("monitor")
+	w.names.tell(KeyDeleted, "other", "app:1")
+	w.admin.do("set", "other", "secret")
+	w.admin.do("eval", "return 1", "0", "secret")
+	w.admin.do("set", "app:1", "v")
+	caches.wasTold("app:1")
+	for _, c := range []*rawClient{listens, monitors} {
+		if got := c.reply(); !strings.Contains(got, "app:1") {
+			t.Errorf("the client was told %q", got)
+		}
+	}
+}
+
+func TestAChangeCountsForOpenConnections(t *testing.T) {
+	for change, command := range map[string]string{"off": "ping", "resetpass >other": "ping", "": "ping", "resetchannels &other": "subscribe news", "-subscribe": "subscribe news", "-monitor": "monitor"} {
+		t.Run(change, func(t *testing.T) {
+			w := startUsers(t, "")
+			c, bystander := w.login("app", "+@all &news"), w.login("other", "+@all &news")
+			c.do(strings.Fields(command)...)
+			bystander.do("subscribe", "news")
+			w.set("app", change)
+			if rest := c.rest(); rest != "" {
+				t.Errorf("the client got %q", rest)
+			}
+			bystander.expect(array("pong", ""), "ping")
+		})
+	}
+	w := startUsers(t, "")
+	c := w.login("app", "+@all ~*")
+	c.send(array("blpop", "queue", "0"))
+	eventually(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
+	w.set("app", "resetkeys ~other >second")
+	if got := c.reply(); !strings.HasPrefix(got, "-NOPERM") {
+		t.Errorf("the blocked client got %q", got)
+	}
+	c.gets("-NOPERM", "get queue")
+	c.gets("$-1", "get other")
+}
+
+func TestAClientThatChangesItsOwnUser(t *testing.T) {
+	w := startUsers(t, "")
+	c := w.login("app", "+@all")
+	twin := dial(t, w.Addr().String())
+	twin.do("auth", "app", "secret")
+	c.gets("+OK", "acl setuser app resetpass >new")
+	twin.rest()
+	w.set("other", "on")
+	c.gets("+PONG", "ping")
+	c.gets(":1", "acl deluser app")
+	c.rest()
+}
+
+func TestThePasswordOfDefault(t *testing.T) {
+	w := startUsers(t, "flag")
+	w.admin.gets("-NOAUTH", "ping")
+	w.admin.gets("-WRONGPASS", "auth default other")
+	w.admin.gets("+OK", "auth flag")
+	if list := w.admin.do("acl", "list"); strings.Contains(list, "nopass") {
+		t.Errorf("ACL LIST is %q", list)
+	}
+	w.set("default", "-flushall")
+	w.admin.gets("-NOPERM", "flushall")
+	dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
+	w.set("default", ">own")
+	w.admin.rest()
+	c := dial(t, w.Addr().String())
+	c.gets("-WRONGPASS", "auth flag")
+	c.gets("+OK", "auth own")
+	c.gets("+RESET", "reset")
+	c.gets("-NOAUTH", "ping")
+}
+
+// TestAClientThatCameBeforeTheUsers: a node that joins a cluster has no password for default until it gets the shard map.
+func TestAClientThatCameBeforeTheUsers(t *testing.T) {
+	for _, first := range []shardmap.Access{{Revision: 1, Enforced: true}, {Revision: 1, Users: []shardmap.User{{Name: "default", Rules: "off", Revision: 1}}}} {
+		w := startUsers(t, "")
+		w.admin.gets("+PONG", "ping")
+		w.users.Follow(&shardmap.Map{Access: first})
+		w.admin.rest()
+		dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
+	}
+}

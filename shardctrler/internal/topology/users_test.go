@@ -1,0 +1,59 @@
+package topology
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func TestUsers(t *testing.T) {
+	r := afterBringUp(t)
+	r.must(t, Signed{User: "ops", Order: PutUser{Name: "app", Rules: "on", Told: "on"}})
+	first := r.state.Map()
+	if want := (shardmap.Access{Revision: first.Revision, Users: []shardmap.User{{Name: "app", Rules: "on", Revision: first.Revision}}}); !reflect.DeepEqual(first.Access, want) {
+		t.Fatalf("the map has %+v, want %+v", first.Access, want)
+	}
+	r.refuses(t, PutUser{Name: "app", Rules: "off"}, "just been changed")
+	r.refuses(t, PutUser{Name: "gone", Rules: "off", Before: first.Revision}, "just been changed")
+	r.refuses(t, PutUser{Name: "large", Rules: strings.Repeat("x", limits.UserBytesMax+1)}, "limit")
+	r.must(t, PutUser{Name: "app", Rules: "off", Before: first.Revision})
+	r.must(t, PutUser{Name: "other", Rules: "on"})
+	r.must(t, Signed{User: "root", Order: DeleteUsers{Names: []string{"app", "none", "app"}}})
+	r.must(t, Enforce{On: true})
+	if a := r.state.Map().Access; !a.Enforced || len(a.Users) != 1 || a.Users[0].Name != "other" || a.Revision != uint64(r.state.Revision) {
+		t.Errorf("the map has %+v", a)
+	}
+	if first.Access.Users[0].Rules != "on" {
+		t.Error("a published map has changed")
+	}
+	got := ""
+	for _, e := range r.state.Events[len(r.state.Events)-5:] {
+		got += e.Kind + ":" + e.User + " "
+	}
+	if want := "set-user:ops set-user: set-user: delete-user:root enforce-access: "; got != want {
+		t.Errorf("the events are %q, want %q", got, want)
+	}
+	restored := new(State)
+	for _, k := range []recordKey{{kind: recordAccess}, r.state.Events[len(r.state.Events)-2].key(), r.state.Users[0].key()} {
+		value, _ := r.state.record(k)
+		if err := restored.load(k.encode(), value); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !reflect.DeepEqual(restored.access(), r.state.access()) || restored.Events[0].User != "root" {
+		t.Errorf("the records have %+v and %+v", restored.access(), restored.Events)
+	}
+}
+
+func TestAllUsersHaveALimit(t *testing.T) {
+	r, rules := afterBringUp(t), strings.Repeat("x", limits.UserBytesMax-8)
+	for i := range limits.UsersBytesMax / limits.UserBytesMax {
+		r.must(t, PutUser{Name: fmt.Sprint(i), Rules: rules})
+	}
+	r.refuses(t, PutUser{Name: "more", Rules: rules}, "all users")
+	r.must(t, PutUser{Name: "0", Rules: rules, Before: r.state.Users[0].Revision})
+}
