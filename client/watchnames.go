@@ -15,13 +15,18 @@ import (
 // that it is interrupted, for example by an election. Changes are late then, and some may be missing until the next EventComplete.
 // An EventClear does not say which keys are gone.
 func (c *Client) WatchNames(ctx context.Context) (*Watcher, error) {
+	return c.WatchNamesWithPrefix(ctx, "")
+}
+
+// WatchNamesWithPrefix is WatchNames for the keys of database 0 that have a prefix. An empty one means all keys of all databases.
+func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watcher, error) {
 	m, err := c.WaitMap(ctx)
 	if err == nil && m.Level < protocol.Level3 {
 		err = fmt.Errorf("%w: the upgrade of the cluster is not finished: run flotilla upgrade finish", ErrInvalid)
 	}
 	var w *Watcher
 	if err == nil {
-		w, err = c.newWatcher(ctx, watchSpec{names: true, start: flotillav1.WatchFrom_NOW}, nil)
+		w, err = c.newWatcher(ctx, watchSpec{names: true, prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, nil)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("watch names: %w", err)

@@ -17,7 +17,7 @@ import (
 
 // Port is one of the ports at which a node listens.
 type Port struct {
-	Name   string         // "gRPC", "gossip", "RESP" or "HTTP"
+	Name   string         // "gRPC", "gossip", "RESP", "HTTP" or "etcd"
 	Listen string         // the address in Options
 	Opens  netip.AddrPort // Listen with its host resolved
 }
@@ -31,7 +31,11 @@ func (o *Options) Ports(ctx context.Context) ([]Port, error) {
 	before := o.ports
 	o.ports = nil
 	var ports []Port
-	for i, port := range []Port{{Name: "gRPC", Listen: o.Listen}, {Name: "gossip", Listen: o.GossipListen}, {Name: "RESP", Listen: o.RespListen}, {Name: "HTTP", Listen: o.HTTPListen}} {
+	wanted := []Port{{Name: "gRPC", Listen: o.Listen}, {Name: "gossip", Listen: o.GossipListen}, {Name: "RESP", Listen: o.RespListen}, {Name: "HTTP", Listen: o.HTTPListen}}
+	if o.EtcdListen != "" {
+		wanted = append(wanted, Port{Name: "etcd", Listen: o.EtcdListen})
+	}
+	for i, port := range wanted {
 		if i < len(before) && before[i].Listen == port.Listen {
 			ports = append(ports, before[i])
 			continue
@@ -76,6 +80,7 @@ func (p Port) at() string {
 // listeners has the node's open ports, and the addresses at which others reach them.
 type listeners struct {
 	grpc, resp, http net.Listener
+	etcd             net.Listener  // nil if the node has none
 	turned           chan struct{} // closed when turnAway has ended
 
 	ports []Port
@@ -84,7 +89,7 @@ type listeners struct {
 	addresses Addresses
 }
 
-// listen opens the ports for gRPC, RESP and HTTP, or none of them. Gossip opens its own port, with
+// listen opens the ports for gRPC, RESP, HTTP and etcd, or none of them. Gossip opens its own port, with
 // TCP and UDP.
 func listen(o Options) (*listeners, error) {
 	ctx := context.Background() // package hosts limits each lookup
@@ -98,7 +103,7 @@ func listen(o Options) (*listeners, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i, to := range []*net.Listener{&l.grpc, nil, &l.resp, &l.http} {
+	for i, to := range []*net.Listener{&l.grpc, nil, &l.resp, &l.http, &l.etcd}[:len(l.ports)] {
 		if to == nil {
 			continue
 		}
@@ -159,7 +164,7 @@ func (l *listeners) close() error {
 		}
 	}()
 	var errs []error
-	for _, listener := range []net.Listener{l.grpc, l.resp, l.http} {
+	for _, listener := range []net.Listener{l.grpc, l.resp, l.http, l.etcd} {
 		if listener == nil {
 			continue
 		}
@@ -222,6 +227,7 @@ func (o *Options) advertised() string {
 type Addresses struct {
 	Name                     string
 	GRPC, Gossip, RESP, HTTP string
+	Etcd                     string // "" if the port is closed
 }
 
 // setAddresses sets the addresses at which others reach the ports. Gossip's is added when
@@ -232,6 +238,9 @@ func (l *listeners) setAddresses(name string) {
 		GRPC: withPortOf(l.hosts[0], l.grpc.Addr().String()),
 		RESP: withPortOf(l.hosts[2], l.resp.Addr().String()),
 		HTTP: withPortOf(l.hosts[3], l.http.Addr().String()),
+	}
+	if l.etcd != nil {
+		l.addresses.Etcd = withPortOf(l.hosts[4], l.etcd.Addr().String())
 	}
 }
 

@@ -93,6 +93,9 @@ func (n *Node) open() error {
 		}
 	}
 	files := shareOpenFiles(n.options.OpenFiles)
+	if n.options.EtcdListen != "" {
+		files.clients = files.withEtcd()
+	}
 	n.listeners, err = listen(n.options)
 	if err != nil {
 		return err

@@ -28,7 +28,12 @@ type openFiles struct {
 }
 
 // clients has the largest number of connections for each port.
-type clients struct{ grpc, resp, http int }
+type clients struct{ grpc, resp, http, etcd int }
+
+// withEtcd gives the etcd port half of the connections of gRPC and RESP.
+func (c clients) withEtcd() clients {
+	return clients{grpc: c.grpc / 2, resp: c.resp / 2, http: c.http, etcd: c.grpc/2 + c.resp/2}
+}
 
 // Limits of openFiles.
 const (

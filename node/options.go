@@ -23,6 +23,7 @@ type Options struct {
 	GossipListen string
 	RespListen   string // the Redis protocol; "": a free port on loopback
 	HTTPListen   string // metrics, health and status page; "": a free port on loopback
+	EtcdListen   string // the protocol of etcd; "": the port is closed
 
 	// Advertise is the host at which others reach this node. If it is empty, they get the
 	// address of Listen or, if Listen stands for all addresses, the address that this machine has
@@ -33,7 +34,7 @@ type Options struct {
 	Join []string
 	Zone string // failure zone; "": none
 
-	// TLS has the paths of the files that protect gRPC, RESP and HTTP; none: plain text. The
+	// TLS has the paths of the files that protect all ports but gossip; none: plain text. The
 	// certificate must name the host at which others reach this node.
 	TLS tlsfiles.Paths
 

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/guard"
 	"github.com/flotilla-kv/flotilla/internal/requests"
 	"github.com/flotilla-kv/flotilla/raft/transport"
@@ -36,6 +37,7 @@ type servers struct {
 	own  atomic.Pointer[client.Client]
 	resp *resp.Server
 	http *httpServer
+	etcd *door.Server // nil if the port is closed
 
 	finderKnown atomic.Bool // the finder port is open, or stays closed
 
@@ -105,6 +107,9 @@ func (n *Node) startServers(each clients) error {
 	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger}
 	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
 		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, pprof: n.options.Pprof}, n.logger)
+	if err := n.serveEtcd(each.etcd); err != nil {
+		return err
+	}
 
 	if err := n.listeners.admit(); err != nil {
 		return fmt.Errorf("the gRPC port failed: %w", err)
@@ -139,6 +144,9 @@ func (d *servers) closeToClients(ctx context.Context) error {
 	var errs []error
 	if d.resp != nil {
 		errs = append(errs, d.resp.Close(ctx))
+	}
+	if d.etcd != nil {
+		errs = append(errs, d.etcd.Close())
 	}
 	if d.http != nil {
 		d.http.stop()

@@ -185,6 +185,7 @@ func (s *Server) runBatch(b *batch) {
 		return
 	}
 	keys := &batchKeys{server: s, batch: b, time: s.programTime(host, b.group), own: b.group.replica.NewReader()}
+	b.LeadsSince = b.group.leadsSince(host, keys.time)
 	r := b.Run(s.interpreter, keys, keys.time, start)
 	keys.own.Close()
 	var again []*program

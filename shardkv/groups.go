@@ -30,6 +30,7 @@ type group struct {
 	meter          meter
 	leaving        sync.Map // shardmap.ShardID; those whose HandOff is being decided
 	txns           transactions
+	reign          atomic.Pointer[reign] // see leadsSince
 
 	raising  sync.Mutex   // held while a moment is proposed; see raiseMoment
 	proposed atomic.Int64 // the latest one, 0 if that failed

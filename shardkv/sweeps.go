@@ -4,6 +4,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -12,8 +13,8 @@ const (
 	sweepTimeoutMs = 2_000
 )
 
-// sweep removes the expired fields of hashes, if this node leads their group. A sweep may fail or be left out, because the state
-// machine names the key again.
+// sweep removes what has expired in hashes and virtual etcds, if this node leads their group. A sweep may fail or be left out, because the
+// state machine names the key again.
 func (s *Server) sweep(g *group, keys [][]byte) {
 	host := s.host.Load()
 	if host == nil || s.options.Send == nil || !s.leads(*host, g.id) {
@@ -32,4 +33,22 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			TimeoutMs: sweepTimeoutMs,
 		}, func(*flotillav1.Response, error) { s.sweeps.Add(-1) })
 	}
+}
+
+// reign is a term of a group, with the time of its first batch.
+type reign struct {
+	term  raft.Term
+	since int64
+}
+
+// leadsSince returns the time of the first batch that this node has run in the current term. A sweep spares the leases of virtual
+// etcds for a while after it, because nobody could renew them during the election.
+func (g *group) leadsSince(host Host, now int64) int64 {
+	_, term, _ := host.Leader(g.id)
+	r := g.reign.Load()
+	if r == nil || r.term != term || r.since > now {
+		r = &reign{term, now}
+		g.reign.Store(r)
+	}
+	return r.since
 }

@@ -44,10 +44,11 @@ type devShape struct {
 // devOptions holds the flags of flotilla dev.
 type devOptions struct {
 	devShape
-	dataDir  string
-	basePort int
-	pprof    bool
-	log      logFlags
+	dataDir    string
+	basePort   int
+	pprof      bool
+	etcdListen string
+	log        logFlags
 }
 
 func newDevCommand() *cobra.Command {
@@ -90,6 +91,7 @@ releases can no longer open it.`,
 	flags.IntVar(&o.Shards, "shards", 256, "number of shards, a power of two")
 	flags.StringVar(&o.dataDir, "data-dir", "", "keep the data in this `DIR` (default: a temporary one, deleted at the end)")
 	flags.IntVar(&o.basePort, "base-port", 7000, "gRPC port of the first node")
+	flags.StringVar(&o.etcdListen, "etcd-listen", "", "`HOST:PORT` at which the first node serves etcd clients (default: closed)")
 	flags.BoolVar(&o.pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP ports")
 	o.log.add(flags, "warn")
 	return command
@@ -242,7 +244,10 @@ func (o devOptions) nodeOptions(i int, dir string, cache *pebble.Cache, logger *
 			join = append(join, at(other, 1))
 		}
 	}
-	name := devNodeName(i)
+	name, etcd := devNodeName(i), ""
+	if i == 0 {
+		etcd = o.etcdListen
+	}
 	return node.Options{
 		Name:         name,
 		DataDir:      filepath.Join(dir, name),
@@ -250,6 +255,7 @@ func (o devOptions) nodeOptions(i int, dir string, cache *pebble.Cache, logger *
 		GossipListen: at(i, 1),
 		RespListen:   at(i, 2),
 		HTTPListen:   at(i, 3),
+		EtcdListen:   etcd,
 		Join:         join,
 		Cache:        cache,
 		OpenFiles:    node.OpenFilesLimit() / o.Nodes,

@@ -131,6 +131,7 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&options.GossipListen, "gossip-listen", "", "`HOST:PORT` for gossip (default: port of --listen + 1)")
 	flags.StringVar(&options.RespListen, "resp-listen", "", "`HOST:PORT` for Redis clients (default: port of --listen + 2)")
 	flags.StringVar(&options.HTTPListen, "http-listen", "", "`HOST:PORT` for the web page, metrics and health checks (default: port of --listen + 3)")
+	flags.StringVar(&options.EtcdListen, "etcd-listen", "", "`HOST:PORT` for etcd clients (default: closed)")
 	flags.StringVar(&options.Advertise, "advertise", "", "`HOST` that others use to connect to this node (default: host of --listen)")
 	flags.StringSliceVar(&options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one answers")
 	flags.StringVar(&options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")

@@ -20,6 +20,7 @@ const (
 	InScript = "lua"
 	AtGRPC   = "grpc"
 	AtHTTP   = "http"
+	AtEtcd   = "etcd"
 )
 
 // LogEntry stands for refusals that are alike.

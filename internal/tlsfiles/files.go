@@ -213,6 +213,18 @@ const (
 	Certified ClientCertificates = true // only those with a certificate that a CA of the CA file has signed
 )
 
+// AskingConfig is ServerConfig for a server that checks the certificates of those clients that show one. It offers protocols in the
+// order in which it prefers them.
+func (f *Files) AskingConfig(protocols []string) *tls.Config {
+	c := f.ServerConfig(Certified)
+	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		asking := f.latest().mutual.Clone()
+		asking.ClientAuth, asking.NextProtos = tls.VerifyClientCertIfGiven, protocols
+		return asking, nil
+	}
+	return c
+}
+
 // ServerConfig returns the TLS configuration for a server other than gRPC's.
 func (f *Files) ServerConfig(who ClientCertificates) *tls.Config {
 	return &tls.Config{

@@ -17,6 +17,7 @@ type Env struct {
 	// ReplyUnused says that nobody looks at the reply of the next command, unless it is an error.
 	ReplyUnused bool
 	Rights      Rights // nil: all commands may run
+	LeadsSince  int64  // when the leader ran its first program that writes, in unix ms
 }
 
 // Rights says which commands the user of a program may run.

@@ -19,7 +19,9 @@ func dumpRows() []*Command {
 func runDump(c *Call) {
 	k := c.key(1)
 	c.answer(reply.Null())
-	if k.Exists() {
+	if k.Kind() == keyspace.KindEtcd {
+		c.fail(reply.Unsupported + "DUMP has no format for a virtual etcd: use etcdctl snapshot save")
+	} else if k.Exists() {
 		c.answer(reply.Bulk(rdb.Encode(valueOf(k))))
 	}
 }

@@ -72,6 +72,10 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
 
 // copyKey gives a key the value and expiry of another one. It reports false, and fails the call, if fields would lose their expiry.
 func (c *Call) copyKey(from, to *keyspace.Key) bool {
+	if from.Kind() == keyspace.KindEtcd && !to.FieldsMayExpire() {
+		c.fail(reply.Unsupported + "the name is too long for a virtual etcd")
+		return false
+	}
 	if c.checkFieldExpiry(to, from.LastFieldExpiry()); c.failed() {
 		return false
 	}

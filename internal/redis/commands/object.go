@@ -96,6 +96,8 @@ func encoding(k *keyspace.Key) string {
 		return encodingIf(zsetIsCompact(k.ZSet()), "listpack", "skiplist")
 	case keyspace.KindStream:
 		return "stream"
+	case keyspace.KindEtcd:
+		return "etcd"
 	}
 	if _, isInt := ParseInt(k.Bytes()); isInt {
 		return "int"

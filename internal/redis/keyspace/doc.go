@@ -46,6 +46,7 @@
 //	tree                          number of elements, their bytes (uvarint), and the top node (an item)
 //	sorted set                    a second tree: the first one is in the order of scores, this one finds members
 //	hash with Timed set           a second tree (see hashexpiry.go), then the latest and the earliest expiry (8 bytes each)
+//	virtual etcd                  a second tree, the head (an item), and with Timed set the time of the next sweep (8 bytes)
 //	stream                        entries and bytes of the last block (uvarint), then as without pages, but no blocks
 //
 // The entries that are pending in a group of a stream are a tree of their own, with the same pages. Its top is in the

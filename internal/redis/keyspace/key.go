@@ -77,6 +77,8 @@ func (k *Key) collection() paged {
 		return k.List()
 	case KindZSet:
 		return k.ZSet()
+	case KindEtcd:
+		return k.Tables()
 	}
 	return k.Stream()
 }

@@ -22,7 +22,7 @@ func SmallPages(packed, node int) (restore func()) {
 // Flags in the stored Kind.
 const (
 	Large Kind = 0x40 // a collection or string has pages
-	Timed Kind = 0x10 // a large hash has fields that expire
+	Timed Kind = 0x10 // the key needs a sweep, such as a large hash with fields that expire
 )
 
 // Kinds of records that are no keys.

@@ -18,10 +18,11 @@ const (
 	KindSet
 	KindZSet
 	KindStream
-	Kinds // how many there are
+	KindEtcd // see Tables
+	Kinds    // how many there are
 )
 
-var kindNames = [Kinds]string{"string", "hash", "list", "set", "zset", "stream"}
+var kindNames = [Kinds]string{"string", "hash", "list", "set", "zset", "stream", "etcd"}
 
 // String returns the name that TYPE replies.
 func (k Kind) String() string {

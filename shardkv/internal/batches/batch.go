@@ -24,8 +24,9 @@ const (
 
 // Batch is a set of programs that take effect together.
 type Batch struct {
-	Programs []*Program
-	Across   // if a program uses keys of other groups
+	Programs   []*Program
+	LeadsSince int64 // see commands.Env
+	Across           // if a program uses keys of other groups
 }
 
 // Keys are what a batch has to know of keys, and of the group that runs it.
@@ -88,7 +89,7 @@ const (
 func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) bool) (r Result) {
 	source := &source{batch: b, keys: keys, busy: make(map[string]struct{})}
 	env := x.Env(source, now)
-	env.Level = keys.Level()
+	env.Level, env.LeadsSince = keys.Level(), b.LeadsSince
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}

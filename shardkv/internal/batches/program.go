@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/access"
+	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
@@ -312,6 +313,13 @@ func RunsScript(c *commands.Command, args [][]byte) bool {
 
 // Command runs one command or script. undo says that a limit has ended it.
 func (x *Interpreter) Command(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
+	switch {
+	case env.Rights != nil: // the catalog has neither of these
+	case etcd.IsCommand(c.Args):
+		return etcd.Run(env, c.Args), false
+	case len(c.Args) == 2 && string(c.Args[0]) == commands.Sweep && etcd.Sweep(env, c.Args[1]):
+		return reply.OK(), false
+	}
 	if !c.isScript() {
 		env.ReplyUnused = true // PUBLISH gets its reply later, see CountReceivers
 		return commands.Run(env, c.Args), false

@@ -11,13 +11,13 @@ import (
 type Selection struct {
 	Key    []byte // if not empty, only this key
 	Prefix []byte // otherwise all keys that begin with this
-	All    bool   // all keys of all databases instead
+	All    bool   // no prefix means all keys of all databases, and a clear counts wherever it is
 }
 
 // Match reports whether an event changes a selected key.
 func (w *Selection) Match(e *Event) (bool, error) {
 	if w.All {
-		return !keyname.Hidden(e.Key), nil
+		return !keyname.Hidden(e.Key) && (e.Kind == EventClear || bytes.HasPrefix(e.Key, w.Prefix)), nil
 	}
 	if e.Kind != EventClear {
 		return w.has(e.Key), nil

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -107,7 +108,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
 		p.Reads = p.Reads && run.GetReads() && command.Once == nil && (c == nil || c.Reads())
-		p.Fast = p.Fast && (scripted || c != nil && c.Has("fast"))
+		p.Fast = p.Fast && (scripted || c != nil && c.Has("fast") || store.IsQuick(args))
 		p.Slow = p.Slow || c != nil && slowReads[c.Name]
 	}
 	if p.Bytes > limits.RequestBytesMax {

@@ -1,0 +1,271 @@
+package door
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// A node has one watch of the names of all virtual etcds. It only says which one has changed, or in which shard it may have missed
+// that. The feed of that etcd then reads the new revisions, and keeps them for a moment. A watcher that is further behind reads the
+// history itself. So nothing waits for a slow client, and nothing is buffered for it.
+
+// What a feed keeps besides its last piece, and how long it waits after a failure.
+const (
+	feedKeeps    = 2 * time.Second
+	feedBytesMax = 4 << 20
+	feedPause    = 200 * time.Millisecond
+)
+
+// feed reads the events of a virtual etcd while it has streams of watchers at this node.
+type feed struct {
+	etcd    virtual.Etcd
+	id      uint64
+	shard   int
+	changed signal
+	stop    context.CancelFunc
+
+	mu       sync.Mutex // guards what follows
+	state    feedState
+	streams  map[signal]struct{}
+	watchers int64
+}
+
+// feedState is what a feed knows. Its slices never change.
+type feedState struct {
+	revision int64
+	pieces   []piece // without gaps up to revision
+	err      error   // of the last read
+}
+
+// piece has all events of some revisions.
+type piece struct {
+	from, through int64
+	events        []*mvccpb.Event
+	bytes         int
+	read          time.Time
+}
+
+// signal wakes a goroutine. Signals that it has not taken yet count as one.
+type signal chan struct{}
+
+func newSignal() signal { return make(signal, 1) }
+
+func (s signal) raise() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// feeds are the feeds of a node.
+type feeds struct {
+	mu     sync.Mutex // guards byName; it is taken before that of a feed
+	byName map[string]*feed
+}
+
+// join returns the feed of a virtual etcd, which wakes a stream from now on. leave must follow.
+func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, error) {
+	all := &s.feeds
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return nil, status.Error(codes.Unavailable, "the node is stopping")
+	}
+	f := all.byName[e.Name]
+	if f != nil && f.id != info.ID { // one of both was deleted
+		f.changed.raise()
+		return nil, status.Error(codes.Unavailable, "the virtual etcd has just been made anew")
+	}
+	if f == nil {
+		f = &feed{etcd: e, id: info.ID, changed: newSignal(), state: feedState{revision: info.Revision}, streams: make(map[signal]struct{})}
+		f.shard = int(shardmap.Shard([]byte(store.Key(e.Name)), len(s.options.Client.Map().Shards)))
+		var ctx context.Context
+		ctx, f.stop = context.WithCancel(s.ctx)
+		if all.byName == nil {
+			all.byName = make(map[string]*feed)
+		}
+		all.byName[e.Name] = f
+		f.changed.raise() // it may have changed since info was read
+		s.running.Go(func() { f.run(ctx); all.remove(f) })
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.streams[wake] = struct{}{}
+	return f, nil
+}
+
+func (all *feeds) leave(f *feed, wake signal) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if delete(f.streams, wake); len(f.streams) == 0 {
+		all.removeLocked(f)
+	}
+}
+
+func (all *feeds) remove(f *feed) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.removeLocked(f)
+}
+
+func (all *feeds) removeLocked(f *feed) {
+	f.stop()
+	if all.byName[f.etcd.Name] == f {
+		delete(all.byName, f.etcd.Name)
+	}
+}
+
+// followNames wakes the feeds whose virtual etcds change, until the server closes.
+func (s *Server) followNames() {
+	for {
+		w, err := s.options.Client.WatchNamesWithPrefix(s.ctx, store.KeyPrefix)
+		if err == nil {
+			err = s.feeds.follow(s.ctx, w)
+			w.Close()
+		}
+		if tick.Sleep(s.ctx, time.Second) != nil {
+			return
+		}
+		s.options.Logger.Debug("the etcd port cannot watch yet", "error", err)
+	}
+}
+
+func (all *feeds) follow(ctx context.Context, w *client.Watcher) error {
+	for {
+		e, err := w.Next(ctx)
+		if err != nil {
+			return err
+		}
+		all.wake(&e)
+	}
+}
+
+func (all *feeds) wake(e *client.Event) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	switch e.Kind {
+	case client.EventPut, client.EventDelete, client.EventExpired:
+		if name, _ := store.NameOf(e.Key); all.byName[name] != nil {
+			all.byName[name].changed.raise()
+		}
+	default:
+		for _, f := range all.byName {
+			if f.shard == e.Shard {
+				f.changed.raise()
+			}
+		}
+	}
+}
+
+// run reads what is new whenever the feed is woken, until ctx ends or the virtual etcd is gone.
+func (f *feed) run(ctx context.Context) {
+	idle := time.NewTimer(feedKeeps)
+	defer idle.Stop()
+	for {
+		select {
+		case <-f.changed:
+		case <-idle.C:
+			f.update(func(s *feedState) { s.pieces = nil })
+			continue
+		case <-ctx.Done():
+			return
+		}
+		switch err := f.read(ctx); {
+		case errors.Is(err, virtual.ErrReplaced):
+			return
+		case err != nil && tick.Sleep(ctx, feedPause) == nil:
+			f.changed.raise()
+		}
+		idle.Reset(feedKeeps)
+	}
+}
+
+// read reads the next piece, and wakes the streams if there is something to tell.
+func (f *feed) read(ctx context.Context) error {
+	before := f.now()
+	a, err := f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: before.revision + 1, Previous: true, Live: true})
+	if status.Code(err) == codes.FailedPrecondition || store.IsMissing(err) || err == nil && a.ID != f.id {
+		err = virtual.ErrReplaced
+	}
+	if err == nil && before.err == nil && a.Revision <= before.revision {
+		return nil
+	}
+	f.update(func(s *feedState) {
+		switch s.err = err; {
+		case err != nil || a.Revision <= s.revision:
+		case a.Compacted != 0: // each watcher finds that out by itself
+			s.revision, s.pieces = a.Revision, nil
+		default:
+			s.add(a)
+		}
+		if err == nil && s.revision < a.Revision {
+			f.changed.raise()
+		}
+		for wake := range f.streams {
+			wake.raise()
+		}
+	})
+	return err
+}
+
+func (f *feed) update(change func(*feedState)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change(&f.state)
+}
+
+func (f *feed) now() feedState {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state
+}
+
+// piecesMax bounds the time that add takes.
+const piecesMax = 64
+
+// add appends a piece, and drops those that no stream should need any more.
+func (s *feedState) add(a *store.Events) {
+	p := piece{from: s.revision + 1, through: a.Next - 1, events: a.List, read: time.Now()}
+	for _, e := range a.List {
+		p.bytes += sizeOf(e)
+	}
+	keep, bytes := len(s.pieces), p.bytes
+	for ; keep > 0 && len(s.pieces)-keep < piecesMax; keep-- {
+		older := &s.pieces[keep-1]
+		if bytes += older.bytes; bytes > feedBytesMax || p.read.Sub(older.read) > feedKeeps {
+			break
+		}
+	}
+	s.revision, s.pieces = p.through, slices.Concat(s.pieces[keep:], []piece{p})
+}
+
+// sizeOf is about the size of an event.
+func sizeOf(e *mvccpb.Event) int {
+	return 96 + 2*len(e.Kv.GetKey()) + len(e.Kv.GetValue()) + len(e.PrevKv.GetValue())
+}
+
+// addWatchers counts watchers that come or go. It returns false, and counts nothing, if there would be more than limit.
+func (f *feed) addWatchers(n, limit int64) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if n > 0 && f.watchers+n > limit {
+		return false
+	}
+	f.watchers += n
+	return true
+}

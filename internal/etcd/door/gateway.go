@@ -1,0 +1,223 @@
+package door
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+)
+
+// gateway serves gRPC services as JSON, at the paths that their descriptions name. etcd's own gateway would call them over another
+// connection, which has neither the client's host name nor its certificate.
+type gateway struct {
+	*http.ServeMux
+	s *Server
+}
+
+// Limits of a request. Its bytes are in base64.
+const (
+	bodyBytesMax = 2 * messageBytesMax
+	bodyTimeout  = 30 * time.Second // unless it is a stream
+)
+
+var (
+	toJSON   = protojson.MarshalOptions{UseProtoNames: true}
+	fromJSON = protojson.UnmarshalOptions{DiscardUnknown: true}
+)
+
+func newGateway(s *Server) *gateway {
+	g := &gateway{http.NewServeMux(), s}
+	g.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, map[string]string{"etcdserver": serverVersion, "etcdcluster": clusterVersion, "storage": clusterVersion})
+	})
+	g.HandleFunc("GET /health", func(w http.ResponseWriter, r *http.Request) {
+		if _, err := s.admitAndDescribe(contextOf(r)); err != nil {
+			writeJSON(w, http.StatusServiceUnavailable, map[string]string{"health": "false", "reason": status.Convert(err).Message()})
+			return
+		}
+		writeJSON(w, http.StatusOK, map[string]string{"health": "true", "reason": ""})
+	})
+	return g
+}
+
+// ServeHTTP implements http.Handler. Browsers are refused: any page could send a request in the name of their certificate.
+func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Header.Get("Origin") != "" {
+		writeError(w, status.Error(codes.PermissionDenied, "the etcd port does not serve web pages"))
+		return
+	}
+	g.ServeMux.ServeHTTP(w, r)
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
+	for _, m := range d.Methods {
+		g.route(d.ServiceName, m.MethodName, func(x *exchange) error {
+			if err := http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout)); err != nil {
+				return err
+			}
+			a, err := m.Handler(service, x.ctx, x.receiveOnly, g.s.observeCall)
+			if err != nil {
+				return err
+			}
+			return x.write("%s", a)
+		})
+	}
+	for _, m := range d.Streams {
+		info := &grpc.StreamServerInfo{FullMethod: "/" + d.ServiceName + "/" + m.StreamName}
+		g.route(d.ServiceName, m.StreamName, func(x *exchange) error {
+			x.mayBeEmpty = !m.ClientStreams
+			if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
+				return err
+			}
+			return g.s.observeStream(service, x, info, m.Handler)
+		})
+	}
+}
+
+// route serves a method at its paths, and at those that etcd 3.3 had.
+func (g *gateway) route(service, method string, handle func(*exchange) error) {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service + "." + method))
+	if err != nil {
+		return
+	}
+	rule, _ := proto.GetExtension(d.Options(), annotations.E_Http).(*annotations.HttpRule)
+	for _, rule := range append([]*annotations.HttpRule{rule}, rule.GetAdditionalBindings()...) {
+		path, has := strings.CutPrefix(rule.GetPost(), "/v3/")
+		if !has {
+			continue
+		}
+		serve := func(w http.ResponseWriter, r *http.Request) {
+			x := &exchange{ctx: contextOf(r), w: w, body: io.LimitedReader{R: r.Body}}
+			x.requests = json.NewDecoder(&x.body)
+			x.end(handle(x))
+		}
+		g.HandleFunc("POST /v3/"+path, serve)
+		g.HandleFunc("POST /v3beta/"+path, serve)
+	}
+}
+
+// contextOf gives a request the headers that it would have with gRPC.
+func contextOf(r *http.Request) context.Context {
+	md := metadata.Pairs(authorityHeader, r.Host, "authorization", r.Header.Get("Authorization"))
+	for name, values := range r.Header {
+		if name, is := strings.CutPrefix(name, runtime.MetadataHeaderPrefix); is {
+			md.Append(name, values...)
+		}
+	}
+	return metadata.NewIncomingContext(r.Context(), md)
+}
+
+// exchange is a request with its response. As a grpc.ServerStream it has only the methods that the services use.
+type exchange struct {
+	grpc.ServerStream
+	ctx        context.Context
+	w          http.ResponseWriter
+	begun      bool // a response has been written
+	mayBeEmpty bool
+
+	reading  sync.Mutex // guards what follows
+	body     io.LimitedReader
+	requests *json.Decoder
+	drained  bool // the body has been read to its end, or must not be read any more
+}
+
+// Context implements grpc.ServerStream.
+func (x *exchange) Context() context.Context { return x.ctx }
+
+// RecvMsg implements grpc.ServerStream.
+func (x *exchange) RecvMsg(m any) error {
+	x.reading.Lock()
+	defer x.reading.Unlock()
+	if x.drained {
+		return io.EOF
+	}
+	var text json.RawMessage
+	x.body.N = bodyBytesMax
+	err := x.requests.Decode(&text)
+	if err == nil {
+		err = fromJSON.Unmarshal(text, m.(proto.Message))
+	}
+	switch {
+	case err != nil && x.body.N == 0:
+		return status.Errorf(codes.ResourceExhausted, "the request has more than %d bytes", bodyBytesMax)
+	case errors.Is(err, io.EOF):
+		if x.drained = true; x.mayBeEmpty {
+			return nil
+		}
+		return io.EOF
+	case err != nil:
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	return nil
+}
+
+// receiveOnly reads the request of a call that is no stream. An empty body stands for an empty message.
+func (x *exchange) receiveOnly(m any) error {
+	x.mayBeEmpty = true
+	return x.RecvMsg(m)
+}
+
+// SendMsg implements grpc.ServerStream.
+func (x *exchange) SendMsg(m any) error {
+	if err := x.write(`{"result":%s}`+"\n", m); err != nil {
+		return err
+	}
+	return http.NewResponseController(x.w).Flush()
+}
+
+func (x *exchange) write(format string, m any) error {
+	text, err := toJSON.Marshal(m.(proto.Message))
+	if err != nil {
+		return err
+	}
+	x.begun = true
+	x.w.Header().Set("Content-Type", "application/json")
+	_, err = fmt.Fprintf(x.w, format, text)
+	return err
+}
+
+// end tells why a call has failed, and stops a goroutine that still reads its requests.
+func (x *exchange) end(err error) {
+	if !x.reading.TryLock() {
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now()) // it fails only if the connection has
+		x.reading.Lock()
+	}
+	x.drained = true
+	x.reading.Unlock()
+	switch s := status.Convert(err); {
+	case err == nil:
+	case !x.begun:
+		writeError(x.w, err)
+	default:
+		_ = json.NewEncoder(x.w).Encode(map[string]any{"error": map[string]any{"code": s.Code(), "grpc_code": s.Code(), "message": s.Message()}}) // the client may be gone
+	}
+}
+
+// writeError has the fields of both etcd 3.5 and 3.6.
+func writeError(w http.ResponseWriter, err error) {
+	s := status.Convert(err)
+	writeJSON(w, runtime.HTTPStatusFromCode(s.Code()), map[string]any{"code": s.Code(), "error": s.Message(), "message": s.Message()})
+}
+
+func writeJSON(w http.ResponseWriter, code int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(code)
+	_ = json.NewEncoder(w).Encode(v) // the client may be gone
+}

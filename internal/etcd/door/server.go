@@ -1,0 +1,133 @@
+package door
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/keepalive"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+)
+
+// Options of a Server. All but TLS and Passwords are required.
+type Options struct {
+	Listener net.Listener
+	TLS      *tls.Config // it should verify certificates that clients show; nil: plain text
+	Client   *client.Client
+	Users    *access.Users
+	// Passwords stand for nopass of the user default, as at the Redis port.
+	Passwords []access.Password
+	TempDir   string // for snapshots while they are sent
+	// Observe is told each call that has ended, with the full name of its method.
+	Observe func(method string, took time.Duration, err error)
+	Logger  *slog.Logger
+}
+
+// Server serves the etcd port.
+type Server struct {
+	options Options
+	ctx     context.Context // ends with Close
+	stop    context.CancelFunc
+	running sync.WaitGroup
+	grpc    *grpc.Server
+	http    *http.Server
+
+	tenants   tenants
+	feeds     feeds
+	watchers  atomic.Int64
+	snapshots chan struct{} // has an element for each snapshot that is being sent
+}
+
+// Limits of the port.
+const (
+	messageBytesMax  = store.RequestBytesMax + 512<<10
+	streamsMax       = 16 << 10 // of a connection
+	snapshotsMax     = 2
+	handshakeTimeout = 5 * time.Second
+	idleTimeout      = 2 * time.Minute // of a connection for JSON
+	bufferBytes      = 4 << 10         // for reading a connection. Thousands of them are nearly idle
+	workers          = 256             // goroutines whose stacks serve one call after another
+)
+
+// Serve starts a server. Close ends it, and closes the listener.
+func Serve(o Options) *Server {
+	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax)}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.grpc = grpc.NewServer(
+		grpc.Creds(handshaken{}), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
+		grpc.MaxRecvMsgSize(messageBytesMax), grpc.MaxConcurrentStreams(streamsMax), grpc.ReadBufferSize(bufferBytes), grpc.NumStreamWorkers(workers),
+		grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(8<<20),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 20 * time.Second}),
+		grpc.UnaryInterceptor(s.observeCall), grpc.StreamInterceptor(s.observeStream))
+	json := newGateway(s)
+	for _, to := range []grpc.ServiceRegistrar{s.grpc, json} {
+		pb.RegisterKVServer(to, &kvService{s: s})
+		pb.RegisterLeaseServer(to, &leaseService{s: s})
+		pb.RegisterWatchServer(to, &watchService{s: s})
+		pb.RegisterClusterServer(to, &clusterService{s: s})
+		pb.RegisterMaintenanceServer(to, &maintenanceService{s: s})
+		pb.RegisterAuthServer(to, &authService{s: s})
+	}
+	healthv1.RegisterHealthServer(s.grpc, health.NewServer())
+	s.http = &http.Server{
+		Handler: json, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: 64 << 10,
+		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: withPeer,
+		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
+	}
+	forGRPC, forHTTP := newBranch(s.ctx, o.Listener.Addr()), newBranch(s.ctx, o.Listener.Addr())
+	s.running.Go(func() { _ = s.grpc.Serve(forGRPC) }) // a branch only fails when it is closed
+	s.running.Go(func() { _ = s.http.Serve(forHTTP) })
+	s.running.Go(func() { s.split(forGRPC, forHTTP) })
+	s.running.Go(s.followNames)
+	s.running.Go(func() { s.tenants.forgetIdle(s.ctx) })
+	return s
+}
+
+// Close ends all calls and connections. etcd's clients go on at another node.
+func (s *Server) Close() error {
+	s.feeds.mu.Lock() // no feed starts after this
+	s.stop()
+	s.feeds.mu.Unlock()
+	err := s.options.Listener.Close()
+	s.grpc.Stop()
+	err = errors.Join(err, s.http.Close())
+	s.running.Wait()
+	return err
+}
+
+// Stats are the gauges of a server.
+type Stats struct {
+	Etcds    int // that were used here lately
+	Watchers int
+}
+
+// Stats returns the gauges.
+func (s *Server) Stats() Stats { return Stats{s.tenants.count(), int(s.watchers.Load())} }
+
+func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	began := time.Now()
+	a, err := handle(ctx, q)
+	s.options.Observe(info.FullMethod, time.Since(began), err)
+	return a, err
+}
+
+// observeStream tells no time: a stream lasts as long as its client likes.
+func (s *Server) observeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	err := handle(service, stream)
+	s.options.Observe(info.FullMethod, 0, err)
+	return err
+}

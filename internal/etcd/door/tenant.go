@@ -1,0 +1,132 @@
+package door
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/tick"
+)
+
+// tenant is a virtual etcd as this node knows it, to limit its calls.
+type tenant struct {
+	calls *rate.Limiter
+	asked atomic.Int64 // when its settings were read, in unix ms
+}
+
+// settingsLast is how long a node goes by the settings that it has read.
+const settingsLast = 30 * time.Second
+
+// tenants are the virtual etcds that exist and were used lately.
+type tenants struct{ byName sync.Map }
+
+func (all *tenants) count() (n int) {
+	for range all.byName.Range {
+		n++
+	}
+	return n
+}
+
+func (all *tenants) forgetIdle(ctx context.Context) {
+	for tick.Sleep(ctx, settingsLast) == nil {
+		for name, t := range all.byName.Range {
+			if time.Now().UnixMilli()-t.(*tenant).asked.Load() > 2*settingsLast.Milliseconds() {
+				all.byName.Delete(name)
+			}
+		}
+	}
+}
+
+// note keeps the settings that were just read.
+func (all *tenants) note(name string, info *store.Info) *tenant {
+	burst := int(min(info.MaxRate, 1<<30))
+	known, _ := all.byName.LoadOrStore(name, &tenant{calls: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
+	t := known.(*tenant)
+	t.calls.SetLimit(rate.Limit(info.MaxRate))
+	t.calls.SetBurst(burst)
+	t.asked.Store(time.Now().UnixMilli())
+	return t
+}
+
+// admitted is a call that may go on.
+type admitted struct {
+	caller
+	virtual.Etcd
+}
+
+// admit finds the virtual etcd of a call, and checks the caller's rights and the limit of calls.
+func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) {
+	c, err := callerOf(ctx)
+	if err != nil {
+		return nil, err
+	}
+	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd}}
+	if err := s.permit(s.options.Users.Table(), &a.caller, use); err != nil {
+		return nil, err
+	}
+	return a, s.count(ctx, a)
+}
+
+// count counts a call against the limit of its virtual etcd.
+func (s *Server) count(ctx context.Context, a *admitted) error {
+	known, _ := s.tenants.byName.Load(a.Name)
+	t, _ := known.(*tenant)
+	now := time.Now()
+	if t == nil || t.isDue(now) {
+		info, err := s.describe(ctx, a)
+		if err != nil {
+			return err
+		}
+		t = s.tenants.note(a.Name, info)
+	}
+	if !t.calls.Allow() {
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	return nil
+}
+
+// isDue reports whether the settings should be read again. Only one caller is told so.
+func (t *tenant) isDue(now time.Time) bool {
+	asked := t.asked.Load()
+	return now.UnixMilli()-asked > settingsLast.Milliseconds() && t.asked.CompareAndSwap(asked, now.UnixMilli())
+}
+
+// describe returns what a virtual etcd is now. It makes the default one, if the caller may write to it.
+func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error) {
+	info, err := a.Describe(ctx)
+	if !store.IsMissing(err) || a.Name != store.Default || s.permit(s.options.Users.Table(), &a.caller, useOf(false)) != nil {
+		return info, err
+	}
+	info, err = virtual.Call(ctx, a.Etcd, store.Create, new(store.Creation))
+	if status.Code(err) == codes.AlreadyExists {
+		return a.Describe(ctx)
+	}
+	return info, err
+}
+
+// call runs an operation for a client.
+func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
+	a, err := s.admit(ctx, useOf(op.Reads()))
+	if err != nil {
+		return nil, err
+	}
+	response, err := virtual.Call(ctx, a.Etcd, op, q)
+	return response, s.check(a, err)
+}
+
+// check forgets a virtual etcd that is gone. It returns err.
+func (s *Server) check(a *admitted, err error) error {
+	if err != nil && store.IsMissing(err) {
+		s.tenants.byName.Delete(a.Name)
+	}
+	return err
+}

@@ -1,0 +1,326 @@
+package door
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+)
+
+// One goroutine sends everything of a stream. It works in rounds: it takes the feed's revision, brings each watcher nearer to that, and
+// then tells progress if all have reached it. So progress never overtakes an event, and no watcher waits for it.
+
+// allWatchers is the ID in a response that is about no single watcher.
+const allWatchers = -1
+
+type watchService struct {
+	pb.UnimplementedWatchServer
+	s *Server
+}
+
+// watchStream is a call of Watch.
+type watchStream struct {
+	s      *Server
+	call   *admitted
+	ctx    context.Context
+	stream pb.Watch_WatchServer
+	feed   *feed
+	wake   signal
+
+	watchers    map[int64]*watcher
+	nextID      int64
+	progressAt  int64 // the client has asked for progress when this was the revision; 0: it has not
+	wantsLeader bool  // the stream ends if the group has none
+	beat        *time.Ticker
+}
+
+// watcher is a watch of a range of keys.
+type watcher struct {
+	*pb.WatchCreateRequest
+	next  int64 // the first revision that it has not been sent
+	begun int64 // the revision when it was created
+	told  bool  // it has been sent events since the last beat
+}
+
+func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
+	ctx := stream.Context()
+	w := &watchStream{s: v.s, ctx: ctx, stream: stream, wake: newSignal(), watchers: make(map[int64]*watcher)}
+	w.wantsLeader = header(ctx, rpctypes.MetadataRequireLeaderKey) == rpctypes.MetadataHasLeader
+	err := w.serve()
+	if errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader { // clients would give up their watches
+		return status.Error(codes.Unavailable, "the virtual etcd has no leader")
+	}
+	return err
+}
+
+func (w *watchStream) serve() error {
+	d, err := w.s.admitAndDescribe(w.ctx)
+	if err != nil {
+		return err
+	}
+	w.call = d.admitted
+	if w.feed, err = w.s.join(d.Etcd, d.Info, w.wake); err != nil {
+		return err
+	}
+	defer w.s.feeds.leave(w.feed, w.wake)
+	defer func() { w.count(-len(w.watchers), 0) }()
+	w.beat = time.NewTicker(d.ProgressInterval)
+	defer w.beat.Stop()
+	requests, failed := make(chan *pb.WatchRequest), make(chan error, 1)
+	go w.receive(requests, failed) // it ends with the call
+	for err == nil {
+		users := w.s.options.Users.Table()
+		if err = w.s.permit(users, &w.call.caller, catalog.Read); err == nil {
+			err = w.round()
+		}
+		if err != nil {
+			break
+		}
+		select {
+		case q := <-requests:
+			err = w.handle(q)
+		case <-w.beat.C:
+			err = w.tellIdle()
+		case <-w.wake:
+		case <-users.Replaced():
+		case err = <-failed:
+		case <-w.ctx.Done():
+			err = status.FromContextError(w.ctx.Err()).Err()
+		}
+	}
+	return err
+}
+
+// receive passes on the client's requests. A client that sends no more still gets events.
+func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- error) {
+	for {
+		q, err := w.stream.Recv()
+		if err != nil {
+			if !errors.Is(err, io.EOF) {
+				failed <- err
+			}
+			return
+		}
+		select {
+		case requests <- q:
+		case <-w.ctx.Done():
+			return
+		}
+	}
+}
+
+func (w *watchStream) count(n int, limit int64) bool {
+	if !w.feed.addWatchers(int64(n), limit) {
+		return false
+	}
+	w.s.watchers.Add(int64(n))
+	return true
+}
+
+func (w *watchStream) send(revision int64, r *pb.WatchResponse) error {
+	r.Header = store.Header(w.feed.id, revision)
+	return w.stream.Send(r)
+}
+
+func (w *watchStream) handle(q *pb.WatchRequest) error {
+	if cancel := q.GetCancelRequest(); cancel != nil {
+		return w.cancel(cancel.WatchId, 0)
+	}
+	if q.GetRequestUnion() == nil {
+		return nil
+	}
+	info, err := w.describe()
+	switch {
+	case err != nil:
+		return err
+	case q.GetProgressRequest() != nil:
+		if w.progressAt == 0 {
+			w.progressAt = info.Revision
+		}
+		return nil
+	}
+	return w.create(q.GetCreateRequest(), info)
+}
+
+// describe returns the state of the virtual etcd, whose revision the feed will reach. A stream that asks too often has to wait.
+func (w *watchStream) describe() (*store.Info, error) {
+	info, err := w.call.Describe(w.ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case info.ID != w.feed.id:
+		return nil, virtual.ErrReplaced
+	case info.Revision > w.feed.now().revision:
+		w.feed.changed.raise()
+	}
+	if err := w.s.tenants.note(w.call.Name, info).calls.Wait(w.ctx); err != nil {
+		return nil, status.Error(codes.DeadlineExceeded, err.Error())
+	}
+	return info, nil
+}
+
+func (w *watchStream) create(q *pb.WatchCreateRequest, info *store.Info) error {
+	if len(q.Key) == 0 {
+		q.Key = []byte{0}
+	}
+	why := ""
+	switch end := string(q.RangeEnd); {
+	case q.StartRevision < 0:
+		why = rpctypes.ErrCompacted.Error()
+	case end != "" && end != "\x00" && end <= string(q.Key):
+		why = "mvcc: watcher range is empty"
+	case q.WatchId != 0 && w.watchers[q.WatchId] != nil:
+		why = "mvcc: duplicate watch ID provided on the WatchStream"
+	case !w.count(1, info.MaxWatches):
+		why = "the virtual etcd has as many watches at this node as it may have"
+	}
+	if why != "" {
+		return w.send(info.Revision, &pb.WatchResponse{WatchId: allWatchers, Created: true, Canceled: true, CancelReason: why})
+	}
+	if q.WatchId == 0 {
+		for w.watchers[w.nextID] != nil {
+			w.nextID++
+		}
+		q.WatchId = w.nextID
+		w.nextID++
+	}
+	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, begun: info.Revision}
+	if x.next == 0 {
+		x.next = info.Revision + 1
+	}
+	w.watchers[q.WatchId] = x
+	return w.send(info.Revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
+}
+
+// cancel ends a watcher. compacted is the first revision that could be watched, if that is the reason.
+func (w *watchStream) cancel(id, compacted int64) error {
+	if w.watchers[id] == nil {
+		return nil
+	}
+	delete(w.watchers, id)
+	w.count(-1, 0)
+	return w.send(max(w.feed.now().revision, compacted), &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted})
+}
+
+// round sends each watcher what it lacks, or the next piece of that.
+func (w *watchStream) round() error {
+	now := w.feed.now()
+	switch {
+	case errors.Is(now.err, virtual.ErrReplaced):
+		return now.err
+	case now.err != nil && w.wantsLeader:
+		return rpctypes.ErrGRPCNoLeader
+	}
+	level := true
+	for _, x := range w.watchers {
+		if err := w.advance(x, &now); err != nil {
+			return err
+		}
+		if x.next <= now.revision {
+			w.wake.raise()
+		}
+		level = level && x.next == now.revision+1
+	}
+	if !level || w.progressAt == 0 || w.progressAt > now.revision {
+		return nil
+	}
+	w.progressAt = 0
+	return w.send(now.revision, &pb.WatchResponse{WatchId: allWatchers})
+}
+
+// advance sends a watcher what the feed has. Changes from before its time come from the history, so that a compaction counts.
+func (w *watchStream) advance(x *watcher, now *feedState) error {
+	if x.next > now.revision {
+		return nil
+	}
+	if x.next <= x.begun || len(now.pieces) == 0 || x.next < now.pieces[0].from {
+		return w.catchUp(x, now.revision)
+	}
+	first := len(now.pieces) - 1
+	for now.pieces[first].from > x.next {
+		first--
+	}
+	for i := first; i < len(now.pieces); i++ {
+		if err := w.tell(x, now.pieces[i].events, now.pieces[i].through, now.revision); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *watchStream) catchUp(x *watcher, through int64) error {
+	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: through, Previous: x.PrevKv, Live: x.next > x.begun}
+	switch a, err := w.call.Events(w.ctx, q); {
+	case err != nil:
+		return err
+	case a.ID != w.feed.id:
+		return virtual.ErrReplaced
+	case a.Compacted != 0:
+		return w.cancel(x.WatchId, a.Compacted)
+	default:
+		return w.tell(x, a.List, a.Next-1, through)
+	}
+}
+
+// fragmentBytes is the size of the parts of a revision, for watchers that accept parts.
+const fragmentBytes = 1 << 20
+
+// tell sends a watcher those events that are for it. They are all that there are up to a revision.
+func (w *watchStream) tell(x *watcher, events []*mvccpb.Event, through, current int64) error {
+	var list []*mvccpb.Event
+	size := 0
+	for _, e := range events {
+		if !x.wants(e) {
+			continue
+		}
+		if e.PrevKv != nil && !x.PrevKv {
+			e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
+		}
+		if size += sizeOf(e); x.Fragment && size > fragmentBytes && len(list) > 0 {
+			if err := w.send(current, &pb.WatchResponse{WatchId: x.WatchId, Events: list, Fragment: true}); err != nil {
+				return err
+			}
+			list, size = nil, sizeOf(e)
+		}
+		list = append(list, e)
+	}
+	x.next = through + 1
+	if len(list) == 0 {
+		return nil
+	}
+	x.told = true
+	return w.send(current, &pb.WatchResponse{WatchId: x.WatchId, Events: list})
+}
+
+func (x *watcher) wants(e *mvccpb.Event) bool {
+	unwanted := pb.WatchCreateRequest_NOPUT
+	if e.Type == mvccpb.Event_DELETE {
+		unwanted = pb.WatchCreateRequest_NODELETE
+	}
+	return e.Kv.GetModRevision() >= x.next && store.InRange(x.Key, x.RangeEnd, e.Kv.GetKey()) && !slices.Contains(x.Filters, unwanted)
+}
+
+// tellIdle tells progress to the watchers that have asked for that, and have had no events for a while.
+func (w *watchStream) tellIdle() error {
+	now := w.feed.now()
+	for id, x := range w.watchers {
+		if x.ProgressNotify && !x.told && x.next == now.revision+1 && now.err == nil {
+			if err := w.send(now.revision, &pb.WatchResponse{WatchId: id}); err != nil {
+				return err
+			}
+		}
+		x.told = false
+	}
+	return nil
+}

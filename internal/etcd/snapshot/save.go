@@ -1,0 +1,141 @@
+// Package snapshot converts between a virtual etcd and the file of etcdctl snapshot save, which is a bbolt database followed by its SHA-256.
+package snapshot
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"io"
+	"os"
+
+	"go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+)
+
+// The buckets that have data. etcd expects the others too.
+var (
+	keyBucket    = []byte("key")   // each change under its revision
+	leaseBucket  = []byte("lease") // each lease under its ID
+	metaBucket   = []byte("meta")
+	emptyBuckets = []string{"alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"}
+)
+
+// Keys of the meta bucket.
+var (
+	compactionFinished  = []byte("finishedCompactRev")
+	compactionScheduled = []byte("scheduledCompactRev")
+)
+
+// revisionKey is the key of a change. That of a deletion has a t behind it.
+func revisionKey(revision, number int64) []byte {
+	return binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint64(nil, uint64(revision)), '_'), uint64(number))
+}
+
+// Save writes the keys and leases of a virtual etcd as of one revision. Earlier ones count as compacted. It builds the file in a
+// temporary one in dir.
+func Save(ctx context.Context, e virtual.Etcd, dir string, to io.Writer) (err error) {
+	file, err := os.CreateTemp(dir, "etcd-snapshot-")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, file.Close(), os.Remove(file.Name())) }()
+	db, err := bbolt.Open(file.Name(), 0o600, &bbolt.Options{NoSync: true, NoGrowSync: true})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	if err := fill(ctx, e, db); err != nil {
+		return err
+	}
+	sum := sha256.New()
+	if err := db.View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(io.MultiWriter(to, sum)); return err }); err != nil {
+		return err
+	}
+	_, err = to.Write(sum.Sum(nil))
+	return err
+}
+
+func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
+	var revision, number int64
+	leases := make(map[int64]bool)
+	err := e.Pages(ctx, virtual.All(0), func(page *pb.RangeResponse) error {
+		if revision == 0 {
+			revision = page.Header.GetRevision()
+		}
+		return update(db, keyBucket, func(b *bbolt.Bucket) error {
+			for _, kv := range page.Kvs {
+				value, err := proto.Marshal(kv)
+				if err == nil {
+					err = b.Put(revisionKey(kv.ModRevision, number), value)
+				}
+				if err != nil {
+					return err
+				}
+				number, leases[kv.Lease] = number+1, true
+			}
+			return nil
+		})
+	})
+	if err == nil {
+		err = saveLeases(ctx, e, db, leases)
+	}
+	for _, name := range emptyBuckets {
+		if err == nil {
+			err = update(db, []byte(name), func(*bbolt.Bucket) error { return nil })
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return update(db, metaBucket, func(b *bbolt.Bucket) error {
+		return errors.Join(b.Put(compactionFinished, revisionKey(revision, 0)), b.Put(compactionScheduled, revisionKey(revision, 0)))
+	})
+}
+
+// saveLeases saves the leases that exist now, and those that the keys have. One that has ended meanwhile ends soon after a restore.
+func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64]bool) error {
+	all, err := virtual.Call(ctx, e, store.Leases, new(pb.LeaseLeasesRequest))
+	if err != nil {
+		return err
+	}
+	for _, l := range all.Leases {
+		ids[l.ID] = true
+	}
+	delete(ids, 0)
+	return update(db, leaseBucket, func(b *bbolt.Bucket) error {
+		for id := range ids {
+			l, err := virtual.Call(ctx, e, store.TimeToLive, &pb.LeaseTimeToLiveRequest{ID: id})
+			if err != nil {
+				return err
+			}
+			value := protowire.AppendVarint(protowire.AppendTag(nil, leaseID, protowire.VarintType), uint64(id))
+			value = protowire.AppendVarint(protowire.AppendTag(value, leaseTTL, protowire.VarintType), uint64(max(l.GrantedTTL, 1)))
+			if err := b.Put(binary.BigEndian.AppendUint64(nil, uint64(id)), value); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// The fields of a stored lease. Its message is not in etcd's API module.
+const (
+	leaseID  = 1
+	leaseTTL = 2
+)
+
+func update(db *bbolt.DB, bucket []byte, change func(*bbolt.Bucket) error) error {
+	return db.Update(func(tx *bbolt.Tx) error {
+		b, err := tx.CreateBucketIfNotExists(bucket)
+		if err != nil {
+			return err
+		}
+		return change(b)
+	})
+}

@@ -1,0 +1,122 @@
+package store
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Nothing is the request or response of an operation that needs none.
+type Nothing struct{}
+
+// Info describes a virtual etcd.
+type Info struct {
+	ID        uint64 `json:"id,string"` // another one of the same name has another ID
+	Revision  int64  `json:"revision"`
+	Compacted int64  `json:"compacted"`
+	Keys      int64  `json:"keys"`
+	Leases    int64  `json:"leases"`
+	Bytes     int64  `json:"bytes"`
+	Loading   bool   `json:"loading"` // an import has begun and is not complete
+	Settings
+}
+
+// Creation asks for a new virtual etcd.
+type Creation struct {
+	Settings
+	Loading bool // only Load and the operations that manage it work, until a Part is the last one
+}
+
+// Part is a part of what is imported. Leases come before their keys.
+type Part struct {
+	ID     uint64          // from Create
+	Leases map[int64]int64 // time to live by ID
+	Keys   []*mvccpb.KeyValue
+	// Revision is set in the last part. It is the current one then, and earlier ones count as compacted.
+	Revision int64
+}
+
+func (e *etcd) runDescribe(*Nothing) (*Info, error) {
+	all := span{end: []byte{0}}
+	return &Info{ID: e.tables.ID(), Revision: e.revision, Compacted: e.compacted, Keys: int64(e.count(all, liveKeys)),
+		Leases: int64(e.count(all, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0, Settings: e.Settings}, nil
+}
+
+func (e *etcd) runCreate(q *Creation) (*Info, error) {
+	e.revision, e.Settings = 1, Defaults
+	if q.Loading {
+		e.loading = 1
+	}
+	return e.runConfigure(&q.Settings)
+}
+
+func (e *etcd) runConfigure(q *Settings) (*Info, error) {
+	s := Settings{cmp.Or(q.MaxBytes, e.MaxBytes), cmp.Or(q.MaxRequestBytes, e.MaxRequestBytes), cmp.Or(q.MaxWatches, e.MaxWatches),
+		cmp.Or(q.MaxRate, e.MaxRate), cmp.Or(q.ProgressInterval, e.ProgressInterval)}
+	switch {
+	case min(s.MaxBytes, s.MaxRequestBytes, s.MaxWatches, s.MaxRate) < 0:
+		return nil, status.Error(codes.InvalidArgument, "a limit cannot be negative")
+	case s.MaxRequestBytes > RequestBytesMax:
+		return nil, status.Errorf(codes.InvalidArgument, "a request can have at most %d MiB", RequestBytesMax>>20)
+	case s.ProgressInterval < ProgressIntervalMin:
+		return nil, status.Errorf(codes.InvalidArgument, "the interval of progress must be at least %v", ProgressIntervalMin)
+	}
+	e.Settings = s
+	return e.runDescribe(nil)
+}
+
+func (e *etcd) runDrop(*Nothing) (*Nothing, error) {
+	e.key.Delete()
+	return new(Nothing), nil
+}
+
+func (e *etcd) runLoad(q *Part) (*Info, error) {
+	if err := e.checkPart(q); err != nil {
+		return nil, err
+	}
+	for _, id := range slices.Sorted(maps.Keys(q.Leases)) {
+		l := e.lease(id)
+		l.ttl = min(max(q.Leases[id], ttlMin), ttlMax)
+		e.renew(l)
+	}
+	for _, kv := range q.Keys {
+		old := e.live(kv.Key)
+		c := change{at: place{kv.ModRevision, uint32(e.history.Len())}, created: kv.CreateRevision, version: kv.Version, key: kv.Key, value: kv.Value}
+		if e.lease(kv.Lease).ttl != 0 {
+			c.lease = kv.Lease
+		}
+		e.write(&old, &c)
+		e.revision = max(e.revision, kv.ModRevision)
+	}
+	if q.Revision != 0 {
+		e.finishLoad(max(e.revision, q.Revision))
+	}
+	return e.runDescribe(nil)
+}
+
+func (e *etcd) checkPart(q *Part) error {
+	if e.loading == 0 || q.ID != e.tables.ID() {
+		return status.Errorf(codes.FailedPrecondition, "the virtual etcd %s is not the one that this import has made", e.name)
+	}
+	size := 0
+	for _, kv := range q.Keys {
+		if len(kv.GetKey()) == 0 || kv.Version < 1 || kv.CreateRevision < 1 || kv.ModRevision < kv.CreateRevision {
+			return status.Errorf(codes.InvalidArgument, "the key %.100q has impossible revisions", kv.GetKey())
+		}
+		size += len(kv.Key) + len(kv.Value)
+	}
+	return e.hasRoom(size)
+}
+
+// finishLoad opens an imported etcd. Its leases get their whole time, because their holders could not renew them so far.
+func (e *etcd) finishLoad(revision int64) {
+	e.revision, e.compacted, e.swept, e.loading = revision, revision, place{revision: revision}, 0
+	all, _ := e.runLeases(nil)
+	for _, l := range all.Leases {
+		e.renew(e.lease(l.ID))
+	}
+}

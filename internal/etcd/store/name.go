@@ -1,0 +1,50 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// KeyPrefix is how the keys of all virtual etcds begin.
+const KeyPrefix = "etcd:{"
+
+// Default is the virtual etcd of clients that connect to an IP address or to localhost.
+const Default = "default"
+
+// Key is the key that has a virtual etcd. Its name is the tag, and so chooses the shard.
+func Key(name string) string { return KeyPrefix + name + "}" }
+
+// NameOf reads what Key returned.
+func NameOf(key string) (name string, ok bool) {
+	name, begins := strings.CutPrefix(key, KeyPrefix)
+	name, ends := strings.CutSuffix(name, "}")
+	return name, begins && ends && CheckName(name) == nil
+}
+
+// CheckName says why no virtual etcd can have a name. It must be able to stand first in a host name.
+func CheckName(name string) error {
+	foreign := func(c rune) bool { return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' }
+	switch {
+	case name == "" || len(name) > 63 || strings.ContainsFunc(name, foreign) || name[0] == '-' || name[len(name)-1] == '-':
+		return fmt.Errorf("%.70q cannot be the name of a virtual etcd: use up to 63 small letters, digits and inner hyphens", name)
+	case name == "localhost":
+		return errors.New("localhost stands for the virtual etcd default: choose another name")
+	}
+	return nil
+}
+
+const missing = "there is no virtual etcd "
+
+// ErrMissing says that a virtual etcd does not exist.
+func ErrMissing(name string) error {
+	return status.Errorf(codes.NotFound, missing+"%s: make it with flotilla etcd create %[1]s", name)
+}
+
+// IsMissing reports whether an error comes from ErrMissing.
+func IsMissing(err error) bool {
+	return status.Code(err) == codes.NotFound && strings.HasPrefix(status.Convert(err).Message(), missing)
+}

@@ -1,0 +1,208 @@
+package store
+
+import (
+	"encoding"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// The operations. Their names pass between nodes of different releases.
+var (
+	Range      = define("range", reads, (*etcd).runRange)
+	Put        = define("put", quick, (*etcd).runPut)
+	Delete     = define("delete", 0, (*etcd).runDelete)
+	Txn        = define("txn", quick, (*etcd).runTxn)
+	ReadTxn    = define("readtxn", reads, (*etcd).runTxn) // see TxnOp
+	Compact    = define("compact", quick, (*etcd).runCompact)
+	ReadEvents = define("events", reads, (*etcd).runEvents)
+
+	Grant      = define("grant", quick, (*etcd).runGrant)
+	Revoke     = define("revoke", 0, (*etcd).runRevoke)
+	KeepAlive  = define("keepalive", quick, (*etcd).runKeepAlive)
+	TimeToLive = define("timetolive", reads, (*etcd).runTimeToLive)
+	Leases     = define("leases", reads, (*etcd).runLeases)
+
+	Describe  = define("describe", reads|manages, (*etcd).runDescribe)
+	Create    = define("create", creates|manages, (*etcd).runCreate)
+	Configure = define("configure", manages, (*etcd).runConfigure)
+	Load      = define("load", manages, (*etcd).runLoad)
+	Drop      = define("drop", manages, (*etcd).runDrop)
+)
+
+// Op is an operation with a request Q and a response A. It travels as the command
+//
+//	etcd KEY OPERATION REQUEST
+//
+// which neither the Redis port nor scripts know, and which only users without restrictions may send.
+type Op[Q, A any] struct {
+	name  string
+	flags flags
+}
+
+const command = "etcd"
+
+type flags uint8
+
+const (
+	reads   flags = 1 << iota // it changes nothing
+	quick                     // it usually takes microseconds
+	manages                   // it also works during an import, and its request may have any size
+	creates                   // the etcd must not exist
+)
+
+type operation struct {
+	flags flags
+	run   func(e *etcd, request []byte) (response []byte, err error)
+}
+
+var operations = make(map[string]operation)
+
+func define[Q, A any](name string, f flags, run func(*etcd, *Q) (*A, error)) Op[Q, A] {
+	operations[name] = operation{f, func(e *etcd, request []byte) ([]byte, error) {
+		q := new(Q)
+		if err := unmarshal(request, q); err != nil {
+			return nil, status.Errorf(codes.InvalidArgument, "the request is malformed: %v", err)
+		}
+		a, err := run(e, q)
+		if err != nil {
+			return nil, err
+		}
+		return marshal(a)
+	}}
+	return Op[Q, A]{name, f}
+}
+
+// Reads reports whether the operation changes nothing.
+func (o Op[Q, A]) Reads() bool { return o.flags&reads != 0 }
+
+// Args returns the command that runs the operation on a virtual etcd. The key is argument 1.
+func (o Op[Q, A]) Args(name string, q *Q) ([][]byte, error) {
+	request, err := marshal(q)
+	return [][]byte{[]byte(command), []byte(Key(name)), []byte(o.name), request}, err
+}
+
+// Response decodes the reply of the command. An error has a gRPC status.
+func (o Op[Q, A]) Response(r reply.Reply) (*A, error) {
+	if r.IsError() {
+		number, message, _ := strings.Cut(r.Text, " ")
+		code, err := strconv.ParseUint(number, 10, 8)
+		if err != nil { // the leader does not know the command
+			return nil, errLevel
+		}
+		return nil, status.Error(codes.Code(code), message)
+	}
+	a := new(A)
+	if err := unmarshal(r.Data, a); err != nil {
+		return nil, status.Errorf(codes.Internal, "the response is malformed: %v", err)
+	}
+	return a, nil
+}
+
+// marshal encodes etcd's messages as they are, and the rare others as JSON.
+func marshal(v any) ([]byte, error) {
+	switch v := v.(type) {
+	case proto.Message:
+		return proto.Marshal(v)
+	case encoding.BinaryMarshaler:
+		return v.MarshalBinary()
+	}
+	return json.Marshal(v)
+}
+
+func unmarshal(b []byte, v any) error {
+	switch v := v.(type) {
+	case proto.Message:
+		return proto.Unmarshal(b, v)
+	case encoding.BinaryUnmarshaler:
+		return v.UnmarshalBinary(b)
+	}
+	return json.Unmarshal(b, v)
+}
+
+// IsCommand reports whether arguments are those of an operation.
+func IsCommand(args [][]byte) bool { return len(args) == 4 && string(args[0]) == command }
+
+// IsQuick reports whether they are those of one that usually takes microseconds.
+func IsQuick(args [][]byte) bool {
+	return IsCommand(args) && operations[string(args[2])].flags&quick != 0
+}
+
+var errLevel = status.Error(codes.FailedPrecondition, "virtual etcds need feature level 3: upgrade all nodes, and then run flotilla upgrade finish")
+
+// Run runs a command that Op.Args has made. If the reply is an error, nothing has changed.
+func Run(env *commands.Env, args [][]byte) reply.Reply {
+	response, err := run(env, args[1], operations[string(args[2])], args[3])
+	if err != nil {
+		s := status.Convert(err)
+		return reply.Error(fmt.Sprintf("%d %s", s.Code(), s.Message()))
+	}
+	return reply.Bulk(response)
+}
+
+func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, error) {
+	name, named := NameOf(string(key))
+	switch {
+	case env.Level < protocol.Level3:
+		return nil, errLevel
+	case op.run == nil || !named:
+		return nil, status.Error(codes.Unimplemented, "the leader does not know this operation")
+	}
+	e := newEtcd(env, env.Space.Key(key))
+	e.name = name
+	switch exists := e.key.Exists(); {
+	case !e.key.Is(keyspace.KindEtcd):
+		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v, not a virtual etcd", key, e.key.Kind())
+	case exists && op.flags&creates != 0:
+		return nil, status.Errorf(codes.AlreadyExists, "the virtual etcd %s exists already", name)
+	case !exists && op.flags&creates == 0:
+		return nil, ErrMissing(name)
+	}
+	e.open()
+	switch {
+	case op.flags&manages != 0:
+	case e.loading != 0:
+		return nil, status.Errorf(codes.FailedPrecondition, "the import of the virtual etcd %s is not complete", name)
+	case op.flags&reads == 0 && int64(len(request)) > e.MaxRequestBytes:
+		return nil, rpctypes.ErrGRPCRequestTooLarge
+	}
+	before := e.head
+	response, err := op.run(e, request)
+	if err == nil && (e.changes > 0 || e.head != before) {
+		e.save()
+	}
+	return response, err
+}
+
+func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
+	return &etcd{key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random}
+}
+
+// Sweep ends leases and removes compacted history. It returns false if the key is no virtual etcd.
+func Sweep(env *commands.Env, key []byte) bool {
+	e := newEtcd(env, env.Space.Key(key))
+	if e.key.Kind() != keyspace.KindEtcd {
+		return false
+	}
+	e.open()
+	before := e.head
+	if e.loading == 0 {
+		e.endLeases()
+		e.sweepHistory()
+	}
+	if e.head != before {
+		e.save()
+	}
+	return true
+}

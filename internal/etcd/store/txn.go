@@ -1,0 +1,191 @@
+package store
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// A transaction runs in three steps, so that nothing has changed if it fails: checkTxn looks at the request, choose finds the branches
+// and whether their operations can run, and carryOut runs them. As in etcd, inner compares see the keys as they were before all of it.
+
+// txnOpsMax is etcd's limit of compares, and of the operations of a branch.
+const txnOpsMax = 128
+
+// TxnOp is the operation for a transaction. One that only reads need not pass the log.
+func TxnOp(q *pb.TxnRequest) Op[pb.TxnRequest, pb.TxnResponse] {
+	if txnReads(q) {
+		return ReadTxn
+	}
+	return Txn
+}
+
+// txnReads reports whether a transaction changes nothing, whatever the keys are.
+func txnReads(q *pb.TxnRequest) bool {
+	writes := func(op *pb.RequestOp) bool {
+		inner := op.GetRequestTxn()
+		return op.GetRequestRange() == nil && (inner == nil || !txnReads(inner))
+	}
+	return !slices.ContainsFunc(q.Success, writes) && !slices.ContainsFunc(q.Failure, writes)
+}
+
+func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if _, err := checkTxn(q, txnOpsMax); err != nil {
+		return nil, err
+	}
+	a, err := e.choose(q)
+	if err != nil {
+		return nil, err
+	}
+	e.carryOut(q, a)
+	return a, nil
+}
+
+// written are the keys that operations may write.
+type written struct {
+	puts    [][]byte
+	deletes []span
+}
+
+// hits reports whether these operations write a key that others put.
+func (w *written) hits(others *written) bool {
+	return slices.ContainsFunc(others.puts, func(key []byte) bool {
+		return slices.ContainsFunc(w.puts, func(put []byte) bool { return bytes.Equal(put, key) }) ||
+			slices.ContainsFunc(w.deletes, func(s span) bool { return s.has(key) })
+	})
+}
+
+func (w *written) add(more *written) {
+	w.puts, w.deletes = append(w.puts, more.puts...), append(w.deletes, more.deletes...)
+}
+
+// checkTxn checks a transaction. No key may change twice in a revision.
+func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
+	ops := max(len(q.Compare), len(q.Success), len(q.Failure))
+	if ops > opsMax {
+		return all, rpctypes.ErrGRPCTooManyOps
+	}
+	if slices.ContainsFunc(q.Compare, func(c *pb.Compare) bool { return len(c.Key) == 0 }) {
+		return all, rpctypes.ErrGRPCEmptyKey
+	}
+	for _, branch := range [...][]*pb.RequestOp{q.Success, q.Failure} {
+		var before written
+		for _, op := range branch {
+			w, err := checkOp(op, opsMax-ops)
+			if err != nil {
+				return all, err
+			}
+			if before.hits(&w) || w.hits(&before) {
+				return all, rpctypes.ErrGRPCDuplicateKey
+			}
+			before.add(&w)
+		}
+		all.add(&before)
+	}
+	return all, nil
+}
+
+func checkOp(op *pb.RequestOp, opsMax int) (written, error) {
+	switch op := op.GetRequest().(type) {
+	case *pb.RequestOp_RequestRange:
+		return written{}, checkRange(op.RequestRange)
+	case *pb.RequestOp_RequestPut:
+		return written{puts: [][]byte{op.RequestPut.Key}}, checkPut(op.RequestPut)
+	case *pb.RequestOp_RequestDeleteRange:
+		q := op.RequestDeleteRange
+		return written{deletes: []span{{q.Key, q.RangeEnd}}}, checkDelete(q)
+	case *pb.RequestOp_RequestTxn:
+		return checkTxn(op.RequestTxn, opsMax)
+	}
+	return written{}, rpctypes.ErrGRPCKeyNotFound // etcd's answer to an operation that is empty
+}
+
+func branchOf(q *pb.TxnRequest, a *pb.TxnResponse) []*pb.RequestOp {
+	if a.Succeeded {
+		return q.Success
+	}
+	return q.Failure
+}
+
+// choose returns a response that only says which branches run.
+func (e *etcd) choose(q *pb.TxnRequest) (a *pb.TxnResponse, err error) {
+	a = &pb.TxnResponse{Succeeded: !slices.ContainsFunc(q.Compare, func(c *pb.Compare) bool { return !e.holds(c) })}
+	for _, op := range branchOf(q, a) {
+		r := new(pb.ResponseOp)
+		switch op := op.Request.(type) {
+		case *pb.RequestOp_RequestRange:
+			err = e.checkRevision(op.RequestRange.Revision)
+		case *pb.RequestOp_RequestPut:
+			err = e.canPut(op.RequestPut)
+		case *pb.RequestOp_RequestTxn:
+			inner := new(pb.ResponseOp_ResponseTxn)
+			inner.ResponseTxn, err = e.choose(op.RequestTxn)
+			r.Response = inner
+		}
+		if err != nil {
+			return nil, err
+		}
+		a.Responses = append(a.Responses, r)
+	}
+	return a, nil
+}
+
+// carryOut runs the branches that choose has found, and completes its response.
+func (e *etcd) carryOut(q *pb.TxnRequest, a *pb.TxnResponse) {
+	for i, op := range branchOf(q, a) {
+		switch r := a.Responses[i]; op := op.Request.(type) {
+		case *pb.RequestOp_RequestRange:
+			r.Response = &pb.ResponseOp_ResponseRange{ResponseRange: e.list(op.RequestRange, false)}
+		case *pb.RequestOp_RequestPut:
+			r.Response = &pb.ResponseOp_ResponsePut{ResponsePut: e.put(op.RequestPut)}
+		case *pb.RequestOp_RequestDeleteRange:
+			r.Response = &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: e.delete(op.RequestDeleteRange)}
+		case *pb.RequestOp_RequestTxn:
+			e.carryOut(op.RequestTxn, r.GetResponseTxn())
+		}
+	}
+	a.Header = e.header()
+}
+
+// holds reports whether a compare holds for all keys of its range. If there are none, it looks at one with zeros and without a value.
+func (e *etcd) holds(q *pb.Compare) bool {
+	any, all := false, true
+	e.each(span{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
+		any, all = true, e.holdsFor(q, c)
+		return all
+	})
+	if !any {
+		return q.Target != pb.Compare_VALUE && e.holdsFor(q, new(change))
+	}
+	return all
+}
+
+func (e *etcd) holdsFor(q *pb.Compare, c *change) bool {
+	order := 0
+	switch q.Target {
+	case pb.Compare_VALUE:
+		order = bytes.Compare(e.valueOf(c), q.GetValue())
+	case pb.Compare_CREATE:
+		order = cmp.Compare(c.created, q.GetCreateRevision())
+	case pb.Compare_MOD:
+		order = cmp.Compare(c.at.revision, q.GetModRevision())
+	case pb.Compare_VERSION:
+		order = cmp.Compare(c.version, q.GetVersion())
+	case pb.Compare_LEASE:
+		order = cmp.Compare(c.lease, q.GetLease())
+	}
+	switch q.Result {
+	case pb.Compare_EQUAL:
+		return order == 0
+	case pb.Compare_NOT_EQUAL:
+		return order != 0
+	case pb.Compare_GREATER:
+		return order > 0
+	case pb.Compare_LESS:
+		return order < 0
+	}
+	return true
+}

@@ -1,0 +1,95 @@
+package store
+
+import (
+	"cmp"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+func checkPut(q *pb.PutRequest) error {
+	switch {
+	case len(q.Key) == 0:
+		return rpctypes.ErrGRPCEmptyKey
+	case q.IgnoreValue && len(q.Value) > 0:
+		return rpctypes.ErrGRPCValueProvided
+	case q.IgnoreLease && q.Lease != 0:
+		return rpctypes.ErrGRPCLeaseProvided
+	}
+	return nil
+}
+
+// canPut says why a put cannot be made now.
+func (e *etcd) canPut(q *pb.PutRequest) error {
+	if q.IgnoreValue || q.IgnoreLease {
+		if old := e.live(q.Key); !old.exists() {
+			return rpctypes.ErrGRPCKeyNotFound
+		}
+	}
+	if q.Lease != 0 && e.lease(q.Lease).ttl == 0 {
+		return rpctypes.ErrGRPCLeaseNotFound
+	}
+	return e.hasRoom(len(q.Key) + len(q.Value))
+}
+
+func (e *etcd) hasRoom(bytes int) error {
+	if int64(e.tables.Bytes()+bytes) > e.MaxBytes {
+		return rpctypes.ErrGRPCNoSpace
+	}
+	return nil
+}
+
+func (e *etcd) runPut(q *pb.PutRequest) (*pb.PutResponse, error) {
+	if err := cmp.Or(checkPut(q), e.canPut(q)); err != nil {
+		return nil, err
+	}
+	return e.put(q), nil
+}
+
+func (e *etcd) put(q *pb.PutRequest) *pb.PutResponse {
+	a, old := new(pb.PutResponse), e.live(q.Key)
+	c := change{at: e.next(), created: old.created, version: old.version + 1, lease: q.Lease, key: q.Key, value: q.Value}
+	if !old.exists() {
+		c.created = c.at.revision
+	}
+	if q.IgnoreValue {
+		c.value = e.valueOf(&old)
+	}
+	if q.IgnoreLease {
+		c.lease = old.lease
+	}
+	if q.PrevKv && old.exists() {
+		a.PrevKv = e.keyValue(&old, true)
+	}
+	e.write(&old, &c)
+	a.Header = e.header()
+	return a
+}
+
+func checkDelete(q *pb.DeleteRangeRequest) error {
+	if len(q.Key) == 0 {
+		return rpctypes.ErrGRPCEmptyKey
+	}
+	return nil
+}
+
+func (e *etcd) runDelete(q *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
+	if err := checkDelete(q); err != nil {
+		return nil, err
+	}
+	return e.delete(q), nil
+}
+
+func (e *etcd) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
+	var found []change
+	e.each(span{q.Key, q.RangeEnd}, e.current(), func(c *change) bool { found = append(found, *c); return true })
+	a := &pb.DeleteRangeResponse{Deleted: int64(len(found))}
+	for i := range found {
+		if q.PrevKv {
+			a.PrevKvs = append(a.PrevKvs, e.keyValue(&found[i], true))
+		}
+		e.remove(&found[i])
+	}
+	a.Header = e.header()
+	return a
+}

@@ -1,0 +1,171 @@
+// Package virtual calls a virtual etcd through a client of the cluster. The etcd port and the commands of operators use it.
+package virtual
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// Cluster carries out requests. *client.Client is one.
+type Cluster interface {
+	Submit(*flotillav1.Request, func(*flotillav1.Response, error))
+}
+
+// Etcd names a virtual etcd, which need not exist.
+type Etcd struct {
+	Cluster Cluster
+	Name    string
+}
+
+// timeoutMax limits a call, as etcd does.
+const timeoutMax = 7 * time.Second
+
+// Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
+func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
+	args, err := op.Args(e.Name, q)
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	timeout := timeoutMax
+	if deadline, has := ctx.Deadline(); has {
+		timeout = min(timeout, max(time.Until(deadline), 0))
+	}
+	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads()}
+	var response *flotillav1.Response
+	done := make(chan error, 1)
+	e.Cluster.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, TimeoutMs: uint32(timeout.Milliseconds() + 1)},
+		func(r *flotillav1.Response, err error) { response = r; done <- err })
+	select {
+	case err := <-done:
+		if err != nil {
+			return nil, statusOf(err)
+		}
+	case <-ctx.Done():
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+	if len(response.GetResults()) != 1 {
+		return nil, status.Error(codes.Internal, "the leader has sent no result")
+	}
+	r, err := reply.Decode(response.Results[0].GetValue())
+	if err != nil {
+		return nil, status.Error(codes.Internal, err.Error())
+	}
+	return op.Response(r)
+}
+
+// statusOf words an error of the client as etcd does, where its clients act on the words.
+func statusOf(err error) error {
+	switch {
+	case errors.Is(err, client.ErrUnknownOutcome), errors.Is(err, client.ErrSessionExpired):
+		return rpctypes.ErrGRPCTimeout
+	case errors.Is(err, client.ErrNoQuorum):
+		return rpctypes.ErrGRPCNoLeader
+	case errors.Is(err, client.ErrClosed):
+		return rpctypes.ErrGRPCStopped
+	case errors.Is(err, client.ErrNoSpace):
+		return rpctypes.ErrGRPCNoSpace
+	case errors.Is(err, client.ErrDenied):
+		return status.Error(codes.PermissionDenied, err.Error())
+	case errors.Is(err, client.ErrInvalid):
+		return status.Error(codes.InvalidArgument, err.Error())
+	case errors.Is(err, client.ErrInternal):
+		return status.Error(codes.Internal, err.Error())
+	}
+	return status.Error(codes.Unavailable, err.Error())
+}
+
+// Describe returns what the etcd is now.
+func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
+	return Call(ctx, e, store.Describe, new(store.Nothing))
+}
+
+// Pages reads a range piece by piece, all at the revision of the first. Only that one has the right header and count.
+func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.RangeResponse) error) error {
+	for id := uint64(0); ; {
+		a, err := Call(ctx, e, store.Range, q)
+		if err != nil {
+			return err
+		}
+		if id != 0 && id != a.Header.GetClusterId() {
+			return ErrReplaced
+		}
+		n := int64(len(a.Kvs))
+		if err := visit(a); err != nil || !a.More || n == 0 || n == q.Limit {
+			return err
+		}
+		id, q = a.Header.GetClusterId(), rest(q, a)
+	}
+}
+
+// ErrReplaced says that a virtual etcd was deleted and made anew during a call.
+var ErrReplaced = status.Error(codes.FailedPrecondition, "the virtual etcd was deleted")
+
+// rest asks for what follows a page.
+func rest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeRequest {
+	next := &pb.RangeRequest{
+		Key: slices.Concat(page.Kvs[len(page.Kvs)-1].Key, []byte{0}), RangeEnd: q.RangeEnd, Revision: q.Revision, KeysOnly: q.KeysOnly,
+		MinModRevision: q.MinModRevision, MaxModRevision: q.MaxModRevision, MinCreateRevision: q.MinCreateRevision, MaxCreateRevision: q.MaxCreateRevision,
+	}
+	if q.Revision <= 0 {
+		next.Revision = page.Header.GetRevision()
+	}
+	if q.Limit > 0 {
+		next.Limit = q.Limit - int64(len(page.Kvs))
+	}
+	return next
+}
+
+// Range reads a range of any size.
+func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest) (all *pb.RangeResponse, err error) {
+	err = e.Pages(ctx, q, func(a *pb.RangeResponse) error {
+		if all == nil {
+			all = a
+		} else {
+			all.Kvs, all.More = append(all.Kvs, a.Kvs...), a.More
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return all, nil
+}
+
+// All is the range of all keys at a revision, 0 for the current one.
+func All(revision int64) *pb.RangeRequest {
+	return &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: revision}
+}
+
+// Events reads the next piece of the history. It ends with a whole revision, however large that is.
+func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, error) {
+	var list []*mvccpb.Event
+	if q.Through == 0 {
+		q.Through = math.MaxInt64
+	}
+	for {
+		a, err := Call(ctx, e, store.ReadEvents, &q)
+		if err != nil || a.Compacted != 0 {
+			return a, err
+		}
+		list = append(list, a.List...)
+		if a.Skip == 0 {
+			a.List = list
+			return a, nil
+		}
+		q.From, q.Skip, q.Through = a.Next, a.Skip, a.Next
+	}
+}

@@ -1,0 +1,70 @@
+package node
+
+import (
+	"os"
+	"path"
+	"path/filepath"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+)
+
+// etcdTempDir is where the data dir has the snapshots of virtual etcds while they are sent.
+const etcdTempDir = "etcd-snapshots"
+
+// serveEtcd serves the etcd port, if the node has one. clients limits its connections.
+func (n *Node) serveEtcd(clients int) error {
+	if n.listeners.etcd == nil {
+		return nil
+	}
+	o := door.Options{
+		Listener:  &gate{Listener: n.listeners.etcd, what: "etcd", max: clients, logger: n.logger},
+		Client:    n.servers.client,
+		Users:     n.users,
+		Passwords: access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
+		TempDir:   filepath.Join(n.options.DataDir, etcdTempDir),
+		Observe:   n.etcdCallMetrics(),
+		Logger:    n.logger,
+	}
+	if n.security.files != nil {
+		o.TLS = n.security.files.AskingConfig(door.Protocols)
+	}
+	if err := os.RemoveAll(o.TempDir); err != nil { // what a crash has left
+		return err
+	}
+	if err := os.Mkdir(o.TempDir, 0o700); err != nil {
+		return err
+	}
+	server := door.Serve(o)
+	n.servers.etcd = server
+	gauge := func(name, help string, value func(door.Stats) int) {
+		n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "flotilla", Name: name, Help: help},
+			func() float64 { return float64(value(server.Stats())) }))
+	}
+	gauge("etcd_active", "Virtual etcds that clients have called at this node in about the last minute.", func(s door.Stats) int { return s.Etcds })
+	gauge("etcd_watchers", "Watchers at the etcd port.", func(s door.Stats) int { return s.Watchers })
+	return nil
+}
+
+// etcdCallMetrics returns what counts the calls of the etcd port. No label names a virtual etcd, because there may be thousands.
+func (n *Node) etcdCallMetrics() func(method string, took time.Duration, err error) {
+	calls := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Namespace: "flotilla", Name: "etcd_calls_total", Help: "Calls at the etcd port that have ended, by method and gRPC code.",
+	}, []string{"method", "code"})
+	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Namespace: "flotilla", Name: "etcd_call_seconds", Help: "How long calls at the etcd port take, without streams.",
+		Buckets: prometheus.ExponentialBuckets(0.0005, 2, 15),
+	}, []string{"method"})
+	n.metrics.registry.MustRegister(calls, seconds)
+	return func(method string, took time.Duration, err error) {
+		method = path.Base(method)
+		calls.WithLabelValues(method, status.Code(err).String()).Inc()
+		if took > 0 {
+			seconds.WithLabelValues(method).Observe(took.Seconds())
+		}
+	}
+}
