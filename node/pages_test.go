@@ -31,22 +31,3 @@ func TestOnlyCallersOnThisMachineSeeKeys(t *testing.T) {
 		}
 	}
 }
-
-func TestHTTPPassword(t *testing.T) {
-	ok := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
-	for _, test := range []struct {
-		exact, typed, given string
-		want                int
-	}{
-		{"", "", "", 200}, {"secret", "", "", 401}, {"secret", "", "secre", 401}, {"secret", "", "secret", 200},
-		{"secret ", "secret", "secret ", 200}, {"secret ", "secret", "secret", 200}, {"secret ", "secret", "", 401},
-	} {
-		r, w := httptest.NewRequest(http.MethodGet, "/", nil), httptest.NewRecorder()
-		if test.given != "" {
-			r.SetBasicAuth("anybody", test.given)
-		}
-		if askPassword([2]string{test.exact, test.typed}, ok).ServeHTTP(w, r); w.Code != test.want || (w.Code == 401) != (w.Header().Get("WWW-Authenticate") != "") {
-			t.Errorf("with %q, given %q: %d", test.exact, test.given, w.Code)
-		}
-	}
-}

@@ -18,5 +18,7 @@
 //
 // Without TLS nothing can be proved. A caller that says that it is a node counts as one, and all others are the user default.
 //
+// A node without a shard map does not know the users. It refuses the calls that it would pass on to the config group.
+//
 // A method that the table does not have is refused, also for nodes. Requests on keys are checked by package shardkv.
 package guard

@@ -31,8 +31,10 @@ type Options struct {
 	Cluster Cluster
 }
 
-// Cluster is what the Access service needs from the controller.
+// Cluster is what a guard needs from the controller.
 type Cluster interface {
+	// GetMap fails unless Options.Users has followed a map.
+	GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error)
 	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
 	// Conns returns a connection to each address of another node.
 	Conns(raft.NodeID) []grpc.ClientConnInterface
@@ -51,27 +53,43 @@ func New(o Options) *Guard { return &Guard{options: o, clients: newClients()} }
 
 // ServerOptions returns the interceptors. They must come before others that do anything for a call.
 func (g *Guard) ServerOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{
-		grpc.ChainUnaryInterceptor(func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-			c := g.newCaller(ctx, info.FullMethod)
-			if err := c.admit(request); err != nil {
-				return nil, err
-			}
-			answer, err := handle(access.WithCaller(ctx, c), request)
-			if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
-				answer = withoutKeys(answer)
-			}
-			return answer, err
-		}),
-		grpc.ChainStreamInterceptor(func(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-			c := g.newCaller(stream.Context(), info.FullMethod)
-			s := &guardedStream{ServerStream: stream, caller: c, ctx: access.WithCaller(stream.Context(), c), single: !info.IsClientStream}
-			if err := s.check(); err != nil {
-				return err
-			}
-			return handle(server, s)
-		}),
+	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream)}
+}
+
+func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	if needsUsers(info.FullMethod, request) {
+		if err := g.knowsUsers(ctx); err != nil {
+			return nil, err
+		}
 	}
+	c := g.newCaller(ctx, info.FullMethod)
+	if err := c.admit(request); err != nil {
+		return nil, err
+	}
+	answer, err := handle(access.WithCaller(ctx, c), request)
+	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
+		answer = withoutKeys(answer)
+	}
+	return answer, err
+}
+
+func (g *Guard) stream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	c := g.newCaller(stream.Context(), info.FullMethod)
+	s := &guardedStream{ServerStream: stream, caller: c, ctx: access.WithCaller(stream.Context(), c), single: !info.IsClientStream}
+	if err := s.check(); err != nil {
+		return err
+	}
+	return handle(server, s)
+}
+
+// knowsUsers fails if the node has no shard map yet. Such a node cannot check a call. If it let the call wait, it would
+// pass it on later with the rights of a node.
+func (g *Guard) knowsUsers(ctx context.Context) error {
+	if !g.options.Users.Table().Provisional {
+		return nil
+	}
+	_, err := g.options.Cluster.GetMap(ctx, new(flotillav1.GetMapRequest)) // says why there is none
+	return err
 }
 
 // admit checks a call, and records it.

@@ -111,3 +111,12 @@ func needOf(method string, request any) need {
 	}
 	return methods[method]
 }
+
+// needsUsers reports whether a node must know the users before it takes a call. That is so for the calls that it may pass on to the config group.
+func needsUsers(method string, request any) bool {
+	switch needOf(method, request) {
+	case needStatus, needChange, needSetUser, needDelUser:
+		return method != v1.Cluster_Init_FullMethodName && method != v1.Cluster_GetNodeReport_FullMethodName
+	}
+	return method == v1.Cluster_Register_FullMethodName
+}

@@ -35,6 +35,9 @@ func (g *Guard) GetUsers(context.Context, *flotillav1.GetUsersRequest) (*flotill
 
 // ChangeAccess implements the Access service.
 func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	if err := g.knowsUsers(ctx); err != nil { // the Redis port calls this directly
+		return nil, err
+	}
 	c, _ := access.CallerOf(ctx).(*caller)
 	switch {
 	case r.GetEnforce() && !g.options.TLS:

@@ -106,6 +106,12 @@ func (ca *CA) Client(t testing.TB) Pair {
 	return ca.Issue(t, func(*x509.Certificate) {})
 }
 
+// User issues a certificate for a client that is the user with this name.
+func (ca *CA) User(t testing.TB, name string) Pair {
+	t.Helper()
+	return ca.Issue(t, func(c *x509.Certificate) { c.Subject.CommonName = name })
+}
+
 // Issue issues a client's certificate after change has modified it.
 func (ca *CA) Issue(t testing.TB, change func(*x509.Certificate)) Pair {
 	t.Helper()
