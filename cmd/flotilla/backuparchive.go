@@ -110,8 +110,20 @@ type archiver struct {
 }
 
 func (a *archiver) run(ctx context.Context, every time.Duration, o backup.Options) error {
-	running := backup.Archive{Cluster: a.nodes, To: a.to, Every: every, Options: o, Save: a.save, Saved: a.saved, Waits: a.waits, Full: a.full}
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	waits := func(reason error, waited time.Duration) {
+		if isDenied(reason) {
+			stop(reason)
+		} else {
+			a.waits(reason, waited)
+		}
+	}
+	running := backup.Archive{Cluster: a.nodes, To: a.to, Every: every, Options: o, Save: a.save, Saved: a.saved, Waits: waits, Full: a.full}
 	err := running.Run(ctx)
+	if why := context.Cause(ctx); isDenied(why) {
+		return why
+	}
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return nil // stopped
 	}

@@ -85,6 +85,9 @@ func (o *checkOptions) run(ctx context.Context, out, notes io.Writer) error {
 		return err
 	}
 	h := history.Record(ctx, c, o.Plan)
+	if isDenied(h.Error) {
+		return h.Error
+	}
 	if len(h.Ops) == h.Unknown() {
 		return explain(ctx, o.globals, fmt.Errorf("no operation was answered: %w", orStopped(h.Error)))
 	}

@@ -29,6 +29,19 @@ func ask[Q, A any](ctx context.Context, g *globals, call func(flotillav1.Cluster
 	})
 }
 
+// askAccess is ask for the Access service.
+func askAccess[Q, A any](ctx context.Context, g *globals, call func(flotillav1.AccessClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
+	share := askTimeout / time.Duration(1+strings.Count(g.server, ","))
+	answer, err := askService(ctx, g, share, flotillav1.NewAccessClient, func(ctx context.Context, c flotillav1.AccessClient) (A, error) {
+		return call(c, ctx, request)
+	})
+	if errors.Is(err, errUnknownCall) {
+		server, _, _ := strings.Cut(err.Error(), ": ")
+		err = fmt.Errorf("%s does not know users: they need release 0.3.0 or later on all nodes, and flotilla upgrade finish", server)
+	}
+	return answer, err
+}
+
 // askService runs question against the servers of any service, each of which gets a share of the time.
 func askService[T, C any](ctx context.Context, g *globals, share time.Duration, service func(grpc.ClientConnInterface) C, question func(context.Context, C) (T, error)) (T, error) {
 	asking, cancel := context.WithTimeout(ctx, askTimeout)
@@ -97,6 +110,9 @@ func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
 			return false
 		}
 		s, err := cluster.GetStatus(ctx, new(flotillav1.GetStatusRequest))
+		if isDenied(err) { // each further look would be recorded as a refusal
+			return false
+		}
 		if _, noQuorum := report.ConfigTrouble(s); err == nil && noQuorum {
 			lost++
 		} else {

@@ -40,7 +40,7 @@ func addCommand(offers compat.Offers, c *cobra.Command) {
 		offers[path+" alias "+alias] = "alias"
 	}
 	for n := range argumentsMax + 1 {
-		if c.Runnable() && !c.HasSubCommands() && c.ValidateArgs(make([]string, n)) == nil {
+		if c.Runnable() && (!c.HasSubCommands() || c.Use != c.Name()) && c.ValidateArgs(make([]string, n)) == nil {
 			offers[fmt.Sprintf("%s with %d arguments", path, n)] = "accepted"
 		}
 	}
@@ -61,6 +61,12 @@ func addCommand(offers compat.Offers, c *cobra.Command) {
 func TestJSONCompat(t *testing.T) {
 	offers := make(compat.Offers)
 	for command, printed := range map[string]any{
+		"access status":        accessJSON{},
+		"explain access":       verdictJSON{},
+		"user delete":          deletedJSON{},
+		"user get":             userJSON{},
+		"user list":            []userJSON{},
+		"user set":             usersSetJSON{},
 		"bench":                load.Result{},
 		"bench --during-moves": movesResult{},
 		"check":                checkJSON{},

@@ -22,7 +22,7 @@ func newEventsCommand(g *globals) *cobra.Command {
 		Long: `List the changes that operators requested and the decisions of the planner,
 with their reasons, newest last. A line may stand for many similar events, for
 example all moves of one decision; OUTCOME counts how they ended. With --all or
--o json, every event is listed.
+-o json, every event is listed. USER is who gave an order.
 
 For more about one decision, run "flotilla explain decision" with the number in
 the DECISION column.`,
@@ -55,9 +55,9 @@ the DECISION column.`,
 
 // printEvents prints each event. If there are more, it says so on notes.
 func printEvents(out, notes io.Writer, events []*flotillav1.Event, r *flotillav1.ListEventsRequest) error {
-	t := newTable(out, "id", "time", "decision", "kind", "subject", "reason")
+	t := newTable(out, "id", "time", "decision", "kind", "subject", "user", "reason")
 	for _, e := range events {
-		t.row(e.Id, e.Time, named(e.Decision), e.Kind, report.SubjectText(e), e.Reason)
+		t.row(e.Id, e.Time, named(e.Decision), e.Kind, report.SubjectText(e), author(e.User), e.Reason)
 	}
 	if err := t.flush(); err != nil {
 		return err
@@ -68,11 +68,15 @@ func printEvents(out, notes io.Writer, events []*flotillav1.Event, r *flotillav1
 	return nil
 }
 
+// author returns the user of an event, or a dash if it was no order.
+func author(user string) string { return cmp.Or(user, "-") }
+
 // step joins the events of one kind that belong to the same decision. An event without a
 // decision is a step of its own.
 type step struct {
 	kind     string
 	decision uint64
+	user     string // who gave the order
 	latest   *flotillav1.Event
 	subjects []string
 	reasons  [][]string // of each event, split at ": "
@@ -113,7 +117,7 @@ func stepsOf(events []*flotillav1.Event) []*step {
 			open[key{e.Decision, kind}] = s
 			steps = append(steps, s)
 		}
-		s.latest = e
+		s.latest, s.user = e, cmp.Or(s.user, e.User)
 		if outcome != "" {
 			s.ended[outcome]++
 		}
@@ -179,9 +183,9 @@ func printSteps(out, notes io.Writer, steps []*step, limit int) error {
 	if limit > 0 {
 		older = max(0, len(steps)-limit)
 	}
-	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "reason")
+	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
 	for _, s := range steps[older:] {
-		t.row(s.latest.Id, s.latest.Time, named(s.decision), s.kind, s.subject(), s.outcome(), s.reason())
+		t.row(s.latest.Id, s.latest.Time, named(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
 	}
 	if err := t.flush(); err != nil {
 		return err

@@ -26,16 +26,17 @@ func TestEventsAreJoined(t *testing.T) {
 	}
 	add(2, 14, "move-cancelled", "shard 4", "an operator")
 	add(0, 0, "register", "node 5", "joined")
+	events[1].User = "ops"
 
 	var out, notes bytes.Buffer
 	if err := printSteps(&out, &notes, stepsOf(events), 3); err != nil {
 		t.Fatal(err)
 	}
 	want := []string{
-		"ID TIME DECISION KIND SUBJECT OUTCOME REASON",
-		"8 - register node 4 - joined",
-		"12 2 move 5 shards 3 done, 1 cancelled, 1 under way config 2: an operator adds 1 groups",
-		"13 - register node 5 - joined",
+		"ID TIME DECISION KIND SUBJECT OUTCOME USER REASON",
+		"8 - register node 4 - - joined",
+		"12 2 move 5 shards 3 done, 1 cancelled, 1 under way ops config 2: an operator adds 1 groups",
+		"13 - register node 5 - - joined",
 	}
 	var got []string
 	for line := range strings.Lines(out.String()) {

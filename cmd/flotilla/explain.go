@@ -13,9 +13,9 @@ import (
 )
 
 func newExplainCommand(g *globals) *cobra.Command {
-	return showing(g, &cobra.Command{
+	command := showing(g, &cobra.Command{
 		Use:   "explain shard|group|node|decision ID",
-		Short: "Explain why something is where it is, or why it was decided",
+		Short: "Explain why something is where it is, or why it was decided or refused",
 		Long: `Explain the state of a shard, group or node: where it is, since when and why,
 what is in progress, and the reasons for and against each alternative. A node
 can be given by id or name.
@@ -25,7 +25,8 @@ planner would decide the same again. "flotilla events" shows the numbers of
 decisions.`,
 		Example: `  flotilla explain shard 7
   flotilla explain node n2
-  flotilla explain decision 12`,
+  flotilla explain decision 12
+  flotilla explain access app SET app:1 x`,
 	}, func(ctx context.Context, g *globals, args []string) (*flotillav1.Explanation, error) {
 		r, err := explainRequest(ctx, g, args[0], args[1])
 		if err != nil {
@@ -33,6 +34,8 @@ decisions.`,
 		}
 		return ask(ctx, g, flotillav1.ClusterClient.Explain, r)
 	}, report.ToExplanation, printExplanation)
+	command.AddCommand(newExplainAccessCommand(g))
+	return command
 }
 
 func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotillav1.ExplainRequest, error) {
@@ -54,7 +57,7 @@ func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotilla
 	case kind == "decision":
 		return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Decision{Decision: n}}, nil
 	}
-	return nil, usagef("unknown subject %q: want shard, group, node or decision", kind)
+	return nil, usagef("unknown subject %q: want shard, group, node, decision or access", kind)
 }
 
 func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
@@ -82,9 +85,9 @@ func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
 	}
 	if len(x.Events) > 0 {
 		fmt.Fprintln(out)
-		t := newTable(out, "event", "time", "decision", "kind", "reason")
+		t := newTable(out, "event", "time", "decision", "kind", "user", "reason")
 		for _, e := range x.Events {
-			t.row(e.Id, e.Time, named(e.Decision), e.Kind, e.Reason)
+			t.row(e.Id, e.Time, named(e.Decision), e.Kind, author(e.User), e.Reason)
 		}
 		if err := t.flush(); err != nil {
 			return err

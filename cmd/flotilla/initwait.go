@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -35,13 +36,16 @@ func initAndWait(ctx context.Context, g *globals, r *flotillav1.InitRequest, not
 		return "", err
 	}
 	for told := ""; ; {
-		cluster, waits := lookForCluster(ctx, g, servers, creds)
+		cluster, waits, denied := lookForCluster(ctx, g, servers, creds)
+		if denied != nil {
+			return "", denied
+		}
 		if cluster != "" && waits == "" {
 			return cluster, nil
 		}
 		if cluster == "" && waits == "" {
 			err := createAt(ctx, g, servers[0], creds, r)
-			if status.Code(err) == codes.InvalidArgument {
+			if status.Code(err) == codes.InvalidArgument || isDenied(err) {
 				return "", errors.New(status.Convert(err).Message())
 			} else if err != nil {
 				waits = "the cluster to be created: " + status.Convert(err).Message() // another init may have been faster
@@ -78,7 +82,8 @@ func createAt(ctx context.Context, g *globals, server string, creds credentials.
 
 // lookForCluster asks all servers at once. It returns the cluster to which one of them
 // belongs, or "" if none does. waits is what the cluster, or its creation, still waits for.
-func lookForCluster(ctx context.Context, g *globals, servers []string, creds credentials.TransportCredentials) (cluster, waits string) {
+// denied says that the user may not see the status.
+func lookForCluster(ctx context.Context, g *globals, servers []string, creds credentials.TransportCredentials) (cluster, waits string, denied error) {
 	states := make([]*flotillav1.ClusterStatus, len(servers))
 	errs := make([]error, len(servers))
 	var asking sync.WaitGroup
@@ -92,22 +97,27 @@ func lookForCluster(ctx context.Context, g *globals, servers []string, creds cre
 			defer conn.Close()
 			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 			defer cancel()
-			// An error means that the node has started and knows no cluster.
-			states[i], _ = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
+			states[i], err = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
+			if isDenied(err) { // another error means that the node has started and knows no cluster
+				errs[i] = errors.New(status.Convert(err).Message())
+			}
 		})
 	}
 	asking.Wait()
+	if i := slices.IndexFunc(errs, isDenied); i >= 0 {
+		return "", "", errs[i]
+	}
 	for _, s := range states {
 		if s.GetClusterId() == "" {
 			continue
 		}
 		cluster, waits = s.ClusterId, servesNot(s)
 		if waits == "" {
-			return cluster, ""
+			return cluster, "", nil
 		}
 	}
 	if cluster != "" {
-		return cluster, waits
+		return cluster, waits, nil
 	}
 	var missing []string
 	for _, err := range errs {
@@ -115,7 +125,7 @@ func lookForCluster(ctx context.Context, g *globals, servers []string, creds cre
 			missing = append(missing, err.Error())
 		}
 	}
-	return "", strings.Join(missing, "; ")
+	return "", strings.Join(missing, "; "), nil
 }
 
 // servesNot says why a cluster does not serve all keys yet; "" if it does. Nodes that are

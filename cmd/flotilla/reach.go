@@ -25,7 +25,11 @@ const connectTimeout = 3 * time.Second
 // connect returns a connection that is ready for calls. If the server cannot be reached, the
 // error is an *unreachable.
 func (g *globals) connect(ctx context.Context, server string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
-	conn, err := grpc.NewClient("passthrough:///"+server, append(wire.DialOptions(),
+	options := wire.DialOptions()
+	if g.rescue {
+		options = append(options, grpc.WithUserAgent(wire.NodeAgent))
+	}
+	conn, err := grpc.NewClient("passthrough:///"+server, append(options,
 		grpc.WithTransportCredentials(creds),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(limits.MessageBytesMax)))...)
 	if err != nil {
@@ -267,7 +271,7 @@ func explain(ctx context.Context, g *globals, err error) error {
 	if !errors.Is(err, client.ErrUnavailable) {
 		return err
 	}
-	if _, statusErr := getStatus(ctx, g, false); statusErr != nil && !errors.Is(statusErr, errUnknownCall) {
+	if _, statusErr := getStatus(ctx, g, false); statusErr != nil && !errors.Is(statusErr, errUnknownCall) && !isDenied(statusErr) {
 		return statusErr // it says why no node answers
 	}
 	return fmt.Errorf("%v; flotilla status shows what the cluster is waiting for", err)

@@ -45,7 +45,7 @@ var errSilent = errors.New("failed")
 // run executes one command line and returns its exit code.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root := newRootCommand()
-	root.SetArgs(args)
+	root.SetArgs(flagsFirst(root, args))
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
@@ -61,6 +61,9 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		fmt.Fprintf(stderr, "flotilla: %s (see %s --help)\n", text, command.CommandPath())
 		return exitUsage
 	}
+	if isDenied(err) {
+		text += " (" + deniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
+	}
 	fmt.Fprintf(stderr, "flotilla: %s\n", text)
 	return exitFailed
 }
@@ -74,6 +77,7 @@ type globals struct {
 	server string
 	tls    tlsfiles.Paths
 	output string
+	rescue bool // connections say that they come from a node
 }
 
 // serverDefault is the default of --server: FLOTILLA_SERVER, or the first node of
@@ -114,6 +118,7 @@ once.`,
 	add("data", "Read and write keys:", newDataCommands(g)...)
 	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g))
 	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g))
+	add("rights", "Manage users and their rights:", newUserCommand(g), newAccessCommand(g))
 	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g))
 	root.AddCommand(newVersionCommand(g))
 	root.SetVersionTemplate("{{.Version}}\n")

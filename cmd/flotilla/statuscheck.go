@@ -24,7 +24,7 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 			return show(c, args)
 		}
 		found, err := checkStatus(c.Context(), g)
-		for end := time.Now().Add(*wait); (err != nil || !found.OK) && !isUninitialised(err) && time.Now().Before(end) && c.Context().Err() == nil; {
+		for end := time.Now().Add(*wait); (err != nil || !found.OK) && !isUninitialised(err) && !isDenied(err) && time.Now().Before(end) && c.Context().Err() == nil; {
 			select {
 			case <-time.After(min(statusCheckPause, time.Until(end))):
 				found, err = checkStatus(c.Context(), g)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -134,4 +135,36 @@ func flagNames(names []string) []string {
 		names[i] = "--" + name
 	}
 	return names
+}
+
+// takesDashes is the annotation of a command whose arguments may begin with a dash, such as the rule -@dangerous.
+const takesDashes = "takes-dashes"
+
+// flagsFirst rewrites the command line of such a command as "flags -- arguments". Its flags are the words that begin with
+// two dashes, and -h and -o. Other command lines stay as they are.
+func flagsFirst(root *cobra.Command, line []string) []string {
+	c, rest, err := root.Find(line)
+	if err != nil || c.Annotations[takesDashes] == "" {
+		return line
+	}
+	var flags, args []string
+	for len(rest) > 0 {
+		word := rest[0]
+		rest = rest[1:]
+		name, isLong := strings.CutPrefix(word, "--")
+		switch f := c.Flag(name); {
+		case word == "--":
+			args, rest = append(args, rest...), nil
+		case word == "-o", isLong && f != nil && f.NoOptDefVal == "":
+			if len(rest) == 0 {
+				return slices.Concat(strings.Fields(c.CommandPath())[1:], []string{word}) // the parser says that its value is missing
+			}
+			flags, rest = append(flags, word, rest[0]), rest[1:]
+		case isLong, word == "-h", word == "-ojson", word == "-otable", strings.HasPrefix(word, "-o="):
+			flags = append(flags, word)
+		default:
+			args = append(args, word)
+		}
+	}
+	return slices.Concat(strings.Fields(c.CommandPath())[1:], flags, []string{"--"}, args)
 }

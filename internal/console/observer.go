@@ -295,7 +295,7 @@ func eventsOf(news []*flotillav1.Event, before map[uint64]Event) map[uint64]Even
 		events[id] = e
 	}
 	for _, e := range news {
-		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: cut(e.Subject), Name: e.Name, Reason: cut(reasonOf(e)), Decision: e.Decision}
+		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: cut(e.Subject), Name: e.Name, Reason: cut(reasonOf(e)), User: cut(e.User), Decision: e.Decision}
 	}
 	return newest(events, eventsMax)
 }

@@ -129,6 +129,7 @@ type Event struct {
 	Subject  string `json:"subject"`        // such as "shard 7"
 	Name     string `json:"name,omitempty"` // of the node that is the subject, if it is one
 	Reason   string `json:"reason"`
+	User     string `json:"user,omitempty"`     // who gave the order
 	Decision uint64 `json:"decision,omitempty"` // for /console/why?decision=
 }
 

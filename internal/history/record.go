@@ -167,7 +167,7 @@ func (r *recorder) work(ctx context.Context, name int) {
 		}
 		var full bool
 		name, full = r.note(op, err, name)
-		if full {
+		if full || errors.Is(err, client.ErrDenied) {
 			return
 		}
 		_ = tick.Sleep(ctx, r.plan.Pause)

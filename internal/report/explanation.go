@@ -29,6 +29,7 @@ type Event struct {
 	Subject string `json:"subject"`
 	Name    string `json:"name"` // of the node that is the subject, if it is one
 	Reason  string `json:"reason"`
+	User    string `json:"user"` // who gave the order; "": it was none, or that is not known
 	// The operation or move, and the decision, to which the event belongs; 0 if none.
 	Operation uint64 `json:"operation"`
 	Decision  uint64 `json:"decision"`
@@ -50,7 +51,7 @@ func ToExplanation(x *flotillav1.Explanation) Explanation {
 
 // ToEvent converts an event of the config group.
 func ToEvent(e *flotillav1.Event) Event {
-	return Event{ID: e.Id, Time: e.Time, Kind: e.Kind, Subject: e.Subject, Name: e.Name, Reason: e.Reason, Operation: e.Operation, Decision: e.Decision}
+	return Event{ID: e.Id, Time: e.Time, Kind: e.Kind, Subject: e.Subject, Name: e.Name, Reason: e.Reason, User: e.User, Operation: e.Operation, Decision: e.Decision}
 }
 
 // Each converts a list. The result is never nil, so that JSON has no null.

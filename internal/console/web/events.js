@@ -17,7 +17,7 @@ function view(state, event) {
   const about = event.decision ? `decision=${event.decision}` : subject(event.subject);
   return h('li', {'data-key': event.id},
     h('p', {}, h('time', {datetime: new Date(event.time).toISOString()}, moment(event.time, state.now)), ' ',
-      h('b', {}, named(event)), ' ', h('span', {class: 'kind'}, deed(event.kind)),
+      h('b', {}, named(event)), ' ', h('span', {class: 'kind'}, deed(event.kind)), by(event),
       about && h('button', {type: 'button', class: 'why', 'data-why': about, 'aria-label': `Why? ${event.subject}, ${event.kind}`}, 'why?')),
     h('p', {class: 'reason'}, event.reason));
 }
@@ -25,12 +25,16 @@ function view(state, event) {
 // named is the subject of an event, a node with its name.
 export const named = ({subject, name}) => name ? `${subject} (${name})` : subject;
 
+// by names the user who gave an order.
+const by = ({user}) => user ? ` by ${user}` : '';
+
 // deed says in words what was done, if the kind of the event does not.
 export const deed = kind => deeds[kind] ?? kind.replaceAll('-', ' ');
 
 const deeds = {
   move: 'began to move', 'move-done': 'has moved', 'move-served': 'changed its group', 'move-cancelled': 'stayed', 'move-failed': 'could not move',
   'transfer-leader': 'changed its leader', 'change-membership': 'changed its replicas', 'node-state': 'changed',
+  'set-user': 'was set', 'delete-user': 'was deleted', 'enforce-access': 'rights enforced', 'relax-access': 'rights no longer enforced',
 };
 
 // subject finds what can be asked about a subject such as "shard 7".

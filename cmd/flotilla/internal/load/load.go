@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/internal/tick"
 )
@@ -86,7 +87,7 @@ const windowMax = 256
 
 // Prepare does the work that must not be measured. If the workload reads, it writes every key,
 // so that reads find something. Otherwise it writes some keys, so that connections are open and
-// leaders are known; then it ignores errors, because Run will report them.
+// leaders are known; then it ignores errors other than a missing right, because Run will report them.
 func Prepare(ctx context.Context, s Store, w Workload) error {
 	keys := w.Keys
 	if w.Reads == 0 {
@@ -105,7 +106,7 @@ func Prepare(ctx context.Context, s Store, w Workload) error {
 		if under == 0 {
 			return ctx.Err()
 		}
-		if err := <-slots; err != nil && w.Reads > 0 {
+		if err := <-slots; err != nil && (w.Reads > 0 || errors.Is(err, client.ErrDenied)) {
 			return fmt.Errorf("writing the keys: %w", err)
 		}
 		under--

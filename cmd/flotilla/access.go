@@ -1,0 +1,202 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/report"
+)
+
+func newAccessCommand(g *globals) *cobra.Command {
+	status := showing(g, &cobra.Command{
+		Use:   "status",
+		Short: "Show whether rights are enforced, and who is or would be refused",
+		Long: `Show whether rights are enforced, which clients of the last seven days would be
+refused and why, what stays open, and the latest refusals of all nodes.
+
+Clients are recorded only with TLS: those of the gRPC port, and Redis clients that
+work as default without a password. Their keys are not recorded, so check the
+rules for keys with "flotilla explain access". -o json lists all recorded clients
+and all refusals that the nodes remember.`,
+	}, getAccess, func(a accessJSON) accessJSON { return a }, printAccess)
+	return newParentCommand("access", "Check and enforce the rights of clients",
+		`The rules of a user count as soon as it exists. Until rights are enforced, a
+certificate without a user may still do everything.`,
+		status, newEnforceCommand(g))
+}
+
+type accessJSON struct {
+	Enforced     bool          `json:"enforced"`
+	TLS          bool          `json:"tls"`
+	ClientsSince string        `json:"clients_since"`
+	Clients      []clientJSON  `json:"clients"`
+	SilentNodes  []string      `json:"silent_nodes"`
+	Warnings     []string      `json:"warnings"`
+	Refusals     []refusalJSON `json:"refusals"` // the latest first
+}
+
+type clientJSON struct {
+	Name    string   `json:"name"` // in its certificate
+	Port    string   `json:"port"` // grpc or redis
+	Host    string   `json:"host"`
+	Needs   []string `json:"needs"`
+	Last    string   `json:"last"`
+	Problem string   `json:"problem"` // why it is refused if rights are enforced; "": it is not
+}
+
+type refusalJSON struct {
+	Last         string `json:"last"`
+	Count        uint64 `json:"count"`
+	Node         string `json:"node"`
+	User         string `json:"user"`
+	Reason       string `json:"reason"`
+	Object       string `json:"object"`
+	ObjectBase64 string `json:"object_base64,omitempty"`
+	Context      string `json:"context"`
+	Client       string `json:"client"`
+}
+
+func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) {
+	r, err := askAccess(ctx, g, flotillav1.AccessClient.GetAccessRecord, &flotillav1.GetAccessRecordRequest{Clients: true})
+	if err != nil {
+		return accessJSON{}, err
+	}
+	text := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+	return accessJSON{
+		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: text(time.UnixMilli(r.ClientsSinceMs)),
+		SilentNodes: report.Each(r.SilentNodes, plainText), Warnings: report.Each(r.Warnings, plainText),
+		Clients: report.Each(r.Clients, func(c *flotillav1.SeenClient) clientJSON {
+			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.Each(c.Needs, plainText), Last: text(time.UnixMilli(c.LastMs)), Problem: c.Problem}
+		}),
+		Refusals: report.Each(r.Refusals, func(r *flotillav1.Refusal) refusalJSON {
+			return refusalJSON{Last: text(time.Unix(0, r.LastNs)), Count: r.Count, Node: r.Node, User: string(r.User), Reason: r.Reason,
+				Object: string(r.Object), ObjectBase64: exactBytes(string(r.Object)), Context: r.Context, Client: string(r.Client)}
+		}),
+	}, nil
+}
+
+// refused returns the clients that have a problem.
+func (a accessJSON) refused() []clientJSON {
+	return slices.DeleteFunc(slices.Clone(a.Clients), func(c clientJSON) bool { return c.Problem == "" })
+}
+
+// refusalsShown is how many refusals the text has.
+const refusalsShown = 10
+
+func printAccess(out io.Writer, a accessJSON) error {
+	switch {
+	case a.Enforced:
+		fmt.Fprintln(out, "rights are enforced: a certificate must be that of a node or a user")
+	case a.TLS:
+		fmt.Fprintln(out, "rights are not enforced: a certificate without a user may do everything")
+	default:
+		fmt.Fprintln(out, "rights are not enforced, which needs TLS: commands and Go clients are the user default")
+	}
+	if err := printClients(out, a); err != nil || len(a.Refusals) == 0 {
+		return err
+	}
+	fmt.Fprintln(out, "\nlatest refusals:")
+	t := newTable(out, "time", "count", "node", "user", "reason", "object", "context", "from")
+	for _, r := range a.Refusals[:min(len(a.Refusals), refusalsShown)] {
+		_, from, _ := strings.Cut(r.Client, "addr=")
+		from, _, _ = strings.Cut(from, " ")
+		t.row(r.Last, r.Count, r.Node, cmp.Or(r.User, "-"), r.Reason, report.ShownKey(r.Object), r.Context, cmp.Or(from, "-"))
+	}
+	return t.flush()
+}
+
+// printClients prints who is or would be refused, and what the record cannot tell.
+func printClients(out io.Writer, a accessJSON) error {
+	refused, verb := a.refused(), "would be refused"
+	if a.Enforced {
+		verb = "would be refused now"
+	}
+	if a.TLS {
+		fmt.Fprintf(out, "%s recorded since %s; %d %s\n", report.Counted(len(a.Clients), "client"), a.ClientsSince, len(refused), verb)
+	}
+	if len(refused) > 0 {
+		fmt.Fprintln(out)
+		t := newTable(out, "client", "port", "host", "last seen", "needs", "problem")
+		for _, c := range refused {
+			t.row(cmp.Or(c.Name, "-"), c.Port, c.Host, c.Last, strings.Join(c.Needs, " "), c.Problem)
+		}
+		if err := t.flush(); err != nil {
+			return err
+		}
+	}
+	if len(a.SilentNodes)+len(a.Warnings) > 0 {
+		fmt.Fprintln(out)
+	}
+	for _, name := range a.SilentNodes {
+		fmt.Fprintf(out, "warning: node %s did not answer, so its clients and refusals are missing\n", report.Shown(name))
+	}
+	for _, warning := range a.Warnings {
+		fmt.Fprintf(out, "warning: %s\n", report.Shown(warning))
+	}
+	return nil
+}
+
+func newEnforceCommand(g *globals) *cobra.Command {
+	var force, off bool
+	command := &cobra.Command{
+		Use:   "enforce",
+		Short: "Refuse certificates that belong to no node and no user",
+		Long: `Enforce rights. This needs TLS. From then on:
+  - a certificate must be that of a node or a user;
+  - Redis clients cannot use default without a password, unless you have changed
+    that user and left it the rule nopass;
+  - the web page asks for a password.
+
+The command first shows which clients of the last seven days would be refused. It
+changes nothing if there is one, or if a node does not answer.`,
+		Example: `  flotilla access enforce
+  flotilla access enforce --off`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			ctx, out := c.Context(), c.OutOrStdout()
+			done := "rights are not enforced: a certificate without a user may do everything"
+			if !off {
+				done = "rights are enforced"
+				if err := checkEnforce(ctx, g, out, force); err != nil {
+					return err
+				}
+			}
+			if _, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_Enforce{Enforce: !off}}); err != nil {
+				return err
+			}
+			_, err := fmt.Fprintln(out, done)
+			return err
+		},
+	}
+	command.Flags().BoolVar(&force, "force", false, "enforce rights even if clients would be refused, or nodes do not answer")
+	command.Flags().BoolVar(&off, "off", false, "go back: a certificate without a user may do everything again. The rules of users still count")
+	command.MarkFlagsMutuallyExclusive("force", "off")
+	return command
+}
+
+// checkEnforce shows who would be refused. It returns an error if the operator has to decide.
+func checkEnforce(ctx context.Context, g *globals, out io.Writer, force bool) error {
+	a, err := getAccess(ctx, g, nil)
+	if err != nil || a.Enforced || !a.TLS { // without TLS the node refuses, and says why
+		return err
+	}
+	if err := printClients(out, a); err != nil || force {
+		return err
+	}
+	if n := len(a.refused()); n > 0 {
+		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", report.Counted(n, "client"))
+	}
+	if len(a.SilentNodes) > 0 {
+		return errors.New("nothing was changed, because not all nodes have told their clients: try again when they are up, or use --force")
+	}
+	return nil
+}

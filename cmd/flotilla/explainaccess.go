@@ -1,0 +1,122 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/report"
+)
+
+func newExplainAccessCommand(g *globals) *cobra.Command {
+	var database int
+	command := &cobra.Command{
+		Use:   "access USER COMMAND...",
+		Short: "Say whether a user may run a command, and which rule is missing",
+		Long: `Say whether a user may run a Redis command with these arguments. Nothing is run.
+If several rules are missing, the first is named. The commands inside a script are
+checked only when it runs.
+
+"flotilla status", "flotilla change", "flotilla backup" and "flotilla restore"
+stand for the flotilla commands of these kinds.
+
+The exit code is 0 if the user may run the command and is on. It is 2 if there is
+no such command, and otherwise 1.`,
+		Example: `  flotilla explain access app SET app:1 x
+  flotilla explain access acme --database 3 FLUSHDB
+  flotilla explain access backup flotilla backup`,
+		Annotations: map[string]string{takesDashes: "arguments of the command"},
+		Args:        checkArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			call, err := parseCall(database, args[1:])
+			if err != nil {
+				return err
+			}
+			us, err := getUsers(c.Context(), g)
+			if err != nil {
+				return err
+			}
+			u, err := us.find(args[0])
+			if err != nil && g.tls.Given() && !us.enforced {
+				return fmt.Errorf("%w. A certificate with this name may do everything until rights are enforced", err)
+			} else if err != nil {
+				return err
+			}
+			v := judgeCall(u, call, us.enforced)
+			if g.output == "json" {
+				err = writeJSON(c.OutOrStdout(), v)
+			} else {
+				err = printVerdict(c.OutOrStdout(), v)
+			}
+			if err == nil && !v.Allowed {
+				return errSilent
+			}
+			return err
+		},
+	}
+	command.Flags().IntVar(&database, "database", 0, "the database `N` that the client has selected")
+	g.addOutputFlag(command)
+	return command
+}
+
+// parseCall finds a command. A subcommand may be written as in rules, such as flotilla|backup.
+func parseCall(database int, args []string) (access.Call, error) {
+	if database < 0 || database >= client.Databases {
+		return access.Call{}, usagef("--database %d: want 0 to %d", database, client.Databases-1)
+	}
+	args = slices.Concat(strings.SplitN(args[0], "|", 2), args[1:])
+	call, err := access.ParseCall(database, report.Each(args, bytesOf))
+	switch {
+	case err == nil:
+		return call, nil
+	case strings.EqualFold(args[0], "flotilla"):
+		return call, usagef("want flotilla status, flotilla change, flotilla backup or flotilla restore")
+	}
+	return call, usageError{errors.New(report.Shown(err.Error()))}
+}
+
+// verdictJSON says whether a user may run a command.
+type verdictJSON struct {
+	User    string   `json:"user"`
+	Command string   `json:"command"`
+	Allowed bool     `json:"allowed"` // the user is on, and its rules allow the command
+	On      bool     `json:"on"`
+	Reason  string   `json:"reason"`       // command, database, key or channel; "": the rules allow it
+	Missing string   `json:"missing_rule"` // the narrowest rule that removes this reason
+	Facts   []string `json:"facts"`        // all of this in words
+}
+
+func judgeCall(u *access.User, call access.Call, enforced bool) verdictJSON {
+	v := verdictJSON{User: u.Name, Command: call.Command.Name, On: u.On}
+	switch r := u.Permit(call); {
+	case r != nil:
+		_, v.Missing = r.Missing()
+		v.Reason, v.Facts = r.Reason.String(), []string{r.Explain()}
+	case u.On:
+		v.Allowed, v.Facts = true, []string{fmt.Sprintf("user %q may run this command", u.Name)}
+	default:
+		v.Facts = []string{"its other rules allow this command"}
+	}
+	if !u.On {
+		v.Facts = slices.Insert(v.Facts, 0, fmt.Sprintf(`user %q is off, so nobody can log in with it: it needs the rule "on"`, u.Name))
+	}
+	if enforced && isUnchanged(u) {
+		v.Facts = append(v.Facts, "rights are enforced, so only the password in --resp-password-file opens this user")
+	}
+	return v
+}
+
+func printVerdict(out io.Writer, v verdictJSON) error {
+	word := "refused"
+	if v.Allowed {
+		word = "allowed"
+	}
+	_, err := fmt.Fprintf(out, "%s: %s\n", word, strings.Join(report.Each(v.Facts, report.Shown), "\n  "))
+	return err
+}

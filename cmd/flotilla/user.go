@@ -1,0 +1,158 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/report"
+)
+
+func newUserCommand(g *globals) *cobra.Command {
+	command := newParentCommand("user", "Create, change, list and delete users",
+		`Users have the rules of Redis' ACL SETUSER. The same users count for Redis
+clients, Go clients, these commands and the web page.
+
+Your own user is the common name of the certificate in --tls-cert. Without TLS
+it is the user default. If you have locked yourself out, use a node's certificate;
+without TLS, use --rescue.`,
+		newUserSetCommand(g), newUserGetCommand(g), newUserListCommand(g), newUserDeleteCommand(g))
+	command.PersistentFlags().BoolVar(&g.rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
+	command.PersistentPreRunE = func(*cobra.Command, []string) error {
+		if g.rescue && g.tls.Given() {
+			return usagef("--rescue has no effect with TLS: give a node's certificate in --tls-cert and --tls-key instead")
+		}
+		return nil
+	}
+	return command
+}
+
+// users are the users of a cluster, in the order of their names.
+type users struct {
+	all      []*access.User
+	enforced bool
+}
+
+func getUsers(ctx context.Context, g *globals) (users, error) {
+	answer, err := askAccess(ctx, g, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
+	return users{enforced: answer.GetEnforced(), all: report.Each(answer.GetUsers(), func(w *flotillav1.User) *access.User {
+		u := access.Parse(w.Name, string(w.Rules))
+		u.Revision = w.Revision
+		return u
+	})}, err
+}
+
+func (us users) find(name string) (*access.User, error) {
+	if i := slices.IndexFunc(us.all, func(u *access.User) bool { return u.Name == name }); i >= 0 {
+		return us.all[i], nil
+	}
+	return nil, fmt.Errorf("there is no user %q: see flotilla user list", name)
+}
+
+// isUnchanged reports whether a user is default as a new cluster has it. Enforcement closes only that one.
+func isUnchanged(u *access.User) bool { return u.Revision == 0 }
+
+type userJSON struct {
+	Name      string   `json:"name"`
+	On        bool     `json:"on"`
+	NoPass    bool     `json:"nopass"`
+	Passwords int      `json:"passwords"`
+	Rules     []string `json:"rules"`     // as in the lines of user list: quoted if they are not printable
+	Unchanged bool     `json:"unchanged"` // this is default, and nobody has changed it
+}
+
+func toUserJSON(u *access.User) userJSON {
+	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.Each(u.Rules(), report.ShownKey), Unchanged: isUnchanged(u)}
+}
+
+func newUserGetCommand(g *globals) *cobra.Command {
+	return showing(g, &cobra.Command{Use: "get NAME", Short: "Show the rules of a user"},
+		func(ctx context.Context, g *globals, args []string) (*access.User, error) {
+			us, err := getUsers(ctx, g)
+			if err != nil {
+				return nil, err
+			}
+			return us.find(args[0])
+		}, toUserJSON, printUser)
+}
+
+func newUserListCommand(g *globals) *cobra.Command {
+	return showing(g, &cobra.Command{
+		Use:   "list",
+		Short: "List the users with their rules",
+		Long: `List the users in the format of Redis' ACL LIST. Backups do not contain users, so
+save this output: "flotilla user set --file" loads it. It has the hashes of the
+passwords; keep it as secret as those.
+
+The user default is a comment as long as nobody has changed it, so that loading
+the list does not count as a change.`,
+		Example: "  flotilla user list > users.acl",
+	}, func(ctx context.Context, g *globals, _ []string) (users, error) { return getUsers(ctx, g) },
+		func(us users) []userJSON { return report.Each(us.all, toUserJSON) }, printUsers)
+}
+
+type deletedJSON struct {
+	Deleted int `json:"deleted"`
+}
+
+func newUserDeleteCommand(g *globals) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "delete NAME...",
+		Short: "Delete users, and disconnect their clients",
+		Long: `Delete users, and disconnect their clients. The exit code is 1 if one of them does
+not exist; the others are deleted.
+
+Until "flotilla access enforce" has run, a certificate without a user may do
+everything. To lock one out before that, run "flotilla user set NAME off".`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			return deleteUsers(c.Context(), g, c.OutOrStdout(), c.ErrOrStderr(), slices.Compact(slices.Sorted(slices.Values(args))))
+		},
+	}
+	g.addOutputFlag(command)
+	return command
+}
+
+func deleteUsers(ctx context.Context, g *globals, out, notes io.Writer, names []string) error {
+	answer, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
+		DeleteUsers: &flotillav1.DeleteUsers{Names: report.Each(names, bytesOf)}}})
+	if err != nil {
+		return err
+	}
+	deleted := int(answer.Deleted)
+	if g.output == "json" {
+		err = writeJSON(out, deletedJSON{deleted})
+	} else if deleted > 0 {
+		_, err = fmt.Fprintf(out, "deleted %s\n", report.Counted(deleted, "user"))
+	}
+	if deleted > 0 && g.tls.Given() {
+		if us, err := getUsers(ctx, g); err == nil && !us.enforced {
+			fmt.Fprintln(notes, "flotilla: warning: rights are not enforced, so a certificate of a deleted user may now do everything; see flotilla access enforce")
+		}
+	}
+	switch {
+	case deleted == len(names):
+		return err
+	case deleted == 0:
+		return fmt.Errorf("there is no user %s: see flotilla user list", listed(report.Each(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
+	}
+	return fmt.Errorf("%d of the %d users did not exist", len(names)-deleted, len(names))
+}
+
+func bytesOf(text string) []byte { return []byte(text) }
+
+// changeAccess changes the users. A refusal may repeat a rule, so its text is escaped.
+func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	answer, err := askAccess(ctx, g, flotillav1.AccessClient.ChangeAccess, r)
+	if err != nil && !report.IsPrintable(err.Error(), "\n") {
+		err = errors.New(strings.Trim(report.Shown(err.Error()), `"`))
+	}
+	return answer, err
+}

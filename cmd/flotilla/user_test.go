@@ -1,0 +1,151 @@
+package main
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/access"
+)
+
+func TestRulesMayBeginWithADash(t *testing.T) {
+	for line, want := range map[string]string{
+		"user set app -@dangerous -object -hset":            "user set -- app -@dangerous -object -hset",
+		"--server a:1 user set app -get -o json --rescue x": "user set --server a:1 -o json --rescue -- app -get x",
+		"user set --password-file -f app -ojson -h":         "user set --password-file -f -ojson -h -- app",
+		"user set app --generate-password -set":             "user set --generate-password -- app -set",
+		"user set app -get --password-file":                 "user set --password-file",
+		"explain access u --database=3 LRANGE k 0 -1":       "explain access --database=3 -- u LRANGE k 0 -1",
+		"explain access u -- GET --database":                "explain access -- u GET --database",
+		"incr a -3":                                         "incr a -3",
+		"help user set":                                     "help user set",
+	} {
+		if got := strings.Join(flagsFirst(newRootCommand(), strings.Fields(line)), " "); got != want {
+			t.Errorf("%s: %s; want %s", line, got, want)
+		}
+	}
+	if got, want := splitRules([]string{" on\t~a\u00a0b ", ">two words", ""}), []string{"on", "~a\u00a0b", ">two words"}; !slices.Equal(got, want) {
+		t.Errorf("rules %q; want %q", got, want)
+	}
+}
+
+func TestUserUsageErrors(t *testing.T) {
+	for line, want := range map[string]string{
+		"user set":                                               "missing NAME",
+		"user set app":                                           "missing RULE",
+		"user set app --file f":                                  `unexpected argument "app"`,
+		"user set app on --password-file":                        "--password-file needs a value",
+		"user set app on --password-file=":                       "--password-file is empty",
+		"user set app on --pasword x":                            "unknown flag: --pasword",
+		"user set app on -o yaml":                                "want table or json",
+		"user set app --password-file f --generate-password":     "cannot be used together",
+		"user list --rescue --tls-ca a --tls-cert b --tls-key c": "a node's certificate",
+		"user delete":                                            "missing NAME...",
+		"access enforce --off --force":                           "cannot be used together",
+		"explain access app":                                     "missing COMMAND...",
+		"explain access app GET":                                 "wrong number of arguments",
+		"explain access app ONCE a 1":                            "wrong number of arguments",
+		"explain access app \x1b[2J":                             `'\x1b[2J' not found`,
+		"explain access app flotilla put":                        "want flotilla status,",
+		"explain access app --database -1 GET":                   "--database -1: want 0 to",
+	} {
+		if code, _, notes := tool(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(notes, want) || strings.Count(notes, "\n") != 1 {
+			t.Errorf("%q: exit %d, %q; want %q", line, code, notes, want)
+		}
+	}
+}
+
+func TestUsersAtAnOldNode(t *testing.T) {
+	old := newKVStub(t)
+	for _, line := range []string{"user list", "user set app on", "user delete app", "access status", "access enforce", "explain access app PING"} {
+		code, _, notes := tool(t, append(strings.Fields(line), "--server", old.addr)...)
+		if code != exitFailed || !strings.Contains(notes, old.addr+" does not know users") {
+			t.Errorf("%s: exit %d, %q", line, code, notes)
+		}
+	}
+}
+
+func userWith(t *testing.T, name string, rules ...string) *access.User {
+	t.Helper()
+	stored, err := access.Edit(name, "", rules)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u := access.Parse(name, stored)
+	u.Revision = 1
+	return u
+}
+
+// A list makes the same users again, whatever rules they have meanwhile. It does not change a default that nobody has changed.
+func TestListOfUsersLoads(t *testing.T) {
+	unchanged := userWith(t, access.Default)
+	unchanged.Revision = 0
+	saved := []*access.User{
+		userWith(t, "app", "on", ">secret", "~app:*", "%R~a\u00a0b", "&news", "db=0,3", "+@all", "-@dangerous", "(~b* +get)", "(~\x1b[2J +set)"),
+		userWith(t, `"quoted`, "~\xff\xfe", "~\u202e"),
+		userWith(t, "#none"),
+		unchanged,
+	}
+	var list bytes.Buffer
+	if err := printUsers(&list, users{all: saved}); err != nil || strings.ContainsAny(list.String(), "\x1b\u202e") {
+		t.Fatalf("%q, %v", &list, err)
+	}
+	meanwhile := strings.Join(userWith(t, "u", "on", "nopass", "~*", "&*", "db=1", "+@all", "(+del)").Rules(), "\n")
+	changes, err := readUsers(strings.NewReader("\ufeff# saved\r\n\r\n" + strings.ReplaceAll(list.String(), "\n", " \r\n")))
+	if err != nil || len(changes) != len(saved)-1 {
+		t.Fatalf("%q, %v", changes, err)
+	}
+	for i, c := range changes {
+		got, err := access.Edit(c.name, meanwhile, c.rules)
+		if want := strings.Join(saved[i].Rules(), "\n"); err != nil || got != want || c.name != saved[i].Name {
+			t.Errorf("%q: %q, %v; want %q", c.name, got, err, want)
+		}
+	}
+}
+
+func TestWrongFilesOfUsers(t *testing.T) {
+	for content, want := range map[string]string{
+		"user a on\napp on":          "line 2: want user NAME RULE...",
+		"user":                       "line 1: want user NAME RULE...",
+		"user a on\n\nuser b +gett":  "line 3: Error in ACL SETUSER modifier '+gett'",
+		"user a\n# again\nuser a on": `line 3: user "a" is already on line 1`,
+		"user a (+get":               "Unmatched parenthesis",
+		`user a "on`:                 "word 3 begins with a quotation mark",
+		`user a "on"off`:             "word 3 begins with a quotation mark",
+		`user "" on`:                 "the name of a user",
+		"user a \x1b[2J":             `\x1b[2J`,
+		"user a ~\xff":               "not UTF-8",
+	} {
+		if _, err := readUsers(strings.NewReader(content)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v; want %q", content, err, want)
+		}
+	}
+}
+
+func TestVerdicts(t *testing.T) {
+	on := userWith(t, "u", "on", "%R~a*", "db=0", "+@read", "+set", "+flotilla|status", "+flotilla|backup")
+	for _, test := range []struct {
+		user     *access.User
+		database int
+		line     string
+		want     string
+	}{
+		{on, 0, "GET a", `allowed: user "u" may run`},
+		{on, 0, "flotilla|status", "allowed"},
+		{on, 0, "SET a 1", `refused: user "u" may not write the key "a": it needs the rule "%W~a"`},
+		{on, 0, "ONCE id 60 DEL a", `"+del"`},
+		{on, 2, "GET a", `"db=2"`},
+		{on, 0, "flotilla backup", `"alldbs"`},
+		{userWith(t, "u", "+ping"), 0, "PING", `refused: user "u" is off`},
+	} {
+		call, err := parseCall(test.database, strings.Fields(test.line))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var out bytes.Buffer
+		if err := printVerdict(&out, judgeCall(test.user, call, false)); err != nil || !strings.Contains(out.String(), test.want) {
+			t.Errorf("%s: %q, %v; want %q", test.line, &out, err, test.want)
+		}
+	}
+}
