@@ -1,0 +1,354 @@
+//go:build process
+
+package process
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// accessCluster is a cluster with TLS, and certificates for its users. n1 and n2 have a Redis password, so only n3 asks Redis
+// clients for certificates.
+type accessCluster struct {
+	*tlsCluster
+	ca           *tlstest.CA
+	certificates map[string]tlstest.Files // by common name
+	manual       string
+	passwords    map[string]string // by user
+}
+
+func startAccessCluster(t *testing.T) *accessCluster {
+	ca := tlstest.NewCA(t, "ca")
+	manual, err := os.ReadFile("../../docs/security.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &accessCluster{tlsCluster: newTLSCluster(t, ca), ca: ca, manual: string(manual), passwords: map[string]string{"default": "shared"}}
+	c.certificates = map[string]tlstest.Files{"node": c.files[0]}
+	password := c.write("redis.password", c.passwords["default"]+"\n")
+	for i := range c.nodes {
+		name := fmt.Sprint("n", i+1)
+		args := []string{"start", "--name", name, "--data-dir", filepath.Join(c.dir, name), "--listen", c.at(i, 0), "--gossip-key-file", c.key, "--join", c.at((i+1)%3, 1)}
+		if i < 2 {
+			args = append(args, "--resp-password-file", password)
+		}
+		c.nodes[i] = launch(t, name, append(args, flags(c.files[i])...)...)
+	}
+	c.must("ops", "init", "--wait", "--timeout", "1m", "--shards", "16", "--server", c.at(0, 0)+","+c.at(1, 0)+","+c.at(2, 0))
+	for _, n := range c.nodes {
+		n.WaitLine("flotilla: ready", 40*time.Second)
+	}
+	return c
+}
+
+func (c *accessCluster) write(name, content string) (path string) {
+	path = filepath.Join(c.dir, name)
+	tlstest.Replace(c.t, path, []byte(content))
+	return path
+}
+
+func (c *accessCluster) pair(name string) tlstest.Pair {
+	return c.ca.Issue(c.t, func(x *x509.Certificate) { x.Subject.CommonName = name })
+}
+
+// as returns a command line with the certificate of a user.
+func (c *accessCluster) as(user string, args ...string) []string {
+	if _, made := c.certificates[user]; !made {
+		c.certificates[user] = tlstest.FilesIn(c.t.TempDir())
+		c.certificates[user].Write(c.t, c.pair(user), c.ca)
+	}
+	return slices.Concat([]string{"--server", c.at(0, 0)}, flags(c.certificates[user]), args)
+}
+
+func (c *accessCluster) must(user string, args ...string) string {
+	c.t.Helper()
+	stdout, stderr, code := flotilla(c.t, c.as(user, args...)...)
+	if code != 0 {
+		c.t.Fatalf("%s: %q: exit %d: %s%s", user, args, code, stdout, stderr)
+	}
+	return stdout
+}
+
+// want runs a command, and checks its exit code and that its outputs have some texts.
+func (c *accessCluster) want(user, line string, code int, texts ...string) {
+	c.t.Helper()
+	stdout, stderr, got := flotilla(c.t, c.as(user, strings.Fields(line)...)...)
+	all := strings.Join(strings.Fields(stdout+stderr), " ")
+	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(all, text) }) {
+		c.t.Errorf("%s: %s: exit %d, want %d and %q:\n%s%s", user, line, got, code, texts, stdout, stderr)
+	}
+}
+
+// follow creates a user with the first command for it in the manual, and waits until all nodes know it.
+func (c *accessCluster) follow(user string) {
+	c.t.Helper()
+	found := regexp.MustCompile(`(?m)^flotilla user set ` + user + ` '([^']*)'( --generate-password)?`).FindStringSubmatch(c.manual)
+	if found == nil {
+		c.t.Fatalf("the manual does not create the user %s", user)
+	}
+	out := c.must("ops", append([]string{"user", "set", user, found[1]}, strings.Fields(found[2])...)...)
+	c.passwords[user] = strings.TrimSpace(out)
+	c.settle()
+}
+
+// settle waits until all nodes have the same users.
+func (c *accessCluster) settle() {
+	c.t.Helper()
+	latest := c.must("node", "user", "list")
+	for i := 1; i < len(c.nodes); i++ {
+		processes.Eventually(c.t, 10*time.Second, func() error {
+			if got := c.must("node", "user", "list", "--server", c.at(i, 0)); got != latest {
+				return fmt.Errorf("n%d has the users\n%s", i+1, got)
+			}
+			return nil
+		})
+	}
+}
+
+// login returns a Redis client of n2 that has only a password.
+func (c *accessCluster) login(user string, db int) *redis.Client {
+	r := redis.NewClient(&redis.Options{Addr: c.at(1, 2), Username: user, Password: c.passwords[user], DB: db, MaxRetries: -1,
+		ReadTimeout: 15 * time.Second, TLSConfig: &tls.Config{RootCAs: c.callers}})
+	c.t.Cleanup(func() { r.Close() })
+	return r
+}
+
+// reply checks that the reply to a Redis command, or its error, has a text.
+func (c *accessCluster) reply(r *redis.Client, line, want string) {
+	c.t.Helper()
+	var args []any
+	for word := range strings.FieldsSeq(line) {
+		args = append(args, word)
+	}
+	if got := fmt.Sprint(r.Do(c.t.Context(), args...).Result()); !strings.Contains(got, want) {
+		c.t.Errorf("%s: %s: %s; want %s", r.Options().Username, line, got, want)
+	}
+}
+
+// page returns the status with which n1 answers a user's browser.
+func (c *accessCluster) page(user string) int {
+	c.t.Helper()
+	browser := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.callers}}}
+	defer browser.CloseIdleConnections()
+	login := ""
+	if user != "" {
+		login = user + ":" + c.passwords[user] + "@"
+	}
+	response, err := browser.Get("https://" + login + c.at(0, 3) + "/")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	response.Body.Close()
+	return response.StatusCode
+}
+
+// TestAccessManual follows docs/security.md. The rules of its users are read from that page.
+func TestAccessManual(t *testing.T) {
+	c := startAccessCluster(t)
+	c.enforce()
+	c.tryApplication()
+	c.tryDashboardAndTenant()
+	c.tryBackups()
+	c.saveAndLoadUsers()
+
+	c.want("ops", "events", 0, "set-user user app - ops", "enforce-access cluster - ops")
+	c.want("ops", "access status", 0, "rights are enforced", "latest refusals")
+	c.want("ops", "user set ops -@admin", 0, "your own user", "a node's certificate")
+	c.want("ops", "user set ops +@all", 1, `it needs the rule "+acl|setuser"`)
+	c.must("node", "user", "set", "ops", "+@all")
+	c.must("ops", "access", "enforce", "--off")
+	c.want("ops", "user delete app", 0, "deleted 1 user", "may now do everything")
+	c.must("app", "status")
+
+	c.nodes[2].Kill()
+	c.want("ops", "access enforce", 1, "node n3 did not answer", "--force")
+	c.want("ops", "access enforce --force", 0, "rights are enforced")
+}
+
+func (c *accessCluster) enforce() {
+	c.must("report", "put", "other", "1")
+	c.want("ops", "access status", 0, "rights are not enforced", "2 would be refused", `there is no user "report"`, "everybody may look")
+	c.want("ops", "access enforce --force", 1, "lock you out")
+	c.follow("ops")
+	c.want("ops", "access enforce", 1, `there is no user "report"`, "nothing was changed, because 1 client would be refused")
+	c.must("report", "get", "other")
+	c.must("ops", "user", "set", "report", "on", "%R~*", "+get")
+	c.want("ops", "access enforce", 0, "0 would be refused", "rights are enforced")
+	c.want("stranger", "get other", 1, `user "stranger" does not exist`, "--tls-cert")
+	if got := c.page(""); got != http.StatusUnauthorized {
+		c.t.Errorf("the page without a password: %d", got)
+	}
+	c.reply(c.login("default", 0), "GET other", "1<nil>")
+	c.show(c.pair("stranger"))
+	processes.Eventually(c.t, 10*time.Second, func() error {
+		if err := c.redis(2).Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
+			return fmt.Errorf("default without a password: %v", err)
+		}
+		return nil
+	})
+	c.must("ops", "user", "set", "default", "off")
+	c.settle()
+	c.reply(c.login("default", 0), "GET other", "WRONGPASS")
+}
+
+func (c *accessCluster) tryApplication() {
+	c.follow("app")
+	app := c.login("app", 0)
+	c.reply(app, "SET app:1 x", "OK")
+	c.reply(app, "GET other", "NOPERM")
+	c.reply(app, "FLUSHALL", "NOPERM")
+	c.show(c.pair("app"))
+	c.reply(c.redis(2), "ACL WHOAMI", "app")
+	c.want("ops", "explain access app LRANGE app:1 0 -1", 0, "allowed")
+	c.want("ops", "explain access app GET other", 1, `it needs the rule "%R~other"`)
+	c.want("ops", "explain access nobody PING", 1, `there is no user "nobody"`)
+
+	// The data commands need only rights for data.
+	c.must("ops", "user", "set", "data", "on ~app:* +get +set +del +incrby +scan")
+	c.settle()
+	watch := launch(c.t, "watch", c.as("data", "watch", "--prefix", "app:w")...)
+	for _, line := range []string{"put app:2 y", "get app:2", "incr app:n", "del app:2"} {
+		c.want("data", line, 0)
+	}
+	c.must("data", "txn", "--if", "app:1 = x", "incr app:a -1", "incr app:b 1", "put app:c 1", "get app:1")
+	if got := c.must("data", "scan"); !strings.Contains(got, "app:1") || strings.Contains(got, "other") {
+		c.t.Errorf("scan: %q", got)
+	}
+	processes.Eventually(c.t, 20*time.Second, func() error {
+		if c.must("data", "put", "app:w", "seen"); !strings.Contains(watch.Tail(10), "seen") {
+			return fmt.Errorf("the watch printed %q", watch.Tail(10))
+		}
+		return nil
+	})
+	c.must("ops", "user", "set", "data", "-get")
+	if code := watch.WaitExit(10 * time.Second); code != 1 {
+		c.t.Errorf("the watch of a user that lost its right: exit %d: %s", code, watch.Tail(10))
+	}
+
+	// These would wait or run for longer than the test allows.
+	for _, line := range []string{"put other 2 --timeout 1h", "watch other", "status --check --wait 1h", "init --wait --timeout 1h", "events", "move wait", "group add",
+		"node list", "upgrade status", "user list", "access status", "bench --duration 1h", "bench --duration 1h --reads 0", "check --duration 1h"} {
+		c.want("data", line, 1, `NOPERM user "data"`, "it needs the rule")
+	}
+
+	sentinel := regexp.MustCompile("Sentinel clients also need `([^`]*)`").FindStringSubmatch(c.manual)
+	c.must("ops", "user", "set", "app", sentinel[1])
+	c.settle()
+	finders, config := []string{c.at(0, 4), c.at(1, 4)}, c.callerConfig()
+	for _, r := range []redis.UniversalClient{
+		redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: finders, TLSConfig: config,
+			Username: "app", Password: c.passwords["app"], SentinelUsername: "app", SentinelPassword: c.passwords["app"]}),
+		redis.NewClusterClient(&redis.ClusterOptions{Addrs: finders, TLSConfig: config, Username: "app", Password: c.passwords["app"]}),
+	} {
+		if got, err := r.Get(c.t.Context(), "app:1").Result(); got != "x" {
+			c.t.Errorf("%T: %q, %v", r, got, err)
+		}
+		r.Close()
+	}
+}
+
+func (c *accessCluster) tryDashboardAndTenant() {
+	c.follow("dashboard")
+	dashboard := c.login("dashboard", 0)
+	c.reply(dashboard, "GET other", "1<nil>")
+	c.reply(dashboard, "INFO server", "redis_version")
+	c.reply(dashboard, "DEL other", "NOPERM")
+	c.must("dashboard", "status")
+	if allowed, refused := c.page("dashboard"), c.page("app"); allowed != http.StatusOK || refused != http.StatusForbidden {
+		c.t.Errorf("the page for dashboard: %d, for app: %d", allowed, refused)
+	}
+
+	c.follow("acme")
+	acme := c.login("acme", 3)
+	for _, step := range [][2]string{{"SET other 3", "OK"}, {"KEYS *", "[other]"}, {"COPY other stolen DB 0", "NOPERM"}, {"SELECT 0", "NOPERM"},
+		{"FLUSHALL", "NOPERM"}, {"PUBLISH app:news x", "NOPERM"}, {"SCRIPT FLUSH", "NOPERM"}, {"FLUSHDB", "OK"}} {
+		c.reply(acme, step[0], step[1])
+	}
+	c.reply(dashboard, "GET other", "1<nil>")
+	c.want("ops", "explain access acme --database 3 FLUSHDB", 0)
+	c.want("ops", "explain access acme FLUSHDB", 1, "database 0")
+}
+
+func (c *accessCluster) tryBackups() {
+	c.follow("backup")
+	c.follow("restore")
+	place := filepath.Join(c.dir, "backups")
+	c.want("ops", "explain access backup flotilla backup", 0)
+	c.want("backup", "backup create "+place, 0)
+	archive := launch(c.t, "archive", c.as("backup", "backup", "archive", place, "--every", "1s")...)
+	archive.WaitLine("The archive begins", 30*time.Second)
+	archive.Terminate(20 * time.Second)
+	for _, line := range []string{"create " + place, "archive " + place, "archive --end " + place} {
+		c.want("dashboard", "backup "+line, 1, `it needs the rule "+flotilla|backup"`)
+	}
+	c.want("backup", "backup archive --end "+place, 0)
+	c.want("backup", "put other 2", 1, "NOPERM")
+
+	c.must("ops", "del", "app:1")
+	c.want("backup", "backup restore --prefix app:1 "+place, 1, `it needs the rule "+flotilla|restore"`)
+	c.want("restore", "backup restore --prefix app:1 "+place, 0)
+	c.want("ops", "get app:1", 0, "x")
+	c.show(c.pair("ops"))
+	c.reply(c.redis(2), "FLUSHALL", "OK")
+	c.want("restore", "backup restore "+place, 0)
+	c.want("ops", "get other", 0, "1")
+}
+
+func (c *accessCluster) saveAndLoadUsers() {
+	c.want("ops", "user set typed on +ping --password-file "+c.write("typed.password", "\ufeffpass word\r\n"), 0, "byte-order mark")
+	saved := c.must("ops", "user", "list")
+	c.must("ops", "user", "set", "app", "+flushall", "nopass")
+	c.want("ops", "user delete typed acme nobody", 1, "deleted 2 users", "1 of the 3")
+	c.want("ops", "user set --file "+c.write("wrong.acl", saved+"user last +nonsense\n"), 1, "+nonsense", "nothing was changed")
+	c.want("ops", "user get acme", 1, `there is no user "acme"`)
+	c.must("ops", "user", "set", "--file", c.write("users.acl", saved))
+	if got := c.must("ops", "user", "list"); got != saved {
+		c.t.Errorf("the users are\n%swant\n%s", got, saved)
+	}
+	c.settle()
+	c.passwords["typed"] = "pass word"
+	c.reply(c.login("typed", 0), "PING", "PONG")
+	var app struct{ Passwords int }
+	if err := json.Unmarshal([]byte(c.must("ops", "user", "get", "app", "-o", "json")), &app); err != nil || app.Passwords != 1 {
+		c.t.Errorf("app has %d passwords, %v", app.Passwords, err)
+	}
+}
+
+// TestAccessRescue: without TLS the commands are the user default, and --rescue undoes a lockout.
+func TestAccessRescue(t *testing.T) {
+	port := processes.FreePorts(t, 1)[0]
+	server := fmt.Sprint("127.0.0.1:", port)
+	node := launch(t, "n1", "start", "--name", "n1", "--data-dir", filepath.Join(t.TempDir(), "n1"), "--listen", server)
+	at := func(line string) []string { return append(strings.Fields(line), "--server", server) }
+	must := func(line string) {
+		t.Helper()
+		if _, stderr, code := flotilla(t, at(line)...); code != 0 {
+			t.Fatalf("%s: exit %d: %s", line, code, stderr)
+		}
+	}
+	must("init --wait --timeout 1m --replicas 1 --shards 4")
+	node.WaitLine("flotilla: ready", 40*time.Second)
+	wantFailure(t, at("access enforce"), "without TLS")
+	wantFailure(t, at("user delete default"), "cannot be removed")
+	must("user set default off")
+	for _, line := range []string{"status", "get k", "user set default on"} {
+		wantFailure(t, at(line), "NOPERM", "--rescue")
+	}
+	must("user set default on --rescue")
+	must("put k v")
+}
