@@ -1,0 +1,335 @@
+package batches
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"reflect"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+var (
+	programsFlag = flag.Int("programs", programsDefault, "how many programs TestRandomProgramsKeepToTheirRights runs")
+	firstFlag    = flag.Uint64("first", 1, "its first `seed`")
+)
+
+const (
+	programsDefault = 60_000
+	programsOfSeed  = 2000
+	usersOfSeed     = 40
+)
+
+// setUsers gives an interpreter users, each with the arguments of ACL SETUSER.
+func setUsers(t *testing.T, x *Interpreter, rules map[string][]string) {
+	t.Helper()
+	m := &shardmap.Map{Access: shardmap.Access{Revision: x.Users.Table().Revision + 1}}
+	for name, words := range rules {
+		stored, err := access.Edit(name, "", words)
+		if err != nil {
+			t.Fatalf("%q: %v", words, err)
+		}
+		m.Access.Users = append(m.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: m.Access.Revision})
+	}
+	x.Users.Follow(m)
+}
+
+// runAs runs commands as a program of a user, and ends the program as a batch does.
+func runAs(t *testing.T, x *Interpreter, env *commands.Env, user string, all ...Command) *Program {
+	p := &Program{Commands: slices.Clone(all)}
+	for i := range p.Commands {
+		p.Commands[i].User = user
+	}
+	switch {
+	case !x.Run(p, env):
+		t.Fatalf("the results do not count: %s", programText(p))
+	case p.Refused():
+		env.Space.Undo()
+	default:
+		env.Space.Keep()
+	}
+	return p
+}
+
+func programText(p *Program) string {
+	var b strings.Builder
+	for i, c := range p.Commands {
+		fmt.Fprintf(&b, "\n  as %q in database %d, once %t: %q", c.User, c.Database, c.Once != nil, c.Args)
+		if i < len(p.Answer.Results) {
+			fmt.Fprintf(&b, "\n    %.300q", p.Answer.Results[i].Value)
+		}
+	}
+	return b.String() + "\n  " + p.Answer.Message
+}
+
+func isRefusal(text []byte) bool {
+	return bytes.Contains(text, []byte("NOPERM")) || bytes.Contains(text, []byte("The user executing")) || bytes.Contains(text, []byte("ACL permissions"))
+}
+
+// trial runs random programs, and counts how they end.
+type trial struct {
+	*testing.T
+	*generator
+	world *world
+	seed  uint64
+
+	programs, allowed, refused, guarded, compared, pages int
+	succeeded                                            map[*commands.Command]bool
+}
+
+// TestRandomProgramsKeepToTheirRights runs random programs of random users, several on each space. No key is loaded without a right to
+// it, none changes without the right to write it, and no mark gets out of a key that may not be read. In the other direction, a user who
+// has enough rights gets the same results as a program without a user.
+//
+//	go test ./shardkv/internal/batches -run RandomPrograms -v -timeout 0 -programs 10000000
+func TestRandomProgramsKeepToTheirRights(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is small, and each collection drops interpreters of Lua
+	x := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
+	r := &trial{T: t, generator: newGenerator(x), world: newWorld(t), succeeded: make(map[*commands.Command]bool)}
+	began := time.Now()
+	for r.seed = *firstFlag; r.programs < *programsFlag; r.seed++ {
+		r.Rand = rand.New(rand.NewPCG(r.seed, 0))
+		users := r.newUsers()
+		for until := r.programs + programsOfSeed; r.programs < until; {
+			if r.oneIn(5) {
+				r.carelessRound(users)
+			} else {
+				r.round(users)
+			}
+		}
+	}
+	t.Logf("%d programs, %.0f a second: %d allowed, %d with a refused command, %d refused by the guard; %d compared with a run without a user, %d changed pages",
+		r.programs, float64(r.programs)/time.Since(began).Seconds(), r.allowed, r.refused, r.guarded, r.compared, r.pages)
+	if r.programs < programsDefault {
+		return
+	}
+	if n := r.programs; r.allowed < n/4 || r.refused < n/4 || r.guarded < n/50 || r.compared < n/8 || r.pages < n/1000 {
+		t.Error("too few programs of one kind: the generator has to be adapted")
+	}
+	for _, c := range commands.All() {
+		for _, c := range append([]*commands.Command{c}, c.Subs...) {
+			// PFSELFTEST is slow and has no keys. OBJECT FREQ always fails.
+			if c.Run != nil && !r.succeeded[c] && c.Name != "pfselftest" && c.Name != "object|freq" {
+				t.Errorf("no call of %s has succeeded: it needs a template", c.Name)
+			}
+		}
+	}
+}
+
+func (r *trial) newUsers() (users []*modelUser) {
+	rules := make(map[string][]string)
+	for i := range usersOfSeed {
+		u := randomUser(r.Rand, fmt.Sprint("user", i))
+		for mark, key := range r.world.keys {
+			if u.may(mayRead, key) {
+				u.reads.add(mark)
+			}
+		}
+		users, rules[u.name] = append(users, u), u.rules()
+	}
+	setUsers(r.T, r.x, rules)
+	return append(users, &modelUser{name: "deleted"})
+}
+
+// round runs some programs on one space. A twin of the space runs them without users, as long as both have the same keys.
+func (r *trial) round(users []*modelUser) {
+	j := &judge{witness: &witness{world: r.world}, copied: make(map[string]marks)}
+	seed := r.Uint64()
+	env, twin := envOf(j, worldTime, seed), envOf(&witness{world: r.world}, worldTime, seed)
+	var history []*Program
+	var all []Command
+	for range 1 + r.IntN(4) {
+		again := all != nil && r.oneIn(5) // another user finds the keys loaded, and the receipts
+		if !again {
+			all = r.program()
+		}
+		u := pick(r.Rand, users...)
+		j.loaded, j.listed = j.loaded[:0], false
+		p := runAs(r.T, r.x, env, u.name, all...)
+		history = append(history, p)
+		allowed := r.count(p)
+		fault := j.fault(u, p)
+		if fault == "" {
+			fault = r.wrongVerdict(u, p, allowed)
+		}
+		hasOnce := slices.ContainsFunc(all, func(c Command) bool { return c.Once != nil })
+		if !allowed || j.listed && !(&needs{names: []string{everyName}, databases: r.needs.databases, right: mayRead, unknown: r.needs.unknown}).metBy(u) {
+			twin = nil
+		}
+		if fault == "" && twin != nil {
+			r.compared++
+			if q := runAs(r.T, r.x, twin, "", all...); !sameOutcome(p, q) {
+				fault = "it ends differently without a user:" + programText(q)
+			}
+		}
+		if hasOnce { // receipts depend on the user
+			twin = nil
+		}
+		if fault != "" {
+			r.fail(u, history, fault)
+		}
+	}
+}
+
+// carelessRound runs a program whose commands nobody checks, as if each had keys that it does not announce. The guard alone has to keep it
+// to its rights.
+func (r *trial) carelessRound(users []*modelUser) {
+	j := &judge{witness: &witness{world: r.world}, copied: make(map[string]marks)}
+	env, u, all := envOf(j, worldTime, r.Uint64()), pick(r.Rand, users...), r.program()
+	for i := range all {
+		all[i].Once = nil // a receipt is read without the guard
+	}
+	env.Space.Guard(&access.Program{User: r.x.Users.Table().UserOrNobody(u.name)})
+	p := runAs(r.T, r.x, env, "", all...)
+	r.count(p)
+	if slices.Contains(r.needs.words, "flushdb") || slices.Contains(r.needs.words, "flushall") {
+		j.loaded = nil // they look which keys exist before they delete them
+	}
+	if fault := j.fault(u, p); fault != "" {
+		r.fail(u, []*Program{p}, "with only the guard, "+fault)
+	}
+}
+
+func (r *trial) fail(u *modelUser, history []*Program, fault string) {
+	for _, p := range history {
+		r.Log("program:", programText(p))
+	}
+	r.Fatalf("the last program is wrong: %s\n%s has the rules %q\nreplay: go test ./shardkv/internal/batches -run RandomPrograms -first %d -programs 1",
+		fault, u.name, u.rules(), r.seed)
+}
+
+// count reports whether nothing was refused for lack of a right.
+func (r *trial) count(p *Program) (allowed bool) {
+	r.programs++
+	switch {
+	case isRefusal([]byte(p.Answer.Message)):
+		r.guarded++
+		return false
+	case slices.ContainsFunc(p.Answer.Results, func(r machine.Result) bool { return isRefusal(r.Value) }):
+		r.refused++
+		return false
+	}
+	r.allowed++
+	if slices.ContainsFunc(p.changes, func(c keyspace.Change) bool { return c.Kind == keyspace.KindPage }) {
+		r.pages++
+	}
+	for i, result := range p.Answer.Results {
+		if c := commands.Find(p.Commands[i].Args); !r.succeeded[c] && !isError(result) {
+			r.succeeded[c] = true
+		}
+	}
+	return true
+}
+
+func isError(r machine.Result) bool {
+	decoded, err := reply.Decode(r.Value)
+	return err != nil || decoded.IsError()
+}
+
+// wrongVerdict says why a program should have been allowed or refused, "" if it has ended as it should.
+func (r *trial) wrongVerdict(u *modelUser, p *Program, allowed bool) string {
+	switch {
+	case strings.HasPrefix(p.Answer.Message, "the command failed"):
+		return "it has panicked"
+	case !allowed && r.needs.metBy(u):
+		return "it is refused, although the user has all rights that it needs"
+	case isRefusal([]byte(p.Answer.Message)):
+		return "the guard has refused a key that a command was allowed to name"
+	}
+	for i, result := range p.Answer.Results {
+		if string(p.Commands[i].Args[0]) == u.banned && !isError(result) {
+			return "it has run " + u.banned
+		}
+	}
+	return ""
+}
+
+func sameOutcome(p, q *Program) bool {
+	return reflect.DeepEqual(p.Answer, q.Answer) && slices.EqualFunc(p.changes, q.changes, func(a, b keyspace.Change) bool {
+		return bytes.Equal(a.Key, b.Key) && a.Deleted == b.Deleted && a.Expires == b.Expires && a.Kind == b.Kind &&
+			(a.Kind == keyspace.KindReceipt || bytes.Equal(a.Body, b.Body))
+	})
+}
+
+// TestAReceiptNeedsTheRightsOfItsCommand: a kept reply is only for the same user, while that may still run the command.
+func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
+	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	env := envOf(keyspace.Empty{}, worldTime, 0)
+	runAs(t, x, env, "", Command{Args: argsOf("set", "k", "secret")})
+	c := Command{Args: argsOf("getdel", "k")}
+	c.Once = onceOf(&c)
+	for _, step := range []struct{ user, keys, want string }{
+		{"first", "~k", "secret"},
+		{"first", "~k", "secret"},
+		{"second", "~k", "used for another command"},
+		{"first", "%W~k", "NOPERM"},
+	} {
+		setUsers(t, x, map[string][]string{step.user: {"on", "+@all", step.keys}})
+		if p := runAs(t, x, env, step.user, c); !bytes.Contains(p.Answer.Results[0].Value, []byte(step.want)) {
+			t.Fatalf("with %s, want %q: %s", step.keys, step.want, programText(p))
+		}
+	}
+}
+
+// TestRightsEndWithTheirCommand: the next program on the space may be one without a user.
+func TestRightsEndWithTheirCommand(t *testing.T) {
+	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	env := envOf(keyspace.Empty{}, worldTime, 0)
+	set := Command{Args: argsOf("set", "k", "v")}
+	if p := runAs(t, x, env, "nobody", set); len(p.changes) != 0 {
+		t.Errorf("a user that does not exist has written: %s", programText(p))
+	}
+	if p := runAs(t, x, env, "", set); len(p.changes) != 1 {
+		t.Errorf("a program without a user has not written: %s", programText(p))
+	}
+}
+
+// TestOnlyANamedKeyOpensWithoutTheRightToRead covers keys that no command opens today.
+func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
+	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "db=0", "%W~*"}})
+	rights := &access.Program{User: x.Users.Table().User("app")}
+	for _, names := range [][2]string{{"a", "b"}, {"b", "a"}} {
+		named, other := []byte(names[0]), []byte(names[1])
+		if fault := rights.Begin(0, argsOf("lpush", names[0], "v")); fault != "" || rights.Open(named) != nil {
+			t.Fatalf("LPUSH cannot open %s: %s", named, fault)
+		}
+		if rights.Open(other) == nil || rights.Open(keyname.In(1, named)) == nil {
+			t.Errorf("LPUSH %s can open another key", named)
+		}
+	}
+}
+
+// TestAUserCannotSweep: a command that only leaders have is in no user's rules.
+func TestAUserCannotSweep(t *testing.T) {
+	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~k"}})
+	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(commands.Sweep, "k")})
+	if p.Refused() || !isRefusal(p.Answer.Results[0].Value) {
+		t.Error(programText(p))
+	}
+}
+
+// TestAScriptCanAskForItsRights covers redis.acl_check_cmd.
+func TestAScriptCanAskForItsRights(t *testing.T) {
+	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "%R~k"}})
+	const source = `return tostring(redis.acl_check_cmd('get', 'k')) .. ' ' .. tostring(redis.acl_check_cmd('del', 'k'))`
+	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("eval", source, "0")})
+	if !bytes.Contains(p.Answer.Results[0].Value, []byte("true false")) {
+		t.Error(programText(p))
+	}
+}
