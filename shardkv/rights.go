@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"time"
@@ -125,7 +126,7 @@ func (f *filteredScan) goOn(from []byte) {
 func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flotillav1.WatchResponse) error) func(*flotillav1.WatchResponse) error {
 	return func(r *flotillav1.WatchResponse) error {
 		u := caller.User()
-		if u == nil || u.Unrestricted() {
+		if u == nil || u.On && u.Unrestricted() {
 			return send(r)
 		}
 		if refused := refuseWatch(caller, u, q); refused != nil {
@@ -133,11 +134,52 @@ func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flo
 		}
 		for _, part := range r.Parts {
 			part.Events = slices.DeleteFunc(part.Events, func(e *flotillav1.WatchEvent) bool {
-				return e.Kind != flotillav1.WatchEvent_CLEAR && !u.MayStored(catalog.Read, e.Key)
+				if e.Kind == flotillav1.WatchEvent_CLEAR {
+					return !narrowClear(u, q, e)
+				}
+				return !u.MayStored(catalog.Read, e.Key)
 			})
 		}
 		return send(r)
 	}
+}
+
+// narrowClear moves the bounds of a cleared range to names that a user may know, because they can be names of keys. The range keeps the same
+// readable keys. narrowClear returns false if it has none in the watch's database.
+func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.WatchEvent) bool {
+	if len(e.Key)+len(e.End)+len(e.Prefix) == 0 { // so are all clears in a watch of names
+		return true
+	}
+	db, _ := keyname.Split(slices.Concat(q.Key, q.Prefix)) // it has only one of them
+	start, any := firstReadable(u, db, slices.MaxFunc([][]byte{e.Key, e.Prefix}, bytes.Compare))
+	if !any || !bytes.HasPrefix(start, e.Prefix) || len(e.End) > 0 && bytes.Compare(start, e.End) >= 0 {
+		return false
+	}
+	if len(e.Key)+len(e.End) > 0 {
+		e.Key = start
+	}
+	if len(e.End) > 0 {
+		e.End, _ = firstReadable(u, db, e.End)
+	}
+	return true
+}
+
+// firstReadable is User.NextReadable for stored names. from need not be in the database.
+func firstReadable(u *access.User, db int, from []byte) (stored []byte, any bool) {
+	base := keyname.In(db, nil)
+	name, inside := bytes.CutPrefix(from, base)
+	switch {
+	case db == 0 && keyname.Reserved(from):
+		_, name = keyname.Span()
+	case !inside && bytes.Compare(from, base) > 0:
+		return nil, false
+	case !inside:
+		name = nil
+	}
+	if name, any = u.NextReadable(db, name); !any {
+		return nil, false
+	}
+	return keyname.In(db, name), true
 }
 
 // refuseWatch returns the last message of a watch that a user may not have, otherwise nil. u is nil if nothing has to be checked.

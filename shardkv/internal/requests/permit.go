@@ -47,9 +47,14 @@ func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 	return permitAll(u, q.Compares, q.Ops, q.Otherwise)
 }
 
-// NeedsFilter reports whether a request is a single scan, of a range of which the user may not read all.
+// NeedsFilter reports whether a request is a single scan in one database, of a range of which the user may not read all.
 func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
-	return q.Txn == nil && len(q.Ops) == 1 && len(q.Compares)+len(q.Otherwise) == 0 && q.Ops[0].GetScan() != nil && permitOp(u, q.Ops[0]) != nil
+	if q.Txn != nil || len(q.Ops) != 1 || len(q.Compares)+len(q.Otherwise) > 0 || q.Ops[0].GetScan() == nil {
+		return false
+	}
+	s := q.Ops[0].GetScan()
+	_, _, inOne := spanOf(s.Start, s.Prefix)
+	return inOne && permitOp(u, q.Ops[0]) != nil
 }
 
 func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
@@ -153,13 +158,15 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 
 // PermitWatch is Permit for a watch. The caller has to leave out the keys that the user may not read.
 func PermitWatch(u *access.User, q *flotillav1.WatchRequest) *access.Refusal {
-	switch db, prefix, _ := spanOf(nil, q.GetPrefix()); {
+	switch db, prefix, inOne := spanOf(nil, q.GetPrefix()); {
 	case !u.On:
 		return &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "watch"}
 	case q.GetNames():
 		return u.PermitCommand(asScan)
 	case len(q.GetKey()) > 0:
 		return u.PermitKey(asGet, catalog.Read, q.GetKey())
+	case !inOne && !u.Unrestricted():
+		return access.ForNodes(u.Name, "a watch of this prefix")
 	default:
 		return u.PermitListing(asGet, db, prefix)
 	}

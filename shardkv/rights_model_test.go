@@ -1,0 +1,261 @@
+package shardkv
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// grant is one pattern in some databases, with all commands. letters are R, W or RW.
+type grant struct {
+	databases []int // nil: all
+	letters   string
+	pattern   string
+}
+
+// grants are the model of a user. It does not use package access.
+type grants []grant
+
+// may reports whether one grant has all letters for a key. Nobody has a right to a page.
+func (all grants) may(letters string, stored []byte) bool {
+	db, name := keyname.Split(stored)
+	return !keyname.Hidden(stored) && slices.ContainsFunc(all, func(g grant) bool {
+		matches, _ := path.Match(g.pattern, string(name))
+		return matches && strings.Contains(g.letters, letters) && (g.databases == nil || slices.Contains(g.databases, db))
+	})
+}
+
+// rules has a selector for each grant. None has channels, so the user is never unrestricted.
+func (all grants) rules() []string {
+	rules := []string{"on"}
+	for _, g := range all {
+		databases := "alldbs"
+		if g.databases != nil {
+			databases = "db=" + strings.ReplaceAll(strings.Trim(fmt.Sprint(g.databases), "[]"), " ", ",")
+		}
+		rules = append(rules, fmt.Sprintf("(+@all %s %%%s~%s)", databases, g.letters, g.pattern))
+	}
+	return rules
+}
+
+// testCaller is a gRPC client whose user can change.
+type testCaller struct {
+	user    atomic.Pointer[access.User]
+	refused atomic.Int64
+}
+
+func (c *testCaller) User() *access.User      { return c.user.Load() }
+func (c *testCaller) Name() string            { return c.User().Name }
+func (c *testCaller) Refused(*access.Refusal) { c.refused.Add(1) }
+
+// tenancy is two groups with keys of three tenants in three databases, and a client with a user.
+type tenancy struct {
+	*pair
+	*rand.Rand
+	caller testCaller
+	grants grants
+
+	keys    [][]byte          // all, as they are stored
+	named   [][]byte          // those that requests name; the others have their marks in their names
+	marks   map[string]string // of each key: a number that only its value has
+	version map[string]uint64 // of each key, and of each page of the list
+	pages   [][]byte
+}
+
+// pagedList is the only key that is not a string.
+const pagedList = "c:list"
+
+func withTenants(t *testing.T, test func(t *testing.T, w *tenancy)) {
+	t.Helper()
+	inPair(t, func(t *testing.T, p *pair) {
+		w := &tenancy{pair: p, Rand: rand.New(rand.NewPCG(1, 0)), marks: make(map[string]string), version: make(map[string]uint64)}
+		p.participant.level.Store(protocol.Highest)
+		p.home.level.Store(protocol.Highest)
+		time.Sleep(time.Second)
+		add := func(db int, name string) {
+			mark := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
+			key := keyname.In(db, []byte(strings.ReplaceAll(name, "MARK", mark)))
+			w.keys, w.marks[string(key)] = append(w.keys, key), mark
+			if !strings.Contains(name, "MARK") {
+				w.named = append(w.named, key)
+			}
+			w.restore(key)
+		}
+		for db := range 3 {
+			for _, tenant := range []string{"a:", "b:", "c:"} {
+				for _, name := range []string{"1", "2", "3", "MARK", "MARK", "xMARK"} {
+					add(db, tenant+name)
+				}
+			}
+		}
+		add(0, "\xff\xffMARK") // after all reserved names
+		add(0, pagedList)
+		test(t, w)
+	})
+}
+
+func oneOf[T any](w *tenancy, from ...T) T { return from[w.IntN(len(from))] }
+
+func shardOf(key []byte) shardmap.ShardID { return shardmap.Shard(key, 4) }
+
+// setUser gives the caller the user app with some rules. There is also a user root, who may do everything.
+func (w *tenancy) setUser(rules ...string) {
+	w.Helper()
+	users := w.home.server.interpreter.Users
+	m := &shardmap.Map{Access: shardmap.Access{Revision: users.Table().Revision + 1}}
+	for name, rules := range map[string][]string{"app": rules, "root": {"on", "+@all", "~*", "&*"}} {
+		stored, err := access.Edit(name, "", rules)
+		if err != nil {
+			w.Fatalf("%q: %v", rules, err)
+		}
+		m.Access.Users = append(m.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: m.Access.Revision})
+	}
+	users.Follow(m)
+	w.participant.server.interpreter.Users.Follow(m)
+	w.caller.user.Store(users.Table().User("app"))
+}
+
+func (w *tenancy) setRandomUser() {
+	w.grants = nil
+	for range 1 + w.IntN(5) {
+		w.grants = append(w.grants, grant{oneOf(w, nil, nil, []int{0}, []int{1}, []int{0, 2}), oneOf(w, "R", "W", "RW"),
+			oneOf(w, "a:*", "b:*", "c:*", "*", "*", "?:1", "b:2", "a:x*", "b:?")})
+	}
+	w.setUser(w.grants.rules()...)
+}
+
+func (w *tenancy) callerContext() context.Context { return access.WithCaller(w.Context(), &w.caller) }
+
+// asUser sends a request as the caller.
+func (w *tenancy) asUser(q *flotillav1.Request) *flotillav1.Response {
+	w.Helper()
+	b := w.of(shardmap.ShardID(q.Shard))
+	q.Group = uint64(b.id)
+	before := w.caller.refused.Load()
+	r, err := b.server.Do(w.callerContext(), proto.CloneOf(q))
+	if err != nil || r.Id != q.Id {
+		w.Fatalf("%v is answered %v, %v", q, r, err)
+	}
+	if recorded := w.caller.refused.Load() > before; recorded != isNoPerm(r) {
+		w.Fatalf("the record of refusals does not fit the answer %v to %v", r, q)
+	}
+	return r
+}
+
+func isNoPerm(r *flotillav1.Response) bool { return strings.HasPrefix(r.Message, "NOPERM") }
+
+func inShard(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
+	return &flotillav1.Request{Id: 9, Shard: uint64(shard), Ops: ops}
+}
+
+func scanOp(s *flotillav1.Scan) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: s}}
+}
+
+// restore gives a key its mark.
+func (w *tenancy) restore(key []byte) {
+	w.Helper()
+	mark := w.marks[string(key)]
+	if string(key) != pagedList {
+		w.version[string(key)] = w.want(w.do(inShard(shardOf(key), wirePut(string(key), mark))), flotillav1.Code_OK).Results[0].Version
+		return
+	}
+	before, element := w.versions(), mark+strings.Repeat("_", 3000)
+	w.want(w.do(w.numbered(shardOf(key), wireRun("del", pagedList), wireRun("rpush", pagedList, element, element, element, element))), flotillav1.Code_OK)
+	for _, page := range w.pages {
+		delete(w.version, string(page))
+	}
+	w.pages = nil
+	for name, version := range w.versions() {
+		if _, old := before[name]; keyname.IsPage([]byte(name)) && !old {
+			w.pages, w.version[name] = append(w.pages, []byte(name)), version
+		} else if name == pagedList {
+			w.version[name] = version
+		}
+	}
+	if slices.SortFunc(w.pages, bytes.Compare); len(w.pages) == 0 {
+		w.Fatal("the list has no pages")
+	}
+}
+
+// versions returns the version of each stored name.
+func (w *tenancy) versions() map[string]uint64 {
+	all := make(map[string]uint64, len(w.version))
+	reserved, _ := keyname.Span()
+	for shard := range shardmap.ShardID(4) {
+		q := inShard(shard, scanOp(&flotillav1.Scan{KeysOnly: true}), scanOp(&flotillav1.Scan{KeysOnly: true, Prefix: reserved}))
+		for _, result := range w.want(w.do(q), flotillav1.Code_OK).Results {
+			for _, p := range result.Pairs {
+				all[string(p.Key)] = p.Version
+			}
+		}
+	}
+	return all
+}
+
+// changed returns the keys that have changed since the last call, and restores them.
+func (w *tenancy) changed() (keys [][]byte) {
+	now := w.versions()
+	for name := range now {
+		if _, known := w.version[name]; !known && !keyname.Hidden([]byte(name)) {
+			w.Fatalf("there is a new key %q", name)
+		}
+	}
+	differs := func(name []byte) bool { return now[string(name)] != w.version[string(name)] }
+	for _, key := range w.keys {
+		if differs(key) || string(key) == pagedList && slices.ContainsFunc(w.pages, differs) {
+			keys = append(keys, key)
+			w.restore(key)
+		}
+	}
+	return keys
+}
+
+// secretIn returns a key that the user may not read and whose mark is in a message, nil if there is none.
+func (w *tenancy) secretIn(m proto.Message) []byte {
+	text := fmt.Sprint(m)
+	for _, key := range w.keys {
+		if strings.Contains(text, w.marks[string(key)]) && !w.grants.may("R", key) {
+			return key
+		}
+	}
+	return nil
+}
+
+// span returns the bounds of a range. odd says that they may be reserved names, or lie in different databases.
+func (w *tenancy) span() (start, end, prefix []byte, odd bool) {
+	db := oneOf(w, 0, 0, 1, 2)
+	bound := func() []byte {
+		return keyname.In(db, []byte(oneOf(w, "\x00", "a:2", "b", "b:3", "c:", "\xff", "\xff\xff")))
+	}
+	prefix = keyname.In(db, []byte(oneOf(w, "", "", "", "a", "a:", "b:", "b:2", "c:", "\xff")))
+	if w.IntN(3) == 0 {
+		start = bound()
+	}
+	if w.IntN(3) == 0 {
+		end = bound()
+	}
+	if w.IntN(4) != 0 {
+		return start, end, prefix, false
+	}
+	from, to := keyname.Span()
+	pages, _ := keyname.Pages()
+	names := [][]byte{nil, nil, from, to, from[:len(from)-1], pages, w.pages[0], keyname.OtherDatabases(), keyname.In(1, nil), keyname.In(2, []byte("b")),
+		keyname.In(keyname.Databases, nil), keyname.In(0, from)}
+	return oneOf(w, names...), oneOf(w, append(names, nil, nil, nil, nil, end)...), oneOf(w, append(names, nil, nil, nil, nil, prefix)...), true
+}

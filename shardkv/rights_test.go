@@ -1,0 +1,309 @@
+package shardkv
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+var requestsFlag = flag.Int("requests", 4000, "how many requests and scans the tests of rights send")
+
+// drawnRequest is a random request while it is made.
+type drawnRequest struct {
+	*tenancy
+	uses     [][]byte // keys that it names
+	guesses  [][]byte // those of them whose values it compares
+	receipts [][]byte // those that get a receipt
+	special  bool     // the rights to read and write these keys may not be enough
+}
+
+// key returns a key of a shard, and now and then a page.
+func (d *drawnRequest) key(shard shardmap.ShardID) []byte {
+	key := oneOf(d.tenancy, d.named...)
+	for shardOf(key) != shard {
+		key = oneOf(d.tenancy, d.named...)
+	}
+	if page := oneOf(d.tenancy, d.pages...); shardOf(page) == shard && d.IntN(8) == 0 {
+		key = page
+	}
+	d.uses = append(d.uses, key)
+	return key
+}
+
+func (d *drawnRequest) maybe() bool { return d.IntN(3) == 0 }
+
+func (d *drawnRequest) get(shard shardmap.ShardID) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: d.key(shard), NoValue: d.maybe(), AnyType: d.maybe()}}}
+}
+
+func (d *drawnRequest) op(shard shardmap.ShardID) *flotillav1.Op {
+	if d.IntN(5) == 0 {
+		return d.get(shard)
+	}
+	key := d.key(shard)
+	version := oneOf(d.tenancy, 0, 0, 1<<40, d.version[string(key)])
+	switch d.IntN(12) {
+	case 0, 1, 2:
+		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Previous: d.maybe(), Version: version}}}
+	case 3:
+		return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: []byte("v")}}}
+	case 4:
+		return &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: d.Int64N(2)}}}
+	case 5:
+		return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1e9, IfAny: d.maybe()}}}
+	case 6:
+		d.special = true
+		return &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: key, Insert: []byte("v")}}}
+	}
+	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Value: []byte("v"), Condition: flotillav1.Put_Condition(d.IntN(5)),
+		Version: version, Expected: []byte("guess"), Previous: d.maybe(), KeepTtl: d.maybe()}}}
+}
+
+func (d *drawnRequest) part(shard shardmap.ShardID) *flotillav1.TxnPart {
+	p := partOf(shard, d.op(shard))
+	if d.maybe() {
+		p.Ops = append(p.Ops, d.op(shard))
+	}
+	if d.maybe() {
+		c := &flotillav1.Compare{Target: flotillav1.Compare_Target(d.IntN(5)), Key: d.key(shard), Value: []byte("guess")}
+		if c.Target >= flotillav1.Compare_VALUE {
+			d.guesses = append(d.guesses, c.Key)
+		}
+		p.Compares, p.Otherwise = []*flotillav1.Compare{c}, []*flotillav1.Op{d.op(shard)}
+	}
+	return p
+}
+
+// run returns a Redis command that claims to be for another user. Its arguments may name other keys than it declares.
+func (d *drawnRequest) run(shard shardmap.ShardID) *flotillav1.Op {
+	key := d.key(shard)
+	db, name := keyname.Split(key)
+	other := oneOf(d.tenancy, "a:1", "b:2", "c:3")
+	op := wireRun(oneOf(d.tenancy, []string{"get", string(name)}, []string{"getdel", string(name)}, []string{"set", string(name), "v"},
+		[]string{"mget", string(name), other}, []string{"eval", "return redis.call(ARGV[1], ARGV[2])", "1", string(name), oneOf(d.tenancy, "get", "del"), other})...)
+	run := op.GetRun()
+	run.Database, run.User, d.special = uint32(db), oneOf(d.tenancy, "", "root"), len(run.Args) > 2
+	if string(run.Args[0]) == "eval" {
+		run.Keys = []uint32{3}
+	}
+	if d.maybe() {
+		run.Others = [][]byte{d.key(shard)}
+	}
+	if d.maybe() {
+		run.Once = &flotillav1.Once{Key: d.key(shard), Id: fmt.Append(nil, d.Uint64()), Digest: make([]byte, limits.OnceDigestBytes), KeepMs: 1}
+		d.receipts = append(d.receipts, run.Once.Key)
+	}
+	return op
+}
+
+// send sends a random request, or the steps of a transaction. It returns the last answer.
+func (d *drawnRequest) send() (q *flotillav1.Request, r *flotillav1.Response) {
+	shard := shardmap.ShardID(d.IntN(4))
+	switch d.IntN(12) {
+	case 0:
+		prepare, decide := d.steps(d.part(shard%2), d.part(2+shard/2))
+		if r = d.asUser(prepare); r.Code != flotillav1.Code_OK {
+			return prepare, r
+		}
+		decide.Txn.Verdict, decide.Txn.Results = r.Verdict, true
+		if r = d.asUser(decide); r.Code != flotillav1.Code_OK { // a user may take back its own step
+			n := decide.Txn.Participants[0]
+			abort := step(n, &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: n, Verdict: flotillav1.Txn_ABORTED})
+			d.want(d.asUser(abort), flotillav1.Code_OK)
+		}
+		return decide, r
+	case 1:
+		q = step(d.number(shard), &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{partOf(shard, d.get(shard))}})
+	case 2:
+		q = d.spread(shard|1, d.op(shard|1), d.op(shard&^1))
+	case 3, 4:
+		q = d.numbered(shard, d.run(shard))
+	case 5, 6:
+		start, end, prefix, _ := d.span()
+		q, d.special = inShard(shard, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: end, Prefix: prefix}}}), true
+	case 7: // a scan that is not alone, so that it cannot be filtered
+		start, end, prefix, _ := d.span()
+		scan := scanOp(&flotillav1.Scan{Start: start, End: end, Prefix: prefix})
+		q, d.special = inShard(shard, scan, d.op(shard)), true
+		if d.maybe() {
+			q.Compares, q.Ops, q.Otherwise = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: d.key(shard)}}, q.Ops[:1], q.Ops[1:]
+		}
+	default:
+		p := d.part(shard)
+		q = inShard(shard, p.Ops...)
+		q.Compares, q.Otherwise = p.Compares, p.Otherwise
+	}
+	return q, d.asUser(q)
+}
+
+// fault says what is wrong with the answer or the effect of a request, "" if nothing.
+func (d *drawnRequest) fault(r *flotillav1.Response) string {
+	lacking := func(letters string, keys [][]byte) []byte {
+		if at := slices.IndexFunc(keys, func(key []byte) bool { return !d.grants.may(letters, key) }); at >= 0 {
+			return keys[at]
+		}
+		return nil
+	}
+	changed := d.changed()
+	if key := lacking("W", changed); key != nil || len(changed) > 0 && isNoPerm(r) {
+		return fmt.Sprintf("it has changed %q", changed)
+	}
+	if key := d.secretIn(r); key != nil {
+		return fmt.Sprintf("it tells of %q", key)
+	}
+	if isNoPerm(r) && !d.special && lacking("RW", d.uses) == nil {
+		return "it is refused, although the user may read and write its keys"
+	}
+	for letters, keys := range map[string][][]byte{"": d.uses, "R": d.guesses, "W": d.receipts} {
+		if key := lacking(letters, keys); key != nil && r.Code == flotillav1.Code_OK {
+			return fmt.Sprintf("it has used %q without the right %q", key, letters)
+		}
+	}
+	return ""
+}
+
+// TestRandomRequestsKeepToTheirRights sends random requests of random users. No key changes without the right to write it, and no
+// answer has the mark of a key that may not be read.
+func TestRandomRequestsKeepToTheirRights(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		allowed, refused := 0, 0
+		for i := range *requestsFlag {
+			if i%5 == 0 {
+				w.setRandomUser()
+			}
+			d := &drawnRequest{tenancy: w}
+			q, r := d.send()
+			if fault := d.fault(r); fault != "" {
+				t.Fatalf("request %d is wrong: %s\nrules   %q\nrequest %v\nanswer  %v", i, fault, w.grants.rules(), q, r)
+			}
+			if r.Code == flotillav1.Code_OK {
+				allowed++
+			} else if isNoPerm(r) {
+				refused++
+			}
+		}
+		t.Logf("%d requests were allowed, %d refused", allowed, refused)
+		if n := *requestsFlag; allowed < n/6 || refused < n/6 || allowed+refused < n*9/10 {
+			t.Error("too few requests of one kind: the generator has to be adapted")
+		}
+	})
+}
+
+// pageThrough reads a range as the user, and checks that each page begins with a key that the user may read. It returns the refusal
+// of the first page, if there is one.
+func (w *tenancy) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pairs []*flotillav1.KeyValue, count int, refusal *flotillav1.Response) {
+	w.Helper()
+	for scan, first := proto.CloneOf(scan), true; first || len(scan.Start) > 0; first = false {
+		r := w.asUser(inShard(shard, scanOp(scan)))
+		if first && isNoPerm(r) {
+			return nil, 0, r
+		}
+		if r.Code != flotillav1.Code_OK {
+			w.Fatalf("with the rules %q, %v is answered %v", w.grants.rules(), scan, r)
+		}
+		page := r.Results[0]
+		if len(page.Next) > 0 && (!w.grants.may("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0) || scan.Limit > 0 && page.Count > uint64(scan.Limit) {
+			w.Fatalf("with the rules %q, %v is answered %v", w.grants.rules(), scan, r)
+		}
+		pairs, count, scan.Start = append(pairs, page.Pairs...), count+int(page.Count), page.Next
+	}
+	return pairs, count, nil
+}
+
+// checkScan compares the pages of a user with the readable keys among those that a node gets. It reports whether the scan was allowed.
+func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, odd bool) bool {
+	w.Helper()
+	whole := &flotillav1.Scan{Start: scan.Start, End: scan.End, Prefix: scan.Prefix, KeysOnly: scan.KeysOnly, Limit: 10_000}
+	want := w.want(w.do(inShard(shard, scanOp(whole))), flotillav1.Code_OK).Results[0].Pairs
+	want = slices.DeleteFunc(want, func(p *flotillav1.KeyValue) bool { return !w.grants.may("R", p.Key) })
+	got, count, refusal := w.pageThrough(shard, scan)
+	if refusal != nil && odd {
+		return false
+	}
+	wantCount := len(want)
+	if scan.CountOnly {
+		want = nil
+	}
+	if count != wantCount || !slices.EqualFunc(got, want, func(a, b *flotillav1.KeyValue) bool { return proto.Equal(a, b) }) {
+		w.Fatalf("with the rules %q, %v in shard %d counts %d keys, want %d\n got %v %v\nwant %v", w.grants.rules(), scan, shard, count, wantCount, got, refusal, want)
+	}
+	return refusal == nil
+}
+
+// TestAScanHasExactlyTheReadableKeys: each comes once, and neither counts nor the starts of pages tell of others.
+func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		allowed := 0
+		for i := range *requestsFlag {
+			if i%5 == 0 {
+				w.setRandomUser()
+			}
+			start, end, prefix, odd := w.span()
+			scan := &flotillav1.Scan{Start: start, End: end, Prefix: prefix, Limit: w.Uint32N(4), KeysOnly: w.IntN(3) == 0, CountOnly: w.IntN(4) == 0}
+			if w.checkScan(shardmap.ShardID(w.IntN(4)), scan, odd) {
+				allowed++
+			}
+		}
+		if n := *requestsFlag; allowed < n/4 || allowed > n*9/10 {
+			t.Errorf("%d of %d scans were allowed: the generator has to be adapted", allowed, n)
+		}
+	})
+}
+
+// TestAScanPassesManyUnreadableKeys: there are more of them between two readable ones than fit into a page.
+func TestAScanPassesManyUnreadableKeys(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		q := inShard(0)
+		for i := 0; len(q.Ops) < 3500; i++ {
+			key := fmt.Sprintf("b:%06d%s", i, strings.Repeat("!", max(0, 1-len(q.Ops)%1200)))
+			if shardOf([]byte(key)) == 0 {
+				q.Ops = append(q.Ops, wirePut(key, "v"))
+			}
+		}
+		w.want(w.do(q), flotillav1.Code_OK)
+		for _, w.grants = range []grants{{{nil, "R", "*!"}}, {{nil, "R", "a:*"}, {nil, "R", "c:*"}}} {
+			w.setUser(w.grants.rules()...)
+			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}} {
+				w.checkScan(0, scan, false)
+			}
+		}
+	})
+}
+
+// TestOnlyANodeNamesAUser: a node that does not know the last change to that user must not use the older rules.
+func TestOnlyANodeNamesAUser(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		w.setUser("on", "+@all", "~*", "&*")
+		revision := w.caller.User().Revision
+		get := func(user string, revision uint64) *flotillav1.Request {
+			op := wireRun("get", "a:1")
+			op.GetRun().User, op.GetRun().UserRevision = user, revision
+			return inShard(shardOf([]byte("a:1")), op)
+		}
+		wantReply := func(r *flotillav1.Response, text string) {
+			t.Helper()
+			if got := w.want(r, flotillav1.Code_OK).Results[0].Value; !bytes.Contains(got, []byte(text)) {
+				t.Errorf("the reply is %q, want %q", got, text)
+			}
+		}
+		wantReply(w.do(get("app", revision)), w.marks["a:1"])
+		wantReply(w.do(get("deleted", revision)), "NOPERM")
+		w.want(w.do(get("app", revision+1)), flotillav1.Code_BUSY)
+		wantReply(w.asUser(get("deleted", revision+1)), w.marks["a:1"])
+
+		w.setUser("off", "+@all", "~*", "&*")
+		if r := w.asUser(get("root", 0)); !isNoPerm(r) {
+			t.Errorf("a user that is off is answered %v", r)
+		}
+	})
+}

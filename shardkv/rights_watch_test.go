@@ -1,0 +1,178 @@
+package shardkv
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// watchAs begins a watch of one shard, whose messages wait until the test takes them.
+func (w *tenancy) watchAs(ctx context.Context, q *flotillav1.WatchRequest) *watchStream {
+	ctx, stop := context.WithCancel(ctx)
+	s := &watchStream{ctx: ctx, stop: stop, sent: make(chan *flotillav1.WatchResponse, 256), ended: make(chan error, 1)}
+	b := w.of(shardmap.ShardID(q.Shards[0].Shard))
+	q = proto.CloneOf(q)
+	q.Group = uint64(b.id)
+	go func() { s.ended <- b.server.Watch(q, s) }()
+	synctest.Wait()
+	return s
+}
+
+// drain returns the events that were sent since the last call, and whether the watch was refused.
+func (s *watchStream) drain() (events []*flotillav1.WatchEvent, refused bool) {
+	synctest.Wait()
+	for len(s.sent) > 0 {
+		r := <-s.sent
+		refused = refused || strings.HasPrefix(r.Message, "NOPERM")
+		for _, part := range r.Parts {
+			events = append(events, part.Events...)
+		}
+	}
+	return events, refused
+}
+
+// eventsOf returns the kind and the version of each event that affects a key.
+func eventsOf(key []byte, events []*flotillav1.WatchEvent) (all [][2]uint64) {
+	for _, e := range events {
+		affects := bytes.Equal(e.Key, key)
+		if e.Kind == flotillav1.WatchEvent_CLEAR {
+			affects = bytes.HasPrefix(key, e.Prefix) && bytes.Compare(e.Key, key) <= 0 && (len(e.End) == 0 || bytes.Compare(key, e.End) < 0)
+		}
+		if affects {
+			all = append(all, [2]uint64{uint64(e.Kind), e.Version})
+		}
+	}
+	return all
+}
+
+// randomWatch returns a watch, and the keys that it is about. odd says that its prefix is reserved.
+func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, about [][]byte, odd bool) {
+	key := oneOf(w, w.named...)
+	q = from(oneOf(w, flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE), 0, shardOf(key))
+	switch w.IntN(5) {
+	case 0:
+		q.Key = key
+	case 1:
+		q.Names, q.Shards[0].Start = true, flotillav1.WatchFrom_NOW
+	default:
+		_, _, q.Prefix, odd = w.span()
+	}
+	for _, k := range w.keys {
+		inRange := bytes.HasPrefix(k, q.Prefix) && keyname.Reserved(k) == keyname.Reserved(q.Prefix)
+		if shardOf(k) == shardOf(key) && (q.Names || bytes.Equal(k, q.Key) || q.Key == nil && inRange) {
+			about = append(about, k)
+		}
+	}
+	return q, about, odd
+}
+
+// stir writes all keys of a shard, and clears ranges whose bounds are names of keys.
+func (w *tenancy) stir(shard shardmap.ShardID) {
+	q := inShard(shard)
+	for range 3 {
+		key := oneOf(w, w.keys...)
+		db, _ := keyname.Split(key)
+		base := keyname.In(db, nil)
+		c := oneOf(w, &flotillav1.Clear{Prefix: key}, &flotillav1.Clear{Prefix: base, Start: key}, &flotillav1.Clear{Prefix: base, End: key},
+			&flotillav1.Clear{Start: oneOf(w, w.keys...), End: key}, &flotillav1.Clear{Prefix: base})
+		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: c}})
+	}
+	for _, key := range w.keys {
+		if shardOf(key) == shard {
+			q.Ops = append(q.Ops, wirePut(string(key), w.marks[string(key)]))
+		}
+	}
+	w.want(w.do(q), flotillav1.Code_OK)
+}
+
+// mayKnow reports whether a bound of a cleared range may be told: a pattern for reading matches it, as far as its prefix tells.
+func (w *tenancy) mayKnow(bound []byte) bool {
+	wider := slices.Clone(w.grants)
+	for i, g := range wider {
+		if at := strings.IndexAny(g.pattern, "*?"); at >= 0 {
+			wider[i].pattern = g.pattern[:at]
+		}
+		wider[i].pattern += "*"
+	}
+	return wider.may("R", bound)
+}
+
+// TestAWatchHasExactlyTheReadableKeys compares watches of random users with those of a node. The user's rights change during each.
+func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		seen, refusals := 0, 0
+		for range *requestsFlag / 8 {
+			w.setRandomUser()
+			q, about, odd := w.randomWatch()
+			node, user := w.watchAs(t.Context(), q), w.watchAs(w.callerContext(), q)
+			for range 2 {
+				w.stir(shardmap.ShardID(q.Shards[0].Shard))
+				all, _ := node.drain()
+				got, refused := user.drain()
+				for _, e := range got {
+					if key := w.secretIn(e); key != nil && (e.Kind != flotillav1.WatchEvent_CLEAR || !w.mayKnow(key)) {
+						t.Fatalf("with the rules %q, the watch %v tells of %q: %v", w.grants.rules(), q, key, e)
+					}
+					if e.Kind != flotillav1.WatchEvent_CLEAR && !w.grants.may("R", e.Key) {
+						t.Fatalf("with the rules %q, the watch %v has %v", w.grants.rules(), q, e)
+					}
+				}
+				for _, key := range about {
+					if w.grants.may("R", key) && !(refused && odd) && !slices.Equal(eventsOf(key, got), eventsOf(key, all)) {
+						t.Fatalf("with the rules %q, the watch %v has other events of %q than a node's\n got %v\nwant %v", w.grants.rules(), q, key, got, all)
+					}
+				}
+				if seen += len(got); refused {
+					refusals++
+					break
+				}
+				w.setRandomUser()
+			}
+			node.stop()
+			user.stop()
+		}
+		if n := *requestsFlag / 8; seen < n || refusals < n/10 {
+			t.Errorf("%d watches had %d events and %d refusals: the generator has to be adapted", n, seen, refusals)
+		}
+	})
+}
+
+// TestAWatchEndsWithItsRight: also if no key changes.
+func TestAWatchEndsWithItsRight(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		q := from(flotillav1.WatchFrom_NOW, 0, 0)
+		q.Prefix = []byte("a:")
+		for _, rules := range [][]string{{"on", "+get", "%W~a:*", "~b:*"}, {"on", "+set", "~a:*"}, {"off", "+@all", "~*", "&*"}} {
+			w.setUser("on", "+get", "%R~a:*")
+			s := w.watchAs(w.callerContext(), q)
+			if _, refused := s.drain(); refused {
+				t.Fatal("the watch is refused at once")
+			}
+			w.setUser(rules...)
+			time.Sleep(watchBeat)
+			if _, refused := s.drain(); !refused || len(s.ended) == 0 || grpcstatus.Code(<-s.ended) != codes.PermissionDenied {
+				t.Errorf("with the rules %q, the watch goes on", rules)
+			}
+			s.stop()
+
+			asked := len(w.participant.host.asked)
+			s = w.watchAs(w.callerContext(), q)
+			if _, refused := s.drain(); !refused || len(w.participant.host.asked) > asked {
+				t.Errorf("with the rules %q, a new watch begins", rules)
+			}
+			s.stop()
+		}
+	})
+}
