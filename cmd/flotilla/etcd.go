@@ -1,0 +1,425 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/report"
+)
+
+func newEtcdCommand(g *globals) *cobra.Command {
+	return newParentCommand("etcd", "Create, list, change, import and delete virtual etcds",
+		`A virtual etcd behaves like an etcd cluster of its own, and lives in one shard.
+Clients reach it at the nodes that have --etcd-listen. The first label of the host
+name chooses it: team-a.etcd.example is the virtual etcd team-a. An IP address or
+localhost is the virtual etcd default, which is created on first use.
+
+These commands need a user without restrictions.`,
+		newEtcdCreateCommand(g), newEtcdListCommand(g), newEtcdSetCommand(g), newEtcdDeleteCommand(g))
+}
+
+// withEtcds runs do with a client, and words its error for an operator.
+func (g *globals) withEtcds(ctx context.Context, do func(context.Context, *client.Client) error) error {
+	c, err := g.newClient(client.Options{Timeout: dataTimeoutDefault})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	err = g.whileReachable(ctx, c, false, func(ctx context.Context) error { return do(ctx, c) })
+	if isDenied(err) {
+		return fmt.Errorf("flotilla etcd needs a user without restrictions (~* &* +@all): %w", err)
+	}
+	return err
+}
+
+// withoutCode removes the gRPC code from the text of an error.
+func withoutCode(err error) error {
+	var s interface{ GRPCStatus() *status.Status }
+	if !errors.As(err, &s) {
+		return err
+	}
+	text := strings.Replace(err.Error(), s.GRPCStatus().Err().Error(), s.GRPCStatus().Message(), 1)
+	if code := s.GRPCStatus().Code(); code == codes.Unavailable || code == codes.DeadlineExceeded {
+		text += "; see flotilla status"
+	}
+	return errors.New(text)
+}
+
+// etcdNames checks names, and returns them in order and each once.
+func etcdNames(args []string) ([]string, error) {
+	for _, name := range args {
+		if err := store.CheckName(name); err != nil {
+			return nil, usageError{err}
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(args))), nil
+}
+
+// etcdsAtOnce limits the virtual etcds that a command calls at the same time.
+const etcdsAtOnce = 32
+
+// eachEtcd calls do for each name, and returns the results in the same order. It leaves out those that are nil. After an error
+// it starts no further calls, and returns what it has.
+func eachEtcd(c *client.Client, names []string, do func(virtual.Etcd) (*store.Info, error)) ([]etcdJSON, error) {
+	infos, errs := make([]*store.Info, len(names)), make([]error, len(names))
+	var next atomic.Int64
+	var failed atomic.Bool
+	var workers sync.WaitGroup
+	for range min(etcdsAtOnce, len(names)) {
+		workers.Go(func() {
+			for i := int(next.Add(1) - 1); i < len(names) && !failed.Load(); i = int(next.Add(1) - 1) {
+				if infos[i], errs[i] = do(virtual.Etcd{Cluster: c, Name: names[i]}); errs[i] != nil {
+					failed.Store(true)
+				}
+			}
+		})
+	}
+	workers.Wait()
+	done := []etcdJSON{}
+	for i, info := range infos {
+		if info != nil {
+			done = append(done, toEtcdJSON(c, names[i], info))
+		}
+	}
+	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
+		return done, withoutCode(errs[i])
+	}
+	return done, nil
+}
+
+type etcdJSON struct {
+	Name               string `json:"name"`
+	Revision           int64  `json:"revision"`
+	Compacted          int64  `json:"compacted"`
+	Keys               int64  `json:"keys"`
+	Leases             int64  `json:"leases"`
+	Bytes              int64  `json:"bytes"`
+	Importing          bool   `json:"importing"`
+	Shard              uint64 `json:"shard"`
+	Group              uint64 `json:"group"`
+	MaxBytes           int64  `json:"max_bytes"`
+	MaxRequestBytes    int64  `json:"max_request_bytes"`
+	MaxWatches         int64  `json:"max_watches"`
+	MaxRate            int64  `json:"max_rate"`
+	ProgressIntervalMs int64  `json:"progress_interval_ms"`
+}
+
+// toEtcdJSON needs a client that has answered, and so has a map.
+func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
+	shard, owner := c.Map().Owner([]byte(store.Key(name)))
+	return etcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
+		Importing: i.Loading, Shard: uint64(shard), Group: uint64(owner.Group), MaxBytes: i.MaxBytes, MaxRequestBytes: i.MaxRequestBytes,
+		MaxWatches: i.MaxWatches, MaxRate: i.MaxRate, ProgressIntervalMs: i.ProgressInterval.Milliseconds()}
+}
+
+// etcdLimits are the flags for store.Settings.
+type etcdLimits struct {
+	store.Settings
+	bytes, requestBytes string
+}
+
+// add adds the flags. Their help shows the defaults only for a command that creates.
+func (l *etcdLimits) add(c *cobra.Command, creates bool) {
+	help := func(text string, standard any) string {
+		if creates {
+			return fmt.Sprintf("%s (default %v)", text, standard)
+		}
+		return text
+	}
+	d, f := store.Defaults, c.Flags()
+	f.StringVar(&l.bytes, "max-bytes", "", help("refuse puts above this `SIZE` of keys, values and history", sizeText(d.MaxBytes)))
+	f.StringVar(&l.requestBytes, "max-request-bytes", "", help("refuse writes above this `SIZE`, at most 4MiB", sizeText(d.MaxRequestBytes)))
+	f.Int64Var(&l.MaxWatches, "max-watches", 0, help("watchers at each node", d.MaxWatches))
+	f.Int64Var(&l.MaxRate, "max-rate", 0, help("calls a second at each node", d.MaxRate))
+	f.DurationVar(&l.ProgressInterval, "progress-interval", 0, help("time between progress notifications of an idle watch", d.ProgressInterval))
+}
+
+// read checks the flags. Those that are not given are 0.
+func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
+	s := l.Settings
+	s.MaxBytes, _ = parseSize(l.bytes) // an error gives 0
+	s.MaxRequestBytes, _ = parseSize(l.requestBytes)
+	for _, f := range []struct {
+		name, want string
+		valid      bool
+	}{
+		{"max-bytes", "a size above 0, such as 512MiB", s.MaxBytes > 0},
+		{"max-request-bytes", "a size above 0 and up to 4MiB", s.MaxRequestBytes > 0 && s.MaxRequestBytes <= store.RequestBytesMax},
+		{"max-watches", "more than 0", s.MaxWatches > 0},
+		{"max-rate", "more than 0", s.MaxRate > 0},
+		{"progress-interval", "at least " + store.ProgressIntervalMin.String(), s.ProgressInterval >= store.ProgressIntervalMin},
+	} {
+		if flag := c.Flag(f.name); flag.Changed && !f.valid {
+			return s, usagef("--%s %q: want %s", f.name, flag.Value, f.want)
+		}
+	}
+	return s, nil
+}
+
+func newEtcdCreateCommand(g *globals) *cobra.Command {
+	var limits etcdLimits
+	command := &cobra.Command{
+		Use:   "create NAME...",
+		Short: "Create empty virtual etcds",
+		Long: `Create empty virtual etcds. A name has up to 63 lowercase letters, digits and
+hyphens, because it is the first label of a host name. The exit code is 1 if one
+exists already; that one is not changed, and the others are created.
+
+With TLS, each client needs a user: the common name of its certificate. --user
+turns that user on, creates it if necessary, and lets it read and write these
+etcds. For read-only access, run:
+
+  flotilla user set CN on '%R~etcd:{NAME}' '+flotilla|etcd'`,
+		Example: `  flotilla etcd create team-a team-b
+  flotilla etcd create team-c --max-bytes 512MiB --user team-c-apiserver`,
+		Args: checkArgs,
+	}
+	limits.add(command, true)
+	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write these etcds")
+	g.addOutputFlag(command)
+	command.RunE = func(cmd *cobra.Command, args []string) error {
+		settings, err := limits.read(cmd)
+		if err != nil {
+			return err
+		}
+		names, err := etcdNames(args)
+		if err != nil {
+			return err
+		}
+		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			made, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
+				info, err := virtual.Call(ctx, e, store.Create, &store.Creation{Settings: settings})
+				if status.Code(err) == codes.AlreadyExists {
+					return nil, nil
+				}
+				return info, err
+			})
+			if err == nil && len(made) < len(names) {
+				err = fmt.Errorf("the name is taken: %s; see flotilla etcd list", someOf(without(names, made)))
+			}
+			if len(made) == 0 {
+				return err
+			}
+			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "created", made), openEtcds(ctx, g, cmd.ErrOrStderr(), *user, made), err)
+		})
+	}
+	return command
+}
+
+func namesOf(etcds []etcdJSON) []string {
+	return report.Each(etcds, func(e etcdJSON) string { return e.Name })
+}
+
+// without returns the names that none of the etcds has. These are in order.
+func without(names []string, etcds []etcdJSON) []string {
+	have := namesOf(etcds)
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(have, name); return found })
+}
+
+// someOf lists the first few names.
+func someOf(names []string) string {
+	const shown = 5
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return listed(names, "and")
+}
+
+// printEtcds reports what a command has done.
+func printEtcds(g *globals, out io.Writer, verb string, etcds []etcdJSON) error {
+	if g.output == "json" {
+		return writeJSON(out, etcds)
+	}
+	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.Counted(len(etcds), "virtual etcd"), someOf(namesOf(etcds)))
+	return err
+}
+
+// openEtcds gives new etcds to a user, if there is one, and says how clients reach them.
+func openEtcds(ctx context.Context, g *globals, notes io.Writer, user string, etcds []etcdJSON) error {
+	name := "NAME"
+	if len(etcds) == 1 {
+		name = etcds[0].Name
+	}
+	if g.output != "json" {
+		fmt.Fprintf(notes, "Clients connect to the --etcd-listen port of any node, under a host name that begins with %q.\n", name+".")
+	}
+	if user == "" {
+		if g.output != "json" {
+			fmt.Fprintf(notes, "To give a certificate or user only this etcd (%%R~ instead of ~ for read-only access):\n"+
+				"  flotilla user set CN on '~%s' '+flotilla|etcd'\n", store.Key(name))
+		}
+		return nil
+	}
+	change := userChange{user, append([]string{"on", "+flotilla|etcd"}, report.Each(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
+	s := &userSetter{g: g, notes: notes}
+	if err := s.send(ctx, change); err != nil {
+		return fmt.Errorf("the user %q is not set, use flotilla user set: %w", user, err)
+	}
+	s.warn(ctx, []userChange{change})
+	return nil
+}
+
+func newEtcdListCommand(g *globals) *cobra.Command {
+	return showing(g, &cobra.Command{
+		Use:   "list [NAME...]",
+		Short: "List virtual etcds with their sizes and shards",
+		Long: `List all virtual etcds, or those that are named. SIZE includes the history that is
+not yet compacted. "flotilla shard move SHARD GROUP" moves an etcd, together with
+all else in its shard. -o json also shows the other limits.`,
+	}, listEtcds, func(etcds []etcdJSON) []etcdJSON { return etcds }, printEtcdTable)
+}
+
+func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON, err error) {
+	names, err := etcdNames(args)
+	if err != nil {
+		return nil, err
+	}
+	err = g.withEtcds(ctx, func(ctx context.Context, c *client.Client) (err error) {
+		if len(args) == 0 {
+			if names, err = scanEtcds(ctx, c); err != nil {
+				return err
+			}
+		}
+		etcds, err = eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
+			info, err := e.Describe(ctx)
+			if len(args) == 0 && (store.IsMissing(err) || status.Code(err) == codes.FailedPrecondition) { // just deleted, or a key of another type
+				return nil, nil
+			}
+			return info, err
+		})
+		return err
+	})
+	return etcds, err
+}
+
+// scanEtcds returns the names in all keys that may be virtual etcds.
+func scanEtcds(ctx context.Context, c *client.Client) (names []string, err error) {
+	for item, err := range c.Scan(ctx, client.Prefix(store.KeyPrefix), client.KeysOnly()) {
+		if err != nil {
+			return nil, err
+		}
+		if name, ok := store.NameOf(item.Key); ok {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
+func printEtcdTable(out io.Writer, etcds []etcdJSON) error {
+	t := newTable(out, "name", "revision", "keys", "leases", "size", "limit", "shard", "group")
+	for _, e := range etcds {
+		revision := fmt.Sprint(e.Revision)
+		if e.Importing {
+			revision = "importing"
+		}
+		t.row(e.Name, revision, e.Keys, e.Leases, sizeText(e.Bytes), sizeText(e.MaxBytes), e.Shard, e.Group)
+	}
+	return t.flush()
+}
+
+func newEtcdSetCommand(g *globals) *cobra.Command {
+	var limits etcdLimits
+	command := &cobra.Command{
+		Use:   "set NAME...",
+		Short: "Change the limits of virtual etcds",
+		Long: `Change the limits that are given; the others stay. Sizes apply at once. A node
+learns of the other limits within 30 seconds.`,
+		Example: "  flotilla etcd set team-a --max-bytes 4GiB",
+		Args:    checkArgs,
+	}
+	limits.add(command, false)
+	g.addOutputFlag(command)
+	command.RunE = func(cmd *cobra.Command, args []string) error {
+		settings, err := limits.read(cmd)
+		if err != nil {
+			return err
+		}
+		if settings == (store.Settings{}) {
+			return usagef("missing a limit to change, such as --max-bytes")
+		}
+		names, err := etcdNames(args)
+		if err != nil {
+			return err
+		}
+		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			changed, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
+				return virtual.Call(ctx, e, store.Configure, &settings)
+			})
+			if len(changed) == 0 {
+				return err
+			}
+			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "changed", changed), err)
+		})
+	}
+	return command
+}
+
+func newEtcdDeleteCommand(g *globals) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "delete NAME...",
+		Short: "Delete virtual etcds with all their keys",
+		Long: `Delete virtual etcds with their keys, history and leases. Nothing is deleted if one
+of them does not exist, or if one has keys and --accept-loss is not given.
+
+Users keep their rules, so they can use a new etcd of the same name.`,
+		Example: "  flotilla etcd delete team-a --accept-loss",
+		Args:    checkArgs,
+	}
+	accept := command.Flags().Bool("accept-loss", false, "delete them even if they have keys")
+	g.addOutputFlag(command)
+	command.RunE = func(cmd *cobra.Command, args []string) error {
+		names, err := etcdNames(args)
+		if err != nil {
+			return err
+		}
+		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			deleted, err := deleteEtcds(ctx, c, names, *accept)
+			if len(deleted) == 0 {
+				return err
+			}
+			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "deleted", deleted), err)
+		})
+	}
+	return command
+}
+
+// deleteEtcds returns those that it has deleted, as they were just before.
+func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLoss bool) ([]etcdJSON, error) {
+	describe := func(e virtual.Etcd) (*store.Info, error) {
+		info, err := e.Describe(ctx)
+		switch {
+		case store.IsMissing(err):
+			return nil, fmt.Errorf("there is no virtual etcd %s: see flotilla etcd list", e.Name)
+		case err == nil && info.Keys > 0 && !acceptLoss:
+			return nil, fmt.Errorf("the virtual etcd %s has %s: add --accept-loss to delete it", e.Name, report.Counted(int(info.Keys), "key"))
+		}
+		return info, err
+	}
+	if _, err := eachEtcd(c, names, describe); err != nil {
+		return nil, fmt.Errorf("nothing was deleted: %w", err)
+	}
+	return eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
+		info, err := describe(e)
+		if err == nil {
+			_, err = virtual.Call(ctx, e, store.Drop, new(store.Nothing))
+		}
+		if err != nil {
+			return nil, err
+		}
+		return info, nil
+	})
+}
