@@ -3045,7 +3045,7 @@ type WatchRequest struct {
 	Shards    []*WatchFrom           `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
 	Key       []byte                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`       // only this key; it lies in the one shard asked for
 	Prefix    []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"` // only keys with it; both empty: all
-	// names: the keys of all databases, without values, instead of key and prefix. From feature level 3 on.
+	// names: keys without values; without a prefix, those of all databases. From feature level 3 on.
 	Names         bool `protobuf:"varint,6,opt,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

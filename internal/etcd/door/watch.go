@@ -1,6 +1,7 @@
 package door
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -10,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -37,6 +39,8 @@ type watchStream struct {
 	stream pb.Watch_WatchServer
 	feed   *feed
 	wake   signal
+	info   *store.Info   // as last read
+	limit  *rate.Limiter // a stream that asks too often has to wait
 
 	watchers    map[int64]*watcher
 	nextID      int64
@@ -74,6 +78,7 @@ func (w *watchStream) serve() error {
 		return err
 	}
 	defer w.s.feeds.leave(w.feed, w.wake)
+	w.note(d.Info)
 	defer func() { w.count(-len(w.watchers), 0) }()
 	w.beat = time.NewTicker(d.ProgressInterval)
 	defer w.beat.Stop()
@@ -140,37 +145,45 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	if q.GetRequestUnion() == nil {
 		return nil
 	}
-	info, err := w.describe()
-	switch {
-	case err != nil:
-		return err
-	case q.GetProgressRequest() != nil:
-		if w.progressAt == 0 {
-			w.progressAt = info.Revision
-		}
-		return nil
+	if err := w.limit.Wait(w.ctx); err != nil {
+		return status.Error(codes.DeadlineExceeded, err.Error())
 	}
-	return w.create(q.GetCreateRequest(), info)
+	create := q.GetCreateRequest()
+	if create.GetStartRevision() > 0 { // what it gets does not depend on the current revision, and thousands resume at once
+		return w.create(create, max(w.info.Revision, w.feed.now().revision))
+	}
+	if err := w.describe(); err != nil {
+		return err
+	}
+	if create != nil {
+		return w.create(create, w.info.Revision)
+	}
+	w.progressAt = cmp.Or(w.progressAt, w.info.Revision)
+	return nil
 }
 
-// describe returns the state of the virtual etcd, whose revision the feed will reach. A stream that asks too often has to wait.
-func (w *watchStream) describe() (*store.Info, error) {
+// describe reads the state of the virtual etcd, whose revision the feed will reach.
+func (w *watchStream) describe() error {
 	info, err := w.call.Describe(w.ctx)
 	switch {
 	case err != nil:
-		return nil, err
+		return err
 	case info.ID != w.feed.id:
-		return nil, virtual.ErrReplaced
-	case info.Revision > w.feed.now().revision:
-		w.feed.changed.raise()
+		return virtual.ErrReplaced
 	}
-	if err := w.s.tenants.note(w.call.Name, info).calls.Wait(w.ctx); err != nil {
-		return nil, status.Error(codes.DeadlineExceeded, err.Error())
-	}
-	return info, nil
+	w.note(info)
+	return nil
 }
 
-func (w *watchStream) create(q *pb.WatchCreateRequest, info *store.Info) error {
+func (w *watchStream) note(info *store.Info) {
+	w.info, w.limit = info, w.s.tenants.note(w.call.Name, info).calls
+	if info.Revision > w.feed.now().revision {
+		w.feed.changed.raise()
+	}
+}
+
+// create answers the request for a watcher. revision is the latest one that is known.
+func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 	if len(q.Key) == 0 {
 		q.Key = []byte{0}
 	}
@@ -182,11 +195,11 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, info *store.Info) error {
 		why = "mvcc: watcher range is empty"
 	case q.WatchId != 0 && w.watchers[q.WatchId] != nil:
 		why = "mvcc: duplicate watch ID provided on the WatchStream"
-	case !w.count(1, info.MaxWatches):
+	case !w.count(1, w.info.MaxWatches):
 		why = "the virtual etcd has as many watches at this node as it may have"
 	}
 	if why != "" {
-		return w.send(info.Revision, &pb.WatchResponse{WatchId: allWatchers, Created: true, Canceled: true, CancelReason: why})
+		return w.send(revision, &pb.WatchResponse{WatchId: allWatchers, Created: true, Canceled: true, CancelReason: why})
 	}
 	if q.WatchId == 0 {
 		for w.watchers[w.nextID] != nil {
@@ -195,12 +208,12 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, info *store.Info) error {
 		q.WatchId = w.nextID
 		w.nextID++
 	}
-	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, begun: info.Revision}
+	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, begun: revision}
 	if x.next == 0 {
-		x.next = info.Revision + 1
+		x.next = revision + 1
 	}
 	w.watchers[q.WatchId] = x
-	return w.send(info.Revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
+	return w.send(revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
 }
 
 // cancel ends a watcher. compacted is the first revision that could be watched, if that is the reason.
