@@ -30,9 +30,9 @@ func tlsNode(t *testing.T, dir, name string, ca *tlstest.CA) Options {
 	return Options{Name: name, DataDir: filepath.Join(dir, name), TLS: tlsfiles.Paths(files)}
 }
 
-// door is one of a node's ports, with what a caller says to it first and a word
+// entrance is one of a node's ports, with what a caller says to it first and a word
 // of the answer.
-type door struct {
+type entrance struct {
 	name, addr  string
 	protos      []string
 	hello, word string
@@ -41,10 +41,10 @@ type door struct {
 
 // doorsOf are those of a node that is Certified-only at its RESP door, and the
 // RESP door of one that has a password.
-func doorsOf(n, withPassword *Node) []door {
+func doorsOf(n, withPassword *Node) []entrance {
 	a, p := n.Addresses(), withPassword.Addresses()
 	const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-	return []door{
+	return []entrance{
 		{"gRPC", a.GRPC, []string{"h2"}, preface, "\x04\x00\x00\x00\x00\x00", true}, // a frame of settings
 		{"RESP", a.RESP, nil, "PING\r\n", "+PONG\r\n", true},
 		{"RESP with a password", p.RESP, nil, "PING\r\n", "-NOAUTH", false},
@@ -53,7 +53,7 @@ func doorsOf(n, withPassword *Node) []door {
 }
 
 // knock says hello and returns what is answered; config nil: without TLS.
-func (d door) knock(config *tls.Config) (string, error) {
+func (d entrance) knock(config *tls.Config) (string, error) {
 	raw, err := net.DialTimeout("tcp", d.addr, 10*time.Second)
 	if err != nil {
 		return "", err
