@@ -118,8 +118,14 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	return u
 }
 
+// errStarting refuses calls until the node knows the users. Before that, everybody would be the user default with all rights.
+var errStarting = status.Error(codes.Unavailable, "this node has no shard map yet")
+
 // permit says why a caller may not use its virtual etcd, and records that.
 func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
+	if t.Provisional {
+		return errStarting
+	}
 	u := s.userOf(t, c)
 	if u == nil {
 		s.refused(c, &access.Refusal{User: c.user, Reason: access.ReasonAuth, Object: store.Key(c.etcd)})

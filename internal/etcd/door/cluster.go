@@ -168,6 +168,9 @@ type authService struct {
 }
 
 func (v *authService) Authenticate(ctx context.Context, q *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	if v.s.options.Users.Table().Provisional {
+		return nil, errStarting
+	}
 	c, _ := callerOf(ctx) // an old token does not matter
 	c.login(q.Name, q.Password)
 	if v.s.userOf(v.s.options.Users.Table(), &c) == nil {
@@ -178,6 +181,9 @@ func (v *authService) Authenticate(ctx context.Context, q *pb.AuthenticateReques
 }
 
 func (v *authService) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
+	if v.s.options.Users.Table().Provisional {
+		return nil, errStarting
+	}
 	open := v.s.userOf(v.s.options.Users.Table(), &caller{user: access.Default, anonymous: true}) != nil
 	return &pb.AuthStatusResponse{Header: store.Header(0, 0), Enabled: !open}, nil
 }
