@@ -50,7 +50,12 @@ func (e *etcd) sweepHistory() {
 		found, size = append(found, fromHistory(placeOf(at), b)), size+len(b)
 		return true
 	})
+	size = e.tables.Bytes()
 	for _, c := range found {
+		if size-e.tables.Bytes() > sweptBytesMax { // small changes may have replaced large values
+			e.swept, e.sweepAt = c.at, e.now+1
+			break
+		}
 		e.history.Delete(c.before.key())
 		if c.exists() {
 			continue

@@ -14,6 +14,7 @@ import (
 type etcd struct {
 	head
 	name           string
+	space          *keyspace.Space
 	key            *keyspace.Key
 	tables         *keyspace.Tables
 	index, history keyspace.Table

@@ -13,17 +13,27 @@ import (
 // response says that there are more.
 var PageBytes = 2 << 20
 
+// keyWork is what a key costs besides its bytes, when it is visited or put into a response.
+const keyWork = 64
+
+// spend counts work, and reports whether the operation may go on. Pages count only when they are read first, but a transaction can ask
+// for the same ones thousands of times. If the limit is reached, the leader refuses the whole operation.
+func (e *etcd) spend(bytes int) bool {
+	e.space.Work(keyWork + bytes)
+	return !e.space.TooMuch()
+}
+
 // each visits the keys of a range as they were at a revision, until visit returns false.
 func (e *etcd) each(s span, revision int64, visit func(*change) bool) {
 	var c change
 	from, to := s.in(liveKeys)
 	if revision >= e.current() {
-		e.index.Each(from, to, func(key, b []byte) bool { c = fromIndex(key[1:], b); return visit(&c) })
+		e.index.Each(from, to, func(key, b []byte) bool { c = fromIndex(key[1:], b); return e.spend(len(key)) && visit(&c) })
 		return
 	}
 	more := true
 	visitOld := func(last change) {
-		if c = e.asOf(last, revision); c.exists() {
+		if c, more = e.asOf(last, revision), e.spend(0); more && c.exists() {
 			more = visit(&c)
 		}
 	}
@@ -33,7 +43,7 @@ func (e *etcd) each(s span, revision int64, visit func(*change) bool) {
 			if p := placeOf(at); p.revision > revision {
 				visitOld(change{at: p})
 			}
-			return more
+			return more && e.spend(0)
 		})
 		goneFrom = before
 	}
@@ -57,7 +67,7 @@ func (e *etcd) asOf(c change, revision int64) change {
 	if c.at.revision > revision {
 		c = e.changeAt(c.at)
 	}
-	for c.at.revision > revision {
+	for c.at.revision > revision && e.spend(0) {
 		c = e.changeAt(c.before)
 	}
 	return c
@@ -83,7 +93,7 @@ func (e *etcd) countAt(s span, revision int64) (n int) {
 		if c := fromHistory(placeOf(at), b); s.has(c.key) && c.version <= 1 {
 			now += 1 - 2*int(c.version) // it was deleted or created
 		}
-		return true
+		return e.spend(0)
 	})
 	return now
 }
@@ -182,7 +192,7 @@ func (e *etcd) sortInto(a *pb.RangeResponse, found []change, q *pb.RangeRequest)
 	if a.More = q.Limit > 0 && int64(len(found)) > q.Limit; a.More {
 		found = found[:q.Limit]
 	}
-	for i := range found {
+	for i := 0; i < len(found) && !e.space.TooMuch(); i++ {
 		a.Kvs = append(a.Kvs, e.keyValue(&found[i], !q.KeysOnly))
 	}
 }

@@ -46,20 +46,26 @@ func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 
 // written are the keys that operations may write.
 type written struct {
-	puts    [][]byte
+	puts    [][]byte // sorted, because nested transactions can have a hundred thousand
 	deletes []span
 }
 
 // hits reports whether these operations write a key that others put.
 func (w *written) hits(others *written) bool {
-	return slices.ContainsFunc(others.puts, func(key []byte) bool {
-		return slices.ContainsFunc(w.puts, func(put []byte) bool { return bytes.Equal(put, key) }) ||
-			slices.ContainsFunc(w.deletes, func(s span) bool { return s.has(key) })
-	})
+	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.putsIn(span{key: key}) }) ||
+		slices.ContainsFunc(w.deletes, others.putsIn)
+}
+
+func (w *written) putsIn(s span) bool {
+	i, _ := slices.BinarySearchFunc(w.puts, s.key, bytes.Compare)
+	return i < len(w.puts) && s.has(w.puts[i])
 }
 
 func (w *written) add(more *written) {
 	w.puts, w.deletes = append(w.puts, more.puts...), append(w.deletes, more.deletes...)
+	if len(more.puts) > 0 {
+		slices.SortFunc(w.puts, bytes.Compare)
+	}
 }
 
 // checkTxn checks a transaction. No key may change twice in a revision.

@@ -21,13 +21,13 @@ func checkPut(q *pb.PutRequest) error {
 
 // canPut says why a put cannot be made now.
 func (e *etcd) canPut(q *pb.PutRequest) error {
+	if q.Lease != 0 && e.lease(q.Lease).ttl == 0 {
+		return rpctypes.ErrGRPCLeaseNotFound
+	}
 	if q.IgnoreValue || q.IgnoreLease {
 		if old := e.live(q.Key); !old.exists() {
 			return rpctypes.ErrGRPCKeyNotFound
 		}
-	}
-	if q.Lease != 0 && e.lease(q.Lease).ttl == 0 {
-		return rpctypes.ErrGRPCLeaseNotFound
 	}
 	return e.hasRoom(len(q.Key) + len(q.Value))
 }

@@ -129,8 +129,20 @@ func rest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeRequest {
 	return next
 }
 
+// rangeTries limits how often a range of the current revision begins, if compactions overtake it between its pages.
+const rangeTries = 4
+
 // Range reads a range of any size.
-func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest) (all *pb.RangeResponse, err error) {
+func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeResponse, error) {
+	for range rangeTries {
+		if all, err := e.joinPages(ctx, q); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			return all, err
+		}
+	}
+	return nil, status.Error(codes.Unavailable, "compactions follow each other faster than the range can be read")
+}
+
+func (e Etcd) joinPages(ctx context.Context, q *pb.RangeRequest) (all *pb.RangeResponse, err error) {
 	err = e.Pages(ctx, q, func(a *pb.RangeResponse) error {
 		if all == nil {
 			all = a
