@@ -71,6 +71,7 @@ func TestJSONCompat(t *testing.T) {
 		"bench --during-moves": movesResult{},
 		"check":                checkJSON{},
 		"config show":          configJSON{},
+		"etcd list":            []etcdJSON{},
 		"events":               []report.Event{},
 		"explain":              report.Explanation{},
 		"get":                  itemJSON{},

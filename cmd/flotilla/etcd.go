@@ -28,7 +28,7 @@ name chooses it: team-a.etcd.example is the virtual etcd team-a. An IP address o
 localhost is the virtual etcd default, which is created on first use.
 
 These commands need a user without restrictions.`,
-		newEtcdCreateCommand(g), newEtcdListCommand(g), newEtcdSetCommand(g), newEtcdDeleteCommand(g))
+		newEtcdCreateCommand(g), newEtcdListCommand(g), newEtcdSetCommand(g), newEtcdImportCommand(g), newEtcdDeleteCommand(g))
 }
 
 // withEtcds runs do with a client, and words its error for an operator.

@@ -1,4 +1,3 @@
-// Package snapshot converts between a virtual etcd and the file of etcdctl snapshot save, which is a bbolt database followed by its SHA-256.
 package snapshot
 
 import (
@@ -23,6 +22,7 @@ var (
 	keyBucket    = []byte("key")   // each change under its revision
 	leaseBucket  = []byte("lease") // each lease under its ID
 	metaBucket   = []byte("meta")
+	userBucket   = []byte("authUsers")
 	emptyBuckets = []string{"alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"}
 )
 

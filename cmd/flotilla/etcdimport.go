@@ -1,0 +1,77 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/report"
+)
+
+func newEtcdImportCommand(g *globals) *cobra.Command {
+	var limits etcdLimits
+	command := &cobra.Command{
+		Use:   "import NAME FILE",
+		Short: "Create a virtual etcd from a snapshot of etcd",
+		Long: `Create a virtual etcd from the file of "etcdctl snapshot save" (etcd 3.4 to 3.7),
+or from the file member/snap/db of an etcd that was shut down cleanly.
+
+Keys keep their revisions, versions and leases. Each lease starts its time to
+live anew. The history is not imported: earlier revisions count as compacted.
+etcd's users and roles are not imported either.
+
+Clients cannot use the etcd until the import is complete. If the import fails,
+the etcd is removed again.`,
+		Example: `  etcdctl snapshot save team-a.db
+  flotilla etcd import team-a team-a.db`,
+		Args: checkArgs,
+	}
+	limits.add(command, true)
+	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write the etcd")
+	g.addOutputFlag(command)
+	command.RunE = func(cmd *cobra.Command, args []string) error {
+		name, path, out, notes := args[0], args[1], cmd.OutOrStdout(), cmd.ErrOrStderr()
+		settings, err := limits.read(cmd)
+		if err != nil {
+			return err
+		}
+		if _, err := etcdNames(args[:1]); err != nil {
+			return err
+		}
+		file, err := snapshot.Open(cmd.Context(), path)
+		if err != nil {
+			return err
+		}
+		defer file.Close()
+		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			info, err := file.Load(ctx, virtual.Etcd{Cluster: c, Name: name}, settings)
+			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+				err = fmt.Errorf("%w: raise --max-bytes, or see flotilla status if a disk is full", err)
+			}
+			if err != nil {
+				return fmt.Errorf("%s is not imported: %w", path, withoutCode(err))
+			}
+			made := []etcdJSON{toEtcdJSON(c, name, info)}
+			if g.output == "json" {
+				err = writeJSON(out, made)
+			} else {
+				_, err = fmt.Fprintf(out, "imported %s: %s and %s at revision %d\n",
+					name, report.Counted(int(info.Keys), "key"), report.Counted(int(info.Leases), "lease"), info.Revision)
+			}
+			if !file.HasChecksum {
+				fmt.Fprintf(notes, "flotilla: warning: %s has no checksum, and lacks the latest writes if its etcd was not shut down cleanly\n", path)
+			}
+			if file.HasAuth {
+				fmt.Fprintln(notes, "flotilla: warning: etcd's users and roles are not imported: give rights with flotilla user set")
+			}
+			return errors.Join(err, openEtcds(ctx, g, notes, *user, made))
+		})
+	}
+	return command
+}

@@ -1,0 +1,86 @@
+package snapshot
+
+import (
+	"context"
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+)
+
+// Load creates a virtual etcd with the leases of the file and the latest version of each key. Earlier revisions count as compacted.
+// Clients cannot use the etcd until it is complete. If Load fails, it removes the etcd again.
+func (f *File) Load(ctx context.Context, e virtual.Etcd, settings store.Settings) (*store.Info, error) {
+	// Without the answer to this call, nobody would remove the etcd.
+	info, err := virtual.Call(context.WithoutCancel(ctx), e, store.Create, &store.Creation{Settings: settings, Loading: true})
+	if err != nil {
+		return nil, err
+	}
+	id := info.ID
+	err = f.parts(ctx, func(part *store.Part) (err error) {
+		part.ID = id
+		info, err = virtual.Call(ctx, e, store.Load, part)
+		return err
+	})
+	if err != nil {
+		return abandon(context.WithoutCancel(ctx), e, id, err)
+	}
+	return info, nil
+}
+
+// abandon removes the etcd of an import that has failed with cause.
+func abandon(ctx context.Context, e virtual.Etcd, id uint64, cause error) (*store.Info, error) {
+	info, err := e.Describe(ctx)
+	switch {
+	case store.IsMissing(err), err == nil && info.ID != id: // somebody else has removed it
+		return nil, cause
+	case err == nil && !info.Loading: // only the answer to the last part was lost
+		return info, nil
+	case err == nil:
+		_, err = virtual.Call(ctx, e, store.Drop, new(store.Nothing))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w; the incomplete etcd is left: remove it with flotilla etcd delete %s --accept-loss", cause, e.Name)
+	}
+	return nil, cause
+}
+
+// A part has up to partBytes, unless it is one larger key. Each key or lease counts entryBytes more, which limits their number.
+const (
+	partBytes  = 1 << 20
+	entryBytes = 256
+)
+
+// parts sends the content of the file in order.
+func (f *File) parts(ctx context.Context, send func(*store.Part) error) error {
+	part, size := &store.Part{Leases: make(map[int64]int64)}, 0
+	makeRoom := func(bytes int) (err error) {
+		if bytes += entryBytes; size > 0 && size+bytes > partBytes {
+			err = send(part)
+			part, size = &store.Part{Leases: make(map[int64]int64)}, 0
+		}
+		size += bytes
+		return err
+	}
+	for id, ttl := range f.leases {
+		if err := makeRoom(0); err != nil {
+			return err
+		}
+		part.Leases[id] = ttl
+	}
+	err := f.eachChange(ctx, func(position int64, kv *mvccpb.KeyValue) error {
+		if f.latest[string(kv.Key)] != position {
+			return nil
+		}
+		err := makeRoom(len(kv.Key) + len(kv.Value))
+		part.Keys = append(part.Keys, kv)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	part.Revision = f.Revision
+	return send(part)
+}

@@ -1,0 +1,227 @@
+package snapshot
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+)
+
+// File is a snapshot that has been checked. It keeps the names of the keys in memory, but not their values.
+type File struct {
+	Revision    int64 // the current one
+	HasChecksum bool  // false for the database of a member, in which damage to a value goes unnoticed
+	HasAuth     bool  // it has users, which Load ignores
+
+	file    *os.File
+	lock    *bbolt.DB // keeps an etcd from opening the file
+	pages   pages
+	buckets map[string][]byte
+	latest  map[string]int64 // for each key that exists, the position of its last change in the key bucket
+	leases  map[int64]int64  // time to live by ID
+}
+
+// Open reads and checks the file of etcdctl snapshot save, or the file member/snap/db of an etcd that is stopped.
+func Open(ctx context.Context, path string) (*File, error) {
+	info, err := os.Stat(path) // opening a named pipe would block
+	if err != nil {
+		return nil, err
+	}
+	f := &File{buckets: make(map[string][]byte), latest: make(map[string]int64), leases: make(map[int64]int64)}
+	if err = f.open(path, info); err == nil {
+		err = f.read(ctx)
+	}
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return f, nil
+}
+
+// Close releases the file.
+func (f *File) Close() {
+	if f.lock != nil {
+		_ = f.lock.Close() // nothing was written
+	}
+	_ = f.file.Close()
+}
+
+const (
+	wanted      = "want a file from etcdctl snapshot save"
+	lockTimeout = 200 * time.Millisecond
+	sectorBytes = 512 // a database has a multiple of it, so the rest is the checksum
+)
+
+// open checks the file as a whole, and finds its buckets.
+func (f *File) open(path string, info os.FileInfo) (err error) {
+	switch {
+	case !info.Mode().IsRegular():
+		return errors.New("this is not a regular file: " + wanted)
+	case info.Size() == 0:
+		return errors.New("the file is empty: " + wanted)
+	}
+	if f.file, err = os.Open(path); err != nil {
+		return errors.Unwrap(err) // without the path
+	}
+	f.lock, err = bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout}) // it reads only the first two pages
+	switch {
+	case errors.Is(err, bolterrors.ErrTimeout):
+		return errors.New("a running etcd has locked the file: stop it, or use etcdctl snapshot save")
+	case errors.Is(err, bolterrors.ErrInvalid):
+		return errors.New("this is not an etcd snapshot: " + wanted + ", not compressed")
+	case err != nil:
+		return fmt.Errorf("the file is damaged or cannot be read: %w", err)
+	}
+	var root uint64
+	var used int64
+	if err := f.lock.View(func(tx *bbolt.Tx) error { root, used = uint64(tx.Cursor().Bucket().Root()), tx.Size(); return nil }); err != nil {
+		return err
+	}
+	if err := f.checkSize(info.Size(), used); err != nil {
+		return err
+	}
+	size := uint64(f.lock.Info().PageSize)
+	f.pages = pages{f.file, size, uint64(used) / size}
+	return f.pages.newWalk(func(name, bucket []byte) error { f.buckets[string(name)] = bucket; return nil }).page(root, 0)
+}
+
+// checkSize checks that the file is complete, and its checksum if it has one.
+func (f *File) checkSize(size, used int64) error {
+	rest := size % sectorBytes
+	switch {
+	case used < 0 || size < used:
+		return fmt.Errorf("the file is incomplete: it has %d of at least %d bytes", size, used)
+	case rest == 0:
+		return nil
+	case rest != sha256.Size:
+		return damaged("it ends with %d bytes that are no checksum", rest)
+	}
+	sum, stored := sha256.New(), make([]byte, sha256.Size)
+	if _, err := io.CopyN(sum, f.file, size-rest); err != nil {
+		return err
+	}
+	if _, err := io.ReadFull(f.file, stored); err != nil {
+		return err
+	}
+	if !bytes.Equal(sum.Sum(nil), stored) {
+		return damaged("its SHA-256 does not match")
+	}
+	f.HasChecksum = true
+	return nil
+}
+
+func (f *File) each(bucket []byte, visit visitor) error {
+	return f.pages.bucket(f.buckets[string(bucket)], visit)
+}
+
+func (f *File) read(ctx context.Context) error {
+	if f.buckets[string(keyBucket)] == nil || f.buckets[string(metaBucket)] == nil {
+		return errors.New("this is the bbolt database of another program: " + wanted)
+	}
+	f.Revision = 1
+	err := f.eachChange(ctx, func(position int64, kv *mvccpb.KeyValue) error {
+		f.Revision = max(f.Revision, kv.ModRevision)
+		if kv.Version == 0 {
+			delete(f.latest, string(kv.Key))
+		} else {
+			f.latest[string(kv.Key)] = position
+		}
+		return nil
+	})
+	if err == nil {
+		err = f.each(metaBucket, f.readMeta)
+	}
+	if err == nil {
+		err = f.each(leaseBucket, f.readLease)
+	}
+	if err == nil {
+		err = f.each(userBucket, func(_, _ []byte) error { f.HasAuth = true; return nil })
+	}
+	return err
+}
+
+// eachChange visits the history from its start. A deletion has the version 0.
+func (f *File) eachChange(ctx context.Context, visit func(position int64, kv *mvccpb.KeyValue) error) error {
+	var position int64
+	return f.each(keyBucket, func(key, value []byte) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		revision, deleted, ok := revisionOf(key)
+		kv := new(mvccpb.KeyValue)
+		switch {
+		case !ok:
+			return damaged("%.40q is no revision", key)
+		case proto.Unmarshal(value, kv) != nil || len(kv.Key) == 0:
+			return damaged("revision %d cannot be read", revision)
+		case deleted:
+			kv = &mvccpb.KeyValue{Key: kv.Key, ModRevision: revision}
+		case kv.ModRevision != revision || kv.Version < 1 || kv.CreateRevision < 1 || kv.CreateRevision > revision:
+			return damaged("the key %.100q has impossible numbers in revision %d", kv.Key, revision)
+		}
+		position++
+		return visit(position, kv)
+	})
+}
+
+// revisionMax leaves room for all revisions to come.
+const revisionMax = 1 << 62
+
+// revisionOf reads what revisionKey wrote.
+func revisionOf(key []byte) (revision int64, deleted, ok bool) {
+	const size = 17
+	deleted = len(key) == size+1 && key[size] == 't'
+	if len(key) != size && !deleted || key[8] != '_' {
+		return 0, false, false
+	}
+	n := binary.BigEndian.Uint64(key)
+	return int64(n), deleted, n <= revisionMax
+}
+
+// readMeta raises the revision to that of the last compaction, which may have removed the last changes if they were deletions.
+func (f *File) readMeta(key, value []byte) error {
+	if !bytes.Equal(key, compactionFinished) && !bytes.Equal(key, compactionScheduled) {
+		return nil
+	}
+	revision, _, ok := revisionOf(value)
+	if !ok {
+		return damaged("%s is no revision", key)
+	}
+	f.Revision = max(f.Revision, revision)
+	return nil
+}
+
+func (f *File) readLease(key, value []byte) error {
+	var id, ttl int64
+	for len(value) > 0 {
+		field, kind, size := protowire.ConsumeField(value)
+		if size < 0 {
+			return damaged("the lease %.8x cannot be read", key)
+		}
+		if kind == protowire.VarintType {
+			switch n, _ := protowire.ConsumeVarint(value[protowire.SizeTag(field):]); field {
+			case leaseID:
+				id = int64(n)
+			case leaseTTL:
+				ttl = int64(n)
+			}
+		}
+		value = value[size:]
+	}
+	if id == 0 || len(key) != 8 || binary.BigEndian.Uint64(key) != uint64(id) {
+		return damaged("the lease %.8x has another ID", key)
+	}
+	f.leases[id] = ttl
+	return nil
+}

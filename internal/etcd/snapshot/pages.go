@@ -1,0 +1,114 @@
+package snapshot
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+)
+
+// pages reads the trees of a bbolt file. bbolt itself trusts its pages: a damaged one makes it panic, fault or loop until memory is
+// exhausted. Numbers are in the byte order of the machine.
+//
+//	page            ID 8, kind 2, count of elements 2, further pages 4, elements
+//	branch element  offset 4, size of the key 4, child page 8
+//	leaf element    flags 4, offset 4, size of the key 4, size of the value 4; the offset counts from the element
+//	bucket          root page 8, sequence 8; if the root is 0, a leaf page follows
+type pages struct {
+	file        io.ReaderAt
+	size, count uint64 // bytes of a page; pages in use
+}
+
+const (
+	headerBytes  = 16 // of a page, and of a bucket
+	elementBytes = 16
+	branchPage   = 1
+	leafPage     = 2
+	depthMax     = 64 // of a tree
+)
+
+var native = binary.NativeEndian
+
+func damaged(format string, args ...any) error {
+	return fmt.Errorf("the file is damaged: "+format, args...)
+}
+
+// visitor is called for the entries of a bucket in order. It may keep its arguments.
+type visitor func(key, value []byte) error
+
+// bucket visits the bucket that a value of the root tree describes. nil is an empty one.
+func (p pages) bucket(value []byte, visit visitor) error {
+	switch {
+	case value == nil:
+		return nil
+	case len(value) < headerBytes:
+		return damaged("a bucket has no header")
+	case native.Uint64(value) == 0:
+		return p.newWalk(visit).elements(0, value[headerBytes:], 0)
+	}
+	return p.newWalk(visit).page(native.Uint64(value), 0)
+}
+
+// walk is one pass through a tree.
+type walk struct {
+	pages
+	visit visitor
+	seen  map[uint64]bool
+	last  []byte // the key that was visited last
+}
+
+func (p pages) newWalk(visit visitor) *walk {
+	return &walk{pages: p, visit: visit, seen: make(map[uint64]bool)}
+}
+
+func (w *walk) page(id uint64, depth int) error {
+	if id >= w.count || w.seen[id] || depth > depthMax {
+		return damaged("a link to page %d is wrong", id)
+	}
+	w.seen[id] = true
+	page := make([]byte, w.size)
+	if _, err := w.file.ReadAt(page, int64(id*w.size)); err != nil {
+		return err
+	}
+	further := uint64(native.Uint32(page[12:]))
+	if native.Uint64(page) != id || further >= w.count-id {
+		return damaged("page %d has a wrong header", id)
+	}
+	page = append(page, make([]byte, further*w.size)...)
+	if _, err := w.file.ReadAt(page[w.size:], int64((id+1)*w.size)); err != nil {
+		return err
+	}
+	return w.elements(id, page, depth)
+}
+
+func (w *walk) elements(id uint64, page []byte, depth int) error {
+	if len(page) < headerBytes {
+		return damaged("a bucket has no page")
+	}
+	kind, count := native.Uint16(page[8:]), int(native.Uint16(page[10:]))
+	if kind != branchPage && kind != leafPage || headerBytes+count*elementBytes > len(page) {
+		return damaged("page %d has a wrong header", id)
+	}
+	for i := range count {
+		var err error
+		if element := page[headerBytes+i*elementBytes:]; kind == branchPage {
+			err = w.page(native.Uint64(element[8:]), depth+1)
+		} else {
+			err = w.entry(id, element)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *walk) entry(id uint64, element []byte) error {
+	key := uint64(native.Uint32(element[4:]))
+	value := key + uint64(native.Uint32(element[8:]))
+	end := value + uint64(native.Uint32(element[12:]))
+	if end > uint64(len(element)) || string(element[key:value]) <= string(w.last) {
+		return damaged("page %d has a wrong entry", id)
+	}
+	w.last = element[key:value]
+	return w.visit(element[key:value:value], element[value:end:end])
+}
