@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,6 +22,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/internal/disk"
+	"github.com/flotilla-kv/flotilla/internal/hosts"
 	levels "github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -61,7 +63,8 @@ real gRPC, gossip and disks, and listen on loopback only.
 
 The first node uses --base-port for gRPC and the next four ports for gossip,
 the Redis protocol, HTTP, and clients of Redis Sentinel and Redis Cluster. The
-ports of each further node are 10 higher.
+ports of each further node are 10 higher. The port for etcd clients is closed
+unless --etcd-listen is given.
 
 The command prints "flotilla: ready" when all nodes serve. Stop it with Ctrl-C.
 Without --data-dir the data is then deleted. With --data-dir it is kept, and
@@ -78,6 +81,9 @@ releases can no longer open it.`,
 			if err := o.check(); err != nil {
 				return usageError{err}
 			}
+			if err := o.resolveEtcd(c.Context()); err != nil {
+				return usageError{err}
+			}
 			if err := refuseTLSFlags(c.Flags()); err != nil {
 				return err
 			}
@@ -91,7 +97,7 @@ releases can no longer open it.`,
 	flags.IntVar(&o.Shards, "shards", 256, "number of shards, a power of two")
 	flags.StringVar(&o.dataDir, "data-dir", "", "keep the data in this `DIR` (default: a temporary one, deleted at the end)")
 	flags.IntVar(&o.basePort, "base-port", 7000, "gRPC port of the first node")
-	flags.StringVar(&o.etcdListen, "etcd-listen", "", "`HOST:PORT` at which the first node serves etcd clients (default: closed)")
+	flags.StringVar(&o.etcdListen, "etcd-listen", "", "loopback `HOST:PORT` at which the first node serves etcd clients (default: closed)")
 	flags.BoolVar(&o.pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP ports")
 	o.log.add(flags, "warn")
 	return command
@@ -110,6 +116,26 @@ func (o *devOptions) check() error {
 	if last := o.basePort + devPortsOfNode*o.Nodes; o.basePort < 1 || last > 65_535 {
 		return fmt.Errorf("--base-port %d: want 1 to %d, so that %d nodes have their ports", o.basePort, 65_535-devPortsOfNode*o.Nodes, o.Nodes)
 	}
+	return nil
+}
+
+// resolveEtcd refuses an etcd port beyond loopback. It replaces a host name by its address, so that the node opens what was checked.
+func (o *devOptions) resolveEtcd(ctx context.Context) error {
+	if o.etcdListen == "" {
+		return nil
+	}
+	host, port, err := net.SplitHostPort(o.etcdListen)
+	if err != nil {
+		return fmt.Errorf("--etcd-listen %w", hosts.NotHostPort(o.etcdListen))
+	}
+	addr, err := hosts.Resolve(ctx, host)
+	if err != nil {
+		return fmt.Errorf("--etcd-listen %s: %w", o.etcdListen, err)
+	}
+	if !addr.IsLoopback() {
+		return fmt.Errorf("--etcd-listen %s: flotilla dev listens on loopback only: use 127.0.0.1:%s, or flotilla start", o.etcdListen, port)
+	}
+	o.etcdListen = net.JoinHostPort(addr.String(), port)
 	return nil
 }
 

@@ -111,7 +111,11 @@ func stopNode(n *node.Node, within time.Duration, handOver bool) error {
 
 func printAddresses(out io.Writer, n *node.Node) {
 	a := n.Addresses()
-	fmt.Fprintf(out, "%s: grpc %s  gossip %s  resp %s  http %s\n", a.Name, a.GRPC, a.Gossip, a.RESP, a.HTTP)
+	line := fmt.Sprintf("%s: grpc %s  gossip %s  resp %s  http %s", a.Name, a.GRPC, a.Gossip, a.RESP, a.HTTP)
+	if a.Etcd != "" {
+		line += "  etcd " + a.Etcd
+	}
+	fmt.Fprintln(out, line)
 }
 
 // countDroppedLines adds the number of output lines that were dropped to the node's

@@ -45,7 +45,8 @@ file wins over the environment. Lines that begin with # are comments.
 
 Ports: gossip, the Redis protocol and HTTP use the three ports after that of
 --listen, unless their flags say otherwise. The finder port, for clients of
-Redis Sentinel and Redis Cluster, is 2 above the Redis port.
+Redis Sentinel and Redis Cluster, is 2 above the Redis port. The port for etcd
+clients is closed unless --etcd-listen is given; see flotilla etcd.
 
 Addresses: other nodes and clients connect to the host in --listen. If that is
 0.0.0.0 or empty, they get the address from which this machine reaches the
@@ -53,12 +54,12 @@ Addresses: other nodes and clients connect to the host in --listen. If that is
 port forwarding. If a name in --listen has several addresses, the node listens
 on one, the first IPv4 address.
 
-TLS: with --tls-ca, --tls-cert and --tls-key, the gRPC, Redis and HTTP ports
-accept only TLS 1.3. The certificate must be signed by a CA in --tls-ca, name
-the host that others connect to, and allow use by servers and by clients. Nodes
-and gRPC clients must present a certificate; Redis clients only if no password
-is set; HTTP clients never. Changed files are loaded without a restart. Gossip
-does not use TLS; encrypt it with --gossip-key-file.
+TLS: with --tls-ca, --tls-cert and --tls-key, the gRPC, Redis, HTTP and etcd
+ports accept only TLS 1.3. The certificate must be signed by a CA in --tls-ca,
+name the host that others connect to, and allow use by servers and by clients.
+Nodes and gRPC clients must present a certificate; Redis and etcd clients only if
+they have no password; HTTP clients never. Changed files are loaded without a
+restart. Gossip does not use TLS; encrypt it with --gossip-key-file.
 
 A node refuses to open a port to the network without TLS, or gossip without a
 key. On a network that you trust, --insecure allows it.`,
