@@ -25,6 +25,27 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	return response, v.s.check(a, err)
 }
 
+// RangeStream sends a range page by page. As in etcd, only the last message has the header, the count and whether there are more.
+// That message must also have the last keys: Kubernetes stops reading when it has as many as its limit.
+func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServer) error {
+	a, err := v.s.admit(stream.Context(), catalog.Read)
+	if err != nil {
+		return err
+	}
+	var header *pb.ResponseHeader
+	var count, sent int64
+	return v.s.check(a, a.Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
+		if header == nil {
+			header, count = page.Header, page.Count
+		}
+		part := &pb.RangeResponse{Kvs: page.Kvs}
+		if sent += int64(len(page.Kvs)); !page.More || sent == q.Limit {
+			part.Header, part.Count, part.More = header, count, page.More
+		}
+		return stream.Send(&pb.RangeStreamResponse{RangeResponse: part})
+	}))
+}
+
 func (v *kvService) Put(ctx context.Context, q *pb.PutRequest) (*pb.PutResponse, error) {
 	return call(ctx, v.s, store.Put, q)
 }
