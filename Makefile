@@ -18,7 +18,7 @@ export GOFLAGS     := $(shell $(GO) env GOFLAGS) -vet=off '-pgo=$(CURDIR)/cmd/fl
 # Many tests wait for clocks, so more of them run at once than a small machine has cores.
 UNIT := $(GO) test -parallel 4 -timeout 10m
 
-.PHONY: help check build release test ci lint fmt-check size-check generated modules unit full race process chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 backup-speed collections browser alerts alerts-recorded
+.PHONY: help check build release test ci lint fmt-check size-check generated modules unit full race process chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
@@ -30,7 +30,7 @@ check: lint unit ## the quick loop while you change code
 
 test: unit readme ## the quick tests of all packages, and the README's commands; needs only Go
 
-ci: full race mutants-short process chaos-short browser helm s3 ## what CI runs besides lint, modules, test and packages
+ci: full race mutants-short process chaos-short browser helm s3 ## what CI runs besides lint, modules, test, etcd-judges and packages
 
 release: ## binaries, packages and images in dist/; PLATFORMS="linux/amd64" picks
 	$(call timed,release,deploy/release)
@@ -83,6 +83,9 @@ helm: build ## the Helm chart, with real nodes in the place of pods
 s3: ## backups on S3 servers, with a proxy that delays, refuses, cuts and loses answers
 	$(call timed,s3,cd tests/s3 && if why=$$($(GO) list -deps -test . 2>&1 >/dev/null); then $(GO) test -count=1 -timeout 5m .; \
 	  elif echo "$$why" | grep -q "go mod tidy"; then echo "$$why"; false; else echo "SKIPPED s3: $$why"; fi)
+
+etcd-judges: build ## Kubernetes' storage tests, etcd's robustness tests and Patroni, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=30
+	$(call timed,etcd-judges,$(GO) test -count=1 -timeout 30m -tags process ./tests/process -v -run '^TestEtcdJudge$(JUDGE)' -etcd-judges -etcd-rounds $(or $(ROUNDS),3))
 
 # The kinds of faults and the two networks are in tests/chaos/doc.go.
 CHAOS   = $(GO) test -count=1 -tags chaos ./tests/chaos

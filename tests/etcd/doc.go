@@ -1,0 +1,16 @@
+// Package etcd holds the parts that connect other projects' tests to the etcd
+// port. It is a module of its own, so that the product does not depend on
+// Kubernetes or on etcd's server. Its go.mod pins the versions of those tests,
+// and none of their code is in this repository.
+//
+//	testserver  gives each of Kubernetes' storage tests a virtual etcd
+//	robustness  runs etcd's traffic, and etcd's validators on its history
+//
+// The tests in tests/process/etcdjudges*_test.go build both, start clusters
+// and cause the faults. They also run Patroni. To run all of them:
+//
+//	make etcd-judges
+//
+// The files have the build tag judges, so that "make modules" does not compile
+// their 750 packages a second time, with optimisation.
+package etcd

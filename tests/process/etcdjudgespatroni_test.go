@@ -1,0 +1,184 @@
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// patroniTTL is the time to live of the leader's lease. Patroni's default is 30 s.
+const patroniTTL = 12 * time.Second
+
+// TestEtcdJudgePatroni has Patroni fail a PostgreSQL over. Patroni uses the JSON gateway: leases, transactions and watches.
+func TestEtcdJudgePatroni(t *testing.T) {
+	needsEtcdJudges(t)
+	needs(t, "patroni")
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb") // the pattern is valid
+	if len(found) == 0 {
+		t.Skip("SKIPPED: postgresql is not installed")
+	}
+	c := startJudgedCluster(t)
+	first, second := newPatroni(t, "first", filepath.Dir(found[0]), c.endpoints), newPatroni(t, "second", filepath.Dir(found[0]), c.endpoints)
+	const inRecovery, rows = "SELECT pg_is_in_recovery()", "SELECT string_agg(word, ' ' ORDER BY id) FROM words"
+
+	first.start()
+	first.await(inRecovery, "f")
+	elected := time.Now()
+	first.exec("CREATE TABLE words (id int, word text); INSERT INTO words VALUES (1, 'before')")
+	second.start()
+	second.await(rows, "before")
+
+	// Keep-alives must carry the lease beyond its time to live.
+	processes.Eventually(t, 2*patroniTTL, func() error {
+		if got, err := second.query(inRecovery); got == "f" {
+			t.Fatalf("the second took over while the first was healthy (%v)", err)
+		}
+		if time.Since(elected) < patroniTTL*3/2 {
+			return fmt.Errorf("the first lease could still be valid")
+		}
+		return nil
+	})
+	first.await(inRecovery, "f")
+
+	first.kill()
+	killed := time.Now()
+	second.await(inRecovery, "f")
+	took := time.Since(killed)
+	t.Logf("the second took over %s after the kill; the time to live is %s", took.Round(100*time.Millisecond), patroniTTL)
+	if took < patroniTTL/3 {
+		t.Errorf("the lease of the first expired too early")
+	}
+	second.exec("INSERT INTO words VALUES (2, 'after')")
+
+	first.start()
+	first.await(rows, "before after")
+	first.await(inRecovery, "t")
+}
+
+// patroni is one Patroni with its PostgreSQL.
+type patroni struct {
+	t       *testing.T
+	name    string
+	dir     string // holds patroni.yml, log and data
+	binDir  string // holds PostgreSQL's programs
+	port    int    // of PostgreSQL; Patroni's API has the next
+	process *processes.Process
+}
+
+const patroniConfig = `
+scope: judge
+name: %[1]s
+restapi: {listen: "127.0.0.1:%[5]d", connect_address: "127.0.0.1:%[5]d"}
+etcd3: {hosts: "%[6]s"}
+watchdog: {mode: "off"}
+bootstrap:
+  dcs: {ttl: %[7]d, loop_wait: 1, retry_timeout: 5, postgresql: {use_pg_rewind: true}}
+  initdb: [no-sync, data-checksums, {auth: trust}, {locale: C}]
+postgresql:
+  listen: "127.0.0.1:%[4]d"
+  connect_address: "127.0.0.1:%[4]d"
+  data_dir: "%[2]s/data"
+  bin_dir: "%[3]s"
+  pgpass: "%[2]s/pgpass"
+  basebackup: [no-sync, {checkpoint: fast}]
+  authentication: {superuser: {username: postgres}, replication: {username: replicator}}
+  parameters: {unix_socket_directories: "", fsync: "off", shared_buffers: 16MB}
+`
+
+func newPatroni(t *testing.T, name, binDir string, endpoints []string) *patroni {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "flotilla-patroni-") // other users cannot enter t.TempDir
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &patroni{t: t, name: name, dir: dir, binDir: binDir, port: processes.FreePorts(t, 1)[0]}
+	t.Cleanup(func() {
+		p.kill()
+		if t.Failed() {
+			log, _ := os.ReadFile(filepath.Join(dir, "log")) // missing if it was never started
+			t.Logf("last output of Patroni %s:\n%s", name, log[max(0, len(log)-8000):])
+		}
+		os.RemoveAll(dir)
+	})
+	config := fmt.Sprintf(patroniConfig, name, dir, binDir, p.port, p.port+1, strings.Join(endpoints, ","), int(patroniTTL.Seconds()))
+	if err := os.WriteFile(filepath.Join(dir, "patroni.yml"), []byte(config), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if os.Geteuid() == 0 {
+		if out, err := exec.Command("chown", "postgres:", dir).CombinedOutput(); err != nil {
+			t.Fatalf("chown: %v: %s", err, out)
+		}
+	}
+	return p
+}
+
+func (p *patroni) start() {
+	p.t.Helper()
+	log, err := os.OpenFile(filepath.Join(p.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	defer log.Close()
+	command := []string{"env", "--chdir", p.dir, "HOME=" + p.dir, "patroni", "patroni.yml"}
+	if os.Geteuid() == 0 { // PostgreSQL refuses to run as root
+		command = append([]string{"setpriv", "--reuid", "postgres", "--regid", "postgres", "--clear-groups"}, command...)
+	}
+	p.process = processes.LaunchTo(p.t, log, command[0], p.name, command[1:]...)
+}
+
+// kill ends Patroni with SIGKILL, so that it cannot release its lease, and then PostgreSQL, which would outlive it.
+func (p *patroni) kill() {
+	if p.process == nil {
+		return
+	}
+	p.process.Kill()
+	p.process = nil
+	pidFile := filepath.Join(p.dir, "data", "postmaster.pid")
+	text, _ := os.ReadFile(pidFile) // missing if PostgreSQL does not run
+	line, _, _ := strings.Cut(string(text), "\n")
+	pid, err := strconv.Atoi(line)
+	// SIGQUIT is an immediate shutdown: like a crash, but it frees the shared memory.
+	if err != nil || pid <= 0 || syscall.Kill(pid, syscall.SIGQUIT) != nil {
+		return
+	}
+	processes.Eventually(p.t, time.Minute, func() error {
+		if _, err := os.Stat(pidFile); err == nil {
+			return fmt.Errorf("PostgreSQL %s still runs", p.name)
+		}
+		return nil
+	})
+}
+
+func (p *patroni) query(sql string) (string, error) {
+	address := fmt.Sprintf("host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=10", p.port)
+	out, err := exec.Command(filepath.Join(p.binDir, "psql"), "-XAtq", "-c", sql, address).CombinedOutput()
+	return strings.TrimSpace(string(out)), err
+}
+
+func (p *patroni) exec(sql string) {
+	p.t.Helper()
+	if out, err := p.query(sql); err != nil {
+		p.t.Fatalf("%s at %s: %v: %s", sql, p.name, err, out)
+	}
+}
+
+// await repeats a query until it returns want.
+func (p *patroni) await(sql, want string) {
+	p.t.Helper()
+	processes.Eventually(p.t, 90*time.Second, func() error {
+		if got, err := p.query(sql); err != nil || got != want {
+			return fmt.Errorf("%s at %s: got %q (%v), want %q", sql, p.name, got, err, want)
+		}
+		return nil
+	})
+}
