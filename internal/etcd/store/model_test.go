@@ -1,0 +1,295 @@
+package store
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+)
+
+// model is etcd without any cleverness: it keeps all keys of every revision, and never forgets one. It shares no code with the store.
+type model struct {
+	id        uint64
+	revisions []modelRevision // by their numbers
+	open      modelRevision   // what the operation has made of the last one
+	compacted int64
+	leases    map[int64]*modelLease
+}
+
+type modelRevision struct {
+	keys   map[string]*mvccpb.KeyValue
+	events []*mvccpb.Event
+}
+
+type modelLease struct{ ttl, ends int64 }
+
+func newModel(id uint64) *model {
+	return &model{id: id, revisions: make([]modelRevision, 2), open: modelRevision{keys: map[string]*mvccpb.KeyValue{}}, leases: map[int64]*modelLease{}}
+}
+
+func (m *model) last() int64 { return int64(len(m.revisions) - 1) }
+
+func (m *model) header() *pb.ResponseHeader {
+	return &pb.ResponseHeader{ClusterId: m.id, MemberId: m.id, RaftTerm: 1, Revision: m.last() + int64(min(len(m.open.events), 1))}
+}
+
+// end ends an operation.
+func (m *model) end() {
+	if len(m.open.events) > 0 {
+		m.revisions = append(m.revisions, m.open)
+		m.open = modelRevision{keys: maps.Clone(m.open.keys)}
+	}
+}
+
+func covers(from, end, key []byte) bool {
+	switch {
+	case len(end) == 0:
+		return bytes.Equal(from, key)
+	case bytes.Equal(end, []byte{0}):
+		return bytes.Compare(from, key) <= 0
+	}
+	return bytes.Compare(from, key) <= 0 && bytes.Compare(key, end) < 0
+}
+
+func (r *modelRevision) between(from, end []byte) (kvs []*mvccpb.KeyValue) {
+	for _, key := range slices.Sorted(maps.Keys(r.keys)) {
+		if covers(from, end, []byte(key)) {
+			kvs = append(kvs, r.keys[key])
+		}
+	}
+	return kvs
+}
+
+func (m *model) list(q *pb.RangeRequest) *pb.RangeResponse {
+	at := &m.open
+	if q.Revision > 0 {
+		at = &m.revisions[q.Revision]
+	}
+	kvs := at.between(q.Key, q.RangeEnd)
+	a := &pb.RangeResponse{Header: m.header(), Count: int64(len(kvs))}
+	kvs = slices.DeleteFunc(kvs, func(kv *mvccpb.KeyValue) bool {
+		return q.CountOnly || kv.ModRevision < q.MinModRevision || kv.CreateRevision < q.MinCreateRevision ||
+			q.MaxModRevision != 0 && kv.ModRevision > q.MaxModRevision || q.MaxCreateRevision != 0 && kv.CreateRevision > q.MaxCreateRevision
+	})
+	slices.SortStableFunc(kvs, func(x, y *mvccpb.KeyValue) int {
+		order := [...]int{
+			pb.RangeRequest_KEY: bytes.Compare(x.Key, y.Key), pb.RangeRequest_VALUE: bytes.Compare(x.Value, y.Value),
+			pb.RangeRequest_VERSION: cmp.Compare(x.Version, y.Version), pb.RangeRequest_MOD: cmp.Compare(x.ModRevision, y.ModRevision),
+			pb.RangeRequest_CREATE: cmp.Compare(x.CreateRevision, y.CreateRevision),
+		}[q.SortTarget]
+		if q.SortOrder == pb.RangeRequest_DESCEND {
+			return -order
+		}
+		return order
+	})
+	if q.Limit > 0 && int64(len(kvs)) > q.Limit {
+		kvs, a.More = kvs[:q.Limit], true
+	}
+	for _, kv := range kvs {
+		if q.KeysOnly {
+			kv = proto.CloneOf(kv)
+			kv.Value = nil
+		}
+		a.Kvs = append(a.Kvs, kv)
+	}
+	return a
+}
+
+func (m *model) put(q *pb.PutRequest) *pb.PutResponse {
+	old, revision := m.open.keys[string(q.Key)], m.last()+1
+	kv := &mvccpb.KeyValue{Key: q.Key, Value: q.Value, Lease: q.Lease, ModRevision: revision, CreateRevision: cmp.Or(old.GetCreateRevision(), revision), Version: old.GetVersion() + 1}
+	if q.IgnoreValue {
+		kv.Value = old.Value
+	}
+	if q.IgnoreLease {
+		kv.Lease = old.Lease
+	}
+	m.open.keys[string(q.Key)] = kv
+	m.open.events = append(m.open.events, &mvccpb.Event{Kv: kv, PrevKv: old})
+	if !q.PrevKv {
+		old = nil
+	}
+	return &pb.PutResponse{Header: m.header(), PrevKv: old}
+}
+
+func (m *model) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
+	old := m.open.between(q.Key, q.RangeEnd)
+	for _, kv := range old {
+		delete(m.open.keys, string(kv.Key))
+		m.open.events = append(m.open.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.last() + 1}, PrevKv: kv})
+	}
+	a := &pb.DeleteRangeResponse{Header: m.header(), Deleted: int64(len(old))}
+	if q.PrevKv {
+		a.PrevKvs = old
+	}
+	return a
+}
+
+// branch returns the operations that a transaction runs. Compares see the last complete revision.
+func (m *model) branch(q *pb.TxnRequest) (ops []*pb.RequestOp, succeeded bool) {
+	for _, c := range q.Compare {
+		kvs := m.revisions[m.last()].between(c.Key, c.RangeEnd)
+		if len(kvs) == 0 && c.Target == pb.Compare_VALUE {
+			return q.Failure, false
+		}
+		if len(kvs) == 0 {
+			kvs = []*mvccpb.KeyValue{{}}
+		}
+		for _, kv := range kvs {
+			order := [...]int{
+				pb.Compare_VALUE: bytes.Compare(kv.Value, c.GetValue()), pb.Compare_VERSION: cmp.Compare(kv.Version, c.GetVersion()),
+				pb.Compare_MOD: cmp.Compare(kv.ModRevision, c.GetModRevision()), pb.Compare_LEASE: cmp.Compare(kv.Lease, c.GetLease()),
+				pb.Compare_CREATE: cmp.Compare(kv.CreateRevision, c.GetCreateRevision()),
+			}[c.Target]
+			if ![...]bool{pb.Compare_EQUAL: order == 0, pb.Compare_NOT_EQUAL: order != 0, pb.Compare_LESS: order < 0, pb.Compare_GREATER: order > 0}[c.Result] {
+				return q.Failure, false
+			}
+		}
+	}
+	return q.Success, true
+}
+
+// flatten returns all operations of both branches, however deep.
+func flatten(op *pb.RequestOp) []*pb.RequestOp {
+	all := []*pb.RequestOp{op}
+	for _, inner := range slices.Concat(op.GetRequestTxn().GetSuccess(), op.GetRequestTxn().GetFailure()) {
+		all = append(all, flatten(inner)...)
+	}
+	return all
+}
+
+// overwrites reports whether an operation may write a key that another one may put.
+func overwrites(one, other *pb.RequestOp) bool {
+	for _, x := range flatten(one) {
+		for _, y := range flatten(other) {
+			p, d, key := x.GetRequestPut(), x.GetRequestDeleteRange(), y.GetRequestPut().GetKey()
+			if key != nil && (p != nil && bytes.Equal(p.Key, key) || d != nil && covers(d.Key, d.RangeEnd, key)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func hasDuplicates(op *pb.RequestOp) bool {
+	for _, inner := range flatten(op) {
+		for _, ops := range [][]*pb.RequestOp{inner.GetRequestTxn().GetSuccess(), inner.GetRequestTxn().GetFailure()} {
+			for i := range ops {
+				for j := range ops {
+					if i != j && overwrites(ops[i], ops[j]) {
+						return true
+					}
+				}
+			}
+		}
+	}
+	return false
+}
+
+func (m *model) refuses(op *pb.RequestOp) error {
+	r, p := op.GetRequestRange(), op.GetRequestPut()
+	switch {
+	case r.GetRevision() > m.last():
+		return rpctypes.ErrGRPCFutureRev
+	case r.GetRevision() > 0 && r.Revision < m.compacted:
+		return rpctypes.ErrGRPCCompacted
+	case p.GetLease() != 0 && m.leases[p.Lease] == nil:
+		return rpctypes.ErrGRPCLeaseNotFound
+	case (p.GetIgnoreLease() || p.GetIgnoreValue()) && m.open.keys[string(p.Key)] == nil:
+		return rpctypes.ErrGRPCKeyNotFound
+	case op.GetRequestTxn() != nil:
+		ops, _ := m.branch(op.GetRequestTxn())
+		for _, inner := range ops {
+			if err := m.refuses(inner); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// call runs an operation as a request of its own.
+func (m *model) call(op *pb.RequestOp) (*pb.ResponseOp, error) {
+	if hasDuplicates(op) {
+		return nil, rpctypes.ErrGRPCDuplicateKey
+	}
+	if err := m.refuses(op); err != nil {
+		return nil, err
+	}
+	defer m.end()
+	return m.apply(op), nil
+}
+
+func (m *model) apply(op *pb.RequestOp) *pb.ResponseOp {
+	switch op := op.Request.(type) {
+	case *pb.RequestOp_RequestRange:
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: m.list(op.RequestRange)}}
+	case *pb.RequestOp_RequestPut:
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: m.put(op.RequestPut)}}
+	case *pb.RequestOp_RequestDeleteRange:
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: m.delete(op.RequestDeleteRange)}}
+	}
+	ops, succeeded := m.branch(op.GetRequestTxn())
+	a := &pb.TxnResponse{Succeeded: succeeded}
+	for _, inner := range ops {
+		a.Responses = append(a.Responses, m.apply(inner))
+	}
+	a.Header = m.header()
+	return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: a}}
+}
+
+func (m *model) attached(id int64) (keys [][]byte) {
+	for _, kv := range m.open.between(nil, everything) {
+		if kv.Lease == id {
+			keys = append(keys, kv.Key)
+		}
+	}
+	return keys
+}
+
+func (m *model) revoke(id int64) {
+	for _, key := range m.attached(id) {
+		m.delete(&pb.DeleteRangeRequest{Key: key})
+	}
+	delete(m.leases, id)
+	m.end()
+}
+
+// byEnd returns the IDs of the leases, beginning with the one that ends first.
+func (m *model) byEnd() []int64 {
+	return slices.SortedFunc(maps.Keys(m.leases), func(x, y int64) int {
+		return cmp.Or(cmp.Compare(m.leases[x].ends, m.leases[y].ends), cmp.Compare(uint64(x), uint64(y)))
+	})
+}
+
+// expire ends the leases that are over, unless the leader is younger than their time to live and than a minute.
+func (m *model) expire(now, leadsSince int64) {
+	for _, id := range m.byEnd() {
+		switch l := m.leases[id]; {
+		case l.ends > now:
+		case now-leadsSince < min(l.ttl, 60)*1000:
+			l.ends = leadsSince + min(l.ttl, 60)*1000
+		default:
+			m.revoke(id)
+		}
+	}
+}
+
+func (m *model) events(q *EventsQuery) (events []*mvccpb.Event) {
+	for revision := q.From; revision <= min(q.Through, m.last()); revision++ {
+		for _, e := range m.revisions[revision].events {
+			if !q.Previous || !q.Live && revision <= m.compacted {
+				e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
+			}
+			if covers(q.Key, q.End, e.Kv.Key) {
+				events = append(events, e)
+			}
+		}
+	}
+	return events
+}

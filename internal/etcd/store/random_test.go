@@ -1,0 +1,301 @@
+package store
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+)
+
+var seeds = flag.Int("seeds", 24, "how many seeds TestAsInAModel tries")
+
+// TestAsInAModel compares the responses to random requests with those of a model. -run 'TestAsInAModel/^7$' replays a seed.
+func TestAsInAModel(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if seed%4 != 0 {
+				t.Cleanup(keyspace.SmallPages(200<<(seed%4), 64<<(seed%4)))
+			}
+			set(t, &PageBytes, 100<<(seed%7))
+			set(t, &EventBytes, 20<<(seed%9))
+			x := &trial{world: newWorld(t, Settings{}), Rand: rand.New(rand.NewPCG(uint64(seed), 0)), keys: 4 << (seed % 5), compactedAt: map[int64]int64{}}
+			x.m = newModel(x.info().ID)
+			if x.commit(); seed%3 == 0 {
+				x.fetched = make(map[string]bool)
+			}
+			for x.steps = range 1200 {
+				x.step()
+			}
+			x.shrink()
+		})
+	}
+}
+
+// trial is a run with one seed.
+type trial struct {
+	*world
+	*rand.Rand
+	m           *model
+	keys, steps int
+	compactedAt map[int64]int64 // the time of each compaction
+}
+
+func (x *trial) oneIn(n int) bool { return x.IntN(n) == 0 }
+
+// rarely returns a number or, more often, 0.
+func (x *trial) rarely(n int64) int64 {
+	if x.oneIn(5) {
+		return n
+	}
+	return 0
+}
+
+// key returns keys that are prefixes of each other, and have the bytes that the index treats specially.
+func (x *trial) key() []byte {
+	n := x.IntN(x.keys)
+	return fmt.Appendf(nil, "%s%s", []string{"k", "\x00", "\xff", "g"}[n/4%4], []string{"", "\x00", fmt.Sprint(n), fmt.Sprintf("%0*d", 3*n, n)}[n%4])
+}
+
+func (x *trial) end() []byte { return [][]byte{nil, nil, everything, x.key(), x.key()}[x.IntN(5)] }
+
+func (x *trial) value() []byte {
+	return bytes.Repeat([]byte{byte(x.IntN(3))}, []int{0, 1, 1, 1, 20, smallBytesMax, smallBytesMax + 1, 3000}[x.IntN(8)])
+}
+
+func (x *trial) leaseID() int64 { return []int64{1, 2, 3, -1, math.MaxInt64}[x.IntN(5)] }
+
+// revision returns one near the compacted revision, near the current one, or between them.
+func (x *trial) revision() int64 {
+	from, to := x.m.compacted, x.m.last()
+	return max([]int64{from - x.Int64N(3), from - x.Int64N(20), to + 1 - x.Int64N(5), from + x.Int64N(to-from+1), from + x.Int64N(to-from+1)}[x.IntN(5)], 1)
+}
+
+func (x *trial) op(depth int) *pb.RequestOp {
+	switch n := x.IntN(12); {
+	case n < 5:
+		q := &pb.PutRequest{Key: x.key(), PrevKv: x.oneIn(2), IgnoreValue: x.oneIn(10), IgnoreLease: x.oneIn(10)}
+		if !q.IgnoreValue {
+			q.Value = x.value()
+		}
+		if !q.IgnoreLease {
+			q.Lease = x.rarely(x.leaseID())
+		}
+		return putOp(q)
+	case n < 6:
+		q := &pb.DeleteRangeRequest{Key: x.key(), PrevKv: x.oneIn(2)}
+		if x.oneIn(3) {
+			q.RangeEnd = x.end()
+		}
+		return deleteOp(q)
+	case n < 10 || depth == 3:
+		return rangeOp(&pb.RangeRequest{
+			Key: x.key(), RangeEnd: x.end(), Revision: x.revision() * x.Int64N(2), Limit: x.Int64N(5) * x.Int64N(2), KeysOnly: x.oneIn(5), CountOnly: x.oneIn(5),
+			SortOrder: pb.RangeRequest_SortOrder(x.rarely(x.Int64N(3))), SortTarget: pb.RangeRequest_SortTarget(x.rarely(x.Int64N(5))),
+			MinModRevision: x.rarely(x.rarely(x.revision())), MaxModRevision: x.rarely(x.revision()),
+			MinCreateRevision: x.rarely(x.rarely(x.revision())), MaxCreateRevision: x.rarely(x.revision()),
+		})
+	}
+	q := new(pb.TxnRequest)
+	for range x.IntN(3) {
+		q.Compare = append(q.Compare, x.compare())
+	}
+	for range x.IntN(5) {
+		q.Success = append(q.Success, x.op(depth+1))
+	}
+	for range x.IntN(3) {
+		q.Failure = append(q.Failure, x.op(depth+1))
+	}
+	return txnOp(q)
+}
+
+func (x *trial) compare() *pb.Compare {
+	c := &pb.Compare{Key: x.key(), RangeEnd: x.end(), Result: pb.Compare_CompareResult(x.IntN(4)), Target: pb.Compare_CompareTarget(x.IntN(5))}
+	kv, off := x.m.open.keys[string(c.Key)], x.Int64N(3)-1
+	switch c.Target {
+	case pb.Compare_VALUE:
+		c.TargetUnion = &pb.Compare_Value{Value: [][]byte{kv.GetValue(), x.value()}[x.IntN(2)]}
+	case pb.Compare_VERSION:
+		c.TargetUnion = &pb.Compare_Version{Version: kv.GetVersion() + off}
+	case pb.Compare_CREATE:
+		c.TargetUnion = &pb.Compare_CreateRevision{CreateRevision: kv.GetCreateRevision() + off}
+	case pb.Compare_MOD:
+		c.TargetUnion = &pb.Compare_ModRevision{ModRevision: kv.GetModRevision() + off}
+	case pb.Compare_LEASE:
+		c.TargetUnion = &pb.Compare_Lease{Lease: kv.GetLease() + off}
+	}
+	return c
+}
+
+func (x *trial) step() {
+	switch n := x.IntN(100); {
+	case n < 60:
+		x.call(x.op(0))
+	case n < 65: // a program that the leader refuses
+		attemptOp(x.world, Txn, then(x.op(1), x.op(1)))
+		x.batch.Space.Undo()
+	case n < 75:
+		x.lease(x.leaseID())
+	case n < 87:
+		x.events()
+	case n < 89:
+		x.compact(x.revision())
+	case n < 94:
+		x.commit()
+	default:
+		if x.oneIn(10) {
+			x.leadsSince = x.now
+		}
+		x.pass([]int64{1, 500, 1000, 1000, 3000, 30_000}[x.IntN(6)])
+		x.m.expire(x.now, x.leadsSince)
+		x.describe()
+	}
+}
+
+// expect checks that an operation returns what the model has returned.
+func expect[Q, A any](x *trial, op Op[Q, A], q *Q, want *A, wantErr error) {
+	x.t.Helper()
+	got, err := do(x.world, op, q)
+	x.same(q, any(got).(proto.Message), any(want).(proto.Message), err, wantErr)
+}
+
+func (x *trial) same(q any, got, want proto.Message, err, wantErr error) {
+	x.t.Helper()
+	if !errors.Is(err, wantErr) || err == nil && !proto.Equal(got, want) {
+		x.t.Fatalf("step %d, revision %d, compacted %d: %T %.2000v\n got %.2000v, %v\nwant %.2000v, %v", x.steps, x.m.last(), x.m.compacted, q, q, got, err, want, wantErr)
+	}
+}
+
+func (x *trial) call(op *pb.RequestOp) {
+	want, err := x.m.call(op)
+	switch op := op.Request.(type) {
+	case *pb.RequestOp_RequestRange:
+		x.list(op.RequestRange, want.GetResponseRange(), err)
+	case *pb.RequestOp_RequestPut:
+		expect(x, Put, op.RequestPut, want.GetResponsePut(), err)
+	case *pb.RequestOp_RequestDeleteRange:
+		expect(x, Delete, op.RequestDeleteRange, want.GetResponseDeleteRange(), err)
+	case *pb.RequestOp_RequestTxn:
+		expect(x, TxnOp(op.RequestTxn), op.RequestTxn, want.GetResponseTxn(), err)
+	}
+}
+
+// list accepts a response that ends early if it is full and says so.
+func (x *trial) list(q *pb.RangeRequest, want *pb.RangeResponse, wantErr error) {
+	got, err := do(x.world, Range, q)
+	size := 0
+	for _, kv := range got.GetKvs() {
+		size += 32 + len(kv.Key) + len(kv.Value)
+	}
+	if size > PageBytes && len(got.Kvs) < len(want.GetKvs()) && q.SortTarget == pb.RangeRequest_KEY && q.SortOrder != pb.RangeRequest_DESCEND {
+		want.Kvs, want.More = want.Kvs[:len(got.Kvs)], true
+	}
+	x.same(q, got, want, err, wantErr)
+}
+
+func failsIf(condition bool, err error) error {
+	if condition {
+		return err
+	}
+	return nil
+}
+
+func (x *trial) lease(id int64) {
+	m := x.m
+	l, exists := m.leases[id]
+	switch x.IntN(8) {
+	case 0, 1, 2:
+		ttl := []int64{-1, 2, 5, 20, 70}[x.IntN(5)]
+		want := &pb.LeaseGrantResponse{Header: m.header(), ID: id, TTL: max(ttl, 2)}
+		expect(x, Grant, &pb.LeaseGrantRequest{ID: id, TTL: ttl}, want, failsIf(exists, rpctypes.ErrGRPCLeaseExist))
+		m.leases[id] = cmp.Or(l, &modelLease{want.TTL, x.now + 1000*want.TTL})
+	case 3:
+		m.revoke(id)
+		expect(x, Revoke, &pb.LeaseRevokeRequest{ID: id}, &pb.LeaseRevokeResponse{Header: m.header()}, failsIf(!exists, rpctypes.ErrGRPCLeaseNotFound))
+	case 4, 5:
+		want := &pb.LeaseKeepAliveResponse{Header: m.header(), ID: id}
+		if exists {
+			want.TTL, l.ends = l.ttl, x.now+1000*l.ttl
+		}
+		expect(x, KeepAlive, &pb.LeaseKeepAliveRequest{ID: id}, want, nil)
+	case 6:
+		want := &pb.LeaseTimeToLiveResponse{Header: m.header(), ID: id, TTL: -1, Keys: m.attached(id)}
+		if exists {
+			want.TTL, want.GrantedTTL = (l.ends-x.now)/1000, l.ttl
+		}
+		expect(x, TimeToLive, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true}, want, nil)
+	default:
+		want := &pb.LeaseLeasesResponse{Header: m.header()}
+		for _, id := range m.byEnd() {
+			want.Leases = append(want.Leases, &pb.LeaseStatus{ID: id})
+		}
+		expect(x, Leases, new(pb.LeaseLeasesRequest), want, nil)
+	}
+}
+
+func (x *trial) compact(revision int64) {
+	err := cmp.Or(failsIf(revision <= x.m.compacted, rpctypes.ErrGRPCCompacted), failsIf(revision > x.m.last(), rpctypes.ErrGRPCFutureRev))
+	expect(x, Compact, &pb.CompactionRequest{Revision: revision}, &pb.CompactionResponse{Header: x.m.header()}, err)
+	if err == nil {
+		x.m.compacted, x.compactedAt[revision] = revision, x.now
+	}
+}
+
+// events reads a part of the history piece by piece. A live watcher may lose changes only three seconds after their compaction.
+func (x *trial) events() {
+	first := EventsQuery{Key: x.key(), End: x.end(), From: x.revision(), Previous: !x.oneIn(3), Live: x.oneIn(2)}
+	first.Through = first.From + x.Int64N(12)
+	mustFail, mayFail := !first.Live && first.From < x.m.compacted, false
+	for revision, at := range x.compactedAt {
+		mayFail = mayFail || first.From < revision && at+3000 <= x.now
+	}
+	var got []*mvccpb.Event
+	for q := first; q.From <= min(q.Through, x.m.last()); {
+		a := must(x.world, ReadEvents, &q)
+		if a.Compacted == x.m.compacted && a.Compacted != 0 && (mustFail || mayFail) {
+			return
+		}
+		if mustFail || a.Compacted != 0 || a.Revision != x.m.last() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
+			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.steps, x.m.last(), x.m.compacted, q, a)
+		}
+		got, q.From, q.Skip = slices.Concat(got, a.List), a.Next, a.Skip
+	}
+	x.same(first, &pb.WatchResponse{Events: got}, &pb.WatchResponse{Events: x.m.events(&first)}, nil, nil)
+}
+
+func (x *trial) describe() {
+	got := x.info()
+	want := Info{ID: x.m.id, Revision: x.m.last(), Compacted: x.m.compacted, Keys: int64(len(x.m.open.keys)), Leases: int64(len(x.m.leases)), Bytes: got.Bytes, Settings: Defaults}
+	if *got != want {
+		x.t.Fatalf("step %d:\n got %+v\nwant %+v", x.steps, *got, want)
+	}
+}
+
+// shrink removes all but one key. After a compaction nothing else may be left.
+func (x *trial) shrink() {
+	for _, id := range x.m.byEnd() {
+		x.m.revoke(id)
+		must(x.world, Revoke, &pb.LeaseRevokeRequest{ID: id})
+	}
+	x.call(deleteOp(&pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}))
+	x.call(putOp(&pb.PutRequest{Key: []byte("z")}))
+	x.compact(x.m.last())
+	for i := 0; x.due() != 0 && i < 100; i++ {
+		x.pass(sweepAfterMs)
+	}
+	x.describe()
+	if size := x.info().Bytes; size > 50 || x.pages() > 0 || x.due() != 0 {
+		x.t.Fatalf("one empty key takes %d bytes and %d pages, and a sweep is due at %d", size, x.pages(), x.due())
+	}
+}

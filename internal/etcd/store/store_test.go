@@ -1,0 +1,315 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// calling returns a function that runs an operation.
+func calling[Q, A any](op Op[Q, A], q *Q) func(*world) error {
+	return func(w *world) error {
+		_, err := do(w, op, q)
+		return err
+	}
+}
+
+// redis runs a Redis command.
+func (w *world) redis(words ...string) (r reply.Reply) {
+	var args [][]byte
+	for _, word := range words {
+		args = append(args, []byte(word))
+	}
+	w.attempt(func(env *commands.Env) { r = commands.Run(env, args) })
+	w.keep()
+	return r
+}
+
+// TestErrors: each refusal has etcd's own error if there is one, and changes nothing.
+func TestErrors(t *testing.T) {
+	k, absent := []byte("k"), []byte("absent")
+	put, get := putOp(&pb.PutRequest{Key: k}), rangeOp(&pb.RangeRequest{Key: k})
+	gets := func(n int) []*pb.RequestOp { return slices.Repeat([]*pb.RequestOp{get}, n) }
+	code := func(c codes.Code) error { return status.Error(c, "") }
+	after := func(first func(*world), call func(*world) error) func(*world) error {
+		return func(w *world) error { first(w); w.commit(); return call(w) }
+	}
+	full := func(w *world) { must(w, Configure, &Settings{MaxBytes: 1}) }
+	drop := func(w *world) { must(w, Drop, new(Nothing)) }
+	load := func(w *world) { drop(w); must(w, Create, &Creation{Loading: true}) }
+	for _, c := range []struct {
+		name string
+		call func(*world) error
+		want error // without a message, only its code counts
+	}{
+		{"range without a key", calling(Range, &pb.RangeRequest{}), rpctypes.ErrGRPCEmptyKey},
+		{"unknown order", calling(Range, &pb.RangeRequest{Key: k, SortOrder: 9}), rpctypes.ErrGRPCInvalidSortOption},
+		{"unknown sort target", calling(Range, &pb.RangeRequest{Key: k, SortTarget: 9}), rpctypes.ErrGRPCInvalidSortOption},
+		{"future range", calling(Range, &pb.RangeRequest{Key: k, Revision: 5}), rpctypes.ErrGRPCFutureRev},
+		{"compacted range", calling(Range, &pb.RangeRequest{Key: k, Revision: 2}), rpctypes.ErrGRPCCompacted},
+		{"range at the compacted revision", calling(Range, &pb.RangeRequest{Key: k, Revision: 3}), nil},
+		{"put without a key", calling(Put, &pb.PutRequest{}), rpctypes.ErrGRPCEmptyKey},
+		{"ignored value is given", calling(Put, &pb.PutRequest{Key: k, Value: k, IgnoreValue: true}), rpctypes.ErrGRPCValueProvided},
+		{"ignored lease is given", calling(Put, &pb.PutRequest{Key: k, Lease: 7, IgnoreLease: true}), rpctypes.ErrGRPCLeaseProvided},
+		{"no value to keep", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true}), rpctypes.ErrGRPCKeyNotFound},
+		{"no lease to keep", calling(Put, &pb.PutRequest{Key: absent, IgnoreLease: true}), rpctypes.ErrGRPCKeyNotFound},
+		{"the lease is checked first", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true, Lease: 8}), rpctypes.ErrGRPCLeaseNotFound},
+		{"large put", calling(Put, &pb.PutRequest{Key: k, Value: make([]byte, Defaults.MaxRequestBytes)}), rpctypes.ErrGRPCRequestTooLarge},
+		{"delete without a key", calling(Delete, &pb.DeleteRangeRequest{}), rpctypes.ErrGRPCEmptyKey},
+
+		{"128 operations", calling(Txn, then(gets(128)...)), nil},
+		{"129 operations", calling(Txn, then(gets(129)...)), rpctypes.ErrGRPCTooManyOps},
+		{"129 with nested ones", calling(Txn, then(txnOp(then(gets(128)...)))), rpctypes.ErrGRPCTooManyOps},
+		{"compare without a key", calling(Txn, &pb.TxnRequest{Compare: []*pb.Compare{{}}}), rpctypes.ErrGRPCEmptyKey},
+		{"empty operation", calling(Txn, then(put, &pb.RequestOp{})), rpctypes.ErrGRPCKeyNotFound},
+		{"two puts", calling(Txn, then(put, txnOp(then(put)))), rpctypes.ErrGRPCDuplicateKey},
+		{"put and delete", calling(Txn, then(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: everything}))), rpctypes.ErrGRPCDuplicateKey},
+		{"a put in each branch", calling(Txn, &pb.TxnRequest{Success: []*pb.RequestOp{put}, Failure: []*pb.RequestOp{put}}), nil},
+		{"fault in the other branch", calling(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
+		{"fault after a put", calling(Txn, then(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
+
+		{"second compaction", calling(Compact, &pb.CompactionRequest{Revision: 3}), rpctypes.ErrGRPCCompacted},
+		{"future compaction", calling(Compact, &pb.CompactionRequest{Revision: 5}), rpctypes.ErrGRPCFutureRev},
+		{"second grant", calling(Grant, &pb.LeaseGrantRequest{ID: 7}), rpctypes.ErrGRPCLeaseExist},
+		{"long lease", calling(Grant, &pb.LeaseGrantRequest{TTL: ttlMax + 1}), rpctypes.ErrGRPCLeaseTTLTooLarge},
+		{"revoke of no lease", calling(Revoke, &pb.LeaseRevokeRequest{ID: 8}), rpctypes.ErrGRPCLeaseNotFound},
+
+		{"put when full", after(full, calling(Put, &pb.PutRequest{Key: k})), rpctypes.ErrGRPCNoSpace},
+		{"transaction when full", after(full, calling(Txn, then(put))), rpctypes.ErrGRPCNoSpace},
+		{"grant when full", after(full, calling(Grant, &pb.LeaseGrantRequest{})), rpctypes.ErrGRPCNoSpace},
+		{"delete when full", after(full, calling(Delete, &pb.DeleteRangeRequest{Key: k})), nil},
+		{"keep-alive when full", after(full, calling(KeepAlive, &pb.LeaseKeepAliveRequest{ID: 7})), nil},
+
+		{"second creation", calling(Create, &Creation{}), code(codes.AlreadyExists)},
+		{"creation with a bad limit", after(drop, calling(Create, &Creation{Settings: Settings{MaxRate: -1}})), code(codes.InvalidArgument)},
+		{"request limit", calling(Configure, &Settings{MaxRequestBytes: RequestBytesMax + 1}), code(codes.InvalidArgument)},
+		{"short interval", calling(Configure, &Settings{ProgressInterval: time.Millisecond}), code(codes.InvalidArgument)},
+		{"dropped", after(drop, calling(Put, &pb.PutRequest{Key: k})), ErrMissing(testName)},
+		{"a string", after(func(w *world) { w.redis("set", Key(testName), "x") }, calling(Drop, new(Nothing))), code(codes.FailedPrecondition)},
+		{"old level", after(func(w *world) { w.level = protocol.Level3 - 1 }, calling(Range, &pb.RangeRequest{Key: k})), errLevel},
+		{"unknown operation", calling(Op[Nothing, Nothing]{name: "later"}, new(Nothing)), code(codes.Unimplemented)},
+		{"malformed request", calling(Op[Nothing, Nothing]{name: "put"}, new(Nothing)), code(codes.InvalidArgument)},
+		{"range during an import", after(load, calling(Range, &pb.RangeRequest{Key: k})), code(codes.FailedPrecondition)},
+		{"part of another import", after(load, calling(Load, &Part{ID: 2})), code(codes.FailedPrecondition)},
+		{"part without an import", func(w *world) error { return calling(Load, &Part{ID: w.info().ID})(w) }, code(codes.FailedPrecondition)},
+		{"part with a bad key", after(load, func(w *world) error {
+			return calling(Load, &Part{ID: w.info().ID, Keys: []*mvccpb.KeyValue{nil}})(w)
+		}), code(codes.InvalidArgument)},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newWorld(t, Settings{})
+			for range 3 {
+				w.put("k", k)
+			}
+			must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
+			must(w, Compact, &pb.CompactionRequest{Revision: 3})
+			if err := c.call(w); status.Code(err) != status.Code(c.want) || status.Convert(c.want).Message() != "" && !errors.Is(err, c.want) {
+				t.Errorf("got %v, want %v", err, c.want)
+			}
+		})
+	}
+}
+
+func TestNames(t *testing.T) {
+	for name, want := range map[string]bool{
+		"a": true, "team-7": true, Default: true, strings.Repeat("a", 63): true,
+		"": false, "-a": false, "a-": false, "A": false, "a.b": false, "a}": false, "*": false, "localhost": false, strings.Repeat("a", 64): false,
+	} {
+		if back, named := NameOf(Key(name)); named != want || named && back != name || (CheckName(name) == nil) != want {
+			t.Errorf("%q: NameOf returns %q, %v, and CheckName %v", name, back, named, CheckName(name))
+		}
+	}
+}
+
+// TestManyLeasesEndAtOnce: there are more than one sweep takes, and each gets a revision of its own.
+func TestManyLeasesEndAtOnce(t *testing.T) {
+	const n = 3 * leasesAtOnce
+	w := newWorld(t, Settings{})
+	for i := range n {
+		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: must(w, Grant, &pb.LeaseGrantRequest{TTL: 5}).ID})
+	}
+	w.leadsSince = w.now + 1000
+	if w.pass(5999); w.info().Leases != n {
+		t.Fatalf("before the new leader has led for their time to live: %+v", w.info())
+	}
+	if w.pass(1); w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 1+2*n || w.due() != 0 {
+		t.Fatalf("afterwards: %+v", w.info())
+	}
+}
+
+// TestSweepsAreSmall: deletions are small changes, but the values that go with them are not.
+func TestSweepsAreSmall(t *testing.T) {
+	const values, size = 40, 200 << 10
+	w := newWorld(t, Settings{})
+	for i := range values {
+		w.put(fmt.Sprint(i), make([]byte, size))
+	}
+	revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
+	w.put("z", nil)
+	must(w, Compact, &pb.CompactionRequest{Revision: revision + 1})
+	for w.due() != 0 {
+		before := w.info().Bytes
+		if w.pass(sweepAfterMs); before-w.info().Bytes > sweptBytesMax+2*size {
+			t.Fatalf("one sweep has removed %d bytes", before-w.info().Bytes)
+		}
+	}
+	if w.info().Bytes > 50 || w.pages() > 0 {
+		t.Errorf("%d bytes and %d pages are left", w.info().Bytes, w.pages())
+	}
+}
+
+// TestLiveEventsAreWholeOrRefused: a sweep ends in the middle of a revision.
+func TestLiveEventsAreWholeOrRefused(t *testing.T) {
+	const keys = sweptChangesMax * 3 / 4
+	w := newWorld(t, Settings{})
+	for i := range keys {
+		w.put(fmt.Sprint(i), nil)
+	}
+	revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
+	w.put("z", nil)
+	must(w, Compact, &pb.CompactionRequest{Revision: revision + 1})
+	q := &EventsQuery{End: everything, From: revision, Through: revision, Live: true}
+	if w.pass(sweepAfterMs - 1); len(must(w, ReadEvents, q).List) != keys {
+		t.Error("events are gone before the sweep")
+	}
+	if w.pass(1); w.due() == 0 || must(w, ReadEvents, q).Compacted != revision+1 {
+		t.Errorf("%d of %d events are told, and the next sweep is at %d", len(must(w, ReadEvents, q).List), keys, w.due())
+	}
+}
+
+// cube is a transaction with 42 * 42 * 42 operations, which the limit of 128 allows.
+func cube(op func() *pb.RequestOp) *pb.TxnRequest {
+	many := func(op func() *pb.RequestOp) func() *pb.RequestOp {
+		return func() *pb.RequestOp {
+			q := new(pb.TxnRequest)
+			for range 42 {
+				q.Success = append(q.Success, op())
+			}
+			return txnOp(q)
+		}
+	}
+	return many(many(many(op)))().GetRequestTxn()
+}
+
+// TestRepeatedRangesAreBounded: the response would have 700 GB.
+func TestRepeatedRangesAreBounded(t *testing.T) {
+	w := newWorld(t, Settings{})
+	for i := range 100 {
+		w.put(fmt.Sprint(i), make([]byte, 100<<10))
+	}
+	w.commit()
+	for _, q := range []*pb.RangeRequest{{}, {Revision: 100}, {SortTarget: pb.RangeRequest_MOD}} {
+		q.Key, q.RangeEnd = everything, everything
+		e := newEtcd(w.env(), w.env().Space.Key([]byte(Key(testName))))
+		e.open()
+		a, err := e.runTxn(cube(func() *pb.RequestOp { return rangeOp(q) }))
+		if e.space.Handles(RequestBytesMax); err != nil || proto.Size(a) > 300<<20 || !e.space.TooMuch() {
+			t.Errorf("%v: the response has %d bytes, refused: %v, error: %v", q, proto.Size(a), e.space.TooMuch(), err)
+		}
+		e.space.Undo()
+	}
+}
+
+// TestManyPutsAreCheckedQuickly: comparing each with each takes billions of steps, during which the group does nothing else.
+func TestManyPutsAreCheckedQuickly(t *testing.T) {
+	n := 0
+	q := cube(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
+	began := time.Now()
+	if _, err := checkTxn(q, txnOpsMax); err != nil || time.Since(began) > 15*time.Second {
+		t.Errorf("%d puts are checked in %v: %v", n, time.Since(began), err)
+	}
+}
+
+// TestRedisCommandsLeaveItWhole gives the key to each Redis command. It may delete or replace the key, but must not change the value.
+func TestRedisCommandsLeaveItWhole(t *testing.T) {
+	t.Cleanup(keyspace.SmallPages(400, 128))
+	w, key := newWorld(t, Settings{}), Key(testName)
+	for i := range 20 {
+		w.put(fmt.Sprint(i), make([]byte, 40*i))
+	}
+	must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
+	all := &pb.RangeRequest{Key: everything, RangeEnd: everything, Revision: 15}
+	want, due := must(w, Range, all), w.due()
+	records := maps.Clone(w.records)
+	for _, command := range commands.All() {
+		for _, c := range append([]*commands.Command{command}, command.Subs...) {
+			for _, words := range [][]string{{key}, {"1", key}, {"other", key}, {"other", "1", key}} {
+				for n := 0; n < 5 && c.Run != nil && (c.Keys != [3]int{} || c.FindKeys != nil); n++ {
+					w.records, w.batch = maps.Clone(records), nil
+					args := slices.Concat(strings.Split(c.Name, "|"), words, slices.Repeat([]string{"1"}, n))
+					w.redis(args...)
+					if w.redis("type", key).Text == "etcd" && !proto.Equal(must(w, Range, all), want) {
+						t.Errorf("%q has changed the virtual etcd", args)
+					}
+				}
+			}
+		}
+	}
+	w.records, w.batch = records, nil
+	for _, args := range [][]string{{"get", key}, {"hlen", key}, {"sort", key}, {"dump", key}, {"append", key, "x"}, {command, key, "drop", "{}"}} {
+		if r := w.redis(args...); !r.IsError() {
+			t.Errorf("%q replies %v", args, r)
+		}
+	}
+	w.redis("rename", key, "other")
+	w.commit()
+	w.redis("copy", "other", key)
+	if got := must(w, Range, all); !proto.Equal(&pb.RangeResponse{Kvs: got.Kvs}, &pb.RangeResponse{Kvs: want.Kvs}) || got.Header.ClusterId == want.Header.ClusterId || w.due() != due {
+		t.Errorf("a copy has the header %v, %d of %d keys, and its sweep at %d instead of %d", got.Header, len(got.Kvs), len(want.Kvs), w.due(), due)
+	}
+}
+
+// FuzzRun: no request panics, and one that fails changes nothing.
+func FuzzRun(f *testing.F) {
+	k := []byte("k1")
+	add := func(args [][]byte, _ error) { f.Add(string(args[2]), args[3], false) }
+	add(Range.Args(testName, &pb.RangeRequest{Key: k, RangeEnd: everything, Revision: 9, Limit: -1, SortTarget: pb.RangeRequest_VALUE}))
+	add(Put.Args(testName, &pb.PutRequest{Key: k, Lease: 7, IgnoreValue: true}))
+	add(Delete.Args(testName, &pb.DeleteRangeRequest{Key: k, RangeEnd: []byte("k3"), PrevKv: true}))
+	add(Txn.Args(testName, &pb.TxnRequest{Compare: []*pb.Compare{{Key: k, Target: 9, Result: 9}}, Success: []*pb.RequestOp{txnOp(then(putOp(&pb.PutRequest{Key: k})))}}))
+	add(Compact.Args(testName, &pb.CompactionRequest{Revision: 12}))
+	add(ReadEvents.Args(testName, &EventsQuery{End: everything, From: -1, Through: 1 << 62, Skip: 1, Live: true, Previous: true}))
+	add(Grant.Args(testName, &pb.LeaseGrantRequest{ID: -1, TTL: ttlMax}))
+	add(Revoke.Args(testName, &pb.LeaseRevokeRequest{ID: 7}))
+	add(Configure.Args(testName, &Defaults))
+	for name := range operations {
+		f.Add(name, []byte(nil), false)
+		f.Add(name, []byte("null"), true)
+	}
+	f.Cleanup(keyspace.SmallPages(400, 128))
+	f.Fuzz(func(t *testing.T, name string, request []byte, lazy bool) {
+		w := newWorld(t, Settings{})
+		must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
+		for i := range 16 {
+			must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, "k", i%6), Value: make([]byte, 40*i), Lease: int64(i % 2 * 7)})
+		}
+		must(w, Delete, &pb.DeleteRangeRequest{Key: []byte("k2")})
+		if w.commit(); lazy {
+			w.fetched = make(map[string]bool)
+		}
+		var r reply.Reply
+		w.attempt(func(env *commands.Env) {
+			r = Run(env, [][]byte{[]byte(command), []byte(Key(testName)), []byte(name), request})
+		})
+		if w.keep() && r.IsError() {
+			t.Fatalf("records have changed, and the reply is %s", r.Text)
+		}
+		w.pass(sweepAfterMs)
+	})
+}

@@ -1,0 +1,201 @@
+package store
+
+import (
+	"encoding/binary"
+	"math/rand/v2"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+const testName = "test"
+
+// world stands for a group: it stores records, and runs programs in batches as a leader does.
+type world struct {
+	t          testing.TB
+	records    map[string]keyspace.Stored
+	now        int64
+	leadsSince int64
+	level      uint32
+	random     *rand.Rand
+	fetched    map[string]bool // if it is not nil, a program has to ask for a record before it gets it
+	batch      *commands.Env   // nil between batches
+}
+
+// newWorld returns a world with an empty virtual etcd.
+func newWorld(t testing.TB, s Settings) *world {
+	w := &world{t: t, records: make(map[string]keyspace.Stored), now: 1e12, level: protocol.Level3, random: rand.New(rand.NewPCG(1, 2))}
+	must(w, Create, &Creation{Settings: s})
+	return w
+}
+
+// Load implements keyspace.Source.
+func (w *world) Load(name []byte) (keyspace.Stored, bool, error) {
+	if w.fetched != nil && !w.fetched[string(name)] {
+		return keyspace.Stored{}, false, nil
+	}
+	return w.records[string(name)], true, nil
+}
+
+func (w *world) env() *commands.Env {
+	if w.batch == nil {
+		w.batch = &commands.Env{Space: keyspace.New(w, w.now), Random: w.random, Level: w.level, LeadsSince: w.leadsSince}
+		w.batch.Space.AllowLargeStrings()
+		w.batch.Space.DrawIDs(w.random.Uint64)
+	}
+	return w.batch
+}
+
+// attempt runs a program until it has all its records. keep or Undo must follow.
+func (w *world) attempt(program func(*commands.Env)) {
+	w.t.Helper()
+	for {
+		space := w.env().Space
+		program(w.batch)
+		missing := space.Missing()
+		if len(missing) == 0 {
+			if space.Torn() {
+				w.t.Fatal("a page is gone that the tree still names")
+			}
+			return
+		}
+		space.Undo()
+		for _, name := range missing {
+			w.fetched[string(name)] = true
+		}
+	}
+}
+
+// keep ends a program, and reports whether it has changed something.
+func (w *world) keep() bool {
+	changes := w.batch.Space.Changes()
+	w.batch.Space.Keep()
+	return len(changes) > 0
+}
+
+// commit ends the batch.
+func (w *world) commit() {
+	if w.batch == nil {
+		return
+	}
+	for _, c := range w.batch.Space.Net() {
+		stored := w.records[string(c.Key)]
+		switch stored.Version++; {
+		case c.Deleted:
+			delete(w.records, string(c.Key))
+			continue
+		case !c.Expiry:
+			stored.Kind, stored.Body = c.Kind, c.Body
+		}
+		stored.Expires = c.Expires
+		w.records[string(c.Key)] = stored
+	}
+	w.batch = nil
+	clear(w.fetched)
+}
+
+// pages counts the records that are no keys.
+func (w *world) pages() (n int) {
+	w.commit()
+	for name := range w.records {
+		if keyname.IsPage([]byte(name)) {
+			n++
+		}
+	}
+	return n
+}
+
+// due is when the state machine would ask for a sweep, 0 for never.
+func (w *world) due() int64 {
+	w.commit()
+	if r := w.records[Key(testName)]; r.Kind&keyspace.Timed != 0 {
+		return int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:]))
+	}
+	return 0
+}
+
+// pass lets time pass, and then runs the sweeps that are due.
+func (w *world) pass(ms int64) {
+	w.t.Helper()
+	w.commit()
+	w.now += ms
+	for n := 0; w.due() != 0 && w.due() <= w.now; n++ {
+		if n == 1000 {
+			w.t.Fatal("sweeps do not end")
+		}
+		w.attempt(func(env *commands.Env) { Sweep(env, []byte(Key(testName))) })
+		w.keep()
+	}
+}
+
+// attemptOp runs an operation like attempt.
+func attemptOp[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
+	w.t.Helper()
+	args, err := op.Args(testName, q)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	var r reply.Reply
+	w.attempt(func(env *commands.Env) { r = Run(env, args) })
+	return op.Response(r)
+}
+
+// do runs an operation in the current batch. One that fails or reads must change nothing.
+func do[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
+	w.t.Helper()
+	a, err := attemptOp(w, op, q)
+	if w.keep() && (err != nil || op.Reads()) {
+		w.t.Fatalf("%s %v has changed records, and returned the error %v", op.name, q, err)
+	}
+	return a, err
+}
+
+func must[Q, A any](w *world, op Op[Q, A], q *Q) *A {
+	w.t.Helper()
+	a, err := do(w, op, q)
+	if err != nil {
+		w.t.Fatalf("%s: %v", op.name, err)
+	}
+	return a
+}
+
+func (w *world) put(key string, value []byte) {
+	w.t.Helper()
+	must(w, Put, &pb.PutRequest{Key: []byte(key), Value: value})
+}
+
+func (w *world) info() *Info { return must(w, Describe, new(Nothing)) }
+
+// set changes a variable for the time of a test.
+func set(t testing.TB, variable *int, to int) {
+	before := *variable
+	*variable = to
+	t.Cleanup(func() { *variable = before })
+}
+
+func putOp(q *pb.PutRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: q}}
+}
+
+func rangeOp(q *pb.RangeRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: q}}
+}
+
+func deleteOp(q *pb.DeleteRangeRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: q}}
+}
+
+func txnOp(q *pb.TxnRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: q}}
+}
+
+// then is a transaction without compares.
+func then(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
+
+var everything = []byte{0}

@@ -1,0 +1,101 @@
+package keyspace
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+// tablesModel is what a Tables should have.
+type tablesModel struct {
+	maps [2]map[string]string
+	head string
+	due  int64
+}
+
+func (m *tablesModel) check(t *testing.T, tables *Tables, from, to string) {
+	t.Helper()
+	if string(tables.Head()) != m.head {
+		t.Fatalf("the head is %q, want %q", tables.Head(), m.head)
+	}
+	first, second := tables.Maps()
+	for i, table := range []Table{first, second} {
+		keys := slices.Sorted(maps.Keys(m.maps[i]))
+		rank, has := slices.BinarySearch(keys, from)
+		var got, want []string
+		for _, key := range keys[rank:] {
+			if key < to && len(want) < 9 {
+				want = append(want, key+"="+m.maps[i][key])
+			}
+		}
+		table.Each([]byte(from), []byte(to), func(key, value []byte) bool {
+			got = append(got, string(key)+"="+string(value))
+			return len(got) < 9
+		})
+		value, there := table.Get([]byte(from))
+		if !slices.Equal(got, want) || table.Len() != len(keys) || table.Rank([]byte(from)) != rank || there != has || string(value) != m.maps[i][from] {
+			t.Fatalf("map %d from %s to %s: %.12q, length %d, rank %d, there %v; want %.12q, %d, %d, %v",
+				i, from, to, got, table.Len(), table.Rank([]byte(from)), there, want, len(keys), rank, has)
+		}
+	}
+}
+
+// TestTablesAreSortedMaps changes both maps at random, in programs that are kept or undone, and copies the key now and then.
+func TestTablesAreSortedMaps(t *testing.T) {
+	defer SmallPages(200, 100)()
+	random, c := rand.New(rand.NewPCG(1, 2)), &cluster{stored: make(map[string]Stored), now: 1}
+	key := func() string { return fmt.Sprint(random.IntN(300)) }
+	name, spare := []byte("a"), []byte("b")
+	kept := tablesModel{maps: [2]map[string]string{{}, {}}}
+	for round := range 400 {
+		s, m := c.space(), kept
+		tables := s.Key(name).Tables()
+		m.maps, m.head, m.due = [2]map[string]string{maps.Clone(m.maps[0]), maps.Clone(m.maps[1])}, key(), random.Int64N(2)*77
+		tables.SetHead([]byte(m.head), m.due)
+		first, second := tables.Maps()
+		for range 10 {
+			i, k, value := random.IntN(2), key(), bytes.Repeat([]byte(key()), random.IntN(3)*random.IntN(70))
+			if table := []Table{first, second}[i]; random.IntN(3) == 0 {
+				table.Delete([]byte(k))
+				delete(m.maps[i], k)
+			} else {
+				table.Put([]byte(k), value)
+				m.maps[i][k] = string(value)
+			}
+			m.check(t, tables, key(), key())
+		}
+		if round%5 == 4 {
+			s.Undo()
+			kept.check(t, s.Key(name).Tables(), key(), key())
+			continue
+		}
+		if kept = m; round%50 == 7 {
+			if s.Key(name).CopyTo(s.Key(spare)); s.Key(spare).Tables().ID() == tables.ID() {
+				t.Fatal("a copy has the same ID")
+			}
+			s.Key(name).Delete()
+			name, spare = spare, name
+		}
+		changes, _ := s.Take()
+		c.apply(t, changes)
+		r := c.stored[string(name)]
+		if timed := r.Kind&Timed != 0; r.Kind&^Timed != KindEtcd|Large || timed != (m.due != 0) || timed && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.due {
+			t.Fatalf("round %d: the record has the kind %#x and ends with %x, and a sweep is due at %d", round, byte(r.Kind), r.Body[len(r.Body)-8:], m.due)
+		}
+	}
+	s := c.space()
+	tables := s.Key(name).Tables()
+	first, second := tables.Maps()
+	for k := range 300 {
+		first.Delete(fmt.Append(nil, k))
+		second.Delete(fmt.Append(nil, k))
+	}
+	changes, _ := s.Take()
+	if c.apply(t, changes); len(c.stored) != 1 || tables.Bytes() != 0 || !c.space().Key(name).Exists() {
+		t.Errorf("empty tables have %d records and %d bytes", len(c.stored), tables.Bytes())
+	}
+}
