@@ -249,18 +249,10 @@ func printEtcds(g *globals, out io.Writer, verb string, etcds []etcdJSON) error 
 
 // openEtcds gives new etcds to a user, if there is one, and says how clients reach them.
 func openEtcds(ctx context.Context, g *globals, notes io.Writer, user string, etcds []etcdJSON) error {
-	name := "NAME"
-	if len(etcds) == 1 {
-		name = etcds[0].Name
-	}
 	if g.output != "json" {
-		fmt.Fprintf(notes, "Clients connect to the --etcd-listen port of any node, under a host name that begins with %q.\n", name+".")
+		printEtcdAdvice(notes, etcds, user != "")
 	}
 	if user == "" {
-		if g.output != "json" {
-			fmt.Fprintf(notes, "To give a certificate or user only this etcd (%%R~ instead of ~ for read-only access):\n"+
-				"  flotilla user set CN on '~%s' '+flotilla|etcd'\n", store.Key(name))
-		}
 		return nil
 	}
 	change := userChange{user, append([]string{"on", "+flotilla|etcd"}, report.Each(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
@@ -270,6 +262,22 @@ func openEtcds(ctx context.Context, g *globals, notes io.Writer, user string, et
 	}
 	s.warn(ctx, []userChange{change})
 	return nil
+}
+
+func printEtcdAdvice(notes io.Writer, etcds []etcdJSON, hasUser bool) {
+	name := "NAME"
+	if len(etcds) == 1 {
+		name = etcds[0].Name
+	}
+	host := fmt.Sprintf("a host name such as %s.etcd.example", name)
+	if name == store.Default {
+		host = "its IP address"
+	}
+	fmt.Fprintf(notes, "Clients connect to the --etcd-listen port of any node, with %s.\n", host)
+	if !hasUser {
+		fmt.Fprintf(notes, "To give a certificate or user only this etcd (%%R~ instead of ~ for read-only access):\n"+
+			"  flotilla user set CN on '~%s' '+flotilla|etcd'\n", store.Key(name))
+	}
 }
 
 func newEtcdListCommand(g *globals) *cobra.Command {
@@ -375,7 +383,8 @@ func newEtcdDeleteCommand(g *globals) *cobra.Command {
 		Long: `Delete virtual etcds with their keys, history and leases. Nothing is deleted if one
 of them does not exist, or if one has keys and --accept-loss is not given.
 
-Users keep their rules, so they can use a new etcd of the same name.`,
+Users keep their rules, so they can use a new etcd of the same name. The etcd
+default is created again, empty, when a client uses it.`,
 		Example: "  flotilla etcd delete team-a --accept-loss",
 		Args:    checkArgs,
 	}

@@ -1,0 +1,196 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+func TestEtcdUsageErrors(t *testing.T) {
+	for line, want := range map[string]string{
+		"etcd create":                            "missing NAME...",
+		"etcd create a Team":                     `"Team" cannot be the name`,
+		"etcd create localhost":                  "choose another name",
+		"etcd create a --max-bytes much":         `--max-bytes "much": want a size`,
+		"etcd create a --max-bytes 0":            "above 0",
+		"etcd create a --max-request-bytes 5MiB": "up to 4MiB",
+		"etcd create a --max-watches 0":          "more than 0",
+		"etcd create a --max-rate -1":            "more than 0",
+		"etcd create a --progress-interval 1ms":  "at least 100ms",
+		"etcd set a":                             "missing a limit",
+		"etcd list a.b":                          "cannot be the name",
+		"etcd delete a}":                         "cannot be the name",
+		"etcd import a":                          "missing FILE",
+		"etcd import a_b file":                   "cannot be the name",
+		"dev --nodes 1 --etcd-listen 0.0.0.0:0":  "loopback only",
+		"dev --nodes 1 --etcd-listen :0":         "loopback only",
+		"dev --nodes 1 --etcd-listen [::]:0":     "loopback only",
+		"dev --nodes 1 --etcd-listen 2379":       "HOST:PORT",
+	} {
+		if code, _, notes := tool(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(notes, want) || strings.Count(notes, "\n") != 1 {
+			t.Errorf("%q: exit %d, %q; want %q", line, code, notes, want)
+		}
+	}
+}
+
+// etcdNode is a cluster of one node, with a client.
+type etcdNode struct {
+	t      *testing.T
+	server string
+	client *client.Client
+}
+
+func startEtcdNode(t *testing.T) *etcdNode {
+	const local = "127.0.0.1:0"
+	n, err := node.Start(node.Options{Name: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), Listen: local, GossipListen: local, EtcdListen: local,
+		Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { stopNode(n, stopTimeout, false) })
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	e := &etcdNode{t: t, server: n.Addresses().GRPC}
+	e.must(n.Init(ctx, 4, 1, 2))
+	e.must(n.WaitReady(ctx, func(string) {}))
+	e.client, err = client.New(client.Options{Servers: []string{e.server}})
+	e.must(err)
+	t.Cleanup(func() { e.client.Close() })
+	var greeting strings.Builder
+	if printAddresses(&greeting, n); !strings.HasSuffix(greeting.String(), "  etcd "+n.Addresses().Etcd+"\n") {
+		t.Errorf("the greeting lacks the etcd port: %s", &greeting)
+	}
+	return e
+}
+
+func (e *etcdNode) must(err error) {
+	e.t.Helper()
+	if err != nil {
+		e.t.Fatal(err)
+	}
+}
+
+// expect runs a command line, and checks its exit code and parts of what it prints.
+func (e *etcdNode) expect(line string, wantCode int, wants ...string) (out string) {
+	e.t.Helper()
+	code, out, notes := tool(e.t, append(strings.Fields(line), "--server", e.server)...)
+	ok := code == wantCode && !strings.Contains(notes, "rpc error")
+	for _, want := range wants {
+		ok = ok && strings.Contains(out+notes, want)
+	}
+	if !ok {
+		e.t.Fatalf("%s: exit %d\n%s%swant exit %d and %q", line, code, out, notes, wantCode, wants)
+	}
+	return out
+}
+
+func (e *etcdNode) list() (etcds []etcdJSON) {
+	e.t.Helper()
+	e.must(json.Unmarshal([]byte(e.expect("etcd list -o json", exitOK, "[")), &etcds))
+	return etcds
+}
+
+func (e *etcdNode) etcd(name string) virtual.Etcd { return virtual.Etcd{Cluster: e.client, Name: name} }
+
+func callEtcd[Q, A any](e *etcdNode, name string, op store.Op[Q, A], q *Q) *A {
+	e.t.Helper()
+	a, err := virtual.Call(e.t.Context(), e.etcd(name), op, q)
+	e.must(err)
+	return a
+}
+
+func TestEtcdCommands(t *testing.T) {
+	e := startEtcdNode(t)
+	if etcds := e.list(); len(etcds) != 0 {
+		t.Fatalf("a new cluster has %v", etcds)
+	}
+	e.expect("etcd create a --max-bytes 1MiB --max-watches 7", exitOK, "created 1 virtual etcd: a", "a.etcd.example", "on '~etcd:{a}' '+flotilla|etcd'")
+	e.expect("etcd create a a-1 b b --user app", exitFailed, "created 2 virtual etcds: a-1 and b", "the name is taken: a;")
+	e.expect("user list", exitOK, "user app on ~etcd:{a-1} ~etcd:{b} resetchannels -@all +flotilla|etcd")
+	e.expect("etcd set a --max-rate 5 --progress-interval 1s --max-request-bytes 1KiB", exitOK, "changed 1")
+	e.expect("etcd set c --max-rate 5", exitFailed, "there is no virtual etcd c")
+	callEtcd(e, "a", store.Put, &pb.PutRequest{Key: []byte("k")})
+
+	e.expect("put etcd:{string} x", exitOK)
+	e.expect("etcd create string", exitFailed, "not a virtual etcd")
+	e.expect("etcd delete string --accept-loss", exitFailed, "not a virtual etcd")
+	var at locateJSON
+	e.must(json.Unmarshal([]byte(e.expect("shard locate etcd:{a} -o json", exitOK)), &at))
+	etcds := e.list()
+	want := etcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(at.Shard), Group: uint64(at.Group),
+		MaxBytes: 1 << 20, MaxRequestBytes: 1 << 10, MaxWatches: 7, MaxRate: 5, ProgressIntervalMs: 1000}
+	if len(etcds) != 3 || etcds[0] != want {
+		t.Errorf("got %+v; want three, and first %+v", etcds, want)
+	}
+	e.expect("etcd list a", exitOK, "SHARD", "1.0 MiB")
+	e.expect("etcd list c", exitFailed, "there is no virtual etcd c")
+
+	e.expect("etcd delete a b", exitFailed, "nothing was deleted", "a has 1 key: add --accept-loss")
+	e.expect("etcd delete b c", exitFailed, "nothing was deleted", "no virtual etcd c")
+	e.expect("etcd delete b", exitOK, "deleted 1 virtual etcd: b")
+	e.expect("etcd delete a a-1 --accept-loss", exitOK, "deleted 2")
+
+	many := "etcd create"
+	for i := range 3 * etcdsAtOnce {
+		many += fmt.Sprint(" e", i)
+	}
+	if e.expect(many, exitOK, "and 91 more"); len(e.list()) != 3*etcdsAtOnce {
+		t.Errorf("the list has %v", namesOf(e.list()))
+	}
+
+	e.expect("user set default -flushall", exitOK)
+	for _, line := range []string{"etcd create z", "etcd list", "etcd set e1 --max-rate 1", "etcd delete e1"} {
+		e.expect(line, exitFailed, "needs a user without restrictions")
+	}
+}
+
+func TestEtcdSaveAndImport(t *testing.T) {
+	e := startEtcdNode(t)
+	e.expect("etcd create old", exitOK)
+	lease := callEtcd(e, "old", store.Grant, &pb.LeaseGrantRequest{TTL: 900}).ID
+	callEtcd(e, "old", store.Grant, &pb.LeaseGrantRequest{TTL: 800})
+	for i := range 12 {
+		callEtcd(e, "old", store.Put, &pb.PutRequest{Key: fmt.Append(nil, i%9), Value: bytes.Repeat([]byte{byte(i)}, 50_000*i), Lease: lease * int64(i%2)})
+	}
+	callEtcd(e, "old", store.Delete, &pb.DeleteRangeRequest{Key: []byte("3")})
+	var content bytes.Buffer
+	e.must(snapshot.Save(t.Context(), e.etcd("old"), t.TempDir(), &content))
+	t.Chdir(t.TempDir())
+	e.must(os.WriteFile("whole", content.Bytes(), 0o400))
+	e.must(os.WriteFile("bare", content.Bytes()[:content.Len()-32], 0o400))
+	e.must(os.WriteFile("half", content.Bytes()[:content.Len()/2], 0o400))
+
+	e.expect("etcd import new missing", exitFailed, "missing")
+	e.expect("etcd import new half", exitFailed, "half: the file is incomplete")
+	e.expect("etcd import new whole --max-bytes 2MiB", exitFailed, "raise --max-bytes")
+	e.expect("etcd import old whole", exitFailed, "exists already")
+	e.expect("etcd import other bare", exitOK, "has no checksum")
+	e.expect("etcd import new whole", exitOK, "imported new: 8 keys and 2 leases at revision 14")
+
+	before, err := e.etcd("old").Range(t.Context(), virtual.All(0))
+	e.must(err)
+	after, err := e.etcd("new").Range(t.Context(), virtual.All(0))
+	e.must(err)
+	if before.Header, after.Header = nil, nil; !proto.Equal(before, after) {
+		t.Error("the imported etcd has other keys")
+	}
+	if l := callEtcd(e, "new", store.TimeToLive, &pb.LeaseTimeToLiveRequest{ID: lease, Keys: true}); l.GrantedTTL != 900 || len(l.Keys) != 4 {
+		t.Errorf("the imported lease is %v", l)
+	}
+}

@@ -1,0 +1,288 @@
+package snapshot
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+)
+
+// database has the entries of each bucket.
+type database map[string]map[string]string
+
+func newDatabase() database { return database{"key": {}, "meta": {}, "lease": {}, "authUsers": {}} }
+
+func (d database) put(revision int64, key, value string, lease int64) database {
+	b, _ := proto.Marshal(&mvccpb.KeyValue{Key: []byte(key), Value: []byte(value), CreateRevision: 2, ModRevision: revision, Version: 1, Lease: lease})
+	return d.set("key", revisionKey(revision, 0), b)
+}
+
+func (d database) remove(revision int64, key string) database {
+	b, _ := proto.Marshal(&mvccpb.KeyValue{Key: []byte(key)})
+	return d.set("key", append(revisionKey(revision, 0), 't'), b)
+}
+
+// grant adds a lease with a remaining time, as after a checkpoint.
+func (d database) grant(id int64, ttl byte) database {
+	return d.set("lease", binary.BigEndian.AppendUint64(nil, uint64(id)), append(binary.AppendUvarint([]byte{1 << 3}, uint64(id)), 2<<3, ttl, 3<<3, 1))
+}
+
+func (d database) set(bucket string, key, value []byte) database {
+	d[bucket][string(key)] = string(value)
+	return d
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// bare returns the file of a member.
+func (d database) bare(t *testing.T) []byte {
+	t.Helper()
+	db, err := bbolt.Open(filepath.Join(t.TempDir(), "db"), 0o600, &bbolt.Options{NoSync: true, PageSize: testPageBytes})
+	must(t, err)
+	defer db.Close()
+	for _, name := range slices.Sorted(maps.Keys(d)) {
+		must(t, update(db, []byte(name), func(b *bbolt.Bucket) (err error) {
+			for _, key := range slices.Sorted(maps.Keys(d[name])) {
+				err = errors.Join(err, b.Put([]byte(key), []byte(d[name][key])))
+			}
+			return err
+		}))
+	}
+	var content bytes.Buffer
+	must(t, db.View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&content); return err }))
+	return content.Bytes()
+}
+
+const testPageBytes = 1024
+
+func (d database) snapshot(t *testing.T) []byte {
+	content := d.bare(t)
+	sum := sha256.Sum256(content)
+	return append(content, sum[:]...)
+}
+
+func open(t *testing.T, content []byte) (*File, error) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "snapshot")
+	must(t, os.WriteFile(path, content, 0o400))
+	f, err := Open(t.Context(), path)
+	if err == nil {
+		t.Cleanup(f.Close)
+	}
+	return f, err
+}
+
+func TestLatestVersionsAndRevision(t *testing.T) {
+	for want, d := range map[string]database{
+		"revision 1":                     newDatabase(),
+		"b@3=1 a@4=2 revision 4":         newDatabase().put(2, "a", "1", 0).put(3, "b", "1", 0).put(4, "a", "2", 0),
+		"b@3=1 revision 4":               newDatabase().put(2, "a", "1", 0).put(3, "b", "1", 0).remove(4, "a"),
+		"a@4=2 revision 4":               newDatabase().put(2, "a", "1", 0).remove(3, "a").put(4, "a", "2", 0),
+		"a@2=1 revision 9":               newDatabase().put(2, "a", "1", 0).set("meta", compactionFinished, revisionKey(9, 0)),
+		"revision 8":                     newDatabase().set("meta", compactionScheduled, revisionKey(8, 0)),
+		"a@7=1 revision 7":               newDatabase().put(7, "a", "1", 0).set("meta", compactionFinished, revisionKey(5, 0)),
+		"map[-1:9 7:60] a@2= revision 2": newDatabase().grant(7, 60).grant(-1, 9).put(2, "a", "", 7),
+	} {
+		for _, content := range [][]byte{d.snapshot(t), d.bare(t)} {
+			f, err := open(t, content)
+			must(t, err)
+			var got []string
+			must(t, f.parts(t.Context(), func(p *store.Part) error {
+				if len(p.Leases) > 0 {
+					got = append(got, fmt.Sprint(p.Leases))
+				}
+				for _, kv := range p.Keys {
+					got = append(got, fmt.Sprintf("%s@%d=%s", kv.Key, kv.ModRevision, kv.Value))
+				}
+				got = append(got, fmt.Sprint("revision ", p.Revision))
+				return nil
+			}))
+			if strings.Join(got, " ") != want || f.HasAuth || f.HasChecksum != (len(content)%sectorBytes != 0) {
+				t.Errorf("got %q, users %v, checksum %v; want %s", got, f.HasAuth, f.HasChecksum, want)
+			}
+		}
+	}
+}
+
+func TestUsersAreNoticed(t *testing.T) {
+	f, err := open(t, newDatabase().set("authUsers", []byte("root"), []byte("x")).snapshot(t))
+	if err != nil || !f.HasAuth {
+		t.Errorf("the user was not noticed: %v", err)
+	}
+}
+
+func TestPartsAreBounded(t *testing.T) {
+	const leases, keys = 5000, 300
+	d := newDatabase().put(keys+2, "large", strings.Repeat("x", 2*partBytes), 0)
+	for i := range int64(leases) {
+		d.grant(1+i, 60)
+	}
+	for i := range int64(keys) {
+		d.put(2+i, fmt.Sprint(i), strings.Repeat("x", 10_000), 1+i)
+	}
+	f, err := open(t, d.snapshot(t))
+	must(t, err)
+	var gotLeases, gotKeys int
+	must(t, f.parts(t.Context(), func(p *store.Part) error {
+		gotLeases, gotKeys = gotLeases+len(p.Leases), gotKeys+len(p.Keys)
+		size := len(p.Leases) * entryBytes
+		for _, kv := range p.Keys {
+			size += len(kv.Value)
+		}
+		if size > partBytes && len(p.Keys) != 1 || gotKeys > 0 && gotLeases < leases || (p.Revision != 0) != (gotKeys == keys+1) {
+			t.Errorf("a part has %d bytes and revision %d, after %d leases and %d keys", size, p.Revision, gotLeases, gotKeys)
+		}
+		return nil
+	}))
+	if gotLeases != leases || gotKeys != keys+1 {
+		t.Errorf("got %d leases and %d keys", gotLeases, gotKeys)
+	}
+}
+
+// deep has branch pages, pages that overflow, and inline buckets.
+func deep() database {
+	d := newDatabase().grant(7, 60).put(200, "large", strings.Repeat("x", 3*testPageBytes), 7)
+	for i := range int64(150) {
+		d.put(2+i, fmt.Sprint("key", i), "value", 0)
+	}
+	return d
+}
+
+func TestBadFilesNameTheCause(t *testing.T) {
+	good := deep().snapshot(t)
+	flipped := slices.Clone(good)
+	flipped[len(good)/2] ^= 1
+	looped := deep().bare(t)
+	for at := 2 * testPageBytes; at < len(looped); at += testPageBytes {
+		if page := looped[at:]; native.Uint16(page[8:]) == branchPage {
+			copy(page[headerBytes+8:], page[:8]) // its first child is itself
+		}
+	}
+	for _, c := range []struct {
+		want    string
+		content []byte
+	}{
+		{"is empty", nil},
+		{"not an etcd snapshot", []byte("hello")},
+		{"not an etcd snapshot", bytes.Repeat([]byte("hello"), 10_000)},
+		{"another program", database{"logs": {"a": "b"}}.bare(t)},
+		{"incomplete", good[:len(good)/2]},
+		{"incomplete", good[:4*testPageBytes]},
+		{"no checksum", good[:len(good)-1]},
+		{"SHA-256 does not match", flipped},
+		{"a link to page", looped},
+		{"is no revision", newDatabase().set("key", []byte("a"), nil).bare(t)},
+		{"is no revision", newDatabase().put(-5, "a", "", 0).bare(t)},
+		{"is no revision", newDatabase().set("meta", compactionFinished, []byte("a")).bare(t)},
+		{"revision 2 cannot be read", newDatabase().set("key", revisionKey(2, 0), []byte{0xff}).bare(t)},
+		{"impossible numbers", newDatabase().put(1, "a", "", 0).bare(t)},
+		{"cannot be read", newDatabase().set("lease", []byte("12345678"), []byte{0xff}).bare(t)},
+		{"another ID", newDatabase().set("lease", []byte("12345678"), []byte{1 << 3, 1}).bare(t)},
+	} {
+		if _, err := open(t, c.content); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("got %v; want %q", err, c.want)
+		}
+	}
+	if _, err := Open(t.Context(), t.TempDir()); err == nil || !strings.Contains(err.Error(), "not a regular file") {
+		t.Errorf("a directory: %v", err)
+	}
+}
+
+func TestFileOfARunningEtcd(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	db, err := bbolt.Open(path, 0o600, nil)
+	must(t, err)
+	defer db.Close()
+	if _, err := Open(t.Context(), path); err == nil || !strings.Contains(err.Error(), "running etcd") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// TestDamageNeverCrashes damages a file without a checksum, mostly where pages have their headers and elements.
+func TestDamageNeverCrashes(t *testing.T) {
+	good, path, random := deep().bare(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
+	refused := 0
+	for range 3000 {
+		content := slices.Clone(good)
+		for range 1 + random.IntN(4) {
+			content[random.IntN(len(good)/testPageBytes)*testPageBytes+random.IntN(1<<(4+random.IntN(7)))] = byte(random.IntN(1 << random.IntN(9)))
+		}
+		must(t, os.WriteFile(path, content, 0o600))
+		f, err := Open(t.Context(), path)
+		if err != nil {
+			refused++
+			continue
+		}
+		must(t, f.parts(t.Context(), func(*store.Part) error { return nil }))
+		f.Close()
+	}
+	if refused < 1000 {
+		t.Errorf("only %d files were refused", refused)
+	}
+}
+
+// losing is a cluster that loses the answer to a part. From then on the etcd is as after says.
+type losing struct {
+	after  store.Info
+	fails  string // another operation that fails
+	called []string
+}
+
+func (c *losing) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	op, info := string(q.Ops[0].GetRun().Args[2]), c.after
+	c.called = append(c.called, op)
+	switch op {
+	case "load", c.fails:
+		done(nil, errors.New("lost"))
+		return
+	case "create":
+		info = store.Info{ID: 1, Loading: true}
+	}
+	b, _ := json.Marshal(info)
+	answer := reply.Bulk(b)
+	done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: answer.Append(nil)}}}, nil)
+}
+
+func TestFailedImportRemovesOnlyItsOwnEtcd(t *testing.T) {
+	f, err := open(t, newDatabase().snapshot(t))
+	must(t, err)
+	for _, c := range []struct {
+		cluster     losing
+		calls, want string
+	}{
+		{losing{after: store.Info{ID: 1, Loading: true}}, "create load describe drop", "lost"},
+		{losing{after: store.Info{ID: 2, Loading: true}}, "create load describe", "lost"},
+		{losing{after: store.Info{ID: 1}}, "create load describe", "<nil>"},
+		{losing{after: store.Info{ID: 1, Loading: true}, fails: "drop"}, "create load describe drop", "flotilla etcd delete a"},
+		{losing{fails: "create"}, "create", "lost"},
+	} {
+		_, err := f.Load(context.Background(), virtual.Etcd{Cluster: &c.cluster, Name: "a"}, store.Settings{})
+		if calls := strings.Join(c.cluster.called, " "); calls != c.calls || !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%s: %v; want %s: %s", calls, err, c.calls, c.want)
+		}
+	}
+}

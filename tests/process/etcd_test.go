@@ -1,0 +1,301 @@
+//go:build process
+
+package process
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+func needsEtcd(t *testing.T) {
+	t.Helper()
+	for _, program := range []string{"etcd", "etcdctl"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skip("needs etcd and etcdctl, from Debian's etcd-server and etcd-client or any release from 3.4 on")
+		}
+	}
+}
+
+// etcdctl is the flags with which that program reaches an etcd.
+type etcdctl []string
+
+func etcdctlAt(addr string) etcdctl { return etcdctl{"--endpoints", addr} }
+
+func (e etcdctl) try(t *testing.T, args ...string) (stdout, stderr string, code int) {
+	t.Helper()
+	return processes.Begin(t, "etcdctl", slices.Concat(e, args)...).Wait(time.Minute)
+}
+
+func (e etcdctl) run(t *testing.T, args ...string) string {
+	t.Helper()
+	stdout, stderr, code := e.try(t, args...)
+	if code != 0 {
+		t.Fatalf("etcdctl %.200s: exit %d: %s", strings.Join(args, " "), code, stderr)
+	}
+	return stdout
+}
+
+func (e etcdctl) grant(t *testing.T, ttl string) (id string) {
+	t.Helper()
+	return strings.Fields(e.run(t, "lease", "grant", ttl))[1]
+}
+
+// content describes the revision, the keys with all their numbers, and the leases.
+func (e etcdctl) content(t *testing.T) string {
+	t.Helper()
+	var all struct {
+		Header struct{ Revision int64 }
+		Kvs    json.RawMessage
+	}
+	if err := json.Unmarshal([]byte(e.run(t, "get", "", "--prefix", "-w", "json")), &all); err != nil {
+		t.Fatal(err)
+	}
+	text := fmt.Sprintf("revision %d", all.Header.Revision)
+	for _, id := range slices.Sorted(slices.Values(strings.Fields(e.run(t, "lease", "list"))[3:])) { // after "found N leases"
+		granted, _, _ := strings.Cut(e.run(t, "lease", "timetolive", id), ", remaining")
+		text += ", " + granted
+	}
+	return text + ", " + string(all.Kvs)
+}
+
+func (e etcdctl) expect(t *testing.T, what, want string) {
+	t.Helper()
+	if got := e.content(t); got != want {
+		t.Fatalf("%s has\n%.1000s\nwant\n%.1000s", what, got, want)
+	}
+}
+
+// fill writes keys with leases and several versions. The last revision is a deletion.
+func (e etcdctl) fill(t *testing.T) {
+	t.Helper()
+	lease := e.grant(t, "900")
+	e.grant(t, "800")
+	for i := range 8 {
+		e.run(t, "put", fmt.Sprint("key", i%5), strings.Repeat(fmt.Sprint(i), 1+15_000*i), "--lease", []string{"0", lease}[i%2])
+	}
+	e.run(t, "del", "key1")
+}
+
+// startRealEtcd starts a member on a data directory.
+func startRealEtcd(t *testing.T, dir string) (*processes.Process, etcdctl) {
+	t.Helper()
+	port := processes.FreePorts(t, 1)[0]
+	url := fmt.Sprint("http://127.0.0.1:", port)
+	p := processes.Launch(t, "etcd", "etcd", "--data-dir", dir, "--listen-client-urls", url, "--advertise-client-urls", url,
+		"--listen-peer-urls", fmt.Sprint("http://127.0.0.1:", port+1))
+	p.WaitLine("ready to serve client requests", time.Minute)
+	return p, etcdctlAt(url)
+}
+
+func stopRealEtcd(p *processes.Process) {
+	_ = p.Cmd.Process.Signal(os.Interrupt)
+	p.WaitExit(time.Minute)
+}
+
+// startEtcdDev starts a development cluster with an etcd port.
+func startEtcdDev(t *testing.T, args ...string) (*dev, etcdctl) {
+	t.Helper()
+	addr := fmt.Sprint("127.0.0.1:", processes.FreePorts(t, 1)[0])
+	return startDev(t, t.TempDir(), append(args, "--nodes=1", "--etcd-listen", addr)...), etcdctlAt(addr)
+}
+
+func mustFlotilla(t *testing.T, args ...string) string {
+	t.Helper()
+	stdout, stderr, code := flotilla(t, args...)
+	if code != 0 {
+		t.Fatalf("flotilla %s: exit %d: %s", strings.Join(args, " "), code, stderr)
+	}
+	return stdout
+}
+
+// TestEtcdComesAndLeaves takes an etcd to Flotilla and back. It uses the release of etcd that is first in PATH.
+func TestEtcdComesAndLeaves(t *testing.T) {
+	needsEtcd(t)
+	restorer := "etcdutl"
+	if _, err := exec.LookPath(restorer); err != nil {
+		restorer = "etcdctl" // before 3.5
+	}
+	d, virtual := startEtcdDev(t)
+	for name, prepare := range map[string]func(*testing.T, etcdctl){
+		"empty": func(*testing.T, etcdctl) {},
+		"full":  func(t *testing.T, e etcdctl) { e.fill(t) },
+		"compacted": func(t *testing.T, e etcdctl) {
+			e.fill(t)
+			e.run(t, "compact", "10", "--physical")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			in := func(name string) string { return filepath.Join(dir, name) }
+			process, first := startRealEtcd(t, in("first"))
+			prepare(t, first)
+			want := first.content(t)
+			first.run(t, "snapshot", "save", in("coming.db"))
+			if _, stderr, _ := flotilla(t, "etcd", "import", "default", in("first/member/snap/db"), "--server", d.grpc(0)); !strings.Contains(stderr, "running etcd") {
+				t.Fatalf("the file of a running etcd: %s", stderr)
+			}
+			stopRealEtcd(process)
+			for _, file := range []string{"first/member/snap/db", "coming.db"} {
+				mustFlotilla(t, "etcd", "import", "default", in(file), "--server", d.grpc(0))
+				virtual.expect(t, "the import of "+file, want)
+				virtual.run(t, "snapshot", "save", in("leaving.db"))
+				mustFlotilla(t, "etcd", "delete", "default", "--accept-loss", "--server", d.grpc(0))
+			}
+			if _, stderr, code := processes.Begin(t, restorer, "snapshot", "restore", in("leaving.db"), "--data-dir", in("last")).Wait(time.Minute); code != 0 {
+				t.Fatalf("%s snapshot restore: exit %d: %s", restorer, code, stderr)
+			}
+			_, last := startRealEtcd(t, in("last"))
+			last.expect(t, "the restored etcd", want)
+			last.run(t, "put", "key0", "again")
+		})
+	}
+}
+
+// TestEtcdSurvivesBackup restores a virtual etcd into a cluster of another shape. Its history is there, and its leases still end.
+func TestEtcdSurvivesBackup(t *testing.T) {
+	needsEtcd(t)
+	from, before := startEtcdDev(t, "--shards=4", "--groups=2")
+	before.fill(t)
+	want, old := before.content(t), before.run(t, "get", "key", "--prefix", "--rev=5")
+	dir := filepath.Join(t.TempDir(), "backups")
+	restored := func() etcdctl {
+		flotillaBackup(t, "create", dir, "--server", from.grpc(0))
+		to, after := startEtcdDev(t, "--shards=64", "--groups=3")
+		flotillaBackup(t, "restore", dir, "--temp", t.TempDir(), "--server", to.grpc(0))
+		return after
+	}
+	after := restored()
+	after.expect(t, "the restored etcd", want)
+	if after.run(t, "get", "key", "--prefix", "--rev=5") != old {
+		t.Error("revision 5 differs after the restore")
+	}
+
+	lease := before.grant(t, "6")
+	before.run(t, "put", "short", "x", "--lease", lease)
+	processes.Launch(t, "etcdctl", "keep-alive", append(before, "lease", "keep-alive", lease)...)
+	after = restored()
+	if got := after.run(t, "get", "short", "--rev=11", "--print-value-only"); got != "x\n" {
+		t.Fatalf("the key with a short lease is %q after the restore", got)
+	}
+	processes.Eventually(t, time.Minute, func() error {
+		if got := after.run(t, "get", "short"); got != "" {
+			return fmt.Errorf("the lease of %q does not end", got)
+		}
+		return nil
+	})
+}
+
+// etcdRecipes returns the arguments of the commands in docs/etcd.md that create etcds and users.
+func etcdRecipes(t *testing.T) (recipes [][]string) {
+	t.Helper()
+	manual, err := os.ReadFile("../../docs/etcd.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	word := regexp.MustCompile(`'[^']*'|\S+`)
+	for _, line := range regexp.MustCompile(`(?m)^flotilla ((?:etcd create|etcd set|etcd list|user set)[^#\n]*)`).FindAllSubmatch(manual, -1) {
+		recipes = append(recipes, word.FindAllString(string(line[1]), -1))
+	}
+	for _, args := range recipes {
+		for i := range args {
+			args[i] = strings.Trim(args[i], "'")
+		}
+	}
+	return recipes
+}
+
+// postToEtcd sends JSON to a host name, as if DNS gave addr for it.
+func postToEtcd(t *testing.T, addr string, config *tls.Config, url, token, body string) string {
+	t.Helper()
+	transport := &http.Transport{TLSClientConfig: config, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}}
+	defer transport.CloseIdleConnections()
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("Authorization", token)
+	response, err := (&http.Client{Transport: transport, Timeout: time.Minute}).Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	var text bytes.Buffer
+	_, _ = text.ReadFrom(response.Body)
+	return text.String()
+}
+
+// TestEtcdManual follows docs/etcd.md on a node with TLS. The etcds and the rules of the users are read from that page.
+func TestEtcdManual(t *testing.T) {
+	ca, ports := tlstest.NewCA(t, "ca"), processes.FreePorts(t, 2)
+	filesOf := func(pair tlstest.Pair) tlstest.Files {
+		files := tlstest.FilesIn(t.TempDir())
+		files.Write(t, pair, ca)
+		return files
+	}
+	server, addr := fmt.Sprint("127.0.0.1:", ports[0]), fmt.Sprint("127.0.0.1:", ports[1])
+	n := launch(t, "n1", append(flags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example"))),
+		"start", "--name", "n1", "--data-dir", t.TempDir(), "--listen", server, "--etcd-listen", addr)...)
+	n.WaitLine("etcd "+addr, time.Minute)
+	ops := append(flags(filesOf(ca.User(t, "ops"))), "--server", server)
+	mustFlotilla(t, append(ops, "init", "--replicas=1", "--shards=4", "--groups=2")...)
+	n.WaitLine("flotilla: ready", time.Minute)
+	var password string
+	for _, args := range etcdRecipes(t) {
+		if out := mustFlotilla(t, slices.Concat(args, ops)...); slices.Contains(args, "--generate-password") {
+			password = strings.TrimSpace(out)
+		}
+	}
+
+	post := func(user, token, etcd, path, body string) string {
+		config := &tls.Config{RootCAs: ca.Pool()}
+		if user != "" {
+			config.Certificates = []tls.Certificate{ca.User(t, user).TLS(t)}
+		}
+		return postToEtcd(t, addr, config, "https://"+etcd+".etcd.example:2379/v3/"+path, token, body)
+	}
+	var login struct{ Token string }
+	processes.Eventually(t, time.Minute, func() error { // this user is the last one
+		answer := post("", "", "team-b", "auth/authenticate", fmt.Sprintf(`{"name":"patroni","password":%q}`, password))
+		if json.Unmarshal([]byte(answer), &login) != nil || login.Token == "" {
+			return fmt.Errorf("login: %s", answer)
+		}
+		return nil
+	})
+	const denied = "permission denied"
+	for _, c := range []struct{ user, token, etcd, path, want string }{
+		{"team-a", "", "team-a", "kv/put", "revision"},
+		{"team-a", "", "team-b", "kv/range", denied},
+		{"auditor", "", "team-a", "kv/range", "kvs"},
+		{"auditor", "", "team-a", "kv/put", denied},
+		{"stranger", "", "team-a", "kv/range", denied},
+		{"", "", "team-a", "kv/range", "user name is empty"},
+		{"", login.Token, "team-b", "kv/put", "revision"},
+		{"", login.Token, "team-a", "kv/range", denied},
+	} {
+		if got := post(c.user, c.token, c.etcd, c.path, `{"key":"YQ=="}`); !strings.Contains(got, c.want) {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+	tenant := append(flags(filesOf(ca.User(t, "team-a"))), "--server", server)
+	if _, stderr, code := flotilla(t, append(tenant, "etcd", "set", "team-a", "--max-bytes=9GiB")...); code != 1 || !strings.Contains(stderr, "without restrictions") {
+		t.Errorf("a tenant raises its own limit: exit %d: %s", code, stderr)
+	}
+}
