@@ -155,8 +155,11 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 			judge := processes.Begin(t, binary, append([]string{"-traffic", traffic}, c.endpoints...)...)
 			for round := range *etcdRounds {
 				c.awaitWrites(judge, 0)
-				c.moveDefaultEtcd(t)
+				target := c.moveDefaultEtcd(t)
 				c.order("move", "wait")
+				if _, group := c.locateDefaultEtcd(t); group != target {
+					t.Fatalf("after the move to group %d, the shard is in group %d", target, group)
+				}
 				c.awaitWrites(judge, 0)
 
 				// Two rounds in three kill the leader. The second one does so as a move begins.
@@ -184,13 +187,21 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 	}
 }
 
-// moveDefaultEtcd starts to move the shard of the default etcd to the next group.
-func (c *judgedCluster) moveDefaultEtcd(t *testing.T) {
+func (c *judgedCluster) locateDefaultEtcd(t *testing.T) (shard, group uint64) {
 	t.Helper()
 	var at struct{ Shard, Group uint64 }
 	readJSON(t, &at, "shard", "locate", defaultEtcdKey, "-o", "json", "--server", c.servers())
+	return at.Shard, at.Group
+}
+
+// moveDefaultEtcd starts to move the shard of the default etcd to the next group, and returns that group.
+func (c *judgedCluster) moveDefaultEtcd(t *testing.T) (target uint64) {
+	t.Helper()
+	shard, group := c.locateDefaultEtcd(t)
 	groups := uint64(len(statusAt(t, c.servers()).Groups) - 1) // group 1 has the config, and no shards
-	c.order("shard", "move", fmt.Sprint(at.Shard), fmt.Sprint(2+(at.Group-1)%groups))
+	target = 2 + (group-1)%groups
+	c.order("shard", "move", fmt.Sprint(shard), fmt.Sprint(target))
+	return target
 }
 
 // awaitWrites waits until a node has seen the default etcd advance by 100 revisions.

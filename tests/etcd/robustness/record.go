@@ -35,6 +35,9 @@ const (
 	// The traffic starts watches up to 100 revisions back, so some find their start compacted.
 	compactionLagMax = 150
 
+	// progressInterval is how often askProgress asks.
+	progressInterval = 25 * time.Millisecond
+
 	// settleTimeMax bounds the wait for the last write and its events. At the limit, the run fails.
 	settleTimeMax = time.Minute
 )
@@ -95,7 +98,7 @@ func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-
 	return history{reports: slices.Concat(callers.Reports(), watchers.Reports()), revisions: w.revisions}, nil
 }
 
-// send runs etcd's clients and one that compacts, until finish is closed.
+// send runs etcd's clients, and ours that compact and ask for progress, until finish is closed.
 func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints []string, set *client.ClientSet, w *witness, finish <-chan struct{}) error {
 	var clients sync.WaitGroup
 	profile := traffic.KeyValueMedium
@@ -124,8 +127,40 @@ func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints 
 		return err
 	}
 	clients.Go(func() { compact(ctx, compactor, w, finish) })
+	for _, endpoint := range endpoints {
+		c, err := set.NewClient([]string{endpoint})
+		if err != nil {
+			return err
+		}
+		clients.Go(func() { askProgress(ctx, c, w, finish) })
+	}
 	clients.Wait()
 	return nil
+}
+
+// askProgress starts watches in the past and asks for progress while events flow, as Kubernetes
+// does for consistent lists. etcd's traffic asks only after 100 ms without events, when a
+// progress notification has nothing to overtake.
+func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, finish <-chan struct{}) {
+	tick := time.NewTicker(progressInterval)
+	defer tick.Stop()
+	for ctx.Err() == nil {
+		select {
+		case <-finish:
+			return
+		case <-tick.C:
+		}
+		watching, cancel := context.WithTimeout(ctx, traffic.WatchTimeout)
+		responses := c.Watch(watching, "", max(2, w.revision.Load()-rand.Int64N(compactionLagMax/2)), true, true, true)
+		for open := true; open; {
+			select {
+			case _, open = <-responses:
+			case <-tick.C:
+				_ = c.RequestProgress(watching) // it fails only if the watch ends, too
+			}
+		}
+		cancel()
+	}
 }
 
 // compact replaces etcd's compaction traffic, which could remove revisions that the witness still needs.
