@@ -194,3 +194,19 @@ func TestEtcdSaveAndImport(t *testing.T) {
 		t.Errorf("the imported lease is %v", l)
 	}
 }
+
+func TestImportedLeasesEnd(t *testing.T) {
+	e := startEtcdNode(t)
+	e.expect("etcd create old", exitOK)
+	callEtcd(e, "old", store.Grant, &pb.LeaseGrantRequest{TTL: 3})
+	var content bytes.Buffer
+	e.must(snapshot.Save(t.Context(), e.etcd("old"), t.TempDir(), &content))
+	t.Chdir(t.TempDir())
+	e.must(os.WriteFile("file", content.Bytes(), 0o400))
+	e.expect("etcd import new file", exitOK)
+	for deadline := time.Now().Add(time.Minute); callEtcd(e, "new", store.Describe, new(store.Nothing)).Leases > 0; time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the lease does not end")
+		}
+	}
+}

@@ -67,6 +67,9 @@ func (e *etcd) save() {
 	if due == 0 || e.sweepAt != 0 && e.sweepAt < due {
 		due = e.sweepAt
 	}
+	if e.loading != 0 { // a sweep would do nothing, and so be asked for again and again
+		due = 0
+	}
 	e.tables.SetHead(b, due)
 }
 
