@@ -6,7 +6,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"maps"
 	"os"
+	"slices"
 
 	"go.etcd.io/bbolt"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -109,7 +111,7 @@ func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64
 	}
 	delete(ids, 0)
 	return update(db, leaseBucket, func(b *bbolt.Bucket) error {
-		for id := range ids {
+		for _, id := range slices.Sorted(maps.Keys(ids)) { // in another order, bbolt takes quadratic time
 			l, err := virtual.Call(ctx, e, store.TimeToLive, &pb.LeaseTimeToLiveRequest{ID: id})
 			if err != nil {
 				return err
