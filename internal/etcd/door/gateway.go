@@ -83,6 +83,7 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 		info := &grpc.StreamServerInfo{FullMethod: "/" + d.ServiceName + "/" + m.StreamName}
 		g.route(d.ServiceName, m.StreamName, func(x *exchange) error {
 			x.mayBeEmpty = !m.ClientStreams
+			x.w.Header().Set("Connection", "close") // a stream may end with a part of its body unread, and the next request would fail
 			if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
 				return err
 			}
