@@ -1,0 +1,470 @@
+package node
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// etcdDomain follows the name of a virtual etcd in a host name. Nobody resolves it: all connections go to loopback.
+const etcdDomain = ".etcd.test"
+
+// etcdCluster starts nodes with the etcd port, and with further options, and makes a cluster of them.
+func etcdCluster(t *testing.T, size int, o Options) (nodes []*Node) {
+	t.Helper()
+	for i := range size {
+		o.Name, o.DataDir, o.EtcdListen = fmt.Sprint("n", i+1), t.TempDir(), "127.0.0.1:0"
+		nodes = append(nodes, startWith(t, o))
+		o.Join = append(slices.Clone(o.Join), nodes[i].Addresses().Gossip)
+	}
+	if err := nodes[0].Init(patient(t), 16, size, 2); err != nil {
+		t.Fatal(err)
+	}
+	waitReady(t, nodes)
+	eventually(t, "all groups have level 3", func() bool {
+		nodes[0].ctrl.Upgrades().Upgrade(t.Context(), &flotillav1.UpgradeRequest{Finish: true})
+		return !slices.ContainsFunc(nodes, func(n *Node) bool {
+			m := n.servers.client.Map()
+			return m == nil || m.Level < protocol.Level3 || n.users.Table().Provisional ||
+				n.kv.GroupLevel(m.Shards[0].Group) < protocol.Level3 || n.kv.GroupLevel(2) < protocol.Level3 || n.kv.GroupLevel(3) < protocol.Level3
+		})
+	})
+	return nodes
+}
+
+// patient is a context that ends if a test hangs.
+func patient(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// etcdClient calls a virtual etcd at one node.
+type etcdClient struct {
+	pb.KVClient
+	pb.LeaseClient
+	pb.MaintenanceClient
+	t     *testing.T
+	ctx   context.Context
+	node  *Node
+	host  string
+	conn  *grpc.ClientConn
+	inner virtual.Etcd // without the port
+}
+
+// dialEtcd connects to a node under a host name.
+func dialEtcd(t *testing.T, n *Node, host string, options ...grpc.DialOption) *etcdClient {
+	t.Helper()
+	conn, err := grpc.NewClient("passthrough:///"+n.Addresses().Etcd, append([]grpc.DialOption{
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithAuthority(host), grpc.WithNoProxy(),
+		grpc.WithStaticStreamWindowSize(64 << 10), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
+	}, options...)...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return &etcdClient{
+		KVClient: pb.NewKVClient(conn), LeaseClient: pb.NewLeaseClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn),
+		t: t, ctx: patient(t), node: n, host: host, conn: conn, inner: virtual.Etcd{Cluster: n.servers.client, Name: strings.TrimSuffix(host, etcdDomain)},
+	}
+}
+
+// newEtcd creates a virtual etcd, and connects to it.
+func newEtcd(t *testing.T, n *Node, name string, s store.Settings) *etcdClient {
+	t.Helper()
+	c := dialEtcd(t, n, name+etcdDomain)
+	succeed(virtual.Call(c.ctx, c.inner, store.Create, &store.Creation{Settings: s}))(t)
+	return c
+}
+
+// succeed returns a function that returns a response, or ends the test if the call has failed.
+func succeed[A any](a A, err error) func(*testing.T) A {
+	return func(t *testing.T) A {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return a
+	}
+}
+
+// put returns the new revision.
+func (c *etcdClient) put(key, value string) int64 {
+	c.t.Helper()
+	return succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte(key), Value: []byte(value)}))(c.t).Header.Revision
+}
+
+// value returns the value of a key, "" if it does not exist.
+func (c *etcdClient) value(key string) string {
+	c.t.Helper()
+	for _, kv := range succeed(c.Range(c.ctx, &pb.RangeRequest{Key: []byte(key)}))(c.t).Kvs {
+		return string(kv.Value)
+	}
+	return ""
+}
+
+func (c *etcdClient) shard() shardmap.ShardID {
+	return shardmap.Shard([]byte(store.Key(c.inner.Name)), 16)
+}
+
+// request sends a request over HTTP/1 without TLS. headers are names and values in turn.
+func (c *etcdClient) request(method, path string, body io.Reader, headers ...string) *http.Response {
+	c.t.Helper()
+	r := succeed(http.NewRequestWithContext(c.ctx, method, "http://"+c.node.Addresses().Etcd+path, body))(c.t)
+	r.Host = c.host
+	for pair := range slices.Chunk(headers, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	transport := new(http.Transport)
+	response := succeed(transport.RoundTrip(r))(c.t)
+	c.t.Cleanup(func() { response.Body.Close(); transport.CloseIdleConnections() })
+	return response
+}
+
+// compactJSON removes the blanks that protojson adds at random.
+func compactJSON(text string) string {
+	if compact, err := json.Marshal(json.RawMessage(text)); err == nil {
+		return string(compact)
+	}
+	return text
+}
+
+func TestEtcdPortIsClosedByDefault(t *testing.T) {
+	t.Parallel()
+	n := start(t, "n1", t.TempDir())
+	_, metrics := get(t, n, "/metrics")
+	_, err := os.Stat(filepath.Join(n.options.DataDir, etcdTempDir))
+	if n.Addresses().Etcd != "" || n.listeners.etcd != nil || n.servers.etcd != nil || strings.Contains(metrics, "flotilla_etcd") || err == nil {
+		t.Errorf("the node has the addresses %+v, metrics of the port, or its directory (%v)", n.Addresses(), err)
+	}
+}
+
+// TestEtcdPortWaitsForTheUsers: a node without a shard map cannot know who may call.
+func TestEtcdPortWaitsForTheUsers(t *testing.T) {
+	t.Parallel()
+	c := dialEtcd(t, startWith(t, Options{Name: "n1", DataDir: t.TempDir(), EtcdListen: "127.0.0.1:0"}), "a"+etcdDomain)
+	_, put := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
+	_, login := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: "alice", Password: "secret"})
+	for _, err := range []error{put, login} {
+		if s := status.Convert(err); s.Code() != codes.Unavailable || s.Message() != "this node has no shard map yet" {
+			t.Errorf("got %v", err)
+		}
+	}
+}
+
+// TestEtcdPort has the tests that can share a node.
+func TestEtcdPort(t *testing.T) {
+	t.Parallel()
+	n := etcdCluster(t, 1, Options{})[0]
+	for name, test := range map[string]func(*testing.T, *Node){
+		"names": testEtcdNames, "JSON": testEtcdJSON, "JSON streams": testEtcdJSONStreams, "large ranges": testEtcdLargeRanges,
+		"leases": testEtcdLeases, "limits": testEtcdLimits, "metrics": testEtcdMetrics, "Redis": testEtcdAndRedis,
+	} {
+		t.Run(name, func(t *testing.T) { test(t, n) })
+	}
+}
+
+func testEtcdNames(t *testing.T, n *Node) {
+	newEtcd(t, n, "one", store.Settings{}).put("k", "one")
+	newEtcd(t, n, "two", store.Settings{}).put("k", "two")
+	dialEtcd(t, n, n.Addresses().Etcd).put("k", "default") // the first call creates it
+	for host, want := range map[string]string{
+		"one": "one", "ONE.etcd.test:2379": "one", "two.one.test": "two", "default.etcd.test": "default",
+		"localhost:2379": "default", "[::1]:2379": "default", "[::1]": "default", "127.0.0.1": "default",
+	} {
+		c := dialEtcd(t, n, host)
+		members := succeed(pb.NewClusterClient(c.conn).MemberList(c.ctx, new(pb.MemberListRequest)))(t).Members
+		state := succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t)
+		if got := c.value("k"); got != want || len(members) != 1 || !slices.Equal(members[0].ClientURLs, []string{"http://" + host}) || state.Leader != members[0].ID {
+			t.Errorf("%s: the value %q, the members %v and the status %v", host, got, members, state)
+		}
+	}
+	for host, want := range map[string]codes.Code{"three.etcd.test": codes.NotFound, "a_b.etcd.test": codes.InvalidArgument, ".one": codes.InvalidArgument} {
+		c := dialEtcd(t, n, host)
+		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); status.Code(err) != want {
+			t.Errorf("%s: got %v, want %v", host, err, want)
+		}
+	}
+}
+
+func testEtcdJSON(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "json", store.Settings{})
+	for _, x := range []struct {
+		method, path, body string
+		headers            []string
+		status             int
+		has                string
+	}{
+		{"POST", "/v3/kv/put", `{"key":"aw==","value":"dg==","unknown":1}`, nil, 200, `"revision":"2"`},
+		{"POST", "/v3/kv/range", `{"key":"aw=="}`, nil, 200, `"kvs":[{"key":"aw==","create_revision":"2","mod_revision":"2","version":"1","value":"dg=="}]`},
+		{"POST", "/v3beta/kv/range", `{"key":"aw==","count_only":true}`, nil, 200, `"count":"1"`},
+		{"POST", "/v3/kv/txn", `{"compare":[{"key":"aw==","target":"CREATE","create_revision":2}],"success":[{"request_delete_range":{"key":"aw=="}}]}`, nil, 200, `"deleted":"1"`},
+		{"POST", "/v3/lease/grant", `{"TTL":60,"ID":7}`, nil, 200, `"ID":"7","TTL":"60"`},
+		{"POST", "/v3/lease/keepalive", `{"ID":7}`, nil, 200, `"ID":"7","TTL":"60"}}`},
+		{"POST", "/v3/kv/lease/revoke", `{"ID":7}`, nil, 200, `"header"`},
+		{"POST", "/v3/cluster/member/list", ``, nil, 200, `"clientURLs":["http://json.etcd.test"]`},
+		{"GET", "/version", ``, nil, 200, `"etcdserver":"3.`},
+		{"GET", "/health", ``, nil, 200, `"health":"true"`},
+		{"POST", "/v3/lease/revoke", `{"ID":7}`, nil, 404, `"code":5,"error":"etcdserver: requested lease not found"`},
+		{"POST", "/v3/kv/range", `{"key":"aw==","revision":99}`, nil, 400, `future revision`},
+		{"POST", "/v3/kv/put", `{"key":`, nil, 400, `"code":3`},
+		{"POST", "/v3/kv/put", `{"key":"not base64!"}`, nil, 400, `"code":3`},
+		{"POST", "/v3/kv/txn", `{"success":[null]}`, nil, 400, `"code":3`},
+		{"POST", "/v3/watch", `[]`, nil, 400, `"code":3`},
+		{"POST", "/v3/cluster/member/add", `{}`, nil, 501, `"code":12`},
+		{"POST", "/v3/kv/put", `{"key":"aw=="}`, []string{"Origin", "http://page.test"}, 403, `web pages`},
+		{"POST", "/v3/kv/put", `{"key":"aw=="}`, []string{"Authorization", "?"}, 401, `invalid auth token`},
+		{"GET", "/v3/kv/range", ``, nil, 405, ``},
+		{"GET", "/v2/keys", ``, nil, 404, ``},
+	} {
+		r := c.request(x.method, x.path, strings.NewReader(x.body), x.headers...)
+		if got := compactJSON(string(succeed(io.ReadAll(r.Body))(t))); r.StatusCode != x.status || !strings.Contains(got, x.has) {
+			t.Errorf("%s %s: got %d %s, want %d and %s", x.path, x.body, r.StatusCode, got, x.status, x.has)
+		}
+	}
+	if r := dialEtcd(t, n, "absent").request("GET", "/health", nil); r.StatusCode != http.StatusServiceUnavailable {
+		t.Errorf("the health of a virtual etcd that does not exist: %s", r.Status)
+	}
+}
+
+func testEtcdJSONStreams(t *testing.T, n *Node) {
+	const create = `{"create_request":{"key":"aw=="}}`
+	c := newEtcd(t, n, "streams", store.Settings{})
+	expect := func(lines *bufio.Reader, has string) {
+		t.Helper()
+		if line, err := lines.ReadString('\n'); !strings.Contains(compactJSON(line), has) {
+			t.Fatalf("got %q (%v), want %s", line, err, has)
+		}
+	}
+	requests, more := io.Pipe()
+	defer more.Close()
+	gone := c.request("POST", "/v3/watch", strings.NewReader(create)).Body
+	whole := bufio.NewReader(c.request("POST", "/v3/watch", strings.NewReader(create)).Body)
+	open := bufio.NewReader(c.request("POST", "/v3/watch", io.MultiReader(strings.NewReader(create), requests)).Body)
+	expect(whole, `"created":true`)
+	expect(open, `"created":true`)
+	gone.Close()
+	eventually(t, "a watcher ends with its connection", func() bool { return n.servers.etcd.Stats().Watchers == 2 })
+	c.put("k", "v")
+	expect(whole, `"events":[{"kv":{"key":"aw=="`)
+	expect(open, `"events":[{"kv":{"key":"aw=="`)
+	io.WriteString(more, `{"progress_request":{}}`)
+	expect(open, `"watch_id":"-1"`)
+	succeed(virtual.Call(c.ctx, c.inner, store.Drop, new(store.Nothing)))(t)
+	expect(whole, `{"error":{"code":9`)
+	expect(open, `{"error":{"code":9`)
+	if r := c.request("POST", "/v3/watch", strings.NewReader(create)); r.StatusCode != http.StatusNotFound || !r.Close {
+		t.Errorf("a stream that is refused before its body is read: %s, the connection ends: %v", r.Status, r.Close)
+	}
+}
+
+// meddling is a cluster that calls a function before each request.
+type meddling struct {
+	virtual.Cluster
+	before func()
+}
+
+func (m meddling) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	m.before()
+	m.Cluster.Submit(q, done)
+}
+
+// testEtcdLargeRanges: a range of several pages shows one revision, whatever happens between them.
+func testEtcdLargeRanges(t *testing.T, n *Node) {
+	const keys = 6
+	c := newEtcd(t, n, "large", store.Settings{})
+	for i := range keys {
+		c.put(fmt.Sprint(i), strings.Repeat("x", store.PageBytes/3))
+	}
+	for limit, want := range map[int64]int{0: keys, 3: 3, 5: 5, keys: keys} {
+		q := virtual.All(0)
+		q.Limit = limit
+		if a := succeed(c.Range(c.ctx, q))(t); len(a.Kvs) != want || a.Count != keys || a.More != (want < keys) {
+			t.Errorf("limit %d: %d keys, count %d, more %v", limit, len(a.Kvs), a.Count, a.More)
+		}
+		stream, got := succeed(c.RangeStream(c.ctx, q))(t), new(pb.RangeResponse)
+		for got.Header == nil {
+			proto.Merge(got, succeed(stream.Recv())(t).RangeResponse)
+		}
+		if _, err := stream.Recv(); err != io.EOF || len(got.Kvs) != want || got.Count != keys || got.More != (want < keys) {
+			t.Errorf("limit %d as a stream: %d keys, count %d, more %v, then %v", limit, len(got.Kvs), got.Count, got.More, err)
+		}
+	}
+	for _, compact := range []bool{false, true} {
+		requests, e := 0, c.inner
+		e.Cluster = meddling{e.Cluster, func() {
+			if requests++; requests == 2 {
+				if revision := c.put(fmt.Sprint(keys-1), "new"); compact {
+					succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: revision}))(t)
+				}
+			}
+		}}
+		if a := succeed(e.Range(c.ctx, virtual.All(0)))(t); requests < 2 || len(a.Kvs) != keys || a.Kvs[keys-1].ModRevision != a.Header.Revision {
+			t.Errorf("compaction %v: %d requests, %d keys, header %v", compact, requests, len(a.Kvs), a.Header)
+		}
+	}
+}
+
+// testEtcdLeases: nobody calls, and a lease ends with its key; not before its time after the last keep-alive.
+func testEtcdLeases(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "leases", store.Settings{})
+	long := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
+	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("long"), Lease: long}))(t)
+	w, alive := c.watch(&pb.WatchCreateRequest{RangeEnd: []byte{0}}), succeed(c.LeaseKeepAlive(c.ctx))(t)
+	renew := func(id int64) int64 {
+		alive.Send(&pb.LeaseKeepAliveRequest{ID: id})
+		return succeed(alive.Recv())(t).TTL
+	}
+	short := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t).ID
+	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("short"), Lease: short}))(t)
+	time.Sleep(500 * time.Millisecond)
+	renewed := time.Now()
+	ttl := renew(short)
+	w.expect("PUT short 3", "DELETE short 4")
+	if lived := time.Since(renewed); ttl != 0 && lived < 2900*time.Millisecond { // 0: the machine has stalled for seconds
+		t.Errorf("the lease has ended %v after it was renewed", lived)
+	}
+	if ended, kept := renew(short), renew(long); ended != 0 || kept != 600 {
+		t.Errorf("keep-alives return %d and %d", ended, kept)
+	}
+	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: long}))(t)
+	w.expect("DELETE long 5")
+}
+
+func testEtcdLimits(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "limits", store.Settings{MaxBytes: 10_000, MaxRequestBytes: 5000, MaxWatches: 2})
+	put := func(c *etcdClient, size int) error {
+		_, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)})
+		return err
+	}
+	for i, x := range []struct {
+		size int
+		want error
+	}{{5000, rpctypes.ErrGRPCRequestTooLarge}, {4000, nil}, {4000, nil}, {4000, rpctypes.ErrGRPCNoSpace}, {1, nil}, {1, nil}} {
+		if err := put(c, x.size); !errors.Is(err, x.want) {
+			t.Errorf("put %d: got %v, want %v", i, err, x.want)
+		}
+	}
+	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 5}))(t)
+	if err := put(c, 2*store.RequestBytesMax); status.Code(err) != codes.ResourceExhausted {
+		t.Errorf("a message that is too large: %v", err)
+	}
+	large := newEtcd(t, n, "roomy", store.Settings{MaxRequestBytes: store.RequestBytesMax})
+	if err := put(large, store.RequestBytesMax-100); err != nil || len(large.value("k")) != store.RequestBytesMax-100 {
+		t.Errorf("the largest value: %v", err)
+	}
+
+	first, second := c.watch(new(pb.WatchCreateRequest)), c.watch(new(pb.WatchCreateRequest))
+	if a := second.create(new(pb.WatchCreateRequest)); !a.Canceled {
+		t.Errorf("a third watcher: %v", a)
+	}
+	first.stop()
+	eventually(t, "a stream that has ended makes room", func() bool { return !second.create(new(pb.WatchCreateRequest)).Canceled })
+
+	slow := newEtcd(t, n, "slow", store.Settings{MaxRate: 1})
+	eventually(t, "calls are refused", func() bool { return errors.Is(put(slow, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
+	large.put("k", "others go on")
+	eventually(t, "calls are admitted again", func() bool { return put(slow, 1) == nil })
+	eventually(t, "the compaction makes room", func() bool { return put(c, 4000) == nil })
+}
+
+func testEtcdMetrics(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "secretname", store.Settings{})
+	c.watch(new(pb.WatchCreateRequest))
+	succeed(c.Defragment(c.ctx, new(pb.DefragmentRequest)))(t)
+	c.request("POST", "/v3/maintenance/defragment", nil)
+	c.Alarm(c.ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE})
+	for _, want := range []string{
+		`flotilla_etcd_calls_total{code="OK",method="Defragment"} 2`, `flotilla_etcd_calls_total{code="Unimplemented",method="Alarm"} 1`,
+		`flotilla_etcd_call_seconds_count{method="Defragment"} 2`, "flotilla_etcd_watchers 1\n", "flotilla_etcd_active ",
+	} {
+		eventually(t, "the metrics have "+want, func() bool {
+			_, metrics := get(t, n, "/metrics")
+			return strings.Contains(metrics, want) && !strings.Contains(metrics, "secretname") && !strings.Contains(metrics, "flotilla_etcd_active 0")
+		})
+	}
+}
+
+// testEtcdAndRedis: Redis clients see a key that they can move and delete, but not look into.
+func testEtcdAndRedis(t *testing.T, n *Node) {
+	c, r, key := newEtcd(t, n, "redis", store.Settings{}), redisClient(t, n), store.Key("redis")
+	for i := range 20 {
+		c.put(fmt.Sprint(i), strings.Repeat("x", 1000))
+	}
+	for _, x := range []struct {
+		args []any
+		has  string
+	}{
+		{[]any{"type", key}, "etcd"},
+		{[]any{"object", "encoding", key}, "etcd"},
+		{[]any{"memory", "usage", key}, "<nil>"},
+		{[]any{"scan", 0, "type", "etcd", "match", key, "count", 10_000}, key},
+		{[]any{"get", key}, "WRONGTYPE"},
+		{[]any{"incr", key}, "WRONGTYPE"},
+		{[]any{"sort", key}, "WRONGTYPE"},
+		{[]any{"dump", key}, "UNSUPPORTED"},
+		{[]any{"etcd", key, "drop", "{}"}, "unknown command"},
+		{[]any{"eval", "return redis.call('etcd', KEYS[1], 'drop', '{}')", 1, key}, "Unknown Redis command"},
+		{[]any{"copy", key, store.Key("copy")}, "1 <nil>"},
+		{[]any{"move", key, 3}, "1 <nil>"},
+	} {
+		if got := fmt.Sprintln(r.Do(c.ctx, x.args...).Result()); !strings.Contains(got, x.has) {
+			t.Errorf("%v: got %s, want %s", x.args, got, x.has)
+		}
+	}
+	succeed(clientOf(t, n).Database(3).Do(c.ctx, "move", key, 0))(t)
+	if copied := dialEtcd(t, n, "copy"); copied.put("k", "v") != 22 || len(copied.value("7")) != 1000 || len(c.value("7")) != 1000 || c.value("k") != "" {
+		t.Error("the copy or the original has other keys")
+	}
+	w := c.watch(new(pb.WatchCreateRequest))
+	succeed(r.Del(c.ctx, key).Result())(t)
+	w.ends(virtual.ErrReplaced)
+}
+
+// TestEtcdPortStopsAtOnce: neither streams nor silent connections hold up a node that stops.
+func TestEtcdPortStopsAtOnce(t *testing.T) {
+	t.Parallel()
+	n := etcdCluster(t, 1, Options{})[0]
+	c := newEtcd(t, n, "a", store.Settings{})
+	silent := succeed(net.Dial("tcp", n.Addresses().Etcd))(t)
+	defer silent.Close()
+	w, lines := c.watch(&pb.WatchCreateRequest{Key: []byte("k")}), c.request("POST", "/v3/watch", strings.NewReader(`{"create_request":{}}`)).Body
+	for range 5 {
+		c.put("k", strings.Repeat("x", 100<<10)) // more than the stream takes unread
+	}
+	stop(t, n)
+	var err error
+	for err == nil {
+		_, err = w.Recv()
+	}
+	if status.Code(err) != codes.Unavailable {
+		t.Errorf("the watch ends with %v, on which clients do not try another node", err)
+	}
+	io.Copy(io.Discard, lines)
+	eventually(t, "all watchers are gone", func() bool { return n.servers.etcd.Stats().Watchers == 0 })
+}

@@ -1,0 +1,257 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/tlstest"
+)
+
+// etcdRight is what a call needs, or what a caller has.
+type etcdRight int
+
+const (
+	etcdNothing etcdRight = iota
+	etcdRead
+	etcdWrite
+	etcdNever // the call is not implemented
+)
+
+// etcdNeeds has each call of etcd's API. A request is empty unless etcdRequests has one.
+var etcdNeeds = map[etcdRight]string{
+	etcdNothing: "Authenticate AuthStatus",
+	etcdRead:    "Range RangeStream Txn Watch LeaseTimeToLive LeaseLeases MemberList Alarm Status Defragment Hash HashKV Snapshot",
+	etcdWrite:   "Put DeleteRange Txn Compact LeaseGrant LeaseRevoke LeaseKeepAlive",
+	etcdNever: "MemberAdd MemberRemove MemberUpdate MemberPromote MoveLeader Downgrade AuthEnable AuthDisable UserAdd UserGet UserList " +
+		"UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission RoleRevokePermission",
+}
+
+var etcdRequests = map[etcdRight]map[string]proto.Message{
+	etcdRead: {"Watch": &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: new(pb.WatchCreateRequest)}}},
+	etcdWrite: {"Txn": &pb.TxnRequest{Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}}},
+	}}}}}},
+}
+
+// etcdCaller is a kind of caller of the virtual etcd a.
+type etcdCaller struct {
+	name  string
+	tls   *tls.Config // nil: plain text
+	token string
+	has   etcdRight
+}
+
+func (x etcdCaller) dial(t *testing.T, n *Node) *etcdClient {
+	var options []grpc.DialOption
+	if x.tls != nil {
+		options = append(options, grpc.WithTransportCredentials(credentials.NewTLS(x.tls)))
+	}
+	c := dialEtcd(t, n, "a"+etcdDomain, options...)
+	if x.token != "" {
+		c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.TokenFieldNameGRPC, x.token)
+	}
+	return c
+}
+
+// overGRPC returns the error of a call, "" if it has a response.
+func (c *etcdClient) overGRPC(m protoreflect.MethodDescriptor, q proto.Message) string {
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	stream := succeed(c.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, "/"+string(m.Parent().FullName())+"/"+string(m.Name())))(c.t)
+	stream.SendMsg(q) // RecvMsg tells errors
+	stream.CloseSend()
+	return status.Convert(stream.RecvMsg(new(emptypb.Empty))).Message()
+}
+
+// overJSON is overGRPC for the gateway.
+func (x etcdCaller) overJSON(c *etcdClient, transport *http.Transport, path string, q proto.Message) string {
+	url := "http://"
+	if x.tls != nil {
+		url = "https://"
+	}
+	r := succeed(http.NewRequestWithContext(c.ctx, "POST", url+c.node.Addresses().Etcd+path, strings.NewReader(protojson.Format(q))))(c.t)
+	r.Host = c.host
+	r.Header.Set("Authorization", x.token)
+	response := succeed(transport.RoundTrip(r))(c.t)
+	defer response.Body.Close()
+	if response.StatusCode == http.StatusOK {
+		return ""
+	}
+	return string(succeed(io.ReadAll(response.Body))(c.t))
+}
+
+// callAll makes each call of etcd's API, over gRPC and as JSON. It fails if etcdNeeds lacks one.
+func (x etcdCaller) callAll(t *testing.T, n *Node) {
+	c, transport := x.dial(t, n), &http.Transport{TLSClientConfig: x.tls}
+	defer transport.CloseIdleConnections()
+	check := func(call string, needs etcdRight, said string) {
+		refused := false
+		for _, err := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrInvalidAuthToken} {
+			refused = refused || strings.Contains(said, err.Error())
+		}
+		if never := needs == etcdNever; never != strings.Contains(said, "not implemented") || !never && refused != (x.has < needs) {
+			t.Errorf("%s has right %d, and %s needs %d: %q", x.name, x.has, call, needs, said)
+		}
+	}
+	services := new(pb.PutRequest).ProtoReflect().Descriptor().ParentFile().Services()
+	for i := range services.Len() {
+		for j := range services.Get(i).Methods().Len() {
+			m := services.Get(i).Methods().Get(j)
+			name, listed := string(m.Name()), false
+			for needs, names := range etcdNeeds {
+				if !strings.Contains(" "+names+" ", " "+name+" ") {
+					continue
+				}
+				q := etcdRequests[needs][name]
+				if listed = true; q == nil {
+					q = new(emptypb.Empty)
+				}
+				check(name, needs, c.overGRPC(m, q))
+				if path := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule).GetPost(); path != "" {
+					check(path, needs, x.overJSON(c, transport, path, q))
+				}
+			}
+			if !listed {
+				t.Errorf("etcdNeeds lacks %s", name)
+			}
+		}
+	}
+}
+
+// setUser changes a user, and waits until the node knows that.
+func setUser(t *testing.T, n *Node, name, rules string) {
+	t.Helper()
+	q := &flotillav1.SetUser{Name: []byte(name)}
+	for rule := range strings.FieldsSeq(rules) {
+		q.Rules = append(q.Rules, []byte(rule))
+	}
+	a := succeed(n.ctrl.ChangeAccess(patient(t), &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: q}}))(t)
+	eventually(t, "the node knows the user", func() bool { return n.users.Table().Revision >= a.Revision })
+}
+
+func (c *etcdClient) login(user, password string) (token string, err error) {
+	a, err := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: user, Password: password})
+	return a.GetToken(), err
+}
+
+func TestEtcdRightsWithTLS(t *testing.T) {
+	t.Parallel()
+	ca := tlstest.NewCA(t, "ca")
+	o := tlsNode(t, "", "", ca)
+	tlstest.Files(o.TLS).Write(t, ca.Node(t, loopback, "*"+etcdDomain), ca)
+	n := etcdCluster(t, 1, o)[0]
+	newEtcd(t, n, "a", store.Settings{})
+	for name, rules := range map[string]string{
+		"owner": "on +flotilla|etcd ~etcd:{a}", "neighbor": "on +flotilla|etcd ~etcd:{b}", "reader": "on +flotilla|etcd %R~etcd:{a}",
+		"writer": "on +flotilla|etcd %W~etcd:{a}", "off": "off +flotilla|etcd ~etcd:{a}", "redis": "on +@read +@write ~*", "root": "on +@all ~* &*",
+		"alice": "on >secret +flotilla|etcd ~etcd:{a}", "bob": "on >secret +flotilla|etcd ~etcd:{b}", "open": "on nopass +flotilla|etcd ~etcd:{a}",
+	} {
+		setUser(t, n, name, rules)
+	}
+	with := func(pairs ...tlstest.Pair) *tls.Config {
+		config := &tls.Config{RootCAs: ca.Pool()}
+		for _, pair := range pairs {
+			config.Certificates = append(config.Certificates, pair.TLS(t))
+		}
+		return config
+	}
+	as := func(user string) *tls.Config { return with(ca.User(t, user)) }
+	nobody := etcdCaller{tls: with()}.dial(t, n)
+	for _, login := range [][2]string{{"alice", "wrong"}, {"alice", ""}, {"absent", "secret"}, {"owner", ""}, {"open", "any"}, {"default", ""}} {
+		if _, err := nobody.login(login[0], login[1]); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
+			t.Errorf("login as %q: %v", login, err)
+		}
+	}
+	alice, bob := succeed(nobody.login("alice", "secret"))(t), succeed(nobody.login("bob", "secret"))(t)
+	for _, x := range []etcdCaller{
+		{"its own certificate", as("owner"), "", etcdWrite},
+		{"an unrestricted user", as("root"), "", etcdWrite},
+		{"a reader", as("reader"), "", etcdRead},
+		{"a user that may only write", as("writer"), "", etcdNothing},
+		{"the certificate of another etcd", as("neighbor"), "", etcdNothing},
+		{"a user that is off", as("off"), "", etcdNothing},
+		{"a user of Redis commands", as("redis"), "", etcdNothing},
+		{"a certificate without a user", as("stranger"), "", etcdNothing},
+		{"a certificate for default", as("default"), "", etcdNothing},
+		{"a node's certificate", with(ca.Node(t, loopback)), "", etcdNothing},
+		{"no certificate", with(), "", etcdNothing},
+		{"its own token", with(), alice, etcdWrite},
+		{"the token of another etcd", with(), bob, etcdNothing},
+		{"a token without the password", as("neighbor"), "YWxpY2Ug", etcdNothing}, // "alice "
+		{"a malformed token", as("owner"), "?", etcdNothing},
+	} {
+		x.callAll(t, n)
+	}
+	expired := ca.Issue(t, func(c *x509.Certificate) { tlstest.Expired(c); c.Subject.CommonName = "owner" })
+	for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: with(expired)}, "of another CA": {tls: with(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
+		c := x.dial(t, n)
+		if _, err := c.Status(c.ctx, new(pb.StatusRequest)); status.Code(err) != codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+
+	for user, want := range map[string]codes.Code{"owner": codes.PermissionDenied, "redis": codes.PermissionDenied, "root": codes.OK} {
+		direct := succeed(client.New(client.Options{Servers: []string{n.Addresses().GRPC}, Credentials: credentials.NewTLS(as(user))}))(t)
+		if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(nobody.ctx); status.Code(err) != want {
+			t.Errorf("%s sends the command of the port to the gRPC port: got %v, want %v", user, err, want)
+		}
+		direct.Close()
+	}
+
+	for _, x := range []struct {
+		etcdCaller
+		change string
+		want   error
+	}{
+		{etcdCaller{name: "owner", tls: as("owner")}, "resetkeys", rpctypes.ErrGRPCPermissionDenied},
+		{etcdCaller{name: "reader", tls: as("reader")}, "off", rpctypes.ErrGRPCPermissionDenied},
+		{etcdCaller{name: "alice", tls: with(), token: alice}, "resetpass >new", rpctypes.ErrGRPCInvalidAuthToken},
+	} {
+		w := x.dial(t, n).watch(allKeysFrom(0))
+		setUser(t, n, x.name, x.change)
+		began := time.Now()
+		if w.ends(x.want); time.Since(began) > time.Second {
+			t.Errorf("after %s the watch of %s has gone on for %v", x.change, x.name, time.Since(began))
+		}
+	}
+}
+
+func TestEtcdRightsWithoutTLS(t *testing.T) {
+	t.Parallel()
+	n := etcdCluster(t, 1, Options{})[0]
+	c := newEtcd(t, n, "a", store.Settings{})
+	etcdCaller{name: "anybody", has: etcdWrite}.callAll(t, n)
+	setUser(t, n, "default", "resetpass >secret")
+	etcdCaller{name: "anybody, if default has a password"}.callAll(t, n)
+	etcdCaller{name: "default", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+
+	n = etcdCluster(t, 1, Options{RespPassword: "secret"})[0]
+	c = newEtcd(t, n, "a", store.Settings{})
+	etcdCaller{name: "anybody, if the Redis port has a password"}.callAll(t, n)
+	etcdCaller{name: "a wrong password", token: "ZGVmYXVsdCB4"}.callAll(t, n) // "default x"
+	etcdCaller{name: "the password of the Redis port", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+}

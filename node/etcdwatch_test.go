@@ -1,0 +1,365 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// etcdWatch is a stream of watchers.
+type etcdWatch struct {
+	pb.Watch_WatchClient
+	t    *testing.T
+	stop context.CancelFunc
+}
+
+// watch opens a stream with one watcher.
+func (c *etcdClient) watch(q *pb.WatchCreateRequest) *etcdWatch {
+	c.t.Helper()
+	ctx, stop := context.WithCancel(c.ctx)
+	w := &etcdWatch{succeed(pb.NewWatchClient(c.conn).Watch(ctx))(c.t), c.t, stop}
+	if a := w.create(q); !a.Created || a.Canceled {
+		c.t.Fatalf("%v is answered with %v", q, a)
+	}
+	return w
+}
+
+func (w *etcdWatch) next() *pb.WatchResponse {
+	w.t.Helper()
+	return succeed(w.Recv())(w.t)
+}
+
+func (w *etcdWatch) create(q *pb.WatchCreateRequest) *pb.WatchResponse {
+	w.t.Helper()
+	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}) // Recv tells errors
+	return w.next()
+}
+
+func (w *etcdWatch) askProgress() {
+	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: new(pb.WatchProgressRequest)}})
+}
+
+// expect checks the next responses. An event is its type, key, revision and previous value.
+func (w *etcdWatch) expect(want ...string) {
+	w.t.Helper()
+	var got []string
+	for len(got) < len(want) {
+		switch a := w.next(); {
+		case a.Canceled:
+			got = append(got, fmt.Sprintf("%d canceled, compacted %d", a.WatchId, a.CompactRevision))
+		case len(a.Events) == 0:
+			got = append(got, fmt.Sprintf("%d progress %d", a.WatchId, a.Header.Revision))
+		default:
+			for _, e := range a.Events {
+				got = append(got, strings.TrimSpace(fmt.Sprintf("%v %s %d %s", e.Type, e.Kv.Key, e.Kv.ModRevision, e.PrevKv.GetValue())))
+			}
+		}
+	}
+	if !slices.Equal(got, want) {
+		w.t.Fatalf("got %q, want %q", got, want)
+	}
+}
+
+// expectOnly is expect, and then checks that nothing else comes up to a revision.
+func (w *etcdWatch) expectOnly(revision int64, want ...string) {
+	w.t.Helper()
+	w.askProgress()
+	w.expect(append(want, fmt.Sprint("-1 progress ", revision))...)
+}
+
+func (w *etcdWatch) ends(want error) {
+	w.t.Helper()
+	if a, err := w.Recv(); !errors.Is(err, want) {
+		w.t.Fatalf("got %v, %v; want %v", a, err, want)
+	}
+}
+
+// follow reads a watcher of all keys, whose revisions have one event each, and asks for progress all the time. It returns the last
+// revision that it was told when it meets the key "last" or a compaction.
+func (w *etcdWatch) follow(told int64) (last int64, compacted bool) {
+	w.t.Helper()
+	for w.askProgress(); ; {
+		a := w.next()
+		if a.Canceled {
+			return told, a.CompactRevision > told
+		}
+		if len(a.Events) == 0 {
+			if a.Header.Revision != told {
+				w.t.Fatalf("progress %d after the event %d", a.Header.Revision, told)
+			}
+			w.askProgress()
+		}
+		for _, e := range a.Events {
+			if told++; e.Kv.ModRevision != told || e.PrevKv.GetVersion() != e.Kv.Version-1 {
+				w.t.Fatalf("revision %d with the versions %d and %d before, want revision %d", e.Kv.ModRevision, e.Kv.Version, e.PrevKv.GetVersion(), told)
+			}
+			if string(e.Kv.Key) == "last" {
+				return told, false
+			}
+		}
+	}
+}
+
+func allKeysFrom(revision int64) *pb.WatchCreateRequest {
+	return &pb.WatchCreateRequest{RangeEnd: []byte{0}, StartRevision: revision, PrevKv: true}
+}
+
+func TestEtcdWatchersGetTheirEvents(t *testing.T) {
+	t.Parallel()
+	c := newEtcd(t, etcdCluster(t, 1, Options{})[0], "a", store.Settings{})
+	a, b := []byte("a"), []byte("b")
+	cases := []struct {
+		q    *pb.WatchCreateRequest
+		want []string
+	}{
+		{allKeysFrom(2), []string{"PUT a 2", "PUT b 3", "PUT a 4 1", "PUT aa 5", "DELETE a 6 3", "DELETE aa 6 4", "DELETE b 6 2", "PUT a 7"}},
+		{&pb.WatchCreateRequest{Key: a, StartRevision: 1}, []string{"PUT a 2", "PUT a 4", "DELETE a 6", "PUT a 7"}},
+		{&pb.WatchCreateRequest{Key: a, RangeEnd: b, StartRevision: 5}, []string{"PUT aa 5", "DELETE a 6", "DELETE aa 6", "PUT a 7"}},
+		{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}, []string{"DELETE b 6"}},
+		{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}}, []string{"PUT b 3"}},
+	}
+	var early []*etcdWatch
+	for _, x := range cases {
+		early = append(early, c.watch(x.q))
+	}
+	for i, key := range []string{"a", "b", "a", "aa"} {
+		c.put(key, fmt.Sprint(i+1))
+	}
+	succeed(c.DeleteRange(c.ctx, &pb.DeleteRangeRequest{Key: a, RangeEnd: []byte{0}}))(t)
+	fromNow := c.watch(allKeysFrom(0))
+	c.put("a", "5")
+	fromNow.expectOnly(7, "PUT a 7")
+	for i, x := range cases {
+		early[i].expectOnly(7, x.want...)
+		c.watch(x.q).expectOnly(7, x.want...)
+	}
+
+	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 6}))(t)
+	c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // although the feed may still have it
+	c.watch(allKeysFrom(6)).expectOnly(7, "DELETE a 6", "DELETE aa 6", "DELETE b 6", "PUT a 7")
+
+	w := c.watch(&pb.WatchCreateRequest{Key: a, WatchId: 1})
+	for _, q := range []*pb.WatchCreateRequest{{Key: a, WatchId: 1}, {Key: b, RangeEnd: a}, {Key: a, StartRevision: -1}} {
+		if got := w.create(q); !got.Created || !got.Canceled || got.WatchId != -1 || got.CancelReason == "" {
+			t.Errorf("%v is answered with %v", q, got)
+		}
+	}
+	if first, second := w.create(&pb.WatchCreateRequest{Key: b}), w.create(&pb.WatchCreateRequest{Key: []byte("c")}); first.WatchId != 0 || second.WatchId != 2 {
+		t.Errorf("new watchers get %v and %v", first, second)
+	}
+	w.Send(new(pb.WatchRequest))
+	for _, id := range []int64{9, 1} {
+		w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}})
+	}
+	w.expect("1 canceled, compacted 0")
+	w.CloseSend()
+	c.put("a", "")
+	c.put("b", "")
+	w.expect("PUT b 9")
+}
+
+// TestEtcdWatches has the other tests of watches that can share a node.
+func TestEtcdWatches(t *testing.T) {
+	t.Parallel()
+	n := etcdCluster(t, 1, Options{})[0]
+	for name, test := range map[string]func(*testing.T, *Node){
+		"idle": testEtcdIdleWatchers, "fragments": testEtcdFragments, "slow readers": testEtcdSlowReaders, "deletion": testEtcdDeletion,
+	} {
+		t.Run(name, func(t *testing.T) { test(t, n) })
+	}
+	eventually(t, "all watchers are gone", func() bool { return n.servers.etcd.Stats().Watchers == 0 })
+}
+
+func testEtcdIdleWatchers(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "idle", store.Settings{ProgressInterval: store.ProgressIntervalMin})
+	revision := c.put("other", "")
+	silent := c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
+	future := c.watch(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true, StartRevision: revision + 2})
+	future.askProgress()
+	c.watch(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true, WatchId: 5}).expect("5 progress 2", "5 progress 2", "5 progress 2")
+	c.put("k", "")
+	silent.expect("PUT k 3")
+	if a := future.next(); a.Header.Revision != 3 || len(a.Events) > 0 { // progress before that would make its client resume too early
+		t.Errorf("a watcher from revision 4 on gets %v", a)
+	}
+}
+
+// testEtcdFragments: a revision that is larger than one read of the history comes in one response, or in fragments.
+func testEtcdFragments(t *testing.T, n *Node) {
+	const keys = 8
+	c := newEtcd(t, n, "fragments", store.Settings{})
+	for i := range keys {
+		c.put(fmt.Sprint(i), strings.Repeat("x", store.EventBytes/3))
+	}
+	for _, late := range []bool{true, false} {
+		revision := succeed(c.inner.Describe(c.ctx))(t).Revision + 1
+		watch := func(fragment bool) *etcdWatch {
+			return c.watch(&pb.WatchCreateRequest{RangeEnd: []byte{0}, StartRevision: revision, PrevKv: true, Fragment: fragment})
+		}
+		watchers := map[bool]*etcdWatch{}
+		if !late {
+			watchers[false], watchers[true] = watch(false), watch(true)
+		}
+		q := new(pb.TxnRequest)
+		for i := range keys {
+			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: fmt.Append(nil, i), IgnoreValue: true}}})
+		}
+		succeed(c.Txn(c.ctx, q))(t)
+		if late {
+			watchers[false], watchers[true] = watch(false), watch(true)
+		}
+		for fragment, w := range watchers {
+			got, responses := "", 0
+			for more := true; more; responses++ {
+				a := w.next()
+				for _, e := range a.Events {
+					got += string(e.PrevKv.GetKey())
+				}
+				more = a.Fragment
+			}
+			if got != "01234567" || fragment != (responses > 1) {
+				t.Errorf("late %v, fragments %v: the keys %s come in %d responses", late, fragment, got, responses)
+			}
+			w.stop()
+		}
+	}
+}
+
+// testEtcdSlowReaders: a client that does not read holds up nobody. Later it gets all events, or learns that they are compacted.
+func testEtcdSlowReaders(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "slow", store.Settings{})
+	slow, slower := c.watch(allKeysFrom(0)), c.watch(allKeysFrom(0))
+	quick := c.watch(&pb.WatchCreateRequest{Key: []byte("last")})
+	for range 60 {
+		c.put("k", strings.Repeat("x", 100<<10))
+	}
+	last := c.put("last", "")
+	quick.expect(fmt.Sprint("PUT last ", last))
+	for _, w := range []*etcdWatch{slow, c.watch(allKeysFrom(2))} {
+		if told, _ := w.follow(1); told != last {
+			t.Errorf("a slow reader gets %d of %d revisions", told, last)
+		}
+	}
+	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: last}))(t)
+	eventually(t, "the history is swept", func() bool { return succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t).DbSize < 150<<10 })
+	if told, compacted := slower.follow(1); !compacted {
+		t.Errorf("a reader behind a compaction is told revision %d of %d, and not that the rest is gone", told, last)
+	}
+}
+
+// testEtcdDeletion: watchers never get the events of another virtual etcd with the same name.
+func testEtcdDeletion(t *testing.T, n *Node) {
+	c := newEtcd(t, n, "deleted", store.Settings{})
+	w := c.watch(allKeysFrom(0))
+	other := newEtcd(t, n, "other", store.Settings{})
+	other.put("k", "")
+	succeed(redisClient(t, n).Rename(c.ctx, store.Key("other"), store.Key("deleted")).Result())(t)
+	w.ends(virtual.ErrReplaced)
+	if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !store.IsMissing(err) {
+		t.Errorf("a put to a virtual etcd that is gone: %v", err)
+	}
+	eventually(t, "the new one can be watched", func() bool {
+		w.Watch_WatchClient = succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t)
+		w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: allKeysFrom(1)}})
+		_, err := w.Recv()
+		return status.Code(err) != codes.Unavailable
+	})
+	w.expectOnly(2, "PUT k 2")
+	succeed(virtual.Call(c.ctx, c.inner, store.Drop, new(store.Nothing)))(t)
+	w.ends(virtual.ErrReplaced)
+}
+
+// TestEtcdOutlivesMovesAndLeaders: clients write while the shard moves and its leader stops. A watcher at each other node gets each
+// revision once, a long lease stays, and a short one ends after the new leader has given it its whole time.
+func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
+	t.Parallel()
+	nodes := etcdCluster(t, 3, Options{})
+	first := newEtcd(t, nodes[0], "a", store.Settings{})
+	owner := func() raft.GroupID { return nodes[0].ctrl.Maps().Current().Shards[first.shard()].Group }
+	var clients []*etcdClient
+	var watchers []*etcdWatch
+	for _, n := range nodes {
+		clients = append(clients, dialEtcd(t, n, first.host))
+		watchers = append(watchers, clients[len(clients)-1].watch(allKeysFrom(0)))
+	}
+	kept := succeed(first.LeaseGrant(first.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
+	// during writes at some nodes until something has happened. A write that has failed may count or not.
+	acked, unknown := int64(0), int64(0)
+	during := func(clients []*etcdClient, happen func()) {
+		var writers sync.WaitGroup
+		var counts sync.Mutex
+		ctx, done := context.WithCancel(t.Context())
+		defer writers.Wait()
+		defer done()
+		for i, c := range clients {
+			writers.Go(func() {
+				for err := error(nil); ctx.Err() == nil || err != nil && c.ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+					_, err = c.Put(c.ctx, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: kept})
+					if counts.Lock(); err == nil {
+						acked++
+					} else {
+						unknown++
+					}
+					counts.Unlock()
+				}
+			})
+		}
+		happen()
+	}
+	during(clients, func() {
+		for range 2 {
+			to := 5 - owner()
+			order := succeed(nodes[0].ctrl.MoveShard(first.ctx, &flotillav1.MoveShardRequest{Shard: uint64(first.shard()), ToGroup: uint64(to)}))(t)
+			if m := waitMove(t, nodes[0], order.MoveId); m.Phase != "done" || !m.Verified {
+				t.Fatalf("the move ended as %+v", m)
+			}
+			eventually(t, "the map has the move", func() bool { return owner() == to })
+		}
+	})
+	leader := -1
+	eventually(t, "the group has a leader", func() bool {
+		leader = slices.IndexFunc(nodes, func(n *Node) bool {
+			l, _, ok := n.host.Load().Leader(owner())
+			self, _ := n.ctrl.Identity()
+			return ok && l.Node == self.Node
+		})
+		return leader >= 0
+	})
+	clients, watchers = slices.Delete(clients, leader, leader+1), slices.Delete(watchers, leader, leader+1)
+	c := clients[0]
+	short := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t).ID
+	time.Sleep(time.Second) // which the next leader must give back
+	stopped := time.Now()
+	during(clients, func() { stop(t, nodes[leader]) })
+	inherited := succeed(c.LeaseTimeToLive(c.ctx, &pb.LeaseTimeToLiveRequest{ID: short}))(t).TTL >= 0
+	last := c.put("last", "")
+	if writes := last - 2; writes < acked || writes > acked+unknown {
+		t.Errorf("%d revisions for %d writes and %d that have failed", writes, acked, unknown)
+	}
+	for _, w := range watchers {
+		if told, _ := w.follow(1); told != last {
+			t.Errorf("a watcher gets %d of %d revisions", told, last)
+		}
+	}
+	eventually(t, "only the short lease ends", func() bool {
+		a, _ := c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest))
+		return len(a.GetLeases()) == 1 && a.Leases[0].ID == kept
+	})
+	if inherited && time.Since(stopped) < 2900*time.Millisecond {
+		t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stopped))
+	}
+}
