@@ -379,7 +379,11 @@ func testEtcdLimits(t *testing.T, n *Node) {
 		t.Errorf("the largest value: %v", err)
 	}
 
-	first, second := c.watch(new(pb.WatchCreateRequest)), c.watch(new(pb.WatchCreateRequest))
+	first := c.watch(new(pb.WatchCreateRequest))
+	if a := first.create(&pb.WatchCreateRequest{Key: make([]byte, 5000)}); !a.Canceled {
+		t.Errorf("a watcher with a long key, which counts twice: %v", a)
+	}
+	second := c.watch(new(pb.WatchCreateRequest))
 	if a := second.create(new(pb.WatchCreateRequest)); !a.Canceled {
 		t.Errorf("a third watcher: %v", a)
 	}

@@ -79,7 +79,11 @@ func (w *watchStream) serve() error {
 	}
 	defer w.s.feeds.leave(w.feed, w.wake)
 	w.note(d.Info)
-	defer func() { w.count(-len(w.watchers), 0) }()
+	defer func() {
+		for _, x := range w.watchers {
+			w.count(x.WatchCreateRequest, -1)
+		}
+	}()
 	w.beat = time.NewTicker(d.ProgressInterval)
 	defer w.beat.Stop()
 	requests, failed := make(chan *pb.WatchRequest), make(chan error, 1)
@@ -125,11 +129,16 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- er
 	}
 }
 
-func (w *watchStream) count(n int, limit int64) bool {
-	if !w.feed.addWatchers(int64(n), limit) {
+// watcherBytes is the size of keys and filters for which a watcher counts once more, so that the limit of watches bounds their memory.
+const watcherBytes = 4 << 10
+
+// count counts a watcher that comes (1) or goes (-1). It returns false if the virtual etcd has no room for it.
+func (w *watchStream) count(q *pb.WatchCreateRequest, n int64) bool {
+	weight := 1 + int64(len(q.Key)+len(q.RangeEnd)+4*len(q.Filters)+len(q.ProtoReflect().GetUnknown()))/watcherBytes
+	if !w.feed.addWatchers(n*weight, w.info.MaxWatches) {
 		return false
 	}
-	w.s.watchers.Add(int64(n))
+	w.s.watchers.Add(n)
 	return true
 }
 
@@ -195,7 +204,7 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 		why = "mvcc: watcher range is empty"
 	case q.WatchId != 0 && w.watchers[q.WatchId] != nil:
 		why = "mvcc: duplicate watch ID provided on the WatchStream"
-	case !w.count(1, w.info.MaxWatches):
+	case !w.count(q, 1):
 		why = "the virtual etcd has as many watches at this node as it may have"
 	}
 	if why != "" {
@@ -221,8 +230,8 @@ func (w *watchStream) cancel(id, compacted int64) error {
 	if w.watchers[id] == nil {
 		return nil
 	}
+	w.count(w.watchers[id].WatchCreateRequest, -1)
 	delete(w.watchers, id)
-	w.count(-1, 0)
 	return w.send(max(w.feed.now().revision, compacted), &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted})
 }
 
