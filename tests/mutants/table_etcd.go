@@ -1,0 +1,92 @@
+package main
+
+// etcdMutants returns bugs in virtual etcds and their port.
+func etcdMutants() []*mutant {
+	const store = "./internal/etcd/store"
+	return []*mutant{
+		{
+			name:    "etcd-old-range-lacks-deleted-keys",
+			breaks:  "a range at an old revision has the keys that were deleted since",
+			changes: in("internal/etcd/store/range.go", "anyGone := e.count(s, goneKeys) > 0", "anyGone := false"),
+			killers: by(store, "TestAsInAModel"),
+		},
+		{
+			name:    "etcd-new-key-forgets-its-deletion",
+			breaks:  "a key that is created again still has its old revisions",
+			changes: in("internal/etcd/store/change.go", "\t\t\tc.before = placeOf(at)\n", "\t\t\t_ = at\n"),
+			killers: by(store, "TestAsInAModel"),
+		},
+		{
+			name:    "etcd-key-stays-with-old-lease",
+			breaks:  "a key that is put without its lease does not end with it",
+			changes: in("internal/etcd/store/change.go", "if old.lease != c.lease && old.lease != 0 {", "if !c.exists() && old.lease != 0 {"),
+			killers: by(store, "TestAsInAModel"),
+		},
+		{
+			name:    "etcd-sweep-keeps-deletions",
+			breaks:  "a compaction frees all that no revision needs",
+			changes: in("internal/etcd/store/compact.go", "\t\te.history.Delete(c.at.key())\n", ""),
+			killers: by(store, "TestAsInAModel"),
+		},
+		{
+			name:    "etcd-sweep-at-once",
+			breaks:  "a watcher that is a moment behind a compaction gets its events",
+			changes: in("internal/etcd/store/compact.go", "e.compacted, e.now+sweepAfterMs", "e.compacted, e.now"),
+			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
+		},
+		{
+			name:    "etcd-half-swept-revision-is-told",
+			breaks:  "a watcher gets all events of a revision or none",
+			changes: in("internal/etcd/store/events.go", " || from.revision == e.swept.revision && from.number < e.swept.number", ""),
+			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
+		},
+		{
+			name:    "etcd-leases-get-no-grace",
+			breaks:  "a new leader gives each lease its time again",
+			changes: in("internal/etcd/store/lease.go", "grace > e.now {", "grace < 0 {"),
+			killers: by(store, "TestManyLeasesEndAtOnce"),
+		},
+		{
+			name:    "etcd-put-and-delete-in-one-revision",
+			breaks:  "no key changes twice in a revision",
+			changes: in("internal/etcd/store/txn.go", "before.hits(&w) || w.hits(&before)", "before.hits(&w)"),
+			killers: by(store, "TestErrors"),
+		},
+		{
+			name:    "etcd-sweep-ignores-old-values",
+			breaks:  "a sweep removes few bytes, because writes wait for it",
+			changes: in("internal/etcd/store/compact.go", "size-e.tables.Bytes() > sweptBytesMax", "size < 0"),
+			killers: by(store, "TestSweepsAreSmall"),
+		},
+		{
+			name:    "etcd-pages-of-several-revisions",
+			breaks:  "all pages of a range show one revision",
+			changes: in("internal/etcd/virtual/virtual.go", "next.Revision = page.Header.GetRevision()", "next.Revision = 0"),
+			killers: by("./node", "TestEtcdPort"),
+		},
+		{
+			name:    "etcd-progress-overtakes-events",
+			breaks:  "progress follows all events up to its revision",
+			changes: in("internal/etcd/door/watch.go", "level = level && x.next == now.revision+1", "level = level && x.next > 0"),
+			killers: by("./node", "TestEtcdWatches"),
+		},
+		{
+			name:    "etcd-watch-outlives-its-right",
+			breaks:  "a watch ends when its user loses the right",
+			changes: in("internal/etcd/door/watch.go", "\t\tcase <-users.Replaced():\n", ""),
+			killers: by("./node", "TestEtcdRightsWithTLS"),
+		},
+		{
+			name:    "etcd-nested-write-counts-as-read",
+			breaks:  "a reader cannot write with a nested transaction",
+			changes: in("internal/etcd/store/txn.go", "(inner == nil || !txnReads(inner))", "inner == nil"),
+			killers: by("./node", "TestEtcdRightsWithTLS"),
+		},
+		{
+			name:    "etcd-open-before-users-are-known",
+			breaks:  "a node without a shard map admits no call",
+			changes: in("internal/etcd/door/caller.go", "\tif t.Provisional {\n", "\tif false {\n"),
+			killers: by("./node", "TestEtcdPortWaitsForTheUsers"),
+		},
+	}
+}
