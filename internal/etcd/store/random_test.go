@@ -284,6 +284,9 @@ func (x *trial) describe() {
 
 // shrink removes all but one key. After a compaction nothing else may be left.
 func (x *trial) shrink() {
+	if n := x.lostPages(); n != 0 {
+		x.t.Fatalf("%d pages are lost", n)
+	}
 	for _, id := range x.m.byEnd() {
 		x.m.revoke(id)
 		must(x.world, Revoke, &pb.LeaseRevokeRequest{ID: id})
@@ -295,7 +298,7 @@ func (x *trial) shrink() {
 		x.pass(sweepAfterMs)
 	}
 	x.describe()
-	if size := x.info().Bytes; size > 50 || x.pages() > 0 || x.due() != 0 {
-		x.t.Fatalf("one empty key takes %d bytes and %d pages, and a sweep is due at %d", size, x.pages(), x.due())
+	if size := x.info().Bytes; size > 50 || x.lostPages() != 0 || x.due() != 0 {
+		x.t.Fatalf("one empty key takes %d bytes, %d pages are lost, and a sweep is due at %d", size, x.lostPages(), x.due())
 	}
 }

@@ -169,8 +169,8 @@ func TestSweepsAreSmall(t *testing.T) {
 			t.Fatalf("one sweep has removed %d bytes", before-w.info().Bytes)
 		}
 	}
-	if w.info().Bytes > 50 || w.pages() > 0 {
-		t.Errorf("%d bytes and %d pages are left", w.info().Bytes, w.pages())
+	if w.info().Bytes > 50 || len(w.records) > 1 {
+		t.Errorf("%d bytes and %d records are left", w.info().Bytes, len(w.records))
 	}
 }
 

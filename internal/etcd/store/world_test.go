@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
@@ -100,15 +99,15 @@ func (w *world) commit() {
 	clear(w.fetched)
 }
 
-// pages counts the records that are no keys.
-func (w *world) pages() (n int) {
+// lostPages counts the records that a visit of both maps does not read.
+func (w *world) lostPages() int {
 	w.commit()
-	for name := range w.records {
-		if keyname.IsPage([]byte(name)) {
-			n++
-		}
+	space := keyspace.New(&world{records: w.records}, w.now)
+	index, history := space.Key([]byte(Key(testName))).Tables().Maps()
+	for _, table := range []keyspace.Table{index, history} {
+		table.Each(nil, []byte{0xff}, func(_, _ []byte) bool { return true })
 	}
-	return n
+	return len(w.records) - len(space.Reads())
 }
 
 // due is when the state machine would ask for a sweep, 0 for never.
