@@ -75,6 +75,39 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 	if err != nil {
 		return err
 	}
+	s.useEtcd(client)
+	return nil
+}
+
+// startVirtualEtcd starts three nodes with etcd ports, and a client at the node that leads the default etcd.
+func startVirtualEtcd(ctx context.Context, o options, dir string, s *system) error {
+	ports, err := freeAddresses(15)
+	if err != nil {
+		return err
+	}
+	servers, endpoints := ports[:3], ports[12:]
+	if err := startNodes(ctx, o, dir, s, ports); err != nil {
+		return err
+	}
+	return until(ctx, "the first write", func(ctx context.Context) error {
+		leader, err := leaderOf(ctx, o, "etcd:{default}", servers)
+		if err != nil {
+			return err
+		}
+		client, err := clientv3.New(clientv3.Config{Endpoints: endpoints[leader : leader+1], DialTimeout: time.Second, Logger: zap.NewNop()})
+		if err != nil {
+			return err
+		}
+		if _, err := client.Put(ctx, "warm-up", "x"); err != nil {
+			return errors.Join(err, client.Close())
+		}
+		s.useEtcd(client)
+		return nil
+	})
+}
+
+// useEtcd makes the system's calls with a client of etcd.
+func (s *system) useEtcd(client *clientv3.Client) {
 	s.close = func() { client.Close() }
 	s.put = func(ctx context.Context, key string, value []byte) error {
 		_, err := client.Put(ctx, key, string(value))
@@ -84,7 +117,13 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 		_, err := client.Get(ctx, key)
 		return err
 	}
-	return nil
+	s.list = func(ctx context.Context, from, to string) error {
+		a, err := client.Get(ctx, from, clientv3.WithRange(to))
+		if err == nil && len(a.Kvs) != listedKeys {
+			err = fmt.Errorf("the list has %d keys, want %d", len(a.Kvs), listedKeys)
+		}
+		return err
+	}
 }
 
 // etcdLeader finds the leader and is a client of it alone: what is fastest for

@@ -17,6 +17,9 @@ import (
 // to them.
 const filledMax = 10_000
 
+// listedKeys is how many of them a list has.
+const listedKeys = 500
+
 // fill writes them, which also warms the system up.
 func fill(ctx context.Context, o options, s *system) error {
 	const callers = 64
@@ -148,9 +151,13 @@ func (c *caller) run(ctx context.Context, o options, s *system, w workload, due 
 			return
 		}
 		var err error
-		if w.kind == get {
-			err = s.get(ctx, keyName(random.IntN(min(o.keys, filledMax))))
-		} else {
+		switch filled := min(o.keys, filledMax); w.kind {
+		case get:
+			err = s.get(ctx, keyName(random.IntN(filled)))
+		case list:
+			from := random.IntN(max(filled-listedKeys, 1))
+			err = s.list(ctx, keyName(from), keyName(from+listedKeys))
+		default:
 			err = s.put(ctx, keyName(random.IntN(o.keys)), values.next())
 		}
 		if err != nil {

@@ -23,8 +23,10 @@ type peer struct {
 }
 
 var peers = []peer{
-	{name: "etcd", does: []kind{put, get}, start: startEtcd,
+	{name: "etcd", does: []kind{put, get, list}, start: startEtcd,
 		note: "3 members, client at the leader"},
+	{name: "virtual-etcd", does: []kind{put, get, list}, start: startVirtualEtcd,
+		note: "3 Flotilla nodes with one virtual etcd, etcd's client at its leader"},
 	{name: "hashicorp-raft", does: []kind{put}, start: startHashicorp,
 		note: "3 nodes with raft-boltdb, defaults and BatchApplyCh, a map in memory; client at the leader over plain TCP, writes only"},
 	{name: "nats-sync", does: []kind{put, get}, start: startNATS(true), caveats: map[kind]string{get: "leader only"},
@@ -61,8 +63,9 @@ type system struct {
 	servers processes
 	put     func(ctx context.Context, key string, value []byte) error
 	get     func(ctx context.Context, key string) error // linearizable; an absent key is no error
-	resp    string                                      // host:port of one node
-	close   func()                                      // ends the client
+	list    func(ctx context.Context, from, to string) error
+	resp    string // host:port of one node
+	close   func() // ends the client
 }
 
 func (s *system) stop() {

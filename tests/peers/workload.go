@@ -13,6 +13,7 @@ type kind int
 const (
 	put     kind = iota // through the system's own client
 	get                 // the same, linearizable
+	list                // listedKeys keys in a row
 	respSet             // by redis-benchmark
 	respGet
 	respOther // a command of its own
@@ -46,6 +47,7 @@ var workloads = []workload{
 	{name: "put-half", title: "put, at half of its own maximum", kind: put, callers: 256, paced: true},
 	{name: "get-64", title: "linearizable get, 64 callers", kind: get, callers: 64},
 	{name: "get-256", title: "linearizable get, 256 callers", kind: get, callers: 256},
+	{name: "list-1", title: "list of 500 keys, 1 caller", kind: list, callers: 1},
 	{name: "resp-set", title: "Redis protocol: SET, 64 connections x 16", kind: respSet, needs: benchmarkProgram},
 	{name: "resp-get", title: "Redis protocol: GET, 64 connections x 16", kind: respGet, needs: benchmarkProgram},
 	other("HSET h:KEY field VALUE", 4),

@@ -1,0 +1,287 @@
+//go:build process
+
+package process
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+
+	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+var (
+	etcdCount = flag.Int("etcds", 12, "how many virtual etcds TestManyEtcds has; the goal is 2592")
+	etcdsFor  = flag.Duration("etcds-for", 8*time.Second, "how long their clients write")
+	etcdKills = flag.Int("etcd-kills", 1, "how many nodes are killed meanwhile")
+)
+
+// What each virtual etcd has: 1 MB of objects, and a watch for each kind.
+const (
+	objectKinds   = 20
+	objectsOfKind = 25
+	objectBytes   = 2000
+	etcdsMoved    = 100
+)
+
+// TestManyEtcds gives each virtual etcd a client that writes once a second and watches, while shards move and nodes are killed. Each client
+// must be told each revision of its etcd once. Memory and latency are logged; they are goals for 2,592 etcds on an idle machine.
+func TestManyEtcds(t *testing.T) {
+	c := startJudgedCluster(t, "--shards", fmt.Sprint(shardsFor(*etcdCount)))
+	tenants := makeTenants(t, c, *etcdCount)
+
+	ctx, stop := context.WithCancel(t.Context())
+	var watching, writing sync.WaitGroup
+	defer watching.Wait()
+	defer stop()
+	for _, x := range tenants {
+		watching.Go(func() { x.watch(ctx, t) })
+	}
+	allTold := func() error {
+		for _, x := range tenants {
+			if told, want := x.told.Load(), x.revision.Load()-x.loaded; told < want || x.watches.Load() < objectKinds {
+				return fmt.Errorf("%s has %d watches, and was told %d of %d revisions", x.name, x.watches.Load(), told, want)
+			}
+		}
+		return nil
+	}
+	processes.Eventually(t, 2*time.Minute, allTold)
+
+	began := time.Now()
+	writes, endWrites := context.WithCancel(ctx)
+	defer writing.Wait()
+	defer endWrites()
+	for i, x := range tenants {
+		writing.Go(func() { x.write(writes, began.Add(time.Second*time.Duration(i)/time.Duration(len(tenants)))) })
+	}
+	memory := disturbEtcds(t, c, tenants[:min(etcdsMoved, (len(tenants)+3)/4)], began)
+	endWrites()
+	writing.Wait()
+	processes.Eventually(t, 2*time.Minute, allTold)
+	reportWrites(t, tenants, began, memory)
+}
+
+// shardsFor is enough shards that most etcds have one of their own.
+func shardsFor(etcds int) (shards int) {
+	for shards = 64; shards < etcds; shards *= 2 {
+	}
+	return shards
+}
+
+// tenant is the client of one virtual etcd.
+type tenant struct {
+	name   string
+	conn   *grpc.ClientConn
+	loaded int64 // the revision before the writes that are measured
+
+	revision      atomic.Int64 // of the last write
+	told, watches atomic.Int64
+	writes        []timedWrite
+}
+
+type timedWrite struct {
+	due  time.Time
+	took time.Duration // from then on, with all attempts
+}
+
+// makeTenants makes virtual etcds with their objects. Each client prefers one node, and goes to the next if that fails.
+func makeTenants(t *testing.T, c *judgedCluster, n int) (tenants []*tenant) {
+	t.Helper()
+	began, names := time.Now(), make([]string, n)
+	for i := range names {
+		names[i] = fmt.Sprint("tenant-", i)
+		var nodes resolver.State
+		for j := range c.endpoints {
+			nodes.Addresses = append(nodes.Addresses, resolver.Address{Addr: c.endpoints[(i+j)%len(c.endpoints)]})
+		}
+		r := manual.NewBuilderWithScheme("nodes")
+		r.InitialState(nodes)
+		conn, err := grpc.NewClient("nodes:///", grpc.WithResolvers(r), grpc.WithAuthority(names[i]+".etcd.example"),
+			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<20))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		tenants = append(tenants, &tenant{name: names[i], conn: conn})
+	}
+	for some := range slices.Chunk(names, 500) {
+		c.order(append([]string{"etcd", "create"}, some...)...)
+	}
+	var loads errgroup.Group
+	loads.SetLimit(8)
+	for _, x := range tenants {
+		loads.Go(func() error { return x.load(t.Context()) })
+	}
+	if err := loads.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("made and filled %d virtual etcds in %v", n, time.Since(began).Round(time.Second))
+	return tenants
+}
+
+// object is a put of random bytes, which do not compress.
+func object(kind, number int) *pb.PutRequest {
+	value := make([]byte, objectBytes)
+	for i := 0; i < len(value); i += 8 {
+		for j, n := 0, rand.Uint64(); j < 8; j, n = j+1, n>>8 {
+			value[i+j] = byte(n)
+		}
+	}
+	return &pb.PutRequest{Key: fmt.Appendf(nil, "/registry/%02d/%d", kind, number), Value: value}
+}
+
+func (x *tenant) load(ctx context.Context) error {
+	for first := 0; first < objectKinds; first += 5 {
+		q := new(pb.TxnRequest)
+		for i := range 5 * objectsOfKind {
+			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: object(first+i/objectsOfKind, i%objectsOfKind)}})
+		}
+		a, err := pb.NewKVClient(x.conn).Txn(ctx, q)
+		for tries := 0; err != nil && tries < 5; tries++ { // the disk may stand still for seconds
+			a, err = pb.NewKVClient(x.conn).Txn(ctx, q)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", x.name, err)
+		}
+		x.loaded = a.Header.Revision
+	}
+	x.revision.Store(x.loaded)
+	return nil
+}
+
+// write changes an object each second, until ctx ends. It repeats a write that fails.
+func (x *tenant) write(ctx context.Context, due time.Time) {
+	for ; ; due = due.Add(time.Second) {
+		select {
+		case <-time.After(time.Until(due)):
+		case <-ctx.Done():
+			return
+		}
+		q := object(rand.IntN(objectKinds), rand.IntN(objectsOfKind))
+		a, err := pb.NewKVClient(x.conn).Put(ctx, q)
+		for err != nil && tick.Sleep(ctx, 25*time.Millisecond) == nil {
+			a, err = pb.NewKVClient(x.conn).Put(ctx, q)
+		}
+		if err == nil {
+			x.revision.Store(a.Header.Revision)
+		}
+		x.writes = append(x.writes, timedWrite{due, time.Since(due)})
+	}
+}
+
+// watch has a watcher for each kind of object, until ctx ends. They resume if their stream breaks.
+func (x *tenant) watch(ctx context.Context, t *testing.T) {
+	seen := slices.Repeat([]int64{x.loaded}, objectKinds)
+	for ; ctx.Err() == nil; _ = tick.Sleep(ctx, 25*time.Millisecond) { // the condition looks at ctx
+		x.watches.Store(0)
+		stream, err := pb.NewWatchClient(x.conn).Watch(ctx)
+		for kind := 0; kind < objectKinds && err == nil; kind++ {
+			err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
+				WatchId: int64(kind + 1), Key: fmt.Appendf(nil, "/registry/%02d/", kind), RangeEnd: fmt.Appendf(nil, "/registry/%02d0", kind),
+				StartRevision: seen[kind] + 1, PrevKv: true,
+			}}})
+		}
+		for err == nil {
+			var r *pb.WatchResponse
+			if r, err = stream.Recv(); r.GetCreated() {
+				x.watches.Add(1)
+			}
+			for _, e := range r.GetEvents() {
+				if e.Kv.ModRevision <= seen[r.WatchId-1] || len(e.PrevKv.GetValue()) != objectBytes {
+					t.Errorf("%s: revision %d came after %d, with %d bytes before", x.name, e.Kv.ModRevision, seen[r.WatchId-1], len(e.PrevKv.GetValue()))
+				}
+				seen[r.WatchId-1] = e.Kv.ModRevision
+				x.told.Add(1)
+			}
+		}
+	}
+}
+
+// disturbEtcds moves etcds, and kills and restarts nodes, at even distances. It returns the most memory that all nodes had together.
+func disturbEtcds(t *testing.T, c *judgedCluster, moved []*tenant, began time.Time) (memory int64) {
+	t.Helper()
+	groups := len(statusAt(t, c.servers()).Groups) - 1 // group 1 has the config, and no shards
+	kills := 0
+	for moves := 0; moves < len(moved) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
+		memory = max(memory, residentBytes(t, c.nodes))
+		switch part := float64(time.Since(began)) / float64(*etcdsFor); {
+		case kills < *etcdKills && part > (float64(kills)+0.5)/float64(*etcdKills):
+			victim := kills % len(c.nodes)
+			t.Logf("%v: kill n%d", time.Since(began).Round(time.Second), victim+1)
+			c.nodes[victim].Kill()
+			time.Sleep(2 * time.Second)
+			c.start(victim)
+			c.waitReady(victim)
+			kills++
+		case moves < len(moved) && part > 0.9*float64(moves)/float64(len(moved)):
+			var at struct{ Shard, Group int }
+			readJSON(t, &at, "shard", "locate", "etcd:{"+moved[moves].name+"}", "-o", "json", "--server", c.servers())
+			if _, stderr, code := flotilla(t, "shard", "move", fmt.Sprint(at.Shard), fmt.Sprint(2+(at.Group-1)%groups), "--server", c.servers()); code != 0 {
+				t.Logf("a move waits: %s", stderr) // its shard may still be moving with another etcd
+				c.order("move", "wait")
+				continue
+			}
+			moves++
+		}
+	}
+	c.order("move", "wait")
+	return memory
+}
+
+var residentLine = regexp.MustCompile(`VmRSS:\s*(\d+) kB`)
+
+// residentBytes is the memory of all nodes. It is 0 where there is no /proc.
+func residentBytes(t *testing.T, nodes []*processes.Process) (sum int64) {
+	t.Helper()
+	for _, node := range nodes {
+		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.Cmd.Process.Pid))
+		if m := residentLine.FindSubmatch(text); m != nil {
+			kB, _ := strconv.ParseInt(string(m[1]), 10, 64)
+			sum += kB << 10
+		}
+	}
+	return sum
+}
+
+func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memory int64) {
+	t.Helper()
+	const span = 10 * time.Second
+	var all []time.Duration
+	spans := make([][]time.Duration, time.Since(began)/span+1)
+	for _, x := range tenants {
+		for _, w := range x.writes {
+			i := w.due.Sub(began) / span
+			all, spans[i] = append(all, w.took), append(spans[i], w.took)
+		}
+	}
+	at := func(times []time.Duration, percent int) time.Duration {
+		slices.Sort(times)
+		return times[(len(times)-1)*percent/100].Round(100 * time.Microsecond)
+	}
+	var each []string
+	for _, times := range spans {
+		if len(times) > 0 {
+			each = append(each, at(times, 99).String())
+		}
+	}
+	t.Logf("%d writes: median %v, p90 %v, p99 %v, longest %v; all nodes had at most %d MB", len(all), at(all, 50), at(all, 90), at(all, 99), at(all, 100), memory/1e6)
+	t.Logf("p99 of each %v: %s", span, strings.Join(each, " "))
+}
