@@ -94,12 +94,12 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	answer, err := s.options.Access.ChangeAccess(ctx, r)
 	s.reviewAll()
 	j.c.quits = j.c.quits || s.users.Table().User(l.name()) == nil
-	switch why := status.Convert(err); why.Code() {
-	case codes.OK:
+	switch why := status.Convert(err); {
+	case why.Code() == codes.OK:
 		return answer
-	case codes.InvalidArgument:
+	case why.Code() == codes.InvalidArgument && access.IsRedisError(why.Message()):
 		j.fail("ERR " + why.Message())
-	case codes.FailedPrecondition:
+	case why.Code() == codes.InvalidArgument, why.Code() == codes.FailedPrecondition:
 		j.fail(unsupported + why.Message())
 	default:
 		j.fail(unknownOutcome(why.Message()))

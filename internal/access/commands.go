@@ -1,7 +1,7 @@
 package access
 
 import (
-	"bytes"
+	"errors"
 	"slices"
 	"strings"
 
@@ -55,13 +55,15 @@ type commandRule struct {
 
 	// A rule such as +select|0 allows only one first argument. Its set is empty.
 	of    *catalog.Entry
-	first []byte
+	first string // in lower case
 }
 
 func (c *commandRules) allowsAll() bool { return c.all && len(c.list) == 0 }
 
 func (c *commandRules) allows(e *catalog.Entry, args [][]byte) bool {
-	return c.allowed.has(e) || len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool { return r.of == e && bytes.EqualFold(r.first, args[1]) })
+	return c.allowed.has(e) || len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool {
+		return r.of == e && len(r.first) == len(args[1]) && r.first == lower(string(args[1]))
+	})
 }
 
 // apply applies a rule in lower case.
@@ -75,15 +77,17 @@ func (c *commandRules) apply(rule string) error {
 		c.evaluate()
 		return nil
 	}
+	rules, subs := len(c.list), r.name+"|"
 	c.list = slices.DeleteFunc(c.list, func(earlier commandRule) bool {
-		return earlier.name == r.name || strings.HasPrefix(earlier.name, r.name+"|") || earlier.of != nil && r.set.has(earlier.of)
+		return earlier.name == r.name || strings.HasPrefix(earlier.name, subs) || earlier.of != nil && r.set.has(earlier.of)
 	})
-	c.evaluate()
+	if len(c.list) < rules {
+		c.evaluate()
+	}
 	before := c.allowed
-	c.list = append(c.list, r)
-	c.evaluate()
-	if c.allowed == before && r.name[0] != '@' && (r.of == nil || before.has(r.of)) {
-		c.list = c.list[:len(c.list)-1] // it adds nothing
+	r.applyTo(&c.allowed)
+	if c.allowed != before || r.name[0] == '@' || r.of != nil && !before.has(r.of) { // otherwise it adds nothing
+		c.list = append(c.list, r)
 	}
 	return nil
 }
@@ -94,10 +98,14 @@ func (c *commandRules) evaluate() {
 		c.allowed = categories["all"]
 	}
 	for i := range c.list {
-		for word, bits := range c.list[i].set {
-			if c.allowed[word] &^= bits; c.list[i].allows {
-				c.allowed[word] |= bits
-			}
+		c.list[i].applyTo(&c.allowed)
+	}
+}
+
+func (r *commandRule) applyTo(allowed *commandSet) {
+	for word, bits := range r.set {
+		if allowed[word] &^= bits; r.allows {
+			allowed[word] |= bits
 		}
 	}
 }
@@ -118,16 +126,18 @@ func parseCommandRule(rule string) (commandRule, error) {
 	if bar < 0 || !r.allows {
 		return r, errUnknown
 	}
-	r.of, r.first = catalog.Named(r.name[:bar]), []byte(r.name[bar+1:])
+	r.of, r.first = catalog.Named(r.name[:bar]), r.name[bar+1:]
 	switch {
 	case r.of == nil:
 		return r, errUnknown
 	case strings.Contains(r.of.Name, "|"):
 		return r, redisError("Allowing first-arg of a subcommand is not supported")
-	case len(r.first) == 0 || hasBlank(r.name):
+	case r.first == "":
 		return r, errSyntax
 	case len(r.of.Subs) > 0:
 		return r, errUnknown
+	case hasBlank(r.first):
+		return r, errors.New("a first argument cannot have spaces or null characters")
 	}
 	return r, nil
 }

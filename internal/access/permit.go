@@ -51,7 +51,7 @@ func (u *User) check(c *Call, whole bool) *Refusal {
 	for i := range u.Selectors {
 		f := u.Selectors[i].check(c, keys)
 		if f.reason == 0 && whole {
-			f = u.Selectors[i].checkUnnamed(c, keys)
+			f = u.Selectors[i].checkUnnamed(c)
 		}
 		if f.reason == 0 {
 			return nil
@@ -79,7 +79,7 @@ func (f fault) refusal(u *User, c *Call) *Refusal {
 	case f.reason == ReasonDatabase, f.reason == ReasonKey && f.at == 0:
 		r.Object, r.every = "*", true
 	case f.reason == ReasonKey, f.reason == ReasonChannel:
-		r.Object = clip(c.Args[f.at])
+		r.Object, r.pattern = clip(c.Args[f.at]), c.Command.Name == "psubscribe"
 	}
 	if at := unnamedSortKeys(c); r.every && at > 0 {
 		r.option = string(bytes.ToUpper(c.Args[at]))
@@ -142,7 +142,7 @@ func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
 }
 
 // checkUnnamed checks what a command does with keys although its key specifications do not say so.
-func (s *Selector) checkUnnamed(c *Call, keys []catalog.Key) fault {
+func (s *Selector) checkUnnamed(c *Call) fault {
 	var every catalog.Use
 	switch c.Command.Name {
 	case "flushdb", "flushall", "flotilla|restore":
@@ -150,18 +150,37 @@ func (s *Selector) checkUnnamed(c *Call, keys []catalog.Key) fault {
 	case "flotilla|backup":
 		every = catalog.Read
 	case "sort", "sort_ro":
+		if f := s.checkOwnKeys(c, 1, catalog.Write); f.reason != 0 { // Redis misses the destination in STORE by STORE key
+			return f
+		}
 		if unnamedSortKeys(c) > 0 {
 			every = catalog.Read
 		}
-	case "xreadgroup", "pfdebug":
-		for _, k := range keys {
-			if !s.hasKey(c.Args[k.At], readWrite) {
-				return fault{reason: ReasonKey, at: k.At, use: readWrite}
-			}
+	case "pfmerge":
+		if len(c.Args) == 2 { // without a source, the specifications find no key at all
+			return s.checkOwnKeys(c, 0, readWrite)
 		}
+	case "xreadgroup", "pfdebug": // they write. The specification also mistakes a group named "streams" for that option
+		return s.checkOwnKeys(c, 0, readWrite)
+	case "georadius", "georadiusbymember": // the specification finds the first STORE, but the last one counts
+		return s.checkOwnKeys(c, 1, catalog.Write)
 	}
 	if every != 0 && !s.hasPrefix(nil, every) {
 		return fault{reason: ReasonKey, use: every}
+	}
+	return fault{}
+}
+
+// checkOwnKeys checks the keys that the command itself finds in its arguments, except the first skip of them.
+func (s *Selector) checkOwnKeys(c *Call, skip int, use catalog.Use) fault {
+	if !c.Command.Takes(len(c.Args)) {
+		return fault{}
+	}
+	keys, _ := c.Command.KeysOf(c.Args)
+	for _, at := range keys[min(skip, len(keys)):] {
+		if !s.hasKey(c.Args[at], use) {
+			return fault{reason: ReasonKey, at: at, use: use}
+		}
 	}
 	return fault{}
 }

@@ -34,6 +34,7 @@ type Refusal struct {
 	use      catalog.Use // of the key
 	every    bool        // all keys or databases are needed
 	prefix   bool        // Object stands for all keys that begin with it
+	pattern  bool        // Object is a pattern of channels
 	option   string      // of SORT, that needs all keys
 	forNodes bool        // no rule allows it
 }
@@ -113,7 +114,10 @@ func (r *Refusal) Explain() string {
 // Missing returns what the user may not do, and the narrowest rule that would allow it.
 func (r *Refusal) Missing() (what, rule string) {
 	verb := [...]string{"use", "read", "write", "read and write"}[r.use]
-	literal := strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`, " ", "?").Replace(r.Object)
+	literal := strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`, " ", "?", "\t", "?", "\n", "?", "\v", "?", "\f", "?", "\r", "?", "\x00", "?").Replace(r.Object)
+	if r.prefix || len(r.Object) == objectBytesMax {
+		literal += "*"
+	}
 	switch {
 	case r.Reason == ReasonCommand:
 		return "run " + r.Object, "+" + r.Object
@@ -121,12 +125,14 @@ func (r *Refusal) Missing() (what, rule string) {
 		return "use all databases", "alldbs"
 	case r.Reason == ReasonDatabase:
 		return "use database " + r.Object, "db=" + r.Object
-	case r.Reason == ReasonChannel:
+	case r.pattern:
 		return fmt.Sprintf("use the channel %q", r.Object), "&" + r.Object
+	case r.Reason == ReasonChannel:
+		return fmt.Sprintf("use the channel %q", r.Object), "&" + literal
 	case r.every:
 		return verb + " all keys", keyRule(r.use, "*")
 	case r.prefix:
-		return fmt.Sprintf("%s the keys that begin with %q", verb, r.Object), keyRule(r.use, literal+"*")
+		return fmt.Sprintf("%s the keys that begin with %q", verb, r.Object), keyRule(r.use, literal)
 	}
 	return fmt.Sprintf("%s the key %q", verb, r.Object), keyRule(r.use, literal)
 }

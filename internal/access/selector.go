@@ -18,6 +18,9 @@ type Selector struct {
 	databases uint64 // a bit for each
 	keys      []pattern
 	channels  []pattern
+
+	// allKeys says that keys is the rule ~*. Redis refuses further patterns after that, but not after %RW~*, which allows the same.
+	allKeys bool
 }
 
 const allDatabases = 1<<keyname.Databases - 1
@@ -45,9 +48,9 @@ func (p *pattern) matches(name []byte) bool {
 
 const readWrite = catalog.Read | catalog.Write
 
-// isAll reports whether patterns are ~* or &*.
+// isAll reports whether one of the patterns allows every use of every name.
 func isAll(patterns []pattern) bool {
-	return len(patterns) == 1 && string(patterns[0].text) == "*" && patterns[0].use == readWrite
+	return slices.ContainsFunc(patterns, func(p pattern) bool { return string(p.text) == "*" && p.use == readWrite })
 }
 
 func (s *Selector) allowsAll() bool {
@@ -61,11 +64,11 @@ const (
 )
 
 func (s *Selector) apply(rule string) error {
-	switch word := strings.ToLower(rule); {
+	switch word := lower(rule); {
 	case word == "allkeys", word == "~*":
-		s.keys = []pattern{newPattern("*", readWrite)}
+		s.keys, s.allKeys = []pattern{newPattern("*", readWrite)}, true
 	case word == "resetkeys":
-		s.keys = nil
+		s.keys, s.allKeys = nil, false
 	case word == "allchannels", word == "&*":
 		s.channels = []pattern{newPattern("*", readWrite)}
 	case word == "resetchannels":
@@ -82,13 +85,13 @@ func (s *Selector) apply(rule string) error {
 		return s.commands.apply("-@all")
 	case word[0] == '+', word[0] == '-':
 		return s.commands.apply(word)
-	case (word[0] == '~' || word[0] == '%') && isAll(s.keys):
+	case (word[0] == '~' || word[0] == '%') && s.allKeys:
 		return redisError(fmt.Sprintf(errAfterAll, "allkeys", "resetkeys", "patterns"))
 	case word[0] == '~':
 		return addPattern(&s.keys, rule[1:], readWrite)
 	case word[0] == '%':
 		letters, text, _ := strings.Cut(rule[1:], "~")
-		return addPattern(&s.keys, text, map[string]catalog.Use{"r": catalog.Read, "w": catalog.Write, "rw": readWrite, "wr": readWrite}[strings.ToLower(letters)])
+		return addPattern(&s.keys, text, map[string]catalog.Use{"r": catalog.Read, "w": catalog.Write, "rw": readWrite, "wr": readWrite}[lower(letters)])
 	case word[0] == '&' && isAll(s.channels):
 		return redisError(fmt.Sprintf(errAfterAll, "allchannels", "resetchannels", "channels"))
 	case word[0] == '&':
@@ -108,9 +111,6 @@ func addPattern(to *[]pattern, text string, use catalog.Use) error {
 		at, *to = len(*to), append(*to, newPattern(text, use))
 	}
 	(*to)[at].use |= use
-	if one := (*to)[at : at+1]; isAll(one) { // as its stored form ~* does
-		*to = one
-	}
 	return nil
 }
 
@@ -136,7 +136,11 @@ func (s *Selector) Commands() []string { return s.commands.rules() }
 // Keys returns the rules for keys.
 func (s *Selector) Keys() (rules []string) {
 	for _, p := range s.keys {
-		rules = append(rules, keyRule(p.use, string(p.text)))
+		rule := keyRule(p.use, string(p.text))
+		if rule == "~*" && !s.allKeys {
+			rule = "%RW~*"
+		}
+		rules = append(rules, rule)
 	}
 	return rules
 }

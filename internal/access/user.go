@@ -82,7 +82,7 @@ func Parse(name, stored string) *User {
 }
 
 // Edit applies the arguments of ACL SETUSER to the stored rules of a user, which are "" for a new one. It returns the rules
-// to store. They have no passwords, only their hashes. The error is worded as in Redis.
+// to store. They have no passwords, only their hashes. If Redis would refuse the rules too, the error is worded as there; see IsRedisError.
 func Edit(name, stored string, rules []string) (string, error) {
 	if err := checkName(name); err != nil {
 		return "", err
@@ -99,8 +99,11 @@ func Edit(name, stored string, rules []string) (string, error) {
 	}
 	u := Parse(name, stored)
 	for _, rule := range rules {
-		if err := u.apply(rule, false); err != nil {
-			return "", redisError("Error in ACL SETUSER modifier '" + rule + "': " + err.Error())
+		switch err := u.apply(rule, false); {
+		case errors.As(err, new(redisError)):
+			return "", redisError(badRule + rule + "': " + err.Error())
+		case err != nil:
+			return "", fmt.Errorf("rule %q: %w", rule, err)
 		}
 	}
 	return strings.Join(u.Rules(), "\n"), nil
@@ -116,15 +119,28 @@ const (
 	errUnknown    = redisError("Unknown command or category name in ACL")
 	errHash       = redisError("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")
 	errNoPassword = redisError("The password you are trying to remove from the user does not exist")
+	errName       = redisError("Usernames can't contain spaces or null characters")
 
 	// ErrDeleteDefault refuses to delete Default.
 	ErrDeleteDefault = redisError("The 'default' user cannot be removed")
 )
 
+// How errors of Redis begin that quote a rule.
+const (
+	badRule     = "Error in ACL SETUSER modifier '"
+	badSelector = "Unmatched parenthesis in acl selector starting at '"
+)
+
+// IsRedisError reports whether Redis has the error with which a change of users was refused. It takes the text, because the error may
+// come from another node.
+func IsRedisError(text string) bool {
+	return strings.HasPrefix(text, badRule) || strings.HasPrefix(text, badSelector) || text == string(errName) || text == string(ErrDeleteDefault)
+}
+
 func checkName(name string) error {
 	switch {
 	case hasBlank(name):
-		return redisError("Usernames can't contain spaces or null characters")
+		return errName
 	case name == "" || len(name) > limits.UserNameBytesMax || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
 		return fmt.Errorf("the name of a user has 1 to %d bytes of UTF-8, without control characters", limits.UserNameBytesMax)
 	}
@@ -135,6 +151,17 @@ const blanks = " \t\n\v\f\r"
 
 func hasBlank(s string) bool { return strings.ContainsAny(s, blanks+"\x00") }
 
+// lower changes only the letters of ASCII, as Redis does. Otherwise a rule such as +get|k would allow other keys, too.
+func lower(s string) string {
+	b := []byte(s)
+	for i, c := range b {
+		if 'A' <= c && c <= 'Z' {
+			b[i] += 'a' - 'A'
+		}
+	}
+	return string(b)
+}
+
 // joinSelectors makes one rule of the arguments from an opening to a closing parenthesis.
 func joinSelectors(args []string) (rules []string, err error) {
 	for i := 0; i < len(args); i++ {
@@ -143,7 +170,7 @@ func joinSelectors(args []string) (rules []string, err error) {
 			n = slices.IndexFunc(args[i:], func(arg string) bool { return strings.HasSuffix(arg, ")") })
 		}
 		if n < 0 {
-			return nil, redisError("Unmatched parenthesis in acl selector starting at '" + args[i] + "'.")
+			return nil, redisError(badSelector + args[i] + "'.")
 		}
 		rules = append(rules, strings.Join(args[i:i+n+1], " "))
 		i += n
@@ -153,7 +180,7 @@ func joinSelectors(args []string) (rules []string, err error) {
 
 // apply applies one rule. lenient skips commands that this release does not know.
 func (u *User) apply(rule string, lenient bool) error {
-	switch word := strings.ToLower(rule); {
+	switch word := lower(rule); {
 	case word == "":
 	case word == "on", word == "off":
 		u.On = word == "on"
@@ -169,6 +196,9 @@ func (u *User) apply(rule string, lenient bool) error {
 	case strings.ContainsAny(word[:1], "><#!"):
 		return u.applyPassword(rule[0], rule[1:])
 	case word[0] == '(' && strings.HasSuffix(word, ")"):
+		if strings.ContainsAny(rule, `"'`) { // Redis removes them, so the rule would allow other keys here than there
+			return errors.New("quotes are not supported inside a selector: in a pattern, use ? for one")
+		}
 		u.Selectors = append(u.Selectors, newSelector())
 		return u.Selectors[len(u.Selectors)-1].applyAll(strings.FieldsFunc(rule[1:len(rule)-1], func(r rune) bool { return strings.ContainsRune(blanks, r) }), lenient)
 	default:

@@ -31,7 +31,7 @@ type Spec struct {
 
 	use     Use
 	notKey  bool
-	keyword []byte // nil: the keys begin at from
+	keyword string // "": the keys begin at from
 	from    int
 	counted bool   // find is the place of the number of keys, that of the first key, and the step
 	find    [3]int // otherwise the last key, the step, and by what the rest of the arguments is divided
@@ -51,7 +51,7 @@ func readSpec(fields []string) Spec {
 	}
 	s.from, _ = strconv.Atoi(s.Begin[len(s.Begin)-1])
 	if s.Begin[0] == "keyword" {
-		s.keyword = []byte(s.Begin[1])
+		s.keyword = s.Begin[1]
 	}
 	s.counted = s.Find[0] == "keynum"
 	for i, number := range s.Find[1:] {
@@ -60,7 +60,8 @@ func readSpec(fields []string) Spec {
 	return s
 }
 
-// AppendKeys appends the keys that arguments name. If they are malformed, so that the command fails, there may be none.
+// AppendKeys appends the keys that Redis finds in arguments. If they are malformed, so that the command fails, there may be none.
+// Redis misses a key in a few valid calls of SORT, GEORADIUS, XREADGROUP and PFMERGE; KeysOf finds it.
 func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 	switch {
 	case !e.Takes(len(args)):
@@ -75,9 +76,20 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 		if first == 0 {
 			continue
 		}
-		first, last, step := s.span(args, first)
+		first, last, step, wellFormed := s.span(args, first)
 		if last < first || last >= len(args) {
 			return keys[:before]
+		}
+		if !wellFormed { // Redis then asks for any right on the keys, and checks the destination last
+			named := slices.Clone(keys[before:])
+			keys = keys[:before]
+			for at := first; at <= last; at += step {
+				keys = append(keys, Key{At: at})
+			}
+			for _, k := range named {
+				keys = append(keys, Key{At: k.At})
+			}
+			return keys
 		}
 		for at := first; at <= last; at += step {
 			keys = append(keys, Key{at, s.use})
@@ -91,29 +103,42 @@ func (s *Spec) begin(args [][]byte) int {
 	switch {
 	case s.notKey:
 		return 0
-	case s.keyword == nil:
+	case s.keyword == "":
 		return s.from
 	}
 	for at := s.from; at < len(args)-1; at++ {
-		if bytes.EqualFold(args[at], s.keyword) {
+		if is(args[at], s.keyword) {
 			return at + 1
 		}
 	}
 	return 0
 }
 
-func (s *Spec) span(args [][]byte, begin int) (first, last, step int) {
+// span returns where the keys are. wellFormed is false if their number is not written as a command wants it.
+func (s *Spec) span(args [][]byte, begin int) (first, last, step int, wellFormed bool) {
 	switch {
 	case s.counted:
-		n, _ := commands.ParseInt(args[begin+s.find[0]])
+		count := args[begin+s.find[0]]
+		n, ok := commands.ParseInt(count)
 		first = begin + s.find[1]
-		return first, first + int(max(0, min(n, int64(len(args))))) - 1, s.find[2]
+		return first, first + max(0, min(atoi(count), len(args))) - 1, s.find[2], ok && n >= 0
 	case s.find[0] >= 0:
-		return begin, begin + s.find[0], s.find[1]
+		return begin, begin + s.find[0], s.find[1], true
 	case s.find[2] == 0:
-		return begin, len(args) + s.find[0], s.find[1]
+		return begin, len(args) + s.find[0], s.find[1], true
 	}
-	return begin, begin + (len(args)-begin)/s.find[2] - 1, s.find[1]
+	return begin, begin + (len(args)-begin)/s.find[2] - 1, s.find[1], true
+}
+
+// atoi reads the beginning of an argument as the function of C does, with which Redis counts keys.
+func atoi(arg []byte) int {
+	arg = bytes.TrimLeft(arg, " \t\n\v\f\r")
+	end := 0
+	for end < len(arg) && ('0' <= arg[end] && arg[end] <= '9' || end == 0 && (arg[0] == '+' || arg[0] == '-')) {
+		end++
+	}
+	n, _ := strconv.ParseInt(string(arg[:end]), 10, 64)
+	return int(int32(n))
 }
 
 // special names a command whose options decide which keys it has, or how it uses them.
@@ -145,10 +170,26 @@ func (s special) appendKeys(keys []Key, args [][]byte) []Key {
 		return appendMigrated(keys, args)
 	}
 	keys = append(keys, Key{1, Read})
-	if at, _ := Named("sort").KeysOf(args); s == specialSort && len(at) > 1 {
-		keys = append(keys, Key{at[1], Write})
+	if at := sortDestination(args); s == specialSort && at > 0 {
+		keys = append(keys, Key{at, Write})
 	}
 	return keys
+}
+
+// sortDestination returns the place of the key after the last STORE, 0 if there is none. Like Redis, it mistakes a destination with the
+// name of an option for that option.
+func sortDestination(args [][]byte) (at int) {
+	for i := 2; i+1 < len(args); i++ {
+		switch {
+		case is(args[i], "limit"):
+			i += 2
+		case is(args[i], "get"), is(args[i], "by"):
+			i++
+		case is(args[i], "store"):
+			at = i + 1
+		}
+	}
+	return at
 }
 
 func bitFieldUse(args [][]byte) Use {
@@ -166,7 +207,8 @@ func bitFieldUse(args [][]byte) Use {
 }
 
 func appendMigrated(keys []Key, args [][]byte) []Key {
-	for i := 6; i < len(args); i++ {
+	hasList := slices.ContainsFunc(args[2:len(args)-1], func(arg []byte) bool { return is(arg, "keys") })
+	for i := 6; hasList && i < len(args); i++ {
 		switch {
 		case is(args[i], "auth"):
 			i++

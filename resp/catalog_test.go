@@ -1,0 +1,19 @@
+package resp
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+)
+
+// The rules of users know a command only by its entry.
+func TestEveryCommandIsInTheCatalog(t *testing.T) {
+	table := newCommandTable()
+	for _, table := range []*commandTable{table, table.ofFinder()} {
+		table.each(func(c *command) {
+			if c.entry == nil || c.entry != catalog.Named(c.Name) || c.entry.Arity != c.Arity {
+				t.Errorf("%s has no entry, or that of another command", c.Name)
+			}
+		})
+	}
+}
