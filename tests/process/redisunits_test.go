@@ -8,11 +8,14 @@ import (
 	"context"
 	_ "embed"
 	"flag"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -58,8 +61,70 @@ func TestRedisUnits(t *testing.T) {
 	}
 	d := startDev(t, t.TempDir())
 	for _, unit := range redisUnits {
-		t.Run(unit, func(t *testing.T) { runRedisUnit(t, d.resp(0), unit, skipped) })
+		t.Run(unit, func(t *testing.T) {
+			if runRedisUnit(t, d.resp(0), unit, skipped) == 0 {
+				t.Error("no test has run")
+			}
+		})
 	}
+	for _, unit := range []string{"unit/acl", "unit/acl-v2"} {
+		t.Run(unit, func(t *testing.T) { runUnitWithUsers(t, unit, skipped) })
+	}
+}
+
+var (
+	serverBlock  = regexp.MustCompile(`(?ms)^start_server ([^\n]*) \{\n(.*?)^\}`)
+	usersInFile  = regexp.MustCompile(`"aclfile" "([^"]+)"`)
+	userInConfig = regexp.MustCompile(`\{user "([^"]+)"\}`)
+)
+
+// runUnitWithUsers runs a file whose tests need servers of their own, because users persist. Each start_server in it gets a new cluster,
+// with the users that the server would read from its configuration.
+func runUnitWithUsers(t *testing.T, unit, skipped string) {
+	text, err := os.ReadFile(filepath.Join(*redisSource, "tests", unit+".tcl"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks := serverBlock.FindAllStringSubmatch(string(text), -1)
+	if len(blocks) == 0 || len(blocks) != strings.Count("\n"+string(text), "\nstart_server ") {
+		t.Fatalf("%s is not that of Redis 7.0", unit)
+	}
+	for i, block := range blocks {
+		t.Run(strconv.Itoa(i+1), func(t *testing.T) {
+			part := fmt.Sprintf("%s-part%d", unit, i+1)
+			if err := os.WriteFile(filepath.Join(*redisSource, "tests", part+".tcl"), []byte("start_server {} {\n"+block[2]+"}\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			d := startDev(t, t.TempDir())
+			c := dialACL(t, d.resp(0))
+			for _, user := range configuredUsers(t, block[1]) {
+				if answer := c.ask(slices.Concat([]string{"ACL", "SETUSER", user[0], "reset"}, user[1:])...); answer != "OK" {
+					t.Fatalf("user %q: %s", user, answer)
+				}
+			}
+			if runRedisUnit(t, d.resp(0), part, skipped) == 0 && i == 0 {
+				t.Error("no test has run")
+			}
+		})
+	}
+}
+
+// configuredUsers returns the users that the options of start_server give, each as its name and its rules.
+func configuredUsers(t *testing.T, options string) (users [][]string) {
+	t.Helper()
+	if found := userInConfig.FindStringSubmatch(options); found != nil {
+		users = append(users, strings.Fields(found[1]))
+	}
+	if found := usersInFile.FindStringSubmatch(options); found != nil {
+		text, err := os.ReadFile(filepath.Join(*redisSource, "tests/assets", found[1]))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for line := range strings.Lines(string(text)) {
+			users = append(users, strings.Fields(line)[1:])
+		}
+	}
+	return users
 }
 
 func halveScripting(t *testing.T, source string) {
@@ -79,11 +144,11 @@ func halveScripting(t *testing.T, source string) {
 
 var (
 	colours     = regexp.MustCompile("\x1b\\[[0-9;]*m")
-	redisResult = regexp.MustCompile(`^\[(ok|err|exception|ignore)\]: (.*)`)
+	redisResult = regexp.MustCompile(`^\[(ok|err|exception|ignore|skip)\]: (.*)`)
 )
 
-// runRedisUnit runs the tests of a file, and reports each that fails with the line that says why.
-func runRedisUnit(t *testing.T, address, unit, skipped string) {
+// runRedisUnit runs the tests of a file, and reports each that fails with the line that says why. It returns how many have passed.
+func runRedisUnit(t *testing.T, address, unit, skipped string) int {
 	host, port, _ := net.SplitHostPort(address)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
@@ -98,11 +163,8 @@ func runRedisUnit(t *testing.T, address, unit, skipped string) {
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
 		if summary := strings.Contains(lines.Text(), "The End"); summary {
-			t.Logf("%d tests passed, %d are skipped", counts["ok"], counts["ignore"])
-			if counts["ok"] == 0 {
-				t.Error("no test has run")
-			}
-			return
+			t.Logf("%d tests passed, %d are skipped by name and %d by their tags", counts["ok"], counts["skip"], counts["ignore"])
+			return counts["ok"]
 		}
 		found := redisResult.FindStringSubmatch(lines.Text())
 		if found == nil {
@@ -115,4 +177,5 @@ func runRedisUnit(t *testing.T, address, unit, skipped string) {
 		}
 	}
 	t.Fatalf("not finished: %.5000s", out[max(0, len(out)-5000):])
+	return 0
 }

@@ -1,0 +1,354 @@
+//go:build process
+
+package process
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+)
+
+var (
+	aclFor       = flag.Duration("acl-for", 0, "how long TestACLAsRedis goes on with further seeds")
+	aclSeed      = flag.Uint64("acl-seed", 1, "the first seed of TestACLAsRedis")
+	valkeyServer = flag.String("valkey-server", "", "run TestDatabaseRulesAsValkey with this binary of Valkey 9.1")
+)
+
+// aclClient is one connection. It returns replies as text, errors with a - before them.
+type aclClient struct {
+	t    *testing.T
+	conn *redis.Conn
+}
+
+func dialACL(t *testing.T, address string) aclClient {
+	c := redis.NewClient(&redis.Options{Addr: address, Protocol: 2, MaxRetries: -1, ReadTimeout: time.Minute, WriteTimeout: time.Minute})
+	t.Cleanup(func() { c.Close() })
+	return aclClient{t, c.Conn()}
+}
+
+// send sends each call after the words of a prefix, all in one pipeline.
+func (c aclClient) send(calls [][]string, prefix ...string) (replies []any) {
+	c.t.Helper()
+	pipe := c.conn.Pipeline()
+	var sent []*redis.Cmd
+	for _, call := range calls {
+		var args []any
+		for _, arg := range slices.Concat(prefix, call) {
+			args = append(args, arg)
+		}
+		sent = append(sent, pipe.Do(c.t.Context(), args...))
+	}
+	pipe.Exec(c.t.Context()) // each command has its error
+	for _, cmd := range sent {
+		value, err := cmd.Result()
+		switch {
+		case errors.As(err, new(redis.Error)):
+			value = "-" + err.Error()
+		case err != nil:
+			c.t.Fatalf("%q: %v", cmd.Args(), err)
+		}
+		replies = append(replies, value)
+	}
+	return replies
+}
+
+func (c aclClient) ask(args ...string) string {
+	c.t.Helper()
+	return fmt.Sprint(c.send([][]string{args})[0])
+}
+
+func (c aclClient) sorted(args ...string) (words []string) {
+	c.t.Helper()
+	for _, word := range c.send([][]string{args})[0].([]any) {
+		words = append(words, word.(string))
+	}
+	slices.Sort(words)
+	return words
+}
+
+// arities returns the commands and subcommands of COMMAND.
+func (c aclClient) arities() map[string]int {
+	all := make(map[string]int)
+	for rows := c.send([][]string{{"COMMAND"}})[0].([]any); len(rows) > 0; rows = rows[1:] {
+		row := rows[0].([]any)
+		all[row[0].(string)] = int(row[1].(int64))
+		rows = append(rows, row[9].([]any)...)
+	}
+	return all
+}
+
+// listed returns the rules of a user in ACL LIST.
+func (c aclClient) listed(user string) []string {
+	c.t.Helper()
+	for _, line := range c.sorted("ACL", "LIST") {
+		if words := strings.Split(line, " "); words[1] == user {
+			return words[2:]
+		}
+	}
+	c.t.Fatalf("ACL LIST does not have %q", user)
+	return nil
+}
+
+// aclDice makes up rules and calls.
+type aclDice struct {
+	*rand.Rand
+	commands, categories []string
+	arities              map[string]int
+}
+
+func (d aclDice) of(words ...string) string { return words[d.IntN(len(words))] }
+
+func (d aclDice) name() string {
+	return d.of("a", "a", "a1", "ab", "b", "b1", "b:2", "c", "k", "K", "\u212a", "\xff", "\xfe", "a*", "*", "a b", "", "0", "1")
+}
+
+func (d aclDice) pattern() string {
+	return d.of("a*", "a*", "b*", "a", "?", "??", "*1", "[ab]*", "[^a]*", "[a-c]", "[c-a]?", `a\*`, "b:*", "*", "k", "", "[a", `a\`, "a)x", "?*")
+}
+
+// rule returns a rule that may stand inside a selector. Some are wrong.
+func (d aclDice) rule() string {
+	switch n := d.IntN(100); {
+	case n < 12:
+		return d.of("+@all", "+@all", "allcommands", "+@ALL")
+	case n < 27:
+		return d.of("+@", "+@", "-@") + d.of(d.categories...)
+	case n < 42:
+		return d.of("+", "-") + d.of(d.commands...)
+	case n < 47:
+		return d.of("+", "-") + d.of("get", "SET", "select", "client", "client|list", "CONFIG|Get", "object", "xinfo|stream", "publish")
+	case n < 54:
+		return "+" + d.of("get", "set", "select", "publish", "debug", "eval") + "|" + d.of("a", "A", "k", "0", "1", "\xff", "\u212a")
+	case n < 80:
+		return d.of("~", "~", "%R~", "%W~", "%RW~", "%wr~") + d.pattern()
+	case n < 89:
+		return "&" + d.pattern()
+	case n < 96:
+		return d.of("allkeys", "resetkeys", "ResetKeys", "allchannels", "resetchannels", "nocommands", "-@all")
+	}
+	return d.of("+", "-", "+@", "+@none", "+none", "+|", "+get|", "-get|a", "+config|", "+config|none", "+config|get|a", "+get|a|b", "+none|a", "%", "%~a",
+		"%R", "%RR~a", "%X~a", "~a b", "&a b", "~a\nb", "get", "reset\u212aeys", "+\u212aeys")
+}
+
+// rules returns the arguments of one ACL SETUSER.
+func (d aclDice) rules() (rules []string) {
+	for range 1 + d.IntN(5) {
+		switch n := d.IntN(100); {
+		case n < 70:
+			rules = append(rules, d.rule())
+		case n < 85:
+			inner := []string{d.of("+@all", "+@read", "+@write", d.rule())}
+			for range d.IntN(4) {
+				inner = append(inner, d.rule())
+			}
+			selector := "(" + d.of("", " ") + strings.Join(inner, " ") + d.of("", " ") + ")"
+			if d.IntN(2) == 0 {
+				rules = append(rules, selector)
+			} else {
+				rules = append(rules, strings.Split(selector, " ")...)
+			}
+		default:
+			hash := strings.Repeat("0a", 32)
+			rules = append(rules, d.of("on", "OFF", "nopass", "resetpass", ">p", ">q", ">", "<p", "#"+hash, "!"+hash, "#0a", "#"+strings.ToUpper(hash), "reset",
+				"clearselectors", "sanitize-payload", "skip-sanitize-payload", "", "()", "(on)", ")", " ()"))
+		}
+	}
+	if d.IntN(50) == 0 {
+		rules = append(rules, "(+get", "~a")
+	}
+	return rules
+}
+
+// aclOptions are the options that decide which keys a command has.
+var aclOptions = map[string]string{
+	"set": "GET get EX NX", "bitfield": "GET GET SET INCRBY OVERFLOW", "sort": "STORE store BY GET LIMIT", "sort_ro": "STORE BY GET",
+	"migrate": "KEYS keys AUTH AUTH2 COPY", "georadius": "STORE storedist \u017ftore", "georadiusbymember": "store STOREDIST", "xread": "COUNT BLOCK",
+	"xreadgroup": "GROUP COUNT NOACK", "copy": "DB REPLACE",
+}
+
+// call returns a call of a command. Most have the right number of arguments.
+func (d aclDice) call(command string) []string {
+	call := strings.Split(d.of(command, strings.ToUpper(command)), "|")
+	n, options := d.arities[command], strings.Fields(aclOptions[command])
+	switch {
+	case d.IntN(20) == 0:
+		n = 1 + d.IntN(8)
+	case n < 0:
+		n = -n + d.IntN(4) + d.IntN(1+2*len(options))
+	}
+	for len(call) < n {
+		switch kind := d.IntN(10); {
+		case len(call) < 3 && kind < 3:
+			call = append(call, d.of("1", "1", "2", "2", "3", "0", "-1", "1000", "01", "+2", " 1", "2x", "4294967297", "-4294967295", "99999999999999999999"))
+		case len(options) > 0 && kind > 5:
+			call = append(call, d.of(options...))
+		default:
+			call = append(call, d.name())
+		}
+	}
+	if strings.HasPrefix(command, "xread") && n > 1 {
+		call[1+d.IntN(n-1)] = d.of("STREAMS", "streams")
+	}
+	return call
+}
+
+// TestACLAsRedis gives the same random rules to redis-server and to a cluster, and asks both about every command of Redis.
+func TestACLAsRedis(t *testing.T) {
+	theirs, d := dialACL(t, redistest.Start(t).Addr), startDev(t, t.TempDir())
+	ours := dialACL(t, d.resp(1))
+	dice := aclDice{arities: theirs.arities(), categories: theirs.sorted("ACL", "CAT")}
+	dice.commands = slices.Sorted(maps.Keys(dice.arities))
+
+	t.Run("categories", func(t *testing.T) {
+		want := slices.Sorted(slices.Values(append(theirs.sorted("ACL", "CAT"), "operate")))
+		if got := ours.sorted("ACL", "CAT"); !slices.Equal(got, want) {
+			t.Errorf("the categories are %q, want %q", got, want)
+		}
+		for _, category := range dice.categories {
+			got := slices.DeleteFunc(ours.sorted("ACL", "CAT", category), func(name string) bool { return dice.arities[name] == 0 })
+			if want := theirs.sorted("ACL", "CAT", category); !slices.Equal(got, want) {
+				t.Errorf("@%s also has %q, and lacks %q", category, namesNotIn(got, want), namesNotIn(want, got))
+			}
+		}
+	})
+
+	t.Run("limits", func(t *testing.T) {
+		long := func(letter string) string { return "~" + strings.Repeat(letter, 40<<10) }
+		ours.ask("ACL", "SETUSER", "large", long("a"))
+		defer ours.ask("ACL", "DELUSER", "large")
+		for _, args := range [][]string{{""}, {strings.Repeat("n", 257)}, {"\xff"}, {"n", long("a"), long("b")}, {"large", long("b")}, {"n", "+get|a b"}, {"n", `(~"a")`}} {
+			if got := ours.ask(append([]string{"ACL", "SETUSER"}, args...)...); !strings.HasPrefix(got, "-UNSUPPORTED ") {
+				t.Errorf("ACL SETUSER %.20q: %.200s; want UNSUPPORTED, because Redis has no such error", args, got)
+			}
+		}
+	})
+
+	counts, seed := make(map[string]int), *aclSeed
+	for end := time.Now().Add(*aclFor); seed < *aclSeed+40 || time.Now().Before(end); seed++ {
+		dice.Rand = rand.New(rand.NewPCG(seed, 0))
+		if compareUser(t, dice, ours, theirs, counts); t.Failed() {
+			t.Fatalf("repeat with -acl-seed %d", seed)
+		}
+	}
+	t.Logf("%d users, %d commands: %v", seed-*aclSeed, len(dice.commands), counts)
+}
+
+func namesNotIn(names, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(others, name) })
+}
+
+// starPattern is a pattern that matches the empty name here. In Redis 7.0 it does not, although ~* does.
+var starPattern = regexp.MustCompile(`%[RW]+~\*( |$)`)
+
+// compareUser makes a user at both servers, and a copy of it from ACL LIST. It counts the kinds of answers.
+func compareUser(t *testing.T, dice aclDice, ours, theirs aclClient, counts map[string]int) {
+	changes := [][]string{{"DELUSER", "u", "copy"}, {"SETUSER", "u", dice.of("+@all", "-@all")}}
+	for range 1 + dice.IntN(6) {
+		changes = append(changes, append([]string{"SETUSER", "u"}, dice.rules()...))
+	}
+	got, want := ours.send(changes, "ACL"), theirs.send(changes, "ACL")
+	for i := 1; i < len(changes); i++ {
+		// An error that comes from another node has U+FFFD in place of bytes that are not UTF-8.
+		if !slices.Equal([]rune(got[i].(string)), []rune(want[i].(string))) {
+			t.Errorf("ACL %q\n got %q\nwant %q", changes[1:i+1], got[i], want[i])
+			return
+		}
+		counts[map[bool]string{true: "rules accepted", false: "rules refused"}[want[i] == "OK"]]++
+	}
+	rules := ours.listed("u")
+	if answer := ours.ask(append([]string{"ACL", "SETUSER", "copy"}, rules...)...); answer != "OK" {
+		t.Errorf("ACL LIST has %q, which is refused: %s", rules, answer)
+		return
+	}
+	if again := ours.listed("copy"); !slices.Equal(again, rules) {
+		t.Errorf("ACL LIST has %q, which makes a user with %q", rules, again)
+	}
+
+	calls, hasStar := [][]string{{"none"}, {"client", "none"}, {"client|list"}}, starPattern.MatchString(strings.Join(rules, " "))
+	for _, command := range dice.commands {
+		for range 2 + 4*len(strings.Fields(aclOptions[command])) {
+			if call := dice.call(command); !hasStar || !slices.Contains(call, "") {
+				calls = append(calls, call)
+			}
+		}
+	}
+	got, want = ours.send(calls, "ACL", "DRYRUN", "u"), theirs.send(calls, "ACL", "DRYRUN", "u")
+	copied, differences := ours.send(calls, "ACL", "DRYRUN", "copy"), 0
+	for i, call := range calls {
+		if got[i] != want[i] || copied[i] != want[i] {
+			if differences++; differences <= 10 {
+				t.Errorf("%q\n got %q\ncopy %q\nwant %q", call, got[i], copied[i], want[i])
+			}
+		}
+		kind := want[i].(string)
+		if kind = kind[strings.LastIndexByte(kind, ' ')+1:]; want[i].(string)[0] == '-' {
+			kind = "error"
+		}
+		counts["calls: "+kind]++
+	}
+	if differences > 0 {
+		t.Errorf("%d answers differ for the user %q, made by %q", differences, rules, changes[1:])
+	}
+}
+
+// TestDatabaseRulesAsValkey compares which calls the rules for databases allow.
+func TestDatabaseRulesAsValkey(t *testing.T) {
+	if *valkeyServer == "" {
+		t.Skip("needs -valkey-server")
+	}
+	dir := t.TempDir()
+	if err := os.Symlink(*valkeyServer, filepath.Join(dir, "redis-server")); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
+	theirs, ours := dialACL(t, redistest.Start(t).Addr), dialACL(t, startDev(t, t.TempDir()).resp(0))
+	calls, known := [][]string{{"flushall"}, {"flushdb"}}, ours.arities()
+	for command, n := range theirs.arities() { // FUNCTION FLUSH needs all databases there; here it has nothing to delete
+		if known[command] == n && !slices.Contains([]string{"select", "move", "swapdb", "function|flush"}, command) {
+			call := strings.Split(command, "|")
+			calls = append(calls, append(call, slices.Repeat([]string{"1"}, max(0, max(n, -n)-len(call)))...))
+		}
+	}
+	for _, db := range []string{"0", "1", "2"} {
+		calls = append(calls, []string{"select", db}, []string{"move", "k", db}, []string{"swapdb", "1", db}, []string{"copy", "a", "b", "db", db})
+	}
+	compared := 0
+	for _, rules := range []string{"db=0", "db=1", "db=0,1", "db=1 db=2", "resetdbs", "db=1 alldbs", "DB=1,1", "db=0 (db=1 ~* +@all)", "db=", "db=x", "db=-1", "db=1,"} {
+		change := append([]string{"ACL", "SETUSER", "u", "reset", "+@all", "~*", "&*"}, strings.Fields(rules)...)
+		got, want := ours.ask(change...), theirs.ask(change...)
+		if (got == "OK") != (want == "OK") {
+			t.Errorf("%s: %s, want %s", rules, got, want)
+		}
+		if got != "OK" {
+			continue
+		}
+		for db := range 3 {
+			ours.ask("SELECT", strconv.Itoa(db))
+			theirs.ask("SELECT", strconv.Itoa(db))
+			got, want := ours.send(calls, "ACL", "DRYRUN", "u"), theirs.send(calls, "ACL", "DRYRUN", "u")
+			for i, call := range calls {
+				// For COPY and MOVE, Valkey does not check the database that is selected.
+				readsForbidden := (call[0] == "copy" || call[0] == "move") && want[i] == "OK" &&
+					(strings.Contains(rules, "(") || ours.ask("ACL", "DRYRUN", "u", "GET", "a") != "OK")
+				if compared++; (got[i] == "OK") != (want[i] == "OK") && !readsForbidden {
+					t.Errorf("%s, in database %d: %q: %s, want %s", rules, db, call, got[i], want[i])
+				}
+			}
+		}
+	}
+	t.Logf("%d calls", compared)
+}
