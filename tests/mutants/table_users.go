@@ -1,0 +1,91 @@
+package main
+
+// userMutants break the rights of Redis clients.
+func userMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "redis-command-unchecked",
+			breaks:  "a Redis command is checked when it arrives",
+			changes: in("resp/reader.go", "j.args, db); r != nil {", "j.args, db); false {"),
+			killers: by("./resp", "TestCommandsAreCheckedWhenTheyArrive"),
+		},
+		{
+			name:    "exec-unchecked",
+			breaks:  "queued commands are checked again at EXEC",
+			changes: in("resp/multi.go", "j.c.session.database); r != nil {", "j.c.session.database); false {"),
+			killers: by("./resp", "TestATransactionIsCheckedInItsDatabaseAndAtExec"),
+		},
+		{
+			name:    "queued-in-old-database",
+			breaks:  "a queued command is checked in the database that the transaction has selected",
+			changes: in("resp/reader.go", "db = c.session.tx.database", "db = c.session.database"),
+			killers: by("./resp", "TestATransactionIsCheckedInItsDatabaseAndAtExec"),
+		},
+		{
+			name:    "command-names-no-user",
+			breaks:  "a command for a leader names its user",
+			changes: in("resp/job.go", "j.c.mailbox.login.sign(op)", ""),
+			killers: by("./resp", "TestCommandsForLeadersNameTheUser"),
+		},
+		{
+			name:    "waiter-names-no-user",
+			breaks:  "so does the command of a client that has waited",
+			changes: in("resp/waitcall.go", "p.conn.mailbox.login.sign(op)", ""),
+			killers: by("./resp", "TestCommandsForLeadersNameTheUser"),
+		},
+		{
+			name:    "scan-tells-all",
+			breaks:  "listings have only keys that the user may read",
+			changes: in("resp/keyspace.go", "j.c.mailbox.login.sees(db, name)", "db >= 0"),
+			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
+		},
+		{
+			name:    "dbsize-counts-all",
+			breaks:  "DBSIZE counts only those",
+			changes: in("resp/keyspace.go", "named := u != nil &&", "named := false &&"),
+			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
+		},
+		{
+			name:    "invalidations-tell-all",
+			breaks:  "a client that tracks prefixes hears only of keys that it may read",
+			changes: in("resp/trackers.go", "t.own.login.sees(db, []byte(key))", "true"),
+			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
+		},
+		{
+			name:    "notifications-tell-all",
+			breaks:  "so does a subscriber to notifications",
+			changes: in("resp/notifications.go", "s.login.sees(c.Database, []byte(c.Key))", "s != nil"),
+			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
+		},
+		{
+			name:    "monitor-tells-all",
+			breaks:  "so does a monitor",
+			changes: in("resp/monitor.go", "&& !showsTo(u, c, cmd, args)", "&& false"),
+			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
+		},
+		{
+			name:    "login-outlives-password",
+			breaks:  "a connection ends if its client could not log in again",
+			changes: in("resp/review.go", "&& !c.server.accepts(t, u, l.proof)", "&& false"),
+			killers: by("./resp", "TestAChangeCountsForOpenConnections"),
+		},
+		{
+			name:    "subscription-outlives-right",
+			breaks:  "a connection ends if it could not subscribe again",
+			changes: in("resp/review.go", "!c.subs.permitted(u) ||", ""),
+			killers: by("./resp", "TestAChangeCountsForOpenConnections"),
+		},
+		{
+			name:    "waiter-outlives-right",
+			breaks:  "a blocked command that is no longer allowed gets an error",
+			changes: in("resp/review.go", "c.server.blocked.unblock(c.id, r.Reply())", ""),
+			killers: by("./resp", "TestAChangeCountsForOpenConnections"),
+		},
+		{
+			name:    "any-password-for-default",
+			breaks:  "the node's password stands for nopass of default",
+			changes: in("resp/review.go", "return p.password.Among(g.passwords)", "return true"),
+			killers: by("./resp", "TestThePasswordOfDefault"),
+		},
+	}
+}
