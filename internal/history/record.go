@@ -7,6 +7,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -167,12 +168,15 @@ func (r *recorder) work(ctx context.Context, name int) {
 		}
 		var full bool
 		name, full = r.note(op, err, name)
-		if full || errors.Is(err, client.ErrDenied) {
+		if full || isDenied(err) {
 			return
 		}
 		_ = tick.Sleep(ctx, r.plan.Pause)
 	}
 }
+
+// isDenied reports whether err is client.ErrDenied. The tests of upgrades build this package with clients that do not have that name.
+func isDenied(err error) bool { return err != nil && strings.Contains(err.Error(), "NOPERM ") }
 
 func (r *recorder) choose(random *rand.Rand, key string, seen map[string]Op) Op {
 	op := Op{Key: key}
