@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/access"
@@ -16,12 +18,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
+var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
+
 // ChangeAccess changes the users; see the Access service.
 func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) { return c.changeAccess(ctx, r) },
 		func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ChangeAccessResponse, error) {
 			return flotillav1.NewAccessClient(conn).ChangeAccess(ctx, r)
 		})
+	if status.Code(err) == codes.Unimplemented { // a node of an earlier release leads the config group
+		return nil, toStatus(errNoUsersYet)
+	}
 	if err == nil && hopsOf(ctx) == 0 {
 		c.awaitMap(ctx, answer.Revision)
 	}
@@ -57,7 +64,7 @@ func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 // accessCommand converts a request to a command; nil if it changes nothing.
 func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topology.Command, error) {
 	if !s.Has(protocol.Level3) {
-		return nil, topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
+		return nil, errNoUsersYet
 	}
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeAccessRequest_SetUser:
