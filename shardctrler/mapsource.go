@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/access"
@@ -244,6 +246,9 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	defer func() { cancel(); <-guard }()
 	for {
 		update, err := stream.Recv()
+		if status.Code(err) == codes.PermissionDenied {
+			return s.offerIfRemoved(ctx, conn) || got
+		}
 		if err != nil {
 			return got
 		}
@@ -255,6 +260,25 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 		got = s.offer(m) || got
 		s.remember(time.Now())
 	}
+}
+
+// offerIfRemoved takes the map that clients get, if this node is not in it. A removed node gets no map with users any more, but
+// it must learn that it was removed. It keeps the users that it knows.
+func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInterface) bool {
+	w, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	if err != nil {
+		return false
+	}
+	m, err := mapFromWire(w)
+	current := s.Current()
+	if err != nil || current == nil {
+		return false
+	}
+	if _, listed := m.Node(s.view.self()); listed {
+		return false // the node would have the revision of this map, but not its users
+	}
+	m.Access = current.Access
+	return s.offer(m)
 }
 
 // guard cancels a stream when the local replica is up to date, or when Refresh wants a
