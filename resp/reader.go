@@ -220,6 +220,13 @@ func (c *conn) dispatch(j *job) {
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
 			return
 		}
+		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) { // the users have changed while the command waited
+			c.follow()
+			if fault := j.admit(); fault != "" {
+				c.refuse(j, fault)
+				return
+			}
+		}
 		c.server.monitors.show(c, cmd, sent)
 		j.start(j.once != nil && cmd.Blocks == nil)
 	case cmd.is(notInMulti):
