@@ -1,0 +1,424 @@
+package node
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/wire"
+	"github.com/flotilla-kv/flotilla/resp"
+)
+
+// Who may make a call if rights are enforced, besides nodes. The words are kinds of certificates; see secured.kinds.
+const (
+	everybody = "server client-with-host no-user default off app viewer operator backup admin"
+	watchers  = "viewer operator backup admin"
+	operators = "operator admin"
+	backups   = "backup admin"
+	admins    = "admin"
+	joiners   = "server"
+	onlyNodes = ""
+)
+
+// strangers are the kinds that may do everything until rights are enforced.
+const strangers = "server client-with-host no-user default"
+
+func among(kinds, kind string) bool { return slices.Contains(strings.Fields(kinds), kind) }
+
+// rpc is a call, and who may make it.
+type rpc struct {
+	method  string        // without the package flotilla.v1
+	request proto.Message // nil: an empty one
+	allowed string
+}
+
+// unregisteredHost is only named, in certificates and in requests that are invalid. Nobody calls it.
+const unregisteredHost = "127.0.0.19"
+
+// rpcs has every method of the gRPC port. It repeats the table of package guard on purpose. None of the requests changes anything.
+func rpcs(n *Node) []rpc {
+	m := n.ctrl.Maps().Current()
+	get := func(key string) *v1.Request {
+		shard, at := m.Owner([]byte(key))
+		return &v1.Request{Shard: uint64(shard), Group: uint64(at.Group), Ops: []*v1.Op{{Op: &v1.Op_Get{Get: &v1.Get{Key: []byte(key)}}}}}
+	}
+	watch := func(key string) *v1.WatchRequest {
+		return &v1.WatchRequest{Group: get(key).Group, Key: []byte(key), Shards: []*v1.WatchFrom{{Shard: get(key).Shard, Start: v1.WatchFrom_NOW}}}
+	}
+	return []rpc{
+		{"grpc.health.v1.Health/Check", nil, everybody},
+		{"grpc.health.v1.Health/List", nil, everybody},
+		{"grpc.health.v1.Health/Watch", nil, everybody},
+		{"grpc.reflection.v1.ServerReflection/ServerReflectionInfo", nil, everybody},
+		{"grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", nil, everybody},
+
+		{"KV/Do", get("app:1"), "app admin"},
+		{"KV/Do", get("other"), admins},
+		{"KV/Batch", &v1.BatchRequest{Requests: []*v1.Request{get("app:1")}}, "app admin"},
+		{"KV/Batch", &v1.BatchRequest{Requests: []*v1.Request{get("other")}}, admins},
+		{"KV/Watch", watch("app:1"), "app admin"},
+		{"KV/Watch", watch("other"), admins},
+
+		{"Cluster/GetMap", nil, everybody},
+		{"Cluster/GetMap", &v1.GetMapRequest{Linearizable: true}, everybody},
+		{"Cluster/WatchMap", nil, everybody},
+		{"Cluster/WatchMap", &v1.WatchMapRequest{Origin: true}, everybody},
+		{"Cluster/WatchMap", &v1.WatchMapRequest{Users: true}, onlyNodes},
+		{"Cluster/GetStatus", nil, watchers},
+		{"Cluster/GetNodeReport", nil, watchers},
+		{"Cluster/GetConfig", nil, watchers},
+		{"Cluster/ListEvents", nil, watchers},
+		{"Cluster/ListMoves", nil, watchers},
+		{"Cluster/Explain", &v1.ExplainRequest{What: &v1.ExplainRequest_Group{Group: 1}}, watchers},
+		{"Cluster/Init", nil, operators},
+		{"Cluster/MoveShard", nil, operators},
+		{"Cluster/CancelMove", nil, operators},
+		{"Cluster/ChangeCluster", nil, operators},
+		{"Cluster/ChangeCluster", &v1.ChangeClusterRequest{DryRun: true, Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}}, watchers},
+		{"Cluster/Execute", nil, operators},
+		{"Cluster/Execute", &v1.ExecuteRequest{OperationId: 1}, onlyNodes},
+		{"Cluster/ReplicaState", nil, onlyNodes},
+		{"Cluster/Register", &v1.RegisterRequest{Addr: unregisteredHost + ":1"}, joiners}, // not nodes; see callAll
+		{"Cluster/Register", &v1.RegisterRequest{Addr: n.Addresses().GRPC}, onlyNodes},
+		{"Founding/MayFound", nil, joiners},
+		{"Upgrades/Upgrade", nil, watchers},
+		{"Upgrades/Upgrade", &v1.UpgradeRequest{Finish: true}, operators},
+		{"Upgrades/PrepareLevel", nil, onlyNodes},
+
+		{"Access/GetUsers", nil, admins},
+		{"Access/GetAccessRecord", &v1.GetAccessRecordRequest{Clients: true}, admins},
+		{"Access/ChangeAccess", setUser("app", ""), admins},
+		{"Access/ChangeAccess", &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: new(v1.DeleteUsers)}}, admins},
+		{"Access/ChangeAccess", enforce(m.Access.Enforced), admins},
+
+		{"Backup/ReadState", nil, backups},
+		{"Backup/ReadLog", nil, backups},
+		{"Backup/Mark", nil, backups},
+		{"Backup/KeepLog", nil, backups},
+		{"Backup/Sum", nil, backups},
+		{"Backup/ListKeys", nil, backups},
+		{"Backup/Close", nil, admins},
+		{"Backup/Load", nil, admins},
+
+		{"Migration/Pull", nil, onlyNodes},
+		{"RaftTransport/Messages", nil, onlyNodes},
+		{"RaftTransport/Liveness", nil, onlyNodes},
+		{"Bulk/Snapshot", nil, onlyNodes},
+		{"Relay/Connect", nil, onlyNodes},
+		{"PubSub/Publish", nil, onlyNodes},
+		{"PubSub/GetSubscriptions", nil, onlyNodes},
+		{"PubSub/GetScript", nil, onlyNodes},
+	}
+}
+
+func (r rpc) fullMethod() string {
+	if strings.HasPrefix(r.method, "grpc.") {
+		return "/" + r.method
+	}
+	return "/flotilla.v1." + r.method
+}
+
+// call sends the request, and returns the first answer as it is encoded.
+func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, r.fullMethod())
+	if err != nil {
+		return nil, err
+	}
+	request, answer := r.request, new(emptypb.Empty)
+	if request == nil {
+		request = new(emptypb.Empty)
+	}
+	stream.SendMsg(request) // RecvMsg tells why it fails
+	if r.method != "KV/Batch" {
+		stream.CloseSend()
+	}
+	err = stream.RecvMsg(answer)
+	return answer.ProtoReflect().GetUnknown(), err
+}
+
+// callAll makes every call. allowed says who may make it, and isNode that the caller has the rights of a node.
+func (s *secured) callAll(n *Node, who string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
+	s.Helper()
+	hash := []byte(access.Hash([]byte("admin-pw")).String())
+	for _, r := range rpcs(n) {
+		answer, err := r.call(s.Context(), conn)
+		refused := status.Code(err) == codes.PermissionDenied && strings.HasPrefix(status.Convert(err).Message(), "NOPERM ") ||
+			strings.HasPrefix(r.method, "KV/") && bytes.Contains(answer, []byte("NOPERM "))
+		if code := status.Code(err); refused == allowed(r) || code == codes.DeadlineExceeded || code == codes.Unimplemented {
+			s.Errorf("%s calls %s {%v}: refused %v (%v)", who, r.method, r.request, refused, err)
+		}
+		watch, _ := r.request.(*v1.WatchMapRequest)
+		if want := !refused && (r.method == "Access/GetUsers" || isNode && watch.GetUsers()); bytes.Contains(answer, hash) != want || bytes.Contains(answer, []byte("-pw")) {
+			s.Errorf("%s calls %s {%v}: want the hash of a password: %v, and no password; got %q", who, r.method, r.request, want, answer)
+		}
+	}
+}
+
+// kinds returns a client for each kind of certificate that the cluster's CA has signed. Those of users have their names.
+func (s *secured) kinds(n *Node) map[string]*tls.Config {
+	all := map[string]*tls.Config{
+		"node":             s.showing(s.ca.Node(s, hostOf(n))),
+		"server":           s.showing(s.ca.Node(s, unregisteredHost)),
+		"client-with-host": s.showing(s.ca.Issue(s, func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP(hostOf(n))} })),
+		"no-user":          s.as("no-user"),
+		"default":          s.as("default"),
+	}
+	for name := range usualUsers {
+		all[name] = s.as(name)
+	}
+	return all
+}
+
+// outsiders returns clients without a certificate of the cluster's CA.
+func (s *secured) outsiders(n *Node) map[string]*tls.Config {
+	other := tlstest.NewCA(s, "other")
+	return map[string]*tls.Config{"none": s.showing(), "foreign admin": s.showing(other.User(s, "admin")), "foreign node": s.showing(other.Node(s, hostOf(n)))}
+}
+
+// TestEveryRPC calls each method with each kind of certificate and with none, before and after rights are enforced.
+func TestEveryRPC(t *testing.T) {
+	s := newSecured(t)
+	s.found(1, 1, 1)
+	n := s.nodes[0]
+	for service, info := range n.servers.grpc.GetServiceInfo() {
+		for _, method := range info.Methods {
+			if name := "/" + service + "/" + method.Name; !slices.ContainsFunc(rpcs(n), func(r rpc) bool { return r.fullMethod() == name }) {
+				t.Errorf("%s is missing in the table of this test: who may call it?", name)
+			}
+		}
+	}
+	outsiders := s.outsiders(n)
+	outsiders["plain text"] = nil
+	for _, enforced := range []bool{false, true} {
+		s.change(enforce(enforced))
+		for kind, config := range s.kinds(n) {
+			isNode := kind == "node" || !enforced && among(strangers, kind)
+			conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent)) // with TLS, saying so gives no rights
+			s.callAll(n, fmt.Sprintf("%s (enforced: %v)", kind, enforced), conn, isNode, func(r rpc) bool {
+				if register, is := r.request.(*v1.RegisterRequest); is && enforced && isNode {
+					return register.Addr == n.Addresses().GRPC
+				}
+				return isNode || among(r.allowed, kind)
+			})
+		}
+		for kind, config := range outsiders {
+			conn := s.dial(n, config)
+			for _, r := range rpcs(n) {
+				if answer, err := r.call(t.Context(), conn); status.Code(err) != codes.Unavailable || len(answer) > 0 {
+					t.Errorf("%s calls %s: %v, want no connection", kind, r.method, err)
+				}
+			}
+		}
+	}
+}
+
+// TestEveryRPCWithoutTLS: every caller is the user default, unless it says that it is a node.
+func TestEveryRPCWithoutTLS(t *testing.T) {
+	s := newSecured(t)
+	s.adjust = func(o *Options) { o.TLS = tlsfiles.Paths{} }
+	s.found(1, 1, 1)
+	n, all := s.nodes[0], func(rpc) bool { return true }
+	caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
+	s.callAll(n, "default", caller, true, all)
+	if _, err := v1.NewAccessClient(caller).ChangeAccess(t.Context(), enforce(true)); status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("enforcing rights: %v", err)
+	}
+	for name, rules := range usualUsers {
+		s.change(setUser("default", "reset "+rules))
+		s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || among(r.allowed, name) })
+		s.callAll(n, "a node", node, true, all)
+	}
+}
+
+// withFinder gives a node a fixed Redis port, so that it opens the finder port. It returns the addresses of both.
+func (s *secured) withFinder(password string) (n *Node, addrs []string) {
+	s.adjust = func(o *Options) {
+		host, _, _ := net.SplitHostPort(o.Listen)
+		for port := 20000; len(addrs) < 2 && port < 21000; port++ { // below the ports that the system hands out
+			addrs = nil
+			for _, p := range []int{port, port + resp.FinderOffset} {
+				if l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p))); err == nil {
+					addrs = append(addrs, l.Addr().String())
+					l.Close()
+				}
+			}
+		}
+		o.RespListen, o.RespPassword = addrs[0], password
+	}
+	s.found(1, 1, 1)
+	eventually(s.T, "the finder port is open", s.nodes[0].servers.finderKnown.Load)
+	return s.nodes[0], addrs
+}
+
+// redisRights are the replies to GET app:1 and GET other for each user.
+var redisRights = map[string][2]string{
+	"off": {"NOAUTH", "NOAUTH"}, "app": {"(nil)", "NOPERM"}, "viewer": {"NOPERM", "NOPERM"}, "operator": {"NOPERM", "NOPERM"},
+	"backup": {"NOPERM", "NOPERM"}, "admin": {"(nil)", "(nil)"},
+}
+
+// expectLogins logs in as each user, with a wrong password and with the right one.
+func (s *secured) expectLogins(addr string, config *tls.Config) {
+	s.Helper()
+	for name, want := range redisRights {
+		l := s.redis(addr, config)
+		s.expect(l, "AUTH "+name+" wrong", "WRONGPASS")
+		if name == "off" {
+			s.expect(l, "AUTH off off-pw", "WRONGPASS")
+		} else {
+			s.expect(l, "AUTH "+name+" "+name+"-pw", "OK", "GET app:1", want[0], "GET other", want[1])
+		}
+	}
+}
+
+// TestRedisPortsWithCertificates: without --resp-password-file, the Redis port and the finder port need a certificate.
+func TestRedisPortsWithCertificates(t *testing.T) {
+	s := newSecured(t)
+	n, addrs := s.withFinder("")
+	for _, enforced := range []bool{false, true} {
+		s.change(enforce(enforced))
+		for _, addr := range addrs {
+			for kind, config := range s.kinds(n) {
+				want, isUser := redisRights[kind]
+				if !isUser && enforced {
+					want = redisRights["off"]
+				} else if !isUser {
+					want = redisRights["admin"]
+				}
+				t.Logf("%s, enforced %v", kind, enforced)
+				s.expect(s.redis(addr, config), "GET app:1", want[0], "GET other", want[1])
+			}
+			for _, config := range s.outsiders(n) {
+				s.expect(s.redis(addr, config), "AUTH admin admin-pw", closed)
+			}
+			s.expectLogins(addr, s.as("no-user"))
+			if enforced {
+				s.expect(s.redis(addr, s.as("no-user")), "AUTH default anything", "WRONGPASS")
+			}
+		}
+	}
+}
+
+// TestRedisPortsWithAPassword: with --resp-password-file, the ports ask for no certificate, so none counts.
+func TestRedisPortsWithAPassword(t *testing.T) {
+	s := newSecured(t)
+	n, addrs := s.withFinder("secret")
+	for _, enforced := range []bool{false, true} {
+		s.change(enforce(enforced))
+		for _, addr := range addrs {
+			for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
+				for _, config := range configs {
+					s.expect(s.redis(addr, config), "GET app:1", "NOAUTH", "AUTH wrong", "WRONGPASS", "AUTH secret", "OK", "ACL WHOAMI", "default")
+				}
+			}
+			s.expectLogins(addr, s.showing())
+		}
+	}
+}
+
+// TestEveryHTTPPath: only passwords count at the HTTP port, and metrics and health checks need none.
+func TestEveryHTTPPath(t *testing.T) {
+	open := []string{"GET /metrics", "GET /healthz", "HEAD /healthz", "OPTIONS /healthz", "GET /readyz", "OPTIONS /readyz", "OPTIONS /"}
+	page := []string{"GET /", "GET /console/page.js", "GET /console/live", "GET /console/why?shard=1", "GET /unknown", "POST /metrics"}
+	profiles := []string{"GET /debug/pprof/", "GET /debug/pprof/symbol", "GET /debug/pprof/heap", "GET /console/../debug/pprof/", "GET /%64ebug/pprof/"}
+	const passes = 0
+	for _, password := range []string{"", "secret"} {
+		t.Run("password="+password, func(t *testing.T) {
+			s := newSecured(t)
+			s.adjust = func(o *Options) { o.HTTPPassword, o.Pprof = password, true }
+			s.found(1, 1, 1)
+			n := s.nodes[0]
+			expect := func(config *tls.Config, login string, requests []string, want int) {
+				t.Helper()
+				for _, request := range requests {
+					response := s.browse(n, config, request, login)
+					response.Body.Close()
+					got := response.StatusCode
+					if got != http.StatusUnauthorized && got != http.StatusForbidden {
+						got = passes
+					}
+					if got != want {
+						t.Errorf("%s as %q, enforced %v: %s, want %d", request, login, n.users.Table().Enforced, response.Status, want)
+					}
+				}
+			}
+			for _, enforced := range []bool{false, true} {
+				s.change(enforce(enforced))
+				logins := map[string][2]int{ // for the page and for profiles
+					"": {401, 401}, "x:secret": {401, 401}, "default:": {401, 401}, "admin:wrong": {401, 401}, "off:off-pw": {401, 401}, "app:app-pw": {403, 403},
+					"viewer:viewer-pw": {passes, 403}, "operator:operator-pw": {passes, 403}, "backup:backup-pw": {passes, passes}, "admin:admin-pw": {passes, passes},
+				}
+				for login, want := range logins {
+					if password == "" && !enforced || login == "x:"+password {
+						want, logins[login] = [2]int{}, [2]int{}
+					}
+					expect(s.showing(), login, page, want[0])
+					expect(s.showing(), login, profiles, want[1])
+				}
+				expect(s.showing(), "", open, passes)
+				for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
+					for _, config := range configs {
+						expect(config, "", page[:1], logins[""][0])
+					}
+				}
+			}
+		})
+	}
+}
+
+// TestNamesOfKeysInTheStatus: only users who may read all keys see which are hot or slow.
+func TestNamesOfKeysInTheStatus(t *testing.T) {
+	s := newScenario(t)
+	s.found(1, 1, 1)
+	s.change(enforce(true))
+	n := s.nodes[0]
+	n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
+	app := s.redis(n.Addresses().RESP, s.as("app"))
+	go func() { // until the test closes the connection
+		for app.do("GET app:hot") == "(nil)" {
+		}
+	}()
+	conns := map[string]*grpc.ClientConn{"admin": s.dial(n, s.as("admin")), "viewer": s.dial(n, s.as("viewer"))}
+	for _, r := range []rpc{
+		{method: "Cluster/GetStatus", request: &v1.GetStatusRequest{Loads: true, Slow: true}},
+		{method: "Cluster/GetNodeReport", request: &v1.GetNodeReportRequest{HotKeys: true, Slow: true}},
+	} {
+		eventually(t, "the admin sees the names", func() bool {
+			hidden, _ := r.call(t.Context(), conns["viewer"])
+			if bytes.Contains(hidden, []byte("app:")) {
+				t.Fatalf("%s for the viewer: %q", r.method, hidden)
+			}
+			shown, _ := r.call(t.Context(), conns["admin"])
+			return bytes.Contains(hidden, []byte("slow-command")) && bytes.Contains(shown, []byte("app:hot")) && bytes.Contains(shown, []byte("app:slow"))
+		})
+	}
+	for _, name := range []string{"admin", "viewer"} {
+		events := bufio.NewScanner(s.browse(n, s.showing(), "GET /console/live", name+":"+name+"-pw").Body)
+		events.Buffer(nil, 1<<24)
+		for events.Scan() && !strings.Contains(events.Text(), `"share":`) { // of a hot key
+		}
+		if text := events.Text(); text == "" || strings.Contains(text, "app:hot") != (name == "admin") {
+			t.Errorf("the page of %s gets %s", name, text)
+		}
+	}
+}
