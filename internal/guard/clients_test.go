@@ -5,10 +5,10 @@ import (
 	"maps"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/bubble"
 )
 
 // verdicts returns the problem of each recorded client, by its door and name.
@@ -75,7 +75,7 @@ func TestVerdictsOnClients(t *testing.T) {
 }
 
 func TestTheRecordOfClientsIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := withUsers(t, false)
 		for i := range clientsMax + 1 {
 			w.SawUnnamed(fmt.Sprint(i), clientAddr)

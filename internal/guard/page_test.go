@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 
 	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/bubble"
 )
 
 // visit returns a request with a login of the form name:password, or with none.
@@ -59,7 +60,7 @@ func TestWhoSeesThePage(t *testing.T) {
 
 func TestARequestEndsWithItsRights(t *testing.T) {
 	for _, rules := range []string{"on >admin-pw ~* +get", "on >admin-pw +flotilla|status", "on >other ~* +@all"} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			w, testEnds := withUsers(t, true), make(chan struct{})
 			defer close(testEnds)
 			ended := false
