@@ -271,7 +271,7 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 			}
 		}
 		w.want(w.do(q), flotillav1.Code_OK)
-		for _, w.grants = range []grants{{{nil, "R", "*!"}}, {{nil, "R", "a:*"}, {nil, "R", "c:*"}}} {
+		for _, w.grants = range []grants{{{nil, "R", "*!"}}, {{nil, "R", "a:*"}, {nil, "R", "c:*"}}, {{nil, "R", "b:002*"}, {nil, "R", "b:004*"}}} {
 			w.setUser(w.grants.rules()...)
 			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}} {
 				w.checkScan(0, scan, false)

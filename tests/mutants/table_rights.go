@@ -1,0 +1,512 @@
+package main
+
+// rightMutants returns bugs in the checks of what a user's programs, requests and watches do with keys.
+func rightMutants() []*mutant {
+	const (
+		program = "internal/access/program.go"
+		keys    = "internal/access/keys.go"
+		guard   = "internal/redis/keyspace/guard.go"
+		batch   = "shardkv/internal/batches/rights.go"
+		permit  = "shardkv/internal/requests/permit.go"
+		server  = "shardkv/rights.go"
+	)
+	inBatches := func(test string) []killer { return by("./shardkv/internal/batches", test) }
+	var (
+		programs   = inBatches("TestRandomProgramsKeepToTheirRights")
+		rules      = by("./shardkv/internal/requests", "TestWhichRulesARequestNeeds")
+		watchRules = by("./shardkv/internal/requests", "TestWhichRulesAWatchNeeds")
+		requests   = by("./shardkv", "TestRandomRequestsKeepToTheirRights")
+		scans      = by("./shardkv", "TestAScanHasExactlyTheReadableKeys")
+		watches    = by("./shardkv", "TestAWatchHasExactlyTheReadableKeys")
+		revoked    = by("./shardkv", "TestAWatchEndsWithItsRight")
+		named      = by("./shardkv", "TestOnlyANodeNamesAUser")
+	)
+	return []*mutant{
+		{
+			name:    "rights-command-not-begun",
+			breaks:  "each command is checked before it runs",
+			changes: in("internal/redis/commands/command.go", "if env.Rights != nil {", "if false {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-listing-shows-all",
+			breaks:  "a listing in a program has only readable keys",
+			changes: in("internal/redis/keyspace/names.go", "s.guard == nil || s.guard.Shows", "true || s.guard.Shows"),
+			killers: programs,
+		},
+		{
+			name:    "rights-denial-not-final",
+			breaks:  "nothing stays of a program that the guard has stopped",
+			changes: in("shardkv/internal/batches/program.go", "if err := env.Space.Denied(); err != nil {", "if err := env.Space.Denied(); false {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-open-unguarded",
+			breaks:  "the guard is asked before a key is opened",
+			changes: in(guard, "if err := s.guard.Open(name); err != nil {", "if err := s.guard.Open(name); false {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-denied-key-loaded",
+			breaks:  "a key that the guard refuses is not loaded",
+			changes: in(guard, "\t\treturn New(Empty{}, s.now).Stored(name)\n", ""),
+			killers: programs,
+		},
+		{
+			name:    "rights-change-unguarded",
+			breaks:  "the guard is asked before a key changes",
+			changes: in(guard, "s.deny(s.guard.Change(k.name))", "s.deny(nil)"),
+			killers: programs,
+		},
+		{
+			name:    "rights-pages-need-rights",
+			breaks:  "a page changes with the right to its key",
+			changes: in(guard, " && !keyname.IsPage(k.name)", " && !keyname.IsPage(nil)"),
+			killers: programs,
+		},
+		{
+			name:    "rights-begin-allows-all",
+			breaks:  "a command that is refused does not run",
+			changes: in(program, "\t\treturn p.refuse(r)\n", "\t\tp.refuse(r)\n"),
+			killers: programs,
+		},
+		{
+			name:    "rights-unknown-command-allowed",
+			breaks:  "no rule allows a command that only leaders have",
+			changes: in(program, "return c, &Refusal{User: u.Name, Reason: ReasonCommand, Object: clip(args[0])}", "return c, nil"),
+			killers: inBatches("TestAUserCannotSweep"),
+		},
+		{
+			name:    "rights-claim-without-read",
+			breaks:  "XCLAIM needs the right to read",
+			changes: in(program, "case \"xclaim\", \"xautoclaim\":", "case \"xautoclaim\":"),
+			killers: programs,
+		},
+		{
+			name:    "rights-zadd-incr-without-read",
+			breaks:  "ZADD INCR needs the right to read",
+			changes: in(program, "case \"zadd\":", "case \"\":"),
+			killers: programs,
+		},
+		{
+			name:    "rights-script-told-yes",
+			breaks:  "redis.acl_check_cmd answers for the user",
+			changes: in(program, "return r == nil", "return r == nil || true"),
+			killers: inBatches("TestAScriptCanAskForItsRights"),
+		},
+		{
+			name:    "rights-shows-writable",
+			breaks:  "a listing leaves out keys that may only be written",
+			changes: in(program, "bool { return p.may(catalog.Read, stored) }", "bool { return p.may(0, stored) }"),
+			killers: programs,
+		},
+		{
+			name:    "rights-opens-unnamed",
+			breaks:  "a key that may only be written opens only for a command that names it",
+			changes: in(program, " && p.names(stored) {", " {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-opens-in-any-database",
+			breaks:  "a named key opens only in the user's databases",
+			changes: in(program, "p.may(0, stored) && ", ""),
+			killers: inBatches("TestOnlyANamedKeyOpensWithoutTheRightToRead"),
+		},
+		{
+			name:    "rights-names-of-last-command",
+			breaks:  "each command has its own named keys",
+			changes: in(program, "p.call, p.named = call, nil", "p.call = call"),
+			killers: programs,
+		},
+		{
+			name:    "rights-changes-readable",
+			breaks:  "a change needs the right to write",
+			changes: in(program, "if p.may(catalog.Write, stored) {", "if p.may(0, stored) {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-any-database",
+			breaks:  "a pattern counts only in the databases of its selector",
+			changes: in(keys, "s.has(db) && s.hasKey(name, use) {", "s.hasKey(name, use) {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-program-without-guard",
+			breaks:  "the space has a guard while a user's command runs",
+			changes: in(batch, "\tenv.Space.Guard(rights)\n", ""),
+			killers: programs,
+		},
+		{
+			name:    "rights-script-not-begun",
+			breaks:  "EVAL is checked like any command",
+			changes: in(batch, "if c.Once != nil || c.isScript() {", "if c.Once != nil {"),
+			killers: programs,
+		},
+		{
+			name:    "rights-receipt-without-right",
+			breaks:  "a kept reply needs the rights of its command",
+			changes: in(batch, "if c.Once != nil || c.isScript() {", "if c.isScript() {"),
+			killers: inBatches("TestAReceiptNeedsTheRightsOfItsCommand"),
+		},
+		{
+			name:    "rights-receipt-of-other-user",
+			breaks:  "a kept reply is only for the same user",
+			changes: in(batch, "slices.Concat(c.Once.Digest, []byte(c.User))", "slices.Concat(c.Once.Digest)"),
+			killers: inBatches("TestAReceiptNeedsTheRightsOfItsCommand"),
+		},
+		{
+			name:    "rights-guard-stays",
+			breaks:  "the guard ends with its command",
+			changes: in(batch, "\t\tenv.Space.Guard(nil)\n", ""),
+			killers: inBatches("TestRightsEndWithTheirCommand"),
+		},
+		{
+			name:    "rights-user-stays",
+			breaks:  "the rights end with their command",
+			changes: in(batch, "\t\tenv.Rights = nil\n", ""),
+			killers: inBatches("TestRightsEndWithTheirCommand"),
+		},
+		{
+			name:    "rights-page-is-a-key",
+			breaks:  "no pattern matches the name of a page",
+			changes: in(keys, "return !hidden && s.hasKey(name, use)", "return (hidden || true) && s.hasKey(name, use)"),
+			killers: rules,
+		},
+		{
+			name:    "rights-operation-without-command",
+			breaks:  "an operation needs the command that it counts as",
+			changes: in(keys, "case as != nil && !s.commands.allowed.has(as):", "case false:"),
+			killers: rules,
+		},
+		{
+			name:    "rights-operation-in-any-database",
+			breaks:  "an operation needs its database",
+			changes: in(keys, "case !s.has(db):", "case false:"),
+			killers: rules,
+		},
+		{
+			name:    "rights-operation-on-any-key",
+			breaks:  "an operation needs its key",
+			changes: in(keys, "case !has(s):", "case false:"),
+			killers: rules,
+		},
+		{
+			name:    "rights-prefix-as-a-key",
+			breaks:  "an operation on a range needs all of its keys",
+			changes: in(keys, "return s.hasPrefix(prefix, use) }", "return s.hasKey(prefix, use) }"),
+			killers: rules,
+		},
+		{
+			name:    "rights-listing-without-read",
+			breaks:  "a listing needs a pattern for reading",
+			changes: in(keys, "return p.use&catalog.Read != 0 && (", "return ("),
+			killers: rules,
+		},
+		{
+			name:    "rights-names-without-scan",
+			breaks:  "a watch of names needs SCAN",
+			changes: in(keys, "bool { return s.commands.allowed.has(e) }", "bool { return true }"),
+			killers: watchRules,
+		},
+		{
+			name:    "rights-programs-of-users",
+			breaks:  "only nodes record answers of programs",
+			changes: in(permit, "case len(q.Programs) > 0, ", "case "),
+			killers: rules,
+		},
+		{
+			name:    "rights-programs-in-parts",
+			breaks:  "only nodes record answers in a transaction",
+			changes: in(permit, "if len(p.GetPrograms()) > 0 {", "if false {"),
+			killers: rules,
+		},
+		{
+			name:    "rights-runs-of-users",
+			breaks:  "only nodes prepare for Redis commands",
+			changes: in(permit, " t.GetRuns(),", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-ask-of-users",
+			breaks:  "only nodes ask for a verdict",
+			changes: in(permit, " t.GetStep() == flotillav1.Txn_ASK,", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-commit-of-users",
+			breaks:  "only nodes tell a participant to commit",
+			changes: in(permit, "t.Verdict != flotillav1.Txn_ABORTED", "false"),
+			killers: rules,
+		},
+		{
+			name:    "rights-parts-unchecked",
+			breaks:  "the parts of a transaction are checked",
+			changes: in(permit, "p.GetOtherwise()); r != nil {", "p.GetOtherwise()); false {"),
+			killers: rules,
+		},
+		{
+			name:    "rights-otherwise-of-part-unchecked",
+			breaks:  "both branches of a part are checked",
+			changes: in(permit, "p.GetOps(), p.GetOtherwise())", "p.GetOps())"),
+			killers: rules,
+		},
+		{
+			name:    "rights-otherwise-unchecked",
+			breaks:  "both branches of a request are checked",
+			changes: in(permit, "q.Ops, q.Otherwise)", "q.Ops)"),
+			killers: rules,
+		},
+		{
+			name:    "rights-compare-unchecked",
+			breaks:  "a compare needs a right to its key",
+			changes: in(permit, "u.PermitKey(nil, use, c.GetKey()); r != nil {", "u.PermitKey(nil, use, c.GetKey()); false {"),
+			killers: rules,
+		},
+		{
+			name:    "rights-value-compared-without-read",
+			breaks:  "a compare of a value needs the right to read",
+			changes: in(permit, "use := catalog.Read", "use := catalog.Use(0)"),
+			killers: rules,
+		},
+		{
+			name:    "rights-scan-covers-others",
+			breaks:  "a scan is only filtered if it is alone",
+			changes: in(permit, "len(q.Ops) != 1 ||", "len(q.Ops) == 0 ||"),
+			killers: rules,
+		},
+		{
+			name:    "rights-scan-covers-branches",
+			breaks:  "a scan is only filtered if there is no other branch",
+			changes: in(permit, " || len(q.Compares)+len(q.Otherwise) > 0", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-scan-covers-parts",
+			breaks:  "a scan is only filtered outside of transactions",
+			changes: in(permit, "if q.Txn != nil || len", "if len"),
+			killers: rules,
+		},
+		{
+			name:    "rights-scan-of-all-databases",
+			breaks:  "a filtered scan stays in one database",
+			changes: in(permit, "return inOne && permitOp", "return (inOne || true) && permitOp"),
+			killers: rules,
+		},
+		{
+			name:    "rights-get-as-exists",
+			breaks:  "a get with the value needs the right to read",
+			changes: in(permit, "o.Get.GetNoValue() && ", ""),
+			killers: requests,
+		},
+		{
+			name:    "rights-previous-of-put",
+			breaks:  "the previous value of a put needs the right to read",
+			changes: in(permit, "p.GetPrevious() || ", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-failed-put-tells",
+			breaks:  "a put that tells the value if it fails needs the right to read",
+			changes: in(permit, ">= flotillav1.Put_IF_VERSION", "> flotillav1.Put_IF_VERSION"),
+			killers: rules,
+		},
+		{
+			name:    "rights-typed-put",
+			breaks:  "only nodes write stored forms",
+			changes: in(permit, "p.GetType() == 0 {", "true {"),
+			killers: rules,
+		},
+		{
+			name:    "rights-previous-of-delete",
+			breaks:  "the previous value of a delete needs the right to read",
+			changes: in(permit, "o.Delete.GetPrevious() || ", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-failed-delete-tells",
+			breaks:  "a delete that tells the value if it fails needs the right to read",
+			changes: in(permit, " || o.Delete.GetVersion() != 0", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-append-without-write",
+			breaks:  "an append needs the right to write",
+			changes: in(permit, "asAppend, catalog.Write", "asAppend, 0"),
+			killers: rules,
+		},
+		{
+			name:    "rights-incr-without-read",
+			breaks:  "an increment needs the right to read",
+			changes: in(permit, "asIncr, readWrite", "asIncr, catalog.Write"),
+			killers: rules,
+		},
+		{
+			name:    "rights-expire-without-write",
+			breaks:  "an expiry needs the right to write",
+			changes: in(permit, "asExpire, catalog.Write", "asExpire, 0"),
+			killers: rules,
+		},
+		{
+			name:    "rights-unknown-operation-allowed",
+			breaks:  "what Permit does not know is refused",
+			changes: in(permit, "o.Run)\n\t}\n\treturn access.ForNodes(u.Name, \"this operation\")", "o.Run)\n\t}\n\treturn nil"),
+			killers: rules,
+		},
+		{
+			name:    "rights-reserved-start",
+			breaks:  "a range that starts among reserved names is not one of database 0",
+			changes: in(permit, " || db == 0 && keyname.Reserved(start)", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-reserved-prefix",
+			breaks:  "a reserved prefix is not one of database 0",
+			changes: in(permit, "if keyname.Hidden(stored) || ", "if "),
+			killers: rules,
+		},
+		{
+			name:    "rights-clear-all-as-flushdb",
+			breaks:  "a clear without bounds needs all databases",
+			changes: in(permit, " || len(c.GetStart())+len(c.GetEnd())+len(c.GetPrefix()) == 0", ""),
+			killers: rules,
+		},
+		{
+			name:    "rights-flush-without-write",
+			breaks:  "a clear of a database needs the right to write",
+			changes: in(permit, "asFlush, catalog.Write", "asFlush, 0"),
+			killers: rules,
+		},
+		{
+			name:    "rights-clear-without-write",
+			breaks:  "a clear of a prefix needs the right to write",
+			changes: in(permit, "asDel, catalog.Write, db", "asDel, 0, db"),
+			killers: rules,
+		},
+		{
+			name:    "rights-run-not-permitted",
+			breaks:  "a Redis command is checked before its keys are locked",
+			changes: in(permit, "run.Args); r != nil {", "run.Args); false {"),
+			killers: rules,
+		},
+		{
+			name:    "rights-run-locks-any-key",
+			breaks:  "a Redis command declares only keys of its user",
+			changes: in(permit, "u.PermitKey(nil, 0, key); r != nil {", "u.PermitKey(nil, 0, key); false {"),
+			killers: rules,
+		},
+		{
+			name:    "rights-receipt-at-any-key",
+			breaks:  "a receipt needs the right to write its key",
+			changes: in(permit, "nil, catalog.Write, once.Key", "nil, 0, once.Key"),
+			killers: rules,
+		},
+		{
+			name:    "rights-watch-of-any-key",
+			breaks:  "a watch of a key needs the right to read it",
+			changes: in(permit, "asGet, catalog.Read, q.GetKey()", "asGet, 0, q.GetKey()"),
+			killers: watchRules,
+		},
+		{
+			name:    "rights-watch-of-all-databases",
+			breaks:  "a watch of a prefix stays in one database",
+			changes: in(permit, "case !inOne && !u.Unrestricted():", "case !inOne && false:"),
+			killers: watchRules,
+		},
+		{
+			name:    "rights-run-names-its-user",
+			breaks:  "a client cannot name another user",
+			changes: in(permit, "run.User, run.UserRevision = u.Name, 0", "run.UserRevision = 0"),
+			killers: requests,
+		},
+		{
+			name:    "rights-watch-of-user-off",
+			breaks:  "a user that is off has no watch",
+			changes: in(permit, "case !u.On:", "case false:"),
+			killers: revoked,
+		},
+		{
+			name:    "rights-scan-skips-readable",
+			breaks:  "a scan goes on at the first prefix that may be read",
+			changes: in(keys, "(!any || bytes.Compare(p.prefix, next) < 0)", "true"),
+			killers: by("./shardkv", "TestAScanPassesManyUnreadableKeys"),
+		},
+		{
+			name:    "rights-request-unchecked",
+			breaks:  "each request of a user is checked",
+			changes: in(server, "if r := requests.Permit(u, q); r != nil {", "if r := requests.Permit(u, q); false {"),
+			killers: requests,
+		},
+		{
+			name:    "rights-request-of-user-off",
+			breaks:  "a user that is off makes no requests",
+			changes: in(server, "if !u.On {", "if false {"),
+			killers: named,
+		},
+		{
+			name:    "rights-unrestricted-names-a-user",
+			breaks:  "only nodes name a user",
+			changes: in(server, "run.User, run.UserRevision = \"\", 0", "run.UserRevision = 0"),
+			killers: named,
+		},
+		{
+			name:    "rights-older-rules",
+			breaks:  "a node does not use older rules than the sender of a command has seen",
+			changes: in("shardkv/submit.go", "r.Program != nil && r.Program.UserRevision >", "false && r.Program.UserRevision >"),
+			killers: named,
+		},
+		{
+			name:    "rights-scan-unfiltered",
+			breaks:  "a page has only readable keys",
+			changes: in(server, "bool { return !f.shows(p.Key) }", "bool { return false }"),
+			killers: scans,
+		},
+		{
+			name:    "rights-scan-counts-all",
+			breaks:  "a page counts only readable keys",
+			changes: in(server, "f.page, found.Count = r, uint64(len(found.Pairs))", "f.page = r"),
+			killers: scans,
+		},
+		{
+			name:    "rights-scan-tells-next",
+			breaks:  "a page names only a readable key as the next",
+			changes: in(server, "len(next) > 0 && !f.shows(next)", "false"),
+			killers: scans,
+		},
+		{
+			name:    "rights-watch-begins-unchecked",
+			breaks:  "a watch is checked before it begins",
+			changes: in("shardkv/watch.go", "caller.User(), q); refused != nil {", "nil, q); refused != nil {"),
+			killers: revoked,
+		},
+		{
+			name:    "rights-watch-outlives-right",
+			breaks:  "a watch ends with its right",
+			changes: in(server, "refuseWatch(caller, u, q); refused != nil {", "refuseWatch(caller, nil, q); refused != nil {"),
+			killers: revoked,
+		},
+		{
+			name:    "rights-watch-unfiltered",
+			breaks:  "a watch has only readable keys",
+			changes: in(server, "return !u.MayStored(catalog.Read, e.Key)", "return !u.MayStored(0, e.Key)"),
+			killers: watches,
+		},
+		{
+			name:    "rights-clear-tells-start",
+			breaks:  "the start of a cleared range is no name that the user may not know",
+			changes: in(server, "\t\te.Key = start\n", "\t\t_ = start\n"),
+			killers: watches,
+		},
+		{
+			name:    "rights-clear-tells-end",
+			breaks:  "the end of a cleared range is no name that the user may not know",
+			changes: in(server, "e.End, _ = firstReadable", "_, _ = firstReadable"),
+			killers: watches,
+		},
+		{
+			name:    "rights-clear-tells-prefix",
+			breaks:  "a watch leaves out a clear of keys that may not be read",
+			changes: in(server, " || !bytes.HasPrefix(start, e.Prefix)", ""),
+			killers: watches,
+		},
+	}
+}
