@@ -94,6 +94,7 @@ type watch struct {
 	group  *group
 	send   func(*flotillav1.WatchResponse) error
 	wake   chan struct{} // has an element if there may be something to report
+	beat   time.Duration // between messages of progress
 }
 
 // newWatch checks a request and returns its watch, or the refusal.
@@ -111,7 +112,7 @@ func (s *Server) newWatch(q *flotillav1.WatchRequest, send func(*flotillav1.Watc
 	}
 	source := watches.Source{Group: g.id, Replica: g.replica, History: &g.machine.state.History, Moment: &g.machine.answerMoment, Clock: s.now, Counts: &s.stats.watches}
 	w, refused := watches.New(q, shards, source, send)
-	return &watch{Watch: w, server: s, host: *host, group: g, send: send, wake: make(chan struct{}, 1)}, refused
+	return &watch{Watch: w, server: s, host: *host, group: g, send: send, beat: watchBeat, wake: make(chan struct{}, 1)}, refused
 }
 
 // Watch streams changes; see the KV service.
@@ -129,6 +130,9 @@ func (s *Server) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingSe
 	}
 	if refused != nil {
 		return stream.Send(refused)
+	}
+	if caller.User() != nil {
+		w.beat /= 4 // rights are checked with each message, and an idle watch must lose them within a second too
 	}
 	ctx, stop := context.WithCancel(stream.Context())
 	defer stop()
@@ -156,7 +160,7 @@ func (w *watch) run(ctx context.Context) error {
 	}
 	w.group.machine.watchers.add(w.wake)
 	defer w.group.machine.watchers.remove(w.wake)
-	beat := time.NewTicker(watchBeat)
+	beat := time.NewTicker(w.beat)
 	defer beat.Stop()
 	for {
 		more, ended, err := w.report(ctx)

@@ -162,6 +162,12 @@ func (s *Selector) checkUnnamed(c *Call) fault {
 		}
 	case "xreadgroup", "pfdebug": // they write. The specification also mistakes a group named "streams" for that option
 		return s.checkOwnKeys(c, 0, readWrite)
+	case "xclaim", "xautoclaim": // they reply entries
+		return s.checkOwnKeys(c, 0, readWrite)
+	case "zadd":
+		if increments(c.Args) { // it replies the score
+			return s.checkOwnKeys(c, 0, readWrite)
+		}
 	case "georadius", "georadiusbymember": // the specification finds the first STORE, but the last one counts
 		return s.checkOwnKeys(c, 1, catalog.Write)
 	}
@@ -169,6 +175,16 @@ func (s *Selector) checkUnnamed(c *Call) fault {
 		return fault{reason: ReasonKey, use: every}
 	}
 	return fault{}
+}
+
+// increments reports whether a ZADD has the option INCR.
+func increments(args [][]byte) bool {
+	for _, arg := range args[min(2, len(args)):] {
+		if len(arg) != len("nx") || arg[0] <= '9' { // the other options have two letters
+			return bytes.EqualFold(arg, []byte("incr"))
+		}
+	}
+	return false
 }
 
 // checkOwnKeys checks the keys that the command itself finds in its arguments, except the first skip of them.

@@ -1,8 +1,6 @@
 package access
 
 import (
-	"bytes"
-
 	"github.com/flotilla-kv/flotilla/internal/keyname"
 	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
 )
@@ -44,28 +42,7 @@ func (u *User) PermitArgs(db int, args [][]byte) (Call, *Refusal) {
 	if c.Command == nil && !u.unrestricted {
 		return c, &Refusal{User: u.Name, Reason: ReasonCommand, Object: clip(args[0])}
 	}
-	if r := u.Permit(c); r != nil || u.unrestricted {
-		return c, r
-	}
-	if repliesData(c) && !u.May(catalog.Read, db, args[1]) {
-		return c, &Refusal{User: u.Name, Reason: ReasonKey, Object: clip(args[1]), use: readWrite}
-	}
-	return c, nil
-}
-
-// repliesData reports whether a call replies data of its first key, although Redis only asks for the right to write that.
-func repliesData(c Call) bool {
-	switch c.Command.Name {
-	case "xclaim", "xautoclaim":
-		return len(c.Args) > 1
-	case "zadd": // with INCR among its options, it is ZINCRBY
-		for _, arg := range c.Args[min(2, len(c.Args)):] {
-			if len(arg) != len("nx") || arg[0] <= '9' { // the other options have two letters
-				return bytes.EqualFold(arg, []byte("incr"))
-			}
-		}
-	}
-	return false
+	return c, u.Permit(c)
 }
 
 // Begin checks the next command. It returns the error reply, "" if the command may run.

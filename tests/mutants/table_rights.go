@@ -79,13 +79,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-claim-without-read",
 			breaks:  "XCLAIM needs the right to read",
-			changes: in(program, "case \"xclaim\", \"xautoclaim\":", "case \"xautoclaim\":"),
+			changes: in("internal/access/permit.go", "case \"xclaim\", \"xautoclaim\":", "case \"xautoclaim\":"),
 			killers: programs,
 		},
 		{
 			name:    "rights-zadd-incr-without-read",
 			breaks:  "ZADD INCR needs the right to read",
-			changes: in(program, "case \"zadd\":", "case \"\":"),
+			changes: in("internal/access/permit.go", "case \"zadd\":", "case \"\":"),
 			killers: programs,
 		},
 		{
