@@ -365,7 +365,7 @@ func TestTheRecordOfClients(t *testing.T) {
 	for _, c := range record.Clients {
 		refused[c.Door+" "+string(c.Name)] = c.Problem != ""
 	}
-	if want := map[string]bool{"grpc admin": false, "grpc app": false, "grpc no-user": true, "grpc viewer": true, "redis old": true}; !maps.Equal(refused, want) {
+	if want := map[string]bool{"grpc admin": false, "grpc app": false, "grpc no-user": true, "redis old": true}; !maps.Equal(refused, want) {
 		t.Errorf("refused if rights are enforced: %v, want %v", refused, want)
 	}
 }

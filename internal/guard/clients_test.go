@@ -23,9 +23,13 @@ func (w *world) verdicts() map[string]string {
 
 func TestVerdictsOnClients(t *testing.T) {
 	w := withUsers(t, false)
-	for _, name := range []string{"x", "default", "viewer", "app", "off"} {
+	for _, name := range []string{"x", "default", "viewer", "later", "later-off"} {
 		w.call(from(user(name)), v1.Cluster_GetStatus_FullMethodName, nil)
 	}
+	// These are refused already, so enforcing changes nothing for them.
+	w.call(from(user("app")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.call(from(user("off")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.call(from(user("viewer")), v1.Cluster_CancelMove_FullMethodName, nil)
 	w.call(from(user("reader")), v1.KV_Do_FullMethodName, nil)
 	w.call(from(user("impostor"), saysNode...), v1.Migration_Pull_FullMethodName, nil)
 	w.SawUnnamed("x", clientAddr)
@@ -36,17 +40,19 @@ func TestVerdictsOnClients(t *testing.T) {
 	w.call(from(server("n2.test"), saysNode...), v1.Cluster_Register_FullMethodName, new(v1.RegisterRequest))
 
 	w.set("reader", "on ~* +get")
+	w.set("later", "on ~* +get")
+	w.set("later-off", "off ~* &* +@all")
 	w.set("impostor", "on ~* &* +@all")
 	want := map[string]string{
-		"grpc x":        `there is no user "x"`,
-		"grpc default":  `there is no user "default"`,
-		"grpc viewer":   "",
-		"grpc reader":   "",
-		"grpc app":      `user "app" may not run flotilla|status: it needs the rule "+flotilla|status"`,
-		"grpc off":      `user "off" does not exist, or is off`,
-		"grpc impostor": `one of its calls is only for nodes, and "impostor" is none`,
-		"redis x":       `it gives no password, and there is no user "x" for its certificate`,
-		"redis app":     "",
+		"grpc x":         `there is no user "x"`,
+		"grpc default":   `there is no user "default"`,
+		"grpc viewer":    "",
+		"grpc reader":    "",
+		"grpc later":     `user "later" may not run flotilla|status: it needs the rule "+flotilla|status"`,
+		"grpc later-off": `user "later-off" does not exist, or is off`,
+		"grpc impostor":  `one of its calls is only for nodes, and "impostor" is none`,
+		"redis x":        `it gives no password, and there is no user "x" for its certificate`,
+		"redis app":      "",
 	}
 	if got := w.verdicts(); !maps.Equal(got, want) {
 		t.Errorf("the verdicts are\n%q, want\n%q", got, want)

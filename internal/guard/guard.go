@@ -95,10 +95,11 @@ func (g *Guard) knowsUsers(ctx context.Context) error {
 // admit checks a call, and records it.
 func (c *caller) admit(request any) error {
 	s, n := c.standing(), needOf(c.method, request)
-	if !s.node && n != needNothing && c.certificate != nil {
+	r, why := c.refusal(s, n, request)
+	// What a user's own rules refuse does not depend on whether rights are enforced, so it must not stand in the way of that.
+	if !s.node && n != needNothing && c.certificate != nil && (r == nil || s.stranger) {
 		c.guard.clients.saw(doorGRPC, c.userName(), c.addr, c.needOfRecord(s, n))
 	}
-	r, why := c.refusal(s, n, request)
 	if r == nil {
 		return nil
 	}
