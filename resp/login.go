@@ -12,6 +12,8 @@ import (
 // login is the user of a connection. It lasts as long as the client could log in again in the same way; see conn.review.
 type login struct {
 	user atomic.Pointer[access.User] // as of the last review; nil before AUTH
+	// recorded says that Options.Access was told of the client, because it works as default without a password.
+	recorded atomic.Bool
 
 	mu      sync.Mutex // guards what follows, changes of user, and changes of the connection's subscriptions
 	proof   proof

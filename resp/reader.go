@@ -261,6 +261,7 @@ func (j *job) admit() (fault string) {
 	}
 	if c.unnamed && c.server.options.Access != nil {
 		c.unnamed = false
+		c.mailbox.login.recorded.Store(true)
 		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
 	}
 	db := c.session.database

@@ -55,6 +55,7 @@ func (c *conn) logIn(name string, p proof) bool {
 		return false
 	}
 	l.user.Store(u)
+	l.recorded.Store(false)
 	l.proof, l.excused, c.reviewed = p, nil, nil
 	c.input.parser.Limited = false
 	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.hasOwnPassword(u)
@@ -127,13 +128,29 @@ func (s *Server) reviewAll() {
 	}
 }
 
+// recordEvery is how often Options.Access hears again of a connection. It forgets clients after some days, and a connection may last longer.
+const recordEvery = time.Hour
+
+// recordUnnamed tells Options.Access of the connections that still work as default without a password.
+func (s *Server) recordUnnamed() {
+	for _, c := range s.conns.all() {
+		if c.mailbox.login.recorded.Load() {
+			s.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
+		}
+	}
+}
+
 // followUsers reviews all connections whenever the users change, until ended is closed.
 func (s *Server) followUsers(ended <-chan struct{}) {
+	record := time.NewTicker(recordEvery)
+	defer record.Stop()
 	for {
 		replaced := s.users.Table().Replaced()
 		s.reviewAll()
 		select {
 		case <-replaced:
+		case <-record.C:
+			s.recordUnnamed()
 		case <-ended:
 			return
 		}

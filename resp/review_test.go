@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -20,6 +21,8 @@ type keptUsers struct {
 	users *access.Users
 	mu    sync.Mutex
 	kept  shardmap.Access
+
+	unnamed atomic.Int32 // calls of SawUnnamed
 }
 
 // change sets the rules of a user, or deletes it if there are none, as if a client of another node had asked for it.
@@ -61,7 +64,7 @@ func (k *keptUsers) GetAccessRecord(context.Context, *flotillav1.GetAccessRecord
 	return new(flotillav1.AccessRecord), nil
 }
 
-func (k *keptUsers) SawUnnamed(string, net.Addr) {}
+func (k *keptUsers) SawUnnamed(string, net.Addr) { k.unnamed.Add(1) }
 
 // signedRuns is a model that notes the users of commands.
 type signedRuns struct {
@@ -296,4 +299,48 @@ func TestAClientThatCameBeforeTheUsers(t *testing.T) {
 		w.admin.rest()
 		dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
 	}
+}
+
+func TestTheSlowLogHidesKeys(t *testing.T) {
+	w := startUsers(t, "")
+	w.stats.slowLog.Add(slowCommand{asked: asked{cmd: w.commands.find([]byte("get")), args: 2, first: []byte("other")}})
+	for rules, sees := range map[string]bool{"+@all ~app:*": false, "+@all ~* db=1": false, "+slowlog %R~*": true} {
+		if got := w.login("app", rules).do("slowlog", "get", "-1"); strings.Contains(got, "other") != sees {
+			t.Errorf("with %s the log is %q", rules, got)
+		}
+	}
+}
+
+func TestTrackingHidesOtherDatabases(t *testing.T) {
+	w := startUsers(t, "")
+	c := w.login("tenant", "+@all ~* db=0")
+	c.do("hello", "3")
+	c.expect("+OK\r\n", "client", "tracking", "on")
+	c.do("get", "k")
+	w.names.tell(KeyDeleted, "k") // in database 3
+	c.wasTold()
+	w.set("tenant", "resetdbs") // it must still hear that its copy is old
+	w.trackers.changed(0, "k")
+	c.wasTold("k")
+}
+
+func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
+	w := startUsers(t, "")
+	w.set("app", "on >secret")
+	named := dial(t, w.Addr().String())
+	named.gets("+PONG", "ping")
+	named.gets("+OK", "auth app secret")
+	w.admin.gets("+PONG", "ping")
+	w.kept.unnamed.Store(0)
+	w.recordUnnamed()
+	if n := w.kept.unnamed.Load(); n != 1 {
+		t.Errorf("%d connections are recorded again, want 1", n)
+	}
+}
+
+// TestAHashOfZerosOpensNothing: an operator may take it for a password that nobody has.
+func TestAHashOfZerosOpensNothing(t *testing.T) {
+	w := startUsers(t, "")
+	w.set("default", "#"+strings.Repeat("0", 64))
+	dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
 }

@@ -61,10 +61,14 @@ func runSlowLogGet(j *job) {
 		}
 	}
 	all, last := j.slowLog()
-	r := reply.Array()
+	r, u := reply.Array(), j.c.mailbox.login.restricted()
+	hides := u != nil && !u.ReadsAll() // the first argument may be a key, or a script that names one
 	for i := range all[:min(count, int64(len(all)))] {
 		e, args := &all[i], reply.Array()
-		for _, a := range e.args() {
+		for at, a := range e.args() {
+			if hides && at == 1 {
+				a = "(redacted)"
+			}
 			args.Elems = append(args.Elems, reply.Text(a))
 		}
 		r.Elems = append(r.Elems, reply.Array(reply.Int(int64(last)-1-int64(i)), reply.Int(e.at.Unix()), reply.Int(e.took.Microseconds()),

@@ -27,6 +27,7 @@ type tracker struct {
 	own *mailbox
 	trackingOptions
 	id      uint64 // never used again
+	readIn  uint64 // a bit for each database in which it has read; guarded by the lock of trackers
 	caching bool   // CLIENT CACHING came before this command; only the reader uses it
 }
 
@@ -94,9 +95,10 @@ func (all *trackers) count() int {
 }
 
 // read notes that a client is about to read a key.
-func (all *trackers) read(t *tracker, key []byte) {
+func (all *trackers) read(t *tracker, db int, key []byte) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
+	t.readIn |= 1 << db
 	ids := all.readers[string(key)]
 	if slices.Contains(ids, t.id) {
 		return
@@ -135,13 +137,24 @@ func (all *trackers) setReaders(key string, ids []uint64) {
 	}
 }
 
-// changed tells the clients that may have a key. Those that have not named it hear of it only if they may read it.
+// changed tells the clients that may have a key. Those that have not named it, or only in other databases, hear of it only if they may read it.
 func (all *trackers) changed(db int, key string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if ids := all.readers[key]; ids != nil {
-		all.tell(ids, key)
-		all.setReaders(key, slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return !all.byID[id].mayBeOvertaken() }))
+		var left []uint64
+		name := []byte(key)
+		for _, id := range ids {
+			t := all.byID[id]
+			hears := t != nil && (t.readIn>>db&1 != 0 || t.own.login.sees(db, name))
+			if hears {
+				t.tell(name)
+			}
+			if t != nil && (!hears || t.mayBeOvertaken()) {
+				left = append(left, id)
+			}
+		}
+		all.setReaders(key, left)
 	}
 	for prefix, trackers := range all.byPrefix {
 		if strings.HasPrefix(key, prefix) {
@@ -155,8 +168,8 @@ func (all *trackers) changed(db int, key string) {
 }
 
 // mayBeOvertaken reports whether an invalidation on another connection may arrive before a value. Then the client stays noted, because the
-// change may be older than the value. t may be nil.
-func (t *tracker) mayBeOvertaken() bool { return t != nil && t.to != t.own && t.own.pipe.announces() }
+// change may be older than the value.
+func (t *tracker) mayBeOvertaken() bool { return t.to != t.own && t.own.pipe.announces() }
 
 func (all *trackers) tell(ids []uint64, key string) {
 	for _, id := range ids {

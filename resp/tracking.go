@@ -35,7 +35,7 @@ func (j *job) track() {
 			j.c.server.trackers.written(t, j.args[i])
 		}
 		if notes {
-			j.c.server.trackers.read(t, j.args[i])
+			j.c.server.trackers.read(t, j.c.session.database, j.args[i])
 		}
 	}
 }

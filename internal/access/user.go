@@ -36,13 +36,14 @@ func HashGiven(password, typed string) (all []Password) {
 	return all
 }
 
-// Among reports whether p is one of the passwords. The time does not depend on their contents.
+// Among reports whether p is one of the passwords. The time does not depend on their contents. The zero value stands for no password,
+// and is not among them even if a rule names that hash.
 func (p Password) Among(all []Password) bool {
 	found := 0
 	for i := range all {
 		found |= subtle.ConstantTimeCompare(p[:], all[i][:])
 	}
-	return found == 1
+	return found == 1 && p != Password{}
 }
 
 func (p Password) String() string { return hex.EncodeToString(p[:]) }
