@@ -3,6 +3,7 @@ package shardctrler
 import (
 	"context"
 	"errors"
+	"fmt"
 	"regexp"
 	"strings"
 	"time"
@@ -91,8 +92,20 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		return topology.DeleteUsers{Names: existing}, nil
 	case *flotillav1.ChangeAccessRequest_Enforce:
 		return topology.Enforce{On: change.Enforce}, nil
+	case *flotillav1.ChangeAccessRequest_Restore:
+		return topology.NoteRestore{Told: toldRestore(change.Restore)}, nil
 	}
 	return nil, topology.Invalidf("the request names no change")
+}
+
+func toldRestore(r *flotillav1.RestoreNote) string {
+	switch {
+	case r.GetAbandoned():
+		return fmt.Sprintf("the restore of backup %.200q is given up, and its keys are deleted", r.GetBackup())
+	case r.GetBackup() == "":
+		return "some keys of a backup are being restored"
+	}
+	return fmt.Sprintf("backup %.200q is being restored", r.GetBackup())
 }
 
 func texts(all [][]byte) []string {

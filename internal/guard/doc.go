@@ -4,6 +4,7 @@
 //	methods.go   what does each method need?
 //	guard.go     the interceptors that compare the two, for each call and for each message of a stream
 //	clients.go   who has called in the last days, and who of them would be refused?
+//	restores.go  who restores a backup?
 //	service.go   the Access service
 //	page.go      the same for the web page
 //

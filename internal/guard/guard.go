@@ -46,6 +46,7 @@ type Guard struct {
 
 	options Options
 	clients *clients
+	noted   atomic.Pointer[notedRestore] // the last one
 }
 
 // New returns a guard.
@@ -67,6 +68,9 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return nil, err
 	}
 	answer, err := handle(access.WithCaller(ctx, c), request)
+	if a, is := answer.(*flotillav1.LoadResponse); is && err == nil && a.GetCode() == flotillav1.Code_OK {
+		g.noteRestore(ctx, c.Name(), request)
+	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
 		answer = withoutKeys(answer)
 	}

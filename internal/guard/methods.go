@@ -108,6 +108,9 @@ func needOf(method string, request any) need {
 		if r.GetDeleteUsers() != nil {
 			return needDelUser
 		}
+		if r.GetRestore() != nil {
+			return needNode
+		}
 	}
 	return methods[method]
 }

@@ -64,6 +64,7 @@ type ChangeAccessRequest struct {
 	//	*ChangeAccessRequest_SetUser
 	//	*ChangeAccessRequest_DeleteUsers
 	//	*ChangeAccessRequest_Enforce
+	//	*ChangeAccessRequest_Restore
 	Change        isChangeAccessRequest_Change `protobuf_oneof:"change"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -133,6 +134,15 @@ func (x *ChangeAccessRequest) GetEnforce() bool {
 	return false
 }
 
+func (x *ChangeAccessRequest) GetRestore() *RestoreNote {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeAccessRequest_Restore); ok {
+			return x.Restore
+		}
+	}
+	return nil
+}
+
 type isChangeAccessRequest_Change interface {
 	isChangeAccessRequest_Change()
 }
@@ -149,11 +159,70 @@ type ChangeAccessRequest_Enforce struct {
 	Enforce bool `protobuf:"varint,3,opt,name=enforce,proto3,oneof"` // whether a certificate must be that of a node or a user
 }
 
+type ChangeAccessRequest_Restore struct {
+	Restore *RestoreNote `protobuf:"bytes,4,opt,name=restore,proto3,oneof"` // only from nodes
+}
+
 func (*ChangeAccessRequest_SetUser) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_DeleteUsers) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_Enforce) isChangeAccessRequest_Change() {}
+
+func (*ChangeAccessRequest_Restore) isChangeAccessRequest_Change() {}
+
+// RestoreNote asks for an event that names the user of a restore. It changes nothing else.
+type RestoreNote struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Backup        string                 `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`        // empty: some keys of a backup are restored
+	Abandoned     bool                   `protobuf:"varint,2,opt,name=abandoned,proto3" json:"abandoned,omitempty"` // the restore is given up, and its keys are deleted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreNote) Reset() {
+	*x = RestoreNote{}
+	mi := &file_flotilla_v1_access_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreNote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreNote) ProtoMessage() {}
+
+func (x *RestoreNote) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_access_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreNote.ProtoReflect.Descriptor instead.
+func (*RestoreNote) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RestoreNote) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
+}
+
+func (x *RestoreNote) GetAbandoned() bool {
+	if x != nil {
+		return x.Abandoned
+	}
+	return false
+}
 
 // SetUser creates a user, or changes one.
 type SetUser struct {
@@ -166,7 +235,7 @@ type SetUser struct {
 
 func (x *SetUser) Reset() {
 	*x = SetUser{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[2]
+	mi := &file_flotilla_v1_access_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -178,7 +247,7 @@ func (x *SetUser) String() string {
 func (*SetUser) ProtoMessage() {}
 
 func (x *SetUser) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[2]
+	mi := &file_flotilla_v1_access_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -191,7 +260,7 @@ func (x *SetUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUser.ProtoReflect.Descriptor instead.
 func (*SetUser) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SetUser) GetName() []byte {
@@ -217,7 +286,7 @@ type DeleteUsers struct {
 
 func (x *DeleteUsers) Reset() {
 	*x = DeleteUsers{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[3]
+	mi := &file_flotilla_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -229,7 +298,7 @@ func (x *DeleteUsers) String() string {
 func (*DeleteUsers) ProtoMessage() {}
 
 func (x *DeleteUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[3]
+	mi := &file_flotilla_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -242,7 +311,7 @@ func (x *DeleteUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUsers.ProtoReflect.Descriptor instead.
 func (*DeleteUsers) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DeleteUsers) GetNames() [][]byte {
@@ -262,7 +331,7 @@ type ChangeAccessResponse struct {
 
 func (x *ChangeAccessResponse) Reset() {
 	*x = ChangeAccessResponse{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[4]
+	mi := &file_flotilla_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -274,7 +343,7 @@ func (x *ChangeAccessResponse) String() string {
 func (*ChangeAccessResponse) ProtoMessage() {}
 
 func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[4]
+	mi := &file_flotilla_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -287,7 +356,7 @@ func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccessResponse.ProtoReflect.Descriptor instead.
 func (*ChangeAccessResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ChangeAccessResponse) GetRevision() uint64 {
@@ -315,7 +384,7 @@ type GetAccessRecordRequest struct {
 
 func (x *GetAccessRecordRequest) Reset() {
 	*x = GetAccessRecordRequest{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[5]
+	mi := &file_flotilla_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -327,7 +396,7 @@ func (x *GetAccessRecordRequest) String() string {
 func (*GetAccessRecordRequest) ProtoMessage() {}
 
 func (x *GetAccessRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[5]
+	mi := &file_flotilla_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -340,7 +409,7 @@ func (x *GetAccessRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRecordRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetAccessRecordRequest) GetClients() bool {
@@ -379,7 +448,7 @@ type AccessRecord struct {
 
 func (x *AccessRecord) Reset() {
 	*x = AccessRecord{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	mi := &file_flotilla_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -391,7 +460,7 @@ func (x *AccessRecord) String() string {
 func (*AccessRecord) ProtoMessage() {}
 
 func (x *AccessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	mi := &file_flotilla_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -404,7 +473,7 @@ func (x *AccessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRecord.ProtoReflect.Descriptor instead.
 func (*AccessRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AccessRecord) GetEnforced() bool {
@@ -473,7 +542,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[7]
+	mi := &file_flotilla_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +554,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[7]
+	mi := &file_flotilla_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +567,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Refusal) GetCount() uint64 {
@@ -572,7 +641,7 @@ type SeenClient struct {
 
 func (x *SeenClient) Reset() {
 	*x = SeenClient{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[8]
+	mi := &file_flotilla_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -584,7 +653,7 @@ func (x *SeenClient) String() string {
 func (*SeenClient) ProtoMessage() {}
 
 func (x *SeenClient) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[8]
+	mi := &file_flotilla_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -597,7 +666,7 @@ func (x *SeenClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeenClient.ProtoReflect.Descriptor instead.
 func (*SeenClient) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SeenClient) GetDoor() string {
@@ -647,12 +716,16 @@ var File_flotilla_v1_access_proto protoreflect.FileDescriptor
 const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/cluster.proto\"\x11\n" +
-	"\x0fGetUsersRequest\"\xad\x01\n" +
+	"\x0fGetUsersRequest\"\xe3\x01\n" +
 	"\x13ChangeAccessRequest\x121\n" +
 	"\bset_user\x18\x01 \x01(\v2\x14.flotilla.v1.SetUserH\x00R\asetUser\x12=\n" +
 	"\fdelete_users\x18\x02 \x01(\v2\x18.flotilla.v1.DeleteUsersH\x00R\vdeleteUsers\x12\x1a\n" +
-	"\aenforce\x18\x03 \x01(\bH\x00R\aenforceB\b\n" +
-	"\x06change\"3\n" +
+	"\aenforce\x18\x03 \x01(\bH\x00R\aenforce\x124\n" +
+	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestoreB\b\n" +
+	"\x06change\"C\n" +
+	"\vRestoreNote\x12\x16\n" +
+	"\x06backup\x18\x01 \x01(\tR\x06backup\x12\x1c\n" +
+	"\tabandoned\x18\x02 \x01(\bR\tabandoned\"3\n" +
 	"\aSetUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x03(\fR\x05rules\"#\n" +
@@ -707,35 +780,37 @@ func file_flotilla_v1_access_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_access_proto_rawDescData
 }
 
-var file_flotilla_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_flotilla_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_flotilla_v1_access_proto_goTypes = []any{
 	(*GetUsersRequest)(nil),        // 0: flotilla.v1.GetUsersRequest
 	(*ChangeAccessRequest)(nil),    // 1: flotilla.v1.ChangeAccessRequest
-	(*SetUser)(nil),                // 2: flotilla.v1.SetUser
-	(*DeleteUsers)(nil),            // 3: flotilla.v1.DeleteUsers
-	(*ChangeAccessResponse)(nil),   // 4: flotilla.v1.ChangeAccessResponse
-	(*GetAccessRecordRequest)(nil), // 5: flotilla.v1.GetAccessRecordRequest
-	(*AccessRecord)(nil),           // 6: flotilla.v1.AccessRecord
-	(*Refusal)(nil),                // 7: flotilla.v1.Refusal
-	(*SeenClient)(nil),             // 8: flotilla.v1.SeenClient
-	(*Users)(nil),                  // 9: flotilla.v1.Users
+	(*RestoreNote)(nil),            // 2: flotilla.v1.RestoreNote
+	(*SetUser)(nil),                // 3: flotilla.v1.SetUser
+	(*DeleteUsers)(nil),            // 4: flotilla.v1.DeleteUsers
+	(*ChangeAccessResponse)(nil),   // 5: flotilla.v1.ChangeAccessResponse
+	(*GetAccessRecordRequest)(nil), // 6: flotilla.v1.GetAccessRecordRequest
+	(*AccessRecord)(nil),           // 7: flotilla.v1.AccessRecord
+	(*Refusal)(nil),                // 8: flotilla.v1.Refusal
+	(*SeenClient)(nil),             // 9: flotilla.v1.SeenClient
+	(*Users)(nil),                  // 10: flotilla.v1.Users
 }
 var file_flotilla_v1_access_proto_depIdxs = []int32{
-	2, // 0: flotilla.v1.ChangeAccessRequest.set_user:type_name -> flotilla.v1.SetUser
-	3, // 1: flotilla.v1.ChangeAccessRequest.delete_users:type_name -> flotilla.v1.DeleteUsers
-	7, // 2: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
-	8, // 3: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
-	0, // 4: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
-	1, // 5: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
-	5, // 6: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
-	9, // 7: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
-	4, // 8: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
-	6, // 9: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	3,  // 0: flotilla.v1.ChangeAccessRequest.set_user:type_name -> flotilla.v1.SetUser
+	4,  // 1: flotilla.v1.ChangeAccessRequest.delete_users:type_name -> flotilla.v1.DeleteUsers
+	2,  // 2: flotilla.v1.ChangeAccessRequest.restore:type_name -> flotilla.v1.RestoreNote
+	8,  // 3: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
+	9,  // 4: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
+	0,  // 5: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
+	1,  // 6: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
+	6,  // 7: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
+	10, // 8: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
+	5,  // 9: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
+	7,  // 10: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
+	8,  // [8:11] is the sub-list for method output_type
+	5,  // [5:8] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_access_proto_init() }
@@ -748,6 +823,7 @@ func file_flotilla_v1_access_proto_init() {
 		(*ChangeAccessRequest_SetUser)(nil),
 		(*ChangeAccessRequest_DeleteUsers)(nil),
 		(*ChangeAccessRequest_Enforce)(nil),
+		(*ChangeAccessRequest_Restore)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -755,7 +831,7 @@ func file_flotilla_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_access_proto_rawDesc), len(file_flotilla_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

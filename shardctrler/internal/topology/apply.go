@@ -76,6 +76,9 @@ func (d *draft) apply(c Command) any {
 	case Enforce:
 		d.enforce(c)
 		return nil
+	case NoteRestore:
+		d.noteRestore(c)
+		return nil
 	case Signed:
 		return d.signed(c)
 	}

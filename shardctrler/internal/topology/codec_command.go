@@ -38,6 +38,7 @@ const (
 	tagDeleteUsers
 	tagEnforce
 	tagSigned
+	tagNoteRestore
 )
 
 // Likewise for the body of an operation.
@@ -162,6 +163,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return coded(v, func(v *Enforce) { c.fields(&v.On) })
 	case tagSigned:
 		return coded(v, c.signed)
+	case tagNoteRestore:
+		return coded(v, func(v *NoteRestore) { c.reason(&v.Told) })
 	}
 	c.failTag("a command", tag)
 	return nil

@@ -56,6 +56,7 @@ func everyCommand() []Command {
 		PutUser{Name: "app", Rules: "on\n~*", Before: 300, Told: "on ~*"},
 		DeleteUsers{Names: []string{"a", "b"}},
 		Enforce{On: true},
+		NoteRestore{Told: "backup b"},
 		Signed{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
 	}
 }

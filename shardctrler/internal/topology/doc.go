@@ -84,6 +84,7 @@
 //	24 DeleteUsers  name t*
 //	25 Enforce      on b
 //	26 Signed       user t, then the tag and the fields of another command
+//	27 NoteRestore  told t
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)

@@ -3,6 +3,7 @@ package topology
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/limits"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -38,6 +39,9 @@ type DeleteUsers struct{ Names []string }
 // Enforce sets whether rights are enforced. Answer: nil.
 type Enforce struct{ On bool }
 
+// NoteRestore adds an event for a restore, which the replica groups carry out by themselves. Answer: nil.
+type NoteRestore struct{ Told string }
+
 // Signed is an order with the user who gave it, whom its events name. Answer: that of the order.
 type Signed struct {
 	User  string
@@ -48,6 +52,7 @@ func (PutUser) tag() byte     { return tagPutUser }
 func (DeleteUsers) tag() byte { return tagDeleteUsers }
 func (Enforce) tag() byte     { return tagEnforce }
 func (Signed) tag() byte      { return tagSigned }
+func (NoteRestore) tag() byte { return tagNoteRestore }
 
 // ErrUserChanged refuses a PutUser that another one has overtaken. It can be made again at once.
 var ErrUserChanged = errors.New("the user has just been changed by another call")
@@ -55,7 +60,7 @@ var ErrUserChanged = errors.New("the user has just been changed by another call"
 // IsOrder reports whether a command is one that operators give.
 func IsOrder(c Command) bool {
 	switch c.(type) {
-	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, PutUser, DeleteUsers, Enforce:
+	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, PutUser, DeleteUsers, Enforce, NoteRestore:
 		return true
 	}
 	return false
@@ -140,4 +145,21 @@ func (d *draft) accessChanged(kind, subject, reason string) {
 	d.touched[recordKey{kind: recordAccess}] = true
 	d.mapChanged()
 	d.addEvent(kind, subject, reason)
+}
+
+// restoreNotedEvery is how often the same restore gets an event, because each node that takes part in it reports it.
+const restoreNotedEvery = 10 * time.Minute
+
+func (d *draft) noteRestore(c NoteRestore) {
+	const kind = "restore"
+	for _, e := range slices.Backward(d.Events) {
+		if e.Kind != kind {
+			continue
+		}
+		if e.User == d.author && e.Reason == clip(c.Told) && d.Time-e.Time < restoreNotedEvery.Milliseconds() {
+			return
+		}
+		break
+	}
+	d.addEvent(kind, "cluster", c.Told)
 }
