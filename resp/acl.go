@@ -107,6 +107,35 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	return nil
 }
 
+// recordEvery is how often Options.Access hears again of a connection. It forgets clients after some days, and a connection may last longer.
+const recordEvery = time.Hour
+
+// recordUnnamed tells Options.Access of the connections that still work as default without a password.
+func (s *Server) recordUnnamed() {
+	for _, c := range s.conns.all() {
+		if c.mailbox.login.recorded.Load() {
+			s.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
+		}
+	}
+}
+
+// followUsers reviews all connections whenever the users change, until ended is closed.
+func (s *Server) followUsers(ended <-chan struct{}) {
+	record := time.NewTicker(recordEvery)
+	defer record.Stop()
+	for {
+		replaced := s.users.Table().Replaced()
+		s.reviewAll()
+		select {
+		case <-replaced:
+		case <-record.C:
+			s.recordUnnamed()
+		case <-ended:
+			return
+		}
+	}
+}
+
 // shown returns a user as clients of this node can log in.
 func (s *Server) shown(u *access.User) *access.User {
 	if !s.hasOwnPassword(u) {
