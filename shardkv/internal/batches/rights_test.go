@@ -83,8 +83,9 @@ func isRefusal(text []byte) bool {
 type trial struct {
 	*testing.T
 	*generator
-	world *world
-	seed  uint64
+	world  *world
+	seed   uint64
+	logged uint64 // refusals so far
 
 	programs, allowed, refused, guarded, compared, pages int
 	succeeded                                            map[*commands.Command]bool
@@ -214,10 +215,16 @@ func (r *trial) fail(u *modelUser, history []*Program, fault string) {
 // count reports whether nothing was refused for lack of a right.
 func (r *trial) count(p *Program) (allowed bool) {
 	r.programs++
+	before := r.logged
+	r.logged = 0
+	for _, n := range r.x.Users.Log.Counts() {
+		r.logged += n
+	}
 	switch {
 	case isRefusal([]byte(p.Answer.Message)):
 		r.guarded++
 		return false
+	case r.logged == before: // a reply may quote a refusal that an earlier script has stored
 	case slices.ContainsFunc(p.Answer.Results, func(r machine.Result) bool { return isRefusal(r.Value) }):
 		r.refused++
 		return false
