@@ -220,6 +220,13 @@ func (c *conn) dispatch(j *job) {
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
 			return
 		}
+		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) { // the users have changed while the command waited
+			c.follow()
+			if fault := j.admit(); fault != "" {
+				c.refuse(j, fault)
+				return
+			}
+		}
 		c.server.monitors.show(c, cmd, sent)
 		j.start(j.once != nil && cmd.Blocks == nil)
 	case cmd.is(notInMulti):
@@ -254,6 +261,7 @@ func (j *job) admit() (fault string) {
 	}
 	if c.unnamed && c.server.options.Access != nil {
 		c.unnamed = false
+		c.mailbox.login.recorded.Store(true)
 		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
 	}
 	db := c.session.database

@@ -55,6 +55,7 @@ func (c *conn) logIn(name string, p proof) bool {
 		return false
 	}
 	l.user.Store(u)
+	l.recorded.Store(false)
 	l.proof, l.excused, c.reviewed = p, nil, nil
 	c.input.parser.Limited = false
 	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.hasOwnPassword(u)
@@ -124,19 +125,6 @@ func (c *conn) review(thorough bool) {
 func (s *Server) reviewAll() {
 	for _, c := range s.conns.all() {
 		c.review(false)
-	}
-}
-
-// followUsers reviews all connections whenever the users change, until ended is closed.
-func (s *Server) followUsers(ended <-chan struct{}) {
-	for {
-		replaced := s.users.Table().Replaced()
-		s.reviewAll()
-		select {
-		case <-replaced:
-		case <-ended:
-			return
-		}
 	}
 }
 

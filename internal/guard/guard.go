@@ -46,6 +46,7 @@ type Guard struct {
 
 	options Options
 	clients *clients
+	noted   atomic.Pointer[notedRestore] // the last one
 }
 
 // New returns a guard.
@@ -67,6 +68,9 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return nil, err
 	}
 	answer, err := handle(access.WithCaller(ctx, c), request)
+	if a, is := answer.(*flotillav1.LoadResponse); is && err == nil && a.GetCode() == flotillav1.Code_OK {
+		g.noteRestore(ctx, c.Name(), request)
+	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
 		answer = withoutKeys(answer)
 	}
@@ -95,10 +99,11 @@ func (g *Guard) knowsUsers(ctx context.Context) error {
 // admit checks a call, and records it.
 func (c *caller) admit(request any) error {
 	s, n := c.standing(), needOf(c.method, request)
-	if !s.node && n != needNothing && c.certificate != nil {
+	r, why := c.refusal(s, n, request)
+	// What a user's own rules refuse does not depend on whether rights are enforced, so it must not stand in the way of that.
+	if !s.node && n != needNothing && c.certificate != nil && (r == nil || s.stranger) {
 		c.guard.clients.saw(doorGRPC, c.userName(), c.addr, c.needOfRecord(s, n))
 	}
-	r, why := c.refusal(s, n, request)
 	if r == nil {
 		return nil
 	}
