@@ -25,7 +25,7 @@ var arrows = map[string][]string{
 	"internal/etcd/store":      {"internal/protocol", "internal/redis/commands", "internal/redis/keyspace", "internal/redis/reply"},
 	"internal/etcd/virtual":    {"api/flotilla/v1", "client", "internal/etcd/store", "internal/redis/reply"},
 	"internal/etcd/snapshot":   {"internal/etcd/store", "internal/etcd/virtual"},
-	"internal/etcd/door":       {"client", "internal/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/redis/catalog", "internal/tick", "shardctrler/shardmap"},
+	"internal/etcd/door":       {"client", "internal/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/redis/catalog", "internal/tick", "raft", "shardctrler/shardmap"},
 	"internal/guard":           {"api/flotilla/v1", "internal/access", "internal/limits", "internal/wire", "raft", "shardctrler/shardmap"},
 	"internal/redis/catalog":   {"internal/redis/commands"},
 	"internal/backup":          {"api/flotilla/v1", "internal/backup/repository", "internal/keyname", "internal/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/tick"},

@@ -24,14 +24,18 @@ import (
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var (
-	etcdCount = flag.Int("etcds", 12, "how many virtual etcds TestManyEtcds has; the goal is 2592")
-	etcdsFor  = flag.Duration("etcds-for", 8*time.Second, "how long their clients write")
-	etcdKills = flag.Int("etcd-kills", 1, "how many nodes are killed meanwhile")
+	etcdCount   = flag.Int("etcds", 12, "how many virtual etcds TestManyEtcds has; the goal is 2592")
+	etcdsFor    = flag.Duration("etcds-for", 8*time.Second, "how long their clients write")
+	etcdPeriods = flag.String("etcd-periods", "1s", "the time between the writes of a client; with commas, one measurement for each")
+	etcdMoves   = flag.Int("etcd-moves", 3, "how many of them move meanwhile")
+	etcdKills   = flag.Int("etcd-kills", 1, "how many nodes are killed meanwhile")
 )
 
 // What each virtual etcd has: 1 MB of objects, and a watch for each kind.
@@ -39,7 +43,6 @@ const (
 	objectKinds   = 20
 	objectsOfKind = 25
 	objectBytes   = 2000
-	etcdsMoved    = 100
 )
 
 // TestManyEtcds gives each virtual etcd a client that writes once a second and watches, while shards move and nodes are killed. Each client
@@ -49,7 +52,7 @@ func TestManyEtcds(t *testing.T) {
 	tenants := makeTenants(t, c, *etcdCount)
 
 	ctx, stop := context.WithCancel(t.Context())
-	var watching, writing sync.WaitGroup
+	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer stop()
 	for _, x := range tenants {
@@ -65,17 +68,32 @@ func TestManyEtcds(t *testing.T) {
 	}
 	processes.Eventually(t, 2*time.Minute, allTold)
 
-	began := time.Now()
-	writes, endWrites := context.WithCancel(ctx)
-	defer writing.Wait()
-	defer endWrites()
-	for i, x := range tenants {
-		writing.Go(func() { x.write(writes, began.Add(time.Second*time.Duration(i)/time.Duration(len(tenants)))) })
+	t.Log("all watches are open")
+	for text := range strings.SplitSeq(*etcdPeriods, ",") {
+		period, err := time.ParseDuration(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Logf("a write each %v:", period)
+		measureEtcds(t, c, tenants, period)
+		processes.Eventually(t, 2*time.Minute, allTold)
 	}
-	memory := disturbEtcds(t, c, tenants[:min(etcdsMoved, (len(tenants)+3)/4)], began)
-	endWrites()
+}
+
+// measureEtcds lets each client write with a period, while nodes are killed and shards move.
+func measureEtcds(t *testing.T, c *judgedCluster, tenants []*tenant, period time.Duration) {
+	t.Helper()
+	began := time.Now()
+	ctx, stop := context.WithCancel(t.Context())
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	defer stop()
+	for i, x := range tenants {
+		writing.Go(func() { x.write(ctx, began.Add(period*time.Duration(i)/time.Duration(len(tenants))), period) })
+	}
+	memory := disturbEtcds(t, c, tenants[:min(*etcdMoves, len(tenants))], began)
+	stop()
 	writing.Wait()
-	processes.Eventually(t, 2*time.Minute, allTold)
 	reportWrites(t, tenants, began, memory)
 }
 
@@ -167,9 +185,9 @@ func (x *tenant) load(ctx context.Context) error {
 	return nil
 }
 
-// write changes an object each second, until ctx ends. It repeats a write that fails.
-func (x *tenant) write(ctx context.Context, due time.Time) {
-	for ; ; due = due.Add(time.Second) {
+// write changes an object in each period, until ctx ends. It repeats a write that fails.
+func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration) {
+	for x.writes = nil; ; due = due.Add(period) {
 		select {
 		case <-time.After(time.Until(due)):
 		case <-ctx.Done():
@@ -218,7 +236,14 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 // disturbEtcds moves etcds, and kills and restarts nodes, at even distances. It returns the most memory that all nodes had together.
 func disturbEtcds(t *testing.T, c *judgedCluster, moved []*tenant, began time.Time) (memory int64) {
 	t.Helper()
-	groups := len(statusAt(t, c.servers()).Groups) - 1 // group 1 has the config, and no shards
+	maps, err := client.New(client.Options{Servers: strings.Split(c.servers(), ",")})
+	if err == nil {
+		defer maps.Close()
+		_, err = maps.WaitMap(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	kills := 0
 	for moves := 0; moves < len(moved) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
 		memory = max(memory, residentBytes(t, c.nodes))
@@ -232,12 +257,14 @@ func disturbEtcds(t *testing.T, c *judgedCluster, moved []*tenant, began time.Ti
 			c.waitReady(victim)
 			kills++
 		case moves < len(moved) && part > 0.9*float64(moves)/float64(len(moved)):
-			var at struct{ Shard, Group int }
-			readJSON(t, &at, "shard", "locate", "etcd:{"+moved[moves].name+"}", "-o", "json", "--server", c.servers())
-			if _, stderr, code := flotilla(t, "shard", "move", fmt.Sprint(at.Shard), fmt.Sprint(2+(at.Group-1)%groups), "--server", c.servers()); code != 0 {
-				t.Logf("a move waits: %s", stderr) // its shard may still be moving with another etcd
-				c.order("move", "wait")
-				continue
+			m := maps.Map()
+			shard := shardmap.Shard([]byte("etcd:{"+moved[moves].name+"}"), len(m.Shards))
+			to := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 has the config, and no shards
+			if _, stderr, code := flotilla(t, "shard", "move", fmt.Sprint(shard), fmt.Sprint(to), "--server", c.servers()); code != 0 {
+				if time.Since(began) > *etcdsFor+time.Minute {
+					t.Fatalf("move %d: %s", moves, stderr)
+				}
+				continue // there may be an election, or the shard is still moving with another etcd
 			}
 			moves++
 		}
@@ -282,6 +309,7 @@ func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memory int64
 			each = append(each, at(times, 99).String())
 		}
 	}
-	t.Logf("%d writes: median %v, p90 %v, p99 %v, longest %v; all nodes had at most %d MB", len(all), at(all, 50), at(all, 90), at(all, 99), at(all, 100), memory/1e6)
+	t.Logf("%.0f writes a second: median %v, p90 %v, p99 %v, longest %v; all nodes had at most %d MB",
+		float64(len(all))/time.Since(began).Seconds(), at(all, 50), at(all, 90), at(all, 99), at(all, 100), memory/1e6)
 	t.Logf("p99 of each %v: %s", span, strings.Join(each, " "))
 }

@@ -2,8 +2,10 @@ package door
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"hash/crc32"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -146,6 +148,9 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	return out.Flush()
 }
 
+// blobTimeout is how long a client may take to read a piece. The snapshots of other etcds may be waiting.
+const blobTimeout = 30 * time.Second
+
 // blobs sends a snapshot, as long as the caller may read it.
 type blobs struct {
 	s      *Server
@@ -158,7 +163,14 @@ func (b *blobs) Write(blob []byte) (int, error) {
 	if err := b.s.permit(b.s.options.Users.Table(), &b.call.caller, catalog.Read); err != nil {
 		return 0, err
 	}
-	return len(blob), b.stream.Send(&pb.SnapshotResponse{Blob: blob, Version: clusterVersion})
+	r, sent := &pb.SnapshotResponse{Blob: bytes.Clone(blob), Version: clusterVersion}, make(chan error, 1)
+	go func() { sent <- b.stream.Send(r) }() // it ends with the call
+	select {
+	case err := <-sent:
+		return len(blob), err
+	case <-time.After(blobTimeout):
+		return 0, status.Error(codes.DeadlineExceeded, "the client does not read the snapshot")
+	}
 }
 
 // authService only logs in. Users are those of the cluster, and etcd's calls do not change them.

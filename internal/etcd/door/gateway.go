@@ -133,6 +133,9 @@ type exchange struct {
 	begun      bool // a response has been written
 	mayBeEmpty bool
 
+	sending sync.Mutex // guards ended
+	ended   bool
+
 	reading  sync.Mutex // guards what follows
 	body     io.LimitedReader
 	requests *json.Decoder
@@ -177,6 +180,11 @@ func (x *exchange) receiveOnly(m any) error {
 
 // SendMsg implements grpc.ServerStream.
 func (x *exchange) SendMsg(m any) error {
+	x.sending.Lock()
+	defer x.sending.Unlock()
+	if x.ended {
+		return io.ErrClosedPipe
+	}
 	if err := x.write(`{"result":%s}`+"\n", m); err != nil {
 		return err
 	}
@@ -194,7 +202,7 @@ func (x *exchange) write(format string, m any) error {
 	return err
 }
 
-// end tells why a call has failed, and stops a goroutine that still reads its requests.
+// end tells why a call has failed, and stops goroutines that still read or send.
 func (x *exchange) end(err error) {
 	if !x.reading.TryLock() {
 		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now()) // it fails only if the connection has
@@ -202,6 +210,12 @@ func (x *exchange) end(err error) {
 	}
 	x.drained = true
 	x.reading.Unlock()
+	if !x.sending.TryLock() {
+		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now()) // likewise
+		x.sending.Lock()
+	}
+	x.ended = true
+	x.sending.Unlock()
 	switch s := status.Convert(err); {
 	case err == nil:
 	case !x.begun:

@@ -16,8 +16,13 @@ const (
 	graceMax = 60
 )
 
-// leasesAtOnce limits the leases that one sweep ends. Another one follows at once.
+// Limits of one sweep. Another one follows at once.
 const leasesAtOnce = 64
+
+var leasedKeysAtOnce = 10_000
+
+// ending is the end of a lease that has lost a part of its keys. It cannot be renewed.
+const ending = 1
 
 type lease struct {
 	id   int64
@@ -73,39 +78,42 @@ func (e *etcd) setEnd(l lease, ends int64) {
 
 func (e *etcd) renew(l lease) { e.setEnd(l, e.now+1000*l.ttl) }
 
-func (e *etcd) keysOf(id int64) (keys [][]byte) {
+// keysOf returns the first keys of a lease.
+func (e *etcd) keysOf(id int64, most int) (keys [][]byte) {
 	from := leasedKey(id, nil)
 	e.index.Each(from, []byte{leasedKeys + 1}, func(key, _ []byte) bool {
 		if numberAt(key, 0) != id {
 			return false
 		}
 		keys = append(keys, key[len(from):])
-		return true
+		return len(keys) < most
 	})
 	return keys
 }
 
-// revoke removes a lease with its keys.
-func (e *etcd) revoke(l lease) {
-	for _, key := range e.keysOf(l.id) {
+// revoke removes a lease with its keys, and returns how many these were. If it has more than most, it only loses so many, and ends at once.
+func (e *etcd) revoke(l lease, most int) (removed int) {
+	keys, ends := e.keysOf(l.id, most+1), int64(0)
+	if len(keys) > most {
+		keys, ends = keys[:most], ending
+	}
+	for _, key := range keys {
 		old := e.live(key)
 		e.remove(&old)
 	}
-	e.setEnd(l, 0)
+	e.setEnd(l, ends)
+	return len(keys)
 }
 
-// endLeases revokes the leases whose time is over, each in a revision of its own.
+// endLeases revokes the leases whose time is over, each in a revision of its own. A huge one takes several.
 func (e *etcd) endLeases() {
-	for range leasesAtOnce {
-		if e.leaseEnds == 0 || e.leaseEnds > e.now {
-			return
-		}
+	for n, keys := 0, 0; n < leasesAtOnce && keys < leasedKeysAtOnce && e.leaseEnds != 0 && e.leaseEnds <= e.now; n++ {
 		l := e.firstLease()
-		if grace := e.leadsSince + 1000*min(l.ttl, graceMax); grace > e.now {
+		if grace := e.leadsSince + 1000*min(l.ttl, graceMax); grace > e.now && l.ends != ending {
 			e.setEnd(l, grace)
 			continue
 		}
-		e.revoke(l)
+		keys += e.revoke(l, leasedKeysAtOnce)
 		e.save()
 	}
 }
@@ -133,12 +141,15 @@ func (e *etcd) runRevoke(q *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, err
 	if l.ttl == 0 {
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
-	e.revoke(l)
+	e.revoke(l, math.MaxInt32)
 	return &pb.LeaseRevokeResponse{Header: e.header()}, nil
 }
 
 func (e *etcd) runKeepAlive(q *pb.LeaseKeepAliveRequest) (*pb.LeaseKeepAliveResponse, error) {
 	l := e.lease(q.ID)
+	if l.ends == ending {
+		l.ttl = 0
+	}
 	if l.ttl != 0 {
 		e.renew(l)
 	}
@@ -152,7 +163,7 @@ func (e *etcd) runTimeToLive(q *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveR
 		a.TTL = max(l.ends-e.now, 0) / 1000
 	}
 	if q.Keys {
-		a.Keys = e.keysOf(q.ID)
+		a.Keys = e.keysOf(q.ID, math.MaxInt)
 	}
 	return a, nil
 }

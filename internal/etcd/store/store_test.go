@@ -153,6 +153,19 @@ func TestManyLeasesEndAtOnce(t *testing.T) {
 	}
 }
 
+func TestAHugeLeaseEndsInSeveralRevisions(t *testing.T) {
+	defer func(n int) { leasedKeysAtOnce = n }(leasedKeysAtOnce)
+	leasedKeysAtOnce = 4
+	w := newWorld(t, Settings{})
+	id := must(w, Grant, &pb.LeaseGrantRequest{TTL: 5}).ID
+	for i := range 10 {
+		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: id})
+	}
+	if w.pass(5000); w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 11+3 {
+		t.Fatalf("%+v", w.info())
+	}
+}
+
 // TestSweepsAreSmall: deletions are small changes, but the values that go with them are not.
 func TestSweepsAreSmall(t *testing.T) {
 	const values, size = 40, 200 << 10

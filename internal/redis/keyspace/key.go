@@ -307,6 +307,8 @@ func (k *Key) since(old state, rewritten, blind bool) (c Change, any bool) {
 	switch {
 	case k.owner != nil && k.owner.pages != k.of:
 		return c, false // the state machine removes all stored pages of a collection that is gone
+	case k.kind == KindPage && k.there && !blind && c.before != nil && string(c.before) == string(k.body):
+		return c, false // such as a full leaf after an element was added behind it
 	case !k.there && !old.there && !old.lapsed && !blind:
 		return c, false // it did not exist and does not exist
 	case !k.there:
