@@ -100,7 +100,7 @@ func (p *Program) names(stored []byte) bool {
 		for _, k := range p.call.Command.AppendKeys(nil, p.call.Args) {
 			p.named[string(p.call.Args[k.At])] = struct{}{}
 		}
-		if p.call.Command.Group == "geo" { // the last STORE counts, which the specification misses
+		if p.call.Command.Group == "geo" || p.call.Command.Name == "sort" { // the last STORE counts, which the specification misses
 			keys, _ := p.call.Command.KeysOf(p.call.Args)
 			for _, at := range keys {
 				p.named[string(p.call.Args[at])] = struct{}{}

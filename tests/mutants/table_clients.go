@@ -37,7 +37,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "hidden-names-are-told",
 			breaks:  "no client hears of pages and receipts",
-			changes: in("shardkv/internal/machine/selection.go", "return !keyname.Hidden(e.Key), nil", "return true, nil"),
+			changes: in("shardkv/internal/machine/selection.go", "return !keyname.Hidden(e.Key) && (", "return ("),
 			killers: by(node, "TestNotificationsAtAnyNode"),
 		},
 		{

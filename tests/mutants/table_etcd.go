@@ -43,7 +43,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-leases-get-no-grace",
 			breaks:  "a new leader gives each lease its time again",
-			changes: in("internal/etcd/store/lease.go", "grace > e.now {", "grace < 0 {"),
+			changes: in("internal/etcd/store/lease.go", "grace > e.now &&", "grace < 0 &&"),
 			killers: by(store, "TestManyLeasesEndAtOnce"),
 		},
 		{

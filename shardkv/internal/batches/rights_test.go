@@ -291,6 +291,16 @@ func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 	}
 }
 
+// TestTheLastDestinationOfSortOpens: the key specification takes the first one, which is named like an option, for LIMIT.
+func TestTheLastDestinationOfSortOpens(t *testing.T) {
+	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
+	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
+	if p.Refused() || isError(p.Answer.Results[0]) {
+		t.Error(programText(p))
+	}
+}
+
 // TestRightsEndWithTheirCommand: the next program on the space may be one without a user.
 func TestRightsEndWithTheirCommand(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
