@@ -142,8 +142,8 @@ func (x etcdCaller) callAll(t *testing.T, n *Node) {
 	}
 }
 
-// setUser changes a user, and waits until the node knows that.
-func setUser(t *testing.T, n *Node, name, rules string) {
+// setEtcdUser changes a user, and waits until the node knows that.
+func setEtcdUser(t *testing.T, n *Node, name, rules string) {
 	t.Helper()
 	q := &flotillav1.SetUser{Name: []byte(name)}
 	for rule := range strings.FieldsSeq(rules) {
@@ -170,7 +170,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		"writer": "on +flotilla|etcd %W~etcd:{a}", "off": "off +flotilla|etcd ~etcd:{a}", "redis": "on +@read +@write ~*", "root": "on +@all ~* &*",
 		"alice": "on >secret +flotilla|etcd ~etcd:{a}", "bob": "on >secret +flotilla|etcd ~etcd:{b}", "open": "on nopass +flotilla|etcd ~etcd:{a}",
 	} {
-		setUser(t, n, name, rules)
+		setEtcdUser(t, n, name, rules)
 	}
 	with := func(pairs ...tlstest.Pair) *tls.Config {
 		config := &tls.Config{RootCAs: ca.Pool()}
@@ -232,7 +232,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		{etcdCaller{name: "alice", tls: with(), token: alice}, "resetpass >new", rpctypes.ErrGRPCInvalidAuthToken},
 	} {
 		w := x.dial(t, n).watch(allKeysFrom(0))
-		setUser(t, n, x.name, x.change)
+		setEtcdUser(t, n, x.name, x.change)
 		began := time.Now()
 		if w.ends(x.want); time.Since(began) > time.Second {
 			t.Errorf("after %s the watch of %s has gone on for %v", x.change, x.name, time.Since(began))
@@ -245,7 +245,7 @@ func TestEtcdRightsWithoutTLS(t *testing.T) {
 	n := etcdCluster(t, 1, Options{})[0]
 	c := newEtcd(t, n, "a", store.Settings{})
 	etcdCaller{name: "anybody", has: etcdWrite}.callAll(t, n)
-	setUser(t, n, "default", "resetpass >secret")
+	setEtcdUser(t, n, "default", "resetpass >secret")
 	etcdCaller{name: "anybody, if default has a password"}.callAll(t, n)
 	etcdCaller{name: "default", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
 
