@@ -22,7 +22,8 @@ import (
 const released = "../compat/v0_2/metrics.txt"
 
 // sometimes are metrics that a node has only in a state that is hard to reach here.
-const sometimes = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds"
+const sometimes = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds " +
+	"flotilla_etcd_calls_total flotilla_etcd_call_seconds"
 
 // TestMetricsExist: a node exports every metric that the rules, the dashboard and the docs name.
 func TestMetricsExist(t *testing.T) {
@@ -44,7 +45,7 @@ func TestMetricsExist(t *testing.T) {
 func exportedMetrics(t *testing.T) string {
 	const local = "127.0.0.1:0"
 	n, err := node.Start(node.Options{Name: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), Listen: local, GossipListen: local, RespListen: local, HTTPListen: local,
-		Logger: slog.New(slog.DiscardHandler)})
+		EtcdListen: local, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
