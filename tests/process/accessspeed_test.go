@@ -24,7 +24,7 @@ var rightsRounds = flag.Int("rights-rounds", 0, "how many pairs of runs TestRigh
 // Single runs differ by far more than the checks cost, so it makes many short ones in turn, and logs the median of their ratios.
 func TestRightsSpeed(t *testing.T) {
 	if *rightsRounds == 0 {
-		t.Skip("runs with -rights-rounds 60")
+		t.Skip("runs with -rights-rounds 24")
 	}
 	needs(t, "redis-benchmark")
 	c := startCluster(t, 3)

@@ -16,12 +16,13 @@ const (
 	graceMax = 60
 )
 
-// Limits of one sweep. Another one follows at once.
+// leasesAtOnce limits the leases that one sweep ends. Another sweep follows at once.
 const leasesAtOnce = 64
 
+// leasedKeysAtOnce limits the keys that a lease loses in one sweep.
 var leasedKeysAtOnce = 10_000
 
-// ending is the end of a lease that has lost a part of its keys. It cannot be renewed.
+// ending stands for the deadline of a lease that has already lost some of its keys. Such a lease cannot be renewed.
 const ending = 1
 
 type lease struct {

@@ -166,6 +166,24 @@ func TestAHugeLeaseEndsInSeveralRevisions(t *testing.T) {
 	}
 }
 
+func TestALeaseThatHasLostKeysCannotBeRenewed(t *testing.T) {
+	w := newWorld(t, Settings{})
+	id := must(w, Grant, &pb.LeaseGrantRequest{TTL: 5}).ID
+	for i := range 2 {
+		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: id})
+	}
+	must(w, revokeOneKey, &pb.LeaseRevokeRequest{ID: id})
+	if a := must(w, KeepAlive, &pb.LeaseKeepAliveRequest{ID: id}); a.TTL != 0 || w.info().Keys != 1 {
+		t.Fatalf("the keep-alive got %v, and the etcd is %+v", a, w.info())
+	}
+}
+
+// revokeOneKey is the first of several sweeps of a lease.
+var revokeOneKey = define("revokeonekey", 0, func(e *etcd, q *pb.LeaseRevokeRequest) (*Nothing, error) {
+	e.revoke(e.lease(q.ID), 1)
+	return new(Nothing), nil
+})
+
 // TestSweepsAreSmall: deletions are small changes, but the values that go with them are not.
 func TestSweepsAreSmall(t *testing.T) {
 	const values, size = 40, 200 << 10

@@ -46,9 +46,6 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	}
 	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads()}
 	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, TimeoutMs: uint32(timeout.Milliseconds() + 1)}
-	if _, is := any(q).(*store.EventsQuery); is { // the history never changes, so an old answer is only shorter
-		request.Consistency = flotillav1.Consistency_LEASE
-	}
 	var response *flotillav1.Response
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) { response = r; done <- err })

@@ -10,6 +10,7 @@ import (
 // Fields of a hash may expire. Commands pass over them from then on, and the leader removes them with a command of its own. The
 // state machine only knows when the first one expires, and has that time in the expiry index. When it comes, Update.Sweeps names the
 // key. That happens again and again until the key has a later time, so it does not matter if the leader fails.
+// Virtual etcds use the same mechanism to end leases and to remove compacted history.
 
 // typeTimed is set in the type of a hash with fields that expire: its value ends with the earliest expiry (8 bytes).
 const typeTimed byte = 0x10

@@ -11,7 +11,7 @@ import (
 type Selection struct {
 	Key    []byte // if not empty, only this key
 	Prefix []byte // otherwise all keys that begin with this
-	All    bool   // no prefix means all keys of all databases, and a clear counts wherever it is
+	All    bool   // the keys of all databases, unless there is a prefix. Every clear matches
 }
 
 // Match reports whether an event changes a selected key.
