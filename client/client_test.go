@@ -309,7 +309,7 @@ func TestTxnSkipsVersions(t *testing.T) {
 		func() error { _, err := c.Txn().Then(puts...).Commit(ctx); return err },
 		func() error { _, err := c.Txn().Then(puts...).SkipVersions().Commit(ctx); return err },
 		func() error {
-			done := make(chan error)
+			done := make(chan error, 1)
 			c.NewLane().SkipVersions().Submit(&flotillav1.Request{Ops: wireOps(puts)}, func(_ *flotillav1.Response, err error) { done <- err })
 			return <-done
 		},
@@ -359,7 +359,7 @@ func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 func TestErrCrossShard(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	c := f.client(Options{})
-	scan := make(chan error)
+	scan := make(chan error, 1) // the answer may come before Submit returns
 	c.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}, getOp([]byte(keyOf(0, "a"))), getOp([]byte(keyOf(1, "a")))}},
 		func(_ *flotillav1.Response, err error) { scan <- err })
 	if err := <-scan; !errors.Is(err, ErrCrossShard) {
