@@ -87,6 +87,15 @@ func (p *peer) heard(now time.Time, in ping, suspectAfter time.Duration) (change
 	return p.link.up != up || p.link.downs != downs
 }
 
+// pingIfLate sends a ping now, unless one was sent after a time.
+func (p *peer) pingIfLate(since time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.link.sent[p.link.seq%sentMax].Before(since) {
+		signal(p.kick)
+	}
+}
+
 func (p *peer) hasTwin(boot uint64, now time.Time, suspectAfter time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

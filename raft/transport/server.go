@@ -238,9 +238,11 @@ func (t *Transport) pinged(hello envelope, p *flotillav1.LivenessPing) {
 		return
 	}
 	from.highest.Store(hello.protocols.Current)
-	if from.heard(t.opts.Clock(), decodePing(hello.boot, p), t.opts.Timing.SuspectAfter) {
+	now, timing := t.opts.Clock(), &t.opts.Timing
+	if from.heard(now, decodePing(hello.boot, p), timing.SuspectAfter) {
 		t.announce()
 	}
+	from.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
 	if l := from.currentLine(); l != nil {
 		l.heard()
 	}

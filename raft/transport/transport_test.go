@@ -448,3 +448,15 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 		c.stop()
 	})
 }
+
+// A node whose timer for pings does not fire stays up. Here the timer has an hour, which passes in 36 ms on the node's clock.
+func TestLatePingsAreSentWithoutATimer(t *testing.T) {
+	began := time.Now()
+	a := startNode(t, nodeSpec{id: 1})
+	b := startNode(t, nodeSpec{id: 2, change: func(o *Options) {
+		o.Timing.PingInterval, o.Timing.SuspectAfter = time.Hour, 10_000*time.Hour
+		o.Clock = func() time.Time { return began.Add(100_000 * time.Since(began)) }
+	}})
+	meet(t, a, b)
+	eventually(t, "ten pings", func() bool { return a.count.pingsReceived.Load() >= 10 && a.Alive(b.id) })
+}
