@@ -11,27 +11,16 @@ import (
 
 // gate knows who may log in.
 type gate struct {
-	users *access.Users
-	// passwords are those of Options. They stand for nopass of the user default.
-	passwords []access.Password
-}
-
-// hasOwnPassword reports whether the passwords of Options open a user.
-func (g *gate) hasOwnPassword(u *access.User) bool {
-	return u.Name == access.Default && u.NoPass && len(g.passwords) > 0
+	users     *access.Users
+	passwords access.Given // those of Options
 }
 
 // accepts reports whether a proof opens a user, which may be nil.
 func (g *gate) accepts(t *access.Table, u *access.User, p proof) bool {
-	switch {
-	case u == nil || !u.On:
-		return false
-	case p.certified:
-		return true
-	case g.hasOwnPassword(u):
-		return p.password.Among(g.passwords)
+	if p.certified {
+		return u != nil && u.On
 	}
-	return t.Accepts(u, p.password)
+	return g.passwords.Accepts(t, u, p.password)
 }
 
 // certificateName is the common name in the client's certificate, "" if it has shown none.
@@ -58,7 +47,7 @@ func (c *conn) logIn(name string, p proof) bool {
 	l.recorded.Store(false)
 	l.proof, l.excused, c.reviewed = p, nil, nil
 	c.input.parser.Limited = false
-	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.hasOwnPassword(u)
+	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.Guard(u)
 	return true
 }
 

@@ -48,6 +48,20 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return p.Among(u.Passwords) || u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
+// Given are the passwords that a node was started with. They stand for nopass of the user default.
+type Given []Password
+
+// Guard reports whether they stand for the password of a user.
+func (g Given) Guard(u *User) bool { return u.Name == Default && u.NoPass && len(g) > 0 }
+
+// Accepts is Table.Accepts at a node with these passwords.
+func (g Given) Accepts(t *Table, u *User, p Password) bool {
+	if u != nil && u.On && g.Guard(u) {
+		return p.Among(g)
+	}
+	return t.Accepts(u, p)
+}
+
 // Replaced is closed when the node has a newer table.
 func (t *Table) Replaced() <-chan struct{} { return t.replaced }
 

@@ -27,7 +27,7 @@ type Password [sha256.Size]byte
 func Hash(password []byte) Password { return sha256.Sum256(password) }
 
 // HashGiven returns the hashes of a node's password and of its other spelling, as far as they are not "".
-func HashGiven(password, typed string) (all []Password) {
+func HashGiven(password, typed string) (all Given) {
 	for _, text := range []string{password, typed} {
 		if text != "" && password != "" {
 			all = append(all, Hash([]byte(text)))
