@@ -392,6 +392,12 @@ func testEtcdLimits(t *testing.T, n *Node) {
 
 	slow := newEtcd(t, n, "slow", store.Settings{MaxRate: 1})
 	eventually(t, "calls are refused", func() bool { return errors.Is(put(slow, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
+	eventually(t, "watches are refused with a code after which clients try again", func() bool {
+		ctx, cancel := context.WithCancel(slow.ctx)
+		defer cancel()
+		a, err := (&etcdWatch{succeed(pb.NewWatchClient(slow.conn).Watch(ctx))(t), t, cancel}).try(new(pb.WatchCreateRequest))
+		return a == nil && status.Code(err) == codes.Unavailable
+	})
 	large.put("k", "others go on")
 	eventually(t, "calls are admitted again", func() bool { return put(slow, 1) == nil })
 	eventually(t, "the compaction makes room", func() bool { return put(c, 4000) == nil })

@@ -4,14 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -45,8 +49,12 @@ func (w *etcdWatch) next() *pb.WatchResponse {
 
 func (w *etcdWatch) create(q *pb.WatchCreateRequest) *pb.WatchResponse {
 	w.t.Helper()
+	return succeed(w.try(q))(w.t)
+}
+
+func (w *etcdWatch) try(q *pb.WatchCreateRequest) (*pb.WatchResponse, error) {
 	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}) // Recv tells errors
-	return w.next()
+	return w.Recv()
 }
 
 func (w *etcdWatch) askProgress() {
@@ -361,5 +369,38 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 	})
 	if inherited && time.Since(stopped) < 2900*time.Millisecond {
 		t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stopped))
+	}
+}
+
+// TestEtcdWatchWithoutAMajority: a client that asks for a leader learns that its node has none, so that it can try another node.
+// Other watchers wait, and calls do not pile up in the cluster.
+func TestEtcdWatchWithoutAMajority(t *testing.T) {
+	t.Parallel()
+	nodes := etcdCluster(t, 3, Options{})
+	c := newEtcd(t, nodes[0], "a", store.Settings{})
+	waits := c.watch(allKeysFrom(0))
+	c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+	asks := c.watch(allKeysFrom(0))
+	c.put("k", "")
+	asks.expect("PUT k 2")
+	waits.expect("PUT k 2")
+	stop(t, nodes[1])
+	stop(t, nodes[2])
+	var calls sync.WaitGroup
+	var refused atomic.Int64
+	for range 16 * runtime.GOMAXPROCS(0) { // more than there are turns
+		calls.Go(func() {
+			if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrOverloaded) {
+				refused.Add(1)
+			}
+		})
+	}
+	if calls.Wait(); refused.Load() == 0 {
+		t.Error("the port has passed all calls on")
+	}
+	asks.ends(rpctypes.ErrGRPCNoLeader)
+	waits.stop()
+	if a, err := waits.Recv(); status.Code(err) != codes.Canceled {
+		t.Errorf("the other watcher got %v, %v", a, err)
 	}
 }

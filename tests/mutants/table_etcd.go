@@ -65,6 +65,18 @@ func etcdMutants() []*mutant {
 			killers: by("./node", "TestEtcdPort"),
 		},
 		{
+			name:    "etcd-turn-is-lost",
+			breaks:  "a caller that leaves when it is admitted gives its turn back",
+			changes: in("internal/etcd/virtual/turns.go", "all.leave(q, etcd, w).end()", "all.leave(q, etcd, w)"),
+			killers: by("./internal/etcd/virtual", "TestTurnsWithCallersThatLeave"),
+		},
+		{
+			name:    "etcd-busy-one-goes-first",
+			breaks:  "a busy virtual etcd starves no other",
+			changes: in("internal/etcd/virtual/turns.go", "\t\tq.order = append(q.order, b)", "\t\tq.order = slices.Insert(q.order, 0, b)"),
+			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
+		},
+		{
 			name:    "etcd-progress-overtakes-events",
 			breaks:  "progress follows all events up to its revision",
 			changes: in("internal/etcd/door/watch.go", "level = level && x.next == now.revision+1", "level = level && x.next > 0"),

@@ -106,11 +106,10 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	case u == nil || !u.On:
 	case c.certified:
 		proved = u.Revision != 0 // the name default gives nothing that an operator has not given it
-	case u.Name == access.Default && u.NoPass && len(s.options.Passwords) > 0:
-		proved = !c.anonymous && c.password.Among(s.options.Passwords)
-	case u.NoPass && s.options.TLS != nil: // that is a user for a certificate
-	default:
-		proved = t.Accepts(u, c.password) && (u.NoPass || !c.anonymous)
+	case s.options.Passwords.Guard(u), !u.NoPass:
+		proved = !c.anonymous && s.options.Passwords.Accepts(t, u, c.password)
+	default: // with TLS, a user without a password is one for a certificate
+		proved = s.options.TLS == nil && t.Accepts(u, c.password)
 	}
 	if !proved {
 		return nil

@@ -15,7 +15,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/tick"
-	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -76,7 +75,6 @@ type feeds struct {
 	mu      sync.Mutex // guards what follows; it is taken before that of a feed
 	byName  map[string]*feed
 	byShard map[int][]*feed
-	turns   map[raft.GroupID]chan struct{} // each has an element for each feed that reads
 }
 
 // join returns the feed of a virtual etcd, which wakes a stream from now on. leave must follow.
@@ -98,11 +96,11 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		var ctx context.Context
 		ctx, f.stop = context.WithCancel(s.ctx)
 		if all.byName == nil {
-			all.byName, all.byShard, all.turns = make(map[string]*feed), make(map[int][]*feed), make(map[raft.GroupID]chan struct{})
+			all.byName, all.byShard = make(map[string]*feed), make(map[int][]*feed)
 		}
 		all.byName[e.Name], all.byShard[f.shard] = f, append(all.byShard[f.shard], f)
 		f.changed.raise() // it may have changed since info was read
-		s.running.Go(func() { f.run(ctx, s.turnsOf); all.remove(f) })
+		s.running.Go(func() { f.run(ctx); all.remove(f) })
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -132,21 +130,6 @@ func (all *feeds) removeLocked(f *feed) {
 		delete(all.byName, f.etcd.Name)
 		all.byShard[f.shard] = slices.DeleteFunc(all.byShard[f.shard], func(other *feed) bool { return other == f })
 	}
-}
-
-// readsOfGroup is how many feeds read from a group at once. After an election all of them want to, and a node with thousands of
-// runnable goroutines misses its heartbeats.
-const readsOfGroup = 16
-
-// turnsOf returns what limits the reads of a shard's group.
-func (s *Server) turnsOf(shard int) chan struct{} {
-	group := s.options.Client.Map().Shards[shard].Group
-	s.feeds.mu.Lock()
-	defer s.feeds.mu.Unlock()
-	if s.feeds.turns[group] == nil {
-		s.feeds.turns[group] = make(chan struct{}, readsOfGroup)
-	}
-	return s.feeds.turns[group]
 }
 
 // followNames wakes the feeds whose virtual etcds change, until the server closes.
@@ -190,7 +173,7 @@ func (all *feeds) wake(e *client.Event) {
 }
 
 // run reads what is new whenever the feed is woken, until ctx ends or the virtual etcd is gone.
-func (f *feed) run(ctx context.Context, turnsOf func(shard int) chan struct{}) {
+func (f *feed) run(ctx context.Context) {
 	idle := time.NewTimer(feedKeeps)
 	defer idle.Stop()
 	for {
@@ -202,7 +185,7 @@ func (f *feed) run(ctx context.Context, turnsOf func(shard int) chan struct{}) {
 		case <-ctx.Done():
 			return
 		}
-		switch err := f.read(ctx, turnsOf(f.shard)); {
+		switch err := f.read(ctx); {
 		case errors.Is(err, virtual.ErrReplaced):
 			return
 		case err != nil && tick.Sleep(ctx, feedPause) == nil:
@@ -213,9 +196,9 @@ func (f *feed) run(ctx context.Context, turnsOf func(shard int) chan struct{}) {
 }
 
 // read reads the next piece, and wakes the streams if there is something to tell.
-func (f *feed) read(ctx context.Context, turns chan struct{}) error {
+func (f *feed) read(ctx context.Context) error {
 	before := f.now()
-	a, err := f.eventsAfter(ctx, before.revision, turns)
+	a, err := f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: before.revision + 1, Previous: true, Live: true})
 	if status.Code(err) == codes.FailedPrecondition || store.IsMissing(err) || err == nil && a.ID != f.id {
 		err = virtual.ErrReplaced
 	}
@@ -238,21 +221,6 @@ func (f *feed) read(ctx context.Context, turns chan struct{}) error {
 		}
 	})
 	return err
-}
-
-// turnTimeout limits the wait for a turn, so that all streams learn soon that a group has no leader.
-const turnTimeout = 10 * time.Second
-
-func (f *feed) eventsAfter(ctx context.Context, revision int64, turns chan struct{}) (*store.Events, error) {
-	select {
-	case turns <- struct{}{}:
-		defer func() { <-turns }()
-	case <-time.After(turnTimeout):
-		return nil, status.Error(codes.Unavailable, "the group does not answer")
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	return f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: revision + 1, Previous: true, Live: true})
 }
 
 func (f *feed) update(change func(*feedState)) {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,16 +21,16 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
 // Options of a Server. All but TLS and Passwords are required.
 type Options struct {
-	Listener net.Listener
-	TLS      *tls.Config // it should verify certificates that clients show; nil: plain text
-	Client   *client.Client
-	Users    *access.Users
-	// Passwords stand for nopass of the user default, as at the Redis port.
-	Passwords []access.Password
+	Listener  net.Listener
+	TLS       *tls.Config // it should verify certificates that clients show; nil: plain text
+	Client    *client.Client
+	Users     *access.Users
+	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
 	// Observe is told each call that has ended, with the full name of its method.
 	Observe func(method string, took time.Duration, err error)
@@ -46,6 +47,7 @@ type Server struct {
 	http    *http.Server
 
 	tenants   tenants
+	turns     *virtual.Turns
 	feeds     feeds
 	watchers  atomic.Int64
 	snapshots chan struct{} // has an element for each snapshot that is being sent
@@ -60,12 +62,14 @@ const (
 	idleTimeout      = 2 * time.Minute // of a connection for JSON
 	bufferBytes      = 4 << 10         // for reading a connection. Thousands of them are nearly idle
 	workers          = 256             // goroutines whose stacks serve one call after another
+	turnsOfProcessor = 8               // in each group; see virtual.Turns
 )
 
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.turns = virtual.NewTurns(turnsOfProcessor*runtime.GOMAXPROCS(0), s.groupOf)
 	s.grpc = grpc.NewServer(
 		grpc.Creds(handshaken{}), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(messageBytesMax), grpc.MaxConcurrentStreams(streamsMax), grpc.ReadBufferSize(bufferBytes), grpc.NumStreamWorkers(workers),

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
 	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // tenant is a virtual etcd as this node knows it, to limit its calls.
@@ -69,11 +70,21 @@ func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) 
 	if err != nil {
 		return nil, err
 	}
-	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd}}
+	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: s.turns}}
 	if err := s.permit(s.options.Users.Table(), &a.caller, use); err != nil {
 		return nil, err
 	}
 	return a, s.count(ctx, a)
+}
+
+// groupOf returns the group of a virtual etcd, 0 if that is not known yet.
+func (s *Server) groupOf(etcd string) raft.GroupID {
+	m := s.options.Client.Map()
+	if m == nil {
+		return 0
+	}
+	_, owner := m.Owner([]byte(store.Key(etcd)))
+	return owner.Group
 }
 
 // count counts a call against the limit of its virtual etcd.

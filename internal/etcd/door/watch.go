@@ -62,8 +62,11 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 	w := &watchStream{s: v.s, ctx: ctx, stream: stream, wake: newSignal(), watchers: make(map[int64]*watcher)}
 	w.wantsLeader = header(ctx, rpctypes.MetadataRequireLeaderKey) == rpctypes.MetadataHasLeader
 	err := w.serve()
-	if errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader { // clients would give up their watches
+	switch { // after these errors clients would give up their watches
+	case errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader:
 		return status.Error(codes.Unavailable, "the virtual etcd has no leader")
+	case errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests):
+		return status.Error(codes.Unavailable, "the virtual etcd has too many requests")
 	}
 	return err
 }

@@ -29,6 +29,7 @@ type Cluster interface {
 type Etcd struct {
 	Cluster Cluster
 	Name    string
+	Turns   *Turns // nil: calls do not wait for each other
 }
 
 // timeoutMax limits a call, as etcd does.
@@ -40,6 +41,10 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
+	turn, err := e.Turns.take(ctx, e.Name, len(args[len(args)-1]))
+	if err != nil {
+		return nil, err
+	}
 	timeout := timeoutMax
 	if deadline, has := ctx.Deadline(); has {
 		timeout = min(timeout, max(time.Until(deadline), 0))
@@ -48,7 +53,11 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, TimeoutMs: uint32(timeout.Milliseconds() + 1)}
 	var response *flotillav1.Response
 	done := make(chan error, 1)
-	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) { response = r; done <- err })
+	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
+		turn.end() // not earlier: the cluster has the work, even if the caller has left
+		response = r
+		done <- err
+	})
 	select {
 	case err := <-done:
 		if err != nil {

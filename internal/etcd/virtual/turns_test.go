@@ -1,0 +1,196 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/bubble"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// slowCluster keeps requests until the test ends them. The length of an etcd's name is its group.
+type slowCluster struct {
+	t     *testing.T
+	turns *Turns
+	calls sync.WaitGroup
+
+	mu   sync.Mutex // guards held
+	held []heldRequest
+}
+
+type heldRequest struct {
+	etcd string
+	done func(*flotillav1.Response, error)
+}
+
+func byLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
+
+// withTurns runs a test in virtual time. At its end no turn may be taken, and nothing may wait.
+func withTurns(t *testing.T, each int, test func(*slowCluster)) {
+	bubble.Test(t, func(t *testing.T) {
+		c := &slowCluster{t: t, turns: NewTurns(each, byLength)}
+		test(c)
+		for c.endAll() != "" {
+		}
+		c.calls.Wait()
+		for group, q := range c.turns.queues {
+			if q.taken != 0 || q.bytes != 0 || len(q.order) != 0 || len(q.byName) != 0 {
+				t.Errorf("group %d is left with %+v", group, *q)
+			}
+		}
+	})
+}
+
+func (c *slowCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	name, _ := store.NameOf(string(q.Ops[0].GetRun().Args[1]))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.held = append(c.held, heldRequest{name, done})
+}
+
+// put starts a call, and lets it get as far as it can.
+func (c *slowCluster) put(ctx context.Context, etcd string, value []byte) <-chan error {
+	ended := make(chan error, 1)
+	c.calls.Go(func() {
+		_, err := Call(ctx, Etcd{Cluster: c, Name: etcd, Turns: c.turns}, store.Put, &pb.PutRequest{Value: value})
+		ended <- err
+	})
+	synctest.Wait()
+	return ended
+}
+
+func (c *slowCluster) start(etcds string) {
+	for etcd := range strings.FieldsSeq(etcds) {
+		c.put(c.t.Context(), etcd, nil)
+	}
+}
+
+// endAll ends the requests that the cluster has, and returns their etcds.
+func (c *slowCluster) endAll() (etcds string) {
+	synctest.Wait()
+	c.mu.Lock()
+	held := c.held
+	c.held = nil
+	c.mu.Unlock()
+	for _, r := range held {
+		etcds += r.etcd + " "
+		r.done(nil, client.ErrUnavailable)
+	}
+	return etcds
+}
+
+// expect ends requests step by step, and checks which the cluster had at each.
+func (c *slowCluster) expect(steps ...string) {
+	c.t.Helper()
+	for i, want := range append(steps, "") {
+		if got := c.endAll(); strings.TrimSpace(got) != strings.TrimSpace(want) {
+			c.t.Errorf("step %d: the cluster has calls of %q, want %q", i, got, want)
+		}
+	}
+}
+
+func TestEachGroupHasItsTurns(t *testing.T) {
+	withTurns(t, 2, func(c *slowCluster) {
+		c.start("a b c aa")
+		c.expect("a b aa", "c")
+	})
+}
+
+func TestABusyEtcdStarvesNoOther(t *testing.T) {
+	withTurns(t, 1, func(c *slowCluster) {
+		c.start(strings.Repeat("a ", 1+turnCallsMax+2) + "b c b")
+		c.expect("a", strings.Repeat("a ", turnCallsMax), "b b", "c", "a a")
+	})
+}
+
+func TestACallWithoutATurnHasNoEffect(t *testing.T) {
+	withTurns(t, 1, func(c *slowCluster) {
+		c.start("a")
+		began := time.Now()
+		if err := <-c.put(c.t.Context(), "b", nil); !errors.Is(err, ErrOverloaded) || time.Since(began) != waitMax {
+			c.t.Errorf("after %v: %v", time.Since(began), err)
+		}
+		c.expect("a")
+	})
+}
+
+// The cluster goes on with a request whose caller has left. Otherwise clients with short deadlines would have no limit.
+func TestATurnOutlastsItsCaller(t *testing.T) {
+	withTurns(t, 1, func(c *slowCluster) {
+		ctx, cancel := context.WithCancel(c.t.Context())
+		running, waiting := c.put(ctx, "a", nil), c.put(ctx, "b", nil)
+		c.start("c")
+		cancel()
+		<-running
+		<-waiting
+		c.expect("a", "c")
+	})
+}
+
+func TestWaitingCallsAreBounded(t *testing.T) {
+	withTurns(t, 1, func(c *slowCluster) {
+		c.start("a")
+		const size = etcdBytesMax/2 - callBytes
+		fit := func(etcd string) (n int) {
+			for ; ; n++ {
+				refused := make(chan struct{})
+				c.calls.Go(func() {
+					turn, err := c.turns.take(c.t.Context(), etcd, size)
+					if turn.end(); err != nil {
+						close(refused)
+					}
+				})
+				synctest.Wait()
+				select {
+				case <-refused:
+					return n
+				default:
+				}
+			}
+		}
+		if got := fmt.Sprint(fit("a"), fit("b"), fit("c"), fit("d"), fit("e")); got != "2 2 2 2 0" {
+			c.t.Errorf("calls that may wait, for each etcd: %s", got)
+		}
+	})
+}
+
+// Callers leave at the moment at which they get a turn. No turn is lost, and none is given twice.
+func TestTurnsWithCallersThatLeave(t *testing.T) {
+	const each = 3
+	withTurns(t, each, func(c *slowCluster) {
+		var inside, served atomic.Int64
+		for etcd := range 26 {
+			c.calls.Go(func() {
+				for range 200 {
+					ctx, cancel := context.WithTimeout(c.t.Context(), rand.N[time.Duration](8))
+					if turn, err := c.turns.take(ctx, string(rune('a'+etcd)), 0); err == nil {
+						if n := inside.Add(1); n > each {
+							c.t.Errorf("%d etcds have a turn", n)
+						}
+						time.Sleep(time.Nanosecond)
+						inside.Add(-1)
+						served.Add(1)
+						turn.end()
+					}
+					cancel()
+				}
+			})
+		}
+		if c.calls.Wait(); served.Load() < 200 {
+			c.t.Errorf("only %d calls got a turn", served.Load())
+		}
+	})
+}
