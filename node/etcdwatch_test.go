@@ -390,7 +390,7 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 	var refused atomic.Int64
 	for range 16 * runtime.GOMAXPROCS(0) { // more than there are turns
 		calls.Go(func() {
-			if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrOverloaded) {
+			if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
 				refused.Add(1)
 			}
 		})

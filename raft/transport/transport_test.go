@@ -459,4 +459,7 @@ func TestLatePingsAreSentWithoutATimer(t *testing.T) {
 	}})
 	meet(t, a, b)
 	eventually(t, "ten pings", func() bool { return a.count.pingsReceived.Load() >= 10 && a.Alive(b.id) })
+	if sent, most := a.count.pingsSent.Load(), 5+2*uint64(time.Since(began)/a.opts.Timing.PingInterval); sent > most {
+		t.Errorf("the other node has sent %d pings, want at most %d: it answers pings although its own are in time", sent, most)
+	}
 }

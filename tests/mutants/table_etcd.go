@@ -67,13 +67,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-turn-is-lost",
 			breaks:  "a caller that leaves when it is admitted gives its turn back",
-			changes: in("internal/etcd/virtual/turns.go", "all.leave(q, etcd, w).end()", "all.leave(q, etcd, w)"),
+			changes: in("internal/etcd/virtual/turns.go", "all.end(t, false)", "_ = t"),
 			killers: by("./internal/etcd/virtual", "TestTurnsWithCallersThatLeave"),
 		},
 		{
 			name:    "etcd-busy-one-goes-first",
 			breaks:  "a busy virtual etcd starves no other",
-			changes: in("internal/etcd/virtual/turns.go", "\t\tq.order = append(q.order, b)", "\t\tq.order = slices.Insert(q.order, 0, b)"),
+			changes: in("internal/etcd/virtual/turns.go", "\tq.order = append(q.order, s)", "\tq.order = slices.Insert(q.order, 0, s)"),
 			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
 		},
 		{

@@ -93,11 +93,12 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 	t, _ := known.(*tenant)
 	now := time.Now()
 	if t == nil || t.isDue(now) {
-		info, err := s.describe(ctx, a)
-		if err != nil {
+		switch info, err := s.describe(ctx, a); {
+		case err == nil:
+			t = s.tenants.note(a.Name, info)
+		case t == nil || store.IsMissing(err) || ctx.Err() != nil: // otherwise the old settings will do
 			return err
 		}
-		t = s.tenants.note(a.Name, info)
 	}
 	if !t.calls.Allow() {
 		return rpctypes.ErrGRPCRequestTooManyRequests

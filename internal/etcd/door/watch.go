@@ -244,7 +244,7 @@ func (w *watchStream) round() error {
 	switch {
 	case errors.Is(now.err, virtual.ErrReplaced):
 		return now.err
-	case now.err != nil && w.wantsLeader:
+	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
 		return rpctypes.ErrGRPCNoLeader
 	}
 	level := true

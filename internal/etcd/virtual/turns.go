@@ -15,9 +15,9 @@ import (
 // Turns limits how many virtual etcds have calls in progress at a node. Without a limit, thousands of goroutines become runnable at
 // once, pings wait behind them, and the other nodes elect new leaders.
 //
-// Each group has a few turns, so a group without a leader delays no other. A call takes a free turn, or else it waits. Etcds with
-// waiting calls get the turns round-robin, so a busy one cannot starve the others. The waiting calls of an etcd share its turn, because
-// the leader runs them as one batch.
+// Each group has a few turns, so a group without a leader delays no other. Etcds with waiting calls get them round-robin, and none has
+// more than half, so a busy or stalled etcd cannot starve the others. The waiting calls of an etcd share its turn, because the leader
+// runs them as one batch.
 type Turns struct {
 	each    int
 	groupOf func(etcd string) raft.GroupID
@@ -31,147 +31,175 @@ const (
 	turnCallsMax = 64              // calls that share a turn
 	waitMax      = 5 * time.Second // for a turn
 
-	// Calls that wait, by the size of their requests. Further ones are refused at once.
-	etcdBytesMax  = 64 << 20
+	// The memory of calls that wait. Further ones are refused at once.
+	etcdBytesMax  = 128 << 20
 	groupBytesMax = 256 << 20
-	callBytes     = 8 << 10 // what a call takes besides its request
+	etcdBytesMin  = 64 << 10 // an etcd may have that, whatever the others have
+	callBytes     = 8 << 10  // what a call takes besides two copies of its request
 )
 
-// ErrOverloaded refuses a call that has got no turn. etcd's clients give up a watch after any other code.
-var ErrOverloaded = status.Error(codes.Unavailable, "too many calls wait for the group of this virtual etcd: it is overloaded or has no leader; the call had no effect")
+// Errors of a call that has got no turn. After any other code, etcd's clients give up their watches.
+var (
+	ErrOverloaded = status.Error(codes.Unavailable, "too many calls wait for the group of this virtual etcd; the call had no effect")
+	ErrNoAnswers  = status.Error(codes.Unavailable, "the group of this virtual etcd does not answer; the call had no effect")
+)
 
 // NewTurns returns turns, of which each group has a number.
 func NewTurns(each int, groupOf func(etcd string) raft.GroupID) *Turns {
 	return &Turns{each: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
 }
 
-// queue has the calls that wait for the turns of a group. There are none unless all turns are taken.
+// queue has the turns of a group.
 type queue struct {
-	taken  int
-	bytes  int
-	order  []*backlog // the first gets the next turn
-	byName map[string]*backlog
+	taken   int
+	bytes   int      // of waiters
+	answers uint64   // counts the calls that the group has answered
+	order   []*share // those with waiters; the first gets the next turn
+	byName  map[string]*share
 }
 
-// backlog has the waiting calls of one etcd, at least one.
-type backlog struct {
+// share is what one etcd has in a queue: turns, waiters or both.
+type share struct {
+	queue   *queue
 	name    string
+	taken   int
 	waiters []*waiter
 	bytes   int
 }
 
 type waiter struct {
 	bytes    int
+	answers  uint64        // of the queue, when it came
 	turn     *turn         // nil until it is admitted
 	admitted chan struct{} // is closed then
 }
 
 // turn lasts until its calls have ended.
 type turn struct {
-	turns *Turns
-	queue *queue
+	share *share
 	calls int
 }
 
-// take waits for a turn. The call must end it once. Turns may be nil, and then has no limit.
+// take waits for a turn, which the call must end once. If all is nil, there is no limit.
 func (all *Turns) take(ctx context.Context, etcd string, requestBytes int) (*turn, error) {
 	if all == nil {
 		return nil, nil
 	}
-	w := &waiter{bytes: callBytes + requestBytes}
-	q, waits := all.enter(all.groupOf(etcd), etcd, w)
+	w := &waiter{bytes: callBytes + 2*requestBytes, admitted: make(chan struct{})}
+	s, waits := all.enter(all.groupOf(etcd), etcd, w)
 	switch {
-	case q == nil:
+	case s == nil:
 		return nil, ErrOverloaded
 	case !waits:
 		return w.turn, nil
 	}
 	late := time.NewTimer(waitMax)
 	defer late.Stop()
-	err := ErrOverloaded
 	select {
 	case <-w.admitted:
 		return w.turn, nil
 	case <-late.C:
 	case <-ctx.Done():
-		err = status.FromContextError(ctx.Err()).Err()
 	}
-	all.leave(q, etcd, w).end()
-	return nil, err
+	t, err := all.leave(s, w)
+	if ctx.Err() != nil {
+		all.end(t, false)
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+	return t, err
 }
 
-// enter gives a call a free turn, or a place in the queue. q is nil if there is neither.
-func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (q *queue, waits bool) {
+// enter gives a call a turn, or a place in the queue. s is nil if there is neither.
+func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if q = all.queues[group]; q == nil {
-		q = &queue{byName: make(map[string]*backlog)}
+	q := all.queues[group]
+	if q == nil {
+		q = &queue{byName: make(map[string]*share)}
 		all.queues[group] = q
 	}
-	if q.taken < all.each {
-		q.taken++
-		w.turn = &turn{all, q, 1}
-		return q, false
+	if s = q.byName[etcd]; s == nil {
+		s = &share{queue: q, name: etcd}
 	}
-	b := q.byName[etcd]
-	switch {
-	case q.bytes+w.bytes > groupBytesMax, b != nil && b.bytes+w.bytes > etcdBytesMax:
+	if bytes := s.bytes + w.bytes; bytes > etcdBytesMax || bytes > etcdBytesMin && q.bytes+w.bytes > groupBytesMax {
 		return nil, false
-	case b == nil:
-		b = &backlog{name: etcd}
-		q.byName[etcd], q.order = b, append(q.order, b)
 	}
-	w.admitted = make(chan struct{})
-	b.waiters, b.bytes, q.bytes = append(b.waiters, w), b.bytes+w.bytes, q.bytes+w.bytes
-	return q, true
+	if len(s.waiters) == 0 {
+		q.byName[etcd], q.order = s, append(q.order, s)
+	}
+	w.answers, s.waiters = q.answers, append(s.waiters, w)
+	s.addBytes(w.bytes)
+	all.admit(q)
+	return s, w.turn == nil
 }
 
-// leave takes a call out of the queue. If it was admitted meanwhile, leave returns its turn.
-func (all *Turns) leave(q *queue, etcd string, w *waiter) *turn {
+// leave takes a call out of the queue, and says why it has got no turn. If it was admitted meanwhile, leave returns its turn.
+func (all *Turns) leave(s *share, w *waiter) (*turn, error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if w.turn != nil {
-		return w.turn
+		return w.turn, nil
 	}
-	b := q.byName[etcd]
-	b.waiters, b.bytes, q.bytes = without(b.waiters, w), b.bytes-w.bytes, q.bytes-w.bytes
-	if len(b.waiters) == 0 {
-		q.order = without(q.order, b)
-		delete(q.byName, etcd)
+	s.addBytes(-w.bytes)
+	if s.waiters = without(s.waiters, w); len(s.waiters) == 0 {
+		s.queue.order = without(s.queue.order, s)
 	}
-	return nil
+	s.forgetIfEmpty()
+	if s.queue.answers == w.answers {
+		return nil, ErrNoAnswers
+	}
+	return nil, ErrOverloaded
+}
+
+// end ends a call, and after the last one its turn. t may be nil.
+func (all *Turns) end(t *turn, answered bool) {
+	if t == nil {
+		return
+	}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	s, q := t.share, t.share.queue
+	if answered {
+		q.answers++
+	}
+	if t.calls--; t.calls == 0 {
+		s.taken, q.taken = s.taken-1, q.taken-1
+		s.forgetIfEmpty()
+		all.admit(q)
+	}
+}
+
+// admit gives the free turns to those that wait.
+func (all *Turns) admit(q *queue) {
+	for q.taken < all.each {
+		i := slices.IndexFunc(q.order, func(s *share) bool { return 2*s.taken < all.each })
+		if i < 0 {
+			return
+		}
+		s := q.order[i]
+		t := &turn{s, min(len(s.waiters), turnCallsMax)}
+		for _, w := range s.waiters[:t.calls] {
+			w.turn = t
+			s.addBytes(-w.bytes)
+			close(w.admitted)
+		}
+		s.taken, q.taken = s.taken+1, q.taken+1
+		s.waiters, q.order = slices.Delete(s.waiters, 0, t.calls), slices.Delete(q.order, i, i+1)
+		if len(s.waiters) > 0 {
+			q.order = append(q.order, s)
+		}
+	}
+}
+
+func (s *share) addBytes(n int) { s.bytes, s.queue.bytes = s.bytes+n, s.queue.bytes+n }
+
+func (s *share) forgetIfEmpty() {
+	if s.taken == 0 && len(s.waiters) == 0 {
+		delete(s.queue.byName, s.name)
+	}
 }
 
 func without[T comparable](list []T, x T) []T {
 	i := slices.Index(list, x)
 	return slices.Delete(list, i, i+1)
-}
-
-// end ends a call. After the last one, the turn goes to the next etcd. It may be nil.
-func (t *turn) end() {
-	if t == nil {
-		return
-	}
-	t.turns.mu.Lock()
-	defer t.turns.mu.Unlock()
-	q := t.queue
-	if t.calls--; t.calls > 0 {
-		return
-	}
-	if len(q.order) == 0 {
-		q.taken--
-		return
-	}
-	b := q.order[0]
-	t.calls = min(len(b.waiters), turnCallsMax)
-	for _, w := range b.waiters[:t.calls] {
-		w.turn, b.bytes, q.bytes = t, b.bytes-w.bytes, q.bytes-w.bytes
-		close(w.admitted)
-	}
-	q.order, b.waiters = q.order[1:], b.waiters[t.calls:]
-	if len(b.waiters) > 0 {
-		q.order = append(q.order, b)
-	} else {
-		delete(q.byName, b.name)
-	}
 }

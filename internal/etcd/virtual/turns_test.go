@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,7 +16,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/bubble"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -56,6 +56,9 @@ func withTurns(t *testing.T, each int, test func(*slowCluster)) {
 
 func (c *slowCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	name, _ := store.NameOf(string(q.Ops[0].GetRun().Args[1]))
+	if q.TimeoutMs != uint32(timeoutMax.Milliseconds()) {
+		c.t.Errorf("the request would free its turn after %d ms", q.TimeoutMs)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.held = append(c.held, heldRequest{name, done})
@@ -78,16 +81,17 @@ func (c *slowCluster) start(etcds string) {
 	}
 }
 
-// endAll ends the requests that the cluster has, and returns their etcds.
+// endAll ends the requests that the cluster has, and returns their etcds, sorted.
 func (c *slowCluster) endAll() (etcds string) {
 	synctest.Wait()
 	c.mu.Lock()
 	held := c.held
 	c.held = nil
 	c.mu.Unlock()
+	slices.SortFunc(held, func(a, b heldRequest) int { return strings.Compare(a.etcd, b.etcd) })
 	for _, r := range held {
 		etcds += r.etcd + " "
-		r.done(nil, client.ErrUnavailable)
+		r.done(new(flotillav1.Response), nil)
 	}
 	return etcds
 }
@@ -105,7 +109,7 @@ func (c *slowCluster) expect(steps ...string) {
 func TestEachGroupHasItsTurns(t *testing.T) {
 	withTurns(t, 2, func(c *slowCluster) {
 		c.start("a b c aa")
-		c.expect("a b aa", "c")
+		c.expect("a aa b", "c")
 	})
 }
 
@@ -116,24 +120,37 @@ func TestABusyEtcdStarvesNoOther(t *testing.T) {
 	})
 }
 
+func TestAStalledEtcdLeavesTurnsToOthers(t *testing.T) {
+	withTurns(t, 4, func(c *slowCluster) {
+		c.start("a a a a b c d")
+		c.expect("a a b c", "a a d")
+	})
+}
+
 func TestACallWithoutATurnHasNoEffect(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
 		c.start("a")
 		began := time.Now()
-		if err := <-c.put(c.t.Context(), "b", nil); !errors.Is(err, ErrOverloaded) || time.Since(began) != waitMax {
-			c.t.Errorf("after %v: %v", time.Since(began), err)
+		if err := <-c.put(c.t.Context(), "b", nil); !errors.Is(err, ErrNoAnswers) || time.Since(began) != waitMax {
+			c.t.Errorf("after %v without answers: %v", time.Since(began), err)
 		}
-		c.expect("a")
+		c.start("c")
+		late := c.put(c.t.Context(), "d", nil)
+		c.endAll()
+		if err := <-late; !errors.Is(err, ErrOverloaded) {
+			c.t.Errorf("after an answer: %v", err)
+		}
+		c.expect("c")
 	})
 }
 
 // The cluster goes on with a request whose caller has left. Otherwise clients with short deadlines would have no limit.
 func TestATurnOutlastsItsCaller(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
-		ctx, cancel := context.WithCancel(c.t.Context())
+		ctx, cancel := context.WithTimeout(c.t.Context(), time.Millisecond)
+		defer cancel()
 		running, waiting := c.put(ctx, "a", nil), c.put(ctx, "b", nil)
 		c.start("c")
-		cancel()
 		<-running
 		<-waiting
 		c.expect("a", "c")
@@ -143,13 +160,13 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 func TestWaitingCallsAreBounded(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
 		c.start("a")
-		const size = etcdBytesMax/2 - callBytes
-		fit := func(etcd string) (n int) {
+		const large = (etcdBytesMax/2 - callBytes) / 2
+		fit := func(etcd string, size int) (n int) {
 			for ; ; n++ {
 				refused := make(chan struct{})
 				c.calls.Go(func() {
 					turn, err := c.turns.take(c.t.Context(), etcd, size)
-					if turn.end(); err != nil {
+					if c.turns.end(turn, true); err != nil {
 						close(refused)
 					}
 				})
@@ -161,7 +178,7 @@ func TestWaitingCallsAreBounded(t *testing.T) {
 				}
 			}
 		}
-		if got := fmt.Sprint(fit("a"), fit("b"), fit("c"), fit("d"), fit("e")); got != "2 2 2 2 0" {
+		if got := fmt.Sprint(fit("a", large), fit("b", large), fit("c", large), fit("d", 0)); got != "2 2 0 8" {
 			c.t.Errorf("calls that may wait, for each etcd: %s", got)
 		}
 	})
@@ -183,7 +200,7 @@ func TestTurnsWithCallersThatLeave(t *testing.T) {
 						time.Sleep(time.Nanosecond)
 						inside.Add(-1)
 						served.Add(1)
-						turn.end()
+						c.turns.end(turn, true)
 					}
 					cancel()
 				}

@@ -32,7 +32,7 @@ type Etcd struct {
 	Turns   *Turns // nil: calls do not wait for each other
 }
 
-// timeoutMax limits a call, as etcd does.
+// timeoutMax limits a call that has its turn, as etcd does. The caller's deadline must not end it earlier, because that would free the turn.
 const timeoutMax = 7 * time.Second
 
 // Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
@@ -45,16 +45,12 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	if err != nil {
 		return nil, err
 	}
-	timeout := timeoutMax
-	if deadline, has := ctx.Deadline(); has {
-		timeout = min(timeout, max(time.Until(deadline), 0))
-	}
 	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads()}
-	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, TimeoutMs: uint32(timeout.Milliseconds() + 1)}
+	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, TimeoutMs: uint32(timeoutMax.Milliseconds())}
 	var response *flotillav1.Response
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
-		turn.end() // not earlier: the cluster has the work, even if the caller has left
+		e.Turns.end(turn, err == nil) // not earlier: the cluster has the work, even if the caller has left
 		response = r
 		done <- err
 	})
