@@ -16,8 +16,8 @@ import (
 // once, pings wait behind them, and the other nodes elect new leaders.
 //
 // Each group has a few turns, so a group without a leader delays no other. Etcds with waiting calls get them round-robin, and none has
-// more than half, so a busy or stalled etcd cannot starve the others. The waiting calls of an etcd share its turn, because the leader
-// runs them as one batch.
+// more than half, so a busy or stalled etcd cannot starve the others. The calls of an etcd share its turn, because the leader
+// runs them as one batch. Further ones may join while nobody waits.
 type Turns struct {
 	each    int
 	groupOf func(etcd string) raft.GroupID
@@ -63,6 +63,7 @@ type share struct {
 	queue   *queue
 	name    string
 	taken   int
+	latest  *turn // may have ended
 	waiters []*waiter
 	bytes   int
 }
@@ -77,7 +78,8 @@ type waiter struct {
 // turn lasts until its calls have ended.
 type turn struct {
 	share *share
-	calls int
+	calls int // in progress
+	seats int // for further calls
 }
 
 // take waits for a turn, which the call must end once. If all is nil, there is no limit.
@@ -120,6 +122,10 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 	}
 	if s = q.byName[etcd]; s == nil {
 		s = &share{queue: q, name: etcd}
+	}
+	if t := s.latest; t != nil && t.calls > 0 && t.seats > 0 && len(q.order) == 0 { // waiting would only make the leader's batches smaller
+		w.turn, t.calls, t.seats = t, t.calls+1, t.seats-1
+		return s, false
 	}
 	if bytes := s.bytes + w.bytes; bytes > etcdBytesMax || bytes > etcdBytesMin && q.bytes+w.bytes > groupBytesMax {
 		return nil, false
@@ -177,7 +183,8 @@ func (all *Turns) admit(q *queue) {
 			return
 		}
 		s := q.order[i]
-		t := &turn{s, min(len(s.waiters), turnCallsMax)}
+		t := &turn{share: s, calls: min(len(s.waiters), turnCallsMax)}
+		s.latest, t.seats = t, turnCallsMax-t.calls
 		for _, w := range s.waiters[:t.calls] {
 			w.turn = t
 			s.addBytes(-w.bytes)

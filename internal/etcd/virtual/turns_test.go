@@ -115,15 +115,19 @@ func TestEachGroupHasItsTurns(t *testing.T) {
 
 func TestABusyEtcdStarvesNoOther(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
-		c.start(strings.Repeat("a ", 1+turnCallsMax+2) + "b c b")
-		c.expect("a", strings.Repeat("a ", turnCallsMax), "b b", "c", "a a")
+		full := strings.Repeat("a ", turnCallsMax)
+		c.start(full + full + "a a b c b")
+		c.expect(full, full, "b b", "c", "a a")
+		c.start("a a b a")
+		c.expect("a a", "b", "a")
 	})
 }
 
 func TestAStalledEtcdLeavesTurnsToOthers(t *testing.T) {
 	withTurns(t, 4, func(c *slowCluster) {
-		c.start("a a a a b c d")
-		c.expect("a a b c", "a a d")
+		half := strings.Repeat("a ", 2*turnCallsMax)
+		c.start(half + "a a b c d")
+		c.expect(half+"b c", "a a d")
 	})
 }
 
@@ -159,7 +163,7 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 
 func TestWaitingCallsAreBounded(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
-		c.start("a")
+		c.start("z")
 		const large = (etcdBytesMax/2 - callBytes) / 2
 		fit := func(etcd string, size int) (n int) {
 			for ; ; n++ {
