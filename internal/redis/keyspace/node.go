@@ -47,8 +47,8 @@ func (n *node) len() int { return len(n.elements) + len(n.kids) }
 
 // large reports whether the node should be split. An inner node with few children is not, even if their keys are
 // very long: the nodes above would become as large.
-func (n *node) large() bool {
-	return n.bytes > nodeMax && (len(n.elements) > 1 || len(n.kids) > kidsMin)
+func (n *node) large(bytesMax int) bool {
+	return n.bytes > bytesMax && (len(n.elements) > 1 || len(n.kids) > kidsMin)
 }
 
 const kidsMin = 4

@@ -60,8 +60,11 @@ func (t *Tables) SetHead(head []byte, due int64) {
 	t.head, t.due = head, due
 }
 
-// Maps returns both maps.
-func (t *Tables) Maps() (first, second Table) { return Table{t.large.first}, Table{t.large.second} }
+// Maps returns both maps. The first is made for writes at random places, the second for writes at its end.
+func (t *Tables) Maps() (first, second Table) {
+	t.large.first.scattered = true
+	return Table{t.large.first}, Table{t.large.second}
+}
 
 // Table is a map in the order of its keys. It keeps the slices that it is given, and those that it returns must not be changed.
 type Table struct{ tree *tree }

@@ -15,6 +15,16 @@ type tree struct {
 	top   *node
 	count int
 	bytes int // of all elements
+	// scattered says that single elements change at random places. Each such write stores a leaf again, so leaves have half the size.
+	scattered bool
+}
+
+// room is how many bytes a node has before it is split.
+func (t *tree) room(n *node) int {
+	if t.scattered && !n.inner() {
+		return nodeMax / 2
+	}
+	return nodeMax
 }
 
 func newTree(p *pages) *tree { return &tree{pages: p, top: new(node)} }
@@ -180,7 +190,7 @@ func (t *tree) replace(at place, value []byte) {
 	more := e.bytes() - before
 	leaf.node.bytes += more
 	t.bytes += more
-	if leaf.node.large() {
+	if leaf.node.large(t.room(leaf.node)) {
 		t.change(at)
 		t.split(at)
 	}
@@ -216,7 +226,7 @@ func (t *tree) note(at place, count, bytes int) {
 
 // split splits the nodes of a place that have become too large, from the leaf up.
 func (t *tree) split(at place) {
-	for d := len(at) - 1; d >= 0 && at[d].node.large() && t.pages.id != 0; d-- {
+	for d := len(at) - 1; d >= 0 && at[d].node.large(t.room(at[d].node)) && t.pages.id != 0; d-- {
 		if d == 0 { // what is in the top gets a page of its own
 			at, d = place{{t.top, 0}, {t.deepen(), at[0].i}}, 1
 		}
@@ -352,7 +362,7 @@ func (t *tree) rebalance(at place, count, bytes int) {
 	for len(t.top.kids) == 1 {
 		number := t.top.kids[0].number
 		below := t.pages.open(number)
-		if below.bytes > nodeMax || below.len() == 0 || below.divided() {
+		if below.bytes > t.room(below) || below.len() == 0 || below.divided() {
 			break
 		}
 		*t.top = node{elements: below.elements, kids: below.kids, bytes: below.bytes}
@@ -388,13 +398,13 @@ func (t *tree) shrink(parent spot, n *node) bool {
 		t.pages.remove(kids[i].number)
 		parent.node.deleteKid(i)
 		return true
-	case n.bytes >= nodeMax/4 || len(kids) == 1:
+	case n.bytes >= t.room(n)/4 || len(kids) == 1:
 		return false
 	case i == len(kids)-1:
 		i--
 	}
 	left, right := t.pages.open(kids[i].number), t.pages.open(kids[i+1].number)
-	if left.bytes+right.bytes > nodeMax*3/4 || left.inner() != right.inner() || right.len() == 0 {
+	if left.bytes+right.bytes > t.room(n)*3/4 || left.inner() != right.inner() || right.len() == 0 {
 		return false
 	}
 	left.page.touch()
