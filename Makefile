@@ -84,7 +84,7 @@ s3: ## backups on S3 servers, with a proxy that delays, refuses, cuts and loses 
 	$(call timed,s3,cd tests/s3 && if why=$$($(GO) list -deps -test . 2>&1 >/dev/null); then $(GO) test -count=1 -timeout 5m .; \
 	  elif echo "$$why" | grep -q "go mod tidy"; then echo "$$why"; false; else echo "SKIPPED s3: $$why"; fi)
 
-etcd-judges: build ## Kubernetes' storage tests, etcd's robustness tests and Patroni, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=15
+etcd-judges: build ## Kubernetes' storage tests and API server, etcd's robustness tests and Patroni, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=15
 	$(call timed,etcd-judges,$(GO) test -count=1 -timeout 30m -tags process ./tests/process -v -run '^TestEtcdJudge$(JUDGE)' -etcd-judges -etcd-rounds $(or $(ROUNDS),3))
 
 # The kinds of faults and the two networks are in tests/chaos/doc.go.

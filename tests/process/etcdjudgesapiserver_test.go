@@ -1,0 +1,230 @@
+//go:build process
+
+package process
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// TestEtcdJudgeAPIServer runs an unmodified kube-apiserver. A client creates objects while the shard moves and each node is killed. A
+// watch must tell each object once and in order, and an API server that starts afterwards must list them all.
+func TestEtcdJudgeAPIServer(t *testing.T) {
+	needsEtcdJudges(t)
+	needs(t, "kube-apiserver")
+	c := startJudgedCluster(t)
+	k := newAPIServer(t, c.endpoints)
+	k.start()
+	_, begun := k.list()
+
+	var created, told, failed atomic.Int64
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	running.Go(func() { k.watch(ctx, begun, &told) })
+	creating, enough := context.WithCancel(ctx)
+	defer enough()
+	var creator sync.WaitGroup
+	creator.Go(func() {
+		for creating.Err() == nil {
+			failed.Add(k.create(ctx, configMapName(created.Load())))
+			created.Add(1)
+		}
+	})
+	running.Go(creator.Wait)
+	progress := func() { k.awaitCount(&told, created.Load()+30) }
+	for victim := range c.nodes {
+		progress()
+		c.moveDefaultEtcd(t)
+		c.order("move", "wait")
+		progress()
+		c.nodes[victim].Kill()
+		progress()
+		c.start(victim)
+		c.waitReady(victim)
+	}
+	enough()
+	creator.Wait()
+	k.awaitCount(&told, created.Load())
+	stop()
+	t.Logf("%d objects; %d attempts have failed", created.Load(), failed.Load())
+
+	k.process.Kill()
+	k.start()
+	var want []string
+	for i := range created.Load() {
+		want = append(want, configMapName(i))
+	}
+	if got, _ := k.list(); !slices.Equal(got, want) {
+		t.Errorf("%d objects were created, and the list has %q", len(want), got)
+	}
+}
+
+const configMaps = "/api/v1/namespaces/default/configmaps"
+
+func configMapName(n int64) string { return fmt.Sprintf("object-%06d", n) }
+
+// apiServer is a kube-apiserver on loopback, with a client that may do everything.
+type apiServer struct {
+	t       *testing.T
+	url     string
+	args    []string
+	client  http.Client
+	process *processes.Process
+}
+
+// kubeObject has what the test reads of an object or a list.
+type kubeObject struct {
+	Metadata struct{ Name, ResourceVersion, Continue string }
+	Items    []kubeObject
+	Message  string // of an error
+}
+
+func newAPIServer(t *testing.T, endpoints []string) *apiServer {
+	ca, files, port := tlstest.NewCA(t, "kubernetes"), tlstest.FilesIn(t.TempDir()), processes.FreePorts(t, 1)[0]
+	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
+	signer := writeSigningKey(t)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "test").TLS(t)}}}
+	t.Cleanup(transport.CloseIdleConnections)
+	return &apiServer{t: t, url: fmt.Sprint("https://127.0.0.1:", port), client: http.Client{Transport: transport}, args: []string{
+		"--etcd-servers=http://" + strings.Join(endpoints, ",http://"), "--etcd-compaction-interval=10s",
+		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", fmt.Sprint("--secure-port=", port), "--endpoint-reconciler-type=none",
+		"--tls-cert-file=" + files.Cert, "--tls-private-key-file=" + files.Key, "--client-ca-file=" + files.CA, "--authorization-mode=AlwaysAllow",
+		"--service-account-key-file=" + signer, "--service-account-signing-key-file=" + signer, "--service-account-issuer=test",
+		"--service-cluster-ip-range=10.0.0.0/24",
+	}}
+}
+
+// writeSigningKey writes a key for the tokens of service accounts, without which no API server starts.
+func writeSigningKey(t *testing.T) (path string) {
+	t.Helper()
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path = filepath.Join(t.TempDir(), "signing.key")
+	tlstest.Replace(t, path, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)}))
+	return path
+}
+
+func (k *apiServer) start() {
+	k.t.Helper()
+	k.process = processes.Launch(k.t, "kube-apiserver", "kube-apiserver", k.args...)
+	processes.Eventually(k.t, time.Minute, func() error {
+		return errors.Join(k.call(k.t.Context(), "GET", "/readyz", "", nil), k.call(k.t.Context(), "GET", "/api/v1/namespaces/default", "", nil))
+	})
+}
+
+var errKubeExists = errors.New("the object exists")
+
+// call sends a request. read, if it is not nil, gets the body of a successful response.
+func (k *apiServer) call(ctx context.Context, method, path, body string, read func(*json.Decoder) error) error {
+	q, err := http.NewRequestWithContext(ctx, method, k.url+path, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	a, err := k.client.Do(q)
+	if err != nil {
+		return err
+	}
+	defer a.Body.Close()
+	if a.StatusCode/100 == 2 && read != nil {
+		return read(json.NewDecoder(a.Body))
+	}
+	text, err := io.ReadAll(a.Body)
+	switch {
+	case a.StatusCode == http.StatusConflict:
+		return errKubeExists
+	case a.StatusCode/100 != 2:
+		return fmt.Errorf("%s %s: %s: %s", method, path, a.Status, text)
+	}
+	return err
+}
+
+// create creates an object, and returns how many attempts have failed.
+func (k *apiServer) create(ctx context.Context, name string) (failed int64) {
+	for ; tick.Sleep(ctx, 10*time.Millisecond) == nil; failed++ {
+		err := k.call(ctx, "POST", configMaps, fmt.Sprintf(`{"metadata": {"name": %q}}`, name), nil)
+		if err == nil || failed > 0 && errors.Is(err, errKubeExists) {
+			break
+		}
+		k.t.Logf("create %s: %v", name, err)
+	}
+	return failed
+}
+
+// list reads the names of all objects in pages.
+func (k *apiServer) list() (names []string, version string) {
+	k.t.Helper()
+	for next := ""; ; {
+		var page kubeObject
+		if err := k.call(k.t.Context(), "GET", configMaps+"?limit=100&continue="+url.QueryEscape(next), "", func(d *json.Decoder) error { return d.Decode(&page) }); err != nil {
+			k.t.Fatal(err)
+		}
+		for _, item := range page.Items {
+			names = append(names, item.Metadata.Name)
+		}
+		if next = page.Metadata.Continue; next == "" {
+			return names, page.Metadata.ResourceVersion
+		}
+	}
+}
+
+// watch counts the objects that are created after a version, until ctx ends.
+func (k *apiServer) watch(ctx context.Context, version string, told *atomic.Int64) {
+	for tick.Sleep(ctx, 100*time.Millisecond) == nil {
+		err := k.call(ctx, "GET", configMaps+"?watch=true&resourceVersion="+version, "", func(d *json.Decoder) error {
+			for {
+				var e struct {
+					Type   string
+					Object kubeObject
+				}
+				if err := d.Decode(&e); err != nil {
+					return err
+				}
+				if e.Type == "ERROR" {
+					return errors.New(e.Object.Message)
+				}
+				if want := configMapName(told.Add(1) - 1); e.Type != "ADDED" || e.Object.Metadata.Name != want {
+					k.t.Errorf("the watch tells %s %s, want ADDED %s", e.Type, e.Object.Metadata.Name, want)
+				}
+				version = e.Object.Metadata.ResourceVersion
+			}
+		})
+		if ctx.Err() == nil {
+			k.t.Logf("the watch begins again: %v", err)
+		}
+	}
+}
+
+func (k *apiServer) awaitCount(told *atomic.Int64, want int64) {
+	k.t.Helper()
+	processes.Eventually(k.t, time.Minute, func() error {
+		if n := told.Load(); n < want {
+			return fmt.Errorf("the watch has told %d of %d objects", n, want)
+		}
+		return nil
+	})
+}
