@@ -388,9 +388,10 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 	stop(t, nodes[2])
 	var calls sync.WaitGroup
 	var refused atomic.Int64
-	for range 16 * runtime.GOMAXPROCS(0) { // more than there are turns
+	for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) { // more etcds than both groups have turns; they need not exist
+		other := dialEtcd(t, nodes[0], fmt.Sprint("other-", i, etcdDomain))
 		calls.Go(func() {
-			if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
+			if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
 				refused.Add(1)
 			}
 		})
