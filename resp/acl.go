@@ -138,7 +138,7 @@ func (s *Server) followUsers(ended <-chan struct{}) {
 
 // shown returns a user as clients of this node can log in.
 func (s *Server) shown(u *access.User) *access.User {
-	if !s.passwords.Guard(u) {
+	if !s.passwords.StandFor(u) {
 		return u
 	}
 	shown := *u

@@ -89,7 +89,7 @@ func runAuth(j *job) {
 	user, password := access.Default, j.arg(1)
 	switch len(j.args) {
 	case 2:
-		if u := j.c.server.users.Table().User(user); u.NoPass && !j.c.server.passwords.Guard(u) {
+		if u := j.c.server.users.Table().User(user); u.NoPass && !j.c.server.passwords.StandFor(u) {
 			j.fail(errNoPassword)
 			return
 		}

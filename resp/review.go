@@ -47,7 +47,7 @@ func (c *conn) logIn(name string, p proof) bool {
 	l.recorded.Store(false)
 	l.proof, l.excused, c.reviewed = p, nil, nil
 	c.input.parser.Limited = false
-	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.Guard(u)
+	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.StandFor(u)
 	return true
 }
 

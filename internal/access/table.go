@@ -51,12 +51,12 @@ func (t *Table) Accepts(u *User, p Password) bool {
 // Given are the passwords that a node was started with. They stand for nopass of the user default.
 type Given []Password
 
-// Guard reports whether they stand for the password of a user.
-func (g Given) Guard(u *User) bool { return u.Name == Default && u.NoPass && len(g) > 0 }
+// StandFor reports whether they take the place of a user's password.
+func (g Given) StandFor(u *User) bool { return u.Name == Default && u.NoPass && len(g) > 0 }
 
 // Accepts is Table.Accepts at a node with these passwords.
 func (g Given) Accepts(t *Table, u *User, p Password) bool {
-	if u != nil && u.On && g.Guard(u) {
+	if u != nil && u.On && g.StandFor(u) {
 		return p.Among(g)
 	}
 	return t.Accepts(u, p)

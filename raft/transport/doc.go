@@ -66,9 +66,9 @@
 // A delayed ping makes the sender's clock look slow. So for five seconds the transport prefers the
 // reading with the shortest delay.
 //
-// If a ping arrives and our own is overdue, we send it at once. Timers alone are not enough: Go keeps
-// each on a processor, and if all processors are busy, those of the one that the garbage collector
-// has taken do not fire until it has finished marking. That can take longer than SuspectAfter.
+// If a ping arrives and our own is overdue, we send ours at once, because its timer can be late. Each
+// Go timer belongs to a processor. While that processor marks for the garbage collector and all others
+// are busy, the timer does not fire. Marking can take longer than SuspectAfter.
 //
 // A node whose handler makes no progress (see ProgressHandler) sends no pings, so that the others
 // consider it down. After a process itself has been paused, it first gives its peers SuspectAfter

@@ -87,7 +87,7 @@ func (p *peer) heard(now time.Time, in ping, suspectAfter time.Duration) (change
 	return p.link.up != up || p.link.downs != downs
 }
 
-// pingIfLate sends a ping now, unless one was sent after a time.
+// pingIfLate sends a ping now if none was sent since the given time.
 func (p *peer) pingIfLate(since time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -106,7 +106,7 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	case u == nil || !u.On:
 	case c.certified:
 		proved = u.Revision != 0 // the name default gives nothing that an operator has not given it
-	case s.options.Passwords.Guard(u), !u.NoPass:
+	case s.options.Passwords.StandFor(u), !u.NoPass:
 		proved = !c.anonymous && s.options.Passwords.Accepts(t, u, c.password)
 	default: // with TLS, a user without a password is one for a certificate
 		proved = s.options.TLS == nil && t.Accepts(u, c.password)

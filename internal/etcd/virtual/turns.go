@@ -31,20 +31,21 @@ const (
 	turnCallsMax = 64              // calls that share a turn
 	waitMax      = 5 * time.Second // for a turn
 
-	// The memory of calls that wait. Further ones are refused at once.
+	// Limits of the memory that waiting calls take. A call that would exceed one is refused at once.
 	etcdBytesMax  = 128 << 20
 	groupBytesMax = 256 << 20
-	etcdBytesMin  = 64 << 10 // an etcd may have that, whatever the others have
+	quietBytesMax = 64 << 10 // an etcd with no more than this is quiet
+	reserveBytes  = 64 << 20 // besides groupBytesMax, for quiet etcds only
 	callBytes     = 8 << 10  // what a call takes besides two copies of its request
 )
 
-// Errors of a call that has got no turn. After any other code, etcd's clients give up their watches.
+// Errors of a call that got no turn. Their code is Unavailable, because etcd's clients then retry a watch instead of ending it.
 var (
 	ErrOverloaded = status.Error(codes.Unavailable, "too many calls wait for the group of this virtual etcd; the call had no effect")
 	ErrNoAnswers  = status.Error(codes.Unavailable, "the group of this virtual etcd does not answer; the call had no effect")
 )
 
-// NewTurns returns turns, of which each group has a number.
+// NewTurns returns Turns with the given number of turns for each group.
 func NewTurns(each int, groupOf func(etcd string) raft.GroupID) *Turns {
 	return &Turns{each: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
 }
@@ -70,7 +71,7 @@ type share struct {
 
 type waiter struct {
 	bytes    int
-	answers  uint64        // of the queue, when it came
+	answers  uint64        // the queue's count when the call arrived
 	turn     *turn         // nil until it is admitted
 	admitted chan struct{} // is closed then
 }
@@ -127,7 +128,7 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 		w.turn, t.calls, t.seats = t, t.calls+1, t.seats-1
 		return s, false
 	}
-	if bytes := s.bytes + w.bytes; bytes > etcdBytesMax || bytes > etcdBytesMin && q.bytes+w.bytes > groupBytesMax {
+	if !s.hasRoom(w.bytes) {
 		return nil, false
 	}
 	if len(s.waiters) == 0 {
@@ -139,7 +140,7 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 	return s, w.turn == nil
 }
 
-// leave takes a call out of the queue, and says why it has got no turn. If it was admitted meanwhile, leave returns its turn.
+// leave takes a call out of the queue, and says why it got no turn. If it was admitted meanwhile, leave returns its turn.
 func (all *Turns) leave(s *share, w *waiter) (*turn, error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -196,6 +197,15 @@ func (all *Turns) admit(q *queue) {
 			q.order = append(q.order, s)
 		}
 	}
+}
+
+// hasRoom reports whether a further call may wait.
+func (s *share) hasRoom(bytes int) bool {
+	groupMax := groupBytesMax
+	if s.bytes+bytes <= quietBytesMax {
+		groupMax += reserveBytes
+	}
+	return s.bytes+bytes <= etcdBytesMax && s.queue.bytes+bytes <= groupMax
 }
 
 func (s *share) addBytes(n int) { s.bytes, s.queue.bytes = s.bytes+n, s.queue.bytes+n }

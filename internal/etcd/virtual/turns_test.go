@@ -148,6 +148,15 @@ func TestACallWithoutATurnHasNoEffect(t *testing.T) {
 	})
 }
 
+func TestACallWhoseCallerHasLeftIsNotSent(t *testing.T) {
+	withTurns(t, 1, func(c *slowCluster) {
+		ctx, cancel := context.WithCancel(c.t.Context())
+		cancel()
+		<-c.put(ctx, "a", nil)
+		c.expect()
+	})
+}
+
 // The cluster goes on with a request whose caller has left. Otherwise clients with short deadlines would have no limit.
 func TestATurnOutlastsItsCaller(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
@@ -163,6 +172,7 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 
 func TestWaitingCallsAreBounded(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
+		c.turns.groupOf = func(string) raft.GroupID { return 1 }
 		c.start("z")
 		const large = (etcdBytesMax/2 - callBytes) / 2
 		fit := func(etcd string, size int) (n int) {
@@ -184,6 +194,13 @@ func TestWaitingCallsAreBounded(t *testing.T) {
 		}
 		if got := fmt.Sprint(fit("a", large), fit("b", large), fit("c", large), fit("d", 0)); got != "2 2 0 8" {
 			c.t.Errorf("calls that may wait, for each etcd: %s", got)
+		}
+		// Clients can make names up, so the reserve for quiet etcds has an end too.
+		quiet := 1 // d
+		for ; quiet <= 2*reserveBytes/quietBytesMax && fit(string([]byte{byte(quiet), byte(quiet >> 8)}), (quietBytesMax-callBytes)/2) == 1; quiet++ {
+		}
+		if quiet != reserveBytes/quietBytesMax {
+			c.t.Errorf("%d quiet etcds may wait", quiet)
 		}
 	})
 }

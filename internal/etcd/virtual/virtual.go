@@ -37,6 +37,9 @@ const timeoutMax = 7 * time.Second
 
 // Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
 func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, status.FromContextError(err).Err()
+	}
 	args, err := op.Args(e.Name, q)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
