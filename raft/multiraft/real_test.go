@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -26,6 +27,7 @@ import (
 // transport, on loopback.
 type cluster struct {
 	t     testing.TB
+	id    string // its own: a stopped node's port may go to another test, whose nodes must refuse ours
 	tune  func(*Options)
 	nodes []*clusterNode // node i+1
 }
@@ -87,7 +89,7 @@ func newCluster(t testing.TB, n int, tune func(*Options)) *cluster {
 
 // newClusterOn puts each node's stores where disk says.
 func newClusterOn(t testing.TB, n int, tune func(*Options), disk func(i int) (vfs.FS, string)) *cluster {
-	c := &cluster{t: t, tune: tune}
+	c := &cluster{t: t, id: rand.Text(), tune: tune}
 	for i := range n {
 		fs, dir := disk(i)
 		c.nodes = append(c.nodes, &clusterNode{c: c, id: raft.NodeID(i + 1), fs: fs, dir: dir})
@@ -150,7 +152,7 @@ func (c *cluster) start(id int) {
 	n.tr.Register(n.server)
 	go n.server.Serve(listener)
 	n.boot++
-	c.must(n.tr.Start(transport.Identity{ClusterID: "test", Self: n.id, Boot: n.boot}, n.host))
+	c.must(n.tr.Start(transport.Identity{ClusterID: c.id, Self: n.id, Boot: n.boot}, n.host))
 	for _, record := range n.host.Recorded() {
 		c.startOn(id, ReplicaSpec{Group: record.ID.Group, Replica: record.ID.Replica, Preferred: preferredOf(record.First, record.ID.Group)})
 	}
@@ -268,6 +270,22 @@ func (c *cluster) mustPropose(g raft.GroupID, command string) Result {
 	return res
 }
 
+// mustRead waits until n has applied all that is committed. A replica refuses while it knows no
+// leader: it may be the last to hear of the first one, or the preferred node may be taking over.
+func (c *cluster) mustRead(n *clusterNode, g raft.GroupID) {
+	c.t.Helper()
+	c.until(fmt.Sprintf("node %d reads", n.id), func() bool {
+		answer := make(chan error, 1)
+		n.host.ReadIndex(g, ReadOptions{Follower: true}, func(_ raft.Index, err error) { answer <- err })
+		err := <-answer
+		if errors.Is(err, ErrNotLeader) {
+			return false
+		}
+		c.must(err)
+		return true
+	})
+}
+
 func (c *cluster) same(g raft.GroupID, count uint64) {
 	c.t.Helper()
 	c.until(fmt.Sprintf("the replicas of group %d agree on %d commands", g, count), func() bool {
@@ -304,11 +322,7 @@ func TestOverTheRealStoresAndTransport(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		got := make(chan error, 1)
-		n.host.ReadIndex(2, ReadOptions{Follower: true}, func(_ raft.Index, err error) { got <- err })
-		if err := <-got; err != nil {
-			t.Fatalf("read at node %d: %v", n.id, err)
-		}
+		c.mustRead(n, 2)
 		if v, _, _ := n.states.Replica(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)}).Get([]byte("kk")); string(v) != "19" {
 			t.Fatalf("node %d reads %q", n.id, v)
 		}
@@ -322,7 +336,6 @@ func TestOverTheRealStoresAndTransport(t *testing.T) {
 	c.start(leader)
 	c.mustPropose(3, "y")
 	c.same(2, 21)
-
 }
 
 // A follower that is away until the log is cut comes back by snapshot.
