@@ -23,7 +23,7 @@ var arrows = map[string][]string{
 	"internal/access":          {"internal/keyname", "internal/limits", "internal/redis/catalog", "internal/redis/commands", "internal/redis/glob", "shardctrler/shardmap"},
 	"internal/assert":          {},
 	"internal/etcd/store":      {"internal/protocol", "internal/redis/commands", "internal/redis/keyspace", "internal/redis/reply"},
-	"internal/etcd/virtual":    {"api/flotilla/v1", "client", "internal/etcd/store", "internal/redis/reply", "raft"},
+	"internal/etcd/virtual":    {"api/flotilla/v1", "client", "internal/etcd/store", "internal/redis/reply", "internal/tick", "raft"},
 	"internal/etcd/snapshot":   {"internal/etcd/store", "internal/etcd/virtual"},
 	"internal/etcd/door":       {"client", "internal/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/redis/catalog", "internal/tick", "raft", "shardctrler/shardmap"},
 	"internal/guard":           {"api/flotilla/v1", "internal/access", "internal/limits", "internal/wire", "raft", "shardctrler/shardmap"},

@@ -77,6 +77,18 @@ func etcdMutants() []*mutant {
 			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
 		},
 		{
+			name:    "etcd-keep-alives-wait",
+			breaks:  "a lease does not end because other calls wait",
+			changes: in("internal/etcd/door/kv.go", "v.s.leaseTurns", "v.s.turns"),
+			killers: by("./internal/etcd/door", "TestKeepAlivesDoNotWaitForOtherCalls"),
+		},
+		{
+			name:    "etcd-overload-ends-watches",
+			breaks:  "an open watch stream outlasts an overload",
+			changes: in("internal/etcd/door/watch.go", "w.call.Insists = true", "w.call.Insists = false"),
+			killers: by("./internal/etcd/door", "TestAWatchOutlastsAnOverload"),
+		},
+		{
 			name:    "etcd-progress-overtakes-events",
 			breaks:  "progress follows all events up to its revision",
 			changes: in("internal/etcd/door/watch.go", "level = level && x.next == now.revision+1", "level = level && x.next > 0"),

@@ -141,6 +141,7 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
+	a.Insists = true
 	out := bufio.NewWriterSize(&blobs{v.s, a, stream}, blobBytes)
 	if err := snapshot.Save(ctx, a.Etcd, v.s.options.TempDir, out); err != nil {
 		return err

@@ -92,7 +92,7 @@ func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) erro
 		if err != nil {
 			return err
 		}
-		a, err := call(stream.Context(), v.s, store.KeepAlive, q)
+		a, err := callIn(stream.Context(), v.s, v.s.leaseTurns, store.KeepAlive, q)
 		if err != nil {
 			return err
 		}

@@ -22,13 +22,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+// Client is the way to the cluster. *client.Client is one.
+type Client interface {
+	virtual.Cluster
+	Map() *shardmap.Map
+	WatchNamesWithPrefix(ctx context.Context, prefix string) (*client.Watcher, error)
+}
 
 // Options of a Server. All but TLS and Passwords are required.
 type Options struct {
 	Listener  net.Listener
 	TLS       *tls.Config // it should verify certificates that clients show; nil: plain text
-	Client    *client.Client
+	Client    Client
 	Users     *access.Users
 	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
@@ -46,11 +54,12 @@ type Server struct {
 	grpc    *grpc.Server
 	http    *http.Server
 
-	tenants   tenants
-	turns     *virtual.Turns
-	feeds     feeds
-	watchers  atomic.Int64
-	snapshots chan struct{} // has an element for each snapshot that is being sent
+	tenants    tenants
+	turns      *virtual.Turns
+	leaseTurns *virtual.Turns // for keep-alives: a lease must not end because other calls wait
+	feeds      feeds
+	watchers   atomic.Int64
+	snapshots  chan struct{} // has an element for each snapshot that is being sent
 }
 
 // Limits of the port.
@@ -69,7 +78,8 @@ const (
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.turns = virtual.NewTurns(turnsOfProcessor*runtime.GOMAXPROCS(0), s.groupOf)
+	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
+	s.turns, s.leaseTurns = virtual.NewTurns(turns, s.groupOf), virtual.NewTurns(turns, s.groupOf)
 	s.grpc = grpc.NewServer(
 		grpc.Creds(handshaken{}), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(messageBytesMax), grpc.MaxConcurrentStreams(streamsMax), grpc.ReadBufferSize(bufferBytes), grpc.NumStreamWorkers(workers),

@@ -66,11 +66,15 @@ type admitted struct {
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the limit of calls.
 func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) {
+	return s.admitTo(ctx, s.turns, use)
+}
+
+func (s *Server) admitTo(ctx context.Context, turns *virtual.Turns, use catalog.Use) (*admitted, error) {
 	c, err := callerOf(ctx)
 	if err != nil {
 		return nil, err
 	}
-	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: s.turns}}
+	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: turns}}
 	if err := s.permit(s.options.Users.Table(), &a.caller, use); err != nil {
 		return nil, err
 	}
@@ -127,7 +131,11 @@ func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error)
 
 // call runs an operation for a client.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	a, err := s.admit(ctx, useOf(op.Reads()))
+	return callIn(ctx, s, s.turns, op, q)
+}
+
+func callIn[Q, A any](ctx context.Context, s *Server, turns *virtual.Turns, op store.Op[Q, A], q *Q) (*A, error) {
+	a, err := s.admitTo(ctx, turns, useOf(op.Reads()))
 	if err != nil {
 		return nil, err
 	}

@@ -77,6 +77,7 @@ func (w *watchStream) serve() error {
 		return err
 	}
 	w.call = d.admitted
+	w.call.Insists = true // the feed too. If the stream ended, its client would resume all watchers or list all keys
 	if w.feed, err = w.s.join(d.Etcd, d.Info, w.wake); err != nil {
 		return err
 	}
@@ -244,7 +245,7 @@ func (w *watchStream) round() error {
 	switch {
 	case errors.Is(now.err, virtual.ErrReplaced):
 		return now.err
-	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
+	case now.err != nil && w.wantsLeader:
 		return rpctypes.ErrGRPCNoLeader
 	}
 	level := true

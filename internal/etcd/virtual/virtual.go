@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/tick"
 )
 
 // Cluster carries out requests. *client.Client is one.
@@ -30,6 +31,8 @@ type Etcd struct {
 	Cluster Cluster
 	Name    string
 	Turns   *Turns // nil: calls do not wait for each other
+	// Insists makes a call try again after ErrOverloaded. It is for work that has begun, which would cost more if the client began anew.
+	Insists bool
 }
 
 // timeoutMax limits a call that has its turn, as etcd does. The caller's deadline must not end it earlier, because that would free the turn.
@@ -44,7 +47,7 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	turn, err := e.Turns.take(ctx, e.Name, len(args[len(args)-1]))
+	turn, err := e.takeTurn(ctx, len(args[len(args)-1]))
 	if err != nil {
 		return nil, err
 	}
@@ -73,6 +76,23 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 		return nil, status.Error(codes.Internal, err.Error())
 	}
 	return op.Response(r)
+}
+
+// insistPause is the time between a refusal and the next try.
+const insistPause = 200 * time.Millisecond
+
+// takeTurn waits for a turn. A call that insists queues anew each time: if it kept its place, the queue could become longer than
+// other calls may wait.
+func (e Etcd) takeTurn(ctx context.Context, requestBytes int) (*turn, error) {
+	for {
+		t, err := e.Turns.take(ctx, e.Name, requestBytes)
+		if !e.Insists || !errors.Is(err, ErrOverloaded) {
+			return t, err
+		}
+		if err := tick.Sleep(ctx, insistPause); err != nil {
+			return nil, status.FromContextError(err).Err()
+		}
+	}
 }
 
 // statusOf words an error of the client as etcd does, where its clients act on the words.
@@ -115,7 +135,7 @@ func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.Rang
 		if err := visit(a); err != nil || !a.More || n == 0 || n == q.Limit {
 			return err
 		}
-		id, q = a.Header.GetClusterId(), rest(q, a)
+		id, q, e.Insists = a.Header.GetClusterId(), rest(q, a), true
 	}
 }
 
