@@ -1,7 +1,9 @@
 package repository
 
 import (
+	"context"
 	"errors"
+	"iter"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -124,6 +126,37 @@ func TestTwoThatBeginAtOnce(t *testing.T) {
 		}
 		if first != nil || !errors.Is(second, ErrInUse) {
 			t.Errorf("got %v and %v, want the lock for one of them", first, second)
+		}
+	})
+}
+
+// overtaken is a place in which something happens before it is listed.
+type overtaken struct {
+	*memory
+	before func()
+}
+
+func (o overtaken) list(ctx context.Context, folder string) iter.Seq2[file, error] {
+	o.before()
+	return o.memory.list(ctx, folder)
+}
+
+// TestThePlaceIsBegunMeanwhile: an archive and the first backup start together, and both find no repository.
+func TestThePlaceIsBegunMeanwhile(t *testing.T) {
+	eachKey(t, func(t *testing.T, key []byte) {
+		m := newMemory()
+		place := overtaken{m, func() {
+			if err := openMemory(t, m, key).Save(t.Context(), "one", "first"); err != nil {
+				t.Fatal(err)
+			}
+		}}
+		second, err := openIn(t.Context(), place, "memory", Options{Key: key}, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got string
+		if err := second.Load(t.Context(), "one", &got); err != nil || got != "first" {
+			t.Errorf("the second reads %q, %v", got, err)
 		}
 	})
 }

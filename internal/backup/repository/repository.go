@@ -77,10 +77,7 @@ func openIn(ctx context.Context, files files, dest string, o Options, create boo
 		slots: make(chan struct{}, storing), buffers: make(chan []byte, 2*storing)}
 	r.keys, err = r.readFormat(ctx, o.Key)
 	if create && errors.Is(err, ErrNoRepository) {
-		err = r.create(ctx, o.Key)
-		if err == nil {
-			r.keys, err = r.readFormat(ctx, o.Key)
-		}
+		r.keys, err = r.createOrJoin(ctx, o.Key)
 	}
 	if err != nil {
 		return nil, err
@@ -207,6 +204,19 @@ func (r *Repository) checkKey(f format, key []byte) (keys, error) {
 	k, err := findKeys(key, f.Salt, f.Check)
 	if errors.Is(err, ErrKey) {
 		return keys{}, fmt.Errorf("%s: %w: these backups were encrypted with another one", r.dest, ErrKey)
+	}
+	return k, err
+}
+
+// createOrJoin makes a repository, unless another process has just made it. Files that are in the way may be those of that process.
+func (r *Repository) createOrJoin(ctx context.Context, key []byte) (keys, error) {
+	refusal := r.create(ctx, key)
+	if refusal != nil && !errors.Is(refusal, ErrNoRepository) {
+		return keys{}, refusal
+	}
+	k, err := r.readFormat(ctx, key)
+	if refusal != nil && errors.Is(err, ErrNoRepository) {
+		return keys{}, refusal
 	}
 	return k, err
 }
