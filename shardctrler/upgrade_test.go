@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -101,6 +102,20 @@ func (r *rolling) upgrade(n *fakeNode, finish bool) *flotillav1.UpgradeStatus {
 	return s
 }
 
+// finish finishes the upgrade at a node. Like the command, it waits for the groups, whose leaders must first get the new map.
+func (r *rolling) finish(n *fakeNode) *flotillav1.UpgradeStatus {
+	r.t.Helper()
+	s := r.upgrade(n, true)
+	waitFor(r.t, "the level in all groups that are not held back", 10*time.Second, func() bool {
+		if !slices.ContainsFunc(s.Groups, func(g *flotillav1.GroupLevel) bool { return raft.GroupID(g.Group) != r.backward }) {
+			return true
+		}
+		s = r.upgrade(n, false)
+		return false
+	})
+	return s
+}
+
 // levels checks the level of the cluster, and which level the nodes' files are prepared for.
 func (r *rolling) levels(cluster uint32, prepared ...uint32) {
 	r.t.Helper()
@@ -161,12 +176,12 @@ func TestFinishUpgrade(t *testing.T) {
 		}
 		r.levels(1, 1, 1, 1)
 		r.backward = 3
-		if s := r.upgrade(r.nodes[2], true); s.Level != top || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
+		if s := r.finish(r.nodes[2]); s.Level != top || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
 			t.Errorf("while group 3 has not followed: %v", s)
 		}
 		r.backward = 0
 		for _, n := range r.nodes {
-			if s := r.upgrade(n, true); s.Level != top || s.Next != top || len(s.WaitingFor) != 0 {
+			if s := r.finish(n); s.Level != top || s.Next != top || len(s.WaitingFor) != 0 {
 				t.Errorf("again at %s: %v", n.reg.Name, s)
 			}
 		}
@@ -355,7 +370,7 @@ func TestTwoFinishAtOnce(t *testing.T) {
 		r.roll(r.nodes...)
 		done := make(chan *flotillav1.UpgradeStatus)
 		for i := range 6 {
-			go func() { done <- r.upgrade(r.nodes[i%3], true) }()
+			go func() { done <- r.finish(r.nodes[i%3]) }()
 		}
 		for range 6 {
 			if s := <-done; s.Level != top || len(s.WaitingFor) > 0 {
@@ -455,7 +470,7 @@ func TestFinishWithAnOutdatedAddress(t *testing.T) {
 			n.former = "former-" + n.addr
 		}
 		r.mu.Unlock()
-		if s := r.upgrade(r.nodes[0], true); s.Level != top || len(s.WaitingFor) != 0 {
+		if s := r.finish(r.nodes[0]); s.Level != top || len(s.WaitingFor) != 0 {
 			t.Errorf("finish: %v", s)
 		}
 		r.levels(top, top, top, top)
