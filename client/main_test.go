@@ -47,12 +47,17 @@ func startNodes() (stop func()) {
 	command.Stderr = os.Stderr
 	in, out := must(command.StdinPipe()), must(command.StdoutPipe())
 	check(command.Start())
+	var names []string
 	lines := bufio.NewScanner(out)
 	for lines.Scan() && lines.Text() != "" {
 		name, value, _ := strings.Cut(lines.Text(), "=")
 		check(os.Setenv(name, value))
+		names = append(names, name)
 	}
 	return func() {
+		for _, name := range names { // a later test must start its own nodes
+			check(os.Unsetenv(name))
+		}
 		check(in.Close())
 		check(command.Wait())
 	}
