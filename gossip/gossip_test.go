@@ -21,6 +21,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/porttest"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -86,7 +87,7 @@ func TestNodesFindEachOther(t *testing.T) {
 
 // An address at which no node listens yet is tried until one does.
 func TestJoinIsRetriedForEver(t *testing.T) {
-	later := freeAddr(t)
+	later := porttest.Closed(t)
 	a := start(t, "1", func(o *Options) { o.Join = []string{later} })
 	b := start(t, "2", func(o *Options) { o.Listen = later })
 	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
@@ -96,7 +97,7 @@ func TestJoinIsRetriedForEver(t *testing.T) {
 // under another name, does not count.
 func TestLonely(t *testing.T) {
 	t.Parallel()
-	later, self := freeAddr(t), freeAddr(t)
+	later, self := porttest.Closed(t), porttest.Closed(t)
 	_, port, _ := net.SplitHostPort(self)
 	var said syncBuffer
 	a := start(t, "1", func(o *Options) {
@@ -107,16 +108,6 @@ func TestLonely(t *testing.T) {
 	eventually(t, "it says so", func() bool { return strings.Contains(said.String(), "no node answers at the gossip addresses") })
 	start(t, "2", func(o *Options) { o.Listen = later })
 	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
-}
-
-func freeAddr(t *testing.T) string {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
-	return listener.Addr().String()
 }
 
 func TestUpdatedMetaSpreads(t *testing.T) {

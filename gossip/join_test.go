@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/hosts"
+	"github.com/flotilla-kv/flotilla/internal/porttest"
 )
 
 // A host name is looked up before the port is opened: at that address and no other.
@@ -78,7 +79,7 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	dead := []string{freeAddr(t), "a..b:7001", silent.Addr().String()}
+	dead := []string{porttest.Closed(t), "a..b:7001", silent.Addr().String()}
 	a := start(t, "1", nil)
 	_, port, _ := net.SplitHostPort(a.Addr())
 	given := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(dead), "localhost:"+port) })
@@ -122,7 +123,7 @@ func TestOneNameForAll(t *testing.T) {
 
 // Meet returns when each address was tried, and who answered is a member then.
 func TestMeet(t *testing.T) {
-	dead := freeAddr(t)
+	dead := porttest.Closed(t)
 	a := start(t, "1", nil)
 	b := start(t, "2", func(o *Options) { o.Join = []string{a.Addr(), dead} })
 	if silent := b.Meet(t.Context()); !slices.Equal(silent, []string{dead}) || len(b.Members()) != 1 {

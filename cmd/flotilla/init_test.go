@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/porttest"
 )
 
 // founder records how much time Init gets.
@@ -49,12 +50,7 @@ func TestInitHasTimeWithManyServers(t *testing.T) {
 // TestInitWaitsUntilTheTimeIsUp: with --timeout, a script gets an answer even if a node never starts.
 func TestInitWaitsUntilTheTimeIsUp(t *testing.T) {
 	t.Parallel()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	nobody := listener.Addr().String()
-	listener.Close()
+	nobody := porttest.Closed(t)
 	began := time.Now()
 	code, out, notes := tool(t, "init", "--wait", "--timeout", "1s", "--server", nobody)
 	if code != exitFailed || out != "" || !strings.Contains(notes, "timed out waiting for") || !strings.Contains(notes, nobody) {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/porttest"
 	"github.com/flotilla-kv/flotilla/internal/report"
 )
 
@@ -51,17 +52,6 @@ func answering(t *testing.T, answer string, stays bool) string {
 	return listener.Addr().String()
 }
 
-// closedPort returns an address where nothing listens.
-func closedPort(t *testing.T) string {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
-	return listener.Addr().String()
-}
-
 // A command that gets the wrong port says which one it seems to be.
 func TestWrongPorts(t *testing.T) {
 	t.Parallel()
@@ -77,7 +67,7 @@ func TestWrongPorts(t *testing.T) {
 		"HTTP over TLS":   {secure.Listener.Addr().String(), "an HTTP port"},
 		"gossip":          {answering(t, "", false), "the gossip port"},
 		"another program": {answering(t, "220 mail.example ESMTP\r\n", true), "another program"},
-		"nobody":          {closedPort(t), "no node is running at"},
+		"nobody":          {porttest.Closed(t), "no node is running at"},
 		"no such host":    {"no such host:7000", "is not a host name"},
 	} {
 		for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
@@ -107,7 +97,7 @@ func TestSilentServer(t *testing.T) {
 	s := newKVStub(t)
 	for _, command := range [][]string{{"config", "show"}, {"put", "k", "v"}} {
 		began := time.Now()
-		if _, _, notes := tool(t, append(command, "--server", silent+","+closedPort(t)+","+s.addr)...); strings.Contains(notes, "does not answer") {
+		if _, _, notes := tool(t, append(command, "--server", silent+","+porttest.Closed(t)+","+s.addr)...); strings.Contains(notes, "does not answer") {
 			t.Errorf("%s with one server of three: %q", command[0], notes)
 		}
 		if took := time.Since(began); took > 2*connectTimeout {
@@ -119,7 +109,7 @@ func TestSilentServer(t *testing.T) {
 // A command waits a moment for a closed port: its node may be starting.
 func TestServerThatStarts(t *testing.T) {
 	t.Parallel()
-	addr := closedPort(t)
+	addr := porttest.Closed(t)
 	started := make(chan *grpc.Server, 1)
 	time.AfterFunc(startGrace/2, func() {
 		server := grpc.NewServer()
@@ -144,7 +134,7 @@ func TestTimeoutIsForNodesThatStart(t *testing.T) {
 	t.Parallel()
 	const given = 3 * startGrace
 	began := time.Now()
-	_, _, notes := tool(t, "put", "k", "v", "--timeout", given.String(), "--server", closedPort(t))
+	_, _, notes := tool(t, "put", "k", "v", "--timeout", given.String(), "--server", porttest.Closed(t))
 	if took := time.Since(began); took < given || !strings.Contains(notes, "no node is running") {
 		t.Errorf("after %v of %v: %s", took, given, notes)
 	}

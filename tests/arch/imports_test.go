@@ -59,6 +59,7 @@ var arrows = map[string][]string{
 	"internal/pubsub":          {"api/flotilla/v1", "internal/redis/glob", "internal/redis/keyspace", "raft", "shardctrler/shardmap", "internal/tick"},
 	"internal/relay":           {"api/flotilla/v1", "raft", "shardctrler/shardmap"},
 	"internal/tlsfiles":        {"internal/textfile"},
+	"internal/porttest":        {},
 	"internal/tlstest":         {},
 	"internal/version":         {},
 	"raft":                     {},

@@ -1,0 +1,29 @@
+// Package porttest gives tests a port at which nobody listens.
+package porttest
+
+import (
+	"net"
+	"testing"
+)
+
+// Closed returns an address on loopback that refuses connections. The test may listen there later.
+//
+// A port that is merely closed may go to the next listener on port 0, of any process. So a connection
+// stays open at this one until the test ends.
+func Closed(t testing.TB) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	keep := func(c net.Conn, err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { c.Close() })
+	}
+	keep(net.Dial("tcp", listener.Addr().String()))
+	keep(listener.Accept())
+	return listener.Addr().String()
+}
