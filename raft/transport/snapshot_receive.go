@@ -271,7 +271,7 @@ func (r *snapshotReceiver) install(tr *transfer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	tr.err = err
-	close(tr.done)
+	defer close(tr.done) // last: when the sender hears of the end, Stats show it
 	if tr.expiry != nil {
 		tr.expiry.Stop()
 	}
