@@ -85,7 +85,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-overload-ends-watches",
 			breaks:  "an open watch stream outlasts an overload",
-			changes: in("internal/etcd/door/watch.go", "w.call.Insists = true", "w.call.Insists = false"),
+			changes: in("internal/etcd/door/watch.go", "w.call.Retrying().Events(", "w.call.Events("),
 			killers: by("./internal/etcd/door", "TestAWatchOutlastsAnOverload"),
 		},
 		{

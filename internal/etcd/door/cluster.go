@@ -141,9 +141,8 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	a.Insists = true
 	out := bufio.NewWriterSize(&blobs{v.s, a, stream}, blobBytes)
-	if err := snapshot.Save(ctx, a.Etcd, v.s.options.TempDir, out); err != nil {
+	if err := snapshot.Save(ctx, a.Retrying(), v.s.options.TempDir, out); err != nil {
 		return err
 	}
 	return out.Flush()
@@ -161,7 +160,7 @@ type blobs struct {
 
 // Write implements io.Writer.
 func (b *blobs) Write(blob []byte) (int, error) {
-	if err := b.s.permit(b.s.options.Users.Table(), &b.call.caller, catalog.Read); err != nil {
+	if err := b.s.mayRead(b.call); err != nil {
 		return 0, err
 	}
 	r, sent := &pb.SnapshotResponse{Blob: bytes.Clone(blob), Version: clusterVersion}, make(chan error, 1)

@@ -35,6 +35,9 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 	var header *pb.ResponseHeader
 	var count, sent int64
 	return v.s.check(a, a.Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
+		if err := v.s.mayRead(a); err != nil {
+			return err
+		}
 		if header == nil {
 			header, count = page.Header, page.Count
 		}

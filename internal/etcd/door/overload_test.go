@@ -38,23 +38,23 @@ const busyGroup, idleGroup = 2, 3
 type stuckCluster struct {
 	*testing.T
 	server *Server
+	users  *access.Users
 	shards *shardmap.Map
 	calls  sync.WaitGroup
 
 	mu     sync.Mutex // guards what follows
 	puts   []func()
-	broken bool   // nobody can read settings
-	onPage func() // runs before the first page of a range is answered
+	refuse map[string]error // by operation
+	onPage func()           // runs before the first page of a range is answered
 }
 
 // withPort runs a test of the port in virtual time.
 func withPort(t *testing.T, test func(*stuckCluster)) {
 	bubble.Test(t, func(t *testing.T) {
-		c := &stuckCluster{T: t, shards: &shardmap.Map{Shards: []shardmap.Assignment{{Group: busyGroup}, {Group: idleGroup}}}}
-		users := access.NewUsers()
-		users.Follow(c.shards)
+		c := &stuckCluster{T: t, users: access.NewUsers(), shards: &shardmap.Map{Shards: []shardmap.Assignment{{Group: busyGroup}, {Group: idleGroup}}}}
+		c.users.Follow(c.shards)
 		c.server = Serve(Options{
-			Listener: newBranch(t.Context(), new(net.TCPAddr)), Client: c, Users: users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
+			Listener: newBranch(t.Context(), new(net.TCPAddr)), Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
 		})
 		t.Cleanup(func() { // t.Context has ended all calls by now
 			c.calls.Wait()
@@ -77,15 +77,15 @@ func (c *stuckCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respo
 		done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 	}
 	c.mu.Lock()
-	broken, onPage := c.broken, c.onPage
+	refusal, onPage := c.refuse[string(args[2])], c.onPage
 	c.mu.Unlock()
 	switch op := string(args[2]); {
+	case refusal != nil:
+		done(nil, refusal)
 	case op == "put":
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.puts = append(c.puts, func() { answer(encode(new(pb.PutResponse))) })
-	case op == "describe" && broken:
-		done(nil, client.ErrNoQuorum)
 	case op == "describe":
 		answer(encode(&store.Info{ID: 1, Revision: 2, Settings: store.Defaults}))
 	case op == "events":
@@ -248,19 +248,54 @@ func (c *stuckCluster) watch() (*stream[pb.WatchRequest, pb.WatchResponse], <-ch
 	return s, ended
 }
 
+func watchFrom(revision int64) *pb.WatchRequest {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), StartRevision: revision}}}
+}
+
 // Kubernetes lists everything again when its watch ends with "no leader", which would add to an overload.
 func TestAWatchOutlastsAnOverload(t *testing.T) {
+	for name, test := range map[string]struct {
+		request   *pb.WatchRequest
+		responses int
+	}{
+		"only the feed reads":   {new(pb.WatchRequest), 0},
+		"it reads the revision": {watchFrom(0), 1},
+		"it reads the history":  {watchFrom(1), 2},
+	} {
+		withPort(t, func(c *stuckCluster) {
+			s, ended := c.watch()
+			s.requests <- test.request
+			c.crawl()
+			c.clear()
+			time.Sleep(time.Second)
+			if len(ended) > 0 {
+				c.Errorf("%s: the stream has ended: %v", name, <-ended)
+			}
+			if len(s.responses) != test.responses {
+				c.Errorf("%s: %d responses, want %d", name, len(s.responses), test.responses)
+			}
+		})
+	}
+}
+
+// lockOut takes all rights from the callers.
+func (c *stuckCluster) lockOut() {
+	c.users.Follow(&shardmap.Map{Access: shardmap.Access{Revision: 1, Users: []shardmap.User{{Name: access.Default, Rules: "off", Revision: 1}}}})
+}
+
+func TestRightsCountAfterAWait(t *testing.T) {
 	withPort(t, func(c *stuckCluster) {
-		s, ended := c.watch()
-		s.requests <- &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 1}}}
-		c.crawl()
+		watch, watchEnded := c.watch()
+		watch.requests <- watchFrom(1)
+		list := newStream[pb.RangeRequest, pb.RangeStreamResponse](watch.ctx)
+		listEnded := c.start(func() error { return (&kvService{s: c.server}).RangeStream(virtual.All(0), list) })
+		c.lockOut()
 		c.clear()
-		time.Sleep(time.Second)
-		if len(ended) > 0 {
-			c.Fatalf("the stream has ended: %v", <-ended)
+		if len(watchEnded) == 0 || <-watchEnded == nil || len(watch.responses) != 1 {
+			c.Errorf("the watch goes on, or has more than its creation: %d responses", len(watch.responses))
 		}
-		if created, events := <-s.responses, <-s.responses; !created.Created || len(events.Events) != 1 {
-			c.Errorf("the watcher got %v and %v", created, events)
+		if err := <-listEnded; err == nil || len(list.responses) != 0 {
+			c.Errorf("the range has %d responses, and then %v", len(list.responses), err)
 		}
 	})
 }
@@ -310,11 +345,27 @@ func TestASnapshotOutlastsAnOverload(t *testing.T) {
 	})
 }
 
+// A snapshot that waited for ever would keep those of other groups from starting.
+func TestRetriesEnd(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		c.change(func() { c.refuse = map[string]error{"range": client.ErrBusy} })
+		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.caller(busyGroup, "a"))
+		ended := c.start(func() error { return (&maintenanceService{s: c.server}).Snapshot(nil, s) })
+		if len(ended) > 0 {
+			c.Fatalf("the first refusal has ended the snapshot: %v", <-ended)
+		}
+		time.Sleep(time.Minute)
+		if len(ended) == 0 || !errors.Is(<-ended, virtual.ErrOverloaded) {
+			c.Error("the snapshot has not ended with ErrOverloaded")
+		}
+	})
+}
+
 func TestOldSettingsDoIfNewOnesCannotBeRead(t *testing.T) {
 	withPort(t, func(c *stuckCluster) {
 		known := c.caller(busyGroup, "a")
 		c.meet(known)
-		c.change(func() { c.broken = true })
+		c.change(func() { c.refuse = map[string]error{"describe": client.ErrNoQuorum} })
 		time.Sleep(settingsLast + time.Second)
 		if err := c.get(known); err != nil {
 			c.Errorf("with old settings: %v", err)

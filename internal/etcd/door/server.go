@@ -25,7 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Client is the way to the cluster. *client.Client is one.
+// Client is the part of *client.Client that the port uses.
 type Client interface {
 	virtual.Cluster
 	Map() *shardmap.Map

@@ -81,6 +81,11 @@ func (s *Server) admitTo(ctx context.Context, turns *virtual.Turns, use catalog.
 	return a, s.count(ctx, a)
 }
 
+// mayRead checks the rights of a long call again.
+func (s *Server) mayRead(a *admitted) error {
+	return s.permit(s.options.Users.Table(), &a.caller, catalog.Read)
+}
+
 // groupOf returns the group of a virtual etcd, 0 if that is not known yet.
 func (s *Server) groupOf(etcd string) raft.GroupID {
 	m := s.options.Client.Map()

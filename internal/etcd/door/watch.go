@@ -77,7 +77,6 @@ func (w *watchStream) serve() error {
 		return err
 	}
 	w.call = d.admitted
-	w.call.Insists = true // the feed too. If the stream ended, its client would resume all watchers or list all keys
 	if w.feed, err = w.s.join(d.Etcd, d.Info, w.wake); err != nil {
 		return err
 	}
@@ -177,7 +176,7 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 
 // describe reads the state of the virtual etcd, whose revision the feed will reach.
 func (w *watchStream) describe() error {
-	info, err := w.call.Describe(w.ctx)
+	info, err := w.call.Retrying().Describe(w.ctx)
 	switch {
 	case err != nil:
 		return err
@@ -245,7 +244,7 @@ func (w *watchStream) round() error {
 	switch {
 	case errors.Is(now.err, virtual.ErrReplaced):
 		return now.err
-	case now.err != nil && w.wantsLeader:
+	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
 		return rpctypes.ErrGRPCNoLeader
 	}
 	level := true
@@ -287,7 +286,11 @@ func (w *watchStream) advance(x *watcher, now *feedState) error {
 
 func (w *watchStream) catchUp(x *watcher, through int64) error {
 	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: through, Previous: x.PrevKv, Live: x.next > x.begun}
-	switch a, err := w.call.Events(w.ctx, q); {
+	a, err := w.call.Retrying().Events(w.ctx, q)
+	if err == nil { // the read may have waited long
+		err = w.s.mayRead(w.call)
+	}
+	switch {
 	case err != nil:
 		return err
 	case a.ID != w.feed.id:

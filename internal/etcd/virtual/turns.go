@@ -39,9 +39,9 @@ const (
 	callBytes     = 8 << 10  // what a call takes besides two copies of its request
 )
 
-// Errors of a call that got no turn. Their code is Unavailable, because etcd's clients then retry a watch instead of ending it.
+// Errors of a call that was refused. Their code is Unavailable, because etcd's clients then retry a watch instead of ending it.
 var (
-	ErrOverloaded = status.Error(codes.Unavailable, "too many calls wait for the group of this virtual etcd; the call had no effect")
+	ErrOverloaded = status.Error(codes.Unavailable, "the node or the group of this virtual etcd has too many calls; the call had no effect")
 	ErrNoAnswers  = status.Error(codes.Unavailable, "the group of this virtual etcd does not answer; the call had no effect")
 )
 

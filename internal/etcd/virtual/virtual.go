@@ -31,8 +31,24 @@ type Etcd struct {
 	Cluster Cluster
 	Name    string
 	Turns   *Turns // nil: calls do not wait for each other
-	// Insists makes a call try again after ErrOverloaded. It is for work that has begun, which would cost more if the client began anew.
-	Insists bool
+
+	retries *int // that are left; see Retrying
+}
+
+// Limits of Retrying. Work that waits may hold memory, or one of the few places for snapshots.
+const (
+	retriesMax = 6
+	retryPause = 200 * time.Millisecond
+)
+
+// Retrying returns an Etcd whose calls try again after ErrOverloaded, retriesMax times in all. It is for one goroutine whose work has
+// begun, and would cost more if the client began anew. If e retries already, both share the count.
+func (e Etcd) Retrying() Etcd {
+	if e.retries == nil {
+		left := retriesMax
+		e.retries = &left
+	}
+	return e
 }
 
 // timeoutMax limits a call that has its turn, as etcd does. The caller's deadline must not end it earlier, because that would free the turn.
@@ -40,6 +56,19 @@ const timeoutMax = 7 * time.Second
 
 // Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
 func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
+	for {
+		a, err := try(ctx, e, op, q)
+		if e.retries == nil || *e.retries == 0 || !errors.Is(err, ErrOverloaded) {
+			return a, err
+		}
+		*e.retries--
+		if err := tick.Sleep(ctx, retryPause); err != nil {
+			return nil, status.FromContextError(err).Err()
+		}
+	}
+}
+
+func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
@@ -47,7 +76,7 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	turn, err := e.takeTurn(ctx, len(args[len(args)-1]))
+	turn, err := e.Turns.take(ctx, e.Name, len(args[len(args)-1]))
 	if err != nil {
 		return nil, err
 	}
@@ -78,23 +107,6 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	return op.Response(r)
 }
 
-// insistPause is the time between a refusal and the next try.
-const insistPause = 200 * time.Millisecond
-
-// takeTurn waits for a turn. A call that insists queues anew each time: if it kept its place, the queue could become longer than
-// other calls may wait.
-func (e Etcd) takeTurn(ctx context.Context, requestBytes int) (*turn, error) {
-	for {
-		t, err := e.Turns.take(ctx, e.Name, requestBytes)
-		if !e.Insists || !errors.Is(err, ErrOverloaded) {
-			return t, err
-		}
-		if err := tick.Sleep(ctx, insistPause); err != nil {
-			return nil, status.FromContextError(err).Err()
-		}
-	}
-}
-
 // statusOf words an error of the client as etcd does, where its clients act on the words.
 func statusOf(err error) error {
 	switch {
@@ -102,6 +114,8 @@ func statusOf(err error) error {
 		return rpctypes.ErrGRPCTimeout
 	case errors.Is(err, client.ErrNoQuorum):
 		return rpctypes.ErrGRPCNoLeader
+	case errors.Is(err, client.ErrBusy):
+		return ErrOverloaded
 	case errors.Is(err, client.ErrClosed):
 		return rpctypes.ErrGRPCStopped
 	case errors.Is(err, client.ErrNoSpace):
@@ -135,7 +149,7 @@ func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.Rang
 		if err := visit(a); err != nil || !a.More || n == 0 || n == q.Limit {
 			return err
 		}
-		id, q, e.Insists = a.Header.GetClusterId(), rest(q, a), true
+		id, q, e = a.Header.GetClusterId(), rest(q, a), e.Retrying()
 	}
 }
 
