@@ -45,7 +45,7 @@ func TestSecret(t *testing.T) {
 	}
 	random := make([]byte, 32)
 	rand.Read(random)
-	random[0] = 0xff // never UTF-8
+	random[0], random[1] = 0xff, 0xff // never UTF-8, and no byte-order mark of UTF-16
 	for _, test := range []struct{ content, typed, oddities string }{
 		{"a b\nc\r\n", "a b\nc", "has 2 lines"},
 		{"\ufeffa \r\n", "a", "begins with a byte-order mark, has blanks around the text"},
