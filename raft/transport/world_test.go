@@ -182,9 +182,16 @@ func awaitUp(t testing.TB, nodes ...*testNode) {
 	t.Helper()
 	for _, a := range nodes {
 		for _, b := range nodes {
-			eventually(t, fmt.Sprintf("node %d sees node %d alive", a.id, b.id), func() bool { return a.Alive(b.id) })
+			eventually(t, fmt.Sprintf("node %d sees node %d alive", a.id, b.id), func() bool { return a.Alive(b.id) && (a == b || a.toldUp(b.id)) })
 		}
 	}
+}
+
+// toldUp reports whether the last event of a peer is that it is up. Events come later than Alive changes, and a peer
+// that comes and goes in between has none.
+func (r *recorder) toldUp(peer raft.NodeID) bool {
+	events := r.eventLine() + ","
+	return strings.LastIndex(events, fmt.Sprintf("up %d/", peer)) > strings.LastIndex(events, fmt.Sprintf("down %d,", peer))
 }
 
 // pair is two nodes that see each other.
