@@ -84,6 +84,7 @@ func TestClientKill(t *testing.T) {
 		if rest := v.rest(); rest != "" {
 			t.Errorf("a killed client got %q", rest)
 		}
+		eventually(t, "the server has forgotten it", func() bool { return len(s.conns.all()) <= 1 }) // or it is killed and counted again
 	}
 	v, id := victim()
 	c.expect(":1\r\n", "CLIENT", "KILL", "ID", id)
@@ -96,7 +97,6 @@ func TestClientKill(t *testing.T) {
 	eventually(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
 	c.expect(":1\r\n", "CLIENT", "KILL", "TYPE", "normal")
 	gone(v)
-	eventually(t, "the others have gone", func() bool { return len(s.conns.all()) == 1 })
 	c.expect(":1\r\n", "CLIENT", "KILL", "USER", "default", "SKIPME", "no")
 	gone(c)
 }
