@@ -81,7 +81,9 @@ func TestTheProcessDoesNotWaitForAReader(t *testing.T) {
 			t.Fatalf("%v: %s", err, lines.Text())
 		} else if logged.Msg == "the last line" {
 			break
-		} else if _, err := fmt.Sscanf(logged.Msg, "%d", &more); err != nil || logged.Msg != droppedText(more) || kept > 100 {
+		} else if logged.Msg == "1 log line was dropped" && kept <= 100 {
+			more = 1
+		} else if _, err := fmt.Sscanf(logged.Msg, "%d log lines were dropped", &more); err != nil || kept > 100 {
 			t.Errorf("after %d lines: %q", kept, logged.Msg)
 		}
 		told += more
