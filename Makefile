@@ -36,8 +36,8 @@ release: ## binaries, packages and images in dist/; PLATFORMS="linux/amd64" pick
 	$(call timed,release,deploy/release)
 
 lint: fmt-check size-check generated ## formatting, vet, staticcheck (of all build tags), sizes of files, generated code
-	$(call timed,vet,$(GO) vet $(PKGS) && $(GO) vet -tags $(TAGS) ./internal/chaos ./node ./tests/...)
-	$(call timed,staticcheck,$(GO) tool staticcheck $(PKGS) && $(GO) tool staticcheck -tags $(TAGS) ./internal/chaos ./node ./tests/...)
+	$(call timed,vet,$(GO) vet $(PKGS) && $(GO) vet -tags $(TAGS) ./internal/testkit/chaos ./node ./tests/...)
+	$(call timed,staticcheck,$(GO) tool staticcheck $(PKGS) && $(GO) tool staticcheck -tags $(TAGS) ./internal/testkit/chaos ./node ./tests/...)
 
 fmt-check:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$out" || { echo "not gofmt-ed: $$out"; exit 1; }
@@ -102,7 +102,7 @@ chaos-archive: ## an archive of backups during random faults: make chaos-archive
 	$(CHAOS) -v -timeout 24h -run '^TestArchive$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
 chaos-short: ## each fault once, on real processes, and half a minute of drawn ones
-	$(call timed,chaos-short,$(GO) test -tags chaos ./internal/chaos && $(CHAOS) -timeout 10m -run '^(TestFaults|TestOneLinkIsCut|TestMajoritiesRing|TestProxies|TestSchedule|TestFollowerNotices|TestClocksThatWereWrong|TestServiceRestarts|TestLinks|TestChaos)$$' -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))
+	$(call timed,chaos-short,$(GO) test -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 10m -run '^(TestFaults|TestOneLinkIsCut|TestMajoritiesRing|TestProxies|TestSchedule|TestFollowerNotices|TestClocksThatWereWrong|TestServiceRestarts|TestLinks|TestChaos)$$' -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))
 
 SIM = $(GO) run ./tests/sim/$(or $(LIMITS),run) $(if $(ONLY),-$(ONLY))
 

@@ -19,8 +19,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
-	"github.com/flotilla-kv/flotilla/internal/hosts"
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

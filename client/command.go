@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
 // Databases is how many databases a cluster has. They are those of Redis clients.

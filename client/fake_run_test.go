@@ -4,8 +4,8 @@ import (
 	"math/rand/v2"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

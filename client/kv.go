@@ -6,7 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/largestring"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
 // Item is a key with its value.

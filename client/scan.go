@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/largestring"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // A command that waits, such as BLPOP, runs like any other. If its reply is null, it runs again when one of

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/largestring"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
 type watchSender = grpc.ServerStreamingServer[flotillav1.WatchResponse]

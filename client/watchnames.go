@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // WatchNames watches which keys change in all databases, for programs that keep a cache. It costs less than WatchPrefix, because

@@ -17,7 +17,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/flotilla-kv/flotilla/internal/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -20,8 +20,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/porttest"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

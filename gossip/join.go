@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 )
 
 // Limits of joining.

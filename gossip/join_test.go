@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/hosts"
-	"github.com/flotilla-kv/flotilla/internal/porttest"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 )
 
 // A host name is looked up before the port is opened: at that address and no other.

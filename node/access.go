@@ -10,8 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/flotilla-kv/flotilla/internal/guard"
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 

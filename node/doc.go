@@ -5,7 +5,7 @@
 // node.go shows the order in which these parts open and close. The parts make all decisions about
 // the cluster; this package makes none.
 //
-// With TLS files (internal/tlsfiles), all gRPC, RESP and HTTP connections use TLS, in both
+// With TLS files (internal/base/tlsfiles), all gRPC, RESP and HTTP connections use TLS, in both
 // directions. tls.go says who has to show a certificate.
 //
 // # What it refuses

@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
 // etcdTempDir is where the data dir has the snapshots of virtual etcds while they are sent.

@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/flotilla-kv/flotilla/internal/console"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
 // Limits of the HTTP port.

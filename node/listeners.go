@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/hosts"
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // Port is one of the ports at which a node listens.

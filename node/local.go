@@ -8,9 +8,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
-	"github.com/flotilla-kv/flotilla/internal/version"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/version"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/resp"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"

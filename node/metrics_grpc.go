@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/peer"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/requests"
-	"github.com/flotilla-kv/flotilla/internal/wire"
 )
 
 // grpcCalls measures the requests of clients at the gRPC port. What other nodes send belongs to requests that clients

@@ -5,7 +5,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
 )
 
 // requestCollector exports what clients ask at each port. It has no names of keys, because metrics can be read without a password.

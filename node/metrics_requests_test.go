@@ -9,7 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
 )
 
 // TestRequestsCountWhereClientsAsk: what nodes pass on to each other does not count again.

@@ -10,11 +10,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
-	"github.com/flotilla-kv/flotilla/internal/relay"
+	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardkv"

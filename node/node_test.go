@@ -21,7 +21,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/relay"
-	"github.com/flotilla-kv/flotilla/internal/wire"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/node/internal/relay"
 )
 
 // openFiles divides the files that the process may have open. If a store cannot open a file, the

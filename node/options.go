@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -42,7 +42,7 @@ type Options struct {
 	RespPassword string // for AUTH; "": none
 	HTTPPassword string // for the HTTP port, except metrics and health checks; "": none
 	// RespPasswordTyped and HTTPPasswordTyped are accepted too, because a password file can hold more than was typed;
-	// "": none. See internal/textfile.
+	// "": none. See internal/base/textfile.
 	RespPasswordTyped string
 	HTTPPasswordTyped string
 	Pprof             bool // serve /debug/pprof

@@ -6,9 +6,9 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/console"
-	"github.com/flotilla-kv/flotilla/internal/guard"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
+	"github.com/flotilla-kv/flotilla/node/internal/guard"
 )
 
 // newPages returns the page that shows the cluster. It may use half of the HTTP port's connections, so that metrics and

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/disk"
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
 // Times between two runs of reclaim.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
 // DeleteData may be interrupted at any point: the next start completes it and makes a new node.

@@ -21,8 +21,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
-	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
-	"github.com/flotilla-kv/flotilla/internal/guard"
-	"github.com/flotilla-kv/flotilla/internal/requests"
+	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/resp"
 )

@@ -2,7 +2,7 @@
 
 package node
 
-import "github.com/flotilla-kv/flotilla/internal/chaos"
+import "github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 
 // lookAround returns the surroundings, with the faults that a test has set.
 func lookAround() (surroundings, error) {

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/flotilla-kv/flotilla/internal/hosts"
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 )
 
 // security protects the node's connections with TLS, or not at all. With TLS, both ends of a gRPC

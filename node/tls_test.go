@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
-	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 )
 
 const loopback = "127.0.0.1"

@@ -3,7 +3,7 @@ package resp
 import (
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // The rules of users know a command only by its entry.

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 

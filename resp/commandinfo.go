@@ -3,10 +3,10 @@ package resp
 import (
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/glob"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // commandCommand is the command COMMAND with its subcommands. It also runs without a subcommand.

@@ -5,11 +5,11 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/glob"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // parameter is a parameter of CONFIG that is no setting. CONFIG GET tells the truth about it. CONFIG SET accepts that, too.

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // conn is a connection. Only its reader uses the fields, except for pipe, mailbox, gone and profile.

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/resp/internal/parser"
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
 // Names tells which keys of the cluster change, for client-side caching and keyspace notifications.

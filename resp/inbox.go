@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Limits of the messages that wait for a subscribed client, as in Redis. Beyond them, the client is disconnected.

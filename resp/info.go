@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // infoSection is a section of INFO. Its lines have the form "name:value".

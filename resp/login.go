@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // login is the user of a connection. It lasts as long as the client could log in again in the same way; see conn.review.

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // Limits of what MONITOR shows of a command. Redis shows all, but a line has up to four times the bytes of its arguments.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // Keyspace notifications are on from the start, because a setting would be lost when its node restarts. So that no program gets messages

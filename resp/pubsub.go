@@ -1,8 +1,8 @@
 package resp
 
 import (
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 func pubsubCommands() []*command {

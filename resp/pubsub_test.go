@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // pubsubScripts are played here and at Redis. Each line is a command of the client a or b. Everything that both

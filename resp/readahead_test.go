@@ -9,7 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // darkBackend is a cluster whose only shard is down at first.

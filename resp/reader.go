@@ -9,8 +9,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // lingerTime is how long the server reads and discards input before it closes a connection. Closing

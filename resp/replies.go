@@ -3,7 +3,7 @@ package resp
 import (
 	"bytes"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 const (

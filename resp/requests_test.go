@@ -7,7 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
 )
 
 // TestRequestsByKind: each command counts once, by what it is for.

@@ -3,7 +3,7 @@ package resp
 import (
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // sentinelCommand is the command SENTINEL of the finder port. Every node is a Sentinel, and the master is the Redis port of some node.

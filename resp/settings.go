@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/requests"
 )
 
 // setting is a parameter of Redis that tunes its memory or speed, but promises nothing. Programs set them and stop if that

@@ -3,7 +3,7 @@ package resp
 import (
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // slot holds the reply to a command.

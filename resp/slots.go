@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // clusterCommands are the commands with which clients of Redis Cluster learn the nodes. Only the finder port has them; roster.go says

@@ -2,9 +2,9 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
-	"github.com/flotilla-kv/flotilla/internal/requests"
 )
 
 // SlowRequests returns the last slow commands, the newest first.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
-	"github.com/flotilla-kv/flotilla/internal/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // callCounts counts the calls of a command. A call takes from its arrival to the complete reply, and so also waits for

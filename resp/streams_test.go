@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // consumersAt has two consumers of a group wait, and returns all replies.

@@ -2,7 +2,7 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 func runGet(j *job) { j.read(j.key(1), shapeValue) }

@@ -1,7 +1,7 @@
 package resp
 
 import (
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // Limits of the subscriptions of a connection.

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/pubsub"
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // newCommandTable returns the table of all commands.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Limits of the prefixes of a client in broadcasting mode.

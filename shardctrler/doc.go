@@ -27,7 +27,7 @@
 //   - A node whose name belongs to another data directory ([NameTakenError]).
 //   - A data directory of another cluster.
 //   - A node whose release does not support the feature level of the cluster (package
-//     internal/protocol). How the level rises is in upgrade.go.
+//     internal/base/protocol). How the level rises is in upgrade.go.
 //
 // # Wiring a node
 //

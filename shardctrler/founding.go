@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // If several nodes run Init at the same time, only one may create a cluster. So Init needs

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/mapcodec"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -301,7 +301,7 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []rep
 }
 
 // missing lists what the cluster still waits for. `flotilla status --check` looks for how
-// some of these texts begin; see internal/report/problems.go.
+// some of these texts begin; see internal/ops/report/problems.go.
 func missing(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 	var waits []string
 	if m.Config == 0 {

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/bubble"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"

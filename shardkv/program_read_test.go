@@ -6,8 +6,8 @@ import (
 	"testing/synctest"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/bubble"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // TestLongReadsRunApart reads a whole list that has more pages than may be read together with others, while no more

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 

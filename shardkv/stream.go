@@ -12,7 +12,7 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
 // Limits of one stream. If a stream has streamRequestsMax unanswered requests, the server stops

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 )
 
 // After a mistake with TLS, one line says what to do. Commands with a single call and

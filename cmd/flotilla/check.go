@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/history"
+	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
 // checkOptions holds the flags of flotilla check.

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/report"
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // askTimeout bounds a call to the cluster, with all attempts at different servers.

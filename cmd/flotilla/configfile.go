@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/flotilla-kv/flotilla/internal/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
 // configBytesMax bounds a configuration file. A larger file was given by mistake.

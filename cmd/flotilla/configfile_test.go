@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/flotilla-kv/flotilla/internal/textfile/saved"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
 )
 
 // startFlags returns the flags of flotilla start after a command line with a configuration file.

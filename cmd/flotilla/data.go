@@ -15,7 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // dataTimeoutDefault is the default of --timeout of the data commands.

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/textfile"
-	"github.com/flotilla-kv/flotilla/internal/wire"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
 // isDenied reports whether the rules of the user have refused something. Trying again does not help. Many errors keep only the

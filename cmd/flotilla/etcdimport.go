@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newEtcdImportCommand(g *globals) *cobra.Command {

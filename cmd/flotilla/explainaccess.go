@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newExplainAccessCommand(g *globals) *cobra.Command {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 )
 
 // founder records how much time Init gets.

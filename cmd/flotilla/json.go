@@ -4,7 +4,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // The JSON of the commands with -o. An unknown number is -1, no leader is 0, no time is "".

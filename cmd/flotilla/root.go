@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 )
 
 // Exit codes of the binary.

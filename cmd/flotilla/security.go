@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/node"
 )
 

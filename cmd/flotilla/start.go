@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-kv/flotilla/internal/hosts"
-	"github.com/flotilla-kv/flotilla/internal/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/node"
 )
 

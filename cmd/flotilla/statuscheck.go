@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // addCheckFlag adds a flag to status with which it prints only problems.

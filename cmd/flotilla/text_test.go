@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // Lists show different keys differently, without line breaks or terminal codes, and commands

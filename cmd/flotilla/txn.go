@@ -12,7 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newTxnCommand(g *globals) *cobra.Command {

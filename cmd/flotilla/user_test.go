@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
 func TestRulesMayBeginWithADash(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/report"
-	"github.com/flotilla-kv/flotilla/internal/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // A file of users has the format of Redis' ACL LIST and aclfile: "user NAME RULE..." on each line. Besides, a line that begins

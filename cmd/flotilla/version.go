@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	nodeprotocol "github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/version"
+	nodeprotocol "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/version"
 )
 
 type versionJSON struct {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 
-	"github.com/flotilla-kv/flotilla/internal/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // changeJSON is one line of watch. Fields that an event does not have are empty.

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
 // evidenceKeeper records each sync in the evidence file, at most one interval

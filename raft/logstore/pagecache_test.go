@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/disk/disktest"
+	"github.com/flotilla-kv/flotilla/internal/base/disk/disktest"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

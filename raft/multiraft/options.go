@@ -8,7 +8,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -3,7 +3,7 @@ package multiraft
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/assert"
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )

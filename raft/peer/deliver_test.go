@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // TestWireForm: messages survive encoding with gob, and stay small. This includes

@@ -8,14 +8,14 @@ import (
 	"testing"
 )
 
-// TestBubblesSurviveTheRaceDetector: package internal/bubble says why.
+// TestBubblesSurviveTheRaceDetector: package internal/testkit/bubble says why.
 func TestBubblesSurviveTheRaceDetector(t *testing.T) {
 	users := 0
 	eachFile(t, func(pkg, file string, imports []string) {
-		if slices.Contains(imports, module+"internal/bubble") {
+		if slices.Contains(imports, module+"internal/testkit/bubble") {
 			users++
 		}
-		if pkg == "internal/bubble" || pkg == "tests/arch" || !slices.Contains(imports, "testing/synctest") {
+		if pkg == "internal/testkit/bubble" || pkg == "tests/arch" || !slices.Contains(imports, "testing/synctest") {
 			return
 		}
 		text, err := os.ReadFile(filepath.Join("../..", file))
@@ -23,10 +23,10 @@ func TestBubblesSurviveTheRaceDetector(t *testing.T) {
 			t.Fatal(err)
 		}
 		if bytes.Contains(text, []byte("synctest.Test(")) {
-			t.Errorf("%s calls synctest.Test, which can crash under the race detector: use bubble.Test of internal/bubble", file)
+			t.Errorf("%s calls synctest.Test, which can crash under the race detector: use bubble.Test of internal/testkit/bubble", file)
 		}
 	})
 	if users == 0 {
-		t.Error("no test uses internal/bubble: this test looks at nothing")
+		t.Error("no test uses internal/testkit/bubble: this test looks at nothing")
 	}
 }

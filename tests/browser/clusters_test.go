@@ -8,7 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/console"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
 const (

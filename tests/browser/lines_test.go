@@ -10,7 +10,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/flotilla-kv/flotilla/internal/console"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
 // withLongNames is a cluster whose texts are as long as in real ones: nodes are named after their hosts.

@@ -13,12 +13,12 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/console"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; font-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-const web = "../../internal/console/web"
+const web = "../../internal/ops/console/web"
 
 // site serves the page as a node does, with a state that the test sets.
 type site struct {

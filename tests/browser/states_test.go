@@ -11,7 +11,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
-	"github.com/flotilla-kv/flotilla/internal/console"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
 func TestAHealthyCluster(t *testing.T) {

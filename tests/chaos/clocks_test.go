@@ -11,7 +11,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 

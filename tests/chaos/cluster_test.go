@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 	ports "github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 

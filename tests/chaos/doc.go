@@ -41,7 +41,7 @@
 // # How it works
 //
 // The binary is built with the tag chaos. Its nodes take their disk, clock and
-// network settings from a file, which the tests change (package internal/chaos).
+// network settings from a file, which the tests change (package internal/testkit/chaos).
 //
 // As root, if the kernel allows it, each node runs in its own network namespace.
 // Otherwise all nodes are on loopback, with a TCP proxy for each direction

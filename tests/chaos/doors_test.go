@@ -15,7 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/history"
+	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
 // Timing of the clients.

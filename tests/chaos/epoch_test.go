@@ -16,7 +16,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/history"
+	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
 // clients are the connections that the load uses: a Go client for all nodes, and

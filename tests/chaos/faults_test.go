@@ -20,7 +20,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 )
 
 // serveWithin is how long shards may be without a leader during a fault that

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 )
 
 // class is what a fault affects. A round has at most one fault of each class, so

@@ -38,10 +38,10 @@ var planted = []struct {
 	{name: "reads do not wait for locked keys", tags: "chaos", file: "shardkv/internal/machine/txn_lock.go",
 		line: "return locked || err != nil", becomes: "locked = false; return err != nil",
 		finds: `in total instead of`},
-	{name: "nodes reach each other only directly", tags: "chaos", file: "internal/relay/route.go",
+	{name: "nodes reach each other only directly", tags: "chaos", file: "node/internal/relay/route.go",
 		line: "if !asks {", becomes: "if true || !asks {",
 		finds: `clients waited for over`, test: "TestLinks"},
-	{name: "a new archive begins anew", tags: "chaos", file: "internal/backup/create.go",
+	{name: "a new archive begins anew", tags: "chaos", file: "internal/ops/backup/create.go",
 		line: "continued(Of(m.ClusterID, records))", becomes: "continued(Of(m.ClusterID, records)[:0])",
 		finds: `time is missing`, test: "TestArchive"},
 }

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 )
 
 // TestServiceRestarts: by the unit's rules, systemd starts a node again after whatever ends it but a

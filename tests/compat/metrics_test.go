@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/tlsfiles"
-	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
 )
 

@@ -4,16 +4,16 @@ package main
 func backupMutants() []*mutant {
 	const (
 		rebuild    = "./shardkv/rebuild"
-		repository = "./internal/backup/repository"
-		files      = "internal/backup/repository/"
-		backup     = "./internal/backup"
+		repository = "./internal/ops/backup/repository"
+		files      = "internal/ops/backup/repository/"
+		backup     = "./internal/ops/backup"
 	)
 	return []*mutant{
 		{
 			name:    "found-pieces-trusted",
 			breaks:  "a piece that an earlier backup has left counts as stored only if it survives a power failure",
 			changes: in(files+"writer.go", "return path, r.confirm(path)", "return path, nil"),
-			killers: by("./internal/backup/repository", "TestAFailedSyncIsNotABackup"),
+			killers: by("./internal/ops/backup/repository", "TestAFailedSyncIsNotABackup"),
 		},
 		{
 			name:    "restore-not-bulk",
@@ -60,49 +60,49 @@ func backupMutants() []*mutant {
 		{
 			name:    "removed-group-forgotten",
 			breaks:  "one can go back to a moment before a group was removed only if the end of its log is there",
-			changes: in("internal/backup/spans.go", "if !log.over {", "if false {"),
-			killers: by("./internal/backup", "TestSpans"),
+			changes: in("internal/ops/backup/spans.go", "if !log.over {", "if false {"),
+			killers: by("./internal/ops/backup", "TestSpans"),
 		},
 		{
 			name:    "time-by-wrong-clocks",
 			breaks:  "a time leads to what there was when it really was that time, also if the clocks were ahead then",
-			changes: in("internal/backup/clocks.go", "if e.wasAhead(at) {", "if false {"),
+			changes: in("internal/ops/backup/clocks.go", "if e.wasAhead(at) {", "if false {"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
 			name:    "time-of-two-moments",
 			breaks:  "if the clocks have shown a time twice, the user chooses",
-			changes: in("internal/backup/clocks.go", "if i == 0 || s.isBehind() && (", "if i == 0 || false && ("),
+			changes: in("internal/ops/backup/clocks.go", "if i == 0 || s.isBehind() && (", "if i == 0 || false && ("),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
 			name:    "time-by-a-slow-computer",
 			breaks:  "a slow computer of an archive does not change what a time stands for",
-			changes: in("internal/backup/clocks.go", " && r.standsStill(before) {", " {"),
+			changes: in("internal/ops/backup/clocks.go", " && r.standsStill(before) {", " {"),
 			killers: by(backup, "TestASlowComputerChangesNoTimes"),
 		},
 		{
 			name:    "restarted-archive-ends",
 			breaks:  "an archive that is started again waits for the cluster",
-			changes: in("internal/backup/archive.go", "a.begun = a.begun || slices", "a.begun = a.begun && slices"),
+			changes: in("internal/ops/backup/archive.go", "a.begun = a.begun || slices", "a.begun = a.begun && slices"),
 			killers: by(backup, "TestARestartedArchiveWaitsForTheCluster"),
 		},
 		{
 			name:    "join-forgets-clocks",
 			breaks:  "joined records still tell when the clocks were changed",
-			changes: in("internal/backup/keep.go", "own.matters()", "false"),
+			changes: in("internal/ops/backup/keep.go", "own.matters()", "false"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
 			name:    "two-clusters-at-a-place",
 			breaks:  "a place belongs to one cluster",
-			changes: in("internal/backup/owner.go", "if len(records) > 0 && len(Of(cluster, records)) == 0 {", "if false {"),
+			changes: in("internal/ops/backup/owner.go", "if len(records) > 0 && len(Of(cluster, records)) == 0 {", "if false {"),
 			killers: by(backup, "TestAPlaceBelongsToOneCluster"),
 		},
 		{
 			name:    "backups-after-a-take-over",
 			breaks:  "a cluster stores nothing after another one has taken the place over",
-			changes: in("internal/backup/records.go", `owner != "" && owner != r.ClusterID`, "false"),
+			changes: in("internal/ops/backup/records.go", `owner != "" && owner != r.ClusterID`, "false"),
 			killers: by(backup, "TestAPlaceBelongsToOneCluster"),
 		},
 		{
@@ -144,14 +144,14 @@ func backupMutants() []*mutant {
 		{
 			name:    "archive-gives-up",
 			breaks:  "an archive goes on until somebody stops it",
-			changes: in("internal/backup/archive.go", "if !a.begun && ", "if "),
-			killers: by("./internal/backup", "TestAnArchiveGoesOn"),
+			changes: in("internal/ops/backup/archive.go", "if !a.begun && ", "if "),
+			killers: by("./internal/ops/backup", "TestAnArchiveGoesOn"),
 		},
 		{
 			name:    "log-given-up-early",
 			breaks:  "a group is copied anew only if no replica has the log any more",
-			changes: in("internal/backup/cluster.go", "gone == len(nodes) ||", "gone > 0 ||"),
-			killers: by("./internal/backup", "TestALogIsGoneOnlyIfNoReplicaHasIt"),
+			changes: in("internal/ops/backup/cluster.go", "gone == len(nodes) ||", "gone > 0 ||"),
+			killers: by("./internal/ops/backup", "TestALogIsGoneOnlyIfNoReplicaHasIt"),
 		},
 		{
 			name:    "log-not-kept-for-archives",

@@ -4,7 +4,7 @@ package main
 func collectionMutants() []*mutant {
 	const (
 		machine  = "./shardkv/internal/machine"
-		keyspace = "./internal/redis/keyspace"
+		keyspace = "./internal/keys/keyspace"
 		commands = "./internal/redis/commands"
 		file     = "shardkv/internal/machine/collection.go"
 	)
@@ -30,25 +30,25 @@ func collectionMutants() []*mutant {
 		{
 			name:    "separator-too-short",
 			breaks:  "an inner node of a collection leads to the child that has a key",
-			changes: in("internal/redis/keyspace/tree.go", "first[:min(n+1, len(first))]", "first[:min(n, len(first))]"),
+			changes: in("internal/keys/keyspace/tree.go", "first[:min(n+1, len(first))]", "first[:min(n, len(first))]"),
 			killers: by(keyspace, "TestRandomProgramsWithPages"),
 		},
 		{
 			name:    "a-large-element-stays",
 			breaks:  "the pages of a large element go when it is removed",
-			changes: in("internal/redis/keyspace/tree.go", "	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)\n", ""),
+			changes: in("internal/keys/keyspace/tree.go", "	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)\n", ""),
 			killers: by(keyspace, "TestRandomProgramsWithPages"),
 		},
 		{
 			name:    "pages-of-a-group-stay",
 			breaks:  "the pages with the pending entries of a group go when the group is destroyed",
-			changes: in("internal/redis/keyspace/streamgroup.go", "		s.groups[i].open().pending.clear()\n", ""),
+			changes: in("internal/keys/keyspace/streamgroup.go", "		s.groups[i].open().pending.clear()\n", ""),
 			killers: by(keyspace, "TestStreamsWithPagesAreStored"),
 		},
 		{
 			name:    "scores-of-removed-members-stay",
 			breaks:  "ZREMRANGEBYSCORE removes members from both trees of a sorted set",
-			changes: in("internal/redis/keyspace/ranking.go", "	r.second.removeAll(names)\n", ""),
+			changes: in("internal/keys/keyspace/ranking.go", "	r.second.removeAll(names)\n", ""),
 			killers: by(commands, "TestZSetsInPages"),
 		},
 		{

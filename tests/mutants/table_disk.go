@@ -6,21 +6,21 @@ func diskMutants() []*mutant {
 		{
 			name:    "full-disk-fails-the-log",
 			breaks:  "a log write on a full disk waits for space, and the node keeps running",
-			changes: in("internal/disk/patient.go", "if !s.wait(fullRetry) {", "if true {"),
+			changes: in("internal/base/disk/patient.go", "if !s.wait(fullRetry) {", "if true {"),
 			killers: by("./raft/logstore", "TestAFullDiskIsWaitedFor"),
 		},
 		{
 			name:    "full-table-stops-the-store",
 			breaks:  "a flush or compaction on a full disk is retried, and the node keeps running",
-			changes: in("internal/disk/stop.go", "if errors.As(err, &full) {", "if errors.As(err, &full) && false {"),
+			changes: in("internal/base/disk/stop.go", "if errors.As(err, &full) {", "if errors.As(err, &full) && false {"),
 			killers: by("./raft/statestore", "TestAFullDiskIsWaitedFor"),
 			hangs:   true, // the stopped store keeps its callers waiting
 		},
 		{
 			name:    "found-names-trusted",
 			breaks:  "a store that starts relies only on names that are on the disk",
-			changes: in("internal/disk/claim.go", "err = SyncDir(fs, dir) // an earlier", "// an earlier"),
-			killers: by("./internal/disk", "TestNamesThatWereNotSynced"),
+			changes: in("internal/base/disk/claim.go", "err = SyncDir(fs, dir) // an earlier", "// an earlier"),
+			killers: by("./internal/base/disk", "TestNamesThatWereNotSynced"),
 		},
 		{
 			name:    "full-minority-stops-writes",

@@ -22,13 +22,13 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-leave-an-empty-hash",
 			breaks:  "a hash ends with its last field, also before a sweep",
-			changes: in("internal/redis/keyspace/key.go", "	k.hideLapsed()\n", ""),
+			changes: in("internal/keys/keyspace/key.go", "	k.hideLapsed()\n", ""),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},
 		{
 			name:    "fields-keep-the-latest-expiry",
 			breaks:  "a hash knows when its last field expires, after a later one was deleted",
-			changes: in("internal/redis/keyspace/hashexpiry.go", "	if at == h.last {", "	if times.count == 0 {"),
+			changes: in("internal/keys/keyspace/hashexpiry.go", "	if at == h.last {", "	if times.count == 0 {"),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},
 		{

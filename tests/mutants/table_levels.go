@@ -18,8 +18,8 @@ func levelMutants() []*mutant {
 		{
 			name:    "first-release-calls-data-foreign",
 			breaks:  "release 0.1.0 says that data of level 2 is newer",
-			changes: in("internal/disk/format.go", `%d\n(%s)\n", kind`, `%d (%s)\n", kind`),
-			killers: by("./internal/disk", "TestFormatOfEachLevel"),
+			changes: in("internal/base/disk/format.go", `%d\n(%s)\n", kind`, `%d (%s)\n", kind`),
+			killers: by("./internal/base/disk", "TestFormatOfEachLevel"),
 		},
 		{
 			name:    "older-build-still-heard",

@@ -2,30 +2,30 @@ package main
 
 // nodeMutants returns bugs in hosting many groups on a node.
 func nodeMutants() []*mutant {
-	const multiraft, relay = "./raft/multiraft", "./internal/relay"
+	const multiraft, relay = "./raft/multiraft", "./node/internal/relay"
 	return []*mutant{
 		{
 			name:    "a-broken-link-stays-broken",
 			breaks:  "a node that cannot be reached directly is reached through any third node that reaches it",
-			changes: in("internal/relay/route.go", "for len(rest) > 0 || open > 0 {", "for open > 0 {"),
+			changes: in("node/internal/relay/route.go", "for len(rest) > 0 || open > 0 {", "for open > 0 {"),
 			killers: by(relay, "TestAThirdNodeConnects"),
 		},
 		{
 			name:    "half-open-connections-are-kept",
 			breaks:  "connections to a node that no longer responds end at once",
-			changes: in("internal/relay/route.go", "if c.to == node {", "if false {"),
+			changes: in("node/internal/relay/route.go", "if c.to == node {", "if false {"),
 			killers: by(relay, "TestAThirdNodeConnects"),
 		},
 		{
 			name:    "healing-breaks-calls",
 			breaks:  "calls that nobody repeats survive the return to the direct link",
-			changes: in("internal/relay/route.go", "if resends && direct >= directTime ||", "if direct >= directTime ||"),
+			changes: in("node/internal/relay/route.go", "if resends && direct >= directTime ||", "if direct >= directTime ||"),
 			killers: by(relay, "TestTheDirectWayIsTakenAgain"),
 		},
 		{
 			name:    "relayed-bytes-pile-up",
 			breaks:  "a relayed connection whose end does not read keeps a limited number of bytes",
-			changes: in("internal/relay/carry.go", "w.free -= n", "w.free -= 0"),
+			changes: in("node/internal/relay/carry.go", "w.free -= n", "w.free -= 0"),
 			killers: by(relay, "TestBytesInFlightAreLimited"),
 		},
 		{

@@ -3,9 +3,9 @@ package main
 // rightMutants returns bugs in the checks of what a user's programs, requests and watches do with keys.
 func rightMutants() []*mutant {
 	const (
-		program = "internal/access/program.go"
-		keys    = "internal/access/keys.go"
-		guard   = "internal/redis/keyspace/guard.go"
+		program = "internal/keys/access/program.go"
+		keys    = "internal/keys/access/keys.go"
+		guard   = "internal/keys/keyspace/guard.go"
 		batch   = "shardkv/internal/batches/rights.go"
 		permit  = "shardkv/internal/requests/permit.go"
 		server  = "shardkv/rights.go"
@@ -31,7 +31,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-listing-shows-all",
 			breaks:  "a listing in a program has only readable keys",
-			changes: in("internal/redis/keyspace/names.go", "s.guard == nil || s.guard.Shows", "true || s.guard.Shows"),
+			changes: in("internal/keys/keyspace/names.go", "s.guard == nil || s.guard.Shows", "true || s.guard.Shows"),
 			killers: programs,
 		},
 		{
@@ -79,13 +79,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-claim-without-read",
 			breaks:  "XCLAIM needs the right to read",
-			changes: in("internal/access/permit.go", "case \"xclaim\", \"xautoclaim\":", "case \"xautoclaim\":"),
+			changes: in("internal/keys/access/permit.go", "case \"xclaim\", \"xautoclaim\":", "case \"xautoclaim\":"),
 			killers: programs,
 		},
 		{
 			name:    "rights-zadd-incr-without-read",
 			breaks:  "ZADD INCR needs the right to read",
-			changes: in("internal/access/permit.go", "case \"zadd\":", "case \"\":"),
+			changes: in("internal/keys/access/permit.go", "case \"zadd\":", "case \"\":"),
 			killers: programs,
 		},
 		{

@@ -3,7 +3,7 @@ package main
 // stringMutants returns bugs in large strings.
 func stringMutants() []*mutant {
 	const (
-		keyspace = "./internal/redis/keyspace"
+		keyspace = "./internal/keys/keyspace"
 		machine  = "./shardkv/internal/machine"
 		strings  = "shardkv/internal/machine/large_string.go"
 	)
@@ -11,25 +11,25 @@ func stringMutants() []*mutant {
 		{
 			name:    "string-loses-what-follows-a-write",
 			breaks:  "a write to a part of a string leaves the rest of the page alone",
-			changes: in("internal/largestring/largestring.go", "	copy(b, page)\n", ""),
+			changes: in("internal/keys/largestring/largestring.go", "	copy(b, page)\n", ""),
 			killers: by(keyspace, "TestRandomProgramsWithPages"),
 		},
 		{
 			name:    "string-is-cached-while-pages-are-missing",
 			breaks:  "a program that lacked pages sees them when it runs again",
-			changes: in("internal/redis/keyspace/text.go", "if len(t.key.space.missing) == 0 &&", "if"),
+			changes: in("internal/keys/keyspace/text.go", "if len(t.key.space.missing) == 0 &&", "if"),
 			killers: by(keyspace, "TestRandomProgramsWithPages"),
 		},
 		{
 			name:    "string-is-cached-after-a-write",
 			breaks:  "a program sees what it has written to a string",
-			changes: in("internal/redis/keyspace/text.go", "t.head.Bytes, t.all = max(t.head.Bytes, at+len(part)), nil", "t.head.Bytes = max(t.head.Bytes, at+len(part))"),
+			changes: in("internal/keys/keyspace/text.go", "t.head.Bytes, t.all = max(t.head.Bytes, at+len(part)), nil", "t.head.Bytes = max(t.head.Bytes, at+len(part))"),
 			killers: by(keyspace, "TestRandomProgramsWithPages"),
 		},
 		{
 			name:    "new-string-asks-for-its-pages",
 			breaks:  "a program on keys of several groups ends, although its new strings have other pages each time it runs",
-			changes: in("internal/redis/keyspace/text.go", "	k.loaded = k.loaded || t.key.space.newTexts[t.head.ID]\n", ""),
+			changes: in("internal/keys/keyspace/text.go", "	k.loaded = k.loaded || t.key.space.newTexts[t.head.ID]\n", ""),
 			killers: by(keyspace, "TestNewStringsAskForNoPages"),
 		},
 		{

@@ -84,7 +84,7 @@ func userMutants() []*mutant {
 		{
 			name:    "any-password-for-default",
 			breaks:  "the node's password stands for nopass of default",
-			changes: in("internal/access/table.go", "return p.Among(g)", "return true"),
+			changes: in("internal/keys/access/table.go", "return p.Among(g)", "return true"),
 			killers: by("./resp", "TestThePasswordOfDefault"),
 		},
 	}

@@ -23,8 +23,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/tick"
-	"github.com/flotilla-kv/flotilla/internal/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 

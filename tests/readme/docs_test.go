@@ -88,7 +88,7 @@ func TestNamedTestsAreThere(t *testing.T) {
 	short := map[string]string{ // as explained at the top of docs/faults.md
 		"core": "raft", "machine": "shardkv/internal/machine", "topology": "shardctrler/internal/topology",
 		"process": "tests/process", "chaos": "tests/chaos", "s3": "tests/s3",
-		"repository": "internal/backup/repository",
+		"repository": "internal/ops/backup/repository",
 		"logstore":   "raft/logstore", "statestore": "raft/statestore", "multiraft": "raft/multiraft", "transport": "raft/transport",
 	}
 	tests, checked := testsByName(t), 0

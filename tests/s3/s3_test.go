@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
 // TestNothingIsLost makes backups while the server is in trouble, removes one, and reads the others.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/largestring"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -20,13 +20,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// Backups are taken in many runs, as package internal/backup does it. What a backup has is recorded as a transaction that
+// Backups are taken in many runs, as package internal/ops/backup does it. What a backup has is recorded as a transaction that
 // has read all keys at the time of its cut. So all checks of transactions apply to it.
 
 const (
 	backupEvery  = 20 * time.Millisecond  // turns of a backup under way
 	markPatience = 200 * time.Millisecond // until a group is asked again
-	cutAhead     = 200 * time.Millisecond // as in internal/backup
+	cutAhead     = 200 * time.Millisecond // as in internal/ops/backup
 )
 
 // backup is a backup under way.

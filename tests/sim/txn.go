@@ -8,7 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/assert"
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
 )
 
 // Transactions work on the keys of other operations, and on keys of their own, which are in all

@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/cycles"
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cycles"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

@@ -6,7 +6,7 @@ import (
 	"runtime/debug"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/assert"
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 

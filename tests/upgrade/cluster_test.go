@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 	"github.com/flotilla-kv/flotilla/tests/internal/replicas"

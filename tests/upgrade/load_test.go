@@ -44,7 +44,7 @@ func (w wait) String() string {
 // loadProgram builds testdata/load with the client of a release.
 func loadProgram(t testing.TB, r releases.Release) string {
 	t.Helper()
-	return r.Program(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/load"), "internal/history", "internal/tick")
+	return r.Program(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/load"), "internal/ops/history", "internal/base/tick")
 }
 
 // presentLoadProgram builds testdata/load with the present client.

@@ -28,7 +28,7 @@ func TestLint(t *testing.T) {
 
 // The chart installs the release of Flotilla that it belongs to.
 func TestVersion(t *testing.T) {
-	source, err := os.ReadFile("../../../internal/version/version.go")
+	source, err := os.ReadFile("../../../internal/base/version/version.go")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestVersion(t *testing.T) {
 	}
 	version := chart.Metadata.AppVersion
 	if !strings.Contains(string(source), `const Number = "`+version+`"`) || chart.Metadata.Version != version || chart.Values["image"] != "flotilla:"+version {
-		t.Errorf("the chart %s installs release %s from image %s, which differs from internal/version", chart.Metadata.Version, version, chart.Values["image"])
+		t.Errorf("the chart %s installs release %s from image %s, which differs from internal/base/version", chart.Metadata.Version, version, chart.Values["image"])
 	}
 }
 

@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/internal/access"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // authorityHeader has the host and port that the client has called.

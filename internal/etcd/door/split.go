@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
 // Protocols are those that the TLS configuration should offer. HTTP/2 is only for gRPC, whose clients know nothing else.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/internal/redis/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // One goroutine sends everything of a stream. It works in rounds: it takes the feed's revision, brings each watcher nearer to that, and

@@ -16,9 +16,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
-	"github.com/flotilla-kv/flotilla/internal/tick"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Cluster carries out requests. *client.Client is one.

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/glob"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // allKeysRows are the commands on all keys as scripts and transactions call them. Clients have those of package resp, which go

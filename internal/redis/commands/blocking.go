@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Wait returns the positions of the keys for which a client waits if this call replies null, and for how long,

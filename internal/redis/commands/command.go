@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Command is a row of the table. It has what COMMAND tells clients, and what the command does.

@@ -3,7 +3,7 @@ package commands
 import (
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
 const errSameObject = "ERR source and destination objects are the same"

@@ -3,10 +3,10 @@ package commands
 import (
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 func dumpRows() []*Command {

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // geoSearch is a call of GEOSEARCH or one of its relatives.

@@ -1,9 +1,9 @@
 package commands
 
 import (
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // hashExpiryRows are the commands for hash fields that expire. They are newer than Redis 7.0. If Redis 8 and Valkey 9 differ,

@@ -3,7 +3,7 @@ package commands
 import (
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // answerHelp replies what the HELP subcommand of a command does: text, with the lines that all have.

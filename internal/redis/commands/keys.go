@@ -1,8 +1,8 @@
 package commands
 
 import (
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 func keyRows() []*Command {

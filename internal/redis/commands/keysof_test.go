@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // Commands go to the groups of their keys, so these must be found without running them.

@@ -3,7 +3,7 @@ package commands
 import (
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // listMoveRows are the commands that take elements from lists for queues, and those that wait for elements.

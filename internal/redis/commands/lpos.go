@@ -3,7 +3,7 @@ package commands
 import (
 	"bytes"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // lposOptions are the options of LPOS.

@@ -1,6 +1,6 @@
 package commands
 
-import "github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+import "github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 
 // publishRows are the commands on channels that scripts can call. Clients can also subscribe; see package
 // resp.

@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // local is a database in memory, on which commands run one after another.

@@ -3,9 +3,9 @@ package commands
 import (
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/glob"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // scanCountFirst is the COUNT of a scan if none is given.

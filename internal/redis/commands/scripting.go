@@ -3,7 +3,7 @@ package commands
 import (
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // scriptingRows are the commands that run scripts, which package script does, and small commands that scripts

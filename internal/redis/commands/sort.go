@@ -5,9 +5,9 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 func sortRows() []*Command {

@@ -4,8 +4,8 @@ import (
 	"math"
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // groupOf returns the stream and the group that arguments 1 and 2 name. They must exist: the group is nil only if the

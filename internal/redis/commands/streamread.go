@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 func runXRange(c *Call)    { c.streamRange(2, 3, false) }

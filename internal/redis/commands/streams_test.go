@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // sameStreams runs commands here and at a real Redis. All replies must be equal, except for times that depend

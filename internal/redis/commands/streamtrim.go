@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 // trimming is how XADD and XTRIM shorten a stream.

@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 func TestStringsLikeRedis(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"sort"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // zmembers are members with their scores, for a reply or for another sorted set.

@@ -3,7 +3,7 @@ package commands
 import (
 	"bytes"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 // Errors of ranges.

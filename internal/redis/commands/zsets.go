@@ -4,8 +4,8 @@ import (
 	"math"
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 const errNaN = "ERR resulting score is not a number (NaN)"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 func signedValue(value []byte) []byte {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 // Types of hashes with fields that expire. Times are unix ms; those of 8 bytes are little-endian.

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 // database is a database in memory, on which scripts and commands run one after another.

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/reply"
 )
 
 func TestCache(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // scene is a snapshot of all that a decision depends on. It is stored with the

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

@@ -3,7 +3,7 @@ package batches
 import (
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // Scripts may ask which keys there are: KEYS, SCAN. The leader then lists the keys of all shards, and runs

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"sync"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
 // Recent remembers keys of other groups as the batches of this node have left them, so that the next batch can begin

@@ -3,7 +3,7 @@ package machine
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 

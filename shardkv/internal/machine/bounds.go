@@ -3,8 +3,8 @@ package machine
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // Whether a request would exceed a limit of its work or its results is decided before its first

@@ -7,13 +7,13 @@ import (
 	"math"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // A large collection has pages, which are stored like keys, under names that no client can choose. Leaders read and
-// write them; see internal/redis/keyspace. The state machine only knows that
+// write them; see internal/keys/keyspace. The state machine only knows that
 //
 //   - scans and watches do not show them,
 //   - clearing a span clears the pages of the collections in it,

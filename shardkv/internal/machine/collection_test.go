@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
 // TestPagesGoWithTheirCollection: whatever ends a collection, its pages go in small steps, and those of others

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
 // TestADatabaseIsClearedWhileItsShardMoves: FLUSHDB leaves the other databases. If there are none, it clears any number

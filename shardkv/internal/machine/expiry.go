@@ -5,7 +5,7 @@ import (
 	"errors"
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // timedHash writes a hash whose first field expires at a time.

@@ -3,7 +3,7 @@ package machine
 import (
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // raiseLevel raises the feature level of the group, which decides what applying an entry does. What a

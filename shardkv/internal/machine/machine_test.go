@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // TestOverPebble runs a random log over the product's store and over the model. Both must hold

@@ -3,7 +3,7 @@ package machine
 import (
 	"encoding/binary"
 
-	"github.com/flotilla-kv/flotilla/internal/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // MoveItem is the current state of one thing in a shard that moves.

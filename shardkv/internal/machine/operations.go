@@ -1,8 +1,8 @@
 package machine
 
 import (
-	"github.com/flotilla-kv/flotilla/internal/limits"
-	"github.com/flotilla-kv/flotilla/internal/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // opKind is the kind of an operation.

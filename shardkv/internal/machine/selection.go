@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
 // Selection says which keys a watch is about: one key, or all keys with a prefix.

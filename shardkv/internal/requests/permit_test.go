@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
 // reservedText is how reserved names begin, in the text format of messages.

@@ -20,6 +20,6 @@ var Formats = []Format{
 	{"shardkv/internal/machine/record.go storedLevelled", "4", "0.2.0"},
 	{"shardctrler/internal/topology/records.go recordVersion", "3", "0.1.0"},
 	{"shardctrler/internal/topology/codec_command.go commandVersion", "2", "0.1.0"},
-	{"internal/protocol/highest.go highest", "Level2", "0.2.0"}, // the feature level in FORMAT
-	{"internal/protocol/highest.go highest", "Level3", "0.3.0"},
+	{"internal/base/protocol/highest.go highest", "Level2", "0.2.0"}, // the feature level in FORMAT
+	{"internal/base/protocol/highest.go highest", "Level3", "0.3.0"},
 }

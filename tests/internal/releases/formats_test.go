@@ -12,11 +12,11 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/internal/version"
+	"github.com/flotilla-kv/flotilla/internal/base/version"
 )
 
 // formatDirs are the packages that define what is on disks and in logs.
-var formatDirs = []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "internal/disk", "internal/mapcodec", "internal/protocol",
+var formatDirs = []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "internal/base/disk", "internal/keys/mapcodec", "internal/base/protocol",
 	"shardkv/internal/machine", "shardctrler/internal/topology"}
 
 // formatName matches the constants that are versions of formats.

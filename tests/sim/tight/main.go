@@ -70,9 +70,9 @@ var limits = []limit{
 	{"client/routing", "abandonedMax", "1"},
 	{"client/routing", "windowMax", "2"},
 
-	{"internal/limits", "MergedOpsMax", "2"},
-	{"internal/limits", "MergedValuesMax", "2"},
-	{"internal/limits", "MergedBytesMax", "40"},
+	{"internal/base/limits", "MergedOpsMax", "2"},
+	{"internal/base/limits", "MergedValuesMax", "2"},
+	{"internal/base/limits", "MergedBytesMax", "40"},
 }
 
 func main() {

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/history"
+	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
 // Report is what the test reads.

@@ -1,0 +1,165 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+var (
+	// ErrInUse: this or another process has the directory open.
+	ErrInUse = errors.New("in use by a running node: stop that node first")
+	// ErrForeign: the FORMAT file names something else.
+	ErrForeign = errors.New("the directory holds something else")
+)
+
+// Claim is the exclusive right to use a directory. It ends with Close. It is safe for concurrent
+// use.
+type Claim struct {
+	fs        vfs.FS
+	dir, kind string
+
+	mu    sync.Mutex // guards all below; held while the FORMAT file is written, so that Close waits for it
+	lock  io.Closer  // nil after Close
+	level uint32     // that the FORMAT file has
+}
+
+// Take creates dir if necessary, locks it, and checks its FORMAT file. A new directory gets one of
+// the lowest feature level.
+func Take(fs vfs.FS, dir, kind string) (*Claim, error) {
+	if err := MakeDir(fs, dir); err != nil {
+		return nil, err
+	}
+	lock, err := fs.Lock(fs.PathJoin(dir, "LOCK"))
+	if err != nil {
+		return nil, lockError(dir, err)
+	}
+	level, err := readFormat(fs, dir, kind)
+	if errors.Is(err, os.ErrNotExist) {
+		level = protocol.Lowest
+		err = writeFormat(fs, dir, kind, level)
+	}
+	if err == nil {
+		err = SyncDir(fs, dir) // an earlier process may have failed to, after it had replaced a file
+	}
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return &Claim{fs: fs, dir: dir, kind: kind, lock: lock, level: level}, nil
+}
+
+// Level returns the feature level that the directory is prepared for.
+func (c *Claim) Level() uint32 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.level
+}
+
+// Prepare durably prepares the directory for a feature level. It does nothing if it is prepared for
+// this level or a higher one. After an error it is unknown whether older builds can open the
+// directory.
+func (c *Claim) Prepare(level uint32) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if level <= c.level {
+		return nil
+	}
+	if level > protocol.Highest {
+		return &protocol.TooOldError{Needed: level, Highest: protocol.Highest}
+	}
+	if c.lock == nil {
+		return fmt.Errorf("%s: %w", c.dir, os.ErrClosed)
+	}
+	if err := writeFormat(c.fs, c.dir, c.kind, level); err != nil {
+		return err
+	}
+	c.level = level
+	return nil
+}
+
+// Close unlocks the directory.
+func (c *Claim) Close() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	lock := c.lock
+	c.lock = nil
+	return lock.Close()
+}
+
+// lockError explains why a directory could not be locked. If another process holds the lock, fcntl
+// fails with EAGAIN or EACCES. If this process may not open the lock file, that is EACCES too, but
+// of a *os.PathError.
+func lockError(dir string, err error) error {
+	if errors.Is(err, os.ErrPermission) && errors.As(err, new(*os.PathError)) {
+		return fmt.Errorf("lock %s: %w: run this as the user who owns the data directory", dir, err)
+	}
+	// A second lock by the same process fails with an error that only its text identifies.
+	if errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES) || strings.Contains(err.Error(), "held by current process") {
+		return fmt.Errorf("%s is %w", dir, ErrInUse)
+	}
+	return fmt.Errorf("lock %s: %w", dir, err)
+}
+
+// WriteFile durably replaces a file in one step: after a crash there is either the old file or the
+// new one.
+func WriteFile(fs vfs.FS, name string, bytes []byte) error {
+	temp := name + ".tmp"
+	f, err := fs.Create(temp, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return fmt.Errorf("create %s: %w", temp, err)
+	}
+	_, err = f.Write(bytes)
+	if err == nil {
+		err = f.Sync()
+	}
+	err = errors.Join(err, f.Close())
+	if err != nil {
+		return fmt.Errorf("write %s: %w", temp, err)
+	}
+	if err := fs.Rename(temp, name); err != nil {
+		return fmt.Errorf("rename %s: %w", temp, err)
+	}
+	return SyncDir(fs, fs.PathDir(name))
+}
+
+// MakeDir durably creates dir and its parents. It does not change those that exist.
+func MakeDir(fs vfs.FS, dir string) error {
+	parent := fs.PathDir(dir)
+	if _, err := fs.Stat(dir); err == nil {
+		// An earlier process may have created it and then failed to sync its name. Other errors
+		// than that of a bad disk do not matter: the parent may belong to another user.
+		if err := SyncDir(fs, parent); errors.Is(err, syscall.EIO) {
+			return err
+		}
+		return nil
+	}
+	if parent != dir && parent != "." {
+		if err := MakeDir(fs, parent); err != nil {
+			return err
+		}
+	}
+	if err := fs.MkdirAll(dir, 0o755); err != nil {
+		return err // it names the directory
+	}
+	return SyncDir(fs, parent)
+}
+
+// SyncDir makes the names in dir durable.
+func SyncDir(fs vfs.FS, dir string) error {
+	d, err := fs.OpenDir(dir)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", dir, err)
+	}
+	if err := errors.Join(d.Sync(), d.Close()); err != nil {
+		return fmt.Errorf("sync %s: %w", dir, err)
+	}
+	return nil
+}

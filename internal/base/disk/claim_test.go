@@ -1,0 +1,178 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+func takeTest(t *testing.T, fs vfs.FS) *Claim {
+	t.Helper()
+	c, err := Take(fs, "store", "teststore")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func formatOf(t *testing.T, fs vfs.FS) string {
+	t.Helper()
+	text, err := readSmall(fs, "store/FORMAT")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// TestFormatOfEachLevel: release 0.1.0 opens what a new directory has, and refuses it once the
+// directory is prepared for level 2.
+func TestFormatOfEachLevel(t *testing.T) {
+	fs := vfs.NewMem()
+	c := takeTest(t, fs)
+	if got := formatOf(t, fs); got != "flotilla teststore 1\n" || c.Level() != 1 {
+		t.Errorf("a new directory has level %d and %q", c.Level(), got)
+	}
+	if err := c.Prepare(2); err != nil {
+		t.Fatal(err)
+	}
+	var kind string
+	var level int
+	if _, err := fmt.Sscanf(formatOf(t, fs), "flotilla %s %d\n", &kind, &level); err != nil || kind != "teststore" || level != 2 {
+		t.Errorf("release 0.1.0 would call the directory foreign: %q %d, %v", kind, level, err)
+	}
+	if err := c.Prepare(1); err != nil {
+		t.Errorf("a lower level: %v", err)
+	}
+	if got := formatOf(t, fs); got != "flotilla teststore 2\n(0.2.0)\n" || c.Level() != 2 {
+		t.Errorf("a directory for level 2 has level %d and %q", c.Level(), got)
+	}
+	if err := c.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Prepare(2); err != nil {
+		t.Errorf("a closed claim of this level: %v", err)
+	}
+	if c = takeTest(t, fs); c.Level() != 2 {
+		t.Errorf("reopened with level %d", c.Level())
+	}
+	var tooOld *protocol.TooOldError
+	if err := c.Prepare(protocol.Highest + 1); !errors.As(err, &tooOld) {
+		t.Errorf("a level that this build does not know: %v", err)
+	}
+	c.Close()
+}
+
+// TestAClosedClaimWritesNothing: another process may have the directory by then.
+func TestAClosedClaimWritesNothing(t *testing.T) {
+	fs := vfs.NewMem()
+	c := takeTest(t, fs)
+	c.Close()
+	if err := c.Prepare(2); !errors.Is(err, os.ErrClosed) {
+		t.Errorf("prepared after Close: %v", err)
+	}
+	if got := formatOf(t, fs); got != "flotilla teststore 1\n" {
+		t.Errorf("the closed claim has written %q", got)
+	}
+}
+
+// TestPreparedIsDurable: a power failure at any time leaves a FORMAT file of one level or the
+// other, and never loses a level that Prepare has confirmed.
+func TestPreparedIsDurable(t *testing.T) {
+	fs := vfs.NewCrashableMem()
+	c := takeTest(t, fs)
+	crash := func(seed uint64) uint32 {
+		clone := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: int(seed % 101), RNG: rand.New(rand.NewPCG(seed, 0))})
+		return takeTest(t, clone).Level()
+	}
+	if level := crash(0); level != 1 {
+		t.Errorf("after a crash the new directory has level %d", level)
+	}
+	if err := c.Prepare(2); err != nil {
+		t.Fatal(err)
+	}
+	for seed := range uint64(101) {
+		if level := crash(seed); level != 2 {
+			t.Fatalf("after a crash with seed %d the prepared directory has level %d", seed, level)
+		}
+	}
+}
+
+// TestFormatOfANewerRelease: the refusal names the release to start, if the file does.
+func TestFormatOfANewerRelease(t *testing.T) {
+	const intact = " The data is intact: start "
+	for text, want := range map[string]string{
+		"flotilla teststore 4\n(0.4.0)\n":                        "(format 4, this version supports up to 3)." + intact + "release 0.4.0 or a later one",
+		"flotilla teststore 9 (1.0.0-rc.1+x) and more\n":         "release 1.0.0-rc.1+x or a later one",
+		"flotilla teststore 4\n":                                 intact + "the newer version again",
+		"flotilla teststore 4 ()":                                intact + "the newer version again",
+		"flotilla teststore 4 (0.4.0":                            intact + "the newer version again",
+		"flotilla teststore 4 (\x1b[31m0.4.0)\n":                 intact + "the newer version again",
+		"flotilla teststore 4 (rm -rf the data)\n":               intact + "the newer version again",
+		"flotilla teststore 4 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
+		"flotilla teststore 99999999999999999999 (4.0.0)\n":      "release 4.0.0 or a later one",
+		"flotilla {format}\n":                                    intact + "the newer version again",
+	} {
+		fs := vfs.NewMem()
+		if err := errors.Join(fs.MkdirAll("store", 0o755), WriteFile(fs, "store/FORMAT", []byte(text))); err != nil {
+			t.Fatal(err)
+		}
+		_, err := Take(fs, "store", "teststore")
+		var newer *FormatError
+		if !errors.As(err, &newer) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\x1b") {
+			t.Errorf("%q: %v\nwant ...%s", text, err, want)
+		}
+		if got := formatOf(t, fs); got != text {
+			t.Errorf("the refused directory has %q, had %q", got, text)
+		}
+	}
+}
+
+// TestWhyALockFails: a directory of another user is not called "in use".
+func TestWhyALockFails(t *testing.T) {
+	for _, test := range []struct {
+		err   error
+		inUse bool
+		want  string
+	}{
+		{&os.PathError{Op: "open", Path: "store/LOCK", Err: syscall.EACCES}, false, "open store/LOCK: permission denied: run this as the user who owns"},
+		{&os.PathError{Op: "open", Path: "store/LOCK", Err: syscall.EPERM}, false, "operation not permitted: run this as the user who owns"},
+		{&os.PathError{Op: "open", Path: "store/LOCK", Err: syscall.EROFS}, false, "lock store: open store/LOCK: read-only file system"},
+		{syscall.EAGAIN, true, "in use by a running node"},
+		{syscall.EACCES, true, "in use by a running node"}, // fcntl, on some systems
+		{syscall.ENOLCK, false, "lock store: no locks available"},
+	} {
+		_, err := Take(unlockable{vfs.NewMem(), test.err}, "store", "teststore")
+		if errors.Is(err, ErrInUse) != test.inUse || !strings.Contains(fmt.Sprint(err), test.want) {
+			t.Errorf("%#v: %v, want %q", test.err, err, test.want)
+		}
+	}
+}
+
+// unlockable is a file system that locks nothing.
+type unlockable struct {
+	vfs.FS
+	err error
+}
+
+func (u unlockable) Lock(string) (io.Closer, error) { return nil, u.err }
+
+func TestForeignDirectories(t *testing.T) {
+	for _, text := range []string{"", "other teststore 1\n", "flotilla otherstore 1\n", "flotilla teststore 0\n", "flotilla teststore -1\n"} {
+		fs := vfs.NewMem()
+		if err := errors.Join(fs.MkdirAll("store", 0o755), WriteFile(fs, "store/FORMAT", []byte(text))); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Take(fs, "store", "teststore"); !errors.Is(err, ErrForeign) {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}

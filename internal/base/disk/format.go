@@ -1,0 +1,110 @@
+package disk
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// FormatError means that a newer version of the program has written the data. The data is intact:
+// that version and all later ones can read it.
+type FormatError struct {
+	Dir          string
+	What         string // what is newer; empty: the format of the directory
+	Found, Known int    // the version found, and the latest that this program reads. If Found is 0, What is the whole explanation
+	Release      string // the first release that reads the data; empty: unknown
+}
+
+func (e *FormatError) Error() string {
+	what := fmt.Sprintf("%s %d, this version supports up to %d", cmp.Or(e.What, "format"), e.Found, e.Known)
+	if e.Found == 0 {
+		what = e.What
+	}
+	start := "the newer version again"
+	if e.Release != "" {
+		start = "release " + e.Release + " or a later one"
+	}
+	return fmt.Sprintf("%s was written by a newer version of flotilla (%s). The data is intact: start %s", e.Dir, what, start)
+}
+
+// formatBytesMax limits how much of a FORMAT file is read.
+const formatBytesMax = 128
+
+// readFormat returns the feature level in a FORMAT file.
+func readFormat(fs vfs.FS, dir, kind string) (level uint32, err error) {
+	name := fs.PathJoin(dir, "FORMAT")
+	text, err := readSmall(fs, name)
+	if err != nil {
+		return 0, fmt.Errorf("read %s: %w", name, err)
+	}
+	var foundKind string
+	var found int
+	// A newer version may add something after the number, or use another syntax after "flotilla ".
+	_, err = fmt.Sscanf(string(text), "flotilla %s %d", &foundKind, &found)
+	switch {
+	case err != nil && strings.HasPrefix(string(text), "flotilla "):
+		return 0, &FormatError{Dir: dir, What: fmt.Sprintf("its format is %.40q", strings.TrimSpace(string(text))), Release: releaseIn(string(text))}
+	case err != nil || foundKind != kind || found < protocol.Lowest:
+		return 0, fmt.Errorf("%s: %w: its FORMAT file contains %.40q, want %q", dir, ErrForeign, text, formatText(kind, protocol.Lowest))
+	case found > protocol.Highest:
+		return 0, &FormatError{Dir: dir, Found: found, Known: protocol.Highest, Release: releaseIn(string(text))}
+	}
+	return uint32(found), nil
+}
+
+// formatText returns the content of a FORMAT file. Release 0.1.0 writes no release, and calls a
+// directory foreign if anything but a newline follows the number.
+func formatText(kind string, level uint32) string {
+	if level == protocol.Level1 {
+		return fmt.Sprintf("flotilla %s 1\n", kind)
+	}
+	return fmt.Sprintf("flotilla %s %d\n(%s)\n", kind, level, protocol.Release(level))
+}
+
+func writeFormat(fs vfs.FS, dir, kind string, level uint32) error {
+	return WriteFile(fs, fs.PathJoin(dir, "FORMAT"), []byte(formatText(kind, level)))
+}
+
+// releaseIn returns the release in the brackets of a FORMAT file, or "" if there is none that can
+// be shown to a user.
+func releaseIn(text string) string {
+	_, after, _ := strings.Cut(text, "(")
+	release, _, closed := strings.Cut(after, ")")
+	if !closed || len(release) > releaseBytesMax || strings.Trim(release, releaseChars) != "" {
+		return ""
+	}
+	return release
+}
+
+const (
+	releaseBytesMax = 32
+	releaseChars    = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.+-"
+)
+
+func readSmall(fs vfs.FS, name string) ([]byte, error) {
+	f, err := fs.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	text, err := io.ReadAll(io.LimitReader(f, formatBytesMax))
+	return text, errors.Join(err, f.Close())
+}
+
+// Refused reports whether the operating system refused an operation: no room, no permission, too
+// many open files, or a device that does not answer. Such an error says nothing about the data.
+func Refused(err error) bool {
+	for _, refusal := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EACCES, syscall.EPERM, syscall.EROFS,
+		syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EIO} {
+		if errors.Is(err, refusal) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,92 @@
+package disk
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk/disktest"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// everySync lets the sync of one name fail.
+func everySync(of string) func(string) bool { return func(name string) bool { return name == of } }
+
+// TestNamesThatWereNotSynced: a process creates a directory and replaces a file, and the last sync fails.
+// The next process finds both. When it relies on them, they must survive a power failure.
+func TestNamesThatWereNotSynced(t *testing.T) {
+	fs := disktest.New(1)
+	fs.FailSync(everySync("a"))
+	if err := MakeDir(fs, "a/b"); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("make: %v", err)
+	}
+	fs = fs.AfterKill(0)
+	if err := MakeDir(fs, "a/b"); err != nil {
+		t.Fatal(err)
+	}
+	fs = fs.AfterPowerCut(0)
+	if _, err := fs.Stat("a/b"); err != nil {
+		t.Errorf("the directory is gone: %v", err)
+	}
+
+	claim, err := Take(fs, "a/b", "logstore")
+	if err != nil {
+		t.Fatal(err)
+	}
+	fs.FailSync(everySync("a/b"))
+	if err := claim.Prepare(protocol.Highest); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("prepare: %v", err)
+	}
+	for _, next := range []func(int) *disktest.FS{fs.AfterKill, func(int) *disktest.FS { return fs.AfterPowerCut(0) }} {
+		fs = next(0)
+		claim, err := Take(fs, "a/b", "logstore")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if level := claim.Level(); level != protocol.Highest {
+			t.Errorf("the level is %d, want %d", level, protocol.Highest)
+		}
+	}
+}
+
+// TestRenew: after a failed sync, another sync writes nothing. Renew does.
+func TestRenew(t *testing.T) {
+	want := bytes.Repeat([]byte("content"), renewStepBytes/4)
+	for _, renewed := range []bool{false, true} {
+		fs := disktest.New(1)
+		f, err := fs.Create("file", vfs.WriteCategoryUnspecified)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := SyncDir(fs, "."); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.Write(want); err != nil {
+			t.Fatal(err)
+		}
+		fs.FailSync(everySync("file"))
+		if err := f.Sync(); !errors.Is(err, syscall.EIO) {
+			t.Fatalf("sync: %v", err)
+		}
+		fs = fs.AfterKill(0)
+		if f, err = fs.OpenReadWrite("file", vfs.WriteCategoryUnspecified); err != nil {
+			t.Fatal(err)
+		}
+		if err = f.Sync(); renewed {
+			err = Renew(f, 0, int64(len(want)))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if f, err = fs.AfterPowerCut(0).Open("file"); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := io.ReadAll(f); err != nil || bytes.Equal(got, want) != renewed {
+			t.Errorf("renewed %v: the content is right: %v, %v", renewed, !renewed, err)
+		}
+	}
+}

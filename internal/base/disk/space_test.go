@@ -1,0 +1,203 @@
+package disk
+
+import (
+	"errors"
+	"io"
+	"log/slog"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unsafe"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+const gib = 1 << 30
+
+func TestLevels(t *testing.T) {
+	for _, c := range []struct {
+		about       string
+		before      Level
+		free, total uint64
+		want        Level
+	}{
+		{"a laptop whose disk is nearly full", Roomy, 8 * gib, 256 * gib, Roomy},
+		{"a small disk", Roomy, 250 << 20, 300 << 20, Roomy},
+		{"a small disk that fills up", Roomy, 70 << 20, 300 << 20, Low},
+		{"below the reserve", Roomy, 511 << 20, 100 * gib, Low},
+		{"a little above it, it stays low", Low, 513 << 20, 100 * gib, Low},
+		{"and is roomy with some more", Low, 577 << 20, 100 * gib, Roomy},
+		{"next to nothing", Low, 100 << 20, 100 * gib, Out},
+		{"and some more is not enough to leave that", Out, 150 << 20, 100 * gib, Out},
+		{"nothing at once", Roomy, 0, 100 * gib, Out},
+		{"all at once", Out, 50 * gib, 100 * gib, Roomy},
+	} {
+		if got := levelOf(c.before, c.free, c.total); got != c.want {
+			t.Errorf("%s: level %d, want %d", c.about, got, c.want)
+		}
+	}
+}
+
+// smallDisk is a file system that tells what it is told to, and finds no room when it
+// has none.
+type smallDisk struct {
+	vfs.FS
+	free atomic.Uint64
+}
+
+func newSmallDisk(free uint64) *smallDisk {
+	d := &smallDisk{}
+	d.free.Store(free)
+	d.FS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if d.free.Load() == 0 && (op.Kind == errorfs.OpFileWrite || op.Kind == errorfs.OpFileWriteAt || op.Kind == errorfs.OpCreate) {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	return d
+}
+
+func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: d.free.Load(), TotalBytes: 100 * gib}, nil
+}
+
+func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+
+func TestSpaceFollowsTheDisk(t *testing.T) {
+	d := newSmallDisk(10 * gib)
+	s := NewSpace(d, "data", quiet())
+	for _, step := range []struct {
+		free uint64
+		want Level
+	}{{10 * gib, Roomy}, {400 << 20, Low}, {1 << 20, Out}, {400 << 20, Low}, {gib, Roomy}} {
+		d.free.Store(step.free)
+		if got := s.Look(time.Now()); got != step.want || s.Level() != got {
+			t.Errorf("with %d bytes free: level %d, want %d", step.free, got, step.want)
+		}
+	}
+}
+
+// TestWritesWaitForRoom: a write that finds no room is finished when there is some,
+// each byte once.
+func TestWritesWaitForRoom(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		d := newSmallDisk(10 * gib)
+		s := NewSpace(d, "data", quiet())
+		s.Opened()
+		fs := s.FS(d)
+		f, err := fs.Create("log", vfs.WriteCategoryUnspecified)
+		if err != nil {
+			t.Fatal(err)
+		}
+		d.free.Store(0)
+		written := make(chan error, 1)
+		go func() {
+			_, err := f.Write([]byte("hello"))
+			if err == nil {
+				_, err = f.WriteAt([]byte("J"), 0)
+			}
+			written <- err
+		}()
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		select {
+		case err := <-written:
+			t.Fatalf("the write ended without room: %v", err)
+		default:
+		}
+		if s.Level() != Out || s.Refused() == 0 {
+			t.Errorf("level %d after %d writes without room", s.Level(), s.Refused())
+		}
+		d.free.Store(10 * gib)
+		if err := <-written; err != nil {
+			t.Fatal(err)
+		}
+		in, err := fs.Open("log")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if text, err := io.ReadAll(in); err != nil || string(text) != "Jello" {
+			t.Errorf("the file holds %q, %v", text, err)
+		}
+		if s.Look(time.Now()) != Out {
+			t.Error("a write has just found no room, and the disk counts as roomy: quotas may say otherwise")
+		}
+		if s.Look(time.Now().Add(fullHold)) != Roomy {
+			t.Error("the disk has room and is not roomy")
+		}
+	})
+}
+
+// TestSpaceWithAClockSetBack: a disk that was full counts as full for a moment, not until
+// the clock shows that time again.
+func TestSpaceWithAClockSetBack(t *testing.T) {
+	s := NewSpace(newSmallDisk(10*gib), "data", quiet())
+	s.noteFull(syscall.ENOSPC)
+	later := time.Now().Add(fullHold)
+	const second = 1 << 30 // of the wall clock, which comes first in a time.Time that has both
+	*(*uint64)(unsafe.Pointer(&later)) -= 3600 * second
+	if by := time.Until(later.Round(0)); by > -time.Minute {
+		t.Fatalf("the clock was not set back: %v", by)
+	}
+	if level := s.Look(later); level != Roomy {
+		t.Errorf("level %d", level)
+	}
+}
+
+// TestWhatDoesNotWait: tables fail, for Pebble makes them anew; so does everything
+// before the stores are open and after they are to close; and errors of the disk.
+func TestWhatDoesNotWait(t *testing.T) {
+	d := newSmallDisk(0)
+	s := NewSpace(d, "data", quiet())
+	fs := s.FS(d)
+	fails := func(when, name string, table bool) {
+		t.Helper()
+		_, err := fs.Create(name, vfs.WriteCategoryUnspecified)
+		var full *FullError
+		if !IsFull(err) || errors.As(err, &full) != table {
+			t.Errorf("%s: %v", when, err)
+		}
+	}
+	fails("before the stores are open", "log", false)
+	s.Opened()
+	fails("a table", "000001.sst", true)
+	s.Close()
+	fails("after the end", "log", false)
+
+	broken := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSync {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	s = NewSpace(broken, "data", quiet())
+	s.Opened()
+	f, err := s.FS(broken).Create("log", vfs.WriteCategoryUnspecified)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Sync(); !IsFull(err) {
+		t.Errorf("a sync that failed was tried again: %v", err)
+	}
+}
+
+// TestAFullTableDoesNotStopTheStore: only a failed disk does.
+func TestAFullTableDoesNotStopTheStore(t *testing.T) {
+	stop := NewStop(quiet(), func(error) {})
+	stop.Listener().BackgroundError(&FullError{syscall.ENOSPC})
+	if err := stop.Err(); err != nil {
+		t.Errorf("the store has stopped: %v", err)
+	}
+	select {
+	case <-stop.Full():
+	default:
+		t.Error("nobody is told that the table found no room")
+	}
+	go stop.Listener().BackgroundError(syscall.ENOSPC) // of a sync; it never returns
+	<-stop.Failed()
+}

@@ -1,0 +1,54 @@
+// Package limits has the limits that several packages must agree on.
+//
+//	limit                   protects                                                 beyond it
+//	KeyBytesMax             memory: locks, watches and caches hold names of keys     refused
+//	ValueBytesMax           the group, which reads and writes a record as a whole    refused
+//	ElementBytesMax         memory: an element is read and answered as a whole       refused
+//	StringBytesMax          memory: a string is sent and answered as a whole         refused
+//	RequestOpsMax           memory of the nodes that it passes through               refused
+//	RequestBytesMax         the same                                                 refused
+//	RequestResultBytesMax   memory of node and client: a read has one answer         refused
+//	ProgramResultBytesMax   CommandBytesMax: replies are recorded, and move          refused
+//	RequestWorkBytesMax     the group, which does nothing else meanwhile             refused
+//	Merged...Max            callers, who wait for all that was merged                another request is sent
+//	CommandOpsMax           the group, which does nothing else meanwhile             refused
+//	CommandBytesMax         memory: each replica applies a command in one step       refused
+//	PieceBytes              other requests, which wait while an entry is written     the command takes several entries
+//	EntryProgramsMax        the group, which applies an entry in one step            BUSY, and sent one by one
+//	EntryResultBytesMax     EntryBytesMax: recorded answers move in entries          refused
+//	EntryWorkBytesMax       memory: an entry's changes are written together          BUSY for the rest of the entry
+//	EntryBytesMax           MessageBytesMax: followers receive whole entries         multiraft.ErrTooLarge
+//	MessageBytesMax         memory of the node that receives the message             the message is not sent
+//	ReceiveBytesMax         the same                                                 gRPC refuses the message
+//	AddressBytesMax         gossip, which has one byte for the length                the node does not start
+//	User...Max              shard maps and segments of the log, which have all users refused
+//
+// EntryOpsMax and EntryDataBytesMax limit requests below feature level 3, and messages with records of a backup.
+//
+// "Refused" is an answer INVALID without any effect. The limits for users are in docs/sizing.md.
+//
+// # Requests, commands and entries
+//
+// Limits named Request are for what a client asks at once. Each group carries out its part of a write with one
+// command. A small command shares a log entry with others. A large one enters the log in pieces, and takes effect with
+// the last one; see machine.Piece.
+//
+// # Changing a limit
+//
+// State machines check KeyBytesMax, ValueBytesMax, StringBytesMax, RequestWorkBytesMax, CommandBytesMax,
+// EntryProgramsMax, EntryResultBytesMax, EntryWorkBytesMax and those of users when they apply an entry, and all replicas must decide
+// alike. So a new value for one of these needs a feature level; see package protocol. A higher
+// MessageBytesMax needs one too, because older nodes refuse the messages.
+//
+// # Where a new limit goes
+//
+//   - If one package enforces it: there, next to the code. Most limits are of this kind: queues,
+//     batches, retries, caches. What a program may set is a field of the package's Options.
+//   - If several packages enforce it, or a limit here follows from it: here. Check it where a request
+//     enters: shardkv/internal/requests for the cluster's own requests, package resp for Redis commands,
+//     and internal/redis/commands for those that scripts can call too, such as PUBLISH.
+//   - If it is a fact about an operation, such as whether it adds data: a column of a table. That for
+//     the operations of requests is in internal/base/wire/operations.go, that for the operations of log
+//     entries in shardkv/internal/machine/operations.go.
+//   - If it says from which release on something works: a feature level, in package protocol.
+package limits

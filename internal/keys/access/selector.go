@@ -1,0 +1,189 @@
+package access
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+)
+
+// Selector is a set of commands, with the databases, keys and channels on which they may work.
+type Selector struct {
+	commands  commandRules
+	databases uint64 // a bit for each
+	keys      []pattern
+	channels  []pattern
+
+	// allKeys says that keys is the rule ~*. Redis refuses further patterns after that, but not after %RW~*, which allows the same.
+	allKeys bool
+}
+
+const allDatabases = 1<<keyname.Databases - 1
+
+func newSelector() Selector { return Selector{databases: allDatabases} }
+
+// pattern is a pattern of keys or channels.
+type pattern struct {
+	text   []byte
+	prefix []byte      // with which all names that match begin
+	plain  bool        // all names with the prefix match
+	use    catalog.Use // of keys
+}
+
+func newPattern(text string, use catalog.Use) pattern {
+	p := pattern{text: []byte(text), use: use}
+	p.prefix = glob.Prefix(p.text)
+	p.plain = text[len(p.prefix):] == "*"
+	return p
+}
+
+func (p *pattern) matches(name []byte) bool {
+	return bytes.HasPrefix(name, p.prefix) && (p.plain || glob.Match(p.text, name))
+}
+
+const readWrite = catalog.Read | catalog.Write
+
+// isAll reports whether one of the patterns allows every use of every name.
+func isAll(patterns []pattern) bool {
+	return slices.ContainsFunc(patterns, func(p pattern) bool { return string(p.text) == "*" && p.use == readWrite })
+}
+
+func (s *Selector) allowsAll() bool {
+	return s.commands.allowsAll() && s.databases == allDatabases && isAll(s.keys) && isAll(s.channels)
+}
+
+const (
+	errAfterAll = "Adding a pattern after the * pattern (or the '%s' flag) is not valid and does not have any effect. Try '%s' to start with an empty list of %s"
+
+	errDatabase = redisError("The provided database ID is out of range")
+)
+
+func (s *Selector) apply(rule string) error {
+	switch word := lower(rule); {
+	case word == "allkeys", word == "~*":
+		s.keys, s.allKeys = []pattern{newPattern("*", readWrite)}, true
+	case word == "resetkeys":
+		s.keys, s.allKeys = nil, false
+	case word == "allchannels", word == "&*":
+		s.channels = []pattern{newPattern("*", readWrite)}
+	case word == "resetchannels":
+		s.channels = nil
+	case word == "alldbs":
+		s.databases = allDatabases
+	case word == "resetdbs":
+		s.databases = 0
+	case strings.HasPrefix(word, "db="):
+		return s.applyDatabases(word[len("db="):])
+	case word == "allcommands":
+		return s.commands.apply("+@all")
+	case word == "nocommands":
+		return s.commands.apply("-@all")
+	case word[0] == '+', word[0] == '-':
+		return s.commands.apply(word)
+	case (word[0] == '~' || word[0] == '%') && s.allKeys:
+		return redisError(fmt.Sprintf(errAfterAll, "allkeys", "resetkeys", "patterns"))
+	case word[0] == '~':
+		return addPattern(&s.keys, rule[1:], readWrite)
+	case word[0] == '%':
+		letters, text, _ := strings.Cut(rule[1:], "~")
+		return addPattern(&s.keys, text, map[string]catalog.Use{"r": catalog.Read, "w": catalog.Write, "rw": readWrite, "wr": readWrite}[lower(letters)])
+	case word[0] == '&' && isAll(s.channels):
+		return redisError(fmt.Sprintf(errAfterAll, "allchannels", "resetchannels", "channels"))
+	case word[0] == '&':
+		return addPattern(&s.channels, rule[1:], readWrite)
+	default:
+		return errSyntax
+	}
+	return nil
+}
+
+func addPattern(to *[]pattern, text string, use catalog.Use) error {
+	if use == 0 || hasBlank(text) {
+		return errSyntax
+	}
+	at := slices.IndexFunc(*to, func(p pattern) bool { return string(p.text) == text })
+	if at < 0 {
+		at, *to = len(*to), append(*to, newPattern(text, use))
+	}
+	(*to)[at].use |= use
+	return nil
+}
+
+func (s *Selector) applyDatabases(list string) error {
+	var set uint64
+	for text := range strings.SplitSeq(list, ",") {
+		n, err := strconv.ParseInt(text, 10, 64)
+		switch {
+		case err != nil:
+			return errSyntax
+		case n < 0 || n >= keyname.Databases:
+			return errDatabase
+		}
+		set |= 1 << n
+	}
+	s.databases = set
+	return nil
+}
+
+// Commands returns the rules for commands.
+func (s *Selector) Commands() []string { return s.commands.rules() }
+
+// Keys returns the rules for keys.
+func (s *Selector) Keys() (rules []string) {
+	for _, p := range s.keys {
+		rule := keyRule(p.use, string(p.text))
+		if rule == "~*" && !s.allKeys {
+			rule = "%RW~*"
+		}
+		rules = append(rules, rule)
+	}
+	return rules
+}
+
+func keyRule(use catalog.Use, text string) string {
+	return [...]string{"%R~", "%R~", "%W~", "~"}[use] + text
+}
+
+// Channels returns the rules for channels.
+func (s *Selector) Channels() (rules []string) {
+	for _, p := range s.channels {
+		rules = append(rules, "&"+string(p.text))
+	}
+	return rules
+}
+
+// Databases returns the rule for databases, "" if the selector has all.
+func (s *Selector) Databases() string {
+	switch s.databases {
+	case allDatabases:
+		return ""
+	case 0:
+		return "resetdbs"
+	}
+	var numbers []string
+	for db := range keyname.Databases {
+		if s.has(db) {
+			numbers = append(numbers, strconv.Itoa(db))
+		}
+	}
+	return "db=" + strings.Join(numbers, ",")
+}
+
+func (s *Selector) has(db int) bool { return s.databases>>db&1 != 0 }
+
+func (s *Selector) rules() []string {
+	rules := s.Keys()
+	if !isAll(s.channels) {
+		rules = append(rules, "resetchannels")
+	}
+	rules = append(rules, s.Channels()...)
+	if rule := s.Databases(); rule != "" {
+		rules = append(rules, rule)
+	}
+	return append(rules, s.Commands()...)
+}

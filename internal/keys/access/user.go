@@ -1,0 +1,266 @@
+package access
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+)
+
+// Default is the user of clients that name none. It always exists.
+const Default = "default"
+
+// defaultRules are those of Default until an operator changes them.
+const defaultRules = "on\nnopass\n~*\n&*\n+@all"
+
+// Password is the hash of a password.
+type Password [sha256.Size]byte
+
+// Hash returns the hash of a password.
+func Hash(password []byte) Password { return sha256.Sum256(password) }
+
+// HashGiven returns the hashes of a node's password and of its other spelling, as far as they are not "".
+func HashGiven(password, typed string) (all Given) {
+	for _, text := range []string{password, typed} {
+		if text != "" && password != "" {
+			all = append(all, Hash([]byte(text)))
+		}
+	}
+	return all
+}
+
+// Among reports whether p is one of the passwords. The time does not depend on their contents. The zero value stands for no password,
+// and is not among them even if a rule names that hash.
+func (p Password) Among(all []Password) bool {
+	found := 0
+	for i := range all {
+		found |= subtle.ConstantTimeCompare(p[:], all[i][:])
+	}
+	return found == 1 && p != Password{}
+}
+
+func (p Password) String() string { return hex.EncodeToString(p[:]) }
+
+// User is a user with its rules. It must not be changed.
+type User struct {
+	Name string
+	// Revision is that of the shard map with the user's last change. It is 0 for Default as long as nobody has changed it.
+	Revision  uint64
+	On        bool
+	NoPass    bool // any password is right
+	Passwords []Password
+	// Selectors has at least one, which the rules outside parentheses make. A command must fit one selector as a whole.
+	Selectors []Selector
+
+	payload      string // a flag of Redis that has no effect here
+	unrestricted bool
+}
+
+// Nobody returns a user without rights.
+func Nobody(name string) *User { return &User{Name: name, Selectors: []Selector{newSelector()}} }
+
+// Unrestricted reports whether the user may do everything, so that nothing has to be checked.
+func (u *User) Unrestricted() bool { return u.unrestricted }
+
+// Parse reads rules that Edit has returned. It skips commands that only a newer release knows. If it cannot read another
+// rule, the user has no rights.
+func Parse(name, stored string) *User {
+	u := Nobody(name)
+	for rule := range strings.SplitSeq(stored, "\n") {
+		if u.apply(rule, true) != nil {
+			return Nobody(name)
+		}
+	}
+	u.unrestricted = slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.allowsAll() })
+	return u
+}
+
+// Edit applies the arguments of ACL SETUSER to the stored rules of a user, which are "" for a new one. It returns the rules
+// to store. They have no passwords, only their hashes. If Redis would refuse the rules too, the error is worded as there; see IsRedisError.
+func Edit(name, stored string, rules []string) (string, error) {
+	if err := checkName(name); err != nil {
+		return "", err
+	}
+	if size := len(strings.Join(rules, " ")); size > limits.UserBytesMax {
+		return "", fmt.Errorf("the rules have %d bytes: the limit is %d", size, limits.UserBytesMax)
+	}
+	rules, err := joinSelectors(rules)
+	if err != nil {
+		return "", err
+	}
+	if stored == "" && name == Default {
+		stored = defaultRules
+	}
+	u := Parse(name, stored)
+	for _, rule := range rules {
+		switch err := u.apply(rule, false); {
+		case errors.As(err, new(redisError)):
+			return "", redisError(badRule + rule + "': " + err.Error())
+		case err != nil:
+			return "", fmt.Errorf("rule %q: %w", rule, err)
+		}
+	}
+	return strings.Join(u.Rules(), "\n"), nil
+}
+
+// redisError is an error with a text of Redis.
+type redisError string
+
+func (e redisError) Error() string { return string(e) }
+
+const (
+	errSyntax     = redisError("Syntax error")
+	errUnknown    = redisError("Unknown command or category name in ACL")
+	errHash       = redisError("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")
+	errNoPassword = redisError("The password you are trying to remove from the user does not exist")
+	errName       = redisError("Usernames can't contain spaces or null characters")
+
+	// ErrDeleteDefault refuses to delete Default.
+	ErrDeleteDefault = redisError("The 'default' user cannot be removed")
+)
+
+// How errors of Redis begin that quote a rule.
+const (
+	badRule     = "Error in ACL SETUSER modifier '"
+	badSelector = "Unmatched parenthesis in acl selector starting at '"
+)
+
+// IsRedisError reports whether Redis has the error with which a change of users was refused. It takes the text, because the error may
+// come from another node.
+func IsRedisError(text string) bool {
+	return strings.HasPrefix(text, badRule) || strings.HasPrefix(text, badSelector) || text == string(errName) || text == string(ErrDeleteDefault)
+}
+
+func checkName(name string) error {
+	switch {
+	case hasBlank(name):
+		return errName
+	case name == "" || len(name) > limits.UserNameBytesMax || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
+		return fmt.Errorf("the name of a user has 1 to %d bytes of UTF-8, without control characters", limits.UserNameBytesMax)
+	}
+	return nil
+}
+
+const blanks = " \t\n\v\f\r"
+
+func hasBlank(s string) bool { return strings.ContainsAny(s, blanks+"\x00") }
+
+// lower changes only the letters of ASCII, as Redis does. Otherwise a rule such as +get|k would allow other keys, too.
+func lower(s string) string {
+	b := []byte(s)
+	for i, c := range b {
+		if 'A' <= c && c <= 'Z' {
+			b[i] += 'a' - 'A'
+		}
+	}
+	return string(b)
+}
+
+// joinSelectors makes one rule of the arguments from an opening to a closing parenthesis.
+func joinSelectors(args []string) (rules []string, err error) {
+	for i := 0; i < len(args); i++ {
+		n := 0
+		if strings.HasPrefix(args[i], "(") {
+			n = slices.IndexFunc(args[i:], func(arg string) bool { return strings.HasSuffix(arg, ")") })
+		}
+		if n < 0 {
+			return nil, redisError(badSelector + args[i] + "'.")
+		}
+		rules = append(rules, strings.Join(args[i:i+n+1], " "))
+		i += n
+	}
+	return rules, nil
+}
+
+// apply applies one rule. lenient skips commands that this release does not know.
+func (u *User) apply(rule string, lenient bool) error {
+	switch word := lower(rule); {
+	case word == "":
+	case word == "on", word == "off":
+		u.On = word == "on"
+	case word == "nopass", word == "resetpass":
+		u.NoPass, u.Passwords = word == "nopass", nil
+	case word == "sanitize-payload", word == "skip-sanitize-payload":
+		u.payload = word
+	case word == "clearselectors":
+		u.Selectors = u.Selectors[:1]
+	case word == "reset":
+		*u = *Nobody(u.Name)
+		u.payload = "sanitize-payload"
+	case strings.ContainsAny(word[:1], "><#!"):
+		return u.applyPassword(rule[0], rule[1:])
+	case word[0] == '(' && strings.HasSuffix(word, ")"):
+		if strings.ContainsAny(rule, `"'`) { // Redis removes them, so the rule would allow other keys here than there
+			return errors.New("quotes are not supported inside a selector: in a pattern, use ? for one")
+		}
+		u.Selectors = append(u.Selectors, newSelector())
+		return u.Selectors[len(u.Selectors)-1].applyAll(strings.FieldsFunc(rule[1:len(rule)-1], func(r rune) bool { return strings.ContainsRune(blanks, r) }), lenient)
+	default:
+		return u.Selectors[0].applyAll([]string{rule}, lenient)
+	}
+	return nil
+}
+
+func (s *Selector) applyAll(rules []string, lenient bool) error {
+	for _, rule := range rules {
+		if err := s.apply(rule); err != nil && (!lenient || !errors.Is(err, errUnknown)) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (u *User) applyPassword(sign byte, text string) error {
+	p := Hash([]byte(text))
+	if sign == '#' || sign == '!' {
+		if len(text) != 2*len(p) || strings.Trim(text, "0123456789abcdef") != "" {
+			return errHash
+		}
+		hex.Decode(p[:], []byte(text))
+	}
+	switch at, adds := slices.Index(u.Passwords, p), sign == '>' || sign == '#'; {
+	case adds && at < 0:
+		u.NoPass, u.Passwords = false, append(u.Passwords, p)
+	case adds:
+	case at < 0:
+		return errNoPassword
+	default:
+		u.Passwords = slices.Delete(u.Passwords, at, at+1)
+	}
+	return nil
+}
+
+// Flags returns the rules that are single words.
+func (u *User) Flags() []string {
+	flags := []string{"off"}
+	if u.On {
+		flags[0] = "on"
+	}
+	if u.NoPass {
+		flags = append(flags, "nopass")
+	}
+	if u.payload != "" {
+		flags = append(flags, u.payload)
+	}
+	return flags
+}
+
+// Rules returns rules that make a new user the same as this one, in the order of ACL LIST.
+func (u *User) Rules() []string {
+	rules := u.Flags()
+	for _, p := range u.Passwords {
+		rules = append(rules, "#"+p.String())
+	}
+	rules = append(rules, u.Selectors[0].rules()...)
+	for i := range u.Selectors[1:] {
+		rules = append(rules, "("+strings.Join(u.Selectors[1+i].rules(), " ")+")")
+	}
+	return rules
+}

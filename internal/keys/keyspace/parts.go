@@ -1,0 +1,140 @@
+package keyspace
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
+)
+
+// dividedMax is how long a key or value can be. Up to 8 bytes stand before what a client has sent.
+const dividedMax = limits.ElementBytesMax + 8
+
+// partBytes is how many bytes of a large key or value are in a page.
+var partBytes = 256 << 10
+
+// parts says where the key or value of an element is if it is too large for a node: in pages that have only bytes.
+type parts struct {
+	pages   *pages
+	numbers []uint32
+	size    int // of all together
+}
+
+// divide stores a key or value in pages of its own, if it is large and the group can have such pages.
+func (p *pages) divide(value []byte) *parts {
+	if !p.owner.space.largeStrings || p.id == 0 || !largestring.Has(len(value)) || len(value) > dividedMax {
+		return nil
+	}
+	s := &parts{pages: p, size: len(value)}
+	for part := range slices.Chunk(value, partBytes) {
+		number, k := p.fresh()
+		k.setPage(part)
+		s.numbers = append(s.numbers, number)
+	}
+	return s
+}
+
+// join reads the pages. If some are missing, the result is too short.
+func (s *parts) join() []byte {
+	space := s.pages.owner.space
+	space.work += s.size
+	space.Handles(s.size)
+	value := make([]byte, 0, s.size)
+	for _, number := range s.numbers {
+		k := s.pages.key(number)
+		part := k.pageBody()
+		space.torn = space.torn || !k.missing && (!k.there || k.kind != KindText || len(value)+len(part) > s.size)
+		if space.Stopped() {
+			return nil
+		}
+		value = append(value, part...)
+	}
+	return value
+}
+
+// drop removes the pages of elements that are removed.
+func (p *pages) drop(elements ...element) {
+	for _, e := range elements {
+		for _, s := range [2]*parts{e.keyParts, e.parts} {
+			for _, number := range s.all() {
+				p.remove(number)
+			}
+		}
+	}
+}
+
+func (s *parts) all() []uint32 {
+	if s == nil {
+		return nil
+	}
+	return s.numbers
+}
+
+// whole returns the element with its value.
+func (e *element) whole() element {
+	if e.parts != nil && e.value == nil {
+		value := e.parts.join()
+		if len(value) < e.parts.size { // pages are missing
+			return element{key: e.key, value: value}
+		}
+		e.value = value
+	}
+	return *e
+}
+
+func (n *node) divided() bool {
+	return slices.ContainsFunc(n.elements, func(e element) bool { return e.parts != nil || e.keyParts != nil })
+}
+
+// encodeDivided stores a leaf with large keys or values.
+func (n *node) encodeDivided() []byte {
+	b := []byte{dividedLeaf}
+	for _, e := range n.elements {
+		b = appendDivided(appendDivided(b, e.key, e.keyParts), e.value, e.parts)
+	}
+	return b
+}
+
+// decodeDivided reads it. Keys are always needed, because the elements are in their order.
+func (n *node) decodeDivided(p *pages, body []byte) {
+	for r := (reader{rest: body}); len(r.rest) > 0; {
+		var e element
+		e.key, e.keyParts = r.divided(p)
+		e.value, e.parts = r.divided(p)
+		if r.failed {
+			break
+		}
+		if e.keyParts != nil {
+			e.key = e.keyParts.join()
+			n.torso = n.torso || len(e.key) < e.keyParts.size
+		}
+		n.elements = append(n.elements, e)
+	}
+	n.measure()
+}
+
+// appendDivided appends 0 and the bytes (an item), or how many pages have them, the numbers of these, and the size.
+func appendDivided(to, bytes []byte, in *parts) []byte {
+	if in == nil {
+		return appendItem(append(to, 0), bytes)
+	}
+	to = binary.AppendUvarint(to, uint64(len(in.numbers)))
+	for _, number := range in.numbers {
+		to = binary.AppendUvarint(to, uint64(number))
+	}
+	return binary.AppendUvarint(to, uint64(in.size))
+}
+
+func (r *reader) divided(p *pages) (bytes []byte, in *parts) {
+	n := r.number()
+	if n == 0 {
+		return r.item(), nil
+	}
+	in = &parts{pages: p}
+	for ; n > 0 && !r.failed; n-- {
+		in.numbers = append(in.numbers, uint32(min(r.number(), pageNumberMax)))
+	}
+	in.size = int(min(r.number(), dividedMax))
+	return nil, in
+}

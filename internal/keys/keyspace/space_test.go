@@ -1,0 +1,472 @@
+package keyspace
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
+)
+
+// cluster is a source, and what is stored behind it.
+type cluster struct {
+	stored map[string]Stored
+	known  func(name string) bool // nil if it knows all keys
+	now    int64
+	writes uint64
+}
+
+func (c *cluster) Load(name []byte) (Stored, bool, error) {
+	if c.known != nil && !c.known(string(name)) {
+		return Stored{}, false, nil
+	}
+	return c.live(string(name)), true, nil
+}
+
+// space is a new space on the cluster.
+func (c *cluster) space() *Space {
+	s := New(c, c.now)
+	s.AllowLargeStrings()
+	return s
+}
+
+func (c *cluster) live(name string) Stored {
+	s := c.stored[name]
+	if s.Expires != 0 && s.Expires <= c.now {
+		return Stored{}
+	}
+	return s
+}
+
+// apply stores changes.
+func (c *cluster) apply(t *testing.T, changes []Change) {
+	t.Helper()
+	for _, change := range changes {
+		name := string(change.Key)
+		old := c.live(name)
+		if !change.Expiry {
+			c.dropPages(name, c.stored[name], change)
+		}
+		c.writes++
+		switch {
+		case change.Deleted:
+			delete(c.stored, name)
+		case change.Expiry:
+			if old.Version == 0 || string(old.Body) != string(change.Body) || old.Kind != change.Kind {
+				t.Fatalf("a change of the expiry of %s, which is another key now", name)
+			}
+			old.Expires, old.Version = change.Expires, c.writes
+			c.stored[name] = old
+		default:
+			c.stored[name] = Stored{Version: c.writes, Expires: change.Expires, Kind: change.Kind, Body: change.Body}
+		}
+	}
+}
+
+// dropPages removes the pages of a collection that is replaced, as the state machine does.
+func (c *cluster) dropPages(name string, old Stored, change Change) {
+	if old.Kind&Large == 0 || change.Kind&Large != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
+		return
+	}
+	for page := range c.stored {
+		if keyname.IsPage([]byte(page)) && string(keyname.Owner([]byte(page))) == name && keyname.Collection([]byte(page)) == old.pagesID() {
+			delete(c.stored, page)
+		}
+	}
+}
+
+// checkPages checks that there are exactly the pages that collections have.
+func (c *cluster) checkPages(t *testing.T) {
+	t.Helper()
+	used := 0
+	for name, s := range c.stored {
+		if s.Kind&Large == 0 {
+			continue
+		}
+		if s.Kind == Large {
+			used += c.textPages(t, name, s)
+			continue
+		}
+		space := New(&cluster{stored: c.stored}, 0) // has expired keys too
+		for _, tree := range treesOf(space.Key([]byte(name))) {
+			used += checkTree(t, tree)
+		}
+		if space.Torn() {
+			t.Fatalf("%s lacks a page", name)
+		}
+	}
+	for name := range c.stored {
+		if keyname.IsPage([]byte(name)) {
+			used--
+		}
+	}
+	if used != 0 {
+		t.Fatalf("%d pages too few are stored", used)
+	}
+}
+
+// textPages checks the pages of a large string, and returns how many there are.
+func (c *cluster) textPages(t *testing.T, name string, s Stored) (pages int) {
+	t.Helper()
+	h := largestring.Decode(s.Body)
+	for n := range h.Pages() {
+		page, there := c.stored[string(keyname.Page([]byte(name), h.ID, uint32(n)))]
+		if there {
+			pages++
+		}
+		if len(page.Body) > h.PageBytes || n*h.PageBytes+len(page.Body) > h.Bytes {
+			t.Fatalf("page %d of %s has %d bytes: %+v", n, name, len(page.Body), h)
+		}
+	}
+	return pages
+}
+
+// treesOf returns the trees of a collection that has pages.
+func treesOf(k *Key) []*tree {
+	if k.Kind() != KindStream {
+		l := decodeLarge(k, k.body)
+		return []*tree{l.first, l.second}
+	}
+	trees := []*tree{k.Stream().large.first}
+	for _, g := range k.Stream().Groups() {
+		trees = append(trees, g.pending)
+	}
+	return trees
+}
+
+// checkTree checks the counts and keys of a tree, and returns how many pages it has.
+func checkTree(t *testing.T, tree *tree) (pages int) {
+	t.Helper()
+	count, size, last := 0, 0, ""
+	var visit func(n *node, level, from string) int
+	visit = func(n *node, level, from string) (depth int) {
+		for i, k := range n.kids {
+			below := tree.pages.open(k.number)
+			if pages++; below.count() != k.count || below.len() == 0 {
+				t.Fatalf("a node has %d elements, its parent says %d", below.count(), k.count)
+			}
+			if i > 0 {
+				from = string(k.from)
+			}
+			if d := visit(below, level+"-", from) + 1; depth != 0 && d != depth {
+				t.Fatal("leaves have different depths")
+			} else {
+				depth = d
+			}
+		}
+		for _, e := range n.elements {
+			pages += len(e.keyParts.all()) + len(e.parts.all())
+			count, size = count+1, size+e.bytes()
+			if key := string(e.key); key != "" && (key <= last || key < from) {
+				t.Fatalf("%q comes after %q and from %q", key, last, from)
+			} else {
+				last = key
+			}
+		}
+		return depth
+	}
+	visit(tree.top, "", "")
+	if count != tree.count || size != tree.bytes {
+		t.Fatalf("a tree has %d elements and %d bytes, and says %d and %d", count, size, tree.count, tree.bytes)
+	}
+	return pages
+}
+
+const names = "abcdef"
+
+func randomStep(rng *rand.Rand, now int64) step {
+	ops := strings.Fields("see see set set write write write read delete expire expire copy copy hput hput hput2 hdelete sadd sadd sremove linsert linsert linsert linsert lput lremove lcut zput zput zput zremove zcut zfill sempty")
+	pick := func(from string) string { at := rng.IntN(len(from)); return from[at : at+1] }
+	return step{
+		op: ops[rng.IntN(len(ops))], key: pick(names), other: pick(names), name: pick(fieldNames), n: rng.IntN(4),
+		value:   strings.Repeat(pick("vw"), []int{0, 1, 130}[rng.IntN(3)]),
+		expires: []int64{0, 0, now - 1, now, now + 1, now + 50}[rng.IntN(6)],
+	}
+}
+
+// batch has programs that run one after another on one space.
+type batch struct {
+	programs [][]step
+	undone   []bool
+}
+
+func randomBatch(rng *rand.Rand, now int64) (r batch) {
+	for range 1 + rng.IntN(4) {
+		var program []step
+		for range 1 + rng.IntN(6) {
+			program = append(program, randomStep(rng, now))
+		}
+		r.programs, r.undone = append(r.programs, program), append(r.undone, rng.IntN(3) == 0)
+	}
+	return r
+}
+
+// run runs the programs. It returns what they have seen, and what they have changed.
+func (r batch) run(space *Space, load func([][]byte)) (seen [][]string, changes []Change) {
+	var bodies []string
+	for i, program := range r.programs {
+		numberCollections(space, i)
+		results := runProgram(space, program)
+		for missing := space.Missing(); len(missing) > 0; missing = space.Missing() {
+			load(missing)
+			space.Undo()
+			numberCollections(space, i)
+			results = runProgram(space, program)
+		}
+		seen = append(seen, results)
+		if r.undone[i] {
+			space.Undo()
+			continue
+		}
+		taken, _ := space.Take()
+		for _, c := range taken {
+			bodies = append(bodies, string(c.Body))
+		}
+		changes = append(changes, taken...)
+	}
+	for i, c := range changes {
+		if string(c.Body) != bodies[i] {
+			panic("later programs have changed what an earlier one has written to " + string(c.Key))
+		}
+	}
+	return seen, changes
+}
+
+// numberCollections gives the collections of a program the same IDs whenever it runs.
+func numberCollections(space *Space, program int) {
+	id := uint64(space.now)<<20 + uint64(program)<<10
+	space.DrawIDs(func() uint64 { id += 2; return id })
+}
+
+func runProgram(space *Space, program []step) (results []string) {
+	for _, s := range program {
+		results = append(results, do(space, s))
+	}
+	return results
+}
+
+// Whatever programs do, they see and leave what the model sees and leaves.
+func TestRandomPrograms(t *testing.T) {
+	testRandomPrograms(t, 300)
+}
+
+func TestRandomProgramsWithPages(t *testing.T) {
+	defer SmallPages(24, 64)()
+	fieldNames = "xyzuvwopqrstklmnabcdefghij"
+	defer func() { fieldNames = "xyz" }()
+	seeds := uint64(600)
+	if testing.Short() {
+		seeds = 100
+	}
+	testRandomPrograms(t, seeds)
+}
+
+var fieldNames = "xyz"
+
+func testRandomPrograms(t *testing.T, seeds uint64) {
+	for seed := range seeds {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		c := &cluster{stored: make(map[string]Stored), now: 1000}
+		want := make(model)
+		for range 30 {
+			c.now += 1 + int64(rng.IntN(20)) // numberCollections needs another time
+			for name, k := range want {
+				if k.expires != 0 && k.expires <= c.now {
+					delete(want, name)
+				}
+			}
+			r := randomBatch(rng, c.now)
+			known := make(map[string]bool)
+			c.known = func(name string) bool { return known[name] || seed%2 == 0 }
+			space := c.space()
+			seen, changes := r.run(space, func(missing [][]byte) {
+				for _, name := range missing {
+					known[string(name)] = true
+				}
+			})
+			for i, program := range r.programs {
+				next := want.clone()
+				for j, s := range program {
+					if result := next.do(s, c.now); seen[i][j] != result && s.op != "set" {
+						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, list(r, i, j), seen[i][j], result)
+					}
+				}
+				if !r.undone[i] {
+					want = next
+				}
+			}
+			checkReads(t, c, r, space, seen, changes)
+			c.apply(t, changes)
+			c.known = nil
+			c.checkPages(t)
+			for _, name := range names {
+				if left, want := see(New(c, c.now).Key([]byte(string(name)))), want[string(name)]; left.String() != want.String() {
+					t.Fatalf("seed %d: %c is stored as %s\nmodel %s\n%s", seed, name, left, want, list(r, len(r.programs)-1, 99))
+				}
+			}
+		}
+	}
+}
+
+// list shows the programs up to a step.
+func list(r batch, program, last int) string {
+	var b strings.Builder
+	for i := range program + 1 {
+		fmt.Fprintf(&b, "program %d, undone %v\n", i, r.undone[i])
+		for j, s := range r.programs[i] {
+			if i < program || j <= last {
+				fmt.Fprintln(&b, "  ", s)
+			}
+		}
+	}
+	return b.String()
+}
+
+// checkReads checks that the results depend on nothing but the keys that Reads returns: if all others are
+// different, the same happens.
+func checkReads(t *testing.T, c *cluster, r batch, space *Space, seen [][]string, changes []Change) {
+	t.Helper()
+	other := &cluster{stored: make(map[string]Stored), now: c.now}
+	for _, name := range names {
+		other.stored[string(name)] = Stored{Version: 12345, Body: []byte("something else")}
+	}
+	for _, read := range space.Reads() {
+		s := c.live(string(read.Key))
+		if s.Version != read.Version {
+			t.Fatalf("%s was read in version %d, not %d", read.Key, s.Version, read.Version)
+		}
+		if read.Presence && s.Version != 0 {
+			continue // it exists there too
+		}
+		other.stored[string(read.Key)] = s
+	}
+	againSeen, againChanges := r.run(other.space(), nil)
+	if !reflect.DeepEqual(seen, againSeen) || !reflect.DeepEqual(changes, againChanges) {
+		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", seen, againSeen, changes, againChanges, list(r, len(r.programs)-1, 99))
+	}
+}
+
+type failing struct{}
+
+func (failing) Load([]byte) (Stored, bool, error) { return Stored{}, false, errors.New("no leader") }
+
+func TestSourceFails(t *testing.T) {
+	s := New(failing{}, 1)
+	if s.Stopped() || s.Key([]byte("a")).Exists() || !s.Stopped() || s.Err() == nil || len(s.Missing()) != 0 {
+		t.Errorf("error %v, stopped %v, missing %q", s.Err(), s.Stopped(), s.Missing())
+	}
+}
+
+func TestTooMuchWork(t *testing.T) {
+	c := &cluster{stored: map[string]Stored{"a": {Version: 1, Body: make([]byte, limits.ValueBytesMax)}}}
+	s := New(c, 1)
+	for range limits.RequestWorkBytesMax/limits.ValueBytesMax - 1 {
+		s.Key([]byte("b")).SetBytes(s.Key([]byte("a")).Bytes(), 0)
+	}
+	if s.TooMuch() {
+		t.Error("too much at the limit")
+	}
+	if s.Work(1); !s.TooMuch() {
+		t.Error("not too much behind the limit")
+	}
+	if s.Undo(); s.TooMuch() {
+		t.Error("the next program has done too much already")
+	}
+}
+
+// TestAStoppedProgramKeepsNoPartOfAString: the next program of the batch must not take it for the whole.
+func TestAStoppedProgramKeepsNoPartOfAString(t *testing.T) {
+	defer largestring.SmallPages(4, 3)()
+	c := &cluster{stored: make(map[string]Stored)}
+	s := c.space()
+	s.Key([]byte("k")).SetBytes([]byte("a long string"), 0)
+	changes, _ := s.Take()
+	c.apply(t, changes)
+	s = c.space()
+	k := s.Key([]byte("k"))
+	k.Exists()
+	s.Work(limits.RequestWorkBytesMax)
+	k.Bytes()
+	s.Undo()
+	if got := string(k.Bytes()); got != "a long string" {
+		t.Errorf("the next program reads %q", got)
+	}
+}
+
+func TestPublish(t *testing.T) {
+	s := New(&cluster{}, 1)
+	s.Publish(Message{Channel: []byte("c"), Payload: []byte("undone")})
+	s.Undo()
+	s.Publish(Message{Channel: []byte("c"), Payload: []byte("taken")})
+	if _, published := s.Take(); len(published) != 1 || string(published[0].Payload) != "taken" {
+		t.Errorf("published %v", published)
+	}
+	if _, published := s.Take(); published != nil {
+		t.Errorf("published again: %v", published)
+	}
+}
+
+func TestKeysAreMissingOnce(t *testing.T) {
+	s := New(&cluster{known: func(string) bool { return false }}, 1)
+	for range 3 {
+		s.Key([]byte("a")).Exists()
+		s.Key([]byte("b")).Hash().Put([]byte("f"), nil)
+	}
+	if missing := s.Missing(); !slices.EqualFunc(missing, []string{"a", "b"}, func(a []byte, b string) bool { return string(a) == b }) {
+		t.Errorf("missing %q", missing)
+	}
+}
+
+// WATCH asks whether a key has changed since it was read. What programs of the same batch have done counts.
+func TestHasVersion(t *testing.T) {
+	c := &cluster{stored: map[string]Stored{"a": {Version: 7}}, now: 1}
+	s := New(c, 1)
+	a, b := s.Key([]byte("a")), s.Key([]byte("b"))
+	is := func(when string, key *Key, version uint64, want bool) {
+		t.Helper()
+		if key.HasVersion(version) != want {
+			t.Errorf("%s, HasVersion of %s is %v", when, key.Name(), !want)
+		}
+	}
+	is("at first", a, 7, true)
+	is("at first", a, 8, false)
+	is("at first", b, 0, true)
+	a.SetBytes(nil, 0)
+	is("after a write", a, 7, false)
+	s.Undo()
+	is("after Undo", a, 7, true)
+	b.Set().Add([]byte("member"))
+	b.Delete()
+	s.Take()
+	is("if it never existed", b, 0, true)
+	a.Expire(5)
+	s.Take()
+	is("after Take", a, 7, false)
+	if len(s.Reads()) != 2 {
+		t.Errorf("%d reads: the answer depends on both keys", len(s.Reads()))
+	}
+}
+
+// The source has no pages of a string that a program makes. If it were asked for them, a program that runs again would
+// ask for other ones each time.
+func TestNewStringsAskForNoPages(t *testing.T) {
+	c := &cluster{stored: make(map[string]Stored), known: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
+	s := c.space()
+	k := s.Key([]byte("k"))
+	k.Overwrite(5_000_000, []byte("x"))
+	k.Overwrite(3_000_000, []byte("y"))
+	s.Take()
+	k.Overwrite(1_000_000, []byte("z"))
+	s.Undo()
+	k.Overwrite(2_000_000, k.Part(2_000_000, 2_000_001))
+	k.CopyTo(s.Key([]byte("l")))
+	if missing := s.Missing(); len(missing) > 0 || string(s.Key([]byte("l")).Part(5_000_000, 5_000_001)) != "x" {
+		t.Errorf("missing %q", missing)
+	}
+}

@@ -1,0 +1,59 @@
+package largestring
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+)
+
+// What is written to pages can be read from them, whether pages exist or not.
+func TestPages(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 0))
+	for range 300 {
+		h := Head{ID: 7, Bytes: 1 + rng.IntN(60), PageBytes: 1 + rng.IntN(9)}
+		want, pages := make([]byte, h.Bytes), make(map[uint32][]byte)
+		for range 10 {
+			from := rng.IntN(h.Bytes)
+			part := make([]byte, rng.IntN(h.Bytes-from+1))
+			for i := range part {
+				part[i] = byte(rng.IntN(3))
+			}
+			copy(want[from:], part)
+			for s := range h.Spans(from, from+len(part)) {
+				pages[s.Page] = Overwrite(pages[s.Page], s.From, part[:s.To-s.From])
+				part = part[s.To-s.From:]
+			}
+		}
+		got := make([]byte, h.Bytes)
+		for n, page := range pages {
+			if len(page) > h.PageBytes || int(n) >= h.Pages() || len(Trim(page)) != len(page) {
+				t.Fatalf("page %d of %+v is %v", n, h, page)
+			}
+			h.Put(got, n, page)
+		}
+		if !bytes.Equal(got, want) {
+			t.Fatalf("%+v is %v\n   want %v", h, got, want)
+		}
+	}
+}
+
+func TestHeads(t *testing.T) {
+	for _, h := range []Head{New(0, 0), New(1<<63, 5_000_000), {ID: 1, Bytes: limits.StringBytesMax, PageBytes: 1}} {
+		b := h.Encode()
+		if got := Decode(b); got != h {
+			t.Errorf("%+v is read as %+v", h, got)
+		}
+		for n := range b {
+			if got := Decode(b[:n]); got.Bytes != 0 || got.PageBytes == 0 {
+				t.Errorf("a damaged head is read as %+v", got)
+			}
+		}
+	}
+	for _, h := range []Head{{Bytes: limits.StringBytesMax + 1, PageBytes: 1}, {Bytes: 1}, {Bytes: 1, PageBytes: 1 << 40}, {Bytes: -1, PageBytes: 1}} {
+		if got := Decode(h.Encode()); got.Bytes != 0 || got.PageBytes == 0 {
+			t.Errorf("a damaged head is read as %+v", got)
+		}
+	}
+}

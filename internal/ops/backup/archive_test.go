@@ -1,0 +1,211 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestAnArchiveGoesOn: what fails at the start ends it. After the first record it waits for everything, and says so once.
+func TestAnArchiveGoesOn(t *testing.T) {
+	broken := errors.New("the disk is full")
+	for _, test := range []struct {
+		name  string
+		fails []int // attempts to save a record
+		said  string
+	}{
+		{"at the start", []int{1}, ""},
+		{"later", []int{3, 4, 5}, "the disk is full, on"},
+		{"twice", []int{2, 4}, "the disk is full, on, the disk is full, on"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer to.Close()
+			bubble.Test(t, func(t *testing.T) {
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				var said []string
+				attempts := 0
+				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, To: to, Every: 10 * time.Second,
+					Save: func(context.Context, *Record) error {
+						if attempts++; slices.Contains(test.fails, attempts) {
+							return broken
+						}
+						return nil
+					},
+					Saved: func(context.Context, *Record) error {
+						if attempts == 10 {
+							stop()
+						}
+						return nil
+					},
+					Waits: func(reason error, _ time.Duration) {
+						if reason == nil {
+							said = append(said, "on")
+						} else {
+							said = append(said, reason.Error())
+						}
+					},
+				}
+				err := a.Run(ctx)
+				if atStart := test.said == ""; atStart != errors.Is(err, broken) || atStart == errors.Is(err, context.Canceled) {
+					t.Errorf("it ended with %v", err)
+				}
+				if strings.Join(said, ", ") != test.said {
+					t.Errorf("it said %q, want %s", said, test.said)
+				}
+			})
+		})
+	}
+}
+
+// TestAnArchiveNeverGivesUp: it asks a group until that answers. A backup gives up after two minutes.
+func TestAnArchiveNeverGivesUp(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		said := 0
+		back := time.Now().Add(5 * time.Hour)
+		away := func(flotillav1.BackupClient) error {
+			if time.Now().Before(back) {
+				return status.Error(codes.Unavailable, "connection refused")
+			}
+			return nil
+		}
+		r := replicas{cluster: twoNodes(), id: 2}
+		if err := r.ask(t.Context(), away); err == nil || time.Now().After(back) {
+			t.Errorf("a backup has waited until %v", time.Now())
+		}
+		r.waits = &waiting{report: func(error, time.Duration) { said++ }}
+		if err := r.ask(t.Context(), away); err != nil || said < 20 || said > 40 {
+			t.Errorf("%v, and it has said so %d times", err, said)
+		}
+	})
+}
+
+// away is a cluster whose config group is away for a while.
+type away struct {
+	*mapOnly
+	until time.Time
+}
+
+func (a *away) Map(ctx context.Context) (*shardmap.Map, error) {
+	if time.Now().Before(a.until) {
+		return nil, errors.New("no node answers")
+	}
+	return a.mapOnly.Map(ctx)
+}
+
+// TestARestartedArchiveWaitsForTheCluster: if the place has an archive, a new one does not end because the cluster is away.
+func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
+	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer to.Close()
+	if err := Save(t.Context(), to, &Record{ClusterID: "c", Cut: 1000, Archived: true, Groups: []Group{{ID: 2}}}); err != nil {
+		t.Fatal(err)
+	}
+	bubble.Test(t, func(t *testing.T) {
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		saved := false
+		a := Archive{Cluster: &away{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, To: to, Every: 10 * time.Second,
+			Save:  func(context.Context, *Record) error { saved = true; return nil },
+			Saved: func(context.Context, *Record) error { stop(); return nil },
+			Waits: func(error, time.Duration) {},
+		}
+		if err := a.Run(ctx); !errors.Is(err, context.Canceled) || !saved {
+			t.Errorf("it ended with %v, and has saved a record: %v", err, saved)
+		}
+	})
+}
+
+// mixed is a cluster of which the first node is of release 0.2.0.
+type mixed struct {
+	*mapOnly
+	mu    sync.Mutex // guards asked
+	asked []*flotillav1.KeepLogRequest
+}
+
+func (m *mixed) Conn(addr string) (grpc.ClientConnInterface, error) { return mixedNode{m, addr}, nil }
+
+type mixedNode struct {
+	*mixed
+	addr string
+}
+
+func (n mixedNode) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return nil, errors.New("there are no streams")
+}
+
+func (n mixedNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallOption) error {
+	if n.addr == "old" {
+		return status.Error(codes.Unimplemented, "unknown method")
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.asked = append(n.asked, q.(*flotillav1.KeepLogRequest))
+	return nil
+}
+
+// TestEndAnArchive: the place is only named, because it may be gone. Nodes of release 0.2.0 know no archives.
+func TestEndAnArchive(t *testing.T) {
+	cluster := &mixed{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Addr: "old"}, {ID: 2, Addr: "new"}}}}
+	if err := EndArchive(t.Context(), cluster, "/mnt/gone"); err != nil || len(cluster.asked) != 1 || !cluster.asked[0].Ended || cluster.asked[0].Archive != "/mnt/gone" {
+		t.Errorf("%v, the nodes were asked %v", err, cluster.asked)
+	}
+}
+
+// TestABackupWaitsForTheConfigGroup as it waits for other groups, if all nodes are killed at once.
+func TestABackupWaitsForTheConfigGroup(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		for _, test := range []struct {
+			lasts time.Duration
+			ends  bool
+		}{{patience - 5*time.Second, true}, {patience + 5*time.Second, false}} {
+			s := series{cluster: &away{twoNodes(), time.Now().Add(test.lasts)}, ctx: t.Context()}
+			if err := s.newMap(); (err == nil) != test.ends {
+				t.Errorf("after %v: %v", test.lasts, err)
+			}
+		}
+	})
+}
+
+// TestALogIsGoneOnlyIfNoReplicaHasIt: a replica that got a snapshot does not have the log. Another one, which starts, may have it.
+func TestALogIsGoneOnlyIfNoReplicaHasIt(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r := replicas{cluster: twoNodes(), id: 2}
+		calls, starts := 0, time.Now().Add(10*time.Second)
+		err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
+			switch calls++; {
+			case calls%2 == 1:
+				return errLogGone
+			case time.Now().Before(starts):
+				return status.Error(codes.Unavailable, "connection refused")
+			}
+			return nil
+		})
+		if err != nil {
+			t.Errorf("the second replica has the log: %v", err)
+		}
+		began := time.Now()
+		if err := r.ask(t.Context(), func(flotillav1.BackupClient) error { return errLogGone }); !errors.Is(err, errLogGone) || time.Since(began) > time.Second {
+			t.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
+}

@@ -1,0 +1,70 @@
+package backup
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// mapOnly is a cluster whose nodes are not called.
+type mapOnly shardmap.Map
+
+func (m *mapOnly) Map(context.Context) (*shardmap.Map, error)    { return (*shardmap.Map)(m), nil }
+func (m *mapOnly) Conn(string) (grpc.ClientConnInterface, error) { return nil, nil }
+
+func twoNodes() *mapOnly {
+	return &mapOnly{
+		Groups: []shardmap.Group{{ID: 2, Members: []shardmap.Member{{Node: 1}, {Node: 2}}}},
+		Nodes:  []shardmap.Node{{ID: 1, Name: "n1"}, {ID: 2, Name: "n2"}},
+	}
+}
+
+// TestAStartingReplicaIsAskedAgain: a replica that starts says that it is not ready for backups, like one of an old release. Only if
+// all say so for a while, it is true.
+func TestAStartingReplicaIsAskedAgain(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r := replicas{cluster: twoNodes(), id: 2}
+		ready := time.Now().Add(time.Second)
+		notReady := status.Error(codes.FailedPrecondition, "not ready")
+		if err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
+			if time.Now().Before(ready) {
+				return notReady
+			}
+			return nil
+		}); err != nil {
+			t.Errorf("a replica was ready after a second: %v", err)
+		}
+		began := time.Now()
+		err := r.ask(t.Context(), func(flotillav1.BackupClient) error { return notReady })
+		if took := time.Since(began); err == nil || !strings.Contains(err.Error(), "not ready") || took > 2*callTimeout {
+			t.Errorf("no replica is ever ready: %v after %v", err, took)
+		}
+	})
+}
+
+// TestLongCallsAreNotRepeatedForever: a call that fails after a minute has done something, but may never come to an end.
+func TestLongCallsAreNotRepeatedForever(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r := replicas{cluster: twoNodes(), id: 2}
+		began := time.Now()
+		err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
+			if time.Since(began) > time.Hour {
+				return nil
+			}
+			time.Sleep(time.Minute)
+			return status.Error(codes.Unavailable, "the stream was cut")
+		})
+		if err == nil || !strings.Contains(err.Error(), "the stream was cut") {
+			t.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
+}

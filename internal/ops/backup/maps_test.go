@@ -1,0 +1,48 @@
+package backup
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// countedMaps takes a second for each map, and numbers them.
+type countedMaps struct {
+	Cluster
+	asked atomic.Uint64
+}
+
+func (c *countedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
+	m := &shardmap.Map{Revision: c.asked.Add(1)}
+	return m, tick.Sleep(ctx, time.Second)
+}
+
+// TestThousandsShareAMap: no caller gets a map that was asked for before its call.
+func TestThousandsShareAMap(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cluster := new(countedMaps)
+		shared := shareMaps(t.Context(), cluster)
+		var asking sync.WaitGroup
+		for range 3 {
+			for range 1000 {
+				asking.Go(func() {
+					before := cluster.asked.Load()
+					if m, err := shared.Map(t.Context()); err != nil || m.Revision <= before {
+						t.Errorf("map %v (%v) is not newer than %d", m, err, before)
+					}
+				})
+			}
+			time.Sleep(500 * time.Millisecond)
+		}
+		asking.Wait()
+		if n := cluster.asked.Load(); n > 4 {
+			t.Errorf("the cluster was asked %d times", n)
+		}
+	})
+}

@@ -1,0 +1,104 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// ErrOtherCluster: the place belongs to another cluster.
+var ErrOtherCluster = errors.New("these backups belong to another cluster")
+
+// Own makes sure that a place belongs to a cluster, before it stores anything there. An empty place becomes its own, and so does one of release 0.2.0 with
+// backups of this cluster. takeOver takes the place from the cluster that had it, for example because that is lost.
+func Own(ctx context.Context, at *repository.Repository, cluster string, takeOver bool) error {
+	owner, err := at.Owner(ctx)
+	if err != nil || owner == cluster {
+		return err
+	}
+	if owner == "" && !takeOver {
+		records, err := Records(ctx, at)
+		if err != nil {
+			return err
+		}
+		if len(records) > 0 && len(Of(cluster, records)) == 0 {
+			owner = records[len(records)-1].ClusterID
+		}
+	}
+	if owner != "" && !takeOver {
+		return fmt.Errorf("%w (%s): choose another place. If this cluster permanently replaces that one, or is that one after flotilla config recover, run flotilla backup create with --take-over once", ErrOtherCluster, owner)
+	}
+	return at.Claim(ctx, cluster, owner)
+}
+
+// Owns reports whether a place belongs to a cluster. It stores nothing, so it works on a full disk too.
+func Owns(ctx context.Context, cluster Cluster, at *repository.Repository) bool {
+	m, err := cluster.Map(ctx)
+	if err != nil {
+		return false
+	}
+	owner, err := at.Owner(ctx)
+	if err != nil || owner != "" {
+		return err == nil && owner == m.ClusterID
+	}
+	records, err := Records(ctx, at) // of release 0.2.0
+	return err == nil && len(records) > 0 && len(Of(m.ClusterID, records)) == len(records)
+}
+
+// life is the time between the first and the last record of a cluster, by its clocks.
+type life struct {
+	records  []*Record
+	from, to int64
+}
+
+func (l *life) id() string { return l.records[0].ClusterID }
+
+// lives returns the clusters of a place, those that began later behind the others.
+func lives(records []*Record) (all []life) {
+	for own := range ByCluster(records) {
+		l := life{records: own, from: never}
+		var before *Record
+		for _, r := range own {
+			at := r.step(before).Clock
+			before = r
+			l.from, l.to = min(l.from, at), max(l.to, at)
+		}
+		all = append(all, l)
+	}
+	slices.SortFunc(all, func(a, b life) int { return int(min(max(a.from-b.from, -1), 1)) })
+	return all
+}
+
+// Belonging returns the records of the cluster to which a place belonged at a time. That is its owner, or one that was there before: then the owner was
+// restored from it. It is an error if several clusters used the place at that time, and none of them is the owner.
+func Belonging(records []*Record, owner string, at int64) ([]*Record, error) {
+	var together []life // that overlap, and were the last to begin before the time
+	until := int64(0)
+	for _, l := range lives(records) {
+		if len(together) > 0 && l.from > until {
+			if l.from > at {
+				break
+			}
+			together = nil
+		}
+		together, until = append(together, l), max(until, l.to)
+	}
+	if len(together) == 0 {
+		return nil, nil
+	}
+	if i := slices.IndexFunc(together, func(l life) bool { return l.id() == owner }); i >= 0 {
+		return together[i].records, nil
+	}
+	if len(together) == 1 {
+		return together[0].records, nil
+	}
+	var ids []string
+	for _, l := range together {
+		ids = append(ids, l.id())
+	}
+	return nil, fmt.Errorf("several clusters have stored backups here: choose one with --cluster: %s", strings.Join(ids, ", "))
+}

@@ -1,0 +1,77 @@
+package backup
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// TestAPlaceBelongsToOneCluster: another one stores nothing there, unless it takes the place over.
+func TestAPlaceBelongsToOneCluster(t *testing.T) {
+	open := func() *repository.Repository {
+		r, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { r.Close() })
+		return r
+	}
+	record := func(cluster string, cut int64) *Record {
+		r := whole("", cut, 1, 2)
+		r.ClusterID = cluster
+		return r
+	}
+	place, released := open(), open() // the second one was used by release 0.2.0, in which places had no owners
+	for _, r := range []*Record{record("a", 1000), record("b", 2000)} {
+		if err := Save(t.Context(), released, r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, x := range []struct {
+		at       *repository.Repository
+		cluster  string
+		takeOver bool
+		refused  bool
+	}{
+		{place, "a", false, false}, {place, "a", false, false}, {place, "b", false, true}, {place, "b", true, false}, {place, "b", false, false}, {place, "a", false, true},
+		{released, "c", false, true}, {released, "a", false, false}, {released, "b", false, true}, {released, "b", true, false},
+	} {
+		if err := Own(t.Context(), x.at, x.cluster, x.takeOver); errors.Is(err, ErrOtherCluster) != x.refused || !x.refused && err != nil {
+			t.Errorf("step %d: %v, want it to be refused: %v", i, err, x.refused)
+		}
+	}
+	// An archive of the other cluster may still run.
+	if err := Save(t.Context(), place, record("a", 3000)); !errors.Is(err, ErrOtherCluster) {
+		t.Errorf("a cluster stores a backup after another has taken the place over: %v", err)
+	}
+	if err := Save(t.Context(), place, record("b", 3000)); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestBelonging: a restore takes the backups of the cluster to which the place belonged at that time.
+func TestBelonging(t *testing.T) {
+	of := func(cluster string, cuts ...int64) (records []*Record) {
+		for _, cut := range cuts {
+			records = append(records, &Record{ClusterID: cluster, Cut: cut})
+		}
+		return records
+	}
+	replaced := append(of("a", 1000, 2000, 3000), of("b", 4000, 5000)...) // b was restored from the backups of a
+	both := append(of("a", 1000, 3000, 5000), of("b", 2000, 4000, 6000)...)
+	for _, x := range []struct {
+		records []*Record
+		owner   string
+		at      int64
+		want    string // "": it must be chosen
+	}{
+		{replaced, "", never, "b"}, {replaced, "b", never, "b"}, {replaced, "b", 2500, "a"}, {replaced, "b", 500, "a"}, {replaced, "b", 3500, "a"}, {replaced, "b", 4500, "b"},
+		{both, "a", never, "a"}, {both, "b", never, "b"}, {both, "a", 4000, "a"}, {both, "", never, ""}, {both, "c", 3000, ""},
+	} {
+		own, err := Belonging(x.records, x.owner, x.at)
+		if x.want == "" && err == nil || x.want != "" && (err != nil || own[0].ClusterID != x.want) {
+			t.Errorf("owner %q, at %d: %v, %v, want %q", x.owner, x.at, own, err, x.want)
+		}
+	}
+}

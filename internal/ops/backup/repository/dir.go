@@ -1,0 +1,236 @@
+package repository
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"os"
+	"path"
+	"path/filepath"
+	"sync"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// Only the owner can read backups. A directory that the user has created keeps its permissions.
+const (
+	privateFile os.FileMode = 0o600
+	privateDir  os.FileMode = 0o700
+)
+
+// incomplete is the folder of files that are being written.
+const incomplete = "incomplete"
+
+// dir keeps files in a directory. The directory stays open, so that nothing is written to the
+// mount point if a share is unmounted meanwhile.
+type dir struct {
+	root  *os.Root
+	named *sync.Map              // the folders whose names this process has synced
+	fsync func(f *os.File) error // (*os.File).Sync; tests let it fail
+}
+
+func openDir(name string, create bool) (files, string, error) {
+	if create {
+		if err := makeDir(name); err != nil {
+			return nil, "", err
+		}
+	}
+	root, err := os.OpenRoot(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, "", fmt.Errorf("%s: %w: no such directory", name, ErrNoRepository)
+	}
+	if err != nil {
+		return nil, "", fmt.Errorf("%s: %w", name, cause(err))
+	}
+	return dir{root, new(sync.Map), (*os.File).Sync}, name, nil
+}
+
+func makeDir(name string) error {
+	if err := disk.MakeDir(vfs.Default, filepath.Dir(name)); err != nil { // others may use the parents
+		return err
+	}
+	return disk.MakeDir(disk.Private(vfs.Default), name)
+}
+
+func (d dir) put(ctx context.Context, name string, data []byte, replace bool) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	folder := path.Dir(name)
+	if err := errors.Join(d.makeFolder(incomplete), d.makeFolder(folder)); err != nil {
+		return cause(err)
+	}
+	temp := path.Join(incomplete, randomHex(16))
+	err := d.write(temp, data)
+	if err == nil {
+		err = d.rename(temp, name, replace)
+	}
+	_ = d.root.Remove(temp) // after a rename there is none
+	if err != nil && !errors.Is(err, ErrExists) {
+		return cause(err)
+	}
+	if err := d.sync(folder); err != nil {
+		return cause(err)
+	}
+	return err // the caller may rely on the file that exists, so it was synced too
+}
+
+func (d dir) write(name string, data []byte) error {
+	f, err := d.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, privateFile)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err == nil {
+		err = d.fsync(f)
+	}
+	return errors.Join(err, f.Close())
+}
+
+// rename gives a complete file its name.
+func (d dir) rename(temp, name string, replace bool) error {
+	if replace {
+		return d.root.Rename(temp, name)
+	}
+	err := d.root.Link(temp, name)
+	if err == nil {
+		return nil
+	}
+	if _, err := d.root.Lstat(name); err == nil {
+		return ErrExists
+	}
+	return d.root.Rename(temp, name) // some network shares have no links
+}
+
+// makeFolder durably creates a folder and its parents. If there is one, the process that has created it
+// may not have synced its name.
+func (d dir) makeFolder(folder string) error {
+	_, missing := d.root.Stat(folder)
+	if _, synced := d.named.Load(folder); missing == nil && synced || folder == "." {
+		return nil
+	}
+	parent := path.Dir(folder)
+	if err := d.makeFolder(parent); err != nil {
+		return err
+	}
+	if missing != nil {
+		if err := d.root.Mkdir(folder, privateDir); err != nil && !errors.Is(err, fs.ErrExist) {
+			return cause(err)
+		}
+	}
+	if err := d.sync(parent); err != nil {
+		return cause(err)
+	}
+	d.named.Store(folder, true)
+	return nil
+}
+
+func (d dir) confirm(folder string) error {
+	if err := d.makeFolder(folder); err != nil {
+		return err
+	}
+	return cause(d.sync(folder))
+}
+
+// sync makes the names in a folder durable.
+func (d dir) sync(folder string) error {
+	f, err := d.root.Open(folder)
+	if err != nil {
+		return err
+	}
+	err = d.fsync(f)
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		err = nil // some network shares cannot sync folders
+	}
+	return errors.Join(err, f.Close())
+}
+
+func (d dir) get(ctx context.Context, name string, limit int64) ([]byte, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	f, err := d.root.Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, ErrMissing
+	}
+	if err != nil {
+		return nil, cause(err)
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, cause(err)
+	}
+	if !info.Mode().IsRegular() || info.Size() > limit {
+		return nil, ErrDamaged
+	}
+	data := make([]byte, info.Size())
+	_, err = io.ReadFull(f, data)
+	return data, cause(err)
+}
+
+func (d dir) list(ctx context.Context, folder string) iter.Seq2[file, error] {
+	return func(yield func(file, error) bool) {
+		err := fs.WalkDir(d.root.FS(), path.Clean(folder), func(name string, entry fs.DirEntry, err error) error {
+			switch {
+			case errors.Is(err, fs.ErrNotExist): // nothing was stored yet, or it was removed meanwhile
+				return nil
+			case err != nil && name == "lost+found": // belongs to the file system
+				return fs.SkipDir
+			case err != nil || ctx.Err() != nil:
+				return errors.Join(err, ctx.Err())
+			case entry.IsDir():
+				return nil
+			}
+			info, err := entry.Info()
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			if !yield(file{path: name, bytes: info.Size(), modified: info.ModTime()}, nil) {
+				return fs.SkipAll
+			}
+			return nil
+		})
+		if err != nil {
+			yield(file{}, cause(err))
+		}
+	}
+}
+
+func (d dir) remove(_ context.Context, name string) error {
+	if err := d.root.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return cause(err)
+	}
+	return nil
+}
+
+func (d dir) close() error { return d.root.Close() }
+
+// cause removes the path from an error of the operating system: the caller names the file that
+// matters, not a temporary one.
+func cause(err error) error {
+	if e := (*fs.PathError)(nil); errors.As(err, &e) {
+		return e.Err
+	}
+	if e := (*os.LinkError)(nil); errors.As(err, &e) {
+		return e.Err
+	}
+	return err
+}
+
+func randomHex(bytes int) string {
+	random := make([]byte, bytes)
+	_, _ = rand.Read(random) // never fails
+	return hex.EncodeToString(random)
+}

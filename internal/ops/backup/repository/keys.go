@@ -1,0 +1,127 @@
+package repository
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+)
+
+// ErrKey: the key does not fit.
+var ErrKey = errors.New("wrong key")
+
+// keyBytesMin refuses passwords: an attacker could try them all, since no work is added to a guess.
+const keyBytesMin = 32
+
+// sealBytes is how much longer a file becomes by encryption.
+const sealBytes = 12 + 16
+
+// keys are derived from the user's key. The zero value does not encrypt.
+type keys struct {
+	data  cipher.AEAD
+	names []byte
+	split []byte
+	check string
+}
+
+// newKeys derives the keys of a new repository from the content of a key file. It uses the text that the user sees,
+// because the file may be lost, and the text be typed or saved again.
+func newKeys(file []byte, salt string) (keys, error) {
+	secret := textfile.NewSecret(file)
+	if err := checkKeyBytes(len(file)); err != nil {
+		return keys{}, err
+	}
+	if secret.Typed != secret.Exact {
+		if err := checkKeyBytes(len(secret.Typed)); err != nil {
+			return keys{}, err
+		}
+	}
+	return deriveKeys(secret.Typed, salt)
+}
+
+// findKeys derives the keys of an existing repository, whose format has salt and check. It also tries other forms of the
+// key file, because release 0.2.0 used the bytes of the file as they were.
+func findKeys(file []byte, salt, check string) (keys, error) {
+	for _, form := range textfile.NewSecret(file).Forms() {
+		if k, err := deriveKeys(form, salt); err != nil || k.check == check {
+			return k, err
+		}
+	}
+	if err := checkKeyBytes(len(file)); err != nil {
+		return keys{}, err
+	}
+	return keys{}, ErrKey
+}
+
+func checkKeyBytes(n int) error {
+	if n < keyBytesMin {
+		return fmt.Errorf("the key has %d bytes, want at least %d. Make one: openssl rand -base64 32", n, keyBytesMin)
+	}
+	return nil
+}
+
+func deriveKeys(key, salt string) (keys, error) {
+	var errs []error
+	derive := func(use string) []byte {
+		derived, err := hkdf.Key(sha256.New, []byte(key), []byte(salt), "flotilla backup "+use, sha256.Size)
+		errs = append(errs, err)
+		return derived
+	}
+	k := keys{names: derive("names"), split: derive("split"), check: hex.EncodeToString(derive("check"))}
+	block, err := aes.NewCipher(derive("data"))
+	err = errors.Join(append(errs, err)...)
+	if err != nil {
+		return keys{}, err
+	}
+	k.data, err = cipher.NewGCMWithRandomNonce(block)
+	return k, err
+}
+
+// name returns the name of a piece, 64 hex digits.
+func (k keys) name(content []byte) string {
+	if k.names == nil {
+		sum := sha256.Sum256(content)
+		return hex.EncodeToString(sum[:])
+	}
+	mac := hmac.New(sha256.New, k.names)
+	mac.Write(content)
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// seal encrypts a file. It may reuse the memory of data.
+func (k keys) seal(path string, data []byte) []byte {
+	if k.data == nil {
+		return data
+	}
+	return k.data.Seal(data[:0], nil, data, []byte(path))
+}
+
+// open decrypts a file. It reuses the memory of data.
+func (k keys) open(path string, data []byte) ([]byte, error) {
+	if k.data == nil {
+		return data, nil
+	}
+	data, err := k.data.Open(data[:0], nil, data, []byte(path))
+	if err != nil {
+		return nil, ErrDamaged
+	}
+	return data, nil
+}
+
+// gear returns the table by which streams are split.
+func (k keys) gear() *[256]uint64 {
+	var table [256]uint64
+	for i := range table {
+		mac := hmac.New(sha256.New, k.split)
+		mac.Write([]byte{byte(i)})
+		table[i] = binary.BigEndian.Uint64(mac.Sum(nil))
+	}
+	return &table
+}

@@ -1,0 +1,252 @@
+package repository
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+func TestOneBackupAtATime(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		first, second := openMemory(t, m, testKey), openMemory(t, m, testKey)
+		unlock := lockFor(t, first)
+		for range 2 {
+			_, err := second.Lock(t.Context())
+			if !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), "process ") || !strings.Contains(err.Error(), "ends in 3m0s") {
+				t.Errorf("error %v, want one that says who has the lock, and for how long", err)
+			}
+		}
+		if _, err := second.Sweep(t.Context()); !errors.Is(err, ErrInUse) {
+			t.Errorf("sweep during a backup: %v", err)
+		}
+		archive, err := second.LockAs(t.Context(), "archive", nil)
+		if err != nil {
+			t.Fatal("an archive beside a backup:", err)
+		}
+		archive()
+		unlock()
+		unlock = lockFor(t, second)
+		unlock()
+		if left := m.paths(); len(left) != 1 {
+			t.Errorf("locks were left: %q", left)
+		}
+	})
+}
+
+func TestTheLockOfAKilledProcessEnds(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		killed, next := openMemory(t, m, nil), openMemory(t, m, nil)
+		lockFor(t, killed)
+		killed.locks[backups].stop() // it is not refreshed from now on
+		m.pass(lockLife - time.Second)
+		if _, err := next.Lock(t.Context()); !errors.Is(err, ErrInUse) {
+			t.Errorf("error %v", err)
+		}
+		m.pass(2 * time.Second)
+		lockFor(t, next)
+	})
+}
+
+func TestALockIsRefreshed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		r := openMemory(t, m, nil)
+		lockFor(t, r)
+		for range 100 {
+			m.pass(lockLife / lockParts)
+			time.Sleep(lockLife / lockParts)
+			synctest.Wait()
+		}
+		if _, err := openMemory(t, m, nil).Lock(t.Context()); !errors.Is(err, ErrInUse) {
+			t.Errorf("error %v", err)
+		}
+		save(t, r, "one", write(t, r, content(1, 10)))
+	})
+}
+
+// TestALostLock: a process that slept or could not reach the server must not save a record, because
+// its pieces may have been removed.
+func TestALostLock(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		r := openMemory(t, m, nil)
+		lockFor(t, r)
+		s := write(t, r, content(1, 10))
+		m.mu.Lock()
+		m.fail = func(path string) error {
+			if strings.HasPrefix(path, locks) {
+				return errors.New("unreachable")
+			}
+			return nil
+		}
+		m.mu.Unlock()
+		time.Sleep(lockLife)
+		if err := r.Save(t.Context(), "one", s); !errors.Is(err, ErrInUse) {
+			t.Errorf("saved a record without the lock: %v", err)
+		}
+		w := r.NewStream(t.Context())
+		_, _ = w.Write([]byte("x"))
+		if _, err := w.Close(); !errors.Is(err, ErrInUse) {
+			t.Errorf("stored a stream without the lock: %v", err)
+		}
+	})
+}
+
+// TestTwoThatBeginAtOnce: one of them gets the lock, although both see the other's file at first.
+func TestTwoThatBeginAtOnce(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		results := make(chan error)
+		var running sync.WaitGroup
+		defer running.Wait()
+		for range 2 {
+			running.Go(func() {
+				unlock, err := openMemory(t, m, nil).Lock(t.Context())
+				results <- err
+				if err == nil {
+					time.Sleep(time.Minute)
+					unlock()
+				}
+			})
+		}
+		first, second := <-results, <-results
+		if first != nil {
+			first, second = second, first
+		}
+		if first != nil || !errors.Is(second, ErrInUse) {
+			t.Errorf("got %v and %v, want the lock for one of them", first, second)
+		}
+	})
+}
+
+// overtaken is a place in which something happens before it is listed.
+type overtaken struct {
+	*memory
+	before func()
+}
+
+func (o overtaken) list(ctx context.Context, folder string) iter.Seq2[file, error] {
+	o.before()
+	return o.memory.list(ctx, folder)
+}
+
+// TestThePlaceIsBegunMeanwhile: an archive and the first backup start together, and both find no repository.
+func TestThePlaceIsBegunMeanwhile(t *testing.T) {
+	eachKey(t, func(t *testing.T, key []byte) {
+		m := newMemory()
+		place := overtaken{m, func() {
+			if err := openMemory(t, m, key).Save(t.Context(), "one", "first"); err != nil {
+				t.Fatal(err)
+			}
+		}}
+		second, err := openIn(t.Context(), place, "memory", Options{Key: key}, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got string
+		if err := second.Load(t.Context(), "one", &got); err != nil || got != "first" {
+			t.Errorf("the second reads %q, %v", got, err)
+		}
+	})
+}
+
+// TestANewArchiveTakesOver: it waits to see whether the old one lives. If that was killed, its lock soon ends.
+func TestANewArchiveTakesOver(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		m.clock = time.Now
+		old, next := openMemory(t, m, testKey), openMemory(t, m, testKey)
+		if _, err := old.LockAs(t.Context(), "archive", nil); err != nil {
+			t.Fatal(err)
+		}
+		defer old.locks["archive"].stop()
+		var waits []error
+		note := func(err error) { waits = append(waits, err) }
+		began := time.Now()
+		if _, err := next.LockAs(t.Context(), "archive", note); !errors.Is(err, ErrInUse) || time.Since(began) > 10*time.Second || len(waits) != 1 {
+			t.Errorf("%v, after %v, and %v: want to be refused soon, because the other one lives", err, time.Since(began), waits)
+		}
+		began = time.Now()
+		old.locks["archive"].stop() // it is killed
+		unlock, err := next.LockAs(t.Context(), "archive", note)
+		if took := time.Since(began); err != nil || took > lockLifeElse+2*lockPause || took < old.locks["archive"].trust() {
+			t.Fatalf("%v, after %v, want the lock when it has ended", err, took)
+		}
+		if old.Holds("archive") || !next.Holds("archive") {
+			t.Error("two have the lock, or nobody")
+		}
+		unlock()
+	})
+}
+
+// TestNothingIsStoredWithoutTheLock: the server answers a request only after another process has got the lock.
+func TestNothingIsStoredWithoutTheLock(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMemory()
+		r := openMemory(t, m, nil)
+		if _, err := r.LockAs(t.Context(), "archive", nil); err != nil {
+			t.Fatal(err)
+		}
+		defer r.locks["archive"].stop()
+		m.mu.Lock()
+		m.stuck = true
+		m.mu.Unlock()
+		began := time.Now()
+		err := r.Save(t.Context(), "one", "late")
+		if took := time.Since(began); !errors.Is(err, ErrInUse) || took >= lockLifeElse {
+			t.Errorf("%v, after %v, want the request to be given up before somebody else can have the lock", err, took)
+		}
+	})
+}
+
+// TestTheLockOfADeadProcess ends at once if it ran on this machine.
+func TestTheLockOfADeadProcess(t *testing.T) {
+	own := processName()
+	if own == "" {
+		t.Skip("this system does not name processes")
+	}
+	machine, _, _ := strings.Cut(own, " ")
+	child := exec.Command("true")
+	if err := child.Run(); err != nil {
+		t.Skip(err)
+	}
+	for _, test := range []struct {
+		process string
+		gone    bool
+	}{
+		{own, false},
+		{own + "0", true}, // another one had the same id
+		{machine + " " + strconv.Itoa(child.Process.Pid) + " 1", true},
+		{"another-machine " + strconv.Itoa(child.Process.Pid) + " 1", false},
+		{"", false},
+		{machine, false},
+		{machine + " -1 1", false},
+	} {
+		m := newMemory()
+		r := openMemory(t, m, nil)
+		path := "locks/backup/0123456789abcdef0123456789abcdef"
+		text, err := encodeText(path, holder{Host: "h", PID: 1, Since: m.now, Process: test.process})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.files[path] = memoryFile{text, m.now}
+		unlock, err := r.tryLock(t.Context(), backups)
+		if gone := err == nil; gone != test.gone || !gone && !errors.Is(err, ErrInUse) {
+			t.Errorf("process %q: %v, want its lock to have ended: %v", test.process, err, test.gone)
+		}
+		if err == nil {
+			unlock.stop()
+		}
+	}
+}

@@ -1,0 +1,315 @@
+package repository
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
+)
+
+// backup is a record as a caller may have it.
+type backup struct {
+	Note    string            `json:"note"`
+	Streams map[string]Stream `json:"streams"`
+}
+
+func TestWhatIsStoredCanBeRead(t *testing.T) {
+	eachKey(t, func(t *testing.T, key []byte) {
+		dir := filepath.Join(t.TempDir(), "new", "backups")
+		r, err := Create(t.Context(), dir, Options{Key: key})
+		if err != nil {
+			t.Fatal(err)
+		}
+		lockFor(t, r)
+		want := backup{Note: "first", Streams: make(map[string]Stream)}
+		sizes := map[string]int{"empty": 0, "byte": 1, "small": 1000, "large": 10<<20 + 7}
+		for name, size := range sizes {
+			want.Streams[name] = write(t, r, content(1, size))
+		}
+		save(t, r, "one", want)
+
+		r, err = Open(t.Context(), "file:"+dir, Options{Key: key})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		var got backup
+		if err := r.Load(t.Context(), "one", &got); err != nil {
+			t.Fatal(err)
+		}
+		for name, size := range sizes {
+			wantContent(t, r, got.Streams[name], content(1, size))
+		}
+		if names, err := r.Names(t.Context()); err != nil || !slices.Equal(names, []string{"one"}) {
+			t.Errorf("names %q, %v", names, err)
+		}
+		info, err := os.Stat(filepath.Join(dir, "records", "one"))
+		if err != nil || info.Mode().Perm() != privateFile {
+			t.Errorf("others can read the record: %v, %v", info.Mode(), err)
+		}
+	})
+}
+
+func TestTheNextBackupStoresOnlyWhatIsNew(t *testing.T) {
+	eachKey(t, func(t *testing.T, key []byte) {
+		if testing.Short() && key != nil {
+			t.Skip("splitting is slow under the race detector")
+		}
+		r := openMemory(t, newMemory(), key)
+		unlock := lockFor(t, r)
+		data := content(1, 24<<20)
+		save(t, r, "one", write(t, r, data))
+		unlock()
+		_, first, _ := r.Stats()
+
+		lockFor(t, r)
+		changed := slices.Insert(slices.Clone(data), len(data)/2, []byte("something new")...)
+		s := write(t, r, changed)
+		_, both, _ := r.Stats()
+		if first != int64(len(data)) || both == first || both-first > 2*pieceBytesMax {
+			t.Errorf("stored %d bytes, and %d for 13 new ones", first, both-first)
+		}
+		wantContent(t, r, s, changed)
+	})
+}
+
+func TestAPieceThatCouldNotBeStored(t *testing.T) {
+	m := newMemory()
+	r := openMemory(t, m, nil)
+	lockFor(t, r)
+	data := content(1, 1000)
+	m.fail = func(string) error { return errors.New("no room") }
+	w := r.NewStream(t.Context())
+	_, _ = w.Write(data)
+	if _, err := w.Close(); err == nil || !strings.Contains(err.Error(), "no room") {
+		t.Errorf("error %v", err)
+	}
+	m.fail = nil
+	wantContent(t, r, write(t, r, data), data)
+}
+
+func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
+	m := newMemory()
+	r := openMemory(t, m, nil)
+	lockFor(t, r)
+	piece := bytes.Repeat([]byte("x"), 100)
+	w := r.NewStream(t.Context())
+	for range inRecord + 1 {
+		w.piece = append(r.buffer(), piece...)
+		if err := w.endPiece(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, err := w.Close()
+	if err != nil || len(s.Pieces) != 0 || len(s.Lists) != 1 {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	want := bytes.Repeat(piece, inRecord+1)
+	wantContent(t, r, s, want)
+	save(t, r, "long", s)
+	r = openMemory(t, m, nil)
+	m.pass(2 * sweepAfter)
+	if _, err := r.Sweep(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	wantContent(t, r, s, want)
+}
+
+func TestKeys(t *testing.T) {
+	for name, test := range map[string]struct {
+		made, opened []byte
+		want         string
+	}{
+		"another key": {testKey, bytes.Repeat([]byte("k"), 32), "another one"},
+		"no key":      {testKey, nil, "no key was given"},
+		"short key":   {testKey, []byte("password"), "at least 32"},
+		"not needed":  {nil, testKey, "not encrypted"},
+		"newline":     {testKey, append(slices.Clone(testKey), '\n'), ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMemory()
+			openMemory(t, m, test.made)
+			_, err := openIn(t.Context(), m, "memory", Options{Key: test.opened}, true)
+			if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+				t.Errorf("error %v, want %q", err, test.want)
+			}
+		})
+	}
+}
+
+// TestKeyFilesSavedInOtherWays: a user types the key again, or saves the file again, perhaps on another machine.
+func TestKeyFilesSavedInOtherWays(t *testing.T) {
+	ways := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
+	for made, key := range ways {
+		m := newMemory()
+		openMemory(t, m, key)
+		for opened, key := range ways {
+			if _, err := openIn(t.Context(), m, "memory", Options{Key: key}, false); err != nil {
+				t.Errorf("made with the file %s, opened with that %s: %v", made, opened, err)
+			}
+		}
+	}
+}
+
+// TestKeysOfRelease0_2 opens repositories as release 0.2.0 made them: it used the bytes of the key file, without the
+// newlines at its end.
+func TestKeysOfRelease0_2(t *testing.T) {
+	ways := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
+	ways["random"] = []byte("\xff\xfe\x01\x00 0123456789 0123456789 012\r\n")
+	opens := func(made, opened string) {
+		old, err := deriveKeys(strings.TrimRight(string(ways[made]), "\r\n"), "salt")
+		if err != nil {
+			t.Fatal(err)
+		}
+		f := format{Format: formatName, Version: formatVersion, Release: firstRelease, Salt: "salt", Check: old.check}
+		if _, err := (&Repository{}).checkKey(f, ways[opened]); err != nil {
+			t.Errorf("made with the file %q, opened with %q: %v", made, opened, err)
+		}
+	}
+	for way := range ways {
+		opens(way, way)
+	}
+	for _, way := range []string{"Windows", "Notepad", "PowerShell", "with a blank at the end"} {
+		opens(way, "plain") // the file was corrected
+	}
+}
+
+func TestShortKeyOfWindows(t *testing.T) {
+	password := saved.Ways("a password on Windows")["PowerShell"]
+	if _, err := openIn(t.Context(), newMemory(), "memory", Options{Key: password}, true); err == nil || !strings.Contains(err.Error(), "has 21 bytes, want at least 32") {
+		t.Errorf("%d bytes: %v", len(password), err)
+	}
+}
+
+func TestNothingIsLegibleWithoutTheKey(t *testing.T) {
+	m := newMemory()
+	r := openMemory(t, m, testKey)
+	lockFor(t, r)
+	save(t, r, "one", backup{Note: "a secret", Streams: map[string]Stream{"s": write(t, r, []byte("a secret"))}})
+	plain := openMemory(t, newMemory(), nil)
+	lockFor(t, plain)
+	name := write(t, plain, []byte("a secret")).Pieces[0]
+	for path, f := range m.files {
+		if bytes.Contains(f.data, []byte("secret")) || path == name {
+			t.Errorf("%s tells what is stored", path)
+		}
+	}
+}
+
+func TestANewerVersionIsRefused(t *testing.T) {
+	dir := t.TempDir()
+	text := `{"format":"flotilla backup","version":2,"release":"0.9.0","more":{}}` + "\nsomething else"
+	if err := os.WriteFile(filepath.Join(dir, formatFile), []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, open := range []func() (*Repository, error){
+		func() (*Repository, error) { return Open(t.Context(), dir, Options{}) },
+		func() (*Repository, error) { return Create(t.Context(), dir, Options{Key: testKey}) },
+	} {
+		_, err := open()
+		newer := (*disk.FormatError)(nil)
+		if !errors.As(err, &newer) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "0.9.0") {
+			t.Errorf("error %v, want one that names the directory and the release", err)
+		}
+	}
+}
+
+func TestOtherFilesAreLeftAlone(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"photos/cat.jpg", "incomplete/mine", "incomplete/0123456789abcdef0123456789abcdef"} {
+		if err := os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	before := tree(t, dir)
+	for _, name := range []string{"incomplete/mine", "photos/cat.jpg"} {
+		if _, err := Create(t.Context(), dir, Options{}); !errors.Is(err, ErrNoRepository) || !strings.Contains(err.Error(), name) {
+			t.Errorf("error %v, want one that names %s", err, name)
+		}
+		if after := tree(t, dir); !slices.Equal(before, after) {
+			t.Errorf("was %q, is %q", before, after)
+		}
+		if err := os.Remove(filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
+		before = tree(t, dir)
+	}
+	r, err := Create(t.Context(), dir, Options{}) // only what a killed process left
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+}
+
+func TestDestinations(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for dest, want := range map[string]string{
+		"":                        "empty",
+		filepath.Join(dir, "new"): "no such directory",
+		dir:                       "there are no backups",
+		file:                      "not a directory",
+		"gs://bucket":             "want a directory or s3://",
+		"file://host/dir":         "want file:///",
+	} {
+		if _, err := Open(t.Context(), dest, Options{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("open %q: error %v, want %q", dest, err, want)
+		}
+	}
+	if _, err := Create(t.Context(), filepath.Join(file, "below"), Options{}); err == nil {
+		t.Error("made a directory in a file")
+	}
+}
+
+func tree(t *testing.T, dir string) (names []string) {
+	t.Helper()
+	err := filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
+		names = append(names, path)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return names
+}
+
+// TestID: repositories have different names, which they keep.
+func TestID(t *testing.T) {
+	ids := make(map[string]bool)
+	for range 2 {
+		dir := t.TempDir()
+		r, err := Create(t.Context(), dir, Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		if place, err := Place("file://" + dir); err != nil || place != r.String() {
+			t.Errorf("its place is %q, %v, want %v", place, err, r)
+		}
+		for i, owner := range []string{"", "a", "b"} {
+			if err := r.Claim(t.Context(), owner, []string{"", "", "a"}[i]); err != nil {
+				t.Fatal(err)
+			}
+			id, err := r.ID(t.Context())
+			if err != nil || (id == "") != (owner == "") {
+				t.Errorf("of %q: ID %q, %v", owner, id, err)
+			}
+			ids[id] = true
+		}
+	}
+	if len(ids) != 3 { // with ""
+		t.Errorf("the IDs are %v", ids)
+	}
+}

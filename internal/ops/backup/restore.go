@@ -1,0 +1,164 @@
+package backup
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/encoding/protodelim"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+const (
+	pieceBytes    = 256 << 10 // of a state, read at once
+	entryBytesMax = 64 << 20  // of a log, so that a damaged length does not take all memory
+	entriesAtOnce = 256
+	groupsAtOnce  = 4
+)
+
+// Rebuilt is what a cluster held.
+type Rebuilt struct {
+	Name    string // of the backup
+	Shards  int
+	cluster *rebuild.Cluster
+	bytes   int64 // of the groups' states
+}
+
+// Rebuild finds out what the cluster held at the time of a plan. dir is for temporary files, about as large as the data.
+func Rebuild(ctx context.Context, from *repository.Repository, name string, p *Plan, dir string, progress Progress) (*Rebuilt, error) {
+	c, err := rebuild.Open(dir, p.Cut)
+	if err != nil {
+		return nil, err
+	}
+	b := &builder{from: from, to: c, read: meter{progress: progress, parts: 1}}
+	b.read.measure(p.Bytes)
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(groupsAtOnce)
+	for i := range p.groups {
+		all.Go(func() error { return b.group(ctx, &p.groups[i]) })
+	}
+	err = all.Wait()
+	if err == nil {
+		err = c.Settle(p.Shards)
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	r := &Rebuilt{Name: name, Shards: p.Shards, cluster: c}
+	for i := range p.groups {
+		r.bytes += p.groups[i].State.Bytes
+	}
+	return r, nil
+}
+
+// Close frees what Rebuild has stored. The directory can then be deleted.
+func (b *Rebuilt) Close() error { return b.cluster.Close() }
+
+// Count counts what the cluster held.
+func (b *Rebuilt) Count(ctx context.Context, progress Progress) (all Contents, err error) {
+	read := meter{progress: progress, parts: b.Shards}
+	for shard := range b.Shards {
+		before := all.Bytes
+		for _, page := range []bool{true, false} {
+			err := b.cluster.Records(shardmap.ShardID(shard), 0, page, func(r rebuild.Record) error {
+				all.add(r, page)
+				read.add(len(r.Name) + len(r.Value))
+				return ctx.Err()
+			})
+			if err != nil {
+				return all, err
+			}
+		}
+		read.measure(all.Bytes - before)
+	}
+	return all, nil
+}
+
+// builder installs the groups of a backup.
+type builder struct {
+	from *repository.Repository
+	to   *rebuild.Cluster
+	read meter
+}
+
+func (b *builder) group(ctx context.Context, g *Group) error {
+	id := raft.GroupID(g.ID)
+	if g.State.Bytes == 0 {
+		if err := b.to.Found(id); err != nil {
+			return err
+		}
+	} else if err := b.state(ctx, g); err != nil {
+		return fmt.Errorf("state of group %d: %w", id, err)
+	}
+	for _, part := range g.Log {
+		if passed, err := b.log(ctx, part, id); passed || err != nil {
+			return err
+		}
+	}
+	if g.Ended {
+		return b.to.End(id)
+	}
+	return fmt.Errorf("the log of group %d ends before the time to go back to", id)
+}
+
+func (b *builder) state(ctx context.Context, g *Group) error {
+	membership, err := raft.DecodeMembership(g.Membership)
+	if err != nil {
+		return err
+	}
+	stream := b.from.Read(ctx, g.State)
+	defer stream.Close()
+	state := io.TeeReader(stream, &b.read)
+	piece := make([]byte, pieceBytes)
+	mark := raft.SnapshotMark{Index: raft.Index(g.Index), Term: raft.Term(g.Term), Membership: membership}
+	return b.to.Install(raft.GroupID(g.ID), mark, func() ([]byte, error) {
+		n, err := io.ReadFull(state, piece)
+		if n > 0 && errors.Is(err, io.ErrUnexpectedEOF) {
+			err = nil
+		}
+		return piece[:n], err
+	})
+}
+
+// log applies a part of a group's log. It returns true if that reaches the cut.
+func (b *builder) log(ctx context.Context, part repository.Stream, id raft.GroupID) (passed bool, err error) {
+	stream := b.from.Read(ctx, part)
+	defer stream.Close()
+	entries := bufio.NewReader(io.TeeReader(stream, &b.read))
+	for {
+		next, err := readEntries(entries)
+		if err != nil {
+			return false, fmt.Errorf("log of group %d: %w", id, err)
+		}
+		if len(next) == 0 {
+			return false, nil
+		}
+		if passed, err := b.to.Apply(id, next); passed || err != nil {
+			return passed, err
+		}
+	}
+}
+
+// readEntries reads some entries, none at the end.
+func readEntries(from *bufio.Reader) (entries []raft.Entry, err error) {
+	for len(entries) < entriesAtOnce {
+		e := new(flotillav1.LogEntry)
+		err := protodelim.UnmarshalOptions{MaxSize: entryBytesMax}.UnmarshalFrom(from, e)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		entries = append(entries, raft.Entry{Index: raft.Index(e.GetIndex()), Term: raft.Term(e.GetTerm()), Kind: raft.EntryKind(e.GetKind()), Data: e.GetData()})
+	}
+	return entries, nil
+}

@@ -1,0 +1,79 @@
+// The state of the cluster as the node sends it (see State in internal/ops/console), and what follows from it.
+
+// merge applies a merge patch (RFC 7396) in place and returns the new value.
+function merge(target, patch) {
+  if (!isObject(patch)) return patch;
+  if (!isObject(target)) target = Object.create(null);
+  for (const [key, value] of Object.entries(patch)) {
+    if (value === null) delete target[key];
+    else target[key] = merge(target[key], value);
+  }
+  return target;
+}
+
+const maps = ['nodes', 'groups', 'shards', 'loads', 'moves', 'events', 'history'];
+
+// update applies a patch to a state, or makes a new one. Maps without entries may be missing in what the node sends.
+export function update(state, patch) {
+  if ('shards' in patch) counted = undefined;
+  const next = merge(state, patch);
+  for (const name of maps) next[name] ??= Object.create(null);
+  return next;
+}
+
+const isObject = value => typeof value === 'object' && value !== null && !Array.isArray(value);
+
+// all lists the values of a map with their IDs, ascending.
+export const all = map => Object.entries(map).map(([id, value]) => ({id: Number(id), ...value})).sort((a, b) => a.id - b.id);
+
+export const nodeName = (state, id) => state.nodes[id]?.name ?? `node ${id}`;
+
+// weight is the load of a shard in one number: an operation, or 4 KiB, a second.
+export const weight = load => load ? load.reads + load.writes + load.bytes / 4096 : 0;
+
+// shardCount counts the shards again only after a change.
+export const shardCount = state => counted ??= Object.keys(state.shards).length;
+
+let counted;
+
+// weights returns the load of each shard. There may be 65,536 once a second, so it reads them by number.
+export function weights(state) {
+  const all = new Float64Array(shardCount(state));
+  for (let shard = 0; shard < all.length; shard++) all[shard] = weight(state.loads[shard]);
+  return all;
+}
+
+// hottest returns up to n shards with the most load, as {id, load, weight}, the hottest first.
+export function hottest(state, n) {
+  const top = [];
+  let least = 0;
+  for (const [id, heavy] of weights(state).entries()) {
+    if (heavy <= least) continue;
+    top.push({id, load: state.loads[id], weight: heavy});
+    if (top.length < 2 * n) continue;
+    top.sort(byWeight).length = n;
+    least = top.at(-1).weight;
+  }
+  return top.sort(byWeight).slice(0, n);
+}
+
+const byWeight = (a, b) => b.weight - a.weight || a.id - b.id;
+
+// trouble says what is wrong with a group, and how bad it is: 3 if it serves nobody.
+export function trouble(group) {
+  if (!group.quorum) return {rank: 3, level: 'problem', text: 'no quorum'};
+  if (!group.leader) return {rank: 2, level: 'problem', text: 'no leader'};
+  const lags = (group.replicas ?? []).map(replica => replica.lag);
+  if (lags.some(lag => lag < 0)) return {rank: 1, level: 'warning', text: 'replica missing'};
+  if (lags.some(lag => lag >= lagging)) return {rank: 1, level: 'warning', text: 'replica lags'};
+  return {rank: 0, level: 'ok', text: 'serves'};
+}
+
+// lagging is how many entries a replica may be behind before it is worth a word.
+const lagging = 1000;
+
+const ended = new Set(['done', 'cancelled', 'failed']);
+export const underWay = move => !ended.has(move.phase);
+
+// problemOf finds the first problem about a node, group or move.
+export const problemOf = (state, kind, id) => state.health.problems?.find(problem => problem[kind] === id);

@@ -1,0 +1,147 @@
+package pubsub
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+)
+
+const (
+	askTime   = time.Second // limits a question to all nodes
+	quietTime = askTime     // how long a node is asked nothing that has not answered a question in time
+)
+
+// Count returns the number of subscribers of each name at all nodes that answer.
+func (h *Hub) Count(space Space, names [][]byte) []uint64 {
+	counts := make([]uint64, len(names))
+	if len(names) == 0 {
+		return counts
+	}
+	for _, r := range h.ask(&flotillav1.GetSubscriptionsRequest{Space: flotillav1.SubscriptionSpace(space), Names: names}) {
+		for i, n := range r.GetSubscribers() {
+			if i < len(counts) {
+				counts[i] += n
+			}
+		}
+	}
+	return counts
+}
+
+// List returns the names that match a pattern and have subscribers at the nodes that answer, in order. Each
+// node lists up to 8 MiB.
+func (h *Hub) List(space Space, pattern []byte) [][]byte {
+	var names [][]byte
+	for _, r := range h.ask(&flotillav1.GetSubscriptionsRequest{Space: flotillav1.SubscriptionSpace(space), Pattern: pattern}) {
+		names = append(names, r.GetNames()...)
+	}
+	slices.SortFunc(names, bytes.Compare)
+	return slices.CompactFunc(names, bytes.Equal)
+}
+
+// Receivers counts the subscriptions that would get each message if it was published now.
+func (h *Hub) Receivers(messages []keyspace.Message) []int {
+	var names [Spaces][][]byte
+	for _, m := range messages {
+		names[spaceOf(&m)] = append(names[spaceOf(&m)], m.Channel)
+	}
+	if len(names[Channels]) > 0 {
+		names[Patterns] = h.List(Patterns, []byte("*"))
+	}
+	var counts [Spaces][]uint64
+	for space := range Spaces {
+		counts[space] = h.Count(space, names[space])
+	}
+	receivers := make([]int, len(messages))
+	for i, m := range messages {
+		space := spaceOf(&m)
+		receivers[i], counts[space] = int(counts[space][0]), counts[space][1:]
+		for j, pattern := range names[Patterns] {
+			if space == Channels && glob.Match(pattern, m.Channel) {
+				receivers[i] += int(counts[Patterns][j])
+			}
+		}
+	}
+	return receivers
+}
+
+func spaceOf(m *keyspace.Message) Space {
+	if m.Shard {
+		return ShardChannels
+	}
+	return Channels
+}
+
+// ask puts a question to all nodes, this one included, except those that are known to be silent.
+func (h *Hub) ask(q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
+	q.ClusterId, _ = h.options.Identity()
+	all := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
+	askOthers(h, flotillav1.PubSubClient.GetSubscriptions, q, func(r *flotillav1.GetSubscriptionsResponse) (enough bool) {
+		all = append(all, r)
+		return false
+	})
+	return all
+}
+
+// Script returns the source of a script that another node has in memory, nil if none has it. sha1 is in lower case.
+func (h *Hub) Script(sha1 string) (source []byte) {
+	q := &flotillav1.GetScriptRequest{Sha1: sha1}
+	q.ClusterId, _ = h.options.Identity()
+	askOthers(h, flotillav1.PubSubClient.GetScript, q, func(r *flotillav1.GetScriptResponse) (enough bool) {
+		source = r.GetSource()
+		return len(source) > 0
+	})
+	return source
+}
+
+// askOthers puts a question to the other nodes, except those that are known to be silent. It passes the answers on
+// until one is enough. That of a node that does not answer is nil.
+func askOthers[Q, R any](h *Hub, ask func(flotillav1.PubSubClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, answered func(*R) (enough bool)) {
+	ctx, cancel := context.WithTimeout(h.ctx, askTime)
+	defer cancel()
+	peers := slices.DeleteFunc(slices.Clone(h.peers()), (*peer).isSilent)
+	answers := make(chan *R, len(peers))
+	for _, p := range peers {
+		go func() {
+			conn, err := p.dial()
+			if err != nil {
+				answers <- nil
+				return
+			}
+			r, err := ask(flotillav1.NewPubSubClient(conn), ctx, q)
+			if err != nil {
+				r = nil
+				if status.Code(err) == codes.DeadlineExceeded { // ctx may end a moment later
+					p.leaveAlone()
+				}
+			}
+			answers <- r
+		}()
+	}
+	for range peers {
+		if answered(<-answers) {
+			return
+		}
+	}
+}
+
+func (p *peer) isSilent() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.silent || time.Now().Before(p.quiet)
+}
+
+// leaveAlone makes further questions leave the node out for a while.
+func (p *peer) leaveAlone() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.quiet = time.Now().Add(quietTime)
+}

@@ -1,0 +1,148 @@
+package pubsub
+
+import (
+	"sync"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+)
+
+// Space is a namespace of subscriptions. The numbers are those of flotillav1.SubscriptionSpace.
+type Space uint8
+
+// The namespaces.
+const (
+	Channels      Space = iota
+	Patterns            // of names in Channels
+	ShardChannels       // of SSUBSCRIBE and SPUBLISH
+	Spaces              // how many there are
+)
+
+// Subscriber gets messages. It must be comparable.
+type Subscriber interface {
+	// Deliver takes a message. It must not block or use the hub.
+	Deliver(m *Message)
+}
+
+// Message is a message to subscribers. All subscribers of a channel get the same one, one after another.
+type Message struct {
+	Space            Space
+	Pattern          []byte // only in Patterns: the one that matches
+	Channel, Payload []byte
+
+	// Encoded is for subscribers. The first may keep something here that the others can use.
+	Encoded any
+}
+
+// topic is a channel or a pattern with subscribers.
+type topic struct {
+	name        []byte
+	subscribers map[Subscriber]struct{}
+}
+
+// subscriptions are those of a node's clients. Its lock is held while a message is delivered, so that all
+// subscribers get messages in the same order.
+type subscriptions struct {
+	mu     sync.Mutex
+	topics [Spaces]map[string]*topic
+}
+
+func (s *subscriptions) makeTopics() {
+	for i := range s.topics {
+		s.topics[i] = make(map[string]*topic)
+	}
+}
+
+// Subscribe adds a subscription, which must not exist.
+func (h *Hub) Subscribe(space Space, name string, who Subscriber) {
+	s := &h.local
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.topics[space][name]
+	if t == nil {
+		t = &topic{name: []byte(name), subscribers: make(map[Subscriber]struct{}, 1)}
+		s.topics[space][name] = t
+	}
+	t.subscribers[who] = struct{}{}
+}
+
+// Unsubscribe removes a subscription. After it has returned, the subscriber gets no message for it.
+func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
+	s := &h.local
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.topics[space][name]
+	if t == nil {
+		return
+	}
+	delete(t.subscribers, who)
+	if len(t.subscribers) == 0 {
+		delete(s.topics[space], name)
+	}
+}
+
+// deliver passes a message to its subscribers, and returns their number. to may be nil.
+func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter) (receivers int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.topics[space][string(channel)]; t != nil {
+		receivers += t.deliver(&Message{Space: space, Channel: channel, Payload: payload}, to)
+	}
+	if space == Channels {
+		for _, t := range s.topics[Patterns] {
+			if glob.Match(t.name, channel) {
+				receivers += t.deliver(&Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload}, to)
+			}
+		}
+	}
+	return receivers
+}
+
+func (t *topic) deliver(m *Message, to Filter) (receivers int) {
+	for who := range t.subscribers {
+		if to == nil || to(who, t.name) {
+			who.Deliver(m)
+			receivers++
+		}
+	}
+	return receivers
+}
+
+func (s *subscriptions) size(space Space) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.topics[space])
+}
+
+// count returns the number of subscribers of each name.
+func (s *subscriptions) count(space Space, names [][]byte) []uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	counts := make([]uint64, len(names))
+	for i, name := range names {
+		if t := s.topics[space][string(name)]; t != nil {
+			counts[i] = uint64(len(t.subscribers))
+		}
+	}
+	return counts
+}
+
+// listBytesMax limits the names that one node lists.
+const listBytesMax = 8 << 20
+
+// list returns the names that match a pattern and have subscribers.
+func (s *subscriptions) list(space Space, pattern []byte) (names [][]byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	size := 0
+	for _, t := range s.topics[space] {
+		if !glob.Match(pattern, t.name) {
+			continue
+		}
+		size += len(t.name) + 8
+		if size > listBytesMax {
+			break
+		}
+		names = append(names, t.name)
+	}
+	return names
+}

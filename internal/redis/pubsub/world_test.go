@@ -1,0 +1,143 @@
+package pubsub
+
+import (
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// testDeadline is how long a test waits for anything.
+const testDeadline = 20 * time.Second
+
+// world is a few nodes with a hub each.
+type world struct {
+	t       *testing.T
+	current atomic.Pointer[shardmap.Map]
+	nodes   []*testNode
+}
+
+type testNode struct {
+	*Hub
+	id     raft.NodeID
+	addr   string
+	server *grpc.Server
+	served chan struct{} // closed when the server has ended
+	conns  map[string]*grpc.ClientConn
+	mu     sync.Mutex // guards conns
+}
+
+func newWorld(t *testing.T, nodes int) *world {
+	w := &world{t: t}
+	m := &shardmap.Map{ClusterID: "c", Revision: 1}
+	for i := range nodes {
+		n := &testNode{id: raft.NodeID(i + 1), conns: make(map[string]*grpc.ClientConn)}
+		w.nodes = append(w.nodes, n)
+		w.start(n, nil)
+		m.Nodes = append(m.Nodes, shardmap.Node{ID: n.id, Addr: n.addr})
+	}
+	w.current.Store(m)
+	t.Cleanup(func() {
+		for _, n := range w.nodes {
+			n.stop()
+			for _, c := range n.conns {
+				c.Close()
+			}
+		}
+	})
+	return w
+}
+
+// start starts a node, at its old address if it had one, with the service that register adds.
+func (w *world) start(n *testNode, register func(*grpc.Server)) {
+	w.t.Helper()
+	at := n.addr
+	if at == "" {
+		at = "127.0.0.1:0"
+	}
+	listener, err := net.Listen("tcp", at)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	n.addr = listener.Addr().String()
+	n.Hub = New(Options{
+		Identity: func() (string, raft.NodeID) { return "c", n.id },
+		Map:      w.current.Load,
+		Dial:     n.dial,
+	})
+	n.answerTime, n.keepTime = testDeadline, testDeadline // the machine may be slow
+	n.server = grpc.NewServer()
+	if register == nil {
+		register = n.Register
+	}
+	register(n.server)
+	served := make(chan struct{})
+	n.served = served
+	go func() {
+		defer close(served)
+		n.server.Serve(listener)
+	}()
+}
+
+func (n *testNode) stop() {
+	n.Close()
+	n.server.Stop()
+	<-n.served
+}
+
+func (n *testNode) dial(addr string) (grpc.ClientConnInterface, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if c := n.conns[addr]; c != nil {
+		return c, nil
+	}
+	c, err := grpc.NewClient("passthrough:///"+addr, append(wire.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	n.conns[addr] = c
+	return c, err
+}
+
+// publish publishes and returns the number of receivers.
+func (n *testNode) publish(space Space, channel, payload string) int {
+	got := make(chan int, 1)
+	n.Publish(space, []byte(channel), []byte(payload), func(receivers int) { got <- receivers })
+	return <-got
+}
+
+// mailbox is a subscriber that keeps what it gets.
+type mailbox struct {
+	mu  sync.Mutex
+	got []string
+}
+
+func (b *mailbox) Deliver(m *Message) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.got = append(b.got, fmt.Sprintf("%s%s=%s", m.Pattern, m.Channel, m.Payload))
+}
+
+func (b *mailbox) take() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	got := b.got
+	b.got = nil
+	return got
+}
+
+// eventually waits for a condition.
+func eventually(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for begun := time.Now(); !holds(); time.Sleep(time.Millisecond) {
+		if time.Since(begun) > testDeadline {
+			t.Fatalf("not in time: %s", what)
+		}
+	}
+}

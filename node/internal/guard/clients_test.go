@@ -1,0 +1,115 @@
+package guard
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+// verdicts returns the problem of each recorded client, by its door and name.
+func (w *world) verdicts() map[string]string {
+	record, _ := w.GetAccessRecord(w.t.Context(), &v1.GetAccessRecordRequest{Clients: true})
+	all := make(map[string]string)
+	for _, c := range record.Clients {
+		all[c.Door+" "+string(c.Name)] = c.Problem
+	}
+	return all
+}
+
+func TestVerdictsOnClients(t *testing.T) {
+	w := withUsers(t, false)
+	for _, name := range []string{"x", "default", "viewer", "later", "later-off"} {
+		w.call(from(user(name)), v1.Cluster_GetStatus_FullMethodName, nil)
+	}
+	// These are refused already, so enforcing changes nothing for them.
+	w.call(from(user("app")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.call(from(user("off")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.call(from(user("viewer")), v1.Cluster_CancelMove_FullMethodName, nil)
+	w.call(from(user("reader")), v1.KV_Do_FullMethodName, nil)
+	w.call(from(user("impostor"), saysNode...), v1.Migration_Pull_FullMethodName, nil)
+	w.SawUnnamed("x", clientAddr)
+	w.SawUnnamed("app", clientAddr)
+	// These need no user.
+	w.call(from(user("balancer")), v1.Cluster_GetMap_FullMethodName, nil)
+	w.call(from(server("n1.test")), v1.Migration_Pull_FullMethodName, nil)
+	w.call(from(server("n2.test"), saysNode...), v1.Cluster_Register_FullMethodName, new(v1.RegisterRequest))
+
+	w.set("reader", "on ~* +get")
+	w.set("later", "on ~* +get")
+	w.set("later-off", "off ~* &* +@all")
+	w.set("impostor", "on ~* &* +@all")
+	want := map[string]string{
+		"grpc x":         `there is no user "x"`,
+		"grpc default":   `there is no user "default"`,
+		"grpc viewer":    "",
+		"grpc reader":    "",
+		"grpc later":     `user "later" may not run flotilla|status: it needs the rule "+flotilla|status"`,
+		"grpc later-off": `user "later-off" does not exist, or is off`,
+		"grpc impostor":  `one of its calls is only for nodes, and "impostor" is none`,
+		"redis x":        `it gives no password, and there is no user "x" for its certificate`,
+		"redis app":      "",
+	}
+	if got := w.verdicts(); !maps.Equal(got, want) {
+		t.Errorf("the verdicts are\n%q, want\n%q", got, want)
+	}
+
+	encoded := w.EncodeClients()
+	if w.EncodeClients() != nil {
+		t.Error("a record that has not changed is encoded again")
+	}
+	w.Guard = New(w.options)
+	if err := w.DecodeClients(encoded); err != nil {
+		t.Fatal(err)
+	}
+	if got := w.verdicts(); !maps.Equal(got, want) {
+		t.Errorf("after a restart the verdicts are\n%q, want\n%q", got, want)
+	}
+
+	w.set("default", "on nopass")
+	if got := w.verdicts()["redis x"]; got != "" {
+		t.Errorf("an operator has opened default, but %s", got)
+	}
+	w.set("default", "on >password")
+	if w.verdicts()["redis x"] == "" {
+		t.Error("default has a password, but a client without one has no problem")
+	}
+}
+
+func TestTheRecordOfClientsIsBounded(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		w := withUsers(t, false)
+		for i := range clientsMax + 1 {
+			w.SawUnnamed(fmt.Sprint(i), clientAddr)
+			time.Sleep(time.Second)
+		}
+		all := w.verdicts()
+		if _, kept := all["redis 0"]; kept || len(all) != clientsMax {
+			t.Errorf("%d clients are recorded, the oldest among them: %v", len(all), kept)
+		}
+		time.Sleep(clientsKept)
+		if all := w.verdicts(); len(all) > 0 {
+			t.Errorf("%d clients are left after a week", len(all))
+		}
+	})
+}
+
+func TestWarnings(t *testing.T) {
+	w := withUsers(t, true)
+	if all := w.warnings(); len(all) > 0 {
+		t.Errorf("nothing is open, but: %q", all)
+	}
+	w.set("open", "on nopass")
+	w.options.HasRedisPassword = true
+	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, withUsers(t, false): {"web page"}, newWorld(t, false): {"without TLS"}} {
+		for _, word := range words {
+			if all := world.warnings(); !strings.Contains(strings.Join(all, "\n"), word) {
+				t.Errorf("none of the warnings %q has %q", all, word)
+			}
+		}
+	}
+}

@@ -1,0 +1,403 @@
+package guard
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// These tests have no network, and their certificates are not signed. Package node calls every method at real ports.
+
+// world is a guard, and the cluster around it. It implements Cluster.
+type world struct {
+	*Guard
+	t       *testing.T
+	m       shardmap.Map
+	moved   []string
+	changes int // that have reached the controller
+}
+
+var errNoMap = status.Error(codes.Unavailable, "no map")
+
+// newWorld returns a guard without a map.
+func newWorld(t *testing.T, secure bool) *world {
+	w := &world{t: t, m: shardmap.Map{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Name: "n1", Addr: "n1.test:7000"}}}}
+	w.Guard = New(Options{Users: access.NewUsers(), TLS: secure, Name: "n1", Cluster: w, Moved: func(*shardmap.Map) []string { return w.moved }})
+	return w
+}
+
+// withUsers returns a guard with TLS and the usual users.
+func withUsers(t *testing.T, enforced bool) *world {
+	w := newWorld(t, true)
+	w.m.Access.Enforced = enforced
+	w.set("admin", "on >admin-pw ~* &* +@all")
+	w.set("off", "off >off-pw ~* &* +@all")
+	w.set("app", "on >app-pw ~app:* +get")
+	w.set("viewer", "on >viewer-pw +flotilla|status")
+	return w
+}
+
+func (w *world) GetMap(context.Context, *v1.GetMapRequest) (*v1.ShardMap, error) {
+	if w.options.Users.Map() == nil {
+		return nil, errNoMap
+	}
+	return new(v1.ShardMap), nil
+}
+
+func (w *world) ChangeAccess(context.Context, *v1.ChangeAccessRequest) (*v1.ChangeAccessResponse, error) {
+	w.changes++
+	return new(v1.ChangeAccessResponse), nil
+}
+
+func (w *world) Conns(raft.NodeID) []grpc.ClientConnInterface { return nil }
+
+// publish makes w.m the latest map.
+func (w *world) publish() {
+	w.m.Revision++
+	w.m.Access.Revision++
+	m := w.m
+	w.options.Users.Follow(&m)
+}
+
+// set replaces the rules of a user.
+func (w *world) set(name, rules string) {
+	w.t.Helper()
+	stored, err := access.Edit(name, "", strings.Fields(rules))
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	// Of two users with one name, a table has the later one.
+	w.m.Access.Users = append(w.m.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: w.m.Revision + 1})
+	w.publish()
+}
+
+func user(name string) *x509.Certificate {
+	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+}
+
+// naming returns a certificate that names a host.
+func naming(name, host string, usage ...x509.ExtKeyUsage) *x509.Certificate {
+	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, DNSNames: []string{host}, ExtKeyUsage: usage}
+}
+
+func server(host string) *x509.Certificate {
+	return naming(host, host, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+}
+
+var (
+	clientAddr = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 5000}
+	saysNode   = []string{"user-agent", wire.NodeAgent}
+)
+
+// from returns the context of a call. certificate may be nil.
+func from(certificate *x509.Certificate, headers ...string) context.Context {
+	p := &peer.Peer{Addr: clientAddr}
+	if certificate != nil {
+		p.AuthInfo = credentials.TLSInfo{State: tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{certificate}}}}
+	}
+	return metadata.NewIncomingContext(peer.NewContext(context.Background(), p), metadata.Pairs(headers...))
+}
+
+func (w *world) call(ctx context.Context, method string, request any) error {
+	_, err := w.unary(ctx, request, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) { return nil, nil })
+	return err
+}
+
+// allows reports whether a call passes.
+func (w *world) allows(ctx context.Context, method string, request any) bool {
+	w.t.Helper()
+	err := w.call(ctx, method, request)
+	if s := status.Convert(err); err != nil && (s.Code() != codes.PermissionDenied || !strings.HasPrefix(s.Message(), "NOPERM ")) {
+		w.t.Errorf("%s: %v is no refusal", method, err)
+	}
+	return err == nil
+}
+
+// rights lists which of three kinds of calls a caller may make.
+func (w *world) rights(ctx context.Context) string {
+	var may []string
+	for _, call := range [][2]string{{"join", v1.Founding_MayFound_FullMethodName}, {"node", v1.Migration_Pull_FullMethodName}, {"status", v1.Cluster_GetStatus_FullMethodName}} {
+		if w.allows(ctx, call[1], nil) {
+			may = append(may, call[0])
+		}
+	}
+	return strings.Join(may, " ")
+}
+
+const everything = "join node status"
+
+func TestWhoIsWho(t *testing.T) {
+	for _, test := range []struct {
+		who           string
+		ctx           context.Context
+		before, after string // rights are enforced
+	}{
+		{"a node", from(server("n1.test")), everything, everything},
+		{"a node whose certificate is for any use", from(naming("x", "n1.test", x509.ExtKeyUsageAny)), everything, everything},
+		{"a node whose certificate names no use", from(naming("x", "n1.test")), everything, everything},
+		{"a node with the name of a user", from(naming("off", "n1.test")), everything, everything},
+		{"a node that has moved", from(server("moved.test")), everything, everything},
+		{"another server", from(server("n9.test"), saysNode...), everything, "join"},
+		{"a server with the name of a user", from(naming("viewer", "n9.test")), "status", "status"},
+		{"a client that names the host of a node", from(naming("x", "n1.test", x509.ExtKeyUsageClientAuth), saysNode...), everything, ""},
+		{"a certificate without hosts and uses", from(&x509.Certificate{Subject: pkix.Name{CommonName: "n1.test"}}), everything, ""},
+		{"a certificate without a user", from(user("x")), everything, ""},
+		{"a certificate called default", from(user("default")), everything, ""},
+		{"a user that is off", from(user("off")), "", ""},
+		{"an application", from(user("app"), saysNode...), "", ""},
+		{"a viewer", from(user("viewer")), "status", "status"},
+		{"an administrator", from(user("admin")), "status", "status"},
+	} {
+		for enforced, want := range map[bool]string{false: test.before, true: test.after} {
+			w := withUsers(t, enforced)
+			w.moved = []string{"moved.test:7000"}
+			if got := w.rights(test.ctx); got != want {
+				t.Errorf("%s, enforced %v: may make the calls %q, want %q", test.who, enforced, got, want)
+			}
+		}
+	}
+	w := withUsers(t, true)
+	w.set("default", "-@all +flotilla|status")
+	if got := w.rights(from(user("default"))); got != "status" {
+		t.Errorf("a certificate called default, after default got rules: may make the calls %q", got)
+	}
+	if got := w.rights(from(nil, saysNode...)); got != "status" {
+		t.Errorf("a caller without a certificate that says that it is a node: may make the calls %q", got)
+	}
+	if u := w.newCaller(from(user("off")), "").User(); u.Unrestricted() || u.ReadsAll() {
+		t.Error("a user that is off keeps its rules")
+	}
+}
+
+func TestWithoutTLS(t *testing.T) {
+	w := newWorld(t, false)
+	for _, step := range [][2]string{{"", everything}, {"-@all +flotilla|status", "status"}, {"off", ""}} {
+		w.set("default", step[0])
+		if got := w.rights(from(nil)); got != step[1] {
+			t.Errorf("default with %q may make the calls %q, want %q", step[0], got, step[1])
+		}
+		if got := w.rights(from(nil, saysNode...)); got != everything {
+			t.Errorf("default has %q: a node may make the calls %q", step[0], got)
+		}
+	}
+}
+
+func TestUnknownMethodsAreRefused(t *testing.T) {
+	w := withUsers(t, false)
+	for _, certificate := range []*x509.Certificate{server("n1.test"), user("x"), user("admin")} {
+		if w.allows(from(certificate), "/flotilla.v1.Cluster/Unknown", nil) {
+			t.Errorf("%s may call a method that the table does not have", certificate.Subject)
+		}
+	}
+}
+
+func TestRequestsThatNeedSomethingElse(t *testing.T) {
+	w := withUsers(t, true)
+	w.set("operator", "on +flotilla|change")
+	w.set("creator", "on +acl|setuser")
+	deletion := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: new(v1.DeleteUsers)}}
+	for _, test := range []struct {
+		user, method     string
+		allowed, refused any
+	}{
+		{"admin", v1.Cluster_WatchMap_FullMethodName, &v1.WatchMapRequest{}, &v1.WatchMapRequest{Users: true}},
+		{"operator", v1.Cluster_Execute_FullMethodName, &v1.ExecuteRequest{}, &v1.ExecuteRequest{OperationId: 1}},
+		{"viewer", v1.Cluster_ChangeCluster_FullMethodName, &v1.ChangeClusterRequest{DryRun: true}, &v1.ChangeClusterRequest{}},
+		{"viewer", v1.Upgrades_Upgrade_FullMethodName, &v1.UpgradeRequest{}, &v1.UpgradeRequest{Finish: true}},
+		{"creator", v1.Access_ChangeAccess_FullMethodName, &v1.ChangeAccessRequest{}, deletion},
+	} {
+		if ctx := from(user(test.user)); !w.allows(ctx, test.method, test.allowed) || w.allows(ctx, test.method, test.refused) {
+			t.Errorf("%s at %s: want {%v} allowed and {%v} refused", test.user, test.method, test.allowed, test.refused)
+		}
+	}
+	if w.allows(from(user("viewer")), v1.Cluster_Execute_FullMethodName, new(v1.ExecuteRequest)) {
+		t.Error("a viewer may transfer leadership")
+	}
+}
+
+func TestWhoRegistersWhichHost(t *testing.T) {
+	passedOn := []string{access.NameHeader, ""}
+	for _, test := range []struct {
+		who           string
+		ctx           context.Context
+		addr          string
+		before, after bool
+	}{
+		{"a new node", from(server("n2.test")), "n2.test:7000", true, true},
+		{"a new node", from(server("n2.test")), "n3.test:7000", true, false},
+		{"a new node", from(server("n2.test")), "n2.test", true, false},
+		{"a new node that names an author", from(server("n2.test"), passedOn...), "n3.test:7000", true, false},
+		{"a node", from(server("n1.test")), "n1.test:7100", true, true},
+		{"a node", from(server("n1.test")), "n3.test:7000", true, false},
+		{"a node that passes the call on", from(server("n1.test"), passedOn...), "n3.test:7000", true, true},
+		{"a client", from(naming("x", "n2.test", x509.ExtKeyUsageClientAuth)), "n2.test:7000", true, false},
+		{"a user", from(naming("admin", "n2.test")), "n2.test:7000", false, false},
+	} {
+		for enforced, want := range map[bool]bool{false: test.before, true: test.after} {
+			if got := withUsers(t, enforced).allows(test.ctx, v1.Cluster_Register_FullMethodName, &v1.RegisterRequest{Addr: test.addr}); got != want {
+				t.Errorf("%s registers %s, enforced %v: allowed %v, want %v", test.who, test.addr, enforced, got, want)
+			}
+		}
+	}
+}
+
+func TestOnlyNodesNameAnAuthor(t *testing.T) {
+	w := withUsers(t, false)
+	for certificate, want := range map[*x509.Certificate]string{server("n1.test"): "other", server("n2.test"): "n2.test", user("admin"): "admin", user("x"): "x"} {
+		if got := w.newCaller(from(certificate, access.NameHeader, "other", "user-agent", wire.NodeAgent), "").Name(); got != want {
+			t.Errorf("an order of %s has the author %q, want %q", certificate.Subject, got, want)
+		}
+	}
+}
+
+// A node that has no map would let everybody in, and pass the call on as a node when it has joined.
+func TestANodeWithoutAMapPassesNothingOn(t *testing.T) {
+	w := newWorld(t, true)
+	for method, want := range map[string]error{
+		v1.Access_ChangeAccess_FullMethodName: errNoMap, v1.Cluster_MoveShard_FullMethodName: errNoMap, v1.Cluster_ListEvents_FullMethodName: errNoMap,
+		v1.Cluster_Register_FullMethodName: errNoMap,
+		v1.Cluster_Init_FullMethodName:     nil, v1.Cluster_GetNodeReport_FullMethodName: nil, v1.Founding_MayFound_FullMethodName: nil,
+	} {
+		if err := w.call(from(user("x")), method, nil); !errors.Is(err, want) {
+			t.Errorf("%s: %v, want %v", method, err, want)
+		}
+	}
+	if _, err := w.Guard.ChangeAccess(t.Context(), new(v1.ChangeAccessRequest)); err == nil || w.changes > 0 {
+		t.Errorf("a change from the Redis port is passed on (%v)", err)
+	}
+	if _, err := w.GetUsers(t.Context(), nil); status.Code(err) != codes.Unavailable {
+		t.Errorf("GetUsers: %v", err)
+	}
+}
+
+func TestEnforceLocksNobodyOut(t *testing.T) {
+	enforce := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Enforce{Enforce: true}}
+	plain := newWorld(t, false)
+	plain.publish()
+	for _, test := range []struct {
+		who  string
+		w    *world
+		ctx  context.Context
+		want codes.Code
+	}{
+		{"a caller without TLS", plain, from(nil), codes.FailedPrecondition},
+		{"a certificate without a user", withUsers(t, false), from(user("x")), codes.FailedPrecondition},
+		{"a user", withUsers(t, false), from(user("admin")), codes.OK},
+	} {
+		_, err := test.w.Guard.ChangeAccess(access.WithCaller(test.ctx, test.w.newCaller(test.ctx, "")), enforce)
+		if status.Code(err) != test.want || (test.w.changes == 1) != (err == nil) {
+			t.Errorf("%s enforces rights: %v, want %v", test.who, err, test.want)
+		}
+	}
+}
+
+// repeater is a stream whose caller always sends the same request.
+type repeater struct {
+	grpc.ServerStream
+	ctx     context.Context
+	request proto.Message
+}
+
+func (r repeater) Context() context.Context { return r.ctx }
+func (r repeater) SendMsg(any) error        { return nil }
+func (r repeater) RecvMsg(m any) error {
+	proto.Merge(m.(proto.Message), r.request)
+	return nil
+}
+
+// open returns a stream as its handler gets it, nil if it is refused.
+func (w *world) open(ctx context.Context, info grpc.StreamServerInfo, request proto.Message) (opened grpc.ServerStream) {
+	w.stream(nil, repeater{ctx: ctx, request: request}, &info, func(_ any, s grpc.ServerStream) error { opened = s; return nil })
+	return opened
+}
+
+func TestStreamsAreCheckedAgain(t *testing.T) {
+	w := withUsers(t, true)
+	messages := grpc.StreamServerInfo{FullMethod: v1.RaftTransport_Messages_FullMethodName, IsClientStream: true}
+	maps := grpc.StreamServerInfo{FullMethod: v1.Cluster_WatchMap_FullMethodName}
+	if w.open(from(user("admin")), messages, new(v1.RaftBatch)) != nil {
+		t.Error("a user opens a stream for nodes")
+	}
+	if s := w.open(from(user("admin")), maps, &v1.WatchMapRequest{Users: true}); s.SendMsg(nil) != nil || s.RecvMsg(new(v1.WatchMapRequest)) == nil {
+		t.Error("want a stream of maps refused when a user asks for the users, and not before")
+	}
+	in, out := w.open(from(server("n1.test")), messages, new(v1.RaftBatch)), w.open(from(server("n1.test")), maps, &v1.WatchMapRequest{Users: true})
+	if err := errors.Join(in.RecvMsg(new(v1.RaftBatch)), out.RecvMsg(new(v1.WatchMapRequest)), out.SendMsg(nil)); err != nil {
+		t.Fatal(err)
+	}
+	if u := access.CallerOf(w.open(from(user("app")), grpc.StreamServerInfo{FullMethod: v1.KV_Batch_FullMethodName}, nil).Context()).User(); u == nil || u.Name != "app" {
+		t.Errorf("the handler of a stream gets the user %v", u)
+	}
+	w.m.Nodes = nil
+	w.publish()
+	if in.RecvMsg(new(v1.RaftBatch)) == nil {
+		t.Error("a removed node can still send")
+	}
+	if out.SendMsg(nil) == nil {
+		t.Error("a removed node still gets the users")
+	}
+}
+
+func TestTheHandlerGetsTheCaller(t *testing.T) {
+	withUsers(t, true).unary(from(user("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
+		if u := access.CallerOf(ctx).User(); u == nil || u.Name != "app" {
+			t.Errorf("the handler gets the user %v", u)
+		}
+		return nil, nil
+	})
+}
+
+func TestNamesOfKeysAreWithheld(t *testing.T) {
+	w := withUsers(t, true)
+	slow := []*v1.SlowRequest{{Key: []byte("slow-key"), Command: "get"}}
+	loads := []*v1.GroupLoad{{Shards: []*v1.ShardLoad{{HotKeys: []*v1.HotKey{{Key: []byte("hot-key")}}}}}}
+	for _, answer := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads}, &v1.NodeReport{Slow: slow, Loads: loads}} {
+		for _, name := range []string{"viewer", "admin"} { // the viewer first, because the node shares what it has measured
+			got, err := w.unary(from(user(name)), nil, &grpc.UnaryServerInfo{FullMethod: v1.Cluster_GetStatus_FullMethodName},
+				func(context.Context, any) (any, error) { return answer, nil })
+			if err != nil {
+				t.Fatal(err)
+			}
+			encoded, _ := proto.Marshal(got.(proto.Message))
+			for word, want := range map[string]bool{"slow-key": name == "admin", "hot-key": name == "admin", "get": true} {
+				if strings.Contains(string(encoded), word) != want {
+					t.Errorf("%T for %s: has %q, want %v", answer, name, word, want)
+				}
+			}
+		}
+	}
+}
+
+func TestRefusalsAreRecorded(t *testing.T) {
+	w := withUsers(t, true)
+	err := w.call(from(user("app")), v1.Cluster_GetStatus_FullMethodName, nil)
+	if want := `NOPERM user "app" may not run flotilla|status: it needs the rule "+flotilla|status"`; status.Convert(err).Message() != want {
+		t.Errorf("the refusal is %v, want %s", err, want)
+	}
+	record, _ := w.GetAccessRecord(t.Context(), new(v1.GetAccessRecordRequest))
+	if r := record.Refusals; len(r) != 1 || string(r[0].User) != "app" || r[0].Context != "grpc" || r[0].Node != "n1" {
+		t.Errorf("the record has %v", r)
+	}
+	if record, _ = w.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Forget: true}); len(record.Refusals) > 0 {
+		t.Errorf("the record has not forgotten %v", record.Refusals)
+	}
+}

@@ -1,0 +1,85 @@
+package guard
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+// visit returns a request with a login of the form name:password, or with none.
+func visit(path, login string) *http.Request {
+	r := httptest.NewRequest(http.MethodGet, path, nil)
+	if name, password, given := strings.Cut(login, ":"); given {
+		r.SetBasicAuth(name, password)
+	}
+	return r
+}
+
+func TestWhoSeesThePage(t *testing.T) {
+	own := access.HashGiven("secret ", "secret")
+	for _, test := range []struct {
+		enforced    bool
+		passwords   []access.Password
+		path, login string
+		code        int
+		visitor     Visitor
+	}{
+		{false, nil, "/", "", 200, Anybody},
+		{false, own, "/", "", 401, 0},
+		{false, own, "/", "x:", 401, 0},
+		{false, own, "/", "x:secre", 401, 0},
+		{false, own, "/", "x:secret", 200, Reader},
+		{false, own, "/", "viewer:viewer-pw", 200, Restricted},
+		{true, own, "/", "x:secret ", 200, Reader},
+		{true, nil, "/", "", 401, 0},
+		{true, nil, "/", "default:", 401, 0},
+		{true, nil, "/", "open:anything", 401, 0},
+		{true, nil, "/", "off:off-pw", 401, 0},
+		{true, nil, "/", "admin:viewer-pw", 401, 0},
+		{true, nil, "/", "app:app-pw", 403, 0},
+		{true, nil, "/", "viewer:viewer-pw", 200, Restricted},
+		{true, nil, "/", "admin:admin-pw", 200, Reader},
+		{true, nil, "/debug/pprof/", "viewer:viewer-pw", 403, 0},
+		{true, nil, "/debug/pprof/", "admin:admin-pw", 200, Reader},
+	} {
+		w, answer, visitor := withUsers(t, test.enforced), httptest.NewRecorder(), Visitor(0)
+		w.set("open", "on nopass ~* +@all")
+		w.Page(test.passwords, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { visitor = VisitorOf(r) })).ServeHTTP(answer, visit(test.path, test.login))
+		asks, logged := answer.Header().Get("WWW-Authenticate") != "", len(w.options.Users.Log.Entries()) > 0
+		if answer.Code != test.code || visitor != test.visitor || asks != (test.code == 401) || logged != (test.code != 200 && test.login != "") {
+			t.Errorf("%q at %s, enforced %v, %d passwords: status %d, visitor %d, asks for a password %v, logged %v; want %d and %d",
+				test.login, test.path, test.enforced, len(test.passwords), answer.Code, visitor, asks, logged, test.code, test.visitor)
+		}
+	}
+}
+
+func TestARequestEndsWithItsRights(t *testing.T) {
+	for _, rules := range []string{"on >admin-pw ~* +get", "on >admin-pw +flotilla|status", "on >other ~* +@all"} {
+		bubble.Test(t, func(t *testing.T) {
+			w, testEnds := withUsers(t, true), make(chan struct{})
+			defer close(testEnds)
+			ended := false
+			go w.Page(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				select {
+				case <-r.Context().Done():
+					ended = true
+				case <-testEnds:
+				}
+			})).ServeHTTP(httptest.NewRecorder(), visit("/console/live", "admin:admin-pw"))
+			synctest.Wait()
+			w.set("app", "off")
+			if synctest.Wait(); ended {
+				t.Fatal("the request has ended because another user has changed")
+			}
+			w.set("admin", rules)
+			if synctest.Wait(); !ended {
+				t.Errorf("the request goes on with the rules %q", rules)
+			}
+		})
+	}
+}

@@ -1,0 +1,152 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// recordTimeout is how long GetAccessRecord waits for other nodes.
+const recordTimeout = 500 * time.Millisecond
+
+// GetUsers implements the Access service.
+func (g *Guard) GetUsers(context.Context, *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
+	t := g.options.Users.Table()
+	if t.Provisional {
+		return nil, status.Error(codes.Unavailable, "this node has no shard map yet")
+	}
+	w := &flotillav1.Users{Revision: t.Revision, Enforced: t.Enforced}
+	for _, u := range t.Users() {
+		w.Users = append(w.Users, &flotillav1.User{Name: u.Name, Rules: []byte(strings.Join(u.Rules(), "\n")), Revision: u.Revision})
+	}
+	return w, nil
+}
+
+// ChangeAccess implements the Access service.
+func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+	if err := g.knowsUsers(ctx); err != nil { // the Redis port calls this directly
+		return nil, err
+	}
+	c, _ := access.CallerOf(ctx).(*caller)
+	switch {
+	case r.GetEnforce() && !g.options.TLS:
+		return nil, status.Error(codes.FailedPrecondition, "rights cannot be enforced without TLS, because the gRPC port does not know who calls")
+	case r.GetEnforce() && c != nil && c.standing().stranger:
+		return nil, status.Errorf(codes.FailedPrecondition, "that would lock you out, because there is no user %q for your certificate: create it first", c.userName())
+	}
+	return g.options.Cluster.ChangeAccess(ctx, r)
+}
+
+// GetAccessRecord implements the Access service.
+func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
+	all, m := g.ownRecord(r), g.options.Users.Map()
+	if r.Local {
+		return all, nil
+	}
+	if m != nil {
+		g.addOthers(ctx, all, m, &flotillav1.GetAccessRecordRequest{Clients: r.Clients, Forget: r.Forget, Local: true})
+	}
+	slices.SortStableFunc(all.Refusals, func(a, b *flotillav1.Refusal) int { return cmp.Compare(b.LastNs, a.LastNs) })
+	t := g.options.Users.Table()
+	all.Enforced, all.Tls, all.Clients = t.Enforced, g.options.TLS, merged(all.Clients)
+	for _, c := range all.Clients {
+		c.Problem = problemOf(t, c)
+	}
+	return all, nil
+}
+
+func (g *Guard) ownRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.AccessRecord {
+	w, log := new(flotillav1.AccessRecord), &g.options.Users.Log
+	if r.Forget {
+		log.Forget()
+	}
+	for _, e := range log.Entries() {
+		w.Refusals = append(w.Refusals, &flotillav1.Refusal{Count: e.Count, Reason: e.Reason.String(), Context: e.Context, Object: []byte(e.Object),
+			User: []byte(e.User), LastNs: e.Last.UnixNano(), Client: []byte(e.Client), Node: g.options.Name})
+	}
+	if r.Clients {
+		seen := g.clients.record()
+		w.ClientsSinceMs, w.Warnings = seen.Since.UnixMilli(), g.warnings()
+		for i := range seen.Clients {
+			w.Clients = append(w.Clients, seen.Clients[i].toWire())
+		}
+	}
+	return w
+}
+
+// warnings says what an operator may not expect at this node. Nodes with the same flags say the same.
+func (g *Guard) warnings() (all []string) {
+	t := g.options.Users.Table()
+	if !g.options.TLS {
+		all = append(all, "without TLS, whoever reaches the gRPC port can claim to be a node, and may then do everything")
+	}
+	for _, u := range t.Users() {
+		if u.On && u.NoPass && u.Revision != 0 && (u.Name != access.Default || !g.options.HasRedisPassword) {
+			all = append(all, fmt.Sprintf("any Redis client can log in as %q, which has the rule nopass", u.Name))
+		}
+	}
+	if u := t.User(access.Default); u.On && u.NoPass && g.options.HasRedisPassword && u.Unrestricted() {
+		all = append(all, "the password in --resp-password-file opens the user default, which may do everything")
+	}
+	if !t.Enforced && !g.options.HasPagePassword && g.options.TLS {
+		all = append(all, "everybody may look at the web page; if rights are enforced, it asks for a user and its password")
+	}
+	return all
+}
+
+// addOthers adds the records of the other nodes.
+func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *shardmap.Map, r *flotillav1.GetAccessRecordRequest) {
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
+	others := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.Name == g.options.Name })
+	records := make([]*flotillav1.AccessRecord, len(others))
+	var asked sync.WaitGroup
+	for i, n := range others {
+		asked.Go(func() {
+			for _, conn := range g.options.Cluster.Conns(n.ID) {
+				if record, err := flotillav1.NewAccessClient(conn).GetAccessRecord(ctx, r); err == nil {
+					records[i] = record
+					return
+				}
+			}
+		})
+	}
+	asked.Wait()
+	for i, record := range records {
+		if record == nil {
+			all.SilentNodes = append(all.SilentNodes, others[i].Name)
+			continue
+		}
+		all.Refusals, all.Clients = append(all.Refusals, record.Refusals...), append(all.Clients, record.Clients...)
+		all.ClientsSinceMs, all.Warnings = max(all.ClientsSinceMs, record.ClientsSinceMs), union(all.Warnings, record.Warnings)
+	}
+}
+
+func union(a, b []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
+}
+
+// merged makes one of the clients that several nodes have seen, and puts the latest first.
+func merged(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) {
+	slices.SortStableFunc(seen, func(a, b *flotillav1.SeenClient) int { return cmp.Compare(b.LastMs, a.LastMs) })
+	byKey := make(map[clientKey]*flotillav1.SeenClient)
+	for _, c := range seen {
+		key := clientKey{c.Door, string(c.Name), c.Host}
+		if byKey[key] == nil {
+			byKey[key], all = c, append(all, c)
+		}
+		byKey[key].Needs = union(byKey[key].Needs, c.Needs)
+	}
+	return all
+}
