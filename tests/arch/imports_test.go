@@ -29,10 +29,7 @@ var arrows = map[string][]string{
 	"node/internal/guard":          {"api/flotilla/v1", "internal/keys/access", "internal/base/limits", "internal/base/wire", "raft", "shardctrler/shardmap"},
 	"internal/keys/catalog":        {"internal/redis/commands"},
 	"internal/ops/backup":          {"api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick"},
-	"internal/testkit/bubble":      {},
-	"internal/testkit/chaos":       {},
 	"internal/ops/console":         {"api/flotilla/v1", "internal/base/keyname", "internal/ops/report", "shardctrler/shardmap", "internal/base/tick"},
-	"internal/testkit/cycles":      {},
 	"internal/base/disk":           {"internal/base/protocol"},
 	"internal/base/disk/disktest":  {},
 	"internal/ops/history":         {"client", "internal/base/tick"},
@@ -55,12 +52,9 @@ var arrows = map[string][]string{
 	"internal/base/tick":           {},
 	"internal/base/wire":           {"api/flotilla/v1"},
 	"internal/base/protocol":       {},
-	"internal/testkit/protogen":    {},
 	"internal/redis/pubsub":        {"api/flotilla/v1", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick"},
 	"node/internal/relay":          {"api/flotilla/v1", "raft", "shardctrler/shardmap"},
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
-	"internal/testkit/porttest":    {},
-	"internal/testkit/tlstest":     {},
 	"internal/base/version":        {},
 	"raft":                         {},
 	"raft/rafttest":                {"raft", "internal/base/assert"},
@@ -92,7 +86,7 @@ var arrows = map[string][]string{
 }
 
 // everything may be imported by those who wire it.
-var wires = []string{"node", "cmd/", "tests/"}
+var wires = []string{"node", "cmd/", "tests/", "internal/testkit/"}
 
 func TestArrowsPointAtTheCore(t *testing.T) {
 	eachFile(t, func(pkg, file string, imports []string) {

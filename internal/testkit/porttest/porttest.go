@@ -1,4 +1,4 @@
-// Package porttest gives tests a port at which nobody listens.
+// Package porttest gives tests ports on loopback that no other test takes.
 package porttest
 
 import (

@@ -1,0 +1,224 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// Dial opens a plain connection to an address of a node. It fits the hooks of net/http and go-redis.
+func (c *Cluster) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	return c.backend.Dial(ctx, network, addr)
+}
+
+// DialTLS is Dial followed by a handshake, unless config is nil.
+func (c *Cluster) DialTLS(ctx context.Context, addr string, config *tls.Config) (net.Conn, error) {
+	conn, err := c.Dial(ctx, "tcp", addr)
+	if err != nil || config == nil {
+		return conn, err
+	}
+	if config.ServerName == "" {
+		config = config.Clone()
+		config.ServerName, _, _ = net.SplitHostPort(addr)
+	}
+	secure := tls.Client(conn, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return secure, nil
+}
+
+// DialOption makes a gRPC connection use the cluster's network.
+func (c *Cluster) DialOption() grpc.DialOption {
+	return grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return c.Dial(ctx, "tcp", addr) })
+}
+
+func secured(config *tls.Config) credentials.TransportCredentials {
+	if config == nil {
+		return insecure.NewCredentials()
+	}
+	return credentials.NewTLS(config)
+}
+
+// Client returns a Go client that first asks the given nodes, or all. It is closed when the test ends.
+func (c *Cluster) Client(nodes ...int) *client.Client {
+	c.t.Helper()
+	return c.ClientAs(c.TLS, nodes...)
+}
+
+// ClientAs is Client with other certificates.
+func (c *Cluster) ClientAs(config *tls.Config, nodes ...int) *client.Client {
+	c.t.Helper()
+	o := client.Options{
+		Timeout: wait.Deadline,
+		Dialer:  &client.GRPCDialer{Credentials: secured(config), Options: []grpc.DialOption{c.DialOption()}},
+	}
+	for _, i := range nodes {
+		o.Servers = append(o.Servers, c.GRPC(i))
+	}
+	if len(nodes) == 0 {
+		o.Servers = c.Servers()
+	}
+	kv, err := client.New(o)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { kv.Close() })
+	return kv
+}
+
+// Redis returns a client of a node's Redis port that never sends a command twice. It is closed when
+// the test ends.
+func (c *Cluster) Redis(i int) *redis.Client {
+	return c.RedisWith(redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
+}
+
+// RedisWith is Redis with the given address, login and certificates.
+func (c *Cluster) RedisWith(o redis.Options) *redis.Client {
+	config := o.TLSConfig
+	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
+	o.MaxRetries, o.DialTimeout, o.ReadTimeout = -1, wait.Deadline, wait.Deadline
+	r := redis.NewClient(&o)
+	c.t.Cleanup(func() { r.Close() })
+	return r
+}
+
+// Browser returns an HTTP client with the given certificates, or none.
+func (c *Cluster) Browser(config *tls.Config) *http.Client {
+	return &http.Client{Timeout: wait.Deadline, Transport: &http.Transport{DialContext: c.Dial, TLSClientConfig: config, DisableKeepAlives: true}}
+}
+
+// Get fetches a path from a node's HTTP port.
+func (c *Cluster) Get(i int, path string) (status int, body string) {
+	c.t.Helper()
+	scheme := "http://"
+	if c.TLS != nil {
+		scheme = "https://"
+	}
+	response, err := c.Browser(c.TLS).Get(scheme + c.HTTP(i) + path)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	content, err := io.ReadAll(response.Body)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return response.StatusCode, string(content)
+}
+
+// Metric returns one series of a node's metrics, by its name with labels.
+func (c *Cluster) Metric(i int, series string) float64 {
+	c.t.Helper()
+	_, page := c.Get(i, "/metrics")
+	for line := range strings.Lines(page) {
+		if text, found := strings.CutPrefix(line, series+" "); found {
+			value, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
+			if err != nil {
+				c.t.Fatalf("%s: %v", line, err)
+			}
+			return value
+		}
+	}
+	c.t.Fatalf("the metrics of %s have no %s", c.Nodes[i].Name, series)
+	return 0
+}
+
+// Conn returns the harness's gRPC connection to a node. It is closed when the harness ends or starts
+// the node. Any goroutine may call it.
+func (c *Cluster) Conn(i int) *grpc.ClientConn {
+	return c.conns.get(c.GRPC(i), c.TLS, func() *grpc.ClientConn { return c.open(c.GRPC(i), c.TLS) })
+}
+
+// ConnAs returns a new gRPC connection with other certificates. It is closed when the test ends.
+func (c *Cluster) ConnAs(addr string, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
+	conn := c.open(addr, config, options...)
+	c.t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// reconnectPause is the time between two attempts to connect. gRPC's own grows to minutes.
+const reconnectPause = 50 * time.Millisecond
+
+func (c *Cluster) open(addr string, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
+	conn, err := grpc.NewClient("passthrough:///"+addr, append([]grpc.DialOption{
+		c.DialOption(),
+		grpc.WithTransportCredentials(secured(config)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(limits.ReceiveBytesMax)),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: reconnectPause, Multiplier: 1, MaxDelay: reconnectPause},
+			MinConnectTimeout: wait.Deadline,
+		}),
+	}, options...)...)
+	if err != nil {
+		panic(err) // only options that contradict each other cause it
+	}
+	return conn
+}
+
+// conns are the harness's own connections.
+type conns struct {
+	mu     sync.Mutex // guards byAddr
+	byAddr map[string]keptConn
+}
+
+type keptConn struct {
+	*grpc.ClientConn
+	config *tls.Config
+}
+
+func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientConn) *grpc.ClientConn {
+	c.mu.Lock()
+	old, kept := c.byAddr[addr]
+	if kept && old.config == config {
+		c.mu.Unlock()
+		return old.ClientConn
+	}
+	if c.byAddr == nil {
+		c.byAddr = make(map[string]keptConn)
+	}
+	conn := open()
+	c.byAddr[addr] = keptConn{conn, config}
+	c.mu.Unlock()
+	if kept {
+		old.Close()
+	}
+	return conn
+}
+
+func (c *conns) forget(addr string) {
+	c.mu.Lock()
+	conn, kept := c.byAddr[addr]
+	delete(c.byAddr, addr)
+	c.mu.Unlock()
+	if kept {
+		conn.Close()
+	}
+}
+
+func (c *conns) close() {
+	c.mu.Lock()
+	all := c.byAddr
+	c.byAddr = nil
+	c.mu.Unlock()
+	for _, conn := range all {
+		conn.Close()
+	}
+}

@@ -1,0 +1,182 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"path/filepath"
+	"strconv"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// Backend runs the nodes of a cluster, and ends them when the test ends.
+type Backend interface {
+	// Place returns the host and the first port for a new node.
+	Place(i int) (host string, port int)
+	// Launch starts node i. It need not wait for anything.
+	Launch(i int) Life
+	// Init is flotilla init at the first node, which may have just been launched.
+	Init(Shape)
+	// Dial connects a client to a node.
+	Dial(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+// Life is a node from one start to its end.
+type Life interface {
+	Runs() bool
+	// Ready returns what the node still waits for, or nil.
+	Ready() error
+	// Kill is kill -9. It does nothing if the node has ended.
+	Kill()
+	// Stop is SIGTERM: the node hands over its leaderships, and must end without an error.
+	Stop()
+}
+
+// Shape has the arguments of flotilla init. 0 stands for the default.
+type Shape struct{ Shards, Replicas, Groups int }
+
+// Node is what stays of a node between its starts. A test may change it while the node is down.
+type Node struct {
+	Name    string
+	DataDir string
+	Zone    string
+	Host    string
+	Port    int // for gRPC. The other ports follow, as flotilla start has them
+
+	life Life // the last one; nil before the first start
+}
+
+// Cluster is a set of nodes for one test.
+type Cluster struct {
+	Nodes []*Node
+	// TLS is what the harness's own connections use; nil: plain text.
+	TLS *tls.Config
+	// LeadersRest makes Settle also wait until each group is led by its preferred node. After a restart
+	// that can take half a minute, so it is the default only in virtual time.
+	LeadersRest bool
+
+	t       testing.TB
+	backend Backend
+	dir     string
+	conns   conns
+}
+
+// New returns a cluster without nodes. Tests get theirs from a backend's package.
+func New(t testing.TB, backend Backend) *Cluster {
+	c := &Cluster{t: t, backend: backend, dir: t.TempDir()}
+	t.Cleanup(c.conns.close)
+	return c
+}
+
+// Add adds a node that is not started yet, and returns its number.
+func (c *Cluster) Add() int {
+	c.t.Helper()
+	i := len(c.Nodes)
+	n := &Node{Name: fmt.Sprint("n", i+1)}
+	n.DataDir = filepath.Join(c.dir, n.Name)
+	n.Host, n.Port = c.backend.Place(i)
+	c.Nodes = append(c.Nodes, n)
+	return i
+}
+
+// Found adds nodes until there are so many, starts those that do not run, makes a cluster of
+// them, and waits until it has settled.
+func (c *Cluster) Found(nodes int, shape Shape) {
+	c.t.Helper()
+	for len(c.Nodes) < nodes {
+		c.Add()
+	}
+	for i := range c.Nodes {
+		if !c.Runs(i) {
+			c.Start(i)
+		}
+	}
+	c.backend.Init(shape)
+	c.Settle()
+}
+
+// Start starts a node, and does not wait for it.
+func (c *Cluster) Start(i int) {
+	c.t.Helper()
+	if c.Runs(i) {
+		c.t.Fatalf("%s runs already", c.Nodes[i].Name)
+	}
+	c.conns.forget(c.GRPC(i))
+	c.Nodes[i].life = c.backend.Launch(i)
+}
+
+// WaitReady waits until a node that was started is ready.
+func (c *Cluster) WaitReady(i int) {
+	c.t.Helper()
+	wait.NoError(c.t, c.Nodes[i].life.Ready)
+}
+
+// Kill ends a node as kill -9 does.
+func (c *Cluster) Kill(i int) {
+	c.t.Helper()
+	c.Nodes[i].life.Kill()
+	c.conns.forget(c.GRPC(i))
+}
+
+// Stop ends a node as SIGTERM does.
+func (c *Cluster) Stop(i int) {
+	c.t.Helper()
+	c.Nodes[i].life.Stop()
+	c.conns.forget(c.GRPC(i))
+}
+
+// Runs reports whether a node was started and has not ended.
+func (c *Cluster) Runs(i int) bool { return c.Nodes[i].life != nil && c.Nodes[i].life.Runs() }
+
+// Running lists the nodes that run.
+func (c *Cluster) Running() (nodes []int) {
+	for i := range c.Nodes {
+		if c.Runs(i) {
+			nodes = append(nodes, i)
+		}
+	}
+	return nodes
+}
+
+// GRPC returns the address of a node's port for Go clients and commands.
+func (c *Cluster) GRPC(i int) string { return c.at(i, 0) }
+
+// Gossip returns the address of a node's gossip port.
+func (c *Cluster) Gossip(i int) string { return c.at(i, 1) }
+
+// RESP returns the address of a node's Redis port.
+func (c *Cluster) RESP(i int) string { return c.at(i, 2) }
+
+// HTTP returns the address of a node's web page and metrics.
+func (c *Cluster) HTTP(i int) string { return c.at(i, 3) }
+
+// Finder returns the address of a node's port for Sentinel and Cluster clients.
+func (c *Cluster) Finder(i int) string { return c.at(i, 4) }
+
+// Etcd returns the address that is kept free for a node's etcd port.
+func (c *Cluster) Etcd(i int) string { return c.at(i, 5) }
+
+func (c *Cluster) at(i, offset int) string {
+	return net.JoinHostPort(c.Nodes[i].Host, strconv.Itoa(c.Nodes[i].Port+offset))
+}
+
+// Servers returns the gRPC addresses of all nodes.
+func (c *Cluster) Servers() (addrs []string) {
+	for i := range c.Nodes {
+		addrs = append(addrs, c.GRPC(i))
+	}
+	return addrs
+}
+
+// Join returns the gossip addresses of all nodes but one.
+func (c *Cluster) Join(i int) (addrs []string) {
+	for other := range c.Nodes {
+		if other != i {
+			addrs = append(addrs, c.Gossip(other))
+		}
+	}
+	return addrs
+}

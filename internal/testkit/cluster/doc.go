@@ -1,0 +1,15 @@
+// Package cluster is the harness for all tests that need whole nodes. A [Cluster] starts, kills and
+// restarts nodes, connects clients, gives orders, and waits until it has settled.
+//
+// A [Backend] runs the nodes:
+//
+//   - cluster/embedded runs them in the test's process, in virtual time on a network in memory. A
+//     test there can cut and delay links, and assert promised times exactly.
+//   - tests/internal/processes runs the binary. A test there can send signals, fill disks and mix
+//     releases. It asserts safety and a generous deadline, never speed.
+//
+// Nodes are numbered from 0, and named n1, n2 and so on. A method that returns no error fails the
+// test, so only the test's goroutine may call it.
+//
+// This package does not import node, and asks nodes only what any release answers.
+package cluster

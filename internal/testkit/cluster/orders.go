@@ -1,0 +1,154 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Operator returns a client for questions and orders to a node.
+func (c *Cluster) Operator(i int) flotillav1.ClusterClient {
+	return flotillav1.NewClusterClient(c.Conn(i))
+}
+
+// atAny calls ask for one running node after the other, until it succeeds.
+func (c *Cluster) atAny(ask func(i int) error) {
+	c.t.Helper()
+	wait.NoError(c.t, func() error {
+		errs := []error{errors.New("no node answers")}
+		for _, i := range c.Running() {
+			err := ask(i)
+			if err == nil {
+				return nil
+			}
+			errs = append(errs, err)
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// Map returns the newest shard map.
+func (c *Cluster) Map() (m *flotillav1.ShardMap) {
+	c.t.Helper()
+	c.atAny(func(i int) (err error) {
+		m, err = c.mapAt(i, true)
+		return err
+	})
+	return m
+}
+
+// Status returns the status as the first node that answers sees it.
+func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
+	c.t.Helper()
+	c.atAny(func(i int) (err error) {
+		s, err = c.StatusAt(i)
+		return err
+	})
+	return s
+}
+
+// ID returns the ID that the cluster has given to a node.
+func (c *Cluster) ID(i int) uint64 {
+	c.t.Helper()
+	m := c.Map()
+	for _, n := range m.Nodes {
+		if c.index(m, n.Id) == i {
+			return n.Id
+		}
+	}
+	c.t.Fatalf("%s is not registered", c.Nodes[i].Name)
+	return 0
+}
+
+// Locate returns the shard of a key, and the group that serves it.
+func (c *Cluster) Locate(key string) (shard, group uint64) {
+	c.t.Helper()
+	m := c.Map()
+	shard = uint64(shardmap.Shard([]byte(key), len(m.Shards)))
+	return shard, m.Shards[shard].Group
+}
+
+// Leader waits until a group has a leader, and returns its node.
+func (c *Cluster) Leader(group uint64) (leader int) {
+	c.t.Helper()
+	m := c.Map()
+	c.atAny(func(i int) error {
+		s, err := c.StatusAt(i)
+		for _, g := range s.GetGroups() {
+			if g.Id == group && c.runsID(m, g.LeaderNode) {
+				leader = c.index(m, g.LeaderNode)
+				return nil
+			}
+		}
+		return errors.Join(fmt.Errorf("%s knows no leader of group %d", c.Nodes[i].Name, group), err)
+	})
+	return leader
+}
+
+// LeaderOf returns the node that leads the group of a key.
+func (c *Cluster) LeaderOf(key string) int {
+	c.t.Helper()
+	_, group := c.Locate(key)
+	return c.Leader(group)
+}
+
+// Busiest returns the running node that leads the most groups.
+func (c *Cluster) Busiest() int {
+	c.t.Helper()
+	m, led := c.Map(), make([]int, len(c.Nodes))
+	for _, g := range c.Status().Groups {
+		if c.runsID(m, g.LeaderNode) {
+			led[c.index(m, g.LeaderNode)]++
+		}
+	}
+	return slices.MaxFunc(c.Running(), func(a, b int) int { return led[a] - led[b] })
+}
+
+// MoveShardOf moves the shard of a key to the next group, and returns the move when it is done.
+func (c *Cluster) MoveShardOf(key string) *flotillav1.Move {
+	c.t.Helper()
+	shard, from := c.Locate(key)
+	groups := slices.DeleteFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == uint64(raft.ConfigGroup) })
+	at := slices.IndexFunc(groups, func(g *flotillav1.Group) bool { return g.Id == from })
+	return c.MoveShard(shard, groups[(at+1)%len(groups)].Id)
+}
+
+// MoveShard moves a shard to a group, and returns the move when it is done.
+func (c *Cluster) MoveShard(shard, to uint64) *flotillav1.Move {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
+	defer cancel()
+	order, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
+	if err != nil {
+		c.t.Fatalf("move shard %d to group %d: %v", shard, to, err)
+	}
+	move := c.WaitMove(order.MoveId)
+	if move.Phase != "done" {
+		c.t.Fatalf("the move ended as %v", move)
+	}
+	return move
+}
+
+// WaitMove waits until a move has ended in any way, and returns it.
+func (c *Cluster) WaitMove(id uint64) (move *flotillav1.Move) {
+	c.t.Helper()
+	c.atAny(func(i int) error {
+		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+		defer cancel()
+		all, err := c.Operator(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))
+		for _, m := range all.GetMoves() {
+			if m.Id == id && m.Ended != "" {
+				move = m
+				return nil
+			}
+		}
+		return errors.Join(fmt.Errorf("move %d has not ended at %s", id, c.Nodes[i].Name), err)
+	})
+	return move
+}

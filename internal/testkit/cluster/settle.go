@@ -1,0 +1,147 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// askTimeout limits one question to a node that may be paused or cut off.
+const askTimeout = 10 * time.Second
+
+// Settle waits until the cluster has nothing left to do by itself:
+//
+//   - Each node that runs is ready, counts as up, and has the newest shard map. The others count as down.
+//   - Each group has a leader and knows its shards. With LeadersRest, no leadership is about to move.
+//   - Each replica on a node that runs is a voter, and its leader counts on it.
+//   - No shard moves.
+//   - If all nodes run, flotilla status --check finds no problem.
+//
+// Clients may be busy meanwhile. All links must work, and each group needs a majority.
+func (c *Cluster) Settle() {
+	c.t.Helper()
+	wait.NoError(c.t, c.Unsettled)
+}
+
+// Unsettled returns why the cluster has not settled, or nil.
+func (c *Cluster) Unsettled() error {
+	running := c.Running()
+	if len(running) == 0 {
+		return wait.Final(errors.New("no node runs"))
+	}
+	for _, i := range running {
+		if err := c.Nodes[i].life.Ready(); err != nil {
+			return err
+		}
+	}
+	m, err := c.mapAt(running[0], true)
+	if err != nil {
+		return err
+	}
+	s, err := c.StatusAt(running[0])
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(c.unsettledNodes(m), c.unsettledGroups(m, s)); err != nil {
+		return err
+	}
+	if len(s.Moves) > 0 {
+		return fmt.Errorf("shard %d is moving", s.Moves[0].Shard)
+	}
+	allRun := !slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.State != "removed" && !c.runsID(m, n.Id) })
+	if problems := report.Problems(s); allRun && len(problems) > 0 {
+		return fmt.Errorf("the status has problems: %q", problems)
+	}
+	// This comes last, so that the map has not changed during the other checks.
+	for _, i := range running {
+		own, err := c.mapAt(i, false)
+		if err != nil {
+			return err
+		}
+		if own.Revision != m.Revision {
+			return fmt.Errorf("%s has revision %d of the map, not %d", c.Nodes[i].Name, own.Revision, m.Revision)
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {
+	for _, n := range m.Nodes {
+		if runs := c.runsID(m, n.Id); n.State == "up" && !runs || n.State == "down" && runs {
+			return fmt.Errorf("%s counts as %s", n.Name, n.State)
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterStatus) error {
+	for _, planned := range m.Groups {
+		at := slices.IndexFunc(s.Groups, func(g *flotillav1.GroupStatus) bool { return g.Id == planned.Id })
+		if at < 0 {
+			return fmt.Errorf("the status lacks group %d", planned.Id)
+		}
+		g := s.Groups[at]
+		switch {
+		case !c.runsID(m, g.LeaderNode):
+			return fmt.Errorf("group %d has no leader", g.Id)
+		case c.LeadersRest && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
+			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, planned.PreferredNode)
+		case g.Joint || len(g.Replicas) != len(planned.Members):
+			return fmt.Errorf("the membership of group %d is changing", g.Id)
+		}
+		for _, r := range g.Replicas {
+			if c.runsID(m, r.NodeId) && (r.Role == "learner" || r.Suspect || r.MatchLag < 0) {
+				return fmt.Errorf("the replica of group %d on node %d is catching up", g.Id, r.NodeId)
+			}
+		}
+		for _, member := range planned.Members {
+			if member.Learner && c.runsID(m, member.NodeId) {
+				return fmt.Errorf("the replica of group %d on node %d is a learner in the map", g.Id, member.NodeId)
+			}
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) runsID(m *flotillav1.ShardMap, id uint64) bool {
+	i := c.index(m, id)
+	return i >= 0 && c.Runs(i)
+}
+
+// index returns the number of the node with an ID, or -1.
+func (c *Cluster) index(m *flotillav1.ShardMap, id uint64) int {
+	for _, n := range m.Nodes {
+		if n.Id == id && n.State != "removed" {
+			return slices.IndexFunc(c.Nodes, func(own *Node) bool { return own.Name == n.Name })
+		}
+	}
+	return -1
+}
+
+// StatusAt asks a node for the cluster's status. Any goroutine may call it.
+func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+	defer cancel()
+	s, err := c.Operator(i).GetStatus(ctx, new(flotillav1.GetStatusRequest))
+	if err != nil {
+		return nil, fmt.Errorf("the status at %s: %w", c.Nodes[i].Name, err)
+	}
+	return s, nil
+}
+
+// mapAt returns a node's own shard map, or the newest that there is.
+func (c *Cluster) mapAt(i int, newest bool) (*flotillav1.ShardMap, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+	defer cancel()
+	m, err := c.Operator(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: newest})
+	if err != nil {
+		return nil, fmt.Errorf("the map at %s: %w", c.Nodes[i].Name, err)
+	}
+	return m, nil
+}

@@ -1,0 +1,54 @@
+package porttest
+
+import (
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"testing"
+)
+
+// BlockPorts is the number of ports in a block. A node needs six: gRPC, gossip, Redis, HTTP, the
+// finder port and etcd.
+const BlockPorts = 7
+
+// Blocks lie below the ports that systems hand out for ":0" and for outgoing connections.
+const (
+	blockFirst = 20_000
+	blocks     = 1_500
+)
+
+// Block returns the first of BlockPorts free ports in a row. They belong to the test until it ends,
+// also while nobody listens there, so a server can restart at them.
+//
+// The port behind the block stays open meanwhile. It is the lock that keeps tests of other
+// processes away.
+func Block(t testing.TB) int {
+	t.Helper()
+	for _, i := range rand.Perm(blocks) {
+		first := blockFirst + i*(BlockPorts+1)
+		lock, err := net.Listen("tcp", loopback(first+BlockPorts))
+		if err != nil {
+			continue
+		}
+		if free(first) {
+			t.Cleanup(func() { lock.Close() })
+			return first
+		}
+		lock.Close()
+	}
+	t.Fatal("no block of ports is free")
+	return 0
+}
+
+func free(first int) bool {
+	for port := first; port < first+BlockPorts; port++ {
+		listener, err := net.Listen("tcp", loopback(port))
+		if err != nil {
+			return false
+		}
+		listener.Close()
+	}
+	return true
+}
+
+func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }

@@ -1,0 +1,73 @@
+// Package wait is the one way in which tests poll. It works in real and in virtual time.
+//
+// A test that only needs something to happen uses [For] or [NoError], whose deadline is generous.
+// A test that checks a promised time uses [Within], in virtual time.
+package wait
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// Deadline is how long a test waits for something that has to happen. Only a bug reaches it, also
+// on a busy machine.
+const Deadline = 2 * time.Minute
+
+// The pause between two checks doubles from pauseMin to pauseMax.
+const (
+	pauseMin = time.Millisecond
+	pauseMax = 50 * time.Millisecond
+)
+
+// For waits until holds returns true. At the Deadline it fails the test with what.
+func For(t testing.TB, what string, holds func() bool) {
+	t.Helper()
+	NoError(t, func() error {
+		if !holds() {
+			return fmt.Errorf("still waiting: %s", what)
+		}
+		return nil
+	})
+}
+
+// NoError waits until check returns nil. At the Deadline it fails the test with the last error.
+func NoError(t testing.TB, check func() error) {
+	t.Helper()
+	Within(t, Deadline, check)
+}
+
+// Within is NoError with another limit: a promise in virtual time, or more than the Deadline for
+// long work.
+func Within(t testing.TB, limit time.Duration, check func() error) {
+	t.Helper()
+	if err := Poll(limit, check); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Poll calls check until it returns nil or a [Final] error, or until a call that began at the limit
+// or later has failed. So a process that stood still gets one more look. Any goroutine may call it.
+func Poll(limit time.Duration, check func() error) error {
+	end := time.Now().Add(limit)
+	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
+		last := !time.Now().Before(end)
+		err := check()
+		if f, ok := errors.AsType[final](err); ok {
+			return f.error
+		}
+		if err == nil {
+			return nil
+		}
+		if last {
+			return fmt.Errorf("after %v: %w", limit, err)
+		}
+		time.Sleep(min(pause, time.Until(end)))
+	}
+}
+
+// Final marks an error that waiting cannot mend.
+func Final(err error) error { return final{err} }
+
+type final struct{ error }

@@ -1,0 +1,162 @@
+package processes
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+// Product returns the path of the binary under test.
+func Product(t testing.TB) string {
+	t.Helper()
+	path := os.Getenv("FLOTILLA_BIN")
+	if path == "" {
+		path = filepath.Join(releases.Root(t), "bin", "flotilla")
+	}
+	path, err := filepath.Abs(path)
+	if err == nil {
+		_, err = os.Stat(path)
+	}
+	if err != nil {
+		t.Fatalf("%v: run make build first, or set FLOTILLA_BIN", err)
+	}
+	return path
+}
+
+// Cluster is a cluster whose nodes are processes on loopback.
+type Cluster struct {
+	*cluster.Cluster
+	// Binary runs the nodes and the commands. If it is empty, the Product does.
+	Binary string
+	// Adjust may change the command line of a node before each start. The first word is the binary.
+	Adjust func(i int, line []string) []string
+	// Flags are added to the commands of Run, and to flotilla init.
+	Flags []string
+
+	t    testing.TB
+	last map[int]*Process
+}
+
+// New returns a cluster of nodes that are still to be started.
+func New(t testing.TB, nodes int) *Cluster {
+	t.Helper()
+	c := &Cluster{t: t, last: make(map[int]*Process)}
+	c.Cluster = cluster.New(t, backend{c})
+	for range nodes {
+		c.Add()
+	}
+	return c
+}
+
+// Found returns a new cluster that has settled.
+func Found(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
+	t.Helper()
+	c := New(t, nodes)
+	c.Found(nodes, shape)
+	return c
+}
+
+// Process returns the last process of a node.
+func (c *Cluster) Process(i int) *Process { return c.last[i] }
+
+func (c *Cluster) binary() string {
+	c.t.Helper()
+	if c.Binary == "" {
+		return Product(c.t)
+	}
+	return c.Binary
+}
+
+// Run runs a command to its end. It goes to all nodes, unless args has --server.
+func (c *Cluster) Run(args ...string) (stdout, stderr string, code int) {
+	c.t.Helper()
+	line := append(append([]string(nil), c.Flags...), args...)
+	if !strings.Contains(strings.Join(args, " "), "--server") {
+		line = append([]string{"--server", strings.Join(c.Servers(), ",")}, line...)
+	}
+	return Begin(c.t, c.binary(), line...).Wait(wait.Deadline)
+}
+
+// Must is Run for a command that has to succeed.
+func (c *Cluster) Must(args ...string) (stdout string) {
+	c.t.Helper()
+	stdout, stderr, code := c.Run(args...)
+	if code != 0 {
+		c.t.Fatalf("flotilla %s: exit %d: %s%s", strings.Join(args, " "), code, stdout, stderr)
+	}
+	return stdout
+}
+
+// backend implements cluster.Backend.
+type backend struct{ *Cluster }
+
+func (b backend) Place(int) (host string, port int) { return "127.0.0.1", porttest.Block(b.t) }
+
+func (b backend) Launch(i int) cluster.Life {
+	b.t.Helper()
+	n := b.Nodes[i]
+	line := []string{b.binary(), "start", "--name", n.Name, "--data-dir", n.DataDir, "--listen", b.GRPC(i)}
+	if n.Zone != "" {
+		line = append(line, "--zone", n.Zone)
+	}
+	for _, addr := range b.Join(i) {
+		line = append(line, "--join", addr)
+	}
+	if b.Adjust != nil {
+		line = b.Adjust(i, line)
+	}
+	b.last[i] = Launch(b.t, line[0], n.Name, line[1:]...)
+	return life{b.last[i]}
+}
+
+func (b backend) Init(shape cluster.Shape) {
+	b.t.Helper()
+	for i := range b.Nodes {
+		b.last[i].WaitLine("flotilla: waiting for init", wait.Deadline)
+	}
+	args := []string{"init", "--server", b.GRPC(0)}
+	for flag, value := range map[string]int{"--shards": shape.Shards, "--replicas": shape.Replicas, "--groups": shape.Groups} {
+		if value != 0 {
+			args = append(args, flag, strconv.Itoa(value))
+		}
+	}
+	b.Must(args...)
+}
+
+func (backend) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, addr)
+}
+
+// life implements cluster.Life.
+type life struct{ *Process }
+
+func (l life) Runs() bool {
+	select {
+	case <-l.Exited:
+		return false
+	default:
+		return true
+	}
+}
+
+func (l life) Ready() error {
+	if !l.Runs() {
+		return wait.Final(fmt.Errorf("%s has ended:\n%s", l.Name, l.Tail(20)))
+	}
+	if !l.Printed("flotilla: ready") {
+		return fmt.Errorf("%s is not ready:\n%s", l.Name, l.Tail(20))
+	}
+	return nil
+}
+
+func (l life) Stop() { l.Terminate(wait.Deadline) }

@@ -1,0 +1,29 @@
+//go:build process
+
+package processes
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+)
+
+// TestTheHarness: what the harness calls settled is a cluster that an operator's check accepts.
+func TestTheHarness(t *testing.T) {
+	c := Found(t, 3, cluster.Shape{Shards: 16})
+	c.Must("status", "--check")
+	c.Must("put", "key", "value")
+	leader := c.LeaderOf("key")
+	c.Kill(leader)
+	c.Settle()
+	if _, _, code := c.Run("status", "--check"); code != 1 {
+		t.Errorf("status --check with a node down: exit %d", code)
+	}
+	c.MoveShardOf("key")
+	c.Start(leader)
+	c.Settle()
+	c.Must("status", "--check")
+	if value, err := c.Redis(leader).Get(t.Context(), "key").Result(); value != "value" {
+		t.Errorf("the key has %q: %v", value, err)
+	}
+}
