@@ -1,8 +1,8 @@
 // Package releases builds earlier releases from the history of the repository, for tests that run
 // them beside the present build.
 //
-// What it has built is kept in the user's cache directory, by commit. The first build of a release
-// takes minutes, because its dependencies are compiled too.
+// What it has built is kept in the user's cache directory, by commit. A release is built with the
+// flags of the environment, so it shares compiled dependencies with the present build.
 package releases
 
 import (
@@ -34,6 +34,7 @@ type Release struct {
 var All = []Release{
 	{Version: "0.1.0", Commit: "334dac6d271754322139b44aff6889f52289d7d5", Level: 1},
 	{Version: "0.2.0", Commit: "2c6c574ac6a362dbb2cb3f9fa5997820bb9f22c4", Level: 2},
+	{Version: "0.3.0", Commit: "2c6f3b1587eca83813e3bca4dfd9417aa88be745", Level: 3},
 }
 
 // building lets tests that run at the same time build a release once.
@@ -103,6 +104,14 @@ func Root(t testing.TB) string {
 
 func compile(t testing.TB, dir string, args ...string) {
 	t.Helper()
+	// Without -pgo, go build would use the release's own profile, and compile all dependencies anew for it.
+	flags, err := exec.Command("go", "env", "GOFLAGS").Output()
+	if err != nil {
+		t.Fatalf("go env GOFLAGS: %v", err)
+	}
+	if !bytes.Contains(flags, []byte("-pgo=")) {
+		args = append([]string{"-pgo=off"}, args...)
+	}
 	command := exec.Command("go", append([]string{"build"}, args...)...)
 	command.Dir = dir
 	command.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "PWD="+dir)
