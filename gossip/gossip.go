@@ -36,6 +36,7 @@ type Options struct {
 	Key      []byte // encrypts: 16, 24 or 32 bytes; nil: plain
 	Meta     Meta
 	Logger   *slog.Logger
+	Network  Network // nil: that of the operating system
 
 	// OnChange is called when Members has changed, OnHint for each hint, and OnHighWater for
 	// each revision that is newer than all earlier ones. They may be nil and must not block.
@@ -114,6 +115,9 @@ func Start(options Options) (*Gossip, error) {
 	}
 	g.encoded, err = g.encode(options.Meta)
 	if err != nil {
+		if config.Transport != nil {
+			err = errors.Join(err, config.Transport.Shutdown())
+		}
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 	g.queue = &memberlist.TransmitLimitedQueue{NumNodes: func() int { return g.size() }, RetransmitMult: retransmitMult}
@@ -168,6 +172,13 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	c.Logger = log.New(&logWriter{logger: g.logger, now: time.Now, expects: g.expects, keySaid: make(map[string]time.Time)}, "", 0)
 	d := &delegate{gossip: g}
 	c.Delegate, c.Events, c.Alive, c.Merge, c.Conflict = d, d, d, d, d
+	if g.options.Network != nil {
+		t, err := openOver(g.options.Network, net.JoinHostPort(c.BindAddr, text))
+		if err != nil {
+			return nil, fmt.Errorf("port %s: %w", g.options.Listen, err)
+		}
+		c.Transport, c.BindPort, c.AdvertisePort = t, int(t.at.Port()), int(t.at.Port())
+	}
 	if g.options.network != nil {
 		t, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{c.BindAddr}, BindPort: port, Logger: c.Logger})
 		if err != nil {

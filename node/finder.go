@@ -26,7 +26,7 @@ func (n *Node) serveFinder(ctx context.Context) {
 		n.servers.finderKnown.Store(true)
 		return
 	}
-	listener, err := n.listeners.listenFinder(n.ctrl.Maps().Current())
+	listener, err := n.listeners.listenFinder(ctx, n.ctrl.Maps().Current())
 	n.transport.TellFinder(err == nil)
 	n.servers.finderKnown.Store(true)
 	if err == nil {
@@ -39,7 +39,7 @@ func (n *Node) serveFinder(ctx context.Context) {
 }
 
 // listenFinder opens the finder port, unless a node of the map has that address. It may be down now, and need it again.
-func (l *listeners) listenFinder(m *shardmap.Map) (net.Listener, error) {
+func (l *listeners) listenFinder(ctx context.Context, m *shardmap.Map) (net.Listener, error) {
 	port := l.ports[2]
 	number := int(port.Opens.Port()) + resp.FinderOffset
 	if number > math.MaxUint16 {
@@ -52,7 +52,7 @@ func (l *listeners) listenFinder(m *shardmap.Map) (net.Listener, error) {
 			return nil, fmt.Errorf("%s is a port of node %s", addr, other.Name)
 		}
 	}
-	return net.Listen("tcp", port.at())
+	return l.open(ctx, "tcp", port.at())
 }
 
 // finderPeers implements resp.Peers.

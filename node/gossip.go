@@ -33,9 +33,10 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 		Remembered: n.rememberedGossip(identity),
 		Diagnose:   n.diagnoseJoin,
 
-		Key:    n.options.GossipKey,
-		Meta:   meta,
-		Logger: n.logger,
+		Key:     n.options.GossipKey,
+		Meta:    meta,
+		Logger:  n.logger,
+		Network: n.options.Network,
 		OnChange: func() {
 			n.assigned.wake()
 			n.gossip.notifyController(func(c *shardctrler.Controller) { c.PeersChanged() })

@@ -83,6 +83,7 @@ type listeners struct {
 	etcd             net.Listener  // nil if the node has none
 	turned           chan struct{} // closed when turnAway has ended
 
+	open  func(ctx context.Context, network, address string) (net.Listener, error)
 	ports []Port
 	hosts []string // of each port, as others reach it
 
@@ -93,7 +94,10 @@ type listeners struct {
 // TCP and UDP.
 func listen(o Options) (*listeners, error) {
 	ctx := context.Background() // package hosts limits each lookup
-	l := new(listeners)
+	l := &listeners{open: new(net.ListenConfig).Listen}
+	if o.Network != nil {
+		l.open = o.Network.Listen
+	}
 	var err error
 	l.ports, err = o.Ports(ctx)
 	if err != nil {
@@ -107,7 +111,7 @@ func listen(o Options) (*listeners, error) {
 		if to == nil {
 			continue
 		}
-		listener, err := net.Listen("tcp", l.ports[i].at())
+		listener, err := l.open(ctx, "tcp", l.ports[i].at())
 		if err != nil {
 			return nil, errors.Join(portError(l.ports[i], err), l.close())
 		}
@@ -140,7 +144,10 @@ func (l *listeners) turnAway() {
 
 // admit ends turnAway.
 func (l *listeners) admit() error {
-	port := l.grpc.(*net.TCPListener)
+	port, ok := l.grpc.(interface{ SetDeadline(time.Time) error })
+	if !ok {
+		return fmt.Errorf("its listener, a %T, has no method SetDeadline", l.grpc)
+	}
 	if err := port.SetDeadline(time.Now()); err != nil { // ends Accept
 		return err
 	}

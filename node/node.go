@@ -85,6 +85,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
+	n.around = n.around.with(n.options)
 	n.clock = newWallClock(n.around.clock)
 	if n.options.OpenFiles == 0 {
 		n.options.OpenFiles = OpenFilesLimit()

@@ -6,9 +6,11 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -54,6 +56,13 @@ type Options struct {
 	// share the limit of the process. 0: the whole limit.
 	OpenFiles int
 	Logger    *slog.Logger // nil: no log
+
+	// Network has all ports and connections of the node. nil: that of the operating system. Its
+	// listeners need the method SetDeadline of [net.TCPListener].
+	Network gossip.Network
+	// Clock is the wall clock. nil: the machine's. A node in virtual time needs time.Now here, because it
+	// would otherwise compare that with the machine's uptime.
+	Clock func() time.Time
 
 	ports []Port // the last result of Ports
 }

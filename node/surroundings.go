@@ -13,13 +13,26 @@ import (
 )
 
 // surroundings are what a node takes from the operating system. A nil field stands for the
-// real thing. Only the binary of tests/chaos sets any.
+// real thing. Options sets some, and the binary of tests/chaos others.
 type surroundings struct {
 	fs    vfs.FS
 	clock func() time.Time
 	dial  func(ctx context.Context, addr string) (net.Conn, error)
 	// leaseReads lets leaders serve reads under a lease.
 	leaseReads bool
+}
+
+// with returns the surroundings with what the options replace.
+func (s surroundings) with(o Options) surroundings {
+	if o.Clock != nil {
+		s.clock = o.Clock
+	}
+	if o.Network != nil {
+		s.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			return o.Network.DialContext(ctx, "tcp", addr)
+		}
+	}
+	return s
 }
 
 // disk is the file system for data. Only the owner can read new files on it.

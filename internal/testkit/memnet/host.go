@@ -1,0 +1,219 @@
+package memnet
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"syscall"
+	"time"
+)
+
+// Host is one process's use of an address. Its methods are those of [net.Dialer] and
+// [net.ListenConfig]. They ignore the argument network.
+type Host struct {
+	net    *Network
+	ip     netip.Addr
+	open   map[socket]struct{}
+	killed bool
+}
+
+type socket interface{ close() }
+
+// Host returns a new process at an IP address.
+func (n *Network) Host(ip string) *Host {
+	return &Host{net: n, ip: netip.MustParseAddr(ip), open: make(map[socket]struct{})}
+}
+
+// Kill closes all that the host has open, so that its peers read the end of their streams and its
+// ports refuse connections. The process may go on, but nobody hears it any more. Its ports do not
+// fail, so that it can end in order. A new Host can take them at once.
+func (h *Host) Kill() {
+	h.net.mu.Lock()
+	defer h.net.mu.Unlock()
+	h.killed = true
+	for s := range h.open {
+		if port, ok := s.(interface{ release() }); ok {
+			port.release()
+		} else {
+			s.close()
+		}
+	}
+	h.net.wakeAll()
+}
+
+// Ports that nobody has asked for are handed out in steps, because a node also takes those after its own.
+const (
+	portFirst = 32_768
+	portStep  = 8
+)
+
+func (n *Network) freePort(ip netip.Addr) netip.AddrPort {
+	for {
+		n.lastPort = max(n.lastPort+portStep, portFirst)
+		if at := netip.AddrPortFrom(ip, n.lastPort); n.listeners[at] == nil && n.mailboxes[at] == nil {
+			return at
+		}
+	}
+}
+
+// bind returns the address of a new port, if it is not taken.
+func (h *Host) bind(address string, taken func(netip.AddrPort) bool) (netip.AddrPort, error) {
+	if len(address) > 0 && address[0] == ':' {
+		address = "0.0.0.0" + address
+	}
+	at, err := netip.ParseAddrPort(address)
+	switch {
+	case err != nil:
+		return at, fmt.Errorf("listen: %w", err)
+	case h.killed:
+		return at, &net.OpError{Op: "listen", Net: "tcp", Err: net.ErrClosed}
+	case at.Addr() != h.ip && !at.Addr().IsUnspecified():
+		return at, failed("listen", at, syscall.EADDRNOTAVAIL)
+	case at.Port() == 0:
+		return h.net.freePort(h.ip), nil
+	}
+	if at = netip.AddrPortFrom(h.ip, at.Port()); taken(at) {
+		return at, failed("listen", at, syscall.EADDRINUSE)
+	}
+	return at, nil
+}
+
+func failed(op string, at netip.AddrPort, errno syscall.Errno) error {
+	return &net.OpError{Op: op, Net: "tcp", Addr: net.TCPAddrFromAddrPort(at), Err: os.NewSyscallError(op, errno)}
+}
+
+// Listen opens a port for streams.
+func (h *Host) Listen(_ context.Context, _, address string) (net.Listener, error) {
+	n := h.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	at, err := h.bind(address, func(at netip.AddrPort) bool { return n.listeners[at] != nil })
+	if err != nil {
+		return nil, err
+	}
+	l := &listener{host: h, at: at}
+	n.listeners[at], h.open[l] = l, struct{}{}
+	return l, nil
+}
+
+// DialContext opens a stream. That takes a round trip, and waits while a direction is cut.
+func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, fmt.Errorf("dial: %w", err)
+	}
+	n := h.net
+	var dialing signal
+	stop := context.AfterFunc(ctx, func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.wake(&dialing)
+	})
+	defer stop()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	defer n.wake(&dialing)
+	there, back := n.link(h.ip, to.Addr()), n.link(to.Addr(), h.ip)
+	for done := time.Now().Add(there.delay + back.delay); ; {
+		switch {
+		case ctx.Err() != nil:
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: ctx.Err()}
+		case !passed(done):
+			n.sleep(&dialing, done)
+		case h.killed:
+			return nil, failed("dial", to, syscall.ENETDOWN)
+		case there.cut() || back.cut():
+			n.sleep(&dialing)
+		case n.listeners[to] == nil:
+			return nil, failed("dial", to, syscall.ECONNREFUSED)
+		default:
+			return n.listeners[to].connect(h), nil
+		}
+	}
+}
+
+// listener implements net.Listener.
+type listener struct {
+	host     *Host
+	at       netip.AddrPort
+	arrived  signal
+	queue    []*conn
+	deadline time.Time
+	closed   bool
+}
+
+// connect makes both ends of a stream, and returns the caller's.
+func (l *listener) connect(from *Host) *conn {
+	n := l.host.net
+	there, back := &stream{link: n.link(from.ip, l.host.ip)}, &stream{link: n.link(l.host.ip, from.ip)}
+	near := &conn{host: from, in: back, out: there, local: n.freePort(from.ip), remote: l.at}
+	far := &conn{host: l.host, in: there, out: back, local: l.at, remote: near.local}
+	from.open[near], l.host.open[far] = struct{}{}, struct{}{}
+	l.queue = append(l.queue, far)
+	n.wake(&l.arrived)
+	return near
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	n := l.host.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for {
+		switch {
+		case l.closed:
+			return nil, net.ErrClosed
+		case passed(l.deadline):
+			return nil, os.ErrDeadlineExceeded
+		case len(l.queue) > 0:
+			c := l.queue[0]
+			l.queue = l.queue[1:]
+			return c, nil
+		}
+		n.sleep(&l.arrived, l.deadline)
+	}
+}
+
+// SetDeadline is that of net.TCPListener.
+func (l *listener) SetDeadline(t time.Time) error {
+	return l.host.net.set(&l.deadline, t, &l.arrived)
+}
+
+func (n *Network) set(deadline *time.Time, to time.Time, waiters *signal) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	*deadline = to
+	n.wake(waiters)
+	return nil
+}
+
+func (l *listener) Addr() net.Addr { return net.TCPAddrFromAddrPort(l.at) }
+
+func (l *listener) Close() error { return l.host.close(l) }
+
+func (h *Host) close(s socket) error {
+	h.net.mu.Lock()
+	defer h.net.mu.Unlock()
+	s.close()
+	delete(h.open, s)
+	return nil
+}
+
+func (l *listener) close() {
+	l.release()
+	l.closed = true
+	l.host.net.wake(&l.arrived)
+}
+
+// release frees the port.
+func (l *listener) release() {
+	if n := l.host.net; n.listeners[l.at] == l {
+		delete(n.listeners, l.at)
+	}
+	for _, c := range l.queue {
+		c.close()
+		delete(l.host.open, c)
+	}
+	l.queue = nil
+}

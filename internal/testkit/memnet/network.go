@@ -1,0 +1,152 @@
+// Package memnet is a network in memory, for tests in virtual time.
+//
+// Hosts have IP addresses, and exchange streams and packets as over TCP and UDP. A test can cut or
+// delay each direction between two hosts, and end all that a host has open, as the kernel does for a
+// process that is killed.
+//
+// A cut link loses packets. It holds back the bytes of a stream, and also its end, until the link
+// works again. Nobody gets an error from a cut: only timeouts notice it.
+//
+// It has no host names, no limits of bandwidth, and no keep-alives.
+package memnet
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// Latency is how long data takes in one direction, unless Delay says otherwise. It must not be 0:
+// virtual time advances only while everybody waits, so a busy client would stop it.
+const Latency = time.Millisecond
+
+// Network connects hosts. It is safe for concurrent use.
+type Network struct {
+	mu        sync.Mutex // guards all state of the network, its hosts and their sockets
+	links     map[route]*link
+	listeners map[netip.AddrPort]*listener
+	mailboxes map[netip.AddrPort]*mailbox
+	lastPort  uint16
+	waiting   map[*signal]struct{} // those with waiters; a change of a link wakes all
+}
+
+// New returns a network in which all links work.
+func New() *Network {
+	return &Network{
+		links:     make(map[route]*link),
+		listeners: make(map[netip.AddrPort]*listener),
+		mailboxes: make(map[netip.AddrPort]*mailbox),
+		waiting:   make(map[*signal]struct{}),
+	}
+}
+
+type route struct{ from, to netip.Addr }
+
+// link is one direction between two hosts.
+type link struct {
+	delay time.Duration
+	loss  float64   // of packets
+	cutAt time.Time // zero while it works
+}
+
+func (l *link) cut() bool { return !l.cutAt.IsZero() }
+
+// holds reports whether the link holds back what would arrive at a time.
+func (l *link) holds(at time.Time) bool { return l.cut() && at.After(l.cutAt) }
+
+func (l *link) loses() bool { return l.cut() || l.loss > 0 && rand.Float64() < l.loss }
+
+func (n *Network) link(from, to netip.Addr) *link {
+	r := route{from, to}
+	if n.links[r] == nil {
+		n.links[r] = &link{delay: Latency}
+	}
+	return n.links[r]
+}
+
+func (n *Network) change(from, to string, f func(*link)) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	f(n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)))
+	n.wakeAll()
+}
+
+// Cut stops all that one host sends to another. The other direction goes on.
+func (n *Network) Cut(from, to string) {
+	n.change(from, to, func(l *link) {
+		if !l.cut() {
+			l.cutAt = time.Now()
+		}
+	})
+}
+
+// Heal ends a Cut.
+func (n *Network) Heal(from, to string) { n.change(from, to, func(l *link) { l.cutAt = time.Time{} }) }
+
+// HealAll ends all cuts.
+func (n *Network) HealAll() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, l := range n.links {
+		l.cutAt = time.Time{}
+	}
+	n.wakeAll()
+}
+
+// Delay sets how long data takes from one host to another. It is at least the Latency.
+func (n *Network) Delay(from, to string, d time.Duration) {
+	n.change(from, to, func(l *link) { l.delay = max(d, Latency) })
+}
+
+// Lose sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
+func (n *Network) Lose(from, to string, fraction float64) {
+	n.change(from, to, func(l *link) { l.loss = fraction })
+}
+
+// signal wakes the goroutines that wait for a change. A sync.Cond has no timeout.
+type signal struct{ changed chan struct{} }
+
+func (n *Network) wake(s *signal) {
+	if s.changed != nil {
+		close(s.changed)
+		s.changed = nil
+		delete(n.waiting, s)
+	}
+}
+
+func (n *Network) wakeAll() {
+	for s := range n.waiting {
+		n.wake(s)
+	}
+}
+
+// sleep releases the lock until the signal is woken, or the first of the times that are not zero.
+func (n *Network) sleep(s *signal, times ...time.Time) {
+	if s.changed == nil {
+		s.changed = make(chan struct{})
+		n.waiting[s] = struct{}{}
+	}
+	changed := s.changed
+	var first time.Time
+	for _, t := range times {
+		if !t.IsZero() && (first.IsZero() || t.Before(first)) {
+			first = t
+		}
+	}
+	n.mu.Unlock()
+	defer n.mu.Lock()
+	if first.IsZero() {
+		<-changed
+		return
+	}
+	timer := time.NewTimer(time.Until(first))
+	defer timer.Stop()
+	select {
+	case <-changed:
+	case <-timer.C:
+	}
+}
+
+// passed reports whether a time has come. The zero time never does.
+func passed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }

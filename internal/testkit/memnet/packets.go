@@ -1,0 +1,114 @@
+package memnet
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+)
+
+// packetsMax is how many packets wait at a port. More are lost.
+const packetsMax = 1024
+
+// mailbox implements net.PacketConn.
+type mailbox struct {
+	host     *Host
+	at       netip.AddrPort
+	arrived  signal
+	packets  []packet // by the time of their arrival
+	deadline time.Time
+	closed   bool
+}
+
+type packet struct {
+	chunk
+	from netip.AddrPort
+}
+
+// ListenPacket opens a port for packets.
+func (h *Host) ListenPacket(_ context.Context, _, address string) (net.PacketConn, error) {
+	n := h.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	at, err := h.bind(address, func(at netip.AddrPort) bool { return n.mailboxes[at] != nil })
+	if err != nil {
+		return nil, err
+	}
+	m := &mailbox{host: h, at: at}
+	n.mailboxes[at], h.open[m] = m, struct{}{}
+	return m, nil
+}
+
+func (m *mailbox) ReadFrom(p []byte) (int, net.Addr, error) {
+	n := m.host.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for {
+		switch {
+		case m.closed:
+			return 0, nil, net.ErrClosed
+		case passed(m.deadline):
+			return 0, nil, os.ErrDeadlineExceeded
+		case len(m.packets) == 0:
+			n.sleep(&m.arrived, m.deadline)
+		case !passed(m.packets[0].at):
+			n.sleep(&m.arrived, m.deadline, m.packets[0].at)
+		default:
+			first := m.packets[0]
+			m.packets = m.packets[1:]
+			return copy(p, first.data), net.UDPAddrFromAddrPort(first.from), nil
+		}
+	}
+}
+
+func (m *mailbox) WriteTo(p []byte, addr net.Addr) (int, error) {
+	to, err := netip.ParseAddrPort(addr.String())
+	if err != nil {
+		return 0, fmt.Errorf("write: %w", err)
+	}
+	n := m.host.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if m.closed {
+		return 0, net.ErrClosed
+	}
+	link, receiver := n.link(m.host.ip, to.Addr()), n.mailboxes[to]
+	if m.host.killed || receiver == nil || len(receiver.packets) == packetsMax || link.loses() {
+		return len(p), nil
+	}
+	receiver.packets = append(receiver.packets, packet{chunk{time.Now().Add(link.delay), bytes.Clone(p)}, m.at})
+	slices.SortStableFunc(receiver.packets, func(a, b packet) int { return a.at.Compare(b.at) })
+	n.wake(&receiver.arrived)
+	return len(p), nil
+}
+
+func (m *mailbox) Close() error { return m.host.close(m) }
+
+func (m *mailbox) close() {
+	m.release()
+	m.closed = true
+	m.host.net.wake(&m.arrived)
+}
+
+// release frees the port.
+func (m *mailbox) release() {
+	if n := m.host.net; n.mailboxes[m.at] == m {
+		delete(n.mailboxes, m.at)
+	}
+	m.packets = nil
+}
+
+func (m *mailbox) LocalAddr() net.Addr { return net.UDPAddrFromAddrPort(m.at) }
+
+func (m *mailbox) SetDeadline(t time.Time) error { return m.SetReadDeadline(t) }
+
+func (m *mailbox) SetReadDeadline(t time.Time) error {
+	return m.host.net.set(&m.deadline, t, &m.arrived)
+}
+
+// SetWriteDeadline does nothing, because a write never waits.
+func (m *mailbox) SetWriteDeadline(time.Time) error { return nil }
