@@ -99,6 +99,9 @@ type shared struct {
 	watch   *mapWatch // the same as maps, unless Options.Maps is set
 	gate    *gate
 	alarm   *alarm
+	// answerChans has channels for reuse. A caller puts its own back after the only answer. Clients share
+	// none, because a channel that was made in a bubble of testing/synctest works only there.
+	answerChans sync.Pool
 
 	watchConns watchConns
 

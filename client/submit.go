@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -160,9 +159,6 @@ type answer struct {
 	err      error
 }
 
-// answerChans are reused. A caller puts its channel back after the only answer.
-var answerChans = sync.Pool{New: func() any { return make(chan answer, 1) }}
-
 // do sends a request and waits for its answer or the end of the context.
 func (c *Client) do(ctx context.Context, request *flotillav1.Request) (*flotillav1.Response, error) {
 	return c.await(ctx, &pending{call: routing.Call{Request: request}})
@@ -196,8 +192,11 @@ func (c *Client) call(ctx context.Context, p *pending) (*flotillav1.Response, er
 	if err := c.enter(ctx, bytes); err != nil {
 		return nil, err
 	}
-	answers := answerChans.Get().(chan answer)
-	defer answerChans.Put(answers)
+	answers, reused := c.answerChans.Get().(chan answer)
+	if !reused {
+		answers = make(chan answer, 1)
+	}
+	defer c.answerChans.Put(answers)
 	p.bytes, p.answers = bytes, answers
 	p.call.Deadline, p.call.Bytes, p.call.Owner = deadline, bytes, p
 	c.start(p)

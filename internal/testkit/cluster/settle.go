@@ -92,6 +92,8 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 			return fmt.Errorf("group %d has no leader", g.Id)
 		case c.LeadersRest && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
 			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, planned.PreferredNode)
+		case g.Level != 0 && g.Level < s.Level:
+			return fmt.Errorf("group %d has feature level %d of %d", g.Id, g.Level, s.Level)
 		case g.Joint || len(g.Replicas) != len(planned.Members):
 			return fmt.Errorf("the membership of group %d is changing", g.Id)
 		}

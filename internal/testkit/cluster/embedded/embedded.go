@@ -1,0 +1,191 @@
+// Package embedded is the backend of the harness that runs whole nodes in the test's process, with
+// their real stores, gRPC, TLS, gossip and ports.
+//
+// [Virtual] runs them in virtual time, on a network in memory. Time advances only while every
+// goroutine waits for it, so computing and disks take no time, and a message takes
+// [memnet.Latency]. The machine's speed has no effect on what a test sees. The order of goroutines
+// is still not fixed. Such a test cannot call t.Run or t.Parallel once it has begun, and must not
+// use real sockets.
+//
+// [OnLoopback] runs them in real time, for code that cannot be given another network.
+//
+// This package does not import node, so that the tests inside that package can use it. All others
+// use internal/testkit/nodetest.
+package embedded
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// Node is what the backend needs of a *node.Node.
+type Node interface {
+	Init(ctx context.Context, shards, replicas, groups int) error
+	WaitingFor() []string
+	Failed() <-chan error
+	HandOver(ctx context.Context)
+	Stop(ctx context.Context) error
+}
+
+// Options are those of node.Options that the backend chooses.
+type Options struct {
+	Name, DataDir, Zone                          string
+	Listen, GossipListen, RespListen, HTTPListen string
+	Join                                         []string
+	Logger                                       *slog.Logger
+	Network                                      gossip.Network   // nil on loopback
+	Clock                                        func() time.Time // likewise
+}
+
+// Starter starts node i.
+type Starter[N Node] func(i int, o Options) (N, error)
+
+// Cluster is a cluster whose nodes run in this process.
+type Cluster[N Node] struct {
+	*cluster.Cluster
+	// Net connects the nodes, and the clients at ClientHost. It is nil on loopback.
+	Net *memnet.Network
+
+	t       testing.TB
+	start   Starter[N]
+	clients *memnet.Host
+	log     *tail
+	lives   map[int]*life[N] // the last of each node
+	ending  sync.WaitGroup   // nodes that were killed, and still close their stores
+}
+
+// OnLoopback returns a cluster without nodes, in real time. Its nodes cannot be killed.
+func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
+	c := &Cluster[N]{t: t, start: start, log: new(tail), lives: make(map[int]*life[N])}
+	c.Cluster = cluster.New(t, backend[N]{c})
+	t.Cleanup(c.close)
+	return c
+}
+
+// close ends all nodes. It runs after the cleanups of the clients.
+func (c *Cluster[N]) close() {
+	for _, l := range c.lives {
+		if l.Runs() {
+			l.checkHealth()
+			c.ending.Go(l.end)
+		}
+	}
+	c.ending.Wait()
+	if c.t.Failed() {
+		c.t.Logf("the last lines of the nodes' logs:\n%s", c.log)
+	}
+}
+
+// Node returns a node that runs, or has run last.
+func (c *Cluster[N]) Node(i int) N { return c.lives[i].node }
+
+// Failure waits until a node fails by itself, stops it, and returns its error. Any other failure of a
+// node fails the test.
+func (c *Cluster[N]) Failure(i int) error {
+	c.t.Helper()
+	select {
+	case err := <-c.Node(i).Failed():
+		c.lives[i].failed = true
+		c.lives[i].end()
+		return err
+	case <-time.After(wait.Deadline):
+		c.t.Fatalf("%s has not failed", c.Nodes[i].Name)
+		return nil
+	}
+}
+
+// Options returns the options for the next start of a node.
+func (c *Cluster[N]) Options(i int) Options {
+	n := c.Nodes[i]
+	o := Options{
+		Name: n.Name, DataDir: n.DataDir, Zone: n.Zone, Join: c.Join(i),
+		Listen: c.GRPC(i), GossipListen: c.Gossip(i), RespListen: c.RESP(i), HTTPListen: c.HTTP(i),
+		Logger: slog.New(slog.NewTextHandler(c.log, nil)).With("node", n.Name),
+	}
+	if c.Net != nil {
+		o.Network, o.Clock = c.Net.Host(n.Host), time.Now
+	}
+	return o
+}
+
+// backend implements cluster.Backend.
+type backend[N Node] struct{ *Cluster[N] }
+
+func (b backend[N]) Place(i int) (host string, port int) {
+	if b.Net == nil {
+		return "127.0.0.1", porttest.Block(b.t)
+	}
+	return fmt.Sprintf("10.0.%d.%d", (i+1)/256, (i+1)%256), 7000
+}
+
+func (b backend[N]) Launch(i int) cluster.Life {
+	b.t.Helper()
+	o := b.Options(i)
+	n, err := b.start(i, o)
+	if err != nil {
+		b.t.Fatalf("start %s: %v", o.Name, err)
+	}
+	l := &life[N]{c: b.Cluster, place: b.Nodes[i], node: n}
+	l.host, _ = o.Network.(*memnet.Host)
+	b.lives[i] = l
+	return l
+}
+
+// The defaults of a Shape are small, so that tests can look at every shard.
+const (
+	shardsDefault   = 16
+	replicasDefault = 3
+	groupsDefault   = 4
+)
+
+func (b backend[N]) Init(shape cluster.Shape) {
+	b.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
+	defer cancel()
+	err := b.Node(0).Init(ctx, cmp.Or(shape.Shards, shardsDefault), cmp.Or(shape.Replicas, min(replicasDefault, len(b.Nodes))), cmp.Or(shape.Groups, groupsDefault))
+	if err != nil {
+		b.t.Fatalf("init: %v", err)
+	}
+}
+
+func (b backend[N]) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	if b.Net == nil {
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}
+	return b.clients.DialContext(ctx, network, addr)
+}
+
+// tailLines is how many lines of the log a failed test shows.
+const tailLines = 200
+
+// tail keeps the last lines that were written to it. Each write is a line.
+type tail struct {
+	mu    sync.Mutex // guards lines
+	lines []string
+}
+
+func (t *tail) Write(line []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lines = append(t.lines[max(0, len(t.lines)+1-tailLines):], string(line))
+	return len(line), nil
+}
+
+func (t *tail) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return strings.Join(t.lines, "")
+}

@@ -1,0 +1,82 @@
+package embedded
+
+import (
+	"fmt"
+	"runtime/debug"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+)
+
+// ClientHost is the address of all clients of a virtual cluster.
+const ClientHost = "10.1.0.1"
+
+const (
+	// hangsAfter ends a test that waits for ever. Nodes keep the time running, so the runtime sees no
+	// deadlock.
+	hangsAfter = time.Hour
+	// lingerMax is how long goroutines may outlive their node. After it, one that is left fails the test.
+	lingerMax = time.Minute
+)
+
+// Virtual runs a test in virtual time, with a cluster that has no nodes yet.
+func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Cluster[N])) {
+	t.Helper()
+	now := time.Now()
+	bubble.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(now)) // a bubble begins in the year 2000, before the process and its certificates
+		net := memnet.New()
+		clients := net.Host(ClientHost)
+		t.Cleanup(func() {
+			clients.Kill()
+			time.Sleep(lingerMax)
+		})
+		c := OnLoopback(t, start)
+		c.Net, c.clients, c.LeadersRest = net, clients, true
+		hung := time.AfterFunc(hangsAfter, func() {
+			debug.SetTraceback("all")
+			panic(fmt.Sprintf("%s has not ended after %v of virtual time. The nodes' logs end with:\n%s", t.Name(), hangsAfter, c.log))
+		})
+		defer hung.Stop()
+		test(t, c)
+	})
+}
+
+// Cut stops all traffic between two nodes, until Heal.
+func (c *Cluster[N]) Cut(a, b int) {
+	c.Net.Cut(c.Nodes[a].Host, c.Nodes[b].Host)
+	c.Net.Cut(c.Nodes[b].Host, c.Nodes[a].Host)
+}
+
+// Isolate cuts a node off from all other nodes. Clients still reach it.
+func (c *Cluster[N]) Isolate(i int) {
+	for other := range c.Nodes {
+		if other != i {
+			c.Cut(i, other)
+		}
+	}
+}
+
+// Unplug cuts a node off from all other nodes and from the clients. To them it is like a machine that
+// has died or a process that stands still.
+func (c *Cluster[N]) Unplug(i int) {
+	c.Isolate(i)
+	c.Net.Cut(c.Nodes[i].Host, ClientHost)
+	c.Net.Cut(ClientHost, c.Nodes[i].Host)
+}
+
+// Heal ends all cuts.
+func (c *Cluster[N]) Heal() { c.Net.HealAll() }
+
+// Delay sets how long messages between any two nodes take.
+func (c *Cluster[N]) Delay(d time.Duration) {
+	for _, from := range c.Nodes {
+		for _, to := range c.Nodes {
+			if from != to {
+				c.Net.Delay(from.Host, to.Host, d)
+			}
+		}
+	}
+}

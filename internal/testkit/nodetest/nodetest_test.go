@@ -1,0 +1,73 @@
+package nodetest
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+)
+
+// TestAKillKeepsOnlyWhatWasWritten: the node neither hands over nor flushes, and finds its writes in its log.
+func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
+	t.Parallel()
+	Virtual(t, func(t *testing.T, c *Cluster) {
+		c.Found(3, cluster.Shape{})
+		kv := c.Client()
+		if _, err := kv.Put(t.Context(), "key", []byte("value")); err != nil {
+			t.Fatal(err)
+		}
+		before := time.Now()
+		for i := range c.Nodes {
+			c.Kill(i)
+		}
+		if took := time.Since(before); took != 0 || len(c.Running()) > 0 {
+			t.Errorf("the kills took %v, and nodes %v run", took, c.Running())
+		}
+		for i := range c.Nodes {
+			c.Start(i)
+		}
+		c.Settle()
+		if item, err := kv.Get(t.Context(), "key"); string(item.Value) != "value" {
+			t.Errorf("the key has %q: %v", item.Value, err)
+		}
+	})
+}
+
+// TestSettledMeansAtRest: after Settle, neither the map nor a leader changes.
+func TestSettledMeansAtRest(t *testing.T) {
+	t.Parallel()
+	Virtual(t, func(t *testing.T, c *Cluster) {
+		state := func() (revision uint64, terms int64) {
+			for _, g := range c.Status().Groups {
+				terms += g.Term
+			}
+			return c.Map().Revision, terms
+		}
+		for _, step := range []struct {
+			name string
+			do   func()
+		}{
+			{"init", func() { c.Found(3, cluster.Shape{}) }},
+			{"a kill", func() { c.Kill(c.Busiest()) }},
+			{"a restart", func() {
+				for i := range c.Nodes {
+					if !c.Runs(i) {
+						c.Start(i)
+					}
+				}
+			}},
+			{"a cut", func() { c.Isolate(0); time.Sleep(10 * time.Second); c.Heal() }},
+			{"a new node", func() { c.Start(c.Add()) }},
+		} {
+			began := time.Now()
+			step.do()
+			c.Settle()
+			t.Logf("%s: settled after %v", step.name, time.Since(began))
+			revision, terms := state()
+			time.Sleep(40 * time.Second)
+			if r, n := state(); r != revision || n != terms {
+				t.Errorf("after %s the map went from revision %d to %d, and there were %d elections", step.name, revision, r, n-terms)
+			}
+		}
+	})
+}
