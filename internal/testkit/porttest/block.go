@@ -11,10 +11,15 @@ import (
 // finder port and etcd.
 const BlockPorts = 7
 
+// DevPorts is the number of ports in a block for flotilla dev, whose nodes lie ten ports apart.
+const DevPorts = 39
+
 // Blocks lie below the ports that systems hand out for ":0" and for outgoing connections.
 const (
 	blockFirst = 20_000
 	blocks     = 1_500
+	devFirst   = 16_000
+	devBlocks  = 100
 )
 
 // Block returns the first of BlockPorts free ports in a row. They belong to the test until it ends,
@@ -24,13 +29,24 @@ const (
 // processes away.
 func Block(t testing.TB) int {
 	t.Helper()
+	return reserve(t, blockFirst, blocks, BlockPorts)
+}
+
+// DevBlock is Block with DevPorts ports: a --base-port for up to four nodes.
+func DevBlock(t testing.TB) int {
+	t.Helper()
+	return reserve(t, devFirst, devBlocks, DevPorts)
+}
+
+func reserve(t testing.TB, from, blocks, ports int) int {
+	t.Helper()
 	for _, i := range rand.Perm(blocks) {
-		first := blockFirst + i*(BlockPorts+1)
-		lock, err := net.Listen("tcp", loopback(first+BlockPorts))
+		first := from + i*(ports+1)
+		lock, err := net.Listen("tcp", loopback(first+ports))
 		if err != nil {
 			continue
 		}
-		if free(first) {
+		if free(first, ports) {
 			t.Cleanup(func() { lock.Close() })
 			return first
 		}
@@ -40,8 +56,8 @@ func Block(t testing.TB) int {
 	return 0
 }
 
-func free(first int) bool {
-	for port := first; port < first+BlockPorts; port++ {
+func free(first, ports int) bool {
+	for port := first; port < first+ports; port++ {
 		listener, err := net.Listen("tcp", loopback(port))
 		if err != nil {
 			return false

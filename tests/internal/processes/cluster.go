@@ -42,6 +42,8 @@ type Cluster struct {
 	Adjust func(i int, line []string) []string
 	// Flags are added to the commands of Run, and to flotilla init.
 	Flags []string
+	// Output has files for the output of some nodes. The harness cannot see when these are ready.
+	Output map[int]*os.File
 
 	t    testing.TB
 	last map[int]*Process
@@ -77,14 +79,43 @@ func (c *Cluster) binary() string {
 	return c.Binary
 }
 
-// Run runs a command to its end. It goes to all nodes, unless args has --server.
-func (c *Cluster) Run(args ...string) (stdout, stderr string, code int) {
+// StartAll starts the nodes that do not run, and does not wait for them.
+func (c *Cluster) StartAll() {
 	c.t.Helper()
+	for i := range c.Nodes {
+		if !c.Runs(i) {
+			c.Start(i)
+		}
+	}
+}
+
+// KillAll kills the nodes that run.
+func (c *Cluster) KillAll() {
+	c.t.Helper()
+	for _, i := range c.Running() {
+		c.Kill(i)
+	}
+}
+
+// Args completes the arguments of a command. It goes to all nodes, unless args has --server.
+func (c *Cluster) Args(args ...string) []string {
 	line := append(append([]string(nil), c.Flags...), args...)
 	if !strings.Contains(strings.Join(args, " "), "--server") {
 		line = append([]string{"--server", strings.Join(c.Servers(), ",")}, line...)
 	}
-	return Begin(c.t, c.binary(), line...).Wait(wait.Deadline)
+	return line
+}
+
+// Begin starts a command with [Cluster.Args].
+func (c *Cluster) Begin(args ...string) *Command {
+	c.t.Helper()
+	return Begin(c.t, c.binary(), c.Args(args...)...)
+}
+
+// Run runs a command with [Cluster.Args] to its end.
+func (c *Cluster) Run(args ...string) (stdout, stderr string, code int) {
+	c.t.Helper()
+	return c.Begin(args...).Wait(wait.Deadline)
 }
 
 // Must is Run for a command that has to succeed.
@@ -112,11 +143,20 @@ func (b backend) Launch(i int) cluster.Life {
 	for _, addr := range b.Join(i) {
 		line = append(line, "--join", addr)
 	}
+	b.launch(i, n.Name, line)
+	return life{b.last[i]}
+}
+
+func (b backend) launch(i int, name string, line []string) {
+	b.t.Helper()
 	if b.Adjust != nil {
 		line = b.Adjust(i, line)
 	}
-	b.last[i] = Launch(b.t, line[0], n.Name, line[1:]...)
-	return life{b.last[i]}
+	if out := b.Output[i]; out != nil {
+		b.last[i] = LaunchTo(b.t, out, line[0], name, line[1:]...)
+		return
+	}
+	b.last[i] = Launch(b.t, line[0], name, line[1:]...)
 }
 
 func (b backend) Init(shape cluster.Shape) {
@@ -124,13 +164,16 @@ func (b backend) Init(shape cluster.Shape) {
 	for i := range b.Nodes {
 		b.last[i].WaitLine("flotilla: waiting for init", wait.Deadline)
 	}
-	args := []string{"init", "--server", b.GRPC(0)}
+	b.Must(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
+}
+
+func shapeFlags(shape cluster.Shape) (args []string) {
 	for flag, value := range map[string]int{"--shards": shape.Shards, "--replicas": shape.Replicas, "--groups": shape.Groups} {
 		if value != 0 {
 			args = append(args, flag, strconv.Itoa(value))
 		}
 	}
-	b.Must(args...)
+	return args
 }
 
 func (backend) Dial(ctx context.Context, network, addr string) (net.Conn, error) {

@@ -27,3 +27,18 @@ func TestTheHarness(t *testing.T) {
 		t.Errorf("the key has %q: %v", value, err)
 	}
 }
+
+// TestTheHarnessWithDev: all nodes end and start together, and keep their data.
+func TestTheHarnessWithDev(t *testing.T) {
+	c := FoundDev(t, 3, cluster.Shape{Shards: 16})
+	c.Must("put", "key", "value")
+	c.Kill(1)
+	if running := c.Running(); len(running) > 0 {
+		t.Fatalf("nodes %v still run", running)
+	}
+	c.Start(2)
+	c.Settle()
+	if value, err := c.Redis(0).Get(t.Context(), "key").Result(); value != "value" {
+		t.Errorf("the key has %q: %v", value, err)
+	}
+}

@@ -1,0 +1,72 @@
+package processes
+
+import (
+	"fmt"
+	"path/filepath"
+	"strconv"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+)
+
+// devPortsOfNode is the distance between the ports of two nodes of flotilla dev.
+const devPortsOfNode = 10
+
+// NewDev returns a cluster that flotilla dev runs, and that StartAll has still to start. Its nodes are
+// one process: to start, kill or stop any of them does that to all. The shape cannot have Replicas.
+func NewDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
+	t.Helper()
+	if nodes*devPortsOfNode > porttest.DevPorts+1 {
+		t.Fatalf("%d nodes do not fit into a block of ports", nodes)
+	}
+	c := &Cluster{t: t, last: make(map[int]*Process)}
+	b := &devBackend{backend: backend{c}, shape: shape, dir: t.TempDir(), port: porttest.DevBlock(t)}
+	c.Cluster = cluster.New(t, b)
+	for range nodes {
+		n := c.Nodes[c.Add()]
+		n.Name = fmt.Sprint("node", len(c.Nodes))
+		n.DataDir = filepath.Join(b.dir, n.Name)
+	}
+	return c
+}
+
+// FoundDev is NewDev for a cluster that runs and has settled.
+func FoundDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
+	t.Helper()
+	c := NewDev(t, nodes, shape)
+	c.Found(nodes, shape)
+	return c
+}
+
+// devBackend implements cluster.Backend. It is also the cluster.Life of all nodes.
+type devBackend struct {
+	backend
+	shape cluster.Shape
+	dir   string
+	port  int
+}
+
+func (b *devBackend) Place(i int) (host string, port int) {
+	return "127.0.0.1", b.port + i*devPortsOfNode
+}
+
+func (b *devBackend) Launch(int) cluster.Life {
+	b.t.Helper()
+	if b.last[0] == nil || !b.Runs() {
+		line := []string{b.binary(), "dev", "--data-dir", b.dir, "--base-port", strconv.Itoa(b.port), "--nodes", strconv.Itoa(len(b.Nodes))}
+		b.launch(0, "dev", append(line, shapeFlags(b.shape)...))
+		for i := range b.Nodes {
+			b.last[i] = b.last[0]
+		}
+	}
+	return b
+}
+
+// Init has nothing to do: flotilla dev makes its cluster by itself.
+func (*devBackend) Init(cluster.Shape) {}
+
+func (b *devBackend) Runs() bool   { return life{b.last[0]}.Runs() }
+func (b *devBackend) Ready() error { return life{b.last[0]}.Ready() }
+func (b *devBackend) Kill()        { life{b.last[0]}.Kill() }
+func (b *devBackend) Stop()        { life{b.last[0]}.Stop() }
