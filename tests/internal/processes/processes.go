@@ -36,6 +36,7 @@ func Launch(t testing.TB, path, name string, args ...string) *Process {
 	t.Helper()
 	p := &Process{t: t, Name: name, Exited: make(chan struct{}), grown: make(chan struct{})}
 	p.Cmd = exec.Command(path, args...)
+	p.Cmd.SysProcAttr = endsWithTest()
 	stdout, err := p.Cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

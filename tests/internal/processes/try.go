@@ -1,0 +1,29 @@
+package processes
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// Try is Run with an error instead of an exit code: it wraps an [exec.ExitError] if the command has
+// failed. The command is killed when ctx ends. Any goroutine may call it, unless nodes are added meanwhile.
+func (c *Cluster) Try(ctx context.Context, args ...string) (stdout string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, wait.Deadline)
+	defer cancel()
+	line := slices.Concat(c.Flags, args)
+	if !slices.Contains(args, "--server") {
+		line = append([]string{"--server", strings.Join(c.Servers(), ",")}, line...)
+	}
+	var out, errs strings.Builder
+	cmd := exec.CommandContext(ctx, c.binary(), line...)
+	cmd.Stdout, cmd.Stderr = &out, &errs
+	if err := cmd.Run(); err != nil {
+		return out.String(), fmt.Errorf("flotilla %s: %w: %s%s", strings.Join(args, " "), err, &out, &errs)
+	}
+	return out.String(), nil
+}
