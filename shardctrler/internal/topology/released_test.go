@@ -9,30 +9,46 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// releasedSums are the sums of three histories for each feature level, as the first release of that level computes them.
+var releasedSums = map[uint32][]uint64{
+	1: {0xf30a00a8077a8364, 0x6a377b5afc7d1080, 0xb6c5d994ae67d3cc}, // 0.1.0
+	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
+	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
+}
+
 // TestRecordsOfARelease: nodes of different releases form one config group, so the
-// same log must store the same records everywhere, byte for byte. The sums are those
-// of 334dac6. They may only change together with the cluster's feature level.
+// same log must store the same records everywhere, byte for byte.
 func TestRecordsOfARelease(t *testing.T) {
-	for seed, want := range []uint64{0xf30a00a8077a8364, 0x6a377b5afc7d1080, 0xb6c5d994ae67d3cc} {
-		if got := sumOfHistory(t, uint64(seed)); got != want {
-			t.Errorf("history %d stores other records than release 334dac6: %#x, want %#x", seed, got, want)
+	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
+		if len(releasedSums[level]) == 0 {
+			t.Errorf("the sums of level %d are not recorded", level)
+		}
+		for seed, want := range releasedSums[level] {
+			if got := sumOfHistory(t, level, uint64(seed)); got != want {
+				t.Errorf("history %d at level %d stores other records than release %s: %#x, want %#x", seed, level, protocol.Release(level), got, want)
+			}
 		}
 	}
 }
 
 // sumOfHistory applies a long history of commands, sensible and senseless, and
 // returns a hash of all that was stored and answered on the way.
-func sumOfHistory(t *testing.T, seed uint64) uint64 {
+func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 	sum := hashedRecords{fnv.New64a()}
-	h := history{seed: seed, state: new(State)}
+	h := history{seed: seed, level: level, state: new(State)}
 	for i := range 8_000 {
 		var encoded [][]byte
 		for range 1 + h.below(3)/2 {
-			encoded = append(encoded, EncodeCommand(h.next()))
+			command := EncodeCommand(h.atLevel(h.next()))
+			if level > protocol.Level1 { // the sums of level 1 are without the commands
+				sum.Write(command)
+			}
+			encoded = append(encoded, command)
 		}
 		answers := make([]any, len(encoded))
 		next, err := h.state.ApplyEntry(sum, raft.Index(i+1), int64(i)*700, encoded, answers)
@@ -43,6 +59,9 @@ func sumOfHistory(t *testing.T, seed uint64) uint64 {
 		for _, a := range answers {
 			fmt.Fprintln(sum, answerText(a))
 		}
+	}
+	if got := h.state.FeatureLevel(); got != level {
+		t.Fatalf("history %d ends at level %d, want %d", seed, got, level)
 	}
 	return sum.Sum64()
 }
@@ -79,6 +98,7 @@ func answerText(answer any) string {
 // its own: a library may draw others tomorrow.
 type history struct {
 	seed  uint64
+	level uint32 // that the cluster is raised to on the way
 	drawn uint64
 	state *State
 }
@@ -175,6 +195,51 @@ func (h *history) next() Command {
 		return Observe{Group: g.ID, Epoch: g.Epoch + uint64(h.below(3)), Members: h.members(g)}
 	}
 	return h.commit()
+}
+
+// atLevel changes or replaces a command by what the levels above 1 bring. The cluster begins one level below the history's.
+func (h *history) atLevel(c Command) Command {
+	if h.level == protocol.Level1 {
+		return c
+	}
+	switch c := c.(type) {
+	case Init:
+		c.Level = h.level - 1
+		return c
+	case Register:
+		c.Highest = pick(h, []uint32{h.level, h.level, h.level, h.level - 1, 0})
+		return c
+	}
+	if h.below(300) == 0 {
+		raise := RaiseLevel{Level: h.level, By: "history"}
+		for _, n := range h.state.Nodes[h.below(2):] {
+			raise.Nodes = append(raise.Nodes, n.ID)
+		}
+		return raise
+	}
+	if h.state.Has(protocol.Level3) {
+		return h.withUsers(c)
+	}
+	return c
+}
+
+func (h *history) withUsers(c Command) Command {
+	name := fmt.Sprint("user", h.below(5))
+	switch h.below(40) {
+	case 0, 1:
+		u, _ := h.state.User(name)
+		c = PutUser{Name: name, Rules: fmt.Sprint("on ~", h.below(9)), Before: u.Revision + uint64(h.below(6)/5), Told: "on"}
+	case 2:
+		c = DeleteUsers{Names: []string{name, "nobody"}}
+	case 3:
+		c = Enforce{On: h.below(2) == 0}
+	case 4:
+		c = NoteRestore{Told: fmt.Sprint("backup ", h.below(2))}
+	}
+	if IsOrder(c) && h.below(2) == 0 {
+		return Signed{User: name, Order: c}
+	}
+	return c
 }
 
 func (h *history) groupOf(id raft.GroupID) Group {

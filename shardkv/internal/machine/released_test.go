@@ -15,8 +15,8 @@ import (
 )
 
 // releasedBytes are the hashes of everything that each section stores and answers, by feature
-// level. A build of commit 334dac6 computed those of level 1 with this test. Those of a level may
-// change until it is released.
+// level. This test computes the same in the first release of each level: 0.1.0, 0.2.0 and 0.3.0.
+// Those of a new level may change until it is released.
 var releasedBytes = map[uint32]map[string]string{
 	1: {
 		"writes":   "9eb51143b4175b151617ba4aff5e00e5",
