@@ -67,6 +67,10 @@ func TestJSONCompat(t *testing.T) {
 		"user get":             userJSON{},
 		"user list":            []userJSON{},
 		"user set":             usersSetJSON{},
+		"backup create":        contentsJSON{},
+		"backup list":          backupsJSON{},
+		"backup verify":        contentsJSON{},
+		"backup verify --all":  verifiedJSON{},
 		"bench":                load.Result{},
 		"bench --during-moves": movesResult{},
 		"check":                checkJSON{},
@@ -83,6 +87,8 @@ func TestJSONCompat(t *testing.T) {
 		"shard list":           []shardJSON{},
 		"shard list --hot":     []hotShardJSON{},
 		"shard locate":         locateJSON{},
+		"slow":                 []slowJSON{},
+		"status --check":       statusCheckJSON{},
 		"status":               statusJSON{},
 		"upgrade status":       upgradeJSON{},
 		"version":              versionJSON{},
@@ -97,6 +103,8 @@ func TestJSONCompat(t *testing.T) {
 // parts that are explanations.
 func addJSON(offers compat.Offers, path string, t reflect.Type, within []reflect.Type) {
 	switch t.Kind() {
+	case reflect.Pointer:
+		addJSON(offers, path, t.Elem(), within)
 	case reflect.Slice:
 		offers[path+"[]"] = "array"
 		addJSON(offers, path+"[]", t.Elem(), within)
@@ -110,6 +118,9 @@ func addJSON(offers compat.Offers, path string, t reflect.Type, within []reflect
 		for i := range t.NumField() {
 			field := t.Field(i)
 			name, option, _ := strings.Cut(field.Tag.Get("json"), ",")
+			if field.Anonymous && name == "" {
+				addJSON(offers, path, field.Type, append(within, t))
+			}
 			if name == "" || name == "-" || !field.IsExported() {
 				continue
 			}

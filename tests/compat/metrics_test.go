@@ -21,14 +21,14 @@ import (
 var label = regexp.MustCompile(`[{,](\w+)="`)
 
 // TestMetricsCompat: dashboards and alerts find their series, with their types and
-// labels. Some series exist only with TLS.
+// labels. Some series exist only with TLS, and some only after a call at the etcd port.
 func TestMetricsCompat(t *testing.T) {
 	const local = "127.0.0.1:0"
 	ca := tlstest.NewCA(t, "ca")
 	files := tlstest.FilesIn(t.TempDir())
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	n, err := node.Start(node.Options{Name: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), Listen: local, GossipListen: local, RespListen: local, HTTPListen: local,
-		TLS: tlsfiles.Paths{CA: files.CA, Cert: files.Cert, Key: files.Key}, Logger: slog.New(slog.DiscardHandler)})
+		EtcdListen: local, TLS: tlsfiles.Paths{CA: files.CA, Cert: files.Cert, Key: files.Key}, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,6 +43,11 @@ func TestMetricsCompat(t *testing.T) {
 	}
 	browser := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool()}}}
 	defer browser.CloseIdleConnections()
+	call, err := browser.Post("https://"+n.Addresses().Etcd+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	call.Body.Close() // a refused call counts too
 	response, err := browser.Get("https://" + n.Addresses().HTTP + "/metrics")
 	if err != nil {
 		t.Fatal(err)

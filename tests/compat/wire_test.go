@@ -13,6 +13,30 @@ import (
 
 // TestWireCompat: nodes and clients of earlier releases still understand ours.
 func TestWireCompat(t *testing.T) {
+	wire().Compare(t, ".", "wire.txt")
+}
+
+// TestReleasedServicesGetNoRPC: programs that implement the Go interface of a service's client still compile.
+func TestReleasedServicesGetNoRPC(t *testing.T) {
+	release, released := read(t, ".", "wire.txt")
+	services := make(map[string]bool)
+	for name := range released {
+		if service, _, isRPC := strings.Cut(name, "/"); isRPC {
+			services[service] = true
+		}
+	}
+	if !services["rpc flotilla.v1.Backup"] {
+		t.Fatalf("the released services are %v: the test looks at nothing", services)
+	}
+	for name := range wire() {
+		if service, _, _ := strings.Cut(name, "/"); services[service] && released[name] == "" {
+			t.Errorf("%s is new in a service of %s: put it into a new service", name, release)
+		}
+	}
+}
+
+// wire returns the RPCs, fields and enums of the .proto files.
+func wire() Offers {
 	offers := make(Offers)
 	protoregistry.GlobalFiles.RangeFilesByPackage("flotilla.v1", func(file protoreflect.FileDescriptor) bool {
 		for service := range all(file.Services()) {
@@ -25,7 +49,7 @@ func TestWireCompat(t *testing.T) {
 		offers.addMessages(file.Messages())
 		return true
 	})
-	offers.Compare(t, ".", "wire.txt")
+	return offers
 }
 
 // all ranges over a list of descriptors.

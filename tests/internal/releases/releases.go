@@ -46,13 +46,13 @@ func (r Release) Binary(t testing.TB) string {
 	t.Helper()
 	building.Lock()
 	defer building.Unlock()
-	path := filepath.Join(r.source(t), "bin", "flotilla")
+	path := filepath.Join(r.Source(t), "bin", "flotilla")
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
 	// Another process may build it at the same time. Each renames a complete binary.
 	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
-	compile(t, r.source(t), "-o", fresh, "./cmd/flotilla")
+	compile(t, r.Source(t), "-o", fresh, "./cmd/flotilla")
 	if err := os.Rename(fresh, path); err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +64,7 @@ func (r Release) Binary(t testing.TB) string {
 // from the present tree.
 func (r Release) Program(t testing.TB, dir string, with ...string) string {
 	t.Helper()
-	source, root := r.source(t), Root(t)
+	source, root := r.Source(t), Root(t)
 	const place = "tests/program"
 	texts := make(map[string]string)
 	read(t, dir, filepath.Join(source, place), texts)
@@ -85,16 +85,16 @@ func (r Release) Program(t testing.TB, dir string, with ...string) string {
 	return path
 }
 
-// Root returns the root of the repository.
+// Root returns the root of the repository, also to tests that have a module of their own.
 func Root(t testing.TB) string {
 	t.Helper()
 	dir, err := os.Getwd()
 	for err == nil {
-		if _, missing := os.Stat(filepath.Join(dir, "go.mod")); missing == nil {
+		if _, missing := os.Stat(filepath.Join(dir, "cmd", "flotilla")); missing == nil {
 			return dir
 		}
 		if dir == filepath.Dir(dir) {
-			err = errors.New("no go.mod above the working directory")
+			err = errors.New("no cmd/flotilla above the working directory")
 		}
 		dir = filepath.Dir(dir)
 	}
@@ -146,8 +146,9 @@ func goFiles(t testing.TB, dir string) (names []string) {
 	return names
 }
 
-// source returns the directory with the release's source.
-func (r Release) source(t testing.TB) string {
+// Source returns the directory with the release's source, which must not be changed. It skips the test
+// if the release cannot be had from here.
+func (r Release) Source(t testing.TB) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()
 	if err != nil { // no home directory

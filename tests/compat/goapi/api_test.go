@@ -1,0 +1,122 @@
+package goapi
+
+import (
+	"fmt"
+	"go/types"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/exp/apidiff"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+// TestReleasedAPI: a program that compiles with a release compiles with the present source.
+func TestReleasedAPI(t *testing.T) {
+	text, err := os.ReadFile("exceptions.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	accepted, err := parseExceptions(string(text))
+	if err != nil {
+		t.Fatalf("exceptions.txt: %v", err)
+	}
+	root := releases.Root(t)
+	others := dependencies(t, root)
+	present, err := load(t, os.DirFS(root), others)
+	if err != nil {
+		t.Fatal(err)
+	}
+	broken := make(map[string][]string) // the releases by break
+	for _, r := range releases.All {
+		released, err := load(t, os.DirFS(r.Source(t)), others)
+		if err != nil {
+			// It may import what the present source does not. If that is a part of its API, a break says "invalid type".
+			t.Logf("release %s: %v", r.Version, err)
+		}
+		if !slices.ContainsFunc(released, func(p *types.Package) bool { return p.Name() == "client" && p.Scope().Lookup("Client") != nil }) {
+			t.Fatalf("release %s has no client.Client: the test looks at nothing", r.Version)
+		}
+		for _, message := range breaks(released, present, accepted) {
+			broken[message] = append(broken[message], r.Version)
+		}
+	}
+	for _, message := range slices.Sorted(maps.Keys(broken)) {
+		t.Errorf("%s (breaks programs for %s)", message, strings.Join(broken[message], ", "))
+	}
+	for _, line := range accepted.unused() {
+		t.Errorf("exceptions.txt: %q matches nothing: delete it", line)
+	}
+}
+
+// breaks returns the incompatible changes that are no exceptions.
+func breaks(released, present []*types.Package, accepted exceptions) (messages []string) {
+	unmoved := func(name string) string { return name }
+	for _, change := range apidiff.Changes(merge(released, accepted.moved), merge(present, unmoved)).Changes {
+		message := strings.ReplaceAll(change.Message, exported, "")
+		if change.Compatible || accepted.allow(message) {
+			continue
+		}
+		if name, removed := strings.CutSuffix(message, ": removed"); removed && isInternal(name) && strings.Count(name, ".") == 1 {
+			message += ", or moved: then list it in exceptions.txt"
+		}
+		messages = append(messages, message)
+	}
+	return messages
+}
+
+func isInternal(name string) bool { return strings.Contains("/"+name, "/internal/") }
+
+// arrow stands between the old and the present name of an internal type or package.
+const arrow = " -> "
+
+// exceptions has the lines of exceptions.txt, and whether they have matched.
+type exceptions map[string]bool
+
+func parseExceptions(text string) (exceptions, error) {
+	e := make(exceptions)
+	explained := false
+	for line := range strings.Lines(text) {
+		switch line = strings.TrimSpace(line); {
+		case line == "" || line[0] == '#':
+			explained = line != ""
+		case !explained:
+			return nil, fmt.Errorf("%q has no comment above it that gives the reason", line)
+		case strings.Contains(line, arrow) && !isInternal(strings.Fields(line)[0]):
+			return nil, fmt.Errorf("%q moves a type that is not internal: leave an alias behind instead", line)
+		default:
+			e[line] = false
+		}
+	}
+	return e, nil
+}
+
+// allow reports whether a break is accepted.
+func (e exceptions) allow(message string) bool {
+	_, listed := e[message]
+	if listed {
+		e[message] = true
+	}
+	return listed
+}
+
+// moved returns the present name of a type. A line for the type goes before one for its package.
+func (e exceptions) moved(name string) string {
+	dir, _, _ := strings.Cut(name, ".")
+	for _, from := range []string{name, dir} {
+		for line := range e {
+			if to, listed := strings.CutPrefix(line, from+arrow); listed {
+				e[line] = true
+				return to + name[len(from):]
+			}
+		}
+	}
+	return name
+}
+
+func (e exceptions) unused() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(e)), func(line string) bool { return e[line] })
+}

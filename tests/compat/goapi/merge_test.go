@@ -1,0 +1,199 @@
+package goapi
+
+import (
+	"go/constant"
+	"go/token"
+	"go/types"
+	"strings"
+)
+
+// exported begins the names in a merged package that programs can reach. Its capital letter makes apidiff look at them.
+const exported = "EXPORTED·"
+
+// merger copies an API into one package, in which the names have their directories: raft/peer.Options.
+//
+// apidiff compares one package, and compares the types of other packages by name only. It would miss a field that an internal
+// type has lost, and it would take a type that has moved and left an alias behind for another one. In one package, it compares
+// all types by structure.
+type merger struct {
+	pkg    *types.Package
+	moved  func(name string) string  // the present name of an internal type
+	copies map[types.Type]types.Type // of defined types and type parameters
+}
+
+func merge(public []*types.Package, moved func(string) string) *types.Package {
+	m := &merger{pkg: types.NewPackage(module, "api"), moved: moved, copies: make(map[types.Type]types.Type)}
+	for _, pkg := range public {
+		name := exported + "package " + strings.TrimPrefix(pkg.Path(), module)
+		m.pkg.Scope().Insert(types.NewConst(token.NoPos, m.pkg, name, types.Typ[types.UntypedString], constant.MakeString(pkg.Name())))
+		for _, name := range pkg.Scope().Names() {
+			if token.IsExported(name) {
+				m.declare(pkg.Scope().Lookup(name))
+			}
+		}
+	}
+	return m.pkg
+}
+
+func (m *merger) declare(o types.Object) {
+	switch o := o.(type) {
+	case *types.Const:
+		m.pkg.Scope().Insert(types.NewConst(token.NoPos, m.pkg, m.name(o), m.copy(o.Type()), o.Val()))
+	case *types.Var:
+		m.pkg.Scope().Insert(types.NewVar(token.NoPos, m.pkg, m.name(o), m.copy(o.Type())))
+	case *types.Func:
+		m.pkg.Scope().Insert(types.NewFunc(token.NoPos, m.pkg, m.name(o), m.signature(nil, o.Signature())))
+	case *types.TypeName:
+		alias, ok := o.Type().(*types.Alias)
+		if !ok {
+			m.copy(o.Type())
+			return
+		}
+		parameters := m.parameters(alias.TypeParams())
+		copied := types.NewAlias(types.NewTypeName(token.NoPos, m.pkg, m.name(o), nil), m.copy(alias))
+		copied.SetTypeParams(parameters)
+		m.pkg.Scope().Insert(copied.Obj())
+	}
+}
+
+func (m *merger) name(o types.Object) string {
+	dir, own := strings.CutPrefix(o.Pkg().Path(), module)
+	if !own || !o.Exported() {
+		return dir + "." + o.Name()
+	}
+	return exported + m.moved(dir+"."+o.Name())
+}
+
+func (m *merger) copy(t types.Type) types.Type {
+	t = types.Unalias(t)
+	if copied := m.copies[t]; copied != nil {
+		return copied
+	}
+	switch t := t.(type) {
+	case *types.Named:
+		return m.named(t)
+	case *types.Pointer:
+		return types.NewPointer(m.copy(t.Elem()))
+	case *types.Slice:
+		return types.NewSlice(m.copy(t.Elem()))
+	case *types.Array:
+		return types.NewArray(m.copy(t.Elem()), t.Len())
+	case *types.Map:
+		return types.NewMap(m.copy(t.Key()), m.copy(t.Elem()))
+	case *types.Chan:
+		return types.NewChan(t.Dir(), m.copy(t.Elem()))
+	case *types.Signature:
+		return m.signature(nil, t)
+	case *types.Struct:
+		return m.structure(t)
+	case *types.Interface:
+		return m.methodSet(nil, t)
+	}
+	return t
+}
+
+// named copies the module's types. It copies the generic types of other modules too, because apidiff would ignore their
+// arguments, such as the message of a gRPC stream.
+func (m *merger) named(t *types.Named) types.Type {
+	if t.Origin() != t {
+		var args []types.Type
+		for arg := range t.TypeArgs().Types() {
+			args = append(args, m.copy(arg))
+		}
+		instance, _ := types.Instantiate(nil, m.copy(t.Origin()), args, false) // fails only if it validates
+		return instance
+	}
+	if pkg := t.Obj().Pkg(); pkg == nil || !strings.HasPrefix(pkg.Path(), module) && t.TypeParams().Len() == 0 {
+		return t
+	}
+	copied := types.NewNamed(types.NewTypeName(token.NoPos, m.pkg, m.name(t.Obj()), nil), nil, nil)
+	m.copies[t] = copied
+	m.pkg.Scope().Insert(copied.Obj())
+	copied.SetTypeParams(m.parameters(t.TypeParams()))
+	if methods, ok := t.Underlying().(*types.Interface); ok {
+		copied.SetUnderlying(m.methodSet(copied, methods))
+		return copied
+	}
+	copied.SetUnderlying(m.copy(t.Underlying()))
+	for method := range t.Methods() {
+		var receiver types.Type = copied
+		if _, ok := types.Unalias(method.Signature().Recv().Type()).(*types.Pointer); ok {
+			receiver = types.NewPointer(copied)
+		}
+		for i := range method.Signature().RecvTypeParams().Len() { // each method has names of its own for them
+			m.copies[method.Signature().RecvTypeParams().At(i)] = copied.TypeParams().At(i)
+		}
+		copied.AddMethod(m.method(receiver, method))
+	}
+	return copied
+}
+
+// structure leaves out the types of unexported fields, which no program reaches. It keeps whether they can be compared.
+func (m *merger) structure(t *types.Struct) types.Type {
+	var fields []*types.Var
+	var tags []string
+	for field := range t.Fields() {
+		var copied types.Type
+		switch {
+		case field.Exported() || field.Embedded():
+			copied = m.copy(field.Type())
+		case types.Comparable(field.Type()):
+			copied = types.Typ[types.Int]
+		default:
+			copied = types.NewSlice(types.Typ[types.Int])
+		}
+		tags = append(tags, t.Tag(len(fields)))
+		fields = append(fields, types.NewField(token.NoPos, m.pkg, field.Name(), copied, field.Embedded()))
+	}
+	return types.NewStruct(fields, tags)
+}
+
+func (m *merger) methodSet(receiver types.Type, t *types.Interface) types.Type {
+	if !t.IsMethodSet() { // a constraint
+		return t
+	}
+	var methods []*types.Func
+	for method := range t.Methods() {
+		methods = append(methods, m.method(receiver, method))
+	}
+	return types.NewInterfaceType(methods, nil)
+}
+
+// method keeps only the name of an unexported method, which decides whether its type implements an interface.
+func (m *merger) method(receiver types.Type, f *types.Func) *types.Func {
+	signature := f.Signature()
+	if !f.Exported() {
+		signature = types.NewSignatureType(nil, nil, nil, nil, nil, false)
+	}
+	return types.NewFunc(token.NoPos, m.pkg, f.Name(), m.signature(receiver, signature))
+}
+
+func (m *merger) signature(receiver types.Type, t *types.Signature) *types.Signature {
+	var variable *types.Var
+	if receiver != nil {
+		variable = types.NewParam(token.NoPos, m.pkg, "", receiver)
+	}
+	parameters := m.parameters(t.TypeParams())
+	return types.NewSignatureType(variable, nil, parameters, m.tuple(t.Params()), m.tuple(t.Results()), t.Variadic())
+}
+
+func (m *merger) tuple(t *types.Tuple) *types.Tuple {
+	var variables []*types.Var
+	for v := range t.Variables() {
+		variables = append(variables, types.NewParam(token.NoPos, m.pkg, "", m.copy(v.Type())))
+	}
+	return types.NewTuple(variables...)
+}
+
+// parameters copies type parameters, and then their constraints, which may refer to them.
+func (m *merger) parameters(list *types.TypeParamList) (copies []*types.TypeParam) {
+	for p := range list.TypeParams() {
+		copied := types.NewTypeParam(types.NewTypeName(token.NoPos, m.pkg, p.Obj().Name(), nil), nil)
+		m.copies[p] = copied
+		copies = append(copies, copied)
+	}
+	for i, copied := range copies {
+		copied.SetConstraint(m.copy(list.At(i).Constraint()))
+	}
+	return copies
+}
