@@ -163,6 +163,10 @@ profile: ## make the profile by which the binary is optimised anew
 bench-peers: build ## ours beside etcd, hashicorp/raft, NATS and Redis
 	cd tests/peers && $(GO) run . $(BENCH_FLAGS)
 
+.PHONY: api
+api: ## Go programs that were written for a release still compile; needs the git history
+	$(call timed,api,cd tests/compat/goapi && $(GO) test -count=1 -timeout 10m .)
+
 
 # timed NAME,COMMAND runs the command and prints how long it took.
 define timed
