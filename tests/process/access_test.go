@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -14,11 +14,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -41,18 +42,17 @@ func startAccessCluster(t *testing.T) *accessCluster {
 	c := &accessCluster{tlsCluster: newTLSCluster(t, ca), ca: ca, manual: string(manual), passwords: map[string]string{"default": "shared"}}
 	c.certificates = map[string]tlstest.Files{"node": c.files[0]}
 	password := c.write("redis.password", c.passwords["default"]+"\n")
-	for i := range c.nodes {
-		name := fmt.Sprint("n", i+1)
-		args := []string{"start", "--name", name, "--data-dir", filepath.Join(c.dir, name), "--listen", c.at(i, 0), "--gossip-key-file", c.key, "--join", c.at((i+1)%3, 1)}
+	secure := c.Adjust
+	c.Adjust = func(i int, line []string) []string {
 		if i < 2 {
-			args = append(args, "--resp-password-file", password)
+			line = append(line, "--resp-password-file", password)
 		}
-		c.nodes[i] = launch(t, name, append(args, flags(c.files[i])...)...)
+		return secure(i, line)
 	}
-	c.must("ops", "init", "--wait", "--timeout", "1m", "--shards", "16", "--server", c.at(0, 0)+","+c.at(1, 0)+","+c.at(2, 0))
-	for _, n := range c.nodes {
-		n.WaitLine("flotilla: ready", 40*time.Second)
-	}
+	c.TLS = &tls.Config{RootCAs: c.callers, Certificates: []tls.Certificate{ca.Node(t, "127.0.0.1").TLS(t)}} // no rule applies to a node
+	c.StartAll()
+	c.must("ops", "init", "--wait", "--shards", "16", "--server", strings.Join(c.Servers(), ","))
+	c.Settle()
 	return c
 }
 
@@ -72,7 +72,7 @@ func (c *accessCluster) as(user string, args ...string) []string {
 		c.certificates[user] = tlstest.FilesIn(c.t.TempDir())
 		c.certificates[user].Write(c.t, c.pair(user), c.ca)
 	}
-	return slices.Concat([]string{"--server", c.at(0, 0)}, flags(c.certificates[user]), args)
+	return slices.Concat([]string{"--server", c.GRPC(0)}, flags(c.certificates[user]), args)
 }
 
 func (c *accessCluster) must(user string, args ...string) string {
@@ -103,16 +103,16 @@ func (c *accessCluster) follow(user string) {
 	}
 	out := c.must("ops", append([]string{"user", "set", user, found[1]}, strings.Fields(found[2])...)...)
 	c.passwords[user] = strings.TrimSpace(out)
-	c.settle()
+	c.waitUsers()
 }
 
-// settle waits until all nodes have the same users.
-func (c *accessCluster) settle() {
+// waitUsers waits until all nodes have the same users.
+func (c *accessCluster) waitUsers() {
 	c.t.Helper()
 	latest := c.must("node", "user", "list")
-	for i := 1; i < len(c.nodes); i++ {
-		processes.Eventually(c.t, 10*time.Second, func() error {
-			if got := c.must("node", "user", "list", "--server", c.at(i, 0)); got != latest {
+	for i := 1; i < len(c.Nodes); i++ {
+		wait.NoError(c.t, func() error {
+			if got := c.must("node", "user", "list", "--server", c.GRPC(i)); got != latest {
 				return fmt.Errorf("n%d has the users\n%s", i+1, got)
 			}
 			return nil
@@ -122,10 +122,12 @@ func (c *accessCluster) settle() {
 
 // login returns a Redis client of n2 that has only a password.
 func (c *accessCluster) login(user string, db int) *redis.Client {
-	r := redis.NewClient(&redis.Options{Addr: c.at(1, 2), Username: user, Password: c.passwords[user], DB: db, MaxRetries: -1,
-		ReadTimeout: 15 * time.Second, TLSConfig: &tls.Config{RootCAs: c.callers}})
-	c.t.Cleanup(func() { r.Close() })
-	return r
+	return c.RedisWith(redis.Options{Addr: c.RESP(1), Username: user, Password: c.passwords[user], DB: db, TLSConfig: &tls.Config{RootCAs: c.callers}})
+}
+
+// certified returns a Redis client of n3 that has only the certificate that callers show.
+func (c *accessCluster) certified() *redis.Client {
+	return c.RedisWith(redis.Options{Addr: c.RESP(2), TLSConfig: c.callerConfig()})
 }
 
 // reply checks that the reply to a Redis command, or its error, has a text.
@@ -143,13 +145,11 @@ func (c *accessCluster) reply(r *redis.Client, line, want string) {
 // page returns the status with which n1 answers a user's browser.
 func (c *accessCluster) page(user string) int {
 	c.t.Helper()
-	browser := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.callers}}}
-	defer browser.CloseIdleConnections()
 	login := ""
 	if user != "" {
 		login = user + ":" + c.passwords[user] + "@"
 	}
-	response, err := browser.Get("https://" + login + c.at(0, 3) + "/")
+	response, err := c.Browser(&tls.Config{RootCAs: c.callers}).Get("https://" + login + c.HTTP(0) + "/")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func TestAccessManual(t *testing.T) {
 	c.want("ops", "user delete app", 0, "deleted 1 user", "may now do everything")
 	c.must("app", "status")
 
-	c.nodes[2].Kill()
+	c.Kill(2)
 	c.want("ops", "access enforce", 1, "node n3 did not answer", "--force")
 	c.want("ops", "access enforce --force", 0, "rights are enforced")
 }
@@ -195,14 +195,14 @@ func (c *accessCluster) enforce() {
 	}
 	c.reply(c.login("default", 0), "GET other", "1<nil>")
 	c.show(c.pair("stranger"))
-	processes.Eventually(c.t, 10*time.Second, func() error {
-		if err := c.redis(2).Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
+	wait.NoError(c.t, func() error {
+		if err := c.certified().Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
 			return fmt.Errorf("default without a password: %v", err)
 		}
 		return nil
 	})
 	c.must("ops", "user", "set", "default", "off")
-	c.settle()
+	c.waitUsers()
 	c.reply(c.login("default", 0), "GET other", "WRONGPASS")
 }
 
@@ -213,14 +213,14 @@ func (c *accessCluster) tryApplication() {
 	c.reply(app, "GET other", "NOPERM")
 	c.reply(app, "FLUSHALL", "NOPERM")
 	c.show(c.pair("app"))
-	c.reply(c.redis(2), "ACL WHOAMI", "app")
+	c.reply(c.certified(), "ACL WHOAMI", "app")
 	c.want("ops", "explain access app LRANGE app:1 0 -1", 0, "allowed")
 	c.want("ops", "explain access app GET other", 1, `it needs the rule "%R~other"`)
 	c.want("ops", "explain access nobody PING", 1, `there is no user "nobody"`)
 
 	// The data commands need only rights for data.
 	c.must("ops", "user", "set", "data", "on ~app:* +get +set +del +incrby +scan")
-	c.settle()
+	c.waitUsers()
 	watch := launch(c.t, "watch", c.as("data", "watch", "--prefix", "app:w")...)
 	for _, line := range []string{"put app:2 y", "get app:2", "incr app:n", "del app:2"} {
 		c.want("data", line, 0)
@@ -229,14 +229,14 @@ func (c *accessCluster) tryApplication() {
 	if got := c.must("data", "scan"); !strings.Contains(got, "app:1") || strings.Contains(got, "other") {
 		c.t.Errorf("scan: %q", got)
 	}
-	processes.Eventually(c.t, 20*time.Second, func() error {
+	wait.NoError(c.t, func() error {
 		if c.must("data", "put", "app:w", "seen"); !strings.Contains(watch.Tail(10), "seen") {
 			return fmt.Errorf("the watch printed %q", watch.Tail(10))
 		}
 		return nil
 	})
 	c.must("ops", "user", "set", "data", "-get")
-	if code := watch.WaitExit(10 * time.Second); code != 1 {
+	if code := watch.WaitExit(wait.Deadline); code != 1 {
 		c.t.Errorf("the watch of a user that lost its right: exit %d: %s", code, watch.Tail(10))
 	}
 
@@ -248,8 +248,8 @@ func (c *accessCluster) tryApplication() {
 
 	sentinel := regexp.MustCompile("Sentinel clients also need `([^`]*)`").FindStringSubmatch(c.manual)
 	c.must("ops", "user", "set", "app", sentinel[1])
-	c.settle()
-	finders, config := []string{c.at(0, 4), c.at(1, 4)}, c.callerConfig()
+	c.waitUsers()
+	finders, config := []string{c.Finder(0), c.Finder(1)}, c.callerConfig()
 	for _, r := range []redis.UniversalClient{
 		redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: finders, TLSConfig: config,
 			Username: "app", Password: c.passwords["app"], SentinelUsername: "app", SentinelPassword: c.passwords["app"]}),
@@ -291,8 +291,8 @@ func (c *accessCluster) tryBackups() {
 	c.want("ops", "explain access backup flotilla backup", 0)
 	c.want("backup", "backup create "+place, 0)
 	archive := launch(c.t, "archive", c.as("backup", "backup", "archive", place, "--every", "1s")...)
-	archive.WaitLine("The archive begins", 30*time.Second)
-	archive.Terminate(20 * time.Second)
+	archive.WaitLine("The archive begins", wait.Deadline)
+	archive.Terminate(wait.Deadline)
 	for _, line := range []string{"create " + place, "archive " + place, "archive --end " + place} {
 		c.want("dashboard", "backup "+line, 1, `it needs the rule "+flotilla|backup"`)
 	}
@@ -304,7 +304,7 @@ func (c *accessCluster) tryBackups() {
 	c.want("restore", "backup restore --prefix app:1 "+place, 0)
 	c.want("ops", "get app:1", 0, "x")
 	c.show(c.pair("ops"))
-	c.reply(c.redis(2), "FLUSHALL", "OK")
+	c.reply(c.certified(), "FLUSHALL", "OK")
 	c.want("restore", "backup restore "+place, 0)
 	c.want("ops", "get other", 0, "1")
 }
@@ -320,7 +320,7 @@ func (c *accessCluster) saveAndLoadUsers() {
 	if got := c.must("ops", "user", "list"); got != saved {
 		c.t.Errorf("the users are\n%swant\n%s", got, saved)
 	}
-	c.settle()
+	c.waitUsers()
 	c.passwords["typed"] = "pass word"
 	c.reply(c.login("typed", 0), "PING", "PONG")
 	var app struct{ Passwords int }
@@ -331,18 +331,12 @@ func (c *accessCluster) saveAndLoadUsers() {
 
 // TestAccessRescue: without TLS the commands are the user default, and --rescue undoes a lockout.
 func TestAccessRescue(t *testing.T) {
-	port := processes.FreePorts(t, 1)[0]
-	server := fmt.Sprint("127.0.0.1:", port)
-	node := launch(t, "n1", "start", "--name", "n1", "--data-dir", filepath.Join(t.TempDir(), "n1"), "--listen", server)
-	at := func(line string) []string { return append(strings.Fields(line), "--server", server) }
+	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
+	at := func(line string) []string { return c.Args(strings.Fields(line)...) }
 	must := func(line string) {
 		t.Helper()
-		if _, stderr, code := flotilla(t, at(line)...); code != 0 {
-			t.Fatalf("%s: exit %d: %s", line, code, stderr)
-		}
+		c.Must(strings.Fields(line)...)
 	}
-	must("init --wait --timeout 1m --replicas 1 --shards 4")
-	node.WaitLine("flotilla: ready", 40*time.Second)
 	wantFailure(t, at("access enforce"), "without TLS")
 	wantFailure(t, at("user delete default"), "cannot be removed")
 	must("user set default off")

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -15,7 +15,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var rightsRounds = flag.Int("rights-rounds", 0, "how many pairs of runs TestRightsSpeed makes for each command")
@@ -27,7 +30,7 @@ func TestRightsSpeed(t *testing.T) {
 		t.Skip("runs with -rights-rounds 24")
 	}
 	needs(t, "redis-benchmark")
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	var users strings.Builder
 	for user := range 1000 {
 		fmt.Fprintf(&users, "user u%d on >secret +@all -@dangerous", user)
@@ -41,11 +44,11 @@ func TestRightsSpeed(t *testing.T) {
 	if err := os.WriteFile(file, []byte(users.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, stderr, code := flotilla(t, "user", "set", "--file", file, "--server", c.servers()); code != 0 {
-		t.Fatal(stderr)
+	c.Must("user", "set", "--file", file)
+	for i := range c.Nodes {
+		wait.NoError(t, succeeds(c, "user", "get", "free", "--server", c.GRPC(i)))
 	}
-	time.Sleep(time.Second) // until all nodes know them
-	host, port, _ := net.SplitHostPort(c.resp(0))
+	host, port, _ := net.SplitHostPort(c.RESP(0))
 	const key = "app500:kind9:__rand_int__"
 	value := strings.Repeat("x", 256)
 	for _, load := range [][]string{{"60000", "SET", key, value}, {"120000", "GET", key}, {"20000", "HSET", key + "h", "field", value}} {

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -20,6 +20,9 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var (
@@ -35,7 +38,7 @@ type aclClient struct {
 }
 
 func dialACL(t *testing.T, address string) aclClient {
-	c := redis.NewClient(&redis.Options{Addr: address, Protocol: 2, MaxRetries: -1, ReadTimeout: time.Minute, WriteTimeout: time.Minute})
+	c := redis.NewClient(&redis.Options{Addr: address, Protocol: 2, MaxRetries: -1, ReadTimeout: wait.Deadline, WriteTimeout: wait.Deadline})
 	t.Cleanup(func() { c.Close() })
 	return aclClient{t, c.Conn()}
 }
@@ -208,8 +211,8 @@ func (d aclDice) call(command string) []string {
 
 // TestACLAsRedis gives the same random rules to redis-server and to a cluster, and asks both about every command of Redis.
 func TestACLAsRedis(t *testing.T) {
-	theirs, d := dialACL(t, redistest.Start(t).Addr), startDev(t, t.TempDir())
-	ours := dialACL(t, d.resp(1))
+	theirs, d := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
+	ours := dialACL(t, d.RESP(1))
 	dice := aclDice{arities: theirs.arities(), categories: theirs.sorted("ACL", "CAT")}
 	dice.commands = slices.Sorted(maps.Keys(dice.arities))
 
@@ -315,7 +318,7 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
-	theirs, ours := dialACL(t, redistest.Start(t).Addr), dialACL(t, startDev(t, t.TempDir()).resp(0))
+	theirs, ours := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.FoundDev(t, 3, cluster.Shape{}).RESP(0))
 	calls, known := [][]string{{"flushall"}, {"flushdb"}}, ours.arities()
 	for command, n := range theirs.arities() { // FUNCTION FLUSH needs all databases there; here it has nothing to delete
 		if known[command] == n && !slices.Contains([]string{"select", "move", "swapdb", "function|flush"}, command) {

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -19,8 +21,8 @@ import (
 // archive takes over at once, and nothing is missing. Then all nodes are killed once more, and it waits for them.
 func TestAnArchiveIsKilled(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, "--shards=16")
-	storeBulk(t, c.redis(0))
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	storeBulk(t, c.Redis(0))
 	all := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := startArchive(t, c, dir, "1s")
@@ -29,33 +31,33 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	defer running.Wait()
 	defer stop()
 	runAll(ctx, &running, all)
-	wait(ctx, 2*time.Second)
+	pause(ctx, 2*time.Second)
 	archive.Kill()
 	for round := range 3 {
 		for i := range 2 {
 			storeOther(t, c, 2*round+i)
 		}
-		wait(ctx, 6*time.Second) // the nodes flush, and delete log
+		pause(ctx, 6*time.Second) // the nodes flush, and delete log
 	}
 	restartAll(t, c, 0)
 	overdue := fmt.Sprintf("flotilla_archive_overdue_seconds{archive=%q}", dir)
-	if late := metric(t, c.http(0), overdue); late < 10 {
+	if late := c.Metric(0, overdue); late < 10 {
 		t.Errorf("the archive is late by %v s, says a node that was restarted", late)
 	}
 
-	archive = launch(t, "archive", "backup", "archive", dir, "--every", "1s", "--server", c.servers())
+	archive = launch(t, "archive", c.Args("backup", "archive", dir, "--every", "1s")...)
 	archive.WaitLine("The archive continues", 3*time.Minute) // it first copies what clients have written, beside their load
-	processes.Eventually(t, time.Minute, func() error {
-		if late := metric(t, c.http(0), overdue); late > 5 {
+	wait.NoError(t, func() error {
+		if late := c.Metric(0, overdue); late > 5 {
 			return fmt.Errorf("the archive is still late by %v s", late)
 		}
 		return nil
 	})
 	restartAll(t, c, 30*time.Second)
-	archive.WaitLine("The archive waits", 30*time.Second)
-	archive.WaitLine("The archive goes on", time.Minute)
-	wait(ctx, 3*time.Second)
-	archive.Terminate(time.Minute)
+	archive.WaitLine("The archive waits", wait.Deadline)
+	archive.WaitLine("The archive goes on", wait.Deadline)
+	pause(ctx, 3*time.Second)
+	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
 
@@ -63,9 +65,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	if len(spans) != 1 {
 		t.Fatalf("something is missing: %v", spans)
 	}
-	for _, n := range c.nodes {
-		n.Kill()
-	}
+	c.KillAll()
 	for i := range 2 {
 		cut := spans[0].From + rand.Int64N(spans[0].To-spans[0].From)
 		at := backup.TimeText(cut)
@@ -74,25 +74,19 @@ func TestAnArchiveIsKilled(t *testing.T) {
 }
 
 // storeOther writes 10 MB over the same keys.
-func storeOther(t *testing.T, c *cluster, seed int) {
+func storeOther(t *testing.T, c *processes.Cluster, seed int) {
 	t.Helper()
-	to := c.redis(0)
+	to := c.Redis(0)
 	for i := range 100 {
-		processes.Eventually(t, time.Minute, func() error { return to.Set(t.Context(), fmt.Sprint("other:", i), bulk(seed+i), 0).Err() })
+		wait.NoError(t, func() error { return to.Set(t.Context(), fmt.Sprint("other:", i), bulk(seed+i), 0).Err() })
 	}
 }
 
 // restartAll kills all nodes at once, and starts them again after some time.
-func restartAll(t *testing.T, c *cluster, away time.Duration) {
+func restartAll(t *testing.T, c *processes.Cluster, away time.Duration) {
 	t.Helper()
-	for _, n := range c.nodes {
-		n.Kill()
-	}
-	wait(t.Context(), away)
-	for i := range c.nodes {
-		c.start(i)
-	}
-	for i := range c.nodes {
-		c.waitReady(i)
-	}
+	c.KillAll()
+	pause(t.Context(), away)
+	c.StartAll()
+	c.Settle()
 }

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -12,15 +12,18 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestArchiveWhileGroupsChange adds a group to a cluster under load, and removes another one. An archive has every moment of that.
 func TestArchiveWhileGroupsChange(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, "--shards=16")
-	storeBulk(t, c.redis(0))
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	storeBulk(t, c.Redis(0))
 	all := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := startArchive(t, c, dir, "5s")
@@ -30,24 +33,20 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	defer stop()
 	runAll(ctx, &running, all)
 	began := time.Now()
-	wait(ctx, 2*time.Second)
+	pause(ctx, 2*time.Second)
 	var changes [][2]time.Time
 	for _, order := range [][]string{{"add"}, {"remove", "2"}} {
 		from := time.Now()
-		if _, stderr, code := flotilla(t, append([]string{"--server", c.servers(), "group"}, order...)...); code != 0 {
-			t.Fatalf("group %v: exit %d, %s", order, code, stderr)
-		}
-		processes.Eventually(t, time.Minute, func() error { return groupsAre(t, c, 2, order[0] == "add") })
+		c.Must(append([]string{"group"}, order...)...)
+		wait.NoError(t, func() error { return groupsAre(c, 2, order[0] == "add") })
 		changes = append(changes, [2]time.Time{from, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
-		wait(ctx, 2*time.Second)
+		pause(ctx, 2*time.Second)
 	}
 	waitArchived(t, dir, changes[1][1])
-	archive.Terminate(time.Minute)
+	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
-	for _, n := range c.nodes {
-		n.Kill()
-	}
+	c.KillAll()
 	spans := backup.Spans(backupRecords(t, dir))
 	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changes[1][1].UnixMilli() {
 		t.Fatalf("one can go back to %v, want all from %d to %d", spans, began.UnixMilli(), changes[1][1].UnixMilli())
@@ -64,14 +63,10 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 }
 
 // groupsAre returns an error unless no shard moves, and a group exists or not.
-func groupsAre(t *testing.T, c *cluster, id uint64, exists bool) error {
-	var groups []struct{ ID uint64 }
-	readJSON(t, &groups, "--server", c.servers(), "group", "list", "-o", "json")
-	if has := slices.ContainsFunc(groups, func(g struct{ ID uint64 }) bool { return g.ID == id }); has != exists {
-		return fmt.Errorf("the groups are %v", groups)
+func groupsAre(c *processes.Cluster, id uint64, exists bool) error {
+	if has := slices.ContainsFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == id }); has != exists {
+		return fmt.Errorf("group %d exists: %t", id, has)
 	}
-	if _, stderr, code := flotilla(t, "--server", c.servers(), "move", "wait", "--timeout", "20s"); code != 0 {
-		return fmt.Errorf("exit %d, %s", code, stderr)
-	}
+	c.Must("move", "wait")
 	return nil
 }

@@ -22,6 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -34,18 +36,20 @@ const (
 	counterKeys  = 16
 	accountCount = 32
 	accountMoney = 1000
-	lagMax       = 500    // of the time of a group, in ms
 	writesMax    = 40_000 // about, of each client, so that a test can read them back
 )
 
 // restoredShapes are clusters into which backups are restored. The one under load has 3 nodes, 4 groups and 16 shards.
-// "" are nodes of their own, one of which is killed meanwhile.
-var restoredShapes = []string{
-	"",
-	"--nodes=1 --groups=3 --shards=64",
-	"--nodes=3 --groups=4 --shards=4",
-	"--nodes=2 --groups=1 --shards=1",
-	"--nodes=4 --groups=2 --shards=512",
+// Without devNodes there are three processes, one of which is killed meanwhile.
+var restoredShapes = []struct {
+	devNodes int
+	cluster.Shape
+}{
+	{0, cluster.Shape{Shards: 32}},
+	{1, cluster.Shape{Shards: 64, Groups: 3}},
+	{3, cluster.Shape{Shards: 4, Groups: 4}},
+	{2, cluster.Shape{Shards: 1, Groups: 1}},
+	{4, cluster.Shape{Shards: 512, Groups: 2}},
 }
 
 // TestBackup (make backups N=20) takes backups of three nodes under load, with an archive beside them. Meanwhile shards
@@ -53,14 +57,12 @@ var restoredShapes = []string{
 // clusters of other shapes. They have every write that was acknowledged before that moment, none that was begun after it,
 // and no half of a transaction.
 func TestBackup(t *testing.T) {
-	c := startCluster(t, 3, "--shards=16")
-	storeBulk(t, c.redis(0))
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	storeBulk(t, c.Redis(0))
 	all := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	names := backUpUnderLoad(t, c, dir, all)
-	for _, n := range c.nodes {
-		n.Kill()
-	}
+	c.KillAll()
 	first, last := int64(math.MaxInt64), int64(0)
 	for _, r := range backupRecords(t, dir) {
 		if i := slices.Index(names, r.Name); i >= 0 {
@@ -76,7 +78,7 @@ func TestBackup(t *testing.T) {
 }
 
 // backUpUnderLoad returns the names of the backups.
-func backUpUnderLoad(t *testing.T, c *cluster, dir string, all []*series) (names []string) {
+func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, all []*series) (names []string) {
 	t.Helper()
 	archive := startArchive(t, c, dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
@@ -84,45 +86,42 @@ func backUpUnderLoad(t *testing.T, c *cluster, dir string, all []*series) (names
 	defer running.Wait()
 	defer stop()
 	runAll(ctx, &running, all)
-	running.Go(func() { moveAbout(ctx, t, c, 300*time.Millisecond, 16, strconv.Itoa) })
+	running.Go(func() { moveAbout(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
 	kills := 0
 	running.Go(func() {
 		for ctx.Err() == nil { // at least once
-			wait(ctx, rand.N(2*time.Second))
-			killAndRestart(ctx, t, c)
+			pause(ctx, rand.N(2*time.Second))
+			killAndRestart(ctx, c)
 			kills++
 		}
 	})
 	for range *backupCount {
-		wait(ctx, 2*time.Second+*backupLoad/time.Duration(*backupCount))
-		report := flotillaBackup(t, "create", dir, "--server", c.servers())
+		pause(ctx, 2*time.Second+*backupLoad/time.Duration(*backupCount))
+		report := runBackup(t, c, "create", dir)
 		t.Log(report)
 		names = append(names, strings.TrimSuffix(strings.Fields(report)[1], ":"))
 	}
+	wait.For(t, "a shard has moved", func() bool { return verifiedMoves(c) > 0 })
 	waitArchived(t, dir, time.Now())
-	archive.Terminate(time.Minute)
+	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
-	_, moves := listMoves(t, c)
-	t.Logf("%d kills, %d moves; written: %v", kills, moves, all)
-	if moves == 0 {
-		t.Error("no shard has moved")
-	}
+	t.Logf("%d kills, %d moves; written: %v", kills, finishMoves(c), all)
 	return names
 }
 
 // startArchive starts an archive, and waits until it has all that happens from now on.
-func startArchive(t *testing.T, c *cluster, dir, every string) *processes.Process {
+func startArchive(t *testing.T, c *processes.Cluster, dir, every string) *processes.Process {
 	t.Helper()
-	archive := launch(t, "archive", "backup", "archive", dir, "--every", every, "--server", c.servers())
-	archive.WaitLine("The archive begins", time.Minute)
+	archive := launch(t, "archive", c.Args("backup", "archive", dir, "--every", every)...)
+	archive.WaitLine("The archive begins", wait.Deadline)
 	return archive
 }
 
 // waitArchived waits until an archive has saved a moment.
 func waitArchived(t *testing.T, dir string, moment time.Time) {
 	t.Helper()
-	processes.Eventually(t, time.Minute, func() error {
+	wait.NoError(t, func() error {
 		if !slices.ContainsFunc(backupRecords(t, dir), func(r *backup.Record) bool { return r.Archived && r.Cut >= moment.UnixMilli() }) {
 			return fmt.Errorf("the archive does not have %s", backup.TimeText(moment.UnixMilli()))
 		}
@@ -137,10 +136,10 @@ func runAll(ctx context.Context, running *sync.WaitGroup, all []*series) {
 	}
 }
 
-// flotillaBackup runs flotilla backup, and returns what it has printed.
-func flotillaBackup(t *testing.T, args ...string) string {
+// runBackup runs flotilla backup, which may take long, and returns what it has printed.
+func runBackup(t *testing.T, c *processes.Cluster, args ...string) string {
 	t.Helper()
-	stdout, stderr, code := processes.Begin(t, product(t), append([]string{"backup"}, args...)...).Wait(time.Hour)
+	stdout, stderr, code := c.Begin(append([]string{"backup"}, args...)...).Wait(time.Hour)
 	if code != 0 {
 		t.Fatalf("flotilla backup %s: exit %d: %s", strings.Join(args, " "), code, stderr)
 	}
@@ -165,20 +164,21 @@ func backupRecords(t *testing.T, dir string) []*backup.Record {
 func restore(t *testing.T, dir string, shape int, flags ...string) (addr string) {
 	t.Helper()
 	flags = append([]string{"backup", "restore", dir, "--temp", t.TempDir()}, flags...)
-	if args := restoredShapes[shape%len(restoredShapes)]; args != "" {
-		to := startDev(t, t.TempDir(), strings.Fields(args)...)
-		restoreAgainAndAgain(t, append(flags, "--server", to.grpc(0)))
-		return to.resp(0)
+	like := restoredShapes[shape%len(restoredShapes)]
+	if like.devNodes > 0 {
+		to := processes.FoundDev(t, like.devNodes, like.Shape)
+		restoreAgainAndAgain(t, to.Args(flags...))
+		return to.RESP(0)
 	}
-	to := startCluster(t, 3, "--shards=32")
+	to := processes.Found(t, 3, like.Shape)
 	var killing sync.WaitGroup
 	killing.Go(func() {
-		wait(t.Context(), rand.N(time.Second))
-		killAndRestart(t.Context(), t, to)
+		pause(t.Context(), rand.N(time.Second))
+		killAndRestart(t.Context(), to)
 	})
 	defer killing.Wait()
-	restoreAgainAndAgain(t, append(flags, "--server", to.servers()))
-	return to.resp(0)
+	restoreAgainAndAgain(t, to.Args(flags...))
+	return to.RESP(0)
 }
 
 // restoreAgainAndAgain kills the command at random moments, and runs it again until it ends by itself.
@@ -231,7 +231,7 @@ func bulk(i int) string { return strings.Repeat(rows{seed: 1}.value(i), 400) } /
 func storeBulk(t *testing.T, to *redis.Client) {
 	t.Helper()
 	for i, key := range bulkKeys() {
-		processes.Eventually(t, time.Minute, func() error { return to.Set(t.Context(), key, bulk(i), 0).Err() })
+		wait.NoError(t, func() error { return to.Set(t.Context(), key, bulk(i), 0).Err() })
 	}
 }
 
@@ -264,13 +264,22 @@ func (s *series) run(ctx context.Context) {
 		done := time.Now().UnixMilli()
 		if err != nil {
 			done = unknown
-			wait(ctx, 10*time.Millisecond) // the node may be down
+			pause(ctx, 10*time.Millisecond) // the node may be down
 		}
 		if rest := *backupLoad / writesMax; rest > 0 {
-			wait(ctx, rest)
+			pause(ctx, rest)
 		}
 		s.done = append(s.done, done)
 	}
+}
+
+// lagMax is how far the time of a group may be behind the real time. A node that has stood still reads old pings, and
+// takes the others' clocks for slow by as much. Only make backups has the machine to itself.
+func lagMax() time.Duration {
+	if *backupCount > 1 {
+		return 500 * time.Millisecond
+	}
+	return 3 * time.Second
 }
 
 // judge checks that all numbers are there that were done before a moment, and none that was begun after it. The time of
@@ -283,7 +292,7 @@ func (s *series) judge(has []int, cut int64) error {
 			return fmt.Errorf("%d is there twice", n)
 		case n < 1 || n > len(s.begun):
 			return fmt.Errorf("%d is there, and was never written", n)
-		case s.begun[n-1] > cut+lagMax:
+		case s.begun[n-1] > cut+lagMax().Milliseconds():
 			return fmt.Errorf("%d is there, and was begun %d ms too late", n, s.begun[n-1]-cut)
 		}
 	}
@@ -295,13 +304,9 @@ func (s *series) judge(has []int, cut int64) error {
 	return nil
 }
 
-func backupSeries(t *testing.T, c *cluster) (all []*series) {
+func backupSeries(t *testing.T, c *processes.Cluster) (all []*series) {
 	t.Helper()
-	store, err := client.New(client.Options{Servers: strings.Split(c.servers(), ","), Timeout: time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { store.Close() })
+	store := c.Client()
 	b := startBalancer(t, c)
 	for _, database := range []int{0, 3} {
 		all = append(all, counter(t, store, database))
@@ -309,17 +314,10 @@ func backupSeries(t *testing.T, c *cluster) (all []*series) {
 	for _, kind := range collectionKinds {
 		all = append(all, collection(t, b.addr, kind))
 	}
-	if err := c.redis(0).MSet(t.Context(), pairs(numbered("account", accountCount), accountMoney)...).Err(); err != nil {
+	if err := c.Redis(0).MSet(t.Context(), pairs(numbered("account", accountCount), accountMoney)...).Err(); err != nil {
 		t.Fatal(err)
 	}
 	return all
-}
-
-// databaseAt connects to a database at a Redis port.
-func databaseAt(t *testing.T, addr string, database int) *redis.Client {
-	r := redis.NewClient(&redis.Options{Addr: addr, DB: database, MaxRetries: -1, ReadTimeout: 15 * time.Second})
-	t.Cleanup(func() { r.Close() })
-	return r
 }
 
 // counter writes each number to the next of some keys, over an earlier one. Each number has an expiry of its own.

@@ -1,22 +1,19 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
-	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -79,21 +76,21 @@ func (s *selection) delete(t *testing.T) {
 // a change.
 func TestRestoresThatAreRepeated(t *testing.T) {
 	t.Parallel()
-	c := startDev(t, t.TempDir(), "--nodes=1", "--groups=2", "--shards=2") // so few that a restore has many steps
+	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 2, Groups: 2}) // so few that a restore has many steps
 	all := []*selection{
-		{[]string{"--prefix", "user:"}, databaseAt(t, c.resp(0), 0), "user:"},
-		{[]string{"--database", "3"}, databaseAt(t, c.resp(0), 3), ""},
+		{[]string{"--prefix", "user:"}, databaseAt(t, c.RESP(0), 0), "user:"},
+		{[]string{"--database", "3"}, databaseAt(t, c.RESP(0), 3), ""},
 	}
 	for _, s := range all {
 		s.store(t)
 	}
 	dir := filepath.Join(t.TempDir(), "backups")
-	flotillaBackup(t, "create", dir, "--server", c.grpc(0))
+	runBackup(t, c, "create", dir)
 	record := backupRecords(t, dir)[0]
 	all[0].in.Set(t.Context(), "later", "kept", 0)
 	for _, s := range all {
 		t.Run(strings.Join(s.flags, " "), func(t *testing.T) {
-			restoreSelection(t, s, append([]string{"restore", dir, "--server", c.grpc(0)}, s.flags...))
+			restoreSelection(t, c, s, append([]string{"restore", dir}, s.flags...))
 		})
 	}
 	if later, err := all[0].in.Get(t.Context(), "later").Result(); later != "kept" {
@@ -105,16 +102,11 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	conn, err := grpc.NewClient(c.grpc(0), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	node := flotillav1.NewBackupClient(conn)
-	whole, writing := []string{"restore", dir, "--server", c.grpc(0)}, func() bool { return storedRecords(t, node, record) > 0 }
+	node := flotillav1.NewBackupClient(c.Conn(0))
+	whole, writing := []string{"restore", dir}, func() bool { return storedRecords(t, node, record) > 0 }
 	for given := false; !given; {
-		killWriting(t, flush, writing, whole)
-		_, stderr, code := flotilla(t, "backup", "abandon", record.Name, "--server", c.grpc(0))
+		killWriting(t, c, flush, writing, whole)
+		_, stderr, code := c.Run("backup", "abandon", record.Name, "--server", c.GRPC(0))
 		given = code == 0
 		if !given && !strings.Contains(stderr, "nothing was deleted") && !strings.Contains(stderr, "still has keys") { // it was killed too late
 			t.Fatalf("backup abandon: exit %d: %s", code, stderr)
@@ -125,8 +117,8 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 			t.Errorf("after backup abandon there are %d keys, %v", n, err)
 		}
 	}
-	killWriting(t, flush, writing, whole)
-	stdout, stderr, code := flotilla(t, append([]string{"backup"}, whole...)...)
+	killWriting(t, c, flush, writing, whole)
+	stdout, stderr, code := c.Run(append([]string{"backup"}, whole...)...)
 	if t.Log(stdout, stderr); code != 0 && !strings.Contains(stderr, "is already restored") {
 		t.Fatalf("the restore was not continued: exit %d", code)
 	}
@@ -135,11 +127,11 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 	}
 }
 
-func restoreSelection(t *testing.T, s *selection, restore []string) {
+func restoreSelection(t *testing.T, c *processes.Cluster, s *selection, restore []string) {
 	changed := strings.Repeat("x", len(selectedField(7)))
 	s.in.HSet(t.Context(), s.hash(), "7", changed)
 	s.in.Del(t.Context(), s.keys()[0])
-	if _, stderr, code := flotilla(t, append([]string{"backup"}, restore...)...); code == 0 || !strings.Contains(stderr, "is not from this backup") {
+	if _, stderr, code := c.Run(append([]string{"backup"}, restore...)...); code == 0 || !strings.Contains(stderr, "is not from this backup") {
 		t.Errorf("a key has changed: exit %d: %s", code, stderr)
 	}
 	if field, err := s.in.HGet(t.Context(), s.hash(), "7").Result(); field != changed {
@@ -149,31 +141,24 @@ func restoreSelection(t *testing.T, s *selection, restore []string) {
 		n, err := s.in.Exists(t.Context(), s.keys()[:2]...).Result() // these come first
 		return err == nil && n > 0
 	}
-	killWriting(t, func() { s.delete(t) }, writing, restore)
+	killWriting(t, c, func() { s.delete(t) }, writing, restore)
 	for range 2 {
-		t.Log(flotillaBackup(t, restore...))
+		t.Log(runBackup(t, c, restore...))
 		s.check(t)
 	}
 }
 
 // killWriting kills flotilla backup -9 when it has written something. If the command was faster, it begins anew.
-func killWriting(t *testing.T, clear func(), writing func() bool, args []string) {
+func killWriting(t *testing.T, c *processes.Cluster, clear func(), writing func() bool, args []string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	for {
+	wait.For(t, "a restore is killed before its end", func() bool {
 		clear()
-		command := processes.Begin(t, product(t), slices.Insert(slices.Clone(args), 0, "backup")...)
-		for !writing() {
-			if !wait(ctx, time.Millisecond) {
-				t.Fatal("the restore writes nothing, or cannot be killed in time")
-			}
-		}
+		command := c.Begin(append([]string{"backup"}, args...)...)
+		wait.For(t, "the restore writes", writing)
 		command.Kill()
-		if _, _, code := command.Wait(time.Minute); code < 0 {
-			return
-		}
-	}
+		_, _, code := command.Wait(wait.Deadline)
+		return code < 0
+	})
 }
 
 // storedRecords counts what a cluster holds, also while it serves no clients.

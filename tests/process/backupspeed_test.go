@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -15,6 +15,9 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var backupGB = flag.Float64("backup-gb", 0, "run TestBackupSpeed with this much data")
@@ -50,7 +53,7 @@ func TestBackupSpeed(t *testing.T) {
 	if *backupGB == 0 {
 		t.Skip("SKIPPED: make backup-speed runs it")
 	}
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	count := int(*backupGB * 1e9 / documentBytes)
 	began := time.Now()
 	fillCollections(t, c, count, func(i int) []string { return []string{"SET", documentKey(i), document(i)} })
@@ -58,11 +61,11 @@ func TestBackupSpeed(t *testing.T) {
 
 	dir := filepath.Join(t.TempDir(), "backup")
 	load := startLoad(t, c)
-	before := load.during(t, func() { wait(t.Context(), loadRest) })
+	before := load.during(t, func() { pause(t.Context(), loadRest) })
 	began = time.Now()
-	meanwhile := load.during(t, func() { t.Log(flotillaBackup(t, "create", dir, "--server", c.servers())) })
+	meanwhile := load.during(t, func() { t.Log(runBackup(t, c, "create", dir)) })
 	took := time.Since(began)
-	after := load.during(t, func() { wait(t.Context(), loadRest) })
+	after := load.during(t, func() { pause(t.Context(), loadRest) })
 	load.stop()
 	kept := meanwhile / ((before + after) / 2)
 	t.Logf("the backup took %v. Requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", took.Round(time.Second), before, meanwhile, after, 100*kept)
@@ -72,9 +75,9 @@ func TestBackupSpeed(t *testing.T) {
 	if !(kept >= loadKeptMin) { // it may be NaN
 		t.Errorf("the load has lost %.1f %%, want at most %.0f %%", 100*(1-kept), 100*(1-loadKeptMin))
 	}
-	for i := range c.nodes {
-		c.nodes[i].Kill()
-		if err := os.RemoveAll(c.dataDir(i)); err != nil { // the disk may be too small for both clusters
+	for i := range c.Nodes {
+		c.Kill(i)
+		if err := os.RemoveAll(c.Nodes[i].DataDir); err != nil { // the disk may be too small for both clusters
 			t.Fatal(err)
 		}
 	}
@@ -82,17 +85,17 @@ func TestBackupSpeed(t *testing.T) {
 }
 
 func measureRestore(t *testing.T, dir string, count int) {
-	to := startCluster(t, 3)
+	to := processes.Found(t, 3, cluster.Shape{})
 	bare := diskSpeed(t)
 	began := time.Now()
-	t.Log(flotillaBackup(t, "restore", dir, "--server", to.servers()))
+	t.Log(runBackup(t, to, "restore", dir))
 	took := time.Since(began)
 	speed := 3 * float64(count) * documentBytes / took.Seconds()
 	t.Logf("the restore took %v: %.0f MB/s to all replicas; the disk writes %.0f MB/s bare: %.0f %%", took.Round(time.Second), speed/1e6, bare/1e6, 100*speed/bare)
 	if speed < restoreToDiskMin*bare {
 		t.Errorf("want at least %.0f %%", 100*restoreToDiskMin)
 	}
-	client := to.redis(0)
+	client := to.Redis(0)
 	for range 1000 {
 		i := mathrand.IntN(count)
 		if value, err := client.Get(t.Context(), documentKey(i)).Result(); err != nil || value != document(i) {
@@ -133,9 +136,9 @@ type fullLoad struct {
 	rates []float64 // of each second
 }
 
-func startLoad(t *testing.T, c *cluster) *fullLoad {
+func startLoad(t *testing.T, c *processes.Cluster) *fullLoad {
 	l := &fullLoad{done: make(chan struct{})}
-	l.cmd = exec.CommandContext(t.Context(), product(t), "bench", "--duration", "2h", "--clients", "64", "--keys", "100000", "--value-size", "256", "--server", c.servers())
+	l.cmd = exec.CommandContext(t.Context(), processes.Product(t), c.Args("bench", "--duration", "2h", "--clients", "64", "--keys", "100000", "--value-size", "256")...)
 	progress, err := l.cmd.StderrPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -16,6 +16,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // balancer is a TCP load balancer in front of the Redis ports of a cluster. It connects each client to the node that
@@ -32,17 +34,17 @@ type balancer struct {
 	slow    []string // commands that took too long
 }
 
-func startBalancer(t *testing.T, c *cluster) *balancer {
+func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
-	b := &balancer{addr: listener.Addr().String(), up: make([]bool, len(c.ports)), clients: make([]int, len(c.ports)), sent: make(map[string]int)}
-	for i := range c.ports {
-		b.nodes = append(b.nodes, c.resp(i))
-		go b.check(t.Context(), i, c.http(i))
+	b := &balancer{addr: listener.Addr().String(), up: make([]bool, len(c.Nodes)), clients: make([]int, len(c.Nodes)), sent: make(map[string]int)}
+	for i := range c.Nodes {
+		b.nodes = append(b.nodes, c.RESP(i))
+		go b.check(t.Context(), i, c.HTTP(i))
 	}
 	go func() {
 		for {
@@ -58,7 +60,7 @@ func startBalancer(t *testing.T, c *cluster) *balancer {
 
 // check finds out whether a node is up. One that was ready and has lost a leader is still up.
 func (b *balancer) check(ctx context.Context, node int, httpAddr string) {
-	for wait(ctx, 100*time.Millisecond) {
+	for pause(ctx, 100*time.Millisecond) {
 		response, err := http.Get("http://" + httpAddr + "/readyz")
 		if err == nil {
 			response.Body.Close()
@@ -216,3 +218,6 @@ func readLength(in *bufio.Reader, command []byte, kind byte) (int, []byte, error
 	}
 	return n, append(command, line...), nil
 }
+
+// jobWaitMax is how long a client of TestJobs may wait for a reply.
+const jobWaitMax = time.Second

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -14,6 +14,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
@@ -53,7 +54,7 @@ func TestCollections(t *testing.T) {
 	if *growFor == 0 {
 		t.Skip("SKIPPED: make collections runs it")
 	}
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), *growFor)
 	defer stop()
 	watch, list := newWatch(t, c), &growingList{t: t, samples: make(map[int64]string)}
@@ -70,19 +71,19 @@ func TestCollections(t *testing.T) {
 	moveCollections(ctx, c, list)
 	running.Wait()
 
-	checkCollections(t, c.redis(0), list)
+	checkCollections(t, c.Redis(0), list)
 	judgeSizes(watch, list)
-	for i := range c.nodes {
-		c.nodes[i].Kill()
+	for i := range c.Nodes {
+		c.Kill(i)
 		began := time.Now()
-		c.start(i)
-		c.waitReady(i)
+		c.Start(i)
+		c.WaitReady(i)
 		took := time.Since(began)
 		t.Logf("node %d was ready %v after its start", i+1, took.Round(time.Millisecond))
 		if took > nodeRestartMax {
 			t.Errorf("node %d needed %v to start, want at most %v", i+1, took, nodeRestartMax)
 		}
-		checkCollections(t, c.redis(i), list)
+		checkCollections(t, c.Redis(i), list)
 		caughtUp(t, c, i)
 	}
 }
@@ -104,11 +105,11 @@ func addHash(i int) []string {
 }
 
 // fillCollections sends n commands in pipelines on several connections. Commands that fail are sent again.
-func fillCollections(t *testing.T, c *cluster, n int, command func(i int) []string) {
+func fillCollections(t *testing.T, c *processes.Cluster, n int, command func(i int) []string) {
 	var filling sync.WaitGroup
 	var next, failures atomic.Int64
 	for i := range doors {
-		conn := dialDoor(t, c.resp(i%len(c.nodes)))
+		conn := dialDoor(t, c.RESP(i%len(c.Nodes)))
 		filling.Go(func() {
 			var left []int // commands without a good reply
 			for {
@@ -154,13 +155,13 @@ type growingList struct {
 	waited  time.Duration    // the longest that a client has waited, since during began
 }
 
-func (l *growingList) grow(ctx context.Context, c *cluster) {
+func (l *growingList) grow(ctx context.Context, c *processes.Cluster) {
 	var clients sync.WaitGroup
 	for i := range listClients {
-		client := c.redis(i % len(c.nodes))
+		client := c.Redis(i % len(c.Nodes))
 		clients.Go(func() {
 			next := time.Now()
-			for n := 0; wait(ctx, time.Until(next)); n++ {
+			for n := 0; pause(ctx, time.Until(next)); n++ {
 				next = next.Add(listClients * time.Second / listRate)
 				l.push(client, fmt.Sprintf("element %d of client %d", n, i))
 			}
@@ -206,25 +207,25 @@ func (l *growingList) during(what string, do func()) {
 }
 
 // moveCollections moves the shards of the set, the list and some hashes in turn, until ctx ends.
-func moveCollections(ctx context.Context, c *cluster, list *growingList) {
+func moveCollections(ctx context.Context, c *processes.Cluster, list *growingList) {
 	moves := 0
-	for ; wait(ctx, moveRest); moves++ {
+	for ; pause(ctx, moveRest); moves++ {
 		key := []string{"set", "list", hashKey(moves)}[moves%3]
 		shard := shardmap.Shard([]byte(key), shardmap.ShardsDefault)
-		group := 2 + (shardsAt(c.t, c.servers())[shard].Group-1)%4 // the next one of four
+		group := 2 + (shardsOf(c)[shard].Group-1)%4 // the next one of four
 		list.during(fmt.Sprintf("moving the shard of %s to group %d", key, group), func() {
 			for _, args := range [][]string{{"shard", "move", fmt.Sprint(shard), fmt.Sprint(group)}, {"move", "wait"}} {
-				command := processes.Begin(c.t, product(c.t), append(args, "--server", c.servers())...)
+				command := c.Begin(args...)
 				if _, stderr, code := command.Wait(moveWaitMax); code != 0 {
-					c.t.Errorf("%v: exit %d: %s", args, code, stderr)
+					list.t.Errorf("%v: exit %d: %s", args, code, stderr)
 				}
 			}
 		})
 	}
-	stdout, _, _ := flotilla(c.t, "move", "list", "--server", c.servers())
-	c.t.Log(stdout)
+	stdout, _, _ := c.Run("move", "list")
+	list.t.Log(stdout)
 	if moves < 3 {
-		c.t.Errorf("there was time for %d moves, want at least 3", moves)
+		list.t.Errorf("there was time for %d moves, want at least 3", moves)
 	}
 }
 
@@ -261,7 +262,7 @@ func checkCollections(t *testing.T, client *redis.Client, list *growingList) {
 func judgeSizes(w *watch, list *growingList) {
 	data := int64(*setMembers*len(member(*setMembers)) + *hashCount*(len(hashKey(*hashCount))+40))
 	data += list.pushed * int64(len("element 10000 of client 10"))
-	for node := range w.c.nodes {
+	for node := range w.c.Nodes {
 		memory := int64(0)
 		for _, s := range w.samples {
 			memory = max(memory, s.rss[node])

@@ -3,6 +3,7 @@
 package process
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -11,8 +12,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -80,24 +83,26 @@ func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 	return path, append(frames, at)
 }
 
-// remembered waits, when nothing is written any more, until a node's evidence
-// file covers all of its log, so that any loss is noticed. That takes a second
-// at most; it is written behind a sync, unless it knows of that already.
-func remembered(t *testing.T, c *cluster, node int) {
+// remembered waits until a node's evidence file covers most of the last file of its log, so that
+// a loss of half of it is noticed. raft/logstore/doc.go draws the two slots of the evidence file.
+func remembered(t *testing.T, dataDir string) {
 	t.Helper()
-	quiet := time.Now()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for time.Since(quiet) < 3*time.Second {
-		info, err := os.Stat(filepath.Join(c.dataDir(node), "log", "evidence"))
-		if err != nil {
-			t.Fatal(err)
+	wait.NoError(t, func() error {
+		path, frames := logEnd(t, dataDir)
+		log, logErr := os.ReadFile(path)
+		evidence, err := os.ReadFile(filepath.Join(dataDir, "log", "evidence"))
+		if err := errors.Join(logErr, err); err != nil {
+			return err
 		}
-		if info.ModTime().After(quiet) {
-			return
+		want, synced := binary.BigEndian.Uint64(log[frames[(len(frames)-1)*3/4]+8:]), uint64(0)
+		for slot := range slices.Chunk(evidence, 4096) {
+			synced = max(synced, binary.BigEndian.Uint64(slot[12:]))
 		}
-		<-tick.C
-	}
+		if synced < want {
+			return fmt.Errorf("the evidence file knows of frame %d, not of %d", synced, want)
+		}
+		return nil
+	})
 }
 
 // TestCutLog takes the end of a node's log away behind its back, when that node
@@ -107,59 +112,57 @@ func remembered(t *testing.T, c *cluster, node int) {
 // acknowledged write is there.
 func TestCutLog(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	const keeper, behind, cut = 0, 1, 2
 	r := rows{count: 2_000}
 	for _, d := range []struct {
 		name   string
-		stop   func(*processes.Process)
+		stop   func(node int)
 		damage func(text []byte, frames []int64) []byte
 	}{
-		{"half of its last file after kill -9", (*processes.Process).Kill, func(text []byte, frames []int64) []byte {
+		{"half of its last file after kill -9", c.Kill, func(text []byte, frames []int64) []byte {
 			return text[:frames[len(frames)/2]]
 		}},
-		{"a bit of its last frame after SIGTERM", func(p *processes.Process) { p.Terminate(30 * time.Second) }, func(text []byte, frames []int64) []byte {
+		{"a bit of its last frame after SIGTERM", c.Stop, func(text []byte, frames []int64) []byte {
 			text[frames[len(frames)-1]-1] ^= 1
 			return text
 		}},
 	} {
 		t.Log(d.name)
-		c.nodes[behind].Kill()
+		c.Kill(behind)
 		r.seed++
-		r.load(t, c.resp(keeper)) // on the disks of keeper and cut
-		remembered(t, c, cut)
-		d.stop(c.nodes[cut])
-		c.nodes[keeper].Kill()
-		path, frames := logEnd(t, c.dataDir(cut))
+		r.load(t, c.RESP(keeper)) // on the disks of keeper and cut
+		remembered(t, c.Nodes[cut].DataDir)
+		d.stop(cut)
+		c.Kill(keeper)
+		path, frames := logEnd(t, c.Nodes[cut].DataDir)
 		change(t, path, func(text []byte) []byte { return d.damage(text, frames) })
 
-		c.start(behind)
-		c.start(cut)
-		c.nodes[cut].WaitLine("the log was cut: all replicas are suspect", 20*time.Second)
-		c.nodes[behind].WaitLine("flotilla: waiting for a leader of group", 20*time.Second)
-		for _, args := range [][]string{{"put", "k", "v", "--server", c.grpc(behind)}, {"get", rowKey(0), "--server", c.grpc(cut)}} {
-			if stdout, stderr, code := flotilla(t, append(args, "--timeout", "2s")...); code != 1 {
+		c.Start(behind)
+		c.Start(cut)
+		c.Process(cut).WaitLine("the log was cut: all replicas are suspect", wait.Deadline)
+		c.Process(behind).WaitLine("flotilla: waiting for a leader of group", wait.Deadline)
+		for _, args := range [][]string{{"put", "k", "v", "--server", c.GRPC(behind)}, {"get", rowKey(0), "--server", c.GRPC(cut)}} {
+			if stdout, stderr, code := c.Run(append(args, "--timeout", "2s")...); code != 1 {
 				t.Errorf("%v: exit %d: %.100q %s; a node with a cut log was counted", args, code, stdout, stderr)
 			}
 		}
 
-		c.start(keeper)
-		for i := range c.nodes {
-			c.waitReady(i)
-		}
-		for i := range c.nodes {
-			r.check(t, c.resp(i))
+		c.Start(keeper)
+		c.Settle()
+		for i := range c.Nodes {
+			r.check(t, c.RESP(i))
 		}
 		caughtUp(t, c, cut)
 		if keys := sameReplicas(t, c); keys < r.count {
 			t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 		}
 		// It counts again.
-		c.nodes[behind].Kill()
+		c.Kill(behind)
 		r.seed++
-		r.load(t, c.resp(keeper))
-		c.start(behind)
-		c.waitReady(behind)
+		r.load(t, c.RESP(keeper))
+		c.Start(behind)
+		c.Settle()
 	}
 }
 
@@ -168,78 +171,75 @@ func TestCutLog(t *testing.T) {
 // the next start its replicas get what they lack before they count.
 func TestAnOlderCopy(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	const restored = 2
 	r := rows{count: 1_000}
-	r.load(t, c.resp(0))
-	c.nodes[restored].Terminate(30 * time.Second)
+	r.load(t, c.RESP(0))
+	c.Stop(restored)
 	older := t.TempDir()
-	if err := os.CopyFS(older, os.DirFS(c.dataDir(restored))); err != nil {
+	if err := os.CopyFS(older, os.DirFS(c.Nodes[restored].DataDir)); err != nil {
 		t.Fatal(err)
 	}
-	c.start(restored)
-	c.waitReady(restored)
+	c.Start(restored)
+	c.Settle()
 	r.seed++
-	r.load(t, c.resp(0))
+	r.load(t, c.RESP(0))
 	caughtUp(t, c, restored)
-	c.nodes[restored].Terminate(30 * time.Second)
-	if err := errors.Join(os.RemoveAll(c.dataDir(restored)), os.CopyFS(c.dataDir(restored), os.DirFS(older))); err != nil {
+	c.Stop(restored)
+	if err := errors.Join(os.RemoveAll(c.Nodes[restored].DataDir), os.CopyFS(c.Nodes[restored].DataDir, os.DirFS(older))); err != nil {
 		t.Fatal(err)
 	}
 
-	c.start(restored)
-	stopsWith(t, c.nodes[restored], "older copy", "tart the node again")
-	c.start(restored)
-	c.waitReady(restored)
+	c.Start(restored)
+	stopsWith(t, c.Process(restored), "older copy", "tart the node again")
+	c.Start(restored)
+	c.Settle()
 	caughtUp(t, c, restored)
-	r.check(t, c.resp(restored))
+	r.check(t, c.RESP(restored))
 	if keys := sameReplicas(t, c); keys < r.count {
 		t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 	}
-	c.nodes[1].Kill() // it counts again
+	c.Kill(1) // it counts again
 	r.seed++
-	r.load(t, c.resp(0))
+	r.load(t, c.RESP(0))
 }
 
 // TestTwoCopiesRun starts a copy of a running node's data dir beside the node. Both would
 // vote in one name: the other nodes accept messages of the one that was there, and the copy stops.
 func TestTwoCopiesRun(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	const copied = 1
 	r := rows{count: 200}
-	r.load(t, c.resp(0))
+	r.load(t, c.RESP(0))
 	caughtUp(t, c, copied)
-	node, dir, port := c.nodes[copied], c.dirs[copied], c.ports[copied]
 	for _, behind := range []bool{false, true} {
-		c.dirs[copied], c.ports[copied] = t.TempDir(), processes.FreePorts(t, 1)[0]
-		if err := os.CopyFS(c.dirs[copied], os.DirFS(dir)); err != nil {
+		second := c.Add()
+		c.Nodes[second].Name = c.Nodes[copied].Name
+		if err := os.CopyFS(c.Nodes[second].DataDir, os.DirFS(c.Nodes[copied].DataDir)); err != nil {
 			t.Fatal(err)
 		}
 		if behind {
 			r.seed++
-			r.load(t, c.resp(0))
+			r.load(t, c.RESP(0))
 		}
-		c.start(copied)
-		stopsWith(t, c.nodes[copied], "is already running")
-		c.nodes[copied], c.dirs[copied], c.ports[copied] = node, dir, port
+		c.Start(second)
+		stopsWith(t, c.Process(second), "is already running")
 		knownUp(t, c, copied)
 		caughtUp(t, c, copied)
-		r.check(t, c.resp(copied))
+		r.check(t, c.RESP(copied))
 	}
 }
 
 // knownUp waits until the cluster knows a node at its present address, and as up.
-func knownUp(t *testing.T, c *cluster, i int) {
+func knownUp(t *testing.T, c *processes.Cluster, i int) {
 	t.Helper()
-	processes.Eventually(t, 30*time.Second, func() error {
-		nodes := statusAt(t, c.grpc(0)).Nodes
-		for _, n := range nodes {
-			if n.Addr == c.grpc(i) && n.State == "up" {
-				return nil
-			}
+	wait.NoError(t, func() error {
+		nodes := c.Map().Nodes
+		if !slices.ContainsFunc(nodes, func(n *flotillav1.Node) bool { return n.Addr == c.GRPC(i) && n.State == "up" }) {
+			return fmt.Errorf("%s is not among %v", c.GRPC(i), nodes)
 		}
-		return fmt.Errorf("%s is not among %+v", c.grpc(i), nodes)
+		return nil
 	})
 }
 
@@ -249,41 +249,41 @@ func knownUp(t *testing.T, c *cluster, i int) {
 // it is taken out and joins anew, and nothing is lost.
 func TestDamagedFiles(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	const victim = 2
 	r := rows{count: 20_000, seed: 1}
-	r.load(t, c.resp(0))
+	r.load(t, c.RESP(0))
 
 	t.Log("a log that is gone")
-	c.nodes[victim].Kill()
-	segments := filepath.Join(c.dataDir(victim), "log", "segments")
+	c.Kill(victim)
+	segments := filepath.Join(c.Nodes[victim].DataDir, "log", "segments")
 	if err := os.Rename(segments, segments+".away"); err != nil {
 		t.Fatal(err)
 	}
-	c.start(victim)
-	stopsWith(t, c.nodes[victim], "the node's log is lost", c.dataDir(victim))
+	c.Start(victim)
+	stopsWith(t, c.Process(victim), "the node's log is lost", c.Nodes[victim].DataDir)
 	if err := errors.Join(os.RemoveAll(segments), os.Rename(segments+".away", segments)); err != nil {
 		t.Fatal(err)
 	}
 	t.Log("data that Pebble refuses")
-	manifest := newest(t, c.dataDir(victim), "state", "pebble", "MANIFEST-*")
+	manifest := newest(t, c.Nodes[victim].DataDir, "state", "pebble", "MANIFEST-*")
 	whole := change(t, manifest, func(text []byte) []byte {
-		text[len(text)/2] ^= 1
+		text[10] ^= 1 // in its first record: Pebble takes damage in a later one for the end of the file
 		return text
 	})
-	c.start(victim)
-	stopsWith(t, c.nodes[victim], "cannot be opened", filepath.Join(c.dataDir(victim), "state"))
+	c.Start(victim)
+	stopsWith(t, c.Process(victim), "cannot be opened", filepath.Join(c.Nodes[victim].DataDir, "state"))
 	r.seed++
-	r.load(t, c.resp(0)) // the others go on
+	r.load(t, c.RESP(0)) // the others go on
 	change(t, manifest, func([]byte) []byte { return whole })
-	c.start(victim)
-	c.waitReady(victim)
+	c.Start(victim)
+	c.WaitReady(victim)
 	caughtUp(t, c, victim)
 	sameReplicas(t, c)
 
 	t.Log("damaged data")
-	c.nodes[victim].Terminate(30 * time.Second)
-	tables, err := filepath.Glob(filepath.Join(c.dataDir(victim), "state", "pebble", "*.sst"))
+	c.Stop(victim)
+	tables, err := filepath.Glob(filepath.Join(c.Nodes[victim].DataDir, "state", "pebble", "*.sst"))
 	if err != nil || len(tables) == 0 {
 		t.Fatalf("no tables after SIGTERM: %v", err)
 	}
@@ -295,56 +295,38 @@ func TestDamagedFiles(t *testing.T) {
 			return text
 		})
 	}
-	c.start(victim)
-	go readReplica(t.Context(), kvAt(t, c.grpc(victim)), shardsAt(t, c.grpc(0)))
-	stopsWith(t, c.nodes[victim], "damaged", c.dataDir(victim))
-	r.check(t, c.resp(0))
+	shards := shardsOf(c)
+	c.Start(victim)
+	reading, stop := context.WithCancel(t.Context())
+	go readReplica(reading, flotillav1.NewKVClient(c.Conn(victim)), shards)
+	stopsWith(t, c.Process(victim), "damaged", c.Nodes[victim].DataDir)
+	stop()
+	r.check(t, c.RESP(0))
 
 	t.Log("the node is taken out, its data dir emptied, and it joins again")
-	before := nodeID(t, c, statusAt(t, c.grpc(0)), victim)
-	processes.Eventually(t, 30*time.Second, func() error { // until it counts as down
-		if _, stderr, code := flotilla(t, "--server", c.grpc(0), "node", "remove", c.nodes[victim].Name); code != 0 {
-			return fmt.Errorf("node remove: exit %d: %s", code, stderr)
-		}
-		return nil
-	})
-	if err := os.RemoveAll(c.dataDir(victim)); err != nil {
+	before := c.ID(victim)
+	c.Settle() // it counts as down
+	c.Must("node", "remove", c.Nodes[victim].Name)
+	if err := os.RemoveAll(c.Nodes[victim].DataDir); err != nil {
 		t.Fatal(err)
 	}
-	c.start(victim)
-	c.waitReady(victim)
-	processes.Eventually(t, 60*time.Second, func() error { return wholeGroups(t, c) })
-	if id := nodeID(t, c, statusAt(t, c.grpc(0)), victim); id == before {
+	c.Start(victim)
+	c.WaitReady(victim)
+	waitWhole(t, c, 0, 3)
+	if id := c.ID(victim); id == before {
 		t.Errorf("it came back as node %d, whose replicas may have promised what it does not know", id)
 	}
-	r.check(t, c.resp(victim))
+	r.check(t, c.RESP(victim))
 	if keys := sameReplicas(t, c); keys != r.count {
 		t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 	}
-}
-
-// wholeGroups says what the groups lack: each has a replica on every node, which votes
-// and has all of the log.
-func wholeGroups(t *testing.T, c *cluster) error {
-	t.Helper()
-	for _, g := range statusAt(t, c.grpc(0)).Groups {
-		if len(g.Replicas) != len(c.nodes) {
-			return fmt.Errorf("group %d has replicas %+v", g.ID, g.Replicas)
-		}
-		for _, r := range g.Replicas {
-			if r.MatchLag != 0 || r.Role == "learner" {
-				return fmt.Errorf("group %d is not whole: %+v", g.ID, g.Replicas)
-			}
-		}
-	}
-	return nil
 }
 
 // stopsWith requires that a process ends with exit code 1 and one last line,
 // beside its log, that has all the words.
 func stopsWith(t *testing.T, p *processes.Process, words ...string) {
 	t.Helper()
-	if code := p.WaitExit(time.Minute); code != 1 {
+	if code := p.WaitExit(wait.Deadline); code != 1 {
 		t.Errorf("%s exits with %d, want 1", p.Name, code)
 	}
 	last := ""

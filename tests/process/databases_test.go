@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -12,24 +12,23 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestDatabases: programs in different databases of a cluster do not see each other, whatever node they use.
 func TestDatabases(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	c := processes.Found(t, 3, cluster.Shape{})
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	open := func(node, db int) *redis.Client {
-		options, err := redis.ParseURL(fmt.Sprintf("redis://%s/%d", c.resp(node), db))
+		options, err := redis.ParseURL(fmt.Sprintf("redis://%s/%d", c.RESP(node), db))
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := redis.NewClient(options)
-		t.Cleanup(func() { r.Close() })
-		return r
+		return c.RedisWith(*options)
 	}
 	keys := numbered("k", 50)
 	databases := []int{0, 1, 15}
@@ -80,17 +79,13 @@ func TestDatabases(t *testing.T) {
 	if err := open(0, 0).FlushDB(ctx).Err(); err != nil {
 		t.Fatal(err)
 	}
-	flotilla, err := client.New(client.Options{Servers: []string{c.grpc(0)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer flotilla.Close()
+	flotilla := c.Client(0)
 	for db, want := range map[int]uint64{0: 0, 1: 51, 9: 1, 15: 51} {
 		if n, err := flotilla.Database(db).Count(ctx); err != nil || n != want {
 			t.Errorf("after FLUSHDB in database 0, database %d has %d keys, %v; want %d", db, n, err, want)
 		}
 	}
-	processes.Eventually(t, 30*time.Second, func() error { // the keys are counted now and then
+	wait.NoError(t, func() error { // the keys are counted now and then
 		info, err := one.Info(ctx, "keyspace").Result()
 		if err == nil && !(strings.Contains(info, "\r\ndb1:keys=51,") && strings.Contains(info, "\r\ndb9:keys=1,") && !strings.Contains(info, "db0")) {
 			err = fmt.Errorf("INFO says %q", info)

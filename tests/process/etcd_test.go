@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -17,9 +17,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -39,7 +41,7 @@ func etcdctlAt(addr string) etcdctl { return etcdctl{"--endpoints", addr} }
 
 func (e etcdctl) try(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
-	return processes.Begin(t, "etcdctl", slices.Concat(e, args)...).Wait(time.Minute)
+	return processes.Begin(t, "etcdctl", slices.Concat(e, args)...).Wait(wait.Deadline)
 }
 
 func (e etcdctl) run(t *testing.T, args ...string) string {
@@ -95,33 +97,31 @@ func (e etcdctl) fill(t *testing.T) {
 // startRealEtcd starts a member on a data directory.
 func startRealEtcd(t *testing.T, dir string) (*processes.Process, etcdctl) {
 	t.Helper()
-	port := processes.FreePorts(t, 1)[0]
+	port := porttest.Block(t)
 	url := fmt.Sprint("http://127.0.0.1:", port)
 	p := processes.Launch(t, "etcd", "etcd", "--data-dir", dir, "--listen-client-urls", url, "--advertise-client-urls", url,
 		"--listen-peer-urls", fmt.Sprint("http://127.0.0.1:", port+1))
-	p.WaitLine("ready to serve client requests", time.Minute)
+	p.WaitLine("ready to serve client requests", wait.Deadline)
 	return p, etcdctlAt(url)
 }
 
 func stopRealEtcd(p *processes.Process) {
 	_ = p.Cmd.Process.Signal(os.Interrupt)
-	p.WaitExit(time.Minute)
+	p.WaitExit(wait.Deadline)
 }
 
 // startEtcdDev starts a development cluster with an etcd port.
-func startEtcdDev(t *testing.T, args ...string) (*dev, etcdctl) {
+func startEtcdDev(t *testing.T, shape cluster.Shape) (*processes.Cluster, etcdctl) {
 	t.Helper()
-	addr := fmt.Sprint("127.0.0.1:", processes.FreePorts(t, 1)[0])
-	return startDev(t, t.TempDir(), append(args, "--nodes=1", "--etcd-listen", addr)...), etcdctlAt(addr)
+	d := processes.NewDev(t, 1, shape)
+	d.Adjust = withEtcdPort(d)
+	d.Found(1, shape)
+	return d, etcdctlAt(d.Etcd(0))
 }
 
-func mustFlotilla(t *testing.T, args ...string) string {
-	t.Helper()
-	stdout, stderr, code := flotilla(t, args...)
-	if code != 0 {
-		t.Fatalf("flotilla %s: exit %d: %s", strings.Join(args, " "), code, stderr)
-	}
-	return stdout
+// withEtcdPort opens the etcd port of each node.
+func withEtcdPort(c *processes.Cluster) func(int, []string) []string {
+	return func(i int, line []string) []string { return append(line, "--etcd-listen", c.Etcd(i)) }
 }
 
 // TestEtcdComesAndLeaves takes an etcd to Flotilla and back. It uses the release of etcd that is first in PATH.
@@ -131,7 +131,7 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 	if _, err := exec.LookPath(restorer); err != nil {
 		restorer = "etcdctl" // before 3.5
 	}
-	d, virtual := startEtcdDev(t)
+	d, virtual := startEtcdDev(t, cluster.Shape{})
 	for name, prepare := range map[string]func(*testing.T, etcdctl){
 		"empty": func(*testing.T, etcdctl) {},
 		"full":  func(t *testing.T, e etcdctl) { e.fill(t) },
@@ -147,17 +147,17 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 			prepare(t, first)
 			want := first.content(t)
 			first.run(t, "snapshot", "save", in("coming.db"))
-			if _, stderr, _ := flotilla(t, "etcd", "import", "default", in("first/member/snap/db"), "--server", d.grpc(0)); !strings.Contains(stderr, "running etcd") {
+			if _, stderr, _ := d.Run("etcd", "import", "default", in("first/member/snap/db")); !strings.Contains(stderr, "running etcd") {
 				t.Fatalf("the file of a running etcd: %s", stderr)
 			}
 			stopRealEtcd(process)
 			for _, file := range []string{"first/member/snap/db", "coming.db"} {
-				mustFlotilla(t, "etcd", "import", "default", in(file), "--server", d.grpc(0))
+				d.Must("etcd", "import", "default", in(file))
 				virtual.expect(t, "the import of "+file, want)
 				virtual.run(t, "snapshot", "save", in("leaving.db"))
-				mustFlotilla(t, "etcd", "delete", "default", "--accept-loss", "--server", d.grpc(0))
+				d.Must("etcd", "delete", "default", "--accept-loss")
 			}
-			if _, stderr, code := processes.Begin(t, restorer, "snapshot", "restore", in("leaving.db"), "--data-dir", in("last")).Wait(time.Minute); code != 0 {
+			if _, stderr, code := processes.Begin(t, restorer, "snapshot", "restore", in("leaving.db"), "--data-dir", in("last")).Wait(wait.Deadline); code != 0 {
 				t.Fatalf("%s snapshot restore: exit %d: %s", restorer, code, stderr)
 			}
 			_, last := startRealEtcd(t, in("last"))
@@ -170,14 +170,14 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 // TestEtcdSurvivesBackup restores a virtual etcd into a cluster of another shape. Its history is there, and its leases still end.
 func TestEtcdSurvivesBackup(t *testing.T) {
 	needsEtcd(t)
-	from, before := startEtcdDev(t, "--shards=4", "--groups=2")
+	from, before := startEtcdDev(t, cluster.Shape{Shards: 4, Groups: 2})
 	before.fill(t)
 	want, old := before.content(t), before.run(t, "get", "key", "--prefix", "--rev=5")
 	dir := filepath.Join(t.TempDir(), "backups")
 	restored := func() etcdctl {
-		flotillaBackup(t, "create", dir, "--server", from.grpc(0))
-		to, after := startEtcdDev(t, "--shards=64", "--groups=3")
-		flotillaBackup(t, "restore", dir, "--temp", t.TempDir(), "--server", to.grpc(0))
+		runBackup(t, from, "create", dir)
+		to, after := startEtcdDev(t, cluster.Shape{Shards: 64, Groups: 3})
+		runBackup(t, to, "restore", dir, "--temp", t.TempDir())
 		return after
 	}
 	after := restored()
@@ -187,13 +187,13 @@ func TestEtcdSurvivesBackup(t *testing.T) {
 	}
 
 	lease := before.grant(t, "6")
-	before.run(t, "put", "short", "x", "--lease", lease)
 	processes.Launch(t, "etcdctl", "keep-alive", append(before, "lease", "keep-alive", lease)...)
+	before.run(t, "put", "short", "x", "--lease", lease)
 	after = restored()
 	if got := after.run(t, "get", "short", "--rev=11", "--print-value-only"); got != "x\n" {
 		t.Fatalf("the key with a short lease is %q after the restore", got)
 	}
-	processes.Eventually(t, time.Minute, func() error {
+	wait.NoError(t, func() error {
 		if got := after.run(t, "get", "short"); got != "" {
 			return fmt.Errorf("the lease of %q does not end", got)
 		}
@@ -232,7 +232,7 @@ func postToEtcd(t *testing.T, addr string, config *tls.Config, url, token, body 
 		t.Fatal(err)
 	}
 	request.Header.Set("Authorization", token)
-	response, err := (&http.Client{Transport: transport, Timeout: time.Minute}).Do(request)
+	response, err := (&http.Client{Transport: transport, Timeout: wait.Deadline}).Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -244,22 +244,21 @@ func postToEtcd(t *testing.T, addr string, config *tls.Config, url, token, body 
 
 // TestEtcdManual follows docs/etcd.md on a node with TLS. The etcds and the rules of the users are read from that page.
 func TestEtcdManual(t *testing.T) {
-	ca, ports := tlstest.NewCA(t, "ca"), processes.FreePorts(t, 2)
+	ca, c := tlstest.NewCA(t, "ca"), processes.New(t, 1)
 	filesOf := func(pair tlstest.Pair) tlstest.Files {
 		files := tlstest.FilesIn(t.TempDir())
 		files.Write(t, pair, ca)
 		return files
 	}
-	server, addr := fmt.Sprint("127.0.0.1:", ports[0]), fmt.Sprint("127.0.0.1:", ports[1])
-	n := launch(t, "n1", append(flags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example"))),
-		"start", "--name", "n1", "--data-dir", t.TempDir(), "--listen", server, "--etcd-listen", addr)...)
-	n.WaitLine("etcd "+addr, time.Minute)
-	ops := append(flags(filesOf(ca.User(t, "ops"))), "--server", server)
-	mustFlotilla(t, append(ops, "init", "--replicas=1", "--shards=4", "--groups=2")...)
-	n.WaitLine("flotilla: ready", time.Minute)
+	addr, own := c.Etcd(0), flags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example")))
+	c.Adjust = func(i int, line []string) []string { return withEtcdPort(c)(i, append(line, own...)) }
+	c.Flags = flags(filesOf(ca.User(t, "ops")))
+	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "ops").TLS(t)}}
+	c.Found(1, cluster.Shape{Shards: 4, Replicas: 1, Groups: 2})
+	c.Process(0).WaitLine("etcd "+addr, wait.Deadline)
 	var password string
 	for _, args := range etcdRecipes(t) {
-		if out := mustFlotilla(t, slices.Concat(args, ops)...); slices.Contains(args, "--generate-password") {
+		if out := c.Must(args...); slices.Contains(args, "--generate-password") {
 			password = strings.TrimSpace(out)
 		}
 	}
@@ -272,7 +271,7 @@ func TestEtcdManual(t *testing.T) {
 		return postToEtcd(t, addr, config, "https://"+etcd+".etcd.example:2379/v3/"+path, token, body)
 	}
 	var login struct{ Token string }
-	processes.Eventually(t, time.Minute, func() error { // this user is the last one
+	wait.NoError(t, func() error { // this user is the last one
 		answer := post("", "", "team-b", "auth/authenticate", fmt.Sprintf(`{"name":"patroni","password":%q}`, password))
 		if json.Unmarshal([]byte(answer), &login) != nil || login.Token == "" {
 			return fmt.Errorf("login: %s", answer)
@@ -294,8 +293,8 @@ func TestEtcdManual(t *testing.T) {
 			t.Errorf("%+v: got %s", c, got)
 		}
 	}
-	tenant := append(flags(filesOf(ca.User(t, "team-a"))), "--server", server)
-	if _, stderr, code := flotilla(t, append(tenant, "etcd", "set", "team-a", "--max-bytes=9GiB")...); code != 1 || !strings.Contains(stderr, "without restrictions") {
+	c.Flags = flags(filesOf(ca.User(t, "team-a")))
+	if _, stderr, code := c.Run("etcd", "set", "team-a", "--max-bytes=9GiB"); code != 1 || !strings.Contains(stderr, "without restrictions") {
 		t.Errorf("a tenant raises its own limit: exit %d: %s", code, stderr)
 	}
 }

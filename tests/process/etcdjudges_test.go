@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -23,12 +25,6 @@ var (
 	etcdRounds = flag.Int("etcd-rounds", 3, "how many nodes TestEtcdJudgeRobustness kills under each kind of traffic")
 )
 
-// judgedCluster is three nodes with etcd ports.
-type judgedCluster struct {
-	*cluster
-	endpoints []string // the etcd address of each node
-}
-
 func needsEtcdJudges(t *testing.T) {
 	t.Helper()
 	if !*etcdJudges {
@@ -36,34 +32,21 @@ func needsEtcdJudges(t *testing.T) {
 	}
 }
 
-func startJudgedCluster(t *testing.T, initFlags ...string) *judgedCluster {
+// foundWithEtcd returns three nodes with etcd ports.
+func foundWithEtcd(t *testing.T, shape cluster.Shape) *processes.Cluster {
 	t.Helper()
-	c := &judgedCluster{cluster: newCluster(t, 3)}
-	for i, port := range processes.FreePorts(t, len(c.nodes)) {
-		c.endpoints = append(c.endpoints, fmt.Sprint("127.0.0.1:", port))
-		c.start(i)
-	}
-	for _, node := range c.nodes {
-		node.WaitLine("flotilla: waiting for init", time.Minute)
-	}
-	c.order(append([]string{"init"}, initFlags...)...)
-	for i := range c.nodes {
-		c.waitReady(i)
-	}
+	c := processes.New(t, 3)
+	c.Adjust = withEtcdPort(c)
+	c.Found(3, shape)
 	return c
 }
 
-func (c *judgedCluster) start(i int) {
-	c.t.Helper()
-	c.nodes[i] = processes.Launch(c.t, c.bin, fmt.Sprintf("n%d", i+1), append(c.startArgs(i), "--etcd-listen", c.endpoints[i])...)
-}
-
-// order runs a flotilla command that must succeed.
-func (c *judgedCluster) order(args ...string) {
-	c.t.Helper()
-	if stdout, stderr, code := flotilla(c.t, append(args, "--server", c.servers())...); code != 0 {
-		c.t.Fatalf("%s: exit %d: %s%s", strings.Join(args, " "), code, stdout, stderr)
+// endpoints returns the etcd address of each node.
+func endpoints(c *processes.Cluster) (addrs []string) {
+	for i := range c.Nodes {
+		addrs = append(addrs, c.Etcd(i))
 	}
+	return addrs
 }
 
 // judgesGo runs the go command in the module tests/etcd, and returns its output.
@@ -92,9 +75,9 @@ const storageTests = 70
 func TestEtcdJudgeKubernetes(t *testing.T) {
 	needsEtcdJudges(t)
 	binary := buildStorageTests(t)
-	c := startJudgedCluster(t)
+	c := foundWithEtcd(t, cluster.Shape{})
 	cmd := exec.CommandContext(t.Context(), binary, "-test.v", "-test.timeout=8m")
-	cmd.Env = append(os.Environ(), "JUDGE_FLOTILLA="+c.bin, "JUDGE_SERVERS="+c.servers(), "JUDGE_ENDPOINTS="+strings.Join(c.endpoints, ","))
+	cmd.Env = append(os.Environ(), "JUDGE_FLOTILLA="+processes.Product(t), "JUDGE_SERVERS="+strings.Join(c.Servers(), ","), "JUDGE_ENDPOINTS="+strings.Join(endpoints(c), ","))
 	out, err := cmd.CombinedOutput()
 	passed := len(regexp.MustCompile(`(?m)^--- PASS: `).FindAll(out, -1))
 	t.Logf("%d of %d storage tests passed", passed, storageTests)
@@ -151,31 +134,27 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 	judgesGo(t, "build", "-o", binary, "./robustness")
 	for _, traffic := range []string{"etcd", "kubernetes"} {
 		t.Run(traffic, func(t *testing.T) {
-			c := startJudgedCluster(t)
-			judge := processes.Begin(t, binary, append([]string{"-traffic", traffic}, c.endpoints...)...)
+			c := foundWithEtcd(t, cluster.Shape{})
+			judge := processes.Begin(t, binary, append([]string{"-traffic", traffic}, endpoints(c)...)...)
 			for round := range *etcdRounds {
-				c.awaitWrites(judge, 0)
-				target := c.moveDefaultEtcd(t)
-				c.order("move", "wait")
-				if _, group := c.locateDefaultEtcd(t); group != target {
-					t.Fatalf("after the move to group %d, the shard is in group %d", target, group)
-				}
-				c.awaitWrites(judge, 0)
+				awaitWrites(t, c, judge, 0)
+				c.MoveShardOf(defaultEtcdKey)
+				awaitWrites(t, c, judge, 0)
 
 				// Two rounds in three kill the leader. The second one does so as a move begins.
-				victim := leaderOf(t, c.cluster, defaultEtcdKey)
+				victim := c.LeaderOf(defaultEtcdKey)
 				switch round % 3 {
 				case 1:
-					c.moveDefaultEtcd(t)
+					beginMoveOf(c, defaultEtcdKey)
 				case 2:
-					victim = (victim + 1) % len(c.nodes)
+					victim = (victim + 1) % len(c.Nodes)
 				}
-				c.nodes[victim].Kill()
-				c.awaitWrites(judge, (victim+1)%len(c.nodes))
-				c.start(victim)
-				c.waitReady(victim)
-				c.order("move", "wait")
-				c.awaitWrites(judge, victim)
+				c.Kill(victim)
+				awaitWrites(t, c, judge, (victim+1)%len(c.Nodes))
+				c.Start(victim)
+				c.WaitReady(victim)
+				c.Must("move", "wait")
+				awaitWrites(t, c, judge, victim)
 			}
 			judge.Interrupt()
 			stdout, stderr, code := judge.Wait(6 * time.Minute)
@@ -187,34 +166,24 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 	}
 }
 
-func (c *judgedCluster) locateDefaultEtcd(t *testing.T) (shard, group uint64) {
-	t.Helper()
-	var at struct{ Shard, Group uint64 }
-	readJSON(t, &at, "shard", "locate", defaultEtcdKey, "-o", "json", "--server", c.servers())
-	return at.Shard, at.Group
-}
-
-// moveDefaultEtcd starts to move the shard of the default etcd to the next group, and returns that group.
-func (c *judgedCluster) moveDefaultEtcd(t *testing.T) (target uint64) {
-	t.Helper()
-	shard, group := c.locateDefaultEtcd(t)
-	groups := uint64(len(statusAt(t, c.servers()).Groups) - 1) // group 1 has the config, and no shards
-	target = 2 + (group-1)%groups
-	c.order("shard", "move", fmt.Sprint(shard), fmt.Sprint(target))
-	return target
+// beginMoveOf orders that the shard of a key moves to the next group, and does not wait.
+func beginMoveOf(c *processes.Cluster, key string) {
+	shard, group := c.Locate(key)
+	groups := uint64(len(c.Map().Groups) - 1) // group 1 has the config, and no shards
+	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(group-1)%groups))
 }
 
 // awaitWrites waits until a node has seen the default etcd advance by 100 revisions.
 // So there is traffic between any two faults, however slow the machine is.
-func (c *judgedCluster) awaitWrites(judge *processes.Command, node int) {
-	c.t.Helper()
+func awaitWrites(t *testing.T, c *processes.Cluster, judge *processes.Command, node int) {
+	t.Helper()
 	var first int64
-	processes.Eventually(c.t, time.Minute, func() error {
+	wait.NoError(t, func() error {
 		if !judge.Runs() {
-			stdout, stderr, code := judge.Wait(time.Second)
-			c.t.Fatalf("robustness ended early: exit %d: %s%s", code, stdout, stderr)
+			stdout, stderr, code := judge.Wait(wait.Deadline)
+			t.Fatalf("robustness ended early: exit %d: %s%s", code, stdout, stderr)
 		}
-		revision, err := defaultEtcdRevision(c.endpoints[node])
+		revision, err := defaultEtcdRevision(c.Etcd(node))
 		if err != nil {
 			return err
 		}
@@ -229,7 +198,7 @@ func (c *judgedCluster) awaitWrites(judge *processes.Command, node int) {
 }
 
 func defaultEtcdRevision(endpoint string) (int64, error) {
-	client := http.Client{Timeout: 5 * time.Second}
+	client := http.Client{Timeout: wait.Deadline}
 	response, err := client.Post("http://"+endpoint+"/v3/kv/range", "application/json", strings.NewReader(`{"key": "AA=="}`))
 	if err != nil {
 		return 0, err

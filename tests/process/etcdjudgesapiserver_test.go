@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -24,7 +24,10 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -33,8 +36,8 @@ import (
 func TestEtcdJudgeAPIServer(t *testing.T) {
 	needsEtcdJudges(t)
 	needs(t, "kube-apiserver")
-	c := startJudgedCluster(t)
-	k := newAPIServer(t, c.endpoints)
+	c := foundWithEtcd(t, cluster.Shape{})
+	k := newAPIServer(t, endpoints(c))
 	k.start()
 	_, begun := k.list()
 
@@ -55,15 +58,14 @@ func TestEtcdJudgeAPIServer(t *testing.T) {
 	})
 	running.Go(creator.Wait)
 	progress := func() { k.awaitCount(&told, created.Load()+30) }
-	for victim := range c.nodes {
+	for victim := range c.Nodes {
 		progress()
-		c.moveDefaultEtcd(t)
-		c.order("move", "wait")
+		c.MoveShardOf(defaultEtcdKey)
 		progress()
-		c.nodes[victim].Kill()
+		c.Kill(victim)
 		progress()
-		c.start(victim)
-		c.waitReady(victim)
+		c.Start(victim)
+		c.WaitReady(victim)
 	}
 	enough()
 	creator.Wait()
@@ -103,7 +105,7 @@ type kubeObject struct {
 }
 
 func newAPIServer(t *testing.T, endpoints []string) *apiServer {
-	ca, files, port := tlstest.NewCA(t, "kubernetes"), tlstest.FilesIn(t.TempDir()), processes.FreePorts(t, 1)[0]
+	ca, files, port := tlstest.NewCA(t, "kubernetes"), tlstest.FilesIn(t.TempDir()), porttest.Block(t)
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	signer := writeSigningKey(t)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "test").TLS(t)}}}
@@ -132,7 +134,7 @@ func writeSigningKey(t *testing.T) (path string) {
 func (k *apiServer) start() {
 	k.t.Helper()
 	k.process = processes.Launch(k.t, "kube-apiserver", "kube-apiserver", k.args...)
-	processes.Eventually(k.t, time.Minute, func() error {
+	wait.NoError(k.t, func() error {
 		return errors.Join(k.call(k.t.Context(), "GET", "/readyz", "", nil), k.call(k.t.Context(), "GET", "/api/v1/namespaces/default", "", nil))
 	})
 }
@@ -221,7 +223,7 @@ func (k *apiServer) watch(ctx context.Context, version string, told *atomic.Int6
 
 func (k *apiServer) awaitCount(told *atomic.Int64, want int64) {
 	k.t.Helper()
-	processes.Eventually(k.t, time.Minute, func() error {
+	wait.NoError(k.t, func() error {
 		if n := told.Load(); n < want {
 			return fmt.Errorf("the watch has told %d of %d objects", n, want)
 		}

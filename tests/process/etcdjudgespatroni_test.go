@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -13,6 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -27,8 +30,8 @@ func TestEtcdJudgePatroni(t *testing.T) {
 	if len(found) == 0 {
 		t.Skip("SKIPPED: postgresql is not installed")
 	}
-	c := startJudgedCluster(t)
-	first, second := newPatroni(t, "first", filepath.Dir(found[0]), c.endpoints), newPatroni(t, "second", filepath.Dir(found[0]), c.endpoints)
+	c := foundWithEtcd(t, cluster.Shape{})
+	first, second := newPatroni(t, "first", filepath.Dir(found[0]), endpoints(c)), newPatroni(t, "second", filepath.Dir(found[0]), endpoints(c))
 	const inRecovery, rows = "SELECT pg_is_in_recovery()", "SELECT string_agg(word, ' ' ORDER BY id) FROM words"
 
 	first.start()
@@ -39,7 +42,7 @@ func TestEtcdJudgePatroni(t *testing.T) {
 	second.await(rows, "before")
 
 	// Keep-alives must carry the lease beyond its time to live.
-	processes.Eventually(t, 2*patroniTTL, func() error {
+	wait.NoError(t, func() error {
 		if got, err := second.query(inRecovery); got == "f" {
 			t.Fatalf("the second took over while the first was healthy (%v)", err)
 		}
@@ -101,7 +104,7 @@ func newPatroni(t *testing.T, name, binDir string, endpoints []string) *patroni 
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &patroni{t: t, name: name, dir: dir, binDir: binDir, port: processes.FreePorts(t, 1)[0]}
+	p := &patroni{t: t, name: name, dir: dir, binDir: binDir, port: porttest.Block(t)}
 	t.Cleanup(func() {
 		p.kill()
 		if t.Failed() {
@@ -151,7 +154,7 @@ func (p *patroni) kill() {
 	if err != nil || pid <= 0 || syscall.Kill(pid, syscall.SIGQUIT) != nil {
 		return
 	}
-	processes.Eventually(p.t, time.Minute, func() error {
+	wait.NoError(p.t, func() error {
 		if _, err := os.Stat(pidFile); err == nil {
 			return fmt.Errorf("PostgreSQL %s still runs", p.name)
 		}
@@ -175,7 +178,7 @@ func (p *patroni) exec(sql string) {
 // await repeats a query until it returns want.
 func (p *patroni) await(sql, want string) {
 	p.t.Helper()
-	processes.Eventually(p.t, 90*time.Second, func() error {
+	wait.NoError(p.t, func() error {
 		if got, err := p.query(sql); err != nil || got != want {
 			return fmt.Errorf("%s at %s: got %q (%v), want %q", sql, p.name, got, err, want)
 		}

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -24,8 +24,9 @@ import (
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
@@ -48,7 +49,7 @@ const (
 // TestManyEtcds gives each virtual etcd a client that writes once a second and watches, while shards move and nodes are killed. Each client
 // must be told each revision of its etcd once. Memory and latency are logged; they are goals for 2,592 etcds on an idle machine.
 func TestManyEtcds(t *testing.T) {
-	c := startJudgedCluster(t, "--shards", fmt.Sprint(shardsFor(*etcdCount)))
+	c := foundWithEtcd(t, cluster.Shape{Shards: shardsFor(*etcdCount)})
 	tenants := makeTenants(t, c, *etcdCount)
 
 	ctx, stop := context.WithCancel(t.Context())
@@ -66,7 +67,7 @@ func TestManyEtcds(t *testing.T) {
 		}
 		return nil
 	}
-	processes.Eventually(t, 2*time.Minute, allTold)
+	wait.NoError(t, allTold)
 
 	t.Log("all watches are open")
 	for text := range strings.SplitSeq(*etcdPeriods, ",") {
@@ -76,12 +77,12 @@ func TestManyEtcds(t *testing.T) {
 		}
 		t.Logf("a write each %v:", period)
 		measureEtcds(t, c, tenants, period)
-		processes.Eventually(t, 2*time.Minute, allTold)
+		wait.NoError(t, allTold)
 	}
 }
 
 // measureEtcds lets each client write with a period, while nodes are killed and shards move.
-func measureEtcds(t *testing.T, c *judgedCluster, tenants []*tenant, period time.Duration) {
+func measureEtcds(t *testing.T, c *processes.Cluster, tenants []*tenant, period time.Duration) {
 	t.Helper()
 	began := time.Now()
 	ctx, stop := context.WithCancel(t.Context())
@@ -121,14 +122,14 @@ type timedWrite struct {
 }
 
 // makeTenants makes virtual etcds with their objects. Each client prefers one node, and goes to the next if that fails.
-func makeTenants(t *testing.T, c *judgedCluster, n int) (tenants []*tenant) {
+func makeTenants(t *testing.T, c *processes.Cluster, n int) (tenants []*tenant) {
 	t.Helper()
 	began, names := time.Now(), make([]string, n)
 	for i := range names {
 		names[i] = fmt.Sprint("tenant-", i)
 		var nodes resolver.State
-		for j := range c.endpoints {
-			nodes.Addresses = append(nodes.Addresses, resolver.Address{Addr: c.endpoints[(i+j)%len(c.endpoints)]})
+		for j := range c.Nodes {
+			nodes.Addresses = append(nodes.Addresses, resolver.Address{Addr: c.Etcd((i + j) % len(c.Nodes))})
 		}
 		r := manual.NewBuilderWithScheme("nodes")
 		r.InitialState(nodes)
@@ -141,7 +142,7 @@ func makeTenants(t *testing.T, c *judgedCluster, n int) (tenants []*tenant) {
 		tenants = append(tenants, &tenant{name: names[i], conn: conn})
 	}
 	for some := range slices.Chunk(names, 500) {
-		c.order(append([]string{"etcd", "create"}, some...)...)
+		c.Must(append([]string{"etcd", "create"}, some...)...)
 	}
 	var loads errgroup.Group
 	loads.SetLimit(8)
@@ -172,10 +173,11 @@ func (x *tenant) load(ctx context.Context) error {
 		for i := range 5 * objectsOfKind {
 			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: object(first+i/objectsOfKind, i%objectsOfKind)}})
 		}
-		a, err := pb.NewKVClient(x.conn).Txn(ctx, q)
-		for tries := 0; err != nil && tries < 5; tries++ { // the disk may stand still for seconds
+		var a *pb.TxnResponse
+		err := wait.Poll(wait.Deadline, func() (err error) { // the disk may stand still for seconds
 			a, err = pb.NewKVClient(x.conn).Txn(ctx, q)
-		}
+			return err
+		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", x.name, err)
 		}
@@ -234,34 +236,26 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 }
 
 // disturbEtcds moves etcds, and kills and restarts nodes, at even distances. It returns the most memory that all nodes had together.
-func disturbEtcds(t *testing.T, c *judgedCluster, moved []*tenant, began time.Time) (memory int64) {
+func disturbEtcds(t *testing.T, c *processes.Cluster, moved []*tenant, began time.Time) (memory int64) {
 	t.Helper()
-	maps, err := client.New(client.Options{Servers: strings.Split(c.servers(), ",")})
-	if err == nil {
-		defer maps.Close()
-		_, err = maps.WaitMap(t.Context())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
 	kills := 0
 	for moves := 0; moves < len(moved) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
-		memory = max(memory, residentBytes(t, c.nodes))
+		memory = max(memory, residentBytes(t, processesOf(c)))
 		switch part := float64(time.Since(began)) / float64(*etcdsFor); {
 		case kills < *etcdKills && part > (float64(kills)+0.5)/float64(*etcdKills):
-			victim := kills % len(c.nodes)
+			victim := kills % len(c.Nodes)
 			t.Logf("%v: kill n%d", time.Since(began).Round(time.Second), victim+1)
-			c.nodes[victim].Kill()
+			c.Kill(victim)
 			time.Sleep(2 * time.Second)
-			c.start(victim)
-			c.waitReady(victim)
+			c.Start(victim)
+			c.WaitReady(victim)
 			kills++
 		case moves < len(moved) && part > 0.9*float64(moves)/float64(len(moved)):
-			m := maps.Map()
+			m := c.Map()
 			shard := shardmap.Shard([]byte("etcd:{"+moved[moves].name+"}"), len(m.Shards))
 			to := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 has the config, and no shards
-			if _, stderr, code := flotilla(t, "shard", "move", fmt.Sprint(shard), fmt.Sprint(to), "--server", c.servers()); code != 0 {
-				if time.Since(began) > *etcdsFor+time.Minute {
+			if _, stderr, code := c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(to)); code != 0 {
+				if time.Since(began) > *etcdsFor+wait.Deadline {
 					t.Fatalf("move %d: %s", moves, stderr)
 				}
 				continue // there may be an election, or the shard is still moving with another etcd
@@ -269,7 +263,7 @@ func disturbEtcds(t *testing.T, c *judgedCluster, moved []*tenant, began time.Ti
 			moves++
 		}
 	}
-	c.order("move", "wait")
+	c.Must("move", "wait")
 	return memory
 }
 

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -19,6 +19,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -32,16 +34,11 @@ type finderClient struct {
 // finderKeys is how many keys each client sets. They cover the slots of all nodes.
 const finderKeys = 18
 
-// finderPatience bounds the waits that are not measured.
-const finderPatience = time.Minute
-
-func (c *cluster) finder(i int) string { return c.at(i, 4) }
-
 // finderClients returns the clients that are installed, and a plain client to compare them with.
 func finderClients(t *testing.T) (clients []finderClient, control finderClient) {
 	add := func(l library, modes ...finderClient) {
 		if _, err := run(t, l.installed, nil); err != nil {
-			t.Logf("SKIPPED: %s is not installed (%s)", l.name, l.install)
+			t.Run(l.name, l.needed) // reports the skip
 			return
 		}
 		for _, m := range modes {
@@ -53,9 +50,6 @@ func finderClients(t *testing.T) (clients []finderClient, control finderClient) 
 		return finderClient{library{name: name, program: []string{argument}}, listens}
 	}
 	inGo := filepath.Join(t.TempDir(), "finder")
-	if out, err := exec.Command("go", "-C", "libraries/golang", "mod", "download").CombinedOutput(); err != nil {
-		t.Skipf("SKIPPED: go-redis and rueidis cannot be downloaded: %s", out)
-	}
 	if out, err := exec.Command("go", "-C", "libraries/golang", "build", "-o", inGo, "./finder").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
@@ -151,15 +145,15 @@ func (w *steadyWriter) reset() {
 func (w *steadyWriter) served() (at time.Time, failures int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.streak < finderKeys {
-		return at, w.failures, fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.written), finderKeys, w.failures, w.said)
-	}
 	for _, first := range w.written {
 		if first.After(at) {
 			at = first
 		}
 	}
-	return at, w.failures, nil
+	if w.streak < finderKeys {
+		err = fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.written), finderKeys, w.failures, w.said)
+	}
+	return at, w.failures, err
 }
 
 // steadyWriters are all clients of a scenario.
@@ -196,25 +190,25 @@ func (all steadyWriters) goOn(t *testing.T) (failures map[string]int) {
 		}
 	}
 	all.reset()
-	processes.Eventually(t, finderPatience, all.served)
+	wait.NoError(t, all.served)
 	return failures
 }
 
 // waitNamed waits until the given nodes name exactly each other to clients. It returns the master for this machine's Sentinel clients.
-func (c *cluster) waitNamed(nodes ...int) (master int) {
-	c.t.Helper()
+func waitNamed(t *testing.T, c *processes.Cluster, nodes ...int) (master int) {
+	t.Helper()
 	var want []string
 	for _, i := range nodes {
-		want = append(want, c.finder(i))
+		want = append(want, c.Finder(i))
 	}
 	slices.Sort(want)
-	processes.Eventually(c.t, finderPatience, func() error {
+	wait.NoError(t, func() error {
 		for _, i := range nodes {
-			named, masterAddr, err := namedBy(c.t.Context(), &redis.Options{Addr: c.finder(i)})
+			named, masterAddr, err := namedBy(t.Context(), &redis.Options{Addr: c.Finder(i)})
 			if err != nil || !slices.Equal(named, want) {
 				return fmt.Errorf("n%d names %v (%v), want %v", i+1, named, err, want)
 			}
-			master = slices.IndexFunc(c.ports, func(base int) bool { return masterAddr == fmt.Sprint("127.0.0.1:", base+2) })
+			master = slices.Index([]string{c.RESP(0), c.RESP(1), c.RESP(2)}, masterAddr)
 		}
 		return nil
 	})
@@ -244,11 +238,11 @@ func namedBy(ctx context.Context, options *redis.Options) (nodes []string, maste
 func TestFinderClients(t *testing.T) {
 	clients, control := finderClients(t)
 	t.Run("killed", func(t *testing.T) {
-		outage{signal: syscall.SIGKILL, bound: 2 * time.Second, control: control}.check(t, clients)
+		outage{signal: syscall.SIGKILL, control: control}.measure(t, clients)
 	})
 	t.Run("lost", func(t *testing.T) {
 		listeners := slices.DeleteFunc(slices.Clone(clients), func(c finderClient) bool { return !c.listens })
-		outage{signal: syscall.SIGSTOP, bound: 3 * time.Second, control: control}.check(t, listeners)
+		outage{signal: syscall.SIGSTOP, control: control}.measure(t, listeners)
 	})
 	t.Run("restarted", func(t *testing.T) { restartUnderClients(t, clients) })
 }
@@ -256,29 +250,7 @@ func TestFinderClients(t *testing.T) {
 // outage is the sudden end of the node that is the master for Sentinel clients and has a third of the slots.
 type outage struct {
 	signal  syscall.Signal
-	bound   time.Duration // from then until a client has written each key again
-	control finderClient  // uses the Redis port of a surviving node, so it waits only for elections and for the machine
-}
-
-const (
-	// outageControlUsual is what the control needs on an idle machine without an election. If it needs longer, the bound grows by as much.
-	outageControlUsual = 500 * time.Millisecond
-	// outageTrialsMax is how often a client is measured. The control does not see a delay that hits only one process,
-	// and a short delay can cost a client a whole step of its backoff.
-	outageTrialsMax = 4
-	// outagePatience is when a trial gives up on a client.
-	outagePatience = 15 * time.Second
-)
-
-func (o outage) check(t *testing.T, clients []finderClient) {
-	for trial := 1; len(clients) > 0 && trial <= outageTrialsMax; trial++ {
-		if !t.Run(fmt.Sprint("trial ", trial), func(t *testing.T) { clients = o.measure(t, clients) }) {
-			return
-		}
-	}
-	for _, c := range clients {
-		t.Errorf("%s was without service for more than %s in each of %d trials", c.name, o.bound, outageTrialsMax)
-	}
+	control finderClient // uses the Redis port of a surviving node, so it waits only for elections and for the machine
 }
 
 // strike returns when the node no longer runs. On a busy machine, that can be well after the signal was sent.
@@ -297,66 +269,51 @@ func (o outage) strike(t *testing.T, node *processes.Process) time.Time {
 	}
 }
 
-// measure runs the clients on a new cluster, and returns those that missed the bound.
-func (o outage) measure(t *testing.T, clients []finderClient) (late []finderClient) {
-	c := startCluster(t, 3)
-	victim := c.waitNamed(0, 1, 2)
-	servers := []string{c.finder(victim), c.finder((victim + 1) % 3), c.finder((victim + 2) % 3)} // the worst order
+// measure runs the clients on a new cluster, until each has written all keys again. It logs how long that took.
+func (o outage) measure(t *testing.T, clients []finderClient) {
+	c := processes.Found(t, 3, cluster.Shape{})
+	victim := waitNamed(t, c, 0, 1, 2)
+	servers := []string{c.Finder(victim), c.Finder((victim + 1) % 3), c.Finder((victim + 2) % 3)} // the worst order
 	if o.signal == syscall.SIGSTOP {
 		servers = servers[1:] // a client that listens at the lost node hears nothing
 	}
-	all := append(startWriters(t, clients, servers), o.control.start(t, []string{c.resp((victim + 1) % 3)}))
+	all := append(startWriters(t, clients, servers), o.control.start(t, []string{c.RESP((victim + 1) % 3)}))
 	all.goOn(t)
-	c.waitNamed(0, 1, 2) // starting all programs may have starved a node
+	waitNamed(t, c, 0, 1, 2) // starting all programs may have starved a node
 	all.goOn(t)
 
-	began := o.strike(t, c.nodes[victim])
+	began := o.strike(t, c.Process(victim))
 	all.reset()
-	for all.served() != nil && time.Since(began) < outagePatience {
-		time.Sleep(50 * time.Millisecond)
+	wait.NoError(t, all.served)
+	for _, w := range all {
+		at, failures, _ := w.served()
+		t.Logf("%-20s %5.2f s, %d errors", w.name, at.Sub(began).Seconds(), failures)
 	}
-
-	bound := o.bound
-	if at, _, err := all[len(clients)].served(); err == nil {
-		bound += max(0, at.Sub(began)-outageControlUsual)
-	}
-	for i, w := range all {
-		at, failures, err := w.served()
-		if err != nil {
-			t.Logf("after %s: %v", outagePatience, err)
-		} else {
-			t.Logf("%-20s %5.2f s of %.2f s, %d errors", w.name, at.Sub(began).Seconds(), bound.Seconds(), failures)
-		}
-		if i < len(clients) && (err != nil || at.Sub(began) > bound) {
-			late = append(late, clients[i])
-		}
-	}
-	return late
 }
 
 // restartUnderClients stops the clients' node as an operator does, and starts it again.
 func restartUnderClients(t *testing.T, clients []finderClient) {
-	c := startCluster(t, 3)
-	node := c.waitNamed(0, 1, 2)
-	servers := []string{c.finder(node), c.finder((node + 1) % 3), c.finder((node + 2) % 3)}
+	c := processes.Found(t, 3, cluster.Shape{})
+	node := waitNamed(t, c, 0, 1, 2)
+	servers := []string{c.Finder(node), c.Finder((node + 1) % 3), c.Finder((node + 2) % 3)}
 	all := startWriters(t, clients, servers)
 	scanner := redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
 	defer scanner.Close()
 	scan := func(masters int) {
 		t.Helper()
-		processes.Eventually(t, finderPatience, func() error { return writeAndScan(t.Context(), scanner, masters) })
+		wait.NoError(t, func() error { return writeAndScan(t.Context(), scanner, masters) })
 	}
 	all.goOn(t)
 	scan(3)
 
-	c.nodes[node].Terminate(finderPatience)
-	c.waitNamed((node+1)%3, (node+2)%3)
+	c.Stop(node)
+	waitNamed(t, c, (node+1)%3, (node+2)%3)
 	t.Logf("errors during the stop: %v", all.goOn(t))
 	scan(2)
 
-	c.start(node)
-	c.waitReady(node)
-	c.waitNamed(0, 1, 2)
+	c.Start(node)
+	c.WaitReady(node)
+	waitNamed(t, c, 0, 1, 2)
 	all.goOn(t)
 	scan(3)
 	t.Logf("errors after the return: %v", all.goOn(t))

@@ -1,23 +1,22 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
-	"bufio"
 	"crypto/tls"
 	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -37,29 +36,23 @@ func TestFinderSecured(t *testing.T) {
 
 func useSecuredFinder(t *testing.T, host string) {
 	const password = "open sesame"
-	ca, c := tlstest.NewCA(t, "ca"), newCluster(t, 3)
-	at := func(i, offset int) string { return net.JoinHostPort(host, strconv.Itoa(c.ports[i]+offset)) }
+	ca, c := tlstest.NewCA(t, "ca"), processes.New(t, 3)
 	files, passwordFile := tlstest.FilesIn(t.TempDir()), filepath.Join(t.TempDir(), "password")
 	files.Write(t, ca.Node(t, host), ca)
 	if err := os.WriteFile(passwordFile, []byte(password), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var finders []string
-	for i := range c.nodes {
-		name := fmt.Sprint("n", i+1)
-		c.nodes[i] = launch(t, name, append(flagsAfter("start", files), "--name", name, "--data-dir", c.dataDir(i), "--listen", at(i, 0),
-			"--join", at((i+1)%3, 1), "--join", at((i+2)%3, 1), "--resp-password-file", passwordFile)...)
-		finders = append(finders, at(i, 4))
+	for i, n := range c.Nodes {
+		n.Host = host
+		finders = append(finders, c.Finder(i))
 	}
-	for _, n := range c.nodes {
-		n.WaitLine("flotilla: waiting for init", finderPatience)
+	c.Flags = flags(files)
+	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+	c.Adjust = func(_ int, line []string) []string {
+		return slices.Concat(line, flags(files), []string{"--resp-password-file", passwordFile})
 	}
-	if _, stderr, code := flotilla(t, append(flagsAfter("init", files), "--server", at(0, 0))...); code != 0 {
-		t.Fatalf("init: exit %d: %s", code, stderr)
-	}
-	for i := range c.nodes {
-		c.waitReady(i)
-	}
+	c.Found(3, cluster.Shape{})
 
 	trust := &tls.Config{RootCAs: ca.Pool()}
 	clustered := redis.NewClusterClient(&redis.ClusterOptions{Addrs: finders[:1], Password: password, TLSConfig: trust, DialerRetries: 1})
@@ -68,12 +61,12 @@ func useSecuredFinder(t *testing.T, host string) {
 	defer failover.Close()
 	use := func(masters int) (master string) {
 		t.Helper()
-		processes.Eventually(t, finderPatience, func() error {
+		wait.NoError(t, func() error {
 			clustered.ReloadState(t.Context()) // the first map may be from before the nodes heard each other
 			return writeAndScan(t.Context(), clustered, masters)
 		})
-		processes.Eventually(t, finderPatience, func() error { return failover.MSet(t.Context(), "key:0", "a", "key:1", "b").Err() })
-		processes.Eventually(t, finderPatience, func() (err error) {
+		wait.NoError(t, func() error { return failover.MSet(t.Context(), "key:0", "a", "key:1", "b").Err() })
+		wait.NoError(t, func() (err error) {
 			for _, addr := range finders {
 				if _, master, err = namedBy(t.Context(), &redis.Options{Addr: addr, Password: password, TLSConfig: trust, MaxRetries: -1}); err == nil {
 					break
@@ -90,7 +83,7 @@ func useSecuredFinder(t *testing.T, host string) {
 		"WRONGPASS": {TLSConfig: trust, Password: "guess"},
 	} {
 		options.Addr = finders[0]
-		processes.Eventually(t, finderPatience, func() error { // a timeout proves nothing
+		wait.NoError(t, func() error { // a timeout proves nothing
 			nodes, _, err := namedBy(t.Context(), options)
 			if err == nil {
 				t.Fatalf("the finder port names %v, want %s", nodes, want)
@@ -102,56 +95,38 @@ func useSecuredFinder(t *testing.T, host string) {
 		})
 	}
 
-	processes.Eventually(t, finderPatience, func() error { return refusesPlainText(finders[0]) })
+	wait.NoError(t, func() error { return refusesPlainText(finders[0]) })
 
-	victim := slices.Index([]string{at(0, 2), at(1, 2), at(2, 2)}, master)
+	victim := slices.Index([]string{c.RESP(0), c.RESP(1), c.RESP(2)}, master)
 	if victim < 0 {
 		t.Fatalf("the master %s is not the Redis port of a node", master)
 	}
-	c.nodes[victim].Kill()
+	c.Kill(victim)
 	use(2)
-}
-
-func refusesPlainText(addr string) error {
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(5 * time.Second))
-	fmt.Fprint(conn, "*1\r\n$4\r\nPING\r\n")
-	if line, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(line, "this port speaks TLS") {
-		return fmt.Errorf("PING without TLS gets %q (%v)", line, err)
-	}
-	return nil
-}
-
-func flagsAfter(command string, files tlstest.Files) []string {
-	return append([]string{command}, flags(files)...)
 }
 
 // TestFinderPortTaken: a node whose finder port belongs to another program warns and serves. No client is sent to that program.
 func TestFinderPortTaken(t *testing.T) {
-	c := newCluster(t, 3)
-	other, err := net.Listen("tcp", c.finder(1))
+	c := processes.New(t, 3)
+	other, err := net.Listen("tcp", c.Finder(1))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	c.bringUp()
-	c.nodes[1].WaitLine("the finder port is closed", finderPatience)
-	processes.Eventually(t, finderPatience, func() error { return c.redis(1).Set(t.Context(), "key:0", "v", 0).Err() })
+	c.Found(len(c.Nodes), cluster.Shape{})
+	c.Process(1).WaitLine("the finder port is closed", wait.Deadline)
+	wait.NoError(t, func() error { return c.Redis(1).Set(t.Context(), "key:0", "v", 0).Err() })
 
-	if master := c.waitNamed(0, 2); master != 0 && master != 2 {
+	if master := waitNamed(t, c, 0, 2); master != 0 && master != 2 {
 		t.Errorf("the master is n%d", master+1)
 	}
-	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.finder(0)})
+	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.Finder(0)})
 	defer sentinel.Close()
-	clustered := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.finder(0)}})
+	clustered := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.Finder(0)}})
 	defer clustered.Close()
-	processes.Eventually(t, finderPatience, func() error {
+	wait.NoError(t, func() error {
 		others, err := sentinel.Sentinels(t.Context(), "mymaster").Result()
-		if err != nil || len(others) != 1 || net.JoinHostPort(others[0]["ip"], others[0]["port"]) != c.finder(2) {
+		if err != nil || len(others) != 1 || net.JoinHostPort(others[0]["ip"], others[0]["port"]) != c.Finder(2) {
 			return fmt.Errorf("the other Sentinels are %v (%v), want only n3", others, err)
 		}
 		clustered.ReloadState(t.Context())

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // goRedisAnywhere uses go-redis with keys that have no common {tag}.
@@ -24,7 +26,7 @@ func goRedisAnywhere(t *testing.T, addrs []string) {
 		return c
 	}
 	all := []*redis.Client{at(0), at(1), at(2)}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	for _, part := range []struct {
 		name string
@@ -40,22 +42,6 @@ func goRedisAnywhere(t *testing.T, addrs []string) {
 		})
 	}
 	t.Run("transfers", func(t *testing.T) { transfersAnywhere(ctx, t, all) })
-}
-
-// numbered returns n keys, which lie in many shards.
-func numbered(prefix string, n int) (keys []string) {
-	for i := range n {
-		keys = append(keys, fmt.Sprint(prefix, ":", i))
-	}
-	return keys
-}
-
-// pairs returns the keys, each with the value.
-func pairs(keys []string, value any) (all []any) {
-	for _, key := range keys {
-		all = append(all, key, value)
-	}
-	return all
 }
 
 // want compares the values of keys, of which absent ones are nil.

@@ -1,10 +1,9 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -17,7 +16,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // cutter makes connections that are cut after a while, whatever is on its way:
@@ -45,12 +46,13 @@ func (c *cutter) dialer() *client.GRPCDialer {
 // fails, and each counts once.
 func TestIncrementsThroughEverything(t *testing.T) {
 	const shards, clients, callers, counters = 16, 8, 64, 16
+	const cutsMin, movesMin = 10, 3
 	total := sized[int64](1_000_000, 40_000)
-	c := startCluster(t, 3, "--shards", strconv.Itoa(shards))
+	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
 	var cut cutter
 	var all []*client.Client
 	for i := range clients {
-		one, err := client.New(client.Options{Servers: []string{c.grpc(i % 3), c.grpc((i + 1) % 3)}, Dialer: cut.dialer()})
+		one, err := client.New(client.Options{Servers: []string{c.GRPC(i % 3), c.GRPC((i + 1) % 3)}, Dialer: cut.dialer()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,15 +64,17 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	defer stop()
 	var disturbing sync.WaitGroup
 	defer disturbing.Wait()
-	disturbing.Go(func() { moveAbout(ctx, t, c, 100*time.Millisecond, shards, name) })
+	disturbing.Go(func() { moveAbout(ctx, c, 100*time.Millisecond, shards, name) })
 	kills := 0
-	var killed atomic.Bool // at least once, so that it may end
+	var disturbed atomic.Bool // enough, so that the callers may end
 	disturbing.Go(func() {
-		defer killed.Store(true)
-		for wait(ctx, 3*time.Second) {
-			killAndRestart(ctx, t, c)
+		defer disturbed.Store(true)
+		for began := time.Now(); pause(ctx, 3*time.Second); {
+			killAndRestart(ctx, c)
 			kills++
-			killed.Store(true)
+			if cut.cuts.Load() >= cutsMin && verifiedMoves(c) >= movesMin || time.Since(began) > wait.Deadline {
+				disturbed.Store(true)
+			}
 		}
 	})
 
@@ -79,8 +83,8 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	began := time.Now()
 	for i := range callers {
 		counting.Go(func() {
-			for begun.Add(1) <= total || !killed.Load() {
-				call, cancel := context.WithTimeout(t.Context(), 60*time.Second)
+			for begun.Add(1) <= total || !disturbed.Load() {
+				call, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 				_, err := all[i%clients].Incr(call, name(rand.IntN(counters)), 1)
 				cancel()
 				if err == nil {
@@ -111,55 +115,9 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	if sum != acked.Load() || sum < total {
 		t.Errorf("%d increments were made, the counters hold %d", acked.Load(), sum)
 	}
-	moved, verified := listMoves(t, c)
-	t.Logf("%d increments in %v: %d connections cut, %d kills, %d of %d moves verified", sum, took.Round(time.Second), cut.cuts.Load(), kills, verified, moved)
-	if verified < 3 || kills == 0 || cut.cuts.Load() < 10 {
+	moves := finishMoves(c)
+	t.Logf("%d increments in %v: %d connections cut, %d kills, %d moves", sum, took.Round(time.Second), cut.cuts.Load(), kills, moves)
+	if moves < movesMin || kills == 0 || cut.cuts.Load() < cutsMin {
 		t.Error("hardly anything was disturbed")
 	}
-}
-
-// wait waits; false: ctx has ended.
-func wait(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
-// killAndRestart kills -9 the node that leads most groups, and starts it again.
-func killAndRestart(ctx context.Context, t *testing.T, c *cluster) {
-	victim, _ := busiest(t, c, c.servers())
-	c.nodes[victim].Kill()
-	wait(ctx, time.Second)
-	c.start(victim)
-	c.waitReady(victim)
-}
-
-// moveAbout orders moves of the shards that the keys are in until ctx ends. What
-// is refused, as a move is under way or the group has no leader, is ordered again.
-func moveAbout(ctx context.Context, t *testing.T, c *cluster, every time.Duration, shards int, key func(int) string) {
-	for wait(ctx, every) {
-		shard := shardmap.Shard([]byte(key(rand.IntN(shards))), shards)
-		flotilla(t, "shard", "move", fmt.Sprint(shard), fmt.Sprint(2+rand.IntN(4)), "--server", c.servers())
-	}
-}
-
-func listMoves(t *testing.T, c *cluster) (all, verified int) {
-	t.Helper()
-	if _, stderr, code := flotilla(t, "move", "wait", "--timeout", "30s", "--server", c.servers()); code != 0 {
-		t.Errorf("move wait: exit %d: %s", code, stderr)
-	}
-	stdout, stderr, code := flotilla(t, "move", "list", "-o", "json", "--server", c.servers())
-	var moves []struct{ Verified bool }
-	if err := json.Unmarshal([]byte(stdout), &moves); err != nil || code != 0 {
-		t.Fatalf("move list: exit %d, %v: %s", code, err, stderr)
-	}
-	for _, m := range moves {
-		if m.Verified {
-			verified++
-		}
-	}
-	return len(moves), verified
 }

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -14,6 +14,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var (
@@ -25,7 +28,6 @@ var (
 
 const (
 	jobBacklog = 200 // jobs that wait in the queue, or two batches
-	jobWaitMax = time.Second
 	// batchWaitMax is how long a command may take that pushes a batch. Celery sends a command for each job.
 	batchWaitMax = 10 * time.Second
 	jobKills     = 3 // at least, however few jobs there are
@@ -61,7 +63,7 @@ func TestJobs(t *testing.T) {
 	for _, q := range jobQueues {
 		t.Run(q.name, func(t *testing.T) {
 			q.needed(t)
-			c := startCluster(t, 3)
+			c := processes.Found(t, 3, cluster.Shape{})
 			b := startBalancer(t, c)
 			r := jobRun{t: t, balancer: b, jobs: make(map[string]*job)}
 			var disturbing sync.WaitGroup
@@ -71,12 +73,12 @@ func TestJobs(t *testing.T) {
 			}
 			if *moveEvery > 0 {
 				key := func(i int) string { return q.keys[i%len(q.keys)] }
-				disturbing.Go(func() { moveAbout(ctx, t, c, *moveEvery, 1024, key) })
+				disturbing.Go(func() { moveAbout(ctx, c, *moveEvery, 1024, key) })
 			}
 			r.run(q, stop)
 			disturbing.Wait()
 			r.judge(q)
-			if _, moves := listMoves(t, c); moves == 0 && *moveEvery > 0 {
+			if moves := finishMoves(c); moves == 0 && *moveEvery > 0 {
 				t.Error("no shard has moved")
 			}
 		})
@@ -102,10 +104,10 @@ type job struct {
 	done   int           // how often
 }
 
-func (r *jobRun) kill(ctx context.Context, c *cluster) {
-	for last := time.Now(); wait(ctx, time.Until(last.Add(*killEvery))); {
+func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
+	for last := time.Now(); pause(ctx, time.Until(last.Add(*killEvery))); {
 		last = time.Now()
-		killAndRestart(ctx, r.t, c)
+		killAndRestart(ctx, c)
 		r.kills.Add(1)
 	}
 }

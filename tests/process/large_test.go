@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var (
@@ -28,10 +28,10 @@ var (
 // TestLargeTransactions: a MULTI that is much larger than a log entry has all of its effects or none, also if a node is
 // killed meanwhile. Every second one has all of its keys in one group. Other clients hardly notice.
 func TestLargeTransactions(t *testing.T) {
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	others := redisAt(t, c.resp(0))
+	others := c.Redis(0)
 	waits := make(chan time.Duration, 1)
 	go func() { // the longest command of another client
 		longest := time.Duration(0)
@@ -54,13 +54,13 @@ func TestLargeTransactions(t *testing.T) {
 		value := fmt.Sprintf("%d %s", round, padding)
 		at := 1 + round%2 // not the node that dies
 		if round >= 2 {
-			victim := 2 - round%2
+			victim := c.Process(2 - round%2)
 			go func() {
 				time.Sleep(time.Duration(round) * 100 * time.Millisecond)
-				c.nodes[victim].Kill()
+				victim.Kill()
 			}()
 		}
-		client := redis.NewClient(&redis.Options{Addr: c.resp(at), MaxRetries: -1, ReadTimeout: 2 * time.Minute, WriteTimeout: 2 * time.Minute})
+		client := c.Redis(at)
 		from := time.Now()
 		replies, err := client.TxPipelined(ctx, func(p redis.Pipeliner) error {
 			for _, key := range keys {
@@ -71,9 +71,9 @@ func TestLargeTransactions(t *testing.T) {
 		t.Logf("round %d: %d replies in %v, %v", round, len(replies), time.Since(from).Round(time.Millisecond), err)
 		if round >= 2 {
 			victim := 2 - round%2
-			c.nodes[victim].WaitExit(time.Minute)
-			c.start(victim)
-			c.waitReady(victim)
+			c.Process(victim).WaitExit(wait.Deadline)
+			c.Start(victim)
+			c.WaitReady(victim)
 		} else if err != nil {
 			t.Fatal(err)
 		}
@@ -100,14 +100,13 @@ func TestLargeTransactions(t *testing.T) {
 // TestALargeReplyIsKept: a client takes a job that is much larger than a log entry, and has not acknowledged the reply
 // when the shard moves. If it repeats the request, it gets the same job.
 func TestALargeReplyIsKept(t *testing.T) {
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	job := strings.Repeat("job ", *largeBytes/2)
-	producer := redis.NewClient(&redis.Options{Addr: c.resp(0), MaxRetries: -1, ReadTimeout: 2 * time.Minute, WriteTimeout: 2 * time.Minute})
-	defer producer.Close()
+	producer := c.Redis(0)
 	if err := producer.RPush(t.Context(), "jobs", job, "next").Err(); err != nil {
 		t.Fatal(err)
 	}
-	shard := shardmap.Shard([]byte("jobs"), int(statusAt(t, c.grpc(0)).ShardsTotal))
+	shard := shardmap.Shard([]byte("jobs"), len(c.Map().Shards))
 	request := &flotillav1.Request{
 		Shard: uint64(shard), TimeoutMs: 60_000,
 		Session: &flotillav1.Session{ClientId: 7, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1},
@@ -121,36 +120,24 @@ func TestALargeReplyIsKept(t *testing.T) {
 		if round == 2 {
 			break
 		}
-		to := fmt.Sprint(2 + (request.Group-1)%4)
-		if _, stderr, code := flotilla(t, "shard", "move", fmt.Sprint(shard), to, "--server", c.servers()); code != 0 {
-			t.Fatal(stderr)
-		}
-		listMoves(t, c) // waits
+		c.MoveShardOf("jobs")
 	}
 	if left, err := producer.LRange(t.Context(), "jobs", 0, -1).Result(); err != nil || len(left) != 1 || left[0] != "next" {
 		t.Errorf("the list has %.20q, %v", left, err)
 	}
 }
 
-// askAll sends a request to all groups at all nodes until one carries it out, and leaves that group in the request.
-func askAll(t *testing.T, c *cluster, q *flotillav1.Request) *flotillav1.Response {
+// askAll sends a request to the group of its shard, at all nodes until one carries it out.
+func askAll(t *testing.T, c *processes.Cluster, q *flotillav1.Request) (r *flotillav1.Response) {
 	t.Helper()
-	var last *flotillav1.Response
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); wait(t.Context(), 100*time.Millisecond) {
-		for node := range c.nodes {
-			conn, err := grpc.NewClient(c.grpc(node), grpc.WithTransportCredentials(insecure.NewCredentials()))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			for q.Group = 2; q.Group <= 5; q.Group++ {
-				last, err = flotillav1.NewKVClient(conn).Do(t.Context(), q, grpc.MaxCallRecvMsgSize(limits.ReceiveBytesMax))
-				if err == nil && last.GetCode() == flotillav1.Code_OK {
-					return last
-				}
+	wait.NoError(t, func() (err error) {
+		q.Group = c.Map().Shards[q.Shard].Group
+		for node := range c.Nodes {
+			if r, err = flotillav1.NewKVClient(c.Conn(node)).Do(t.Context(), q); err == nil && r.GetCode() == flotillav1.Code_OK {
+				return nil
 			}
 		}
-	}
-	t.Fatalf("no group has carried the request out: %v", last)
-	return nil
+		return fmt.Errorf("no node has carried the request out: %v, %v", r, err)
+	})
+	return r
 }

@@ -1,12 +1,15 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
 	"flag"
 	"fmt"
-	"os/exec"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var largeScale = flag.Int("large-scale", 1, "how many times as large as usual the requests of TestLargeRequestsOfLibraries are; at most 10")
@@ -14,20 +17,14 @@ var largeScale = flag.Int("large-scale", 1, "how many times as large as usual th
 // TestLargeRequestsOfLibraries runs programs whose requests once were too large, on a Redis server too.
 func TestLargeRequestsOfLibraries(t *testing.T) {
 	t.Setenv("SCALE", fmt.Sprint(*largeScale))
-	servers := map[string]string{"Flotilla": startCluster(t, 3).resp(0)}
-	if path, err := exec.LookPath("redis-server"); err == nil {
-		servers["Redis"] = startRedis(t, path)
-	}
+	c := processes.Found(t, 3, cluster.Shape{})
 	for _, l := range []library{
 		python("Python", "large.py", "python3-django-redis python3-rq", "django_redis, rq"),
 		debian("Laravel", "php-illuminate-queue php-illuminate-redis php-redis", []string{"php", "-r", "require 'Illuminate/Queue/autoload.php';"},
 			"php", "-d", "memory_limit=4G", "large.php"),
 		javaScript("BullMQ and Bull", "large.js", "bullmq"),
 	} {
-		for _, server := range []string{"Redis", "Flotilla"} {
-			if servers[server] != "" {
-				t.Run(l.name+"/"+server, func(t *testing.T) { l.try(t, []string{servers[server]}) })
-			}
-		}
+		t.Run(l.name+"/Redis", func(t *testing.T) { l.try(t, []string{redistest.Start(t).Addr}) })
+		t.Run(l.name+"/Flotilla", func(t *testing.T) { l.try(t, []string{c.RESP(0)}) })
 	}
 }

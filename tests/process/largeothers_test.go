@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -13,6 +13,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
@@ -24,9 +26,8 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 		t.Skip("SKIPPED: make load runs it")
 	}
 	const million = 1_000_000
-	c := startCluster(t, 3)
-	client := redis.NewClient(&redis.Options{Addr: c.resp(0), MaxRetries: -1, ReadTimeout: 2 * time.Minute, WriteTimeout: 2 * time.Minute})
-	defer client.Close()
+	c := processes.Found(t, 3, cluster.Shape{})
+	client := c.Redis(0)
 	fill := func(command string, key string, args func(i int) []any) {
 		t.Helper()
 		const together = 10_000
@@ -50,17 +51,17 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 	defer watching.Wait()
 	defer stop()
 	watching.Go(func() {
-		for wait(ctx, 100*time.Millisecond) {
+		for pause(ctx, 100*time.Millisecond) {
 			for i := range most {
-				most[i].Store(max(most[i].Load(), rssOf(t, c.nodes[i])))
+				most[i].Store(max(most[i].Load(), rssOf(t, c.Process(i))))
 			}
 		}
 	})
 	load := func(rate float64, during time.Duration) *processes.Command {
-		return processes.Begin(t, c.bin, "bench", "--server", c.servers(), "--duration", during.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
+		return c.Begin("bench", "--duration", during.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
 	}
-	full := result(t, load(0, 10*time.Second), time.Minute)
-	alone := result(t, load(full.OpsPerS/2, 20*time.Second), time.Minute)
+	full := result(t, load(0, 10*time.Second), wait.Deadline)
+	alone := result(t, load(full.OpsPerS/2, 20*time.Second), wait.Deadline)
 	t.Logf("full load %.0f/s; at half of it, p99 %d us, longest %d us", full.OpsPerS, alone.P99us, alone.MaxUs)
 
 	do := func(args ...any) func() error { return func() error { return client.Do(ctx, args...).Err() } }
@@ -87,24 +88,24 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 			most[i].Store(0)
 		}
 		bench := load(full.OpsPerS/2, 20*time.Second)
-		wait(ctx, 5*time.Second) // it has written its keys
+		pause(ctx, 5*time.Second) // it has written its keys
 		from := time.Now()
 		err := large.run()
 		took := time.Since(from)
-		r := result(t, bench, time.Minute)
+		r := result(t, bench, wait.Deadline)
 		t.Logf("%-34s %6.2f s, %v; others: p99 %d us, longest %d us, %d failed; memory %d, %d, %d MB", large.what, took.Seconds(), err,
 			r.P99us, r.MaxUs, r.Failed, most[0].Load()/1e6, most[1].Load()/1e6, most[2].Load()/1e6)
 		if err != nil || r.Failed > 0 {
 			t.Errorf("%s: %v, %d other requests failed", large.what, err, r.Failed)
 		}
 	}
-	shard := fmt.Sprint(shardmap.Shard([]byte("{k}"), int(statusAt(t, c.grpc(0)).ShardsTotal)))
+	shard := fmt.Sprint(shardmap.Shard([]byte("{k}"), len(c.Map().Shards)))
 	done := make(chan error, 1)
 	go func() { done <- do("zunionstore", "{k}union", 2, "{k}one", "{k}two")() }()
 	for _, group := range []string{"2", "3"} {
 		from := time.Now()
-		_, stderr, code := flotilla(t, "shard", "move", shard, group, "--server", c.servers())
-		listMoves(t, c) // waits
+		_, stderr, code := c.Run("shard", "move", shard, group)
+		c.Must("move", "wait")
 		t.Logf("moving the shard to group %s: exit %d after %v %s", group, code, time.Since(from).Round(time.Millisecond), stderr)
 	}
 	if err := <-done; err != nil {

@@ -1,10 +1,9 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"slices"
@@ -12,6 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -46,14 +48,14 @@ var libraries = []library{
 func TestLibraries(t *testing.T) {
 	// Compiling rueidis takes longer than a program may run. If this fails, the subtest says why.
 	exec.Command("go", "-C", "libraries/golang", "test", "-run", "^$", ".").Run()
-	c := startCluster(t, 3)
-	servers := map[string][]string{"Flotilla": {c.resp(0), c.resp(1), c.resp(2)}}
-	if path, err := exec.LookPath("redis-server"); err == nil {
-		servers["Redis"] = []string{startRedis(t, path)}
-	}
-	for server, addrs := range servers {
+	c := processes.Found(t, 3, cluster.Shape{})
+	for server, start := range map[string]func(*testing.T) []string{
+		"Flotilla": func(*testing.T) []string { return []string{c.RESP(0), c.RESP(1), c.RESP(2)} },
+		"Redis":    func(t *testing.T) []string { return []string{redistest.Start(t).Addr} },
+	} {
 		t.Run(server, func(t *testing.T) {
 			t.Parallel() // programs wait most of the time
+			addrs := start(t)
 			for _, l := range slices.Concat(libraries, packaged) {
 				t.Run(l.name, func(t *testing.T) { l.try(t, addrs) })
 			}
@@ -81,7 +83,7 @@ func (l *library) try(t *testing.T, servers []string) {
 
 // run runs a program beside the libraries and returns what it printed.
 func run(t *testing.T, program, servers []string) (string, error) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+*largeScale)*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+*largeScale)*wait.Deadline)
 	defer cancel()
 	out, err := command(ctx, program, servers).CombinedOutput()
 	return string(out), err
@@ -92,13 +94,4 @@ func command(ctx context.Context, program, servers []string) *exec.Cmd {
 	cmd.Dir = "libraries"
 	cmd.Env = append(os.Environ(), "REDIS="+strings.Join(servers, ","), "PYTHONDONTWRITEBYTECODE=1")
 	return cmd
-}
-
-// startRedis starts a Redis server that keeps nothing and returns its address.
-func startRedis(t *testing.T, path string) string {
-	t.Helper()
-	port := processes.FreePorts(t, 1)[0]
-	server := processes.Launch(t, path, "redis-server", "--port", fmt.Sprint(port), "--bind", "127.0.0.1", "--dir", t.TempDir(), "--save", "")
-	server.WaitLine("Ready to accept connections", 20*time.Second)
-	return fmt.Sprint("127.0.0.1:", port)
 }

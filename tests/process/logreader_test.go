@@ -14,26 +14,30 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// launchOnPipe starts a node whose whole output goes to one pipe. It is read until the
+// startOnPipe starts a node whose whole output goes to one pipe. It is read until the
 // node waits for init, and no further.
-func (c *cluster) launchOnPipe(i int) (p *processes.Process, reader, writer *os.File) {
-	c.t.Helper()
+func startOnPipe(t *testing.T, c *processes.Cluster, i int) (reader, writer *os.File) {
+	t.Helper()
 	reader, writer, err := os.Pipe()
 	if err != nil {
-		c.t.Fatal(err)
+		t.Fatal(err)
 	}
-	c.t.Cleanup(func() { reader.Close(); writer.Close() })
-	p = processes.LaunchTo(c.t, writer, c.bin, fmt.Sprintf("n%d", i+1), c.startArgs(i)...)
+	t.Cleanup(func() { reader.Close(); writer.Close() })
+	c.Output = map[int]*os.File{i: writer}
+	c.Start(i)
+	reader.SetReadDeadline(time.Now().Add(wait.Deadline))
 	for lines := bufio.NewReader(reader); ; {
 		line, err := lines.ReadString('\n')
 		if err != nil {
-			c.t.Fatalf("%s: %v", p.Name, err)
+			t.Fatalf("%s: %v", c.Nodes[i].Name, err)
 		}
 		if strings.Contains(line, "waiting for init") {
-			return p, reader, writer
+			return reader, writer
 		}
 	}
 }
@@ -61,37 +65,35 @@ func fillPipe(t *testing.T, pipe *os.File) {
 // stops when it gets the signal. So does one whose reader has gone.
 func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	hung, _, writer := c.launchOnPipe(0)
-	orphan, reader, other := c.launchOnPipe(1)
-	c.nodes[0], c.nodes[1] = hung, orphan
-	c.start(2)
-	c.nodes[2].WaitLine("flotilla: waiting for init", 20*time.Second)
+	c := processes.New(t, 3)
+	const hung, orphan = 0, 1
+	_, writer := startOnPipe(t, c, hung)
+	reader, other := startOnPipe(t, c, orphan)
+	c.Start(2)
+	c.Process(2).WaitLine("flotilla: waiting for init", wait.Deadline)
 	fillPipe(t, writer)
 	reader.Close()
 	other.Close()
-	if _, stderr, code := flotilla(t, "init", "--server", c.grpc(0)); code != 0 {
-		t.Fatalf("init: exit %d: %s", code, stderr)
-	}
-	c.waitReady(2)
+	c.Must("init", "--server", c.GRPC(0))
+	c.WaitReady(2)
 
 	// Each group logs its new leader at both, and needs both.
-	c.nodes[2].Kill()
+	c.Kill(2)
 	ctx := context.Background()
 	for i := range 2 {
-		client := c.redis(i)
+		client := c.Redis(i)
 		for key := range 50 {
-			processes.Eventually(t, 20*time.Second, func() error { return client.Set(ctx, fmt.Sprint(key), i, 0).Err() })
+			wait.NoError(t, func() error { return client.Set(ctx, fmt.Sprint(key), i, 0).Err() })
 		}
 	}
-	for _, p := range []*processes.Process{orphan, hung} {
-		p.Terminate(20 * time.Second)
-	}
+	c.Stop(orphan)
+	c.Stop(hung)
 }
 
 // TestACommandEndsWithItsReader, without a word, as in flotilla events | head.
 func TestACommandEndsWithItsReader(t *testing.T) {
-	c := startCluster(t, 1, "--replicas", "1", "--groups", "1")
+	t.Parallel()
+	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -99,7 +101,7 @@ func TestACommandEndsWithItsReader(t *testing.T) {
 	reader.Close()
 	defer writer.Close()
 	var errs strings.Builder
-	events := exec.Command(product(t), "events", "--server", c.grpc(0))
+	events := exec.Command(processes.Product(t), "events", "--server", c.GRPC(0))
 	events.Stdout, events.Stderr = writer, &errs
 	events.Run() // its outcome is in ProcessState
 	status := events.ProcessState.Sys().(syscall.WaitStatus)

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -9,17 +9,17 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // island is a network of its own, joined to nothing, with three addresses and a hosts
 // file.
 type island struct {
-	t   testing.TB
-	bin string
-	ns  string
+	t  testing.TB
+	ns string
 }
 
 func newIsland(t testing.TB) *island {
@@ -27,7 +27,7 @@ func newIsland(t testing.TB) *island {
 	if os.Getuid() != 0 {
 		t.Skip("SKIPPED addresses beyond loopback: only root may make a network namespace")
 	}
-	l := &island{t: t, bin: product(t), ns: fmt.Sprintf("names-%d", os.Getpid())}
+	l := &island{t: t, ns: fmt.Sprintf("names-%d", os.Getpid())}
 	l.run("ip", "netns", "add", l.ns)
 	t.Cleanup(func() {
 		l.run("ip", "netns", "del", l.ns)
@@ -75,47 +75,55 @@ func (l *island) renumber(subnet string, names ...string) {
 	l.write("hosts", text)
 }
 
-func (l *island) inside(args ...string) []string {
-	return append([]string{"netns", "exec", l.ns, l.bin}, args...)
+// inside returns a command line that runs another one on the island.
+func (l *island) inside(line []string) []string {
+	return append([]string{"ip", "netns", "exec", l.ns}, line...)
 }
 
-func (l *island) start(name, dir string, args ...string) *processes.Process {
+// cluster returns nodes that start on the island with some flags. Only commands can reach them.
+func (l *island) cluster(nodes int, flags func(i int) []string) *processes.Cluster {
+	c := processes.New(l.t, nodes)
+	c.Adjust = func(i int, line []string) []string {
+		return l.inside(append([]string{line[0], "start", "--name", c.Nodes[i].Name, "--data-dir", c.Nodes[i].DataDir, "--insecure"}, flags(i)...))
+	}
+	return c
+}
+
+func (l *island) begin(args ...string) *processes.Command {
 	l.t.Helper()
-	return processes.Launch(l.t, "ip", name, l.inside(append([]string{"start", "--name", name, "--data-dir", dir, "--insecure"}, args...)...)...)
+	line := l.inside(append([]string{processes.Product(l.t)}, args...))
+	return processes.Begin(l.t, line[0], line[1:]...)
 }
 
 func (l *island) flotilla(args ...string) (stdout, stderr string, code int) {
 	l.t.Helper()
-	return processes.Begin(l.t, "ip", l.inside(args...)...).Wait(time.Minute)
+	return l.begin(args...).Wait(wait.Deadline)
 }
 
 // TestNamesOutliveAddresses runs nodes as a Kubernetes StatefulSet does: under long names,
 // whose addresses are all others after a restart. No address to join is good then.
 func TestNamesOutliveAddresses(t *testing.T) {
 	l := newIsland(t)
-	var names, dirs []string
+	var names []string
 	for i := range 3 {
 		names = append(names, fmt.Sprintf("flotilla-%d.flotilla.%s.svc.cluster.local", i, strings.Repeat("n", 63)))
-		dirs = append(dirs, t.TempDir())
 	}
 	l.renumber("10.77.1", names...)
-	up := func(join ...string) (nodes []*processes.Process) {
-		for i := range names {
-			nodes = append(nodes, l.start(fmt.Sprint("n", i), dirs[i], "--listen", fmt.Sprintf(":7%d00", i), "--advertise", names[i], "--join", strings.Join(join, ",")))
-		}
-		return nodes
-	}
-	nodes := up(names[0]+":7001", names[1]+":7101", "nobody.example:7001")
-	for _, n := range nodes {
-		n.WaitLine("waiting for init", 20*time.Second)
+	join := names[0] + ":7001," + names[1] + ":7101,nobody.example:7001"
+	c := l.cluster(3, func(i int) []string {
+		return []string{"--listen", fmt.Sprintf(":7%d00", i), "--advertise", names[i], "--join", join}
+	})
+	c.StartAll()
+	for _, n := range processesOf(c) {
+		n.WaitLine("waiting for init", wait.Deadline)
 	}
 	var inits []*processes.Command
 	for i, name := range names { // at all of them at once
-		inits = append(inits, processes.Begin(t, "ip", l.inside("init", "--server", fmt.Sprintf("%s:7%d00", name, i), "--shards", "16", "--groups", "2")...))
+		inits = append(inits, l.begin("init", "--server", fmt.Sprintf("%s:7%d00", name, i), "--shards", "16", "--groups", "2"))
 	}
 	made, refusals := "", []string(nil)
-	for _, c := range inits {
-		if out, stderr, code := c.Wait(time.Minute); code == 0 {
+	for _, command := range inits {
+		if out, stderr, code := command.Wait(wait.Deadline); code == 0 {
 			made += strings.TrimSpace(strings.TrimPrefix(out, "cluster "))
 		} else {
 			refusals = append(refusals, stderr)
@@ -129,19 +137,19 @@ func TestNamesOutliveAddresses(t *testing.T) {
 	if len(refusals) != 2 {
 		t.Fatalf("clusters made: %s", made)
 	}
-	for _, n := range nodes {
-		n.WaitLine("flotilla: ready", 60*time.Second)
+	for i := range c.Nodes {
+		c.WaitReady(i)
 	}
 	servers := "--server=" + names[0] + ":7000," + names[2] + ":7200"
 	if _, stderr, code := l.flotilla("put", "key", "value", servers); code != 0 {
 		t.Fatal(stderr)
 	}
-	for _, n := range nodes {
-		n.Kill()
-	}
+	c.KillAll()
 	l.renumber("10.77.2", names...)
-	for _, n := range up("10.77.1.1:7001", "nobody.example:7001") {
-		n.WaitLine("flotilla: ready", 60*time.Second)
+	join = "10.77.1.1:7001,nobody.example:7001"
+	c.StartAll()
+	for i := range c.Nodes {
+		c.WaitReady(i)
 	}
 	if out, stderr, code := l.flotilla("get", "key", servers); code != 0 || out != "value" {
 		t.Errorf("get after all addresses have changed: %q %s", out, stderr)
@@ -153,22 +161,41 @@ func TestNamesOutliveAddresses(t *testing.T) {
 func TestAllAddresses(t *testing.T) {
 	l := newIsland(t)
 	l.renumber("10.77.1", "a", "b")
-	for i, listen := range []string{"0.0.0.0", "", "[::]", "a"} {
+	listen := []string{"0.0.0.0:7000", ":7010", "[::]:7020", "a:7030", "debian:7100"}
+	const own = 4
+	c := l.cluster(len(listen), func(i int) []string { return []string{"--listen", listen[i], "--join", "10.77.1.1:7001"} })
+	for i := range own {
 		port, want := 7000+10*i, "10.77.1.1"
-		n := l.start(fmt.Sprint("n", i), t.TempDir(), "--listen", fmt.Sprintf("%s:%d", listen, port), "--join", "10.77.1.1:7001")
-		n.WaitLine(fmt.Sprintf("grpc %s:%d  gossip %s:%d  resp %s:%d  http %s:%d", want, port, want, port+1, want, port+2, want, port+3), 20*time.Second)
+		c.Start(i)
+		c.Process(i).WaitLine(fmt.Sprintf("grpc %s:%d  gossip %s:%d  resp %s:%d  http %s:%d", want, port, want, port+1, want, port+2, want, port+3), wait.Deadline)
 		if i == 0 {
 			if _, stderr, code := l.flotilla("init", "--server", "a:7000", "--replicas", "1", "--groups", "1"); code != 0 {
 				t.Fatal(stderr)
 			}
 		}
-		n.WaitLine("flotilla: ready", 60*time.Second)
+		c.WaitReady(i)
 	}
 	if _, stderr, code := l.flotilla("start", "--name", "open", "--data-dir", t.TempDir(), "--listen", "a:7100"); code != 1 || !strings.Contains(stderr, "a:7100 (10.77.1.1:7100) is beyond loopback") {
 		t.Errorf("a name that is beyond loopback: %d %s", code, stderr)
 	}
-	refused := l.start("own", t.TempDir(), "--listen", "debian:7100", "--join", "a:7001")
-	if code := refused.WaitExit(20 * time.Second); code != 1 || !strings.Contains(refused.Tail(5), "--advertise debian") {
+	c.Start(own)
+	refused := c.Process(own)
+	if code := refused.WaitExit(wait.Deadline); code != 1 || !strings.Contains(refused.Tail(5), "--advertise debian") {
 		t.Errorf("exit code %d:\n%s", code, refused.Tail(5))
 	}
+}
+
+// TestAllAddressesWithTLS: with TLS and a gossip key, a node needs no --insecure beyond loopback, and does not warn.
+func TestAllAddressesWithTLS(t *testing.T) {
+	l, c := newIsland(t), newTLSCluster(t, tlstest.NewCA(t, "ca"))
+	secure := c.Adjust
+	c.Adjust = func(i int, line []string) []string {
+		return l.inside(append(secure(i, line), "--listen", fmt.Sprint("0.0.0.0:", c.Nodes[i].Port), "--advertise", "127.0.0.1"))
+	}
+	c.Start(0)
+	c.Process(0).WaitLine("flotilla: waiting for init", wait.Deadline)
+	if log := c.Process(0).Tail(100); strings.Contains(log, "WARN") {
+		t.Errorf("a warning, though all ports are protected:\n%s", log)
+	}
+	c.Stop(0)
 }

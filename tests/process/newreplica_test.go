@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -17,6 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -30,17 +32,15 @@ func TestNewReplicaSpeed(t *testing.T) {
 	}
 	for _, data := range replicaContents() {
 		t.Run(data.name, func(t *testing.T) {
-			c := newCluster(t, 4)
-			c.nodes = c.nodes[:3]
-			c.bringUp("--groups", "1")
+			c := processes.Found(t, 3, cluster.Shape{Groups: 1})
 			data.load(t, c)
 			bare := bareStream(t, data)
 			took := moveReplica(t, c)
 			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), bare.Seconds(), bare.Seconds()/took.Seconds())
-			c.nodes[3].WaitLine(`msg="snapshot installed" node=n4 group=2`, time.Second) // and not only log entries
-			shards := shardsAt(t, c.grpc(0))
-			want, _ := replicaDigest(t, c.grpc(0), shards)
-			if got, keys := replicaDigest(t, c.grpc(3), shards); got != want || keys < data.count {
+			c.Process(3).WaitLine(`msg="snapshot installed" node=n4 group=2`, wait.Deadline) // and not only log entries
+			shards := shardsOf(c)
+			want, _ := replicaDigest(t, c, 0, shards)
+			if got, keys := replicaDigest(t, c, 3, shards); got != want || keys < data.count {
 				t.Errorf("the new replica has %d keys with digest %s, want %d with %s", keys, got, data.count, want)
 			}
 		})
@@ -62,17 +62,17 @@ func replicaContents() []replicaContent {
 	}
 }
 
-func (r replicaContent) load(t *testing.T, c *cluster) {
+func (r replicaContent) load(t *testing.T, c *processes.Cluster) {
 	fillCollections(t, c, r.count, func(i int) []string { return []string{"SET", r.key(i), r.value(i)} })
 	waitIdle(t, c)
 }
 
 // waitIdle waits until the nodes have finished their compactions.
-func waitIdle(t *testing.T, c *cluster) {
-	processes.Eventually(t, 10*time.Minute, func() error {
-		before := cpuOfNodes(t, c.nodes)
-		wait(t.Context(), time.Second)
-		if cpuOfNodes(t, c.nodes)-before > 100*time.Millisecond {
+func waitIdle(t *testing.T, c *processes.Cluster) {
+	wait.Within(t, 10*time.Minute, func() error {
+		before := cpuOfNodes(t, processesOf(c))
+		pause(t.Context(), time.Second)
+		if cpuOfNodes(t, processesOf(c))-before > 100*time.Millisecond {
 			return errors.New("the nodes are still busy")
 		}
 		return nil
@@ -87,19 +87,16 @@ func cpuOfNodes(t *testing.T, nodes []*processes.Process) (sum time.Duration) {
 }
 
 // moveReplica starts a fourth node and returns how long it takes to drain node 2.
-func moveReplica(t *testing.T, c *cluster) time.Duration {
-	quiet := p99During(t, c.resp(0), func() { wait(t.Context(), 2*time.Second) })
-	c.nodes = append(c.nodes, nil)
-	c.start(3)
-	c.waitReady(3)
-	old, fresh := c.nodes[:3], c.nodes[3:]
+func moveReplica(t *testing.T, c *processes.Cluster) time.Duration {
+	quiet := p99During(t, c.RESP(0), func() { pause(t.Context(), 2*time.Second) })
+	c.Start(c.Add())
+	c.WaitReady(3)
+	old, fresh := processesOf(c)[:3], processesOf(c)[3:]
 	oldCPU, freshCPU := cpuOfNodes(t, old), cpuOfNodes(t, fresh)
 	var took time.Duration
-	meanwhile := p99During(t, c.resp(0), func() {
+	meanwhile := p99During(t, c.RESP(0), func() {
 		began := time.Now()
-		if _, stderr, code := flotilla(t, "node", "drain", "n2", "--wait", "--server", c.grpc(0)); code != 0 {
-			t.Fatalf("node drain: exit %d: %s", code, stderr)
-		}
+		c.Must("node", "drain", "n2", "--wait", "--server", c.GRPC(0))
 		took = time.Since(began)
 	})
 	t.Logf("CPU: %v on the old nodes, %v on the new one, which takes %d MiB. p99: %v before, %v meanwhile",
@@ -131,7 +128,7 @@ func p99During(t *testing.T, addr string, do func()) time.Duration {
 	running.Go(func() {
 		for i, began := 0, time.Now(); i == 0 || ctx.Err() == nil; i++ {
 			due := began.Add(time.Duration(i) * 2 * time.Millisecond)
-			wait(ctx, time.Until(due))
+			pause(ctx, time.Until(due))
 			running.Go(func() { request(i, due) })
 		}
 	})

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -7,13 +7,16 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestOnceThroughEverything: callers increment counters with ONCE, a million times with make load. They drop one reply in ten, and send
@@ -21,19 +24,19 @@ import (
 func TestOnceThroughEverything(t *testing.T) {
 	const shards, callers, counters, pipelined = 16, 16, 16, 32
 	total := sized[int64](1_000_000, 30_000)
-	c := startCluster(t, 3, "--shards", strconv.Itoa(shards))
-	nodes := []*redis.Client{c.redis(0), c.redis(1), c.redis(2)}
+	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
+	nodes := []*redis.Client{c.Redis(0), c.Redis(1), c.Redis(2)}
 	name := func(i int) string { return fmt.Sprint("counter-", i%counters) }
 	ctx, stop := context.WithCancel(t.Context())
 	var disturbing, counting sync.WaitGroup
 	defer disturbing.Wait()
 	defer stop()
 	var kills, last, repeated atomic.Int64
-	disturbing.Go(func() { moveAbout(ctx, t, c, 200*time.Millisecond, shards, name) })
+	disturbing.Go(func() { moveAbout(ctx, c, 200*time.Millisecond, shards, name) })
 	disturbing.Go(func() {
 		defer kills.Add(1) // so that the callers end if the test has failed here
-		for wait(ctx, 2*time.Second) {
-			killAndRestart(ctx, t, c)
+		for pause(ctx, 2*time.Second) {
+			killAndRestart(ctx, c)
 			t.Logf("kill %d, after %d increments", kills.Add(1), last.Load())
 		}
 	})
@@ -70,8 +73,8 @@ func TestOnceThroughEverything(t *testing.T) {
 					delete(open, id)
 					answered = time.Now()
 				}
-				if time.Since(answered) > time.Minute {
-					t.Errorf("no reply for a minute: %v", failure)
+				if time.Since(answered) > wait.Deadline {
+					t.Errorf("no reply for %v: %v", wait.Deadline, failure)
 				}
 			}
 		})
@@ -80,8 +83,8 @@ func TestOnceThroughEverything(t *testing.T) {
 	took := time.Since(began)
 	stop()
 	disturbing.Wait()
-	_, moves := listMoves(t, c)
-	sum, from := int64(0), c.redis(0)
+	moves := finishMoves(c)
+	sum, from := int64(0), c.Redis(0)
 	for i := range counters {
 		n, err := from.Get(t.Context(), name(i)).Int64()
 		if err != nil {
@@ -98,7 +101,7 @@ func TestOnceThroughEverything(t *testing.T) {
 // TestReceiptsAreInBackups, whatever shards the restored cluster has.
 func TestReceiptsAreInBackups(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, "--shards=4", "--replicas=1")
+	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
 	dir := filepath.Join(t.TempDir(), "backups")
 	send := func(to *redis.Client) {
 		t.Helper()
@@ -116,9 +119,9 @@ func TestReceiptsAreInBackups(t *testing.T) {
 			t.Error(n)
 		}
 	}
-	send(c.redis(0))
-	flotillaBackup(t, "create", dir, "--server", c.servers())
-	to := startDev(t, t.TempDir(), "--nodes=1", "--shards=16")
-	flotillaBackup(t, "restore", dir, "--temp", t.TempDir(), "--server", to.grpc(0))
-	send(redisAt(t, to.resp(0)))
+	send(c.Redis(0))
+	runBackup(t, c, "create", dir)
+	to := processes.FoundDev(t, 1, cluster.Shape{Shards: 16})
+	runBackup(t, to, "restore", dir, "--temp", t.TempDir())
+	send(to.Redis(0))
 }

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -11,6 +11,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestOnceExamples runs the programs of examples/once while replies are lost. Each increment counts once, and gets its own reply.
@@ -20,7 +23,7 @@ func TestOnceExamples(t *testing.T) {
 	for i := range increments {
 		fmt.Fprintln(&want, i+1)
 	}
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	for _, l := range []library{
 		python("redis-py", "once_example.py", "python3-redis", "redis"),
 		withRedisRB("once_example.rb"),
@@ -29,12 +32,12 @@ func TestOnceExamples(t *testing.T) {
 	} {
 		t.Run(l.name, func(t *testing.T) {
 			l.needed(t)
-			proxy := startReplyDropper(t, c.resp(0), c.resp(1), c.resp(2))
+			proxy := startReplyDropper(t, c.RESP(0), c.RESP(1), c.RESP(2))
 			out, err := run(t, slices.Concat(l.program, []string{l.name, fmt.Sprint(increments)}), []string{proxy.addr})
 			if err != nil || out != want.String() {
 				t.Errorf("want the replies 1 to %d, got (%v):\n%s", increments, err, out)
 			}
-			if got, err := c.redis(0).Get(t.Context(), l.name).Int(); got != increments {
+			if got, err := c.Redis(0).Get(t.Context(), l.name).Int(); got != increments {
 				t.Errorf("the counter is %d (%v), want %d", got, err, increments)
 			}
 			if lost := proxy.numbers.Load() / dropEvery; lost < increments/dropEvery {

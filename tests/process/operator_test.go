@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -8,93 +8,39 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
-
-// TestKilledAtAnyMoment kills all nodes at once and starts them in another
-// order, kills one again and again while it starts, and stops one by two
-// SIGTERMs: every acknowledged write is there, and the second signal changes
-// nothing.
-func TestKilledAtAnyMoment(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	r := rows{count: 5_000, seed: 1}
-	r.load(t, c.resp(0))
-	for _, node := range c.nodes {
-		node.Kill()
-	}
-	for _, i := range []int{2, 0, 1} {
-		c.start(i)
-	}
-	for i := range c.nodes {
-		c.waitReady(i)
-		r.check(t, c.resp(i))
-	}
-
-	r.seed++
-	r.load(t, c.resp(1))
-	const victim = 2
-	c.nodes[victim].Kill()
-	for moment := time.Millisecond; moment < time.Second; moment *= 2 {
-		c.start(victim)
-		select { // it dies at this moment of its start, wherever that finds it
-		case <-c.nodes[victim].Exited:
-			t.Fatalf("it exited by itself:\n%s", c.nodes[victim].Tail(20))
-		case <-time.After(moment):
-		}
-		c.nodes[victim].Kill()
-	}
-	c.start(victim)
-	c.waitReady(victim)
-	r.check(t, c.resp(victim))
-	caughtUp(t, c, victim)
-	sameReplicas(t, c)
-
-	c.nodes[victim].Signal(syscall.SIGTERM)
-	c.nodes[victim].Signal(syscall.SIGTERM)
-	if code := c.nodes[victim].WaitExit(30 * time.Second); code != 0 {
-		t.Errorf("after two SIGTERMs it exits with %d:\n%s", code, c.nodes[victim].Tail(20))
-	}
-	c.start(victim)
-	c.waitReady(victim)
-}
 
 // TestDevGoesOnWithoutARemovedNode: the others serve, and so they do after a
 // restart on the same data dir.
 func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
-	d := startDev(t, t.TempDir(), "--nodes", "4", "--shards", "16")
-	server := d.grpc(1)
+	d := processes.FoundDev(t, 4, cluster.Shape{Shards: 16})
+	server := d.GRPC(1)
 	for _, args := range [][]string{{"put", "key", "value"}, {"node", "drain", "node1"}, {"node", "drain", "node1"}} {
-		if _, stderr, code := flotilla(t, append([]string{"--server", server}, args...)...); code != 0 {
-			t.Fatalf("%v: exit %d, %s", args, code, stderr)
-		}
+		d.Must(append([]string{"--server", server}, args...)...)
 	}
-	processes.Eventually(t, 60*time.Second, func() error {
-		_, stderr, code := flotilla(t, "--server", server, "node", "remove", "node1")
-		if code != 0 {
-			return fmt.Errorf("exit %d: %s", code, stderr)
-		}
-		return nil
-	})
+	wait.NoError(t, succeeds(d, "--server", server, "node", "remove", "node1"))
 	const left = "node1 was removed from the cluster and stops; the other nodes keep running"
 	serves := func() {
 		t.Helper()
-		if value, stderr, code := flotilla(t, "--server", server, "get", "key"); code != 0 || value != "value" {
+		if value, stderr, code := d.Run("--server", server, "get", "key"); code != 0 || value != "value" {
 			t.Errorf("get: %q, exit %d, %s", value, code, stderr)
 		}
-		if s := statusAt(t, server); len(s.Nodes) != 3 {
+		if s := statusAt(t, d, 1); len(s.Nodes) != 3 {
 			t.Errorf("%d nodes", len(s.Nodes))
 		}
 	}
-	d.process.WaitLine(left, 20*time.Second)
+	d.Process(0).WaitLine(left, wait.Deadline)
 	serves()
-	d.process.Terminate(30 * time.Second)
-	d.start()
-	d.process.WaitLine(left, 20*time.Second)
+	d.Stop(0)
+	d.Start(0)
+	d.WaitReady(0)
+	d.Process(0).WaitLine(left, wait.Deadline)
 	serves()
 }
 
@@ -103,23 +49,23 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 // so, not before, and is whole again; a lost node that comes back ends.
 func TestGroupRecover(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 5, "--groups", "4", "--shards", "16")
+	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
 	const keys = 200
 	for i := range keys {
-		if err := c.redis(0).Set(t.Context(), fmt.Sprint("key", i), i, 0).Err(); err != nil {
+		if err := c.Redis(0).Set(t.Context(), fmt.Sprint("key", i), i, 0).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	s := balancedCluster(t, c)
 	dead, lost := loseAMajority(t, c, s)
 	recoverGroup := func(id uint64, args ...string) (stdout, stderr string, code int) {
-		return flotilla(t, append([]string{"--server", c.grpc(0), "group", "recover", fmt.Sprint(id)}, args...)...)
+		return c.Run(append([]string{"--server", c.GRPC(0), "group", "recover", fmt.Sprint(id)}, args...)...)
 	}
 	if _, stderr, code := recoverGroup(1, "--accept-loss"); code != 1 || !strings.Contains(stderr, "config group") {
 		t.Errorf("the config group: exit %d, %s", code, stderr)
 	}
 	for _, id := range lost {
-		processes.Eventually(t, 30*time.Second, func() error { // until they count as down
+		wait.NoError(t, func() error { // until they count as down
 			stdout, stderr, code := recoverGroup(id)
 			if code != 1 || !strings.Contains(stderr, "nothing was changed") || !strings.Contains(stdout, "nobody can tell how many") || !strings.Contains(stdout, "may be torn") {
 				return fmt.Errorf("exit %d: %s%s", code, stdout, stderr)
@@ -132,38 +78,34 @@ func TestGroupRecover(t *testing.T) {
 		}
 		t.Log(stdout)
 	}
-	processes.Eventually(t, 60*time.Second, func() error {
-		for _, g := range statusAt(t, c.grpc(0)).Groups {
+	wait.NoError(t, func() error {
+		for _, g := range c.Status().Groups {
 			if len(g.Replicas) < 3 || g.LeaderNode == 0 {
-				return fmt.Errorf("group %d has %+v", g.ID, g.Replicas)
+				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
 			}
 			for _, r := range g.Replicas {
-				if dead[r.NodeID] && slices.Contains(lost, g.ID) || r.Role == "learner" {
-					return fmt.Errorf("group %d has %+v", g.ID, g.Replicas)
+				if dead[r.NodeId] && slices.Contains(lost, g.Id) || r.Role == "learner" {
+					return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
 				}
 			}
 		}
 		return nil
 	})
 	for i := range keys {
-		if got, err := c.redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i {
+		if got, err := c.Redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i {
 			t.Fatalf("key%d is %d, %v", i, got, err)
 		}
-		if err := c.redis(0).Incr(t.Context(), fmt.Sprint("key", i)).Err(); err != nil {
+		if err := c.Redis(0).Incr(t.Context(), fmt.Sprint("key", i)).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if stdout, stderr, code := recoverGroup(lost[0], "--accept-loss"); code != 1 || !strings.Contains(stderr, "needs no recovery") {
 		t.Errorf("once more: exit %d, %s%s", code, stdout, stderr)
 	}
-	for i := range c.nodes { // they come back after all, and are good for new replicas
-		if dead[nodeID(t, c, s, i)] {
-			c.start(i)
-			c.waitReady(i)
-		}
-	}
+	c.StartAll() // they come back after all, and are good for new replicas
+	c.Settle()
 	for i := range keys {
-		if got, err := c.redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i+1 {
+		if got, err := c.Redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i+1 {
 			t.Fatalf("key%d is %d, %v", i, got, err)
 		}
 	}
@@ -171,29 +113,29 @@ func TestGroupRecover(t *testing.T) {
 
 // balancedCluster waits until the config group has five replicas, all groups are whole, and
 // no replica is to go elsewhere.
-func balancedCluster(t *testing.T, c *cluster) (s status) {
+func balancedCluster(t *testing.T, c *processes.Cluster) (s *flotillav1.ClusterStatus) {
 	t.Helper()
-	processes.Eventually(t, 60*time.Second, func() error {
-		s = statusAt(t, c.grpc(0))
+	wait.NoError(t, func() error {
+		s = c.Status()
 		has := make(map[uint64]int)
 		for _, n := range s.Nodes {
-			has[n.ID] = 0
+			has[n.Node.Id] = 0
 		}
 		for _, g := range s.Groups {
-			if want := map[bool]int{true: 5, false: 3}[g.ID == 1]; len(g.Replicas) != want || g.LeaderNode == 0 {
-				return fmt.Errorf("group %d has %+v", g.ID, g.Replicas)
+			if want := map[bool]int{true: 5, false: 3}[g.Id == 1]; len(g.Replicas) != want || g.LeaderNode == 0 {
+				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
 			}
 			for _, r := range g.Replicas {
 				if r.MatchLag != 0 || r.Role == "learner" {
-					return fmt.Errorf("group %d is not whole: %+v", g.ID, g.Replicas)
+					return fmt.Errorf("group %d is not whole: %+v", g.Id, g.Replicas)
 				}
-				if g.ID != 1 {
-					has[r.NodeID]++
+				if g.Id != 1 {
+					has[r.NodeId]++
 				}
 			}
 		}
 		counts := slices.Sorted(maps.Values(has))
-		if len(counts) < len(c.nodes) || counts[len(counts)-1]-counts[0] > 1 {
+		if len(counts) < len(c.Nodes) || counts[len(counts)-1]-counts[0] > 1 {
 			return fmt.Errorf("the nodes have %v replicas", has)
 		}
 		return nil
@@ -203,28 +145,28 @@ func balancedCluster(t *testing.T, c *cluster) (s status) {
 
 // loseAMajority kills two nodes, not the first, that are two of some
 // group's three, and returns their ids and the groups that are lost.
-func loseAMajority(t *testing.T, c *cluster, s status) (dead map[uint64]bool, lost []uint64) {
+func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (dead map[uint64]bool, lost []uint64) {
 	t.Helper()
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		for j := range i {
 			if j == 0 {
 				continue // it is asked all the time
 			}
-			dead, lost = map[uint64]bool{nodeID(t, c, s, i): true, nodeID(t, c, s, j): true}, nil
+			dead, lost = map[uint64]bool{c.ID(i): true, c.ID(j): true}, nil
 			for _, g := range s.Groups {
 				left := 0
 				for _, r := range g.Replicas {
-					if !dead[r.NodeID] {
+					if !dead[r.NodeId] {
 						left++
 					}
 				}
 				if left == 1 {
-					lost = append(lost, g.ID)
+					lost = append(lost, g.Id)
 				}
 			}
 			if len(lost) > 0 {
-				c.nodes[i].Kill()
-				c.nodes[j].Kill()
+				c.Kill(i)
+				c.Kill(j)
 				return dead, lost
 			}
 		}
@@ -238,29 +180,29 @@ func loseAMajority(t *testing.T, c *cluster, s status) (dead map[uint64]bool, lo
 // cannot be taken, and when the nodes are back the moves go on to their end.
 func TestWithoutTheController(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 5, "--groups", "8", "--shards", "64")
+	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := balancedCluster(t, c)
 	at, also, group := twoThatServe(t, c, s)
-	server, key := c.grpc(at), ""
-	if _, stderr, code := flotilla(t, "--server", server, "group", "add"); code != 0 { // whose shards are on their way
+	server, key := c.GRPC(at), ""
+	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 0 { // whose shards are on their way
 		t.Fatalf("exit %d, %s", code, stderr)
 	}
 	var wished struct{ Shards []uint64 }
-	readJSON(t, &wished, "--server", server, "config", "show", "-o", "json")
+	readJSON(t, c, &wished, "--server", server, "config", "show", "-o", "json")
 	for i := 0; key == ""; i++ {
 		var found struct{ Shard, Group uint64 }
-		readJSON(t, &found, "--server", server, "shard", "locate", fmt.Sprint("key", i), "-o", "json")
+		readJSON(t, c, &found, "--server", server, "shard", "locate", fmt.Sprint("key", i), "-o", "json")
 		if found.Group == group && wished.Shards[found.Shard] == group { // it stays
 			key = fmt.Sprint("key", i)
 		}
 	}
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		if i != at && i != also {
-			c.nodes[i].Kill()
+			c.Kill(i)
 		}
 	}
-	door, sum := c.redis(at), int64(0)
-	processes.Eventually(t, 20*time.Second, func() error { // until those that were led by the dead have elected
+	door, sum := c.Redis(at), int64(0)
+	wait.NoError(t, func() error { // until those that were led by the dead have elected
 		n, err := door.Incr(t.Context(), key).Result()
 		sum = n
 		return err
@@ -271,51 +213,74 @@ func TestWithoutTheController(t *testing.T) {
 			t.Fatalf("increment %d is answered %d, %v", sum, n, err)
 		}
 	}
-	if _, stderr, code := flotilla(t, "--server", server, "group", "add"); code != 1 || stderr == "" {
+	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 1 || stderr == "" {
 		t.Errorf("an order without a majority of the config group: exit %d, %s", code, stderr)
 	}
-	for i := range c.nodes {
-		if i != at && i != also {
-			c.start(i)
-		}
-	}
-	processes.Eventually(t, 90*time.Second, func() error {
-		_, stderr, code := flotilla(t, "--server", server, "move", "wait", "--timeout", "20s")
-		if code != 0 {
-			return fmt.Errorf("exit %d, %s", code, stderr)
-		}
-		return nil
-	})
+	c.StartAll()
+	c.Settle()
+	c.Must("--server", server, "move", "wait")
 	if n, err := door.Incr(t.Context(), key).Result(); err != nil || n != sum+1 {
 		t.Errorf("in the end increment %d is answered %d, %v", sum+1, n, err)
 	}
 }
 
-// readJSON reads what a command prints.
-func readJSON(t *testing.T, into any, args ...string) {
-	t.Helper()
-	stdout, stderr, code := flotilla(t, args...)
-	if err := json.Unmarshal([]byte(stdout), into); code != 0 || err != nil {
-		t.Fatalf("%v: exit %d, %v: %s%s", args, code, err, stdout, stderr)
-	}
-}
-
 // twoThatServe finds two nodes that are a majority of some group.
-func twoThatServe(t *testing.T, c *cluster, s status) (one, other int, group uint64) {
+func twoThatServe(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (one, other int, group uint64) {
 	t.Helper()
 	for _, g := range s.Groups[1:] {
 		var on []int
-		for i := range c.nodes {
+		for i := range c.Nodes {
 			for _, r := range g.Replicas {
-				if r.NodeID == nodeID(t, c, s, i) {
+				if r.NodeId == c.ID(i) {
 					on = append(on, i)
 				}
 			}
 		}
 		if len(on) >= 2 {
-			return on[0], on[1], g.ID
+			return on[0], on[1], g.Id
 		}
 	}
 	t.Fatalf("no group has two replicas: %+v", s.Groups)
 	return 0, 0, 0
+}
+
+// TestNoQuorum kills two of three: writes and linearizable reads fail with
+// an error that says so, and work again after a restart.
+func TestNoQuorum(t *testing.T) {
+	c := processes.Found(t, 3, cluster.Shape{})
+	c.Must("put", "k", "v", "--server", c.GRPC(0))
+	c.Kill(1)
+	c.Kill(2)
+	for _, command := range [][]string{{"put", "k", "w"}, {"get", "k"}} {
+		args := append(command, "--server", c.GRPC(0), "--timeout", "3s")
+		_, stderr, code := c.Run(args...)
+		if code != 1 || !strings.Contains(stderr, "quorum") {
+			t.Errorf("%v without a majority: exit %d, %q; want 1 and a word about the quorum", command, code, stderr)
+		}
+	}
+	c.StartAll()
+	c.Settle()
+	c.Must("put", "k", "x", "--server", c.GRPC(0))
+	if stdout, stderr, code := c.Run("get", "k", "--server", c.GRPC(0)); code != 0 || stdout != "x" {
+		t.Fatalf("get after the restart: exit %d: %q %s", code, stdout, stderr)
+	}
+}
+
+// succeeds returns a check that runs a command, for one that is refused until the cluster has noticed something.
+func succeeds(c *processes.Cluster, args ...string) func() error {
+	return func() error {
+		if stdout, stderr, code := c.Run(args...); code != 0 {
+			return fmt.Errorf("flotilla %v: exit %d: %s%s", args, code, stdout, stderr)
+		}
+		return nil
+	}
+}
+
+// readJSON reads what a command prints.
+func readJSON(t *testing.T, c *processes.Cluster, into any, args ...string) {
+	t.Helper()
+	stdout := c.Must(args...)
+	if err := json.Unmarshal([]byte(stdout), into); err != nil {
+		t.Fatalf("%v: %v: %s", args, err, stdout)
+	}
 }

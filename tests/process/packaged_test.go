@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -23,5 +23,5 @@ var packaged = []library{
 	debian("phpredis", "php-cli php-redis", []string{"php", "-r", "new Redis();"}, "php", "phpredis.php"),
 	debian("Laravel", "php-cli php-redis php-illuminate-cache php-illuminate-queue php-illuminate-redis",
 		[]string{"php", "-r", "new Redis(); require 'Illuminate/Redis/autoload.php'; require 'Illuminate/Queue/autoload.php'; require 'Illuminate/Cache/autoload.php';"}, "php", "laravel.php"),
-	{"jobs, locks, limits and streams in Go", []string{"go", "-C", "golang", "test", "-count=1", "."}, []string{"go", "-C", "golang", "mod", "download"}, "go -C tests/process/libraries/golang mod download"},
+	{"jobs, locks, limits and streams in Go", []string{"go", "-C", "golang", "test", "-count=1", "."}, []string{"true"}, ""},
 }

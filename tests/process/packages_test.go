@@ -1,15 +1,13 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"maps"
-	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -18,6 +16,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -117,14 +117,15 @@ func TestPackageIndexInDev(t *testing.T) {
 	needs(t, "redis-cli")
 	records := packageIndex(t)
 	keys := slices.Sorted(maps.Keys(records))
-	d := startDev(t, t.TempDir())
-	pipe(t, d.resp(0), records)
-	d.process.Kill()
-	d.start()
-	if got := digest(t, redisAt(t, d.resp(2)), keys); got != wantDigest(records) {
+	d := processes.FoundDev(t, 3, cluster.Shape{})
+	pipe(t, d.RESP(0), records)
+	d.Kill(0)
+	d.Start(0)
+	d.WaitReady(0)
+	if got := digest(t, d.Redis(2), keys); got != wantDigest(records) {
 		t.Fatalf("after kill -9 and restart the digest is %s, want %s", got, wantDigest(records))
 	}
-	if found := scanAll(t, redisAt(t, d.resp(1))); len(found) != len(records) {
+	if found := scanAll(t, d.Redis(1)); len(found) != len(records) {
 		t.Fatalf("SCAN finds %d keys, want %d", len(found), len(records))
 	}
 }
@@ -135,35 +136,35 @@ func TestPackageIndexWithKills(t *testing.T) {
 	needs(t, "redis-cli")
 	records := packageIndex(t)
 	keys := slices.Sorted(maps.Keys(records))
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	loaded := make(chan struct{})
 	go func() {
 		defer close(loaded)
-		pipe(t, c.resp(0), records)
+		pipe(t, c.RESP(0), records)
 	}()
 	for _, victim := range []int{1, 2} {
 		waitKeys(t, c, len(records)*victim/4)
-		c.nodes[victim].Kill()
-		c.start(victim)
-		c.waitReady(victim)
+		c.Kill(victim)
+		c.Start(victim)
+		c.WaitReady(victim)
 	}
 	<-loaded
 	if t.Failed() {
 		return
 	}
-	for i := range c.nodes {
-		if got := digest(t, c.redis(i), keys); got != wantDigest(records) {
+	for i := range c.Nodes {
+		if got := digest(t, c.Redis(i), keys); got != wantDigest(records) {
 			t.Fatalf("at node %d the digest is %s, want %s", i, got, wantDigest(records))
 		}
 	}
 }
 
 // waitKeys waits until about n keys are in (or the load is over).
-func waitKeys(t testing.TB, c *cluster, n int) {
+func waitKeys(t testing.TB, c *processes.Cluster, n int) {
 	t.Helper()
-	client := c.redis(0)
-	processes.Eventually(t, time.Minute, func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	client := c.Redis(0)
+	wait.NoError(t, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 		defer cancel()
 		size, err := client.DBSize(ctx).Result()
 		if err != nil {
@@ -182,56 +183,4 @@ func needs(t testing.TB, program string) {
 	if _, err := exec.LookPath(program); err != nil {
 		t.Skipf("SKIPPED: %s is not installed", program)
 	}
-}
-
-// dev is a running flotilla dev.
-type dev struct {
-	t       testing.TB
-	dir     string
-	port    int
-	args    []string
-	process *processes.Process
-}
-
-// startDev starts flotilla dev on free ports and waits until it is ready.
-func startDev(t testing.TB, dir string, args ...string) *dev {
-	t.Helper()
-	d := &dev{t: t, dir: dir, port: freeDevPort(t), args: args}
-	d.start()
-	return d
-}
-
-func (d *dev) start() {
-	d.t.Helper()
-	args := append([]string{"dev", "--data-dir", d.dir, "--base-port", fmt.Sprint(d.port)}, d.args...)
-	d.process = launch(d.t, "dev", args...)
-	d.process.WaitLine("flotilla: ready", 40*time.Second)
-}
-
-func (d *dev) grpc(i int) string { return fmt.Sprintf("127.0.0.1:%d", d.port+10*i) }
-func (d *dev) resp(i int) string { return fmt.Sprintf("127.0.0.1:%d", d.port+10*i+2) }
-func (d *dev) http(i int) string { return fmt.Sprintf("127.0.0.1:%d", d.port+10*i+3) }
-
-// freeDevPort finds ports for up to four nodes. They are below those that the system gives to connections, which could
-// otherwise take them before the nodes do.
-func freeDevPort(t testing.TB) int {
-	t.Helper()
-	for i := range 80 {
-		base := 29_200 + (os.Getpid()+i)%80*40
-		if processes.PortsFree(base) && processes.PortsFree(base+10) && processes.PortsFree(base+20) && processes.PortsFree(base+30) {
-			return base
-		}
-	}
-	t.Fatal("no free ports")
-	return 0
-}
-
-// lines is a scanner over text, for the tests that look at tables.
-func lines(text string) []string {
-	var all []string
-	scanner := bufio.NewScanner(strings.NewReader(text))
-	for scanner.Scan() {
-		all = append(all, scanner.Text())
-	}
-	return all
 }

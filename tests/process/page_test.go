@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -15,6 +15,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -30,13 +32,13 @@ func TestPagesCost(t *testing.T) {
 		t.Skip("SKIPPED: make load runs it")
 	}
 	t.Run("three processes", func(t *testing.T) {
-		c := startCluster(t, 3)
-		pagesCost(t, c.redis(0), []string{c.http(0), c.http(1), c.http(2)}, c.nodes...)
+		c := processes.Found(t, 3, cluster.Shape{})
+		pagesCost(t, c.Redis(0), []string{c.HTTP(0), c.HTTP(1), c.HTTP(2)}, processesOf(c)...)
 	})
 	t.Run("10,000 groups and 65,536 shards", func(t *testing.T) {
-		d := startDev(t, t.TempDir(), "--groups", "10000", "--shards", "65536")
-		wait(t.Context(), time.Minute) // until leaders are where they belong, and groups without load sleep
-		pagesCost(t, redisAt(t, d.resp(0)), []string{d.http(0), d.http(1), d.http(2)}, d.process)
+		d := processes.FoundDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
+		pause(t.Context(), time.Minute) // until leaders are where they belong, and groups without load sleep
+		pagesCost(t, d.Redis(0), []string{d.HTTP(0), d.HTTP(1), d.HTTP(2)}, d.Process(0))
 	})
 }
 
@@ -46,17 +48,17 @@ func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*pro
 	defer running.Wait()
 	defer stop()
 	running.Go(func() {
-		for i := 0; wait(ctx, 10*time.Millisecond); i++ {
+		for i := 0; pause(ctx, 10*time.Millisecond); i++ {
 			client.Set(ctx, fmt.Sprint("key:", i%1000), i, 0)
 		}
 	})
-	wait(ctx, 10*time.Second)
+	pause(ctx, 10*time.Second)
 	before := cpuDuring(t, nodes)
 	var events atomic.Int64
 	for i := range openPages {
 		running.Go(func() { readPage(ctx, t, addrs[i%len(addrs)], &events) })
 	}
-	processes.Eventually(t, time.Minute, func() error {
+	wait.NoError(t, func() error {
 		if n := events.Load(); n < openPages {
 			return fmt.Errorf("%d pages have the state", n)
 		}
@@ -100,7 +102,7 @@ func readPage(ctx context.Context, t *testing.T, addr string, events *atomic.Int
 func cpuDuring(t *testing.T, nodes []*processes.Process) time.Duration {
 	t.Helper()
 	before := cpuOfAll(t, nodes)
-	wait(t.Context(), costMeasured)
+	pause(t.Context(), costMeasured)
 	return (cpuOfAll(t, nodes) - before) / time.Duration(costMeasured.Seconds())
 }
 

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -6,9 +6,12 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestPipelinesThroughRestarts restarts the node whose Redis port a client uses, several
@@ -16,8 +19,8 @@ import (
 // connection ends in its middle: no INCR may count twice.
 func TestPipelinesThroughRestarts(t *testing.T) {
 	const restarts, length = 4, 5000
-	c := startCluster(t, 3)
-	client := redis.NewClient(&redis.Options{Addr: c.resp(0), ReadTimeout: time.Minute}) // a busy machine may take long
+	c := processes.Found(t, 3, cluster.Shape{})
+	client := redis.NewClient(&redis.Options{Addr: c.RESP(0), ReadTimeout: wait.Deadline})
 	t.Cleanup(func() { client.Close() })
 	ctx, stop := context.WithCancel(context.Background())
 	type counts struct{ pipelines, done, unknown int }
@@ -43,13 +46,13 @@ func TestPipelinesThroughRestarts(t *testing.T) {
 		}
 		counted <- n
 	}()
-	other := c.redis(1)
+	other := c.Redis(1)
 	for range restarts {
 		at, _ := other.Get(t.Context(), "counter").Int() // 0 before the first
 		waitCounter(t, other, "counter", at+5*length)
-		c.nodes[0].Terminate(20 * time.Second)
-		c.start(0)
-		c.waitReady(0)
+		c.Stop(0)
+		c.Start(0)
+		c.WaitReady(0)
 	}
 	stop()
 	n := <-counted

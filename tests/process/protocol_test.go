@@ -1,15 +1,15 @@
-//go:build process
+//go:build process && long
 
 package process
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -20,7 +20,7 @@ import (
 func TestTwoBuilds(t *testing.T) {
 	t.Parallel()
 	next := buildTagged(t, "protocolnext")
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	r := rows{count: 1_000, seed: 1}
 	differ := func(older, newer string) string {
 		return fmt.Sprintf("%s supports feature levels up to %d, but %s requires level %d: upgrade %[1]s first",
@@ -29,40 +29,42 @@ func TestTwoBuilds(t *testing.T) {
 
 	t.Log("a new node")
 	refused := differ("the cluster", "node n4")
-	joiner := processes.Launch(t, next, "n4", "start", "--name", "n4", "--data-dir", filepath.Join(t.TempDir(), "n4"),
-		"--listen", fmt.Sprintf("127.0.0.1:%d", processes.FreePorts(t, 1)[0]), "--join", c.at(0, 1))
-	joiner.WaitLine("flotilla: waiting for registration, which is refused: "+refused, 20*time.Second)
-	for _, n := range c.nodes { // it asks one after the other
-		n.WaitLine(refused, 20*time.Second)
+	c.Binary = next
+	c.Start(c.Add())
+	c.Binary = ""
+	joiner := c.Process(3)
+	joiner.WaitLine("flotilla: waiting for registration, which is refused: "+refused, wait.Deadline)
+	for _, n := range processesOf(c)[:3] { // it asks one after the other
+		n.WaitLine(refused, wait.Deadline)
 	}
-	r.load(t, c.resp(0))
-	if s := statusAt(t, c.grpc(0)); len(s.Nodes) != 3 {
+	r.load(t, c.RESP(0))
+	if s := c.Status(); len(s.Nodes) != 3 {
 		t.Errorf("status lists %+v, want the three nodes that were let in", s.Nodes)
 	}
-	joiner.Terminate(30 * time.Second)
+	c.Stop(3)
+	c.Nodes = c.Nodes[:3]
 
 	t.Log("a member")
 	const member = 2
-	ids := statusAt(t, c.grpc(0))
-	name := func(i int) string { return fmt.Sprintf("node %d", nodeID(t, c, ids, i)) }
-	c.nodes[member].Terminate(30 * time.Second)
-	ordinary := c.bin
-	c.bin = next
-	c.start(member)
-	upgraded := c.nodes[member]
-	upgraded.WaitLine("flotilla: waiting for registration, which is refused: "+differ("the cluster", "node n3"), 20*time.Second)
+	ids := []uint64{c.ID(0), c.ID(1), c.ID(2)}
+	name := func(i int) string { return fmt.Sprintf("node %d", ids[i]) }
+	c.Stop(member)
+	c.Binary = next
+	c.Start(member)
+	upgraded := c.Process(member)
+	upgraded.WaitLine("flotilla: waiting for registration, which is refused: "+differ("the cluster", "node n3"), wait.Deadline)
 	for i := range member {
-		c.nodes[i].WaitLine(differ(name(i), name(member)), 20*time.Second)
-		upgraded.WaitLine(differ(name(i), name(member)), 20*time.Second)
+		c.Process(i).WaitLine(differ(name(i), name(member)), wait.Deadline)
+		upgraded.WaitLine(differ(name(i), name(member)), wait.Deadline)
 		r.seed++
-		r.load(t, c.resp(i))
+		r.load(t, c.RESP(i))
 	}
-	if lag := lagOf(statusAt(t, c.grpc(0)), nodeID(t, c, ids, member)); lag == 0 {
+	if lag := lagOf(c.Status(), ids[member]); lag == 0 {
 		t.Error("a node that does not understand the others has what they wrote")
 	}
-	upgraded.Terminate(30 * time.Second)
+	upgraded.Terminate(wait.Deadline)
 	for i := range member {
-		for _, p := range []*processes.Process{c.nodes[i], upgraded} {
+		for _, p := range []*processes.Process{c.Process(i), upgraded} {
 			if got := strings.Count(p.Tail(1<<20), differ(name(i), name(member))); got != 1 {
 				t.Errorf("%s says %d times that %s and %s do not understand each other", p.Name, got, name(i), name(member))
 			}
@@ -70,10 +72,10 @@ func TestTwoBuilds(t *testing.T) {
 	}
 
 	t.Log("the member with its right build")
-	c.bin = ordinary
-	c.start(member)
-	c.waitReady(member)
+	c.Binary = ""
+	c.Start(member)
+	c.WaitReady(member)
 	caughtUp(t, c, member)
-	r.check(t, c.resp(member))
+	r.check(t, c.RESP(member))
 	sameReplicas(t, c)
 }

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -8,8 +8,9 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -18,61 +19,57 @@ import (
 // there again, and with two new nodes the cluster is whole.
 func TestOneDiskLeft(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, "--groups", "4", "--shards", "16")
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16, Groups: 4})
 	const keys = 200
 	fillAndCatchUp(t, c, keys)
 	for i := 1; i < 3; i++ {
-		c.nodes[i].Kill()
+		c.Kill(i)
 	}
-	if _, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.dataDir(0), "--accept-loss"); code != 1 || !strings.Contains(stderr, "in use") {
+	if _, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[0].DataDir, "--accept-loss"); code != 1 || !strings.Contains(stderr, "in use") {
 		t.Errorf("while the node runs: exit %d, %s", code, stderr)
 	}
-	c.nodes[0].Kill()
-	if stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.dataDir(0)); code != 1 || !strings.Contains(stderr, "nothing was changed") || !strings.Contains(stdout, "nodes 1, 2, 3") {
+	c.Kill(0)
+	if stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[0].DataDir); code != 1 || !strings.Contains(stderr, "nothing was changed") || !strings.Contains(stdout, "nodes 1, 2, 3") {
 		t.Errorf("without --accept-loss: exit %d, %s%s", code, stdout, stderr)
 	}
 	recoverConfig(t, c, 0)
-	c.start(0)
-	c.nodes[0].WaitLine("grpc", 20*time.Second)
-	recoverGroups(t, c.grpc(0))
+	c.Start(0)
+	c.Process(0).WaitLine("grpc", wait.Deadline)
+	recoverGroups(t, c, 0)
 	checkKeys(t, c, 0, keys)
 
 	for i := 1; i < 3; i++ {
-		if _, stderr, code := flotilla(t, "--server", c.grpc(0), "node", "remove", fmt.Sprint("n", i+1)); code != 0 {
-			t.Fatalf("exit %d, %s", code, stderr)
-		}
+		c.Must("--server", c.GRPC(0), "node", "remove", fmt.Sprint("n", i+1))
 	}
 	oneCopyLeft(t, c)
 	for i := 1; i < 3; i++ {
-		if err := os.RemoveAll(c.dataDir(i)); err != nil {
+		if err := os.RemoveAll(c.Nodes[i].DataDir); err != nil {
 			t.Fatal(err)
 		}
-		c.start(i)
+		c.Start(i)
 	}
-	waitWhole(t, c.grpc(0), 3)
-	if err := succeeds(t, "status", "--check", "--wait", "1m", "--server", c.grpc(0)); err != nil {
-		t.Error(err)
-	}
-	if stdout, _, _ := flotilla(t, "status", "--server", c.grpc(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
+	waitWhole(t, c, 0, 3)
+	c.Must("status", "--check", "--wait", "1m", "--server", c.GRPC(0))
+	if stdout, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
 		t.Errorf("the cluster is whole, and the status says\n%s", stdout)
 	}
-	c.nodes[0].Kill() // the new ones have everything
+	c.Kill(0) // the new ones have everything
 	checkKeys(t, c, 2, keys)
 }
 
 // oneCopyLeft checks all warnings that the next failure loses data: in the status, by its exit code, and by metrics.
-func oneCopyLeft(t *testing.T, c *cluster) {
+func oneCopyLeft(t *testing.T, c *processes.Cluster) {
 	t.Helper()
-	processes.Eventually(t, 30*time.Second, func() error {
-		stdout, _, _ := flotilla(t, "status", "--server", c.grpc(0))
+	wait.NoError(t, func() error {
+		stdout, _, _ := c.Run("status", "--server", c.GRPC(0))
 		if !strings.Contains(stdout, "survives no further node failure: groups 1-5 have 1 of 3 copies\n") {
 			return fmt.Errorf("the status says\n%s", stdout)
 		}
-		stdout, _, code := flotilla(t, "status", "--check", "--server", c.grpc(0))
+		stdout, _, code := c.Run("status", "--check", "--server", c.GRPC(0))
 		if code != 1 || !strings.Contains(stdout, "groups 1-5 have 1 of 3 copies, and another node failure may lose data: start 2 new nodes\n") {
 			return fmt.Errorf("the check exits with %d and says\n%s", code, stdout)
 		}
-		if survived, last := metric(t, c.http(0), "flotilla_node_failures_survived"), metric(t, c.http(0), "flotilla_groups_with_last_copy"); survived != 0 || last != 5 {
+		if survived, last := c.Metric(0, "flotilla_node_failures_survived"), c.Metric(0, "flotilla_groups_with_last_copy"); survived != 0 || last != 5 {
 			return fmt.Errorf("the metrics say that %v failures are survived, and that %v groups have one copy", survived, last)
 		}
 		return nil
@@ -84,15 +81,13 @@ func oneCopyLeft(t *testing.T, c *cluster) {
 // node changes sides.
 func TestRecoveredOnTwoSides(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 5, "--groups", "2", "--shards", "16", "--replicas", "5")
+	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Replicas: 5, Groups: 2})
 	const keys = 50
 	fillAndCatchUp(t, c, keys)
-	for _, node := range c.nodes {
-		node.Kill()
-	}
+	c.KillAll()
 	one, other := recoverConfig(t, c, 0), recoverConfig(t, c, 1)
 	follow := func(i int, what string) (string, int) {
-		_, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.dataDir(i), "--follow", what)
+		_, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[i].DataDir, "--follow", what)
 		return stderr, code
 	}
 	if stderr, code := follow(2, one); code != 0 {
@@ -105,53 +100,45 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 		t.Errorf("to the other side: exit %d, %s", code, stderr)
 	}
 	for i := range 3 {
-		c.start(i)
-		c.nodes[i].WaitLine("grpc", 20*time.Second)
+		c.Start(i)
+		c.Process(i).WaitLine("grpc", wait.Deadline)
 	}
-	recoverGroups(t, c.grpc(0))
-	recoverGroups(t, c.grpc(1))
+	recoverGroups(t, c, 0)
+	recoverGroups(t, c, 1)
 	for i := range 2 {
 		checkKeys(t, c, i, keys)
-		if err := c.redis(i).Set(t.Context(), "side", i, 0).Err(); err != nil {
+		if err := c.Redis(i).Set(t.Context(), "side", i, 0).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	waitWhole(t, c.grpc(0), 2) // with the node that follows
+	waitWhole(t, c, 0, 2) // with the node that follows
 	for i := range 2 {
-		if got, err := c.redis(i).Get(t.Context(), "side").Int(); err != nil || got != i {
+		if got, err := c.Redis(i).Get(t.Context(), "side").Int(); err != nil || got != i {
 			t.Errorf("side %d reads %d, %v", i, got, err)
 		}
 	}
-	if a, b := statusAt(t, c.grpc(0)), statusAt(t, c.grpc(1)); a.ClusterID == b.ClusterID || !strings.HasSuffix(one, a.ClusterID) || !strings.HasSuffix(other, b.ClusterID) {
-		t.Errorf("the clusters are %s and %s; recovered were %s and %s", a.ClusterID, b.ClusterID, one, other)
+	if a, b := statusAt(t, c, 0), statusAt(t, c, 1); a.ClusterId == b.ClusterId || !strings.HasSuffix(one, a.ClusterId) || !strings.HasSuffix(other, b.ClusterId) {
+		t.Errorf("the clusters are %s and %s; recovered were %s and %s", a.ClusterId, b.ClusterId, one, other)
 	}
 }
 
 // fillAndCatchUp writes keys and waits until every replica has them.
-func fillAndCatchUp(t *testing.T, c *cluster, keys int) {
+func fillAndCatchUp(t *testing.T, c *processes.Cluster, keys int) {
 	t.Helper()
 	for i := range keys {
-		if err := c.redis(0).Set(t.Context(), fmt.Sprint("key", i), i, 0).Err(); err != nil {
+		if err := c.Redis(0).Set(t.Context(), fmt.Sprint("key", i), i, 0).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	processes.Eventually(t, 60*time.Second, func() error {
-		for _, g := range statusAt(t, c.grpc(0)).Groups {
-			for _, r := range g.Replicas {
-				if r.MatchLag != 0 || len(g.Replicas) < min(len(c.nodes), 5) {
-					return fmt.Errorf("group %d is not whole: %+v", g.ID, g.Replicas)
-				}
-			}
-		}
-		return nil
-	})
+	waitWhole(t, c, 0, len(c.Nodes))
 }
 
-func checkKeys(t *testing.T, c *cluster, at, keys int) {
+func checkKeys(t *testing.T, c *processes.Cluster, at, keys int) {
 	t.Helper()
+	client := c.Redis(at)
 	for i := range keys {
-		processes.Eventually(t, 20*time.Second, func() error {
-			got, err := c.redis(at).Get(t.Context(), fmt.Sprint("key", i)).Int()
+		wait.NoError(t, func() error {
+			got, err := client.Get(t.Context(), fmt.Sprint("key", i)).Int()
 			if err == nil && got != i {
 				t.Fatalf("key%d is %d", i, got)
 			}
@@ -164,9 +151,9 @@ var followed = regexp.MustCompile(`--follow (\S+)`)
 
 // recoverConfig recovers the config group from a node's data dir, and returns what
 // the others may follow.
-func recoverConfig(t *testing.T, c *cluster, at int) string {
+func recoverConfig(t *testing.T, c *processes.Cluster, at int) string {
 	t.Helper()
-	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.dataDir(at), "--accept-loss")
+	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[at].DataDir, "--accept-loss")
 	found := followed.FindStringSubmatch(stdout)
 	if code != 0 || found == nil || !strings.Contains(stdout, "flotilla backup create DEST --take-over") {
 		t.Fatalf("exit %d, %s%s", code, stdout, stderr)
@@ -176,35 +163,15 @@ func recoverConfig(t *testing.T, c *cluster, at int) string {
 
 // recoverGroups recovers all groups that have no leader, once their nodes count as
 // down.
-func recoverGroups(t *testing.T, server string) {
+func recoverGroups(t *testing.T, c *processes.Cluster, at int) {
 	t.Helper()
-	processes.Eventually(t, 60*time.Second, func() error {
-		for _, g := range statusAt(t, server).Groups {
+	wait.NoError(t, func() error {
+		for _, g := range statusAt(t, c, at).Groups {
 			if g.LeaderNode != 0 {
 				continue
 			}
-			_, stderr, _ := flotilla(t, "--server", server, "group", "recover", fmt.Sprint(g.ID), "--accept-loss")
-			return fmt.Errorf("group %d has no leader: %s", g.ID, stderr)
-		}
-		return nil
-	})
-}
-
-// waitWhole waits until each group but the config group has so many replicas that
-// have everything.
-func waitWhole(t *testing.T, server string, replicas int) {
-	t.Helper()
-	processes.Eventually(t, 60*time.Second, func() error {
-		for _, g := range statusAt(t, server).Groups {
-			caughtUp := 0
-			for _, r := range g.Replicas {
-				if r.MatchLag == 0 && r.Role != "learner" {
-					caughtUp++
-				}
-			}
-			if caughtUp < replicas && !(g.ID == 1 && replicas < 3) {
-				return fmt.Errorf("group %d has %+v", g.ID, g.Replicas)
-			}
+			_, stderr, _ := c.Run("--server", c.GRPC(at), "group", "recover", fmt.Sprint(g.Id), "--accept-loss")
+			return fmt.Errorf("group %d has no leader: %s", g.Id, stderr)
 		}
 		return nil
 	})

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -15,22 +15,23 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestGoRedisOnACluster uses a live cluster as go-redis users do, in both
 // protocols: what one node took is read at the others.
 func TestGoRedisOnACluster(t *testing.T) {
-	d := startDev(t, t.TempDir())
+	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for _, protocol := range []int{2, 3} {
 		t.Run(fmt.Sprint("RESP", protocol), func(t *testing.T) {
 			at := func(i int) *redis.Client {
-				c := redis.NewClient(&redis.Options{Addr: d.resp(i), Protocol: protocol, MaxRetries: -1, ReadTimeout: 30 * time.Second})
-				t.Cleanup(func() { c.Close() })
-				return c
+				return d.RedisWith(redis.Options{Addr: d.RESP(i), Protocol: protocol})
 			}
 			a, b, c := at(0), at(1), at(2)
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 			defer cancel()
 			if err := a.FlushAll(ctx).Err(); err != nil {
 				t.Fatal(err)
@@ -118,7 +119,7 @@ func ttlAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if ttl, err := b.TTL(ctx, "long").Result(); err != nil || ttl < 59*time.Minute || ttl > time.Hour {
 		t.Errorf("TTL at another node: %s, %v", ttl, err)
 	}
-	processes.Eventually(t, 10*time.Second, func() error {
+	wait.NoError(t, func() error {
 		if err := b.Get(ctx, "short").Err(); !errors.Is(err, redis.Nil) {
 			return fmt.Errorf("a key of 300 ms: %v", err)
 		}
@@ -204,10 +205,10 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, all []*
 // TestRedisBenchmarkOnACluster lets redis-benchmark run to its end.
 func TestRedisBenchmarkOnACluster(t *testing.T) {
 	needs(t, "redis-benchmark")
-	d := startDev(t, t.TempDir())
+	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for i, depth := range []string{"1", "16"} {
-		host, port, _ := net.SplitHostPort(d.resp(i))
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		host, port, _ := net.SplitHostPort(d.RESP(i))
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 		defer cancel()
 		out, err := exec.CommandContext(ctx, "redis-benchmark", "-h", host, "-p", port,
 			"-t", "set,get,incr", "-n", sized("100000", "5000"), "-r", "100000", "-P", depth, "--csv").CombinedOutput()
@@ -220,5 +221,35 @@ func TestRedisBenchmarkOnACluster(t *testing.T) {
 			}
 		}
 		t.Logf("-P %s:\n%s", depth, out)
+	}
+}
+
+// TestRedisCLIWithTLS uses the Redis port as the manual says.
+func TestRedisCLIWithTLS(t *testing.T) {
+	needs(t, "redis-cli")
+	ca, caller := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
+	caller.Write(t, ca.Client(t), ca)
+	c := newTLSCluster(t, ca)
+	c.Flags = flags(caller)
+	c.Found(3, cluster.Shape{Shards: 16})
+	c.Must("put", "k", "v")
+
+	host, port, _ := net.SplitHostPort(c.RESP(1))
+	run := func(args ...string) string {
+		stdout, stderr, _ := processes.Begin(t, "redis-cli", append([]string{"-h", host, "-p", port}, args...)...).Wait(wait.Deadline)
+		return strings.TrimSpace(stdout + stderr)
+	}
+	withCert := []string{"--tls", "--cacert", caller.CA, "--cert", caller.Cert, "--key", caller.Key}
+	if got := run(append(withCert, "SET", "from-redis-cli", "1")...); got != "OK" {
+		t.Errorf("redis-cli --tls: %q", got)
+	}
+	if got := run(append(withCert, "GET", "k")...); got != "v" {
+		t.Errorf("redis-cli --tls: %q", got)
+	}
+	if got := run("--tls", "--cacert", caller.CA, "GET", "k"); got == "v" {
+		t.Error("redis-cli is let in without a certificate, and there is no password")
+	}
+	if got := run("GET", "k"); !strings.Contains(got, "this port speaks TLS") {
+		t.Errorf("redis-cli without TLS: %q", got)
 	}
 }

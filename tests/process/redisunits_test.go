@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -20,6 +20,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var redisSource = flag.String("redis-source", "", "run TestRedisUnits with the source of Redis 7.0 in this directory")
@@ -59,10 +62,10 @@ func TestRedisUnits(t *testing.T) {
 	if err := os.WriteFile(skipped, []byte(strings.Join(names, "\n")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d := startDev(t, t.TempDir())
+	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for _, unit := range redisUnits {
 		t.Run(unit, func(t *testing.T) {
-			if runRedisUnit(t, d.resp(0), unit, skipped) == 0 {
+			if runRedisUnit(t, d.RESP(0), unit, skipped) == 0 {
 				t.Error("no test has run")
 			}
 		})
@@ -95,14 +98,14 @@ func runUnitWithUsers(t *testing.T, unit, skipped string) {
 			if err := os.WriteFile(filepath.Join(*redisSource, "tests", part+".tcl"), []byte("start_server {} {\n"+block[2]+"}\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			d := startDev(t, t.TempDir())
-			c := dialACL(t, d.resp(0))
+			d := processes.FoundDev(t, 3, cluster.Shape{})
+			c := dialACL(t, d.RESP(0))
 			for _, user := range configuredUsers(t, block[1]) {
 				if answer := c.ask(slices.Concat([]string{"ACL", "SETUSER", user[0], "reset"}, user[1:])...); answer != "OK" {
 					t.Fatalf("user %q: %s", user, answer)
 				}
 			}
-			if runRedisUnit(t, d.resp(0), part, skipped) == 0 && i == 0 {
+			if runRedisUnit(t, d.RESP(0), part, skipped) == 0 && i == 0 {
 				t.Error("no test has run")
 			}
 		})

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -10,16 +10,18 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestReplays sends the commands of programs that CI cannot install. The commands were read from their sources.
 func TestReplays(t *testing.T) {
-	c := startCluster(t, 3)
-	t.Run("Spring Session", func(t *testing.T) { replaySpringSession(t, c.redis(0), c.redis(1)) })
+	c := processes.Found(t, 3, cluster.Shape{})
+	t.Run("Spring Session", func(t *testing.T) { replaySpringSession(t, c.Redis(0), c.Redis(1)) })
 	t.Run("Redis Insight", func(t *testing.T) {
 		insight := javaScript("the replay of Redis Insight", "insight.js", "ioredis")
-		insight.try(t, []string{c.resp(2)})
+		insight.try(t, []string{c.RESP(2)})
 	})
 }
 
@@ -50,7 +52,7 @@ func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 	defer events.Close()
 	must(events.PSubscribe(ctx, created+"*"))
 	for range 3 {
-		_, err := events.ReceiveTimeout(ctx, finderPatience)
+		_, err := events.ReceiveTimeout(ctx, wait.Deadline)
 		must(err)
 	}
 	messages := events.Channel()
@@ -93,8 +95,8 @@ func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 		}
 		return nil
 	}
-	processes.Eventually(t, finderPatience, func() error { return life(1800, deleted) })
-	processes.Eventually(t, finderPatience, func() error { return life(1, expired) })
+	wait.NoError(t, func() error { return life(1800, deleted) })
+	wait.NoError(t, func() error { return life(1, expired) })
 	if count > 2 {
 		t.Logf("%d sessions lost a message", count-2)
 	}

@@ -4,47 +4,36 @@ package process
 
 import (
 	"context"
-	"encoding/json"
+	"fmt"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/replicas"
 )
 
-func shardsAt(t testing.TB, server string) (shards []replicas.Shard) {
-	t.Helper()
-	stdout, stderr, code := flotilla(t, "shard", "list", "-o", "json", "--server", server)
-	if err := json.Unmarshal([]byte(stdout), &shards); err != nil || code != 0 || len(shards) == 0 {
-		t.Fatalf("shard list: exit %d, %v: %s%s", code, err, stdout, stderr)
+// shardsOf returns all shards with their groups.
+func shardsOf(c *processes.Cluster) (shards []replicas.Shard) {
+	for i, s := range c.Map().Shards {
+		shards = append(shards, replicas.Shard{Shard: uint64(i), Group: s.Group})
 	}
 	return shards
 }
 
 // replicaDigest hashes all keys, values and versions as the replicas of one
 // node hold them.
-func replicaDigest(t testing.TB, addr string, shards []replicas.Shard) (digest string, keys int) {
+func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replicas.Shard) (digest string, keys int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	digest, keys, err := replicas.Digest(ctx, kvAt(t, addr), shards)
+	digest, keys, err := replicas.Digest(ctx, flotillav1.NewKVClient(c.Conn(node)), shards)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return digest, keys
-}
-
-func kvAt(t testing.TB, addr string) flotillav1.KVClient {
-	t.Helper()
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	return flotillav1.NewKVClient(conn)
 }
 
 // readReplica reads the first page of every shard at a node, whatever comes of
@@ -59,12 +48,12 @@ func readReplica(ctx context.Context, kv flotillav1.KVClient, shards []replicas.
 
 // sameReplicas requires that all nodes hold the same keys, values and versions,
 // each in its own state.
-func sameReplicas(t testing.TB, c *cluster) (keys int) {
+func sameReplicas(t testing.TB, c *processes.Cluster) (keys int) {
 	t.Helper()
-	shards := shardsAt(t, c.grpc(0))
-	first, keys := replicaDigest(t, c.grpc(0), shards)
-	for i := 1; i < len(c.nodes); i++ {
-		if got, n := replicaDigest(t, c.grpc(i), shards); got != first {
+	shards := shardsOf(c)
+	first, keys := replicaDigest(t, c, 0, shards)
+	for i := 1; i < len(c.Nodes); i++ {
+		if got, n := replicaDigest(t, c, i, shards); got != first {
 			t.Errorf("node %d holds %d keys with digest %s, node 1 %d with %s", i+1, n, got, keys, first)
 		}
 	}
@@ -73,12 +62,12 @@ func sameReplicas(t testing.TB, c *cluster) (keys int) {
 
 // lagOf is the largest match_lag of the node's replicas; -1 if it is not known
 // of one.
-func lagOf(s status, node uint64) int64 {
+func lagOf(s *flotillav1.ClusterStatus, node uint64) int64 {
 	lag := int64(0)
 	for _, g := range s.Groups {
 		for _, r := range g.Replicas {
 			switch {
-			case r.NodeID != node:
+			case r.NodeId != node:
 			case r.MatchLag < 0:
 				return -1
 			default:
@@ -89,14 +78,34 @@ func lagOf(s status, node uint64) int64 {
 	return lag
 }
 
-// nodeID is the id of the cluster's node i.
-func nodeID(t testing.TB, c *cluster, s status, i int) uint64 {
+// caughtUp waits until no replica of node i lags.
+func caughtUp(t *testing.T, c *processes.Cluster, i int) {
 	t.Helper()
-	for _, n := range s.Nodes {
-		if n.Addr == c.grpc(i) {
-			return n.ID
+	id := c.ID(i)
+	wait.NoError(t, func() error {
+		if lag := lagOf(c.Status(), id); lag != 0 {
+			return fmt.Errorf("node %d lags %d entries", i+1, lag)
 		}
-	}
-	t.Fatalf("no node at %s", c.grpc(i))
-	return 0
+		return nil
+	})
+}
+
+// waitWhole waits until a node reports that each group has so many replicas that have everything.
+// The config group needs at least three nodes for that.
+func waitWhole(t *testing.T, c *processes.Cluster, at int, replicas int) {
+	t.Helper()
+	wait.NoError(t, func() error {
+		for _, g := range statusAt(t, c, at).Groups {
+			caughtUp := 0
+			for _, r := range g.Replicas {
+				if r.MatchLag == 0 && r.Role != "learner" {
+					caughtUp++
+				}
+			}
+			if caughtUp < replicas && !(g.Id == 1 && replicas < 3) {
+				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
+			}
+		}
+		return nil
+	})
 }

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // door is a plain connection to a Redis door, for what a client library does
@@ -27,12 +27,9 @@ type door struct {
 	out  *bufio.Writer
 }
 
-// doorTimeout bounds one read or write: a door that stands still is a failure.
-const doorTimeout = 30 * time.Second
-
 func dialDoor(t testing.TB, addr string) *door {
 	t.Helper()
-	conn, err := net.DialTimeout("tcp", addr, doorTimeout)
+	conn, err := net.DialTimeout("tcp", addr, wait.Deadline)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +41,7 @@ func dialDoor(t testing.TB, addr string) *door {
 func (d *door) send(args ...string) {
 	d.t.Helper()
 	d.put(args...)
-	d.conn.SetWriteDeadline(time.Now().Add(doorTimeout))
+	d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
 	if err := d.out.Flush(); err != nil {
 		d.t.Fatal(err)
 	}
@@ -70,7 +67,7 @@ func (d *door) reply() string {
 
 // next reads a reply: a bulk string as it is, any other with its first byte.
 func (d *door) next() (string, error) {
-	d.conn.SetReadDeadline(time.Now().Add(doorTimeout))
+	d.conn.SetReadDeadline(time.Now().Add(wait.Deadline))
 	line, err := d.in.ReadString('\n')
 	if err != nil {
 		return "", err
@@ -99,7 +96,7 @@ func (d *door) pipelined(n int, command func(i int) []string, take func(i int, r
 		for i := range n {
 			d.put(command(i)...)
 			if d.out.Buffered() > 1<<15 || i == n-1 {
-				d.conn.SetWriteDeadline(time.Now().Add(doorTimeout))
+				d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
 				if sendErr = d.out.Flush(); sendErr != nil {
 					return
 				}
@@ -190,7 +187,7 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 	t.Logf("%d of %d rows are sent again", len(again), r.count)
 	conn := dialDoor(t, addr)
 	for _, i := range again {
-		processes.Eventually(t, time.Minute, func() error {
+		wait.NoError(t, func() error {
 			conn.send(command(i)...)
 			if reply := conn.reply(); !good(i, reply) {
 				return fmt.Errorf("%s %s: %.200q", command(i)[0], rowKey(i), reply)

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -15,50 +15,49 @@ import (
 // Helm chart do. The fourth node then returns with its old data directory.
 func TestScale(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 4)
-	start := func(i int) {
-		args := c.startArgs(i)
-		args[2] = fmt.Sprintf("f-%d", i)
-		c.nodes[i] = processes.Launch(t, c.bin, args[2], append(args, "--rejoin", "--stop-delay", "100ms")...)
+	c := processes.New(t, 4)
+	for i, n := range c.Nodes {
+		n.Name = fmt.Sprint("f-", i)
 	}
-	three := strings.Join([]string{c.grpc(0), c.grpc(1), c.grpc(2)}, ",")
+	c.Adjust = func(_ int, line []string) []string { return append(line, "--rejoin", "--stop-delay", "100ms") }
+	three := strings.Join([]string{c.GRPC(0), c.GRPC(1), c.GRPC(2)}, ",")
 	command := func(want string, args ...string) {
 		t.Helper()
-		stdout, stderr, code := flotilla(t, append(args, "--server", three)...)
+		stdout, stderr, code := c.Run(append(args, "--server", three)...)
 		if refused := strings.HasPrefix(want, "flotilla: "); !strings.Contains(stdout+stderr, want) || refused != (code == 1) {
 			t.Fatalf("%v: exit %d: %s%s, want %q", args, code, stdout, stderr, want)
 		}
 	}
-	start(0)
-	start(1)
-	creating := processes.Begin(t, c.bin, "init", "--wait", "--shards", "16", "--server", three)
-	c.nodes[1].WaitLine("flotilla: waiting for", 20*time.Second)
-	if _, stderr, _ := flotilla(t, "status", "--check", "--wait", "1m", "--server", c.grpc(0)); !strings.Contains(stderr, "no cluster yet") {
+	c.Start(0)
+	c.Start(1)
+	creating := c.Begin("init", "--wait", "--shards", "16", "--server", three)
+	c.Process(1).WaitLine("flotilla: waiting for", wait.Deadline)
+	if _, stderr, _ := c.Run("status", "--check", "--wait", "1m", "--server", c.GRPC(0)); !strings.Contains(stderr, "no cluster yet") {
 		t.Errorf("init --wait has not waited for the third node: %s", stderr)
 	}
-	start(2)
-	stdout, stderr, code := creating.Wait(time.Minute)
+	c.Start(2)
+	stdout, stderr, code := creating.Wait(wait.Deadline)
 	if code != 0 {
 		t.Fatal(stderr)
 	}
 	command(strings.TrimSpace(stdout), "init", "--wait") // the same cluster
 
-	start(3)
-	c.waitReady(3)
+	c.Start(3)
+	c.WaitReady(3)
 	command("flotilla: cannot keep only 2 nodes", "node", "scale", "f", "2")
 	command("node f-3 has no replicas and may stop", "node", "scale", "f", "3")
 	command("node f-3 is kept", "node", "scale", "f", "4")
 	command("node f-3 has no replicas and may stop", "node", "scale", "f", "3")
-	c.nodes[3].Terminate(20 * time.Second)
+	c.Stop(3)
 	command("node f-3 is removed", "node", "scale", "f", "3", "--finish")
 	command("", "node", "scale", "f", "3", "--finish")
 
-	start(3)
-	c.nodes[3].WaitLine("joining as a new node", 40*time.Second)
-	command("", "status", "--check", "--wait", "40s")
-	processes.Eventually(t, 40*time.Second, func() error {
-		for _, n := range statusAt(t, c.grpc(0)).Nodes {
-			if n.Name == "f-3" && n.ID > 4 {
+	c.Start(3)
+	c.Process(3).WaitLine("joining as a new node", wait.Deadline)
+	command("", "status", "--check", "--wait", "1m")
+	wait.NoError(t, func() error {
+		for _, n := range c.Map().Nodes {
+			if n.Name == "f-3" && n.Id > 4 {
 				return nil
 			}
 		}

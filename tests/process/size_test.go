@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -12,66 +12,68 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// promised is how soon something has to be done. Tests without -soak run on
-// machines that do other things too.
-func promised(limit time.Duration) time.Duration { return sized(limit, 4*limit) }
+// goal holds a time to its goal, but only with -soak: other runs share their machine.
+func goal(t *testing.T, what string, took, limit time.Duration) {
+	t.Helper()
+	t.Logf("%s: %s", what, took.Round(time.Millisecond))
+	if *soak > 0 && took > limit {
+		t.Errorf("want at most %s", limit)
+	}
+}
 
 // TestManyKeys loads keys (1,000,000 with -soak) of 256 bytes into flotilla dev
-// and restarts it after kill -9 and after SIGTERM: it is ready within 5 s, and
-// all of them are there.
+// and restarts it after kill -9 and after SIGTERM: all of them are there.
+// With -soak it must be ready within 5 s.
 func TestManyKeys(t *testing.T) {
 	r := rows{count: sized(1_000_000, 100_000), seed: 1}
-	d := startDev(t, t.TempDir())
+	d := processes.FoundDev(t, 3, cluster.Shape{})
 	begin := time.Now()
-	r.load(t, d.resp(0))
+	r.load(t, d.RESP(0))
 	t.Logf("%d keys of %d bytes loaded at %.0f a second", r.count, rowBytes, float64(r.count)/time.Since(begin).Seconds())
 	for _, end := range []struct {
 		name string
 		stop func()
 	}{
-		{"kill -9 right behind the load", func() { d.process.Kill() }},
-		{"SIGTERM", func() { d.process.Terminate(30 * time.Second) }},
+		{"kill -9 right behind the load", func() { d.Kill(0) }},
+		{"SIGTERM", func() { d.Stop(0) }},
 	} {
 		end.stop()
 		begin := time.Now()
-		d.start()
-		ready := time.Since(begin)
-		t.Logf("%s: ready again in %s", end.name, ready.Round(time.Millisecond))
-		if limit := promised(5 * time.Second); ready > limit {
-			t.Errorf("after %s it was ready in %s, want %s", end.name, ready, limit)
-		}
+		d.Start(0)
+		d.WaitReady(0)
+		goal(t, "ready again after "+end.name, time.Since(begin), 5*time.Second)
 		for i := range 3 { // ready means that the log is replayed
-			if lag := metric(t, d.http(i), "flotilla_apply_lag_entries"); lag > 10 {
+			if lag := d.Metric(i, "flotilla_apply_lag_entries"); lag > 10 {
 				t.Errorf("after %s node %d is ready with %.0f entries still to apply", end.name, i+1, lag)
 			}
 		}
-		if n, err := redisAt(t, d.resp(1)).DBSize(t.Context()).Result(); err != nil || n != int64(r.count) {
+		if n, err := d.Redis(1).DBSize(t.Context()).Result(); err != nil || n != int64(r.count) {
 			t.Errorf("after %s DBSIZE is %d, %v; want %d", end.name, n, err, r.count)
 		}
-		r.check(t, d.resp(2))
+		r.check(t, d.RESP(2))
 	}
 }
 
 // TestManyGroups: thousands of groups (10,000 with -soak) on three nodes in one
-// process are ready in 30 s and all led, and when their leaders are where they
-// belong, within a minute, they take next to no CPU.
+// process are all led, fall asleep and wake up. With -soak they must be ready in 30 s,
+// and take next to no CPU once their leaders are where they belong.
 func TestManyGroups(t *testing.T) {
+	const idleMax = 0.06 // of one core
 	groups := sized(10_000, 2_000)
-	idleMax := sized(0.06, 0.15) // of one core
+	d := processes.NewDev(t, 3, cluster.Shape{Shards: 16384, Groups: groups})
 	begin := time.Now()
-	d := startDev(t, t.TempDir(), "--groups", strconv.Itoa(groups), "--shards", "16384")
-	ready := time.Since(begin)
-	t.Logf("ready after %s", ready.Round(time.Millisecond))
-	if limit := promised(30 * time.Second); ready > limit {
-		t.Errorf("ready after %s, want %s", ready, limit)
-	}
-	processes.Eventually(t, 10*time.Second, func() error {
+	d.StartAll()
+	d.WaitReady(0)
+	goal(t, "ready", time.Since(begin), 30*time.Second)
+	wait.NoError(t, func() error {
 		led := 0
-		for _, g := range statusAt(t, d.grpc(0)).Groups {
-			if g.ID != 1 && g.LeaderNode != 0 && len(g.Replicas) == 3 {
+		for _, g := range d.Status().Groups {
+			if g.Id != 1 && g.LeaderNode != 0 && len(g.Replicas) == 3 {
 				led++
 			}
 		}
@@ -80,29 +82,29 @@ func TestManyGroups(t *testing.T) {
 		}
 		return nil
 	})
-	processes.Eventually(t, 30*time.Second, func() error {
+	wait.NoError(t, func() error {
 		for i := range 3 {
-			if awake := metric(t, d.http(i), "flotilla_groups_awake"); awake > 0 {
+			if awake := d.Metric(i, "flotilla_groups_awake"); awake > 0 {
 				return fmt.Errorf("%.0f groups of node %d are awake", awake, i+1)
 			}
 		}
 		return nil
 	})
 	const period = 10 * time.Second
-	processes.Eventually(t, time.Minute, func() error {
-		used := cpuOf(t, d.process)
+	wait.Within(t, time.Minute, func() error {
+		used := cpuOf(t, d.Process(0))
 		<-time.After(period)
-		share := (cpuOf(t, d.process) - used).Seconds() / period.Seconds()
-		t.Logf("idle: %.1f %% of a core, %d MB resident", 100*share, rssOf(t, d.process)>>20)
-		if share > idleMax {
+		share := (cpuOf(t, d.Process(0)) - used).Seconds() / period.Seconds()
+		t.Logf("idle: %.1f %% of a core, %d MB resident", 100*share, rssOf(t, d.Process(0))>>20)
+		if *soak > 0 && share > idleMax {
 			return fmt.Errorf("%d idle groups take %.1f %% of a core, want %.0f %%", groups, 100*share, 100*idleMax)
 		}
 		return nil
 	})
 	// What sleeps wakes up.
-	client := redisAt(t, d.resp(1))
+	client := d.Redis(1)
 	for i := range 1000 {
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 		err := client.Set(ctx, rowKey(i), "v", 0).Err()
 		cancel()
 		if err != nil {

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -32,28 +34,28 @@ func TestSoak(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
 	}
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	duration, warm := *soak, *soak/5 // 2 of 10 minutes
-	bench := processes.Begin(t, c.bin, "bench", "--server", c.servers(), "--duration", duration.String(), "-o", "json",
+	bench := c.Begin("bench", "--duration", duration.String(), "-o", "json",
 		"--clients", "64", "--reads", "50", "--keys", "100000", "--value-size", "256", "--keep")
 	ctx, stop := context.WithTimeout(t.Context(), duration)
 	defer stop()
-	wait := redisLoad(ctx, t, c)
+	finish := redisLoad(ctx, t, c)
 
 	watch := newWatch(t, c)
 	watch.run(ctx, max(duration/60, time.Second), duration/10)
 
-	ops := wait()
-	result := result(t, bench, 2*time.Minute)
+	ops := finish()
+	result := result(t, bench, wait.Deadline)
 	t.Logf("Go client: %d operations, %.0f/s, p99 %d us, max %d us, %d failed; Redis clients: %d operations",
 		result.Ops, result.OpsPerS, result.P99us, result.MaxUs, result.Failed, ops)
 	if result.Failed > 0 {
 		t.Errorf("%d requests of the Go client failed", result.Failed)
 	}
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		watch.judge(i, warm, duration/10)
 	}
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		caughtUp(t, c, i)
 	}
 	time.Sleep(soakExpiryMax + time.Second) // the nodes are read one after the other, and keys would go meanwhile
@@ -63,12 +65,12 @@ func TestSoak(t *testing.T) {
 // redisLoad lets Redis clients write, read, count, expire and delete at every
 // node until ctx ends; the returned function waits for them and tells how many
 // commands were answered. A command that fails fails the test.
-func redisLoad(ctx context.Context, t *testing.T, c *cluster) (wait func() int64) {
+func redisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish func() int64) {
 	const clients, batch, keys = 6, 64, 50_000
 	var running sync.WaitGroup
 	var ops atomic.Int64
 	for i := range clients {
-		conn := dialDoor(t, c.resp(i%len(c.nodes)))
+		conn := dialDoor(t, c.RESP(i%len(c.Nodes)))
 		random := rand.New(rand.NewPCG(1, uint64(i)))
 		running.Go(func() {
 			for ctx.Err() == nil {
@@ -80,7 +82,7 @@ func redisLoad(ctx context.Context, t *testing.T, c *cluster) (wait func() int64
 					return nil
 				})
 				if err != nil {
-					t.Errorf("a Redis client at node %d: %v", i%len(c.nodes)+1, err)
+					t.Errorf("a Redis client at node %d: %v", i%len(c.Nodes)+1, err)
 					return
 				}
 			}
@@ -115,7 +117,7 @@ func anyCommand(random *rand.Rand, keys int) []string {
 // watch follows memory and disk of a cluster's nodes.
 type watch struct {
 	t       *testing.T
-	c       *cluster
+	c       *processes.Cluster
 	start   time.Time
 	samples []sample
 }
@@ -126,7 +128,9 @@ type sample struct {
 	rss, log, state []int64 // bytes
 }
 
-func newWatch(t *testing.T, c *cluster) *watch { return &watch{t: t, c: c, start: time.Now()} }
+func newWatch(t *testing.T, c *processes.Cluster) *watch {
+	return &watch{t: t, c: c, start: time.Now()}
+}
 
 // run looks at each interval until ctx ends, and prints a row now and then.
 func (w *watch) run(ctx context.Context, every, print time.Duration) {
@@ -159,10 +163,10 @@ func megabytes(bytes []int64) string {
 
 func (w *watch) look() sample {
 	s := sample{at: time.Since(w.start)}
-	for i, node := range w.c.nodes {
+	for i, node := range processesOf(w.c) {
 		s.rss = append(s.rss, rssOf(w.t, node))
-		s.log = append(s.log, diskUse(w.t, filepath.Join(w.c.dataDir(i), "log")))
-		s.state = append(s.state, diskUse(w.t, filepath.Join(w.c.dataDir(i), "state")))
+		s.log = append(s.log, diskUse(w.t, filepath.Join(w.c.Nodes[i].DataDir, "log")))
+		s.state = append(s.state, diskUse(w.t, filepath.Join(w.c.Nodes[i].DataDir, "state")))
 	}
 	return s
 }

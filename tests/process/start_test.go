@@ -11,10 +11,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -27,36 +28,33 @@ func TestOneNodeForMachines(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("sesame\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t: t, bin: product(t), ports: processes.FreePorts(t, 1), dirs: []string{filepath.Join(dir, "data")}}
-	start := func(name string) *processes.Process {
-		return launch(t, name, "start", "--name", name, "--data-dir", c.dataDir(0), "--listen", c.grpc(0), "--log-format", "json", "--resp-password-file", secret)
+	c := processes.New(t, 1)
+	c.Adjust = func(_ int, line []string) []string {
+		return append(line, "--log-format", "json", "--resp-password-file", secret)
 	}
-	n := start("n1")
-	n.WaitLine("waiting for init", 10*time.Second)
-	if _, stderr, code := flotilla(t, "init", "--server", c.grpc(0), "--replicas", "1", "--groups", "2"); code != 0 {
-		t.Fatal(stderr)
-	}
-	n.WaitLine("flotilla: ready", 30*time.Second)
+	c.Found(1, cluster.Shape{Replicas: 1, Groups: 2})
+	n := c.Process(0)
 	for password, want := range map[string]string{"sesame": "", "": "NOAUTH"} {
-		r := redis.NewClient(&redis.Options{Addr: c.resp(0), Password: password, MaxRetries: -1})
+		r := c.RedisWith(redis.Options{Addr: c.RESP(0), Password: password})
 		err := r.Set(context.Background(), "key", "value", 0).Err()
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("with the password %q: %v", password, err)
 		}
-		r.Close()
 	}
 	hangup := syscall.SIGHUP
 	if signal.Ignored(hangup) { // by nohup, and so it is in the node
 		hangup = syscall.SIGTERM
 	}
 	n.Signal(hangup)
-	if code := n.WaitExit(20 * time.Second); code != 0 {
+	if code := n.WaitExit(wait.Deadline); code != 0 {
 		t.Errorf("exit code %d after %s", code, hangup)
 	}
 	isJSON(t, n, "node started", "leader changed", "node stopping")
 
-	other := start("n2")
-	if code := other.WaitExit(20 * time.Second); code != 1 {
+	c.Nodes[0].Name = "n2"
+	c.Start(0)
+	other := c.Process(0)
+	if code := other.WaitExit(wait.Deadline); code != 1 {
 		t.Errorf("exit code %d of a node under another name", code)
 	}
 	isJSON(t, other, "belongs to node n1")

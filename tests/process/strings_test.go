@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -13,7 +13,9 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // stringsFor is how long TestLargeStrings changes strings.
@@ -61,15 +63,14 @@ func (s *largeText) add(ctx context.Context, part string) {
 // TestLargeStrings changes parts of large strings, while nodes are killed and started again, and the shards of the
 // strings move. In the end every node has the strings that the client expects.
 func TestLargeStrings(t *testing.T) {
-	c := startCluster(t, 3)
+	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), stringsFor)
 	defer stop()
 	var running sync.WaitGroup
 	texts := make([]*largeText, 2)
 	for i := range texts {
 		s := &largeText{t: t, key: fmt.Sprint("text", i), want: make([]byte, 5_000_001)}
-		s.client = redis.NewClient(&redis.Options{Addr: c.resp(0), MaxRetries: -1, PoolSize: 1, ReadTimeout: 15 * time.Second})
-		defer s.client.Close()
+		s.client = c.RedisWith(redis.Options{Addr: c.RESP(0), PoolSize: 1})
 		texts[i] = s
 		running.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(i), 0))
@@ -89,20 +90,20 @@ func TestLargeStrings(t *testing.T) {
 	moves := 0
 	for round := 0; ctx.Err() == nil; round++ {
 		victim := 1 + round%2
-		c.nodes[victim].Kill()
+		c.Kill(victim)
 		for _, s := range texts {
 			shard := shardmap.Shard([]byte(s.key), shardmap.ShardsDefault)
-			if _, _, code := flotilla(t, "shard", "move", fmt.Sprint(shard), fmt.Sprint(2+round%3), "--server", c.grpc(0)); code == 0 {
+			if _, _, code := c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+round%3), "--server", c.GRPC(0)); code == 0 {
 				moves++
 			}
 		}
-		c.start(victim)
-		c.waitReady(victim)
+		c.Start(victim)
+		c.WaitReady(victim)
 	}
 	running.Wait()
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		for _, s := range texts {
-			got, err := c.redis(i).Get(t.Context(), s.key).Result()
+			got, err := c.Redis(i).Get(t.Context(), s.key).Result()
 			if err != nil || got != string(s.want) {
 				t.Errorf("node %d returns %d bytes of %s that are not the %d expected (%v)", i+1, len(got), s.key, len(s.want), err)
 			}

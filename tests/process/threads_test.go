@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -9,6 +9,9 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestThreadsSleepInPeace: all threads of a server have the timer slack that keeps
@@ -17,8 +20,8 @@ func TestThreadsSleepInPeace(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: timer slack is Linux's")
 	}
-	d := startDev(t, t.TempDir())
-	pid := d.process.Cmd.Process.Pid
+	d := processes.FoundDev(t, 3, cluster.Shape{})
+	pid := d.Process(0).Cmd.Process.Pid
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 	if err != nil || len(threads) == 0 {
 		t.Fatalf("no threads of process %d: %v", pid, err)

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package process
 
@@ -7,8 +7,9 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -16,9 +17,9 @@ import (
 // be torn, but all their keys must be usable again, and new transactions run.
 func TestTransactionsAfterGroupRecover(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 5, "--groups", "4", "--shards", "16")
+	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
 	s := balancedCluster(t, c)
-	keys, store, door := apart(t, c), goClient(t, c.servers()), c.redis(0)
+	keys, store, door := apart(c), c.Client(), c.Redis(0)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -33,16 +34,10 @@ func TestTransactionsAfterGroupRecover(t *testing.T) {
 	waitCounter(t, door, keys[0], 50)
 	_, lost := loseAMajority(t, c, s)
 	for _, id := range lost {
-		processes.Eventually(t, 60*time.Second, func() error { // until the nodes count as down
-			stdout, stderr, code := flotilla(t, "--server", c.grpc(0), "group", "recover", fmt.Sprint(id), "--accept-loss")
-			if code != 0 {
-				return fmt.Errorf("exit %d: %s%s", code, stdout, stderr)
-			}
-			return nil
-		})
+		wait.NoError(t, succeeds(c, "--server", c.GRPC(0), "group", "recover", fmt.Sprint(id), "--accept-loss")) // once the nodes count as down
 	}
-	processes.Eventually(t, 60*time.Second, func() error { return addToAll(t.Context(), store, keys) })
+	wait.NoError(t, func() error { return addToAll(t.Context(), store, keys) })
 	stop()
 	running.Wait()
-	free(t, door, keys, 5*time.Second, "the groups were recovered")
+	free(t, door, keys, "the groups were recovered")
 }

@@ -1,0 +1,59 @@
+//go:build process
+
+package process
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// TestKilledAtAnyMoment kills all nodes at once and starts them in another
+// order, kills one again and again while it starts, and stops one by two
+// SIGTERMs: every acknowledged write is there, and the second signal changes
+// nothing.
+func TestKilledAtAnyMoment(t *testing.T) {
+	t.Parallel()
+	c := processes.Found(t, 3, cluster.Shape{})
+	r := rows{count: 5_000, seed: 1}
+	r.load(t, c.RESP(0))
+	c.KillAll()
+	for _, i := range []int{2, 0, 1} {
+		c.Start(i)
+	}
+	for i := range c.Nodes {
+		c.WaitReady(i)
+		r.check(t, c.RESP(i))
+	}
+
+	r.seed++
+	r.load(t, c.RESP(1))
+	const victim = 2
+	c.Kill(victim)
+	for moment := time.Millisecond; moment < time.Second; moment *= 2 {
+		c.Start(victim)
+		select { // it dies at this moment of its start, wherever that finds it
+		case <-c.Process(victim).Exited:
+			t.Fatalf("it exited by itself:\n%s", c.Process(victim).Tail(20))
+		case <-time.After(moment):
+		}
+		c.Kill(victim)
+	}
+	c.Start(victim)
+	c.Settle()
+	r.check(t, c.RESP(victim))
+	caughtUp(t, c, victim)
+	sameReplicas(t, c)
+
+	c.Process(victim).Signal(syscall.SIGTERM)
+	c.Process(victim).Cmd.Process.Signal(syscall.SIGTERM) // fails only if it has already ended
+	if code := c.Process(victim).WaitExit(wait.Deadline); code != 0 {
+		t.Errorf("after two SIGTERMs it exits with %d:\n%s", code, c.Process(victim).Tail(20))
+	}
+	c.Start(victim)
+	c.WaitReady(victim)
+}
