@@ -7,29 +7,29 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestBackupDrill runs the commands of docs/backup.md as an operator would.
+// TestBackupDrill runs the commands of docs/backup.md as an operator would, but with ports and a folder of its own.
 func TestBackupDrill(t *testing.T) {
-	root, err := filepath.Abs("../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	const place = "/tmp/flotilla-drill"
-	if _, err := os.Stat(place); err == nil {
-		t.Skipf("SKIPPED: %s exists", place)
-	}
-	defer os.RemoveAll(place)
 	commands := consoleCommands(t, filepath.Join(root, "docs/backup.md"))
 	if len(commands) < 8 {
 		t.Fatalf("found only %d commands", len(commands))
 	}
+	dir, ports := t.TempDir(), newPorts(t, devPort, 8000)
+	if err := os.Symlink(processes.Product(t), filepath.Join(dir, "flotilla")); err != nil {
+		t.Fatal(err)
+	}
+	at := ports.terminal(dir)
+	at.env = append(at.env, "PATH="+dir+":"+os.Getenv("PATH"))
+	place := strings.NewReplacer("/tmp/flotilla-drill", filepath.Join(dir, "drill"))
 	for _, c := range commands {
+		c = ports.translate(c).edited(place.Replace)
 		if strings.HasPrefix(c.text, "flotilla dev") {
-			c.text = "bin/" + c.text
-			defer startServer(t, root, c)()
+			defer startServer(t, at, c)()
 			continue
 		}
-		runCommand(t, root, c)
+		runCommand(t, at, c)
 	}
 }

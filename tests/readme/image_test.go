@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package readme
 
@@ -15,6 +15,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // image is what an engine reads from an image before it starts a container.
@@ -38,7 +41,7 @@ func TestImage(t *testing.T) {
 	case len(archives) == 0:
 		t.Skip("SKIPPED image: dist/ has none, because buildah is not installed")
 	}
-	base := freeDevPort(t)
+	base := porttest.DevBlock(t)
 	var containers []*container
 	var join []string
 	for i := range 3 {
@@ -148,7 +151,7 @@ func (c *container) start(args ...string) {
 
 func (c *container) waitLine(want string) {
 	c.t.Helper()
-	deadline := time.After(time.Minute)
+	deadline := time.After(wait.Deadline)
 	for {
 		select {
 		case line, open := <-c.lines:
@@ -180,7 +183,7 @@ func (c *container) stop() {
 	if err := c.server.Process.Signal(syscall.SIGTERM); err != nil {
 		c.t.Fatal(err)
 	}
-	late := time.AfterFunc(time.Minute, func() { c.server.Process.Kill() })
+	late := time.AfterFunc(wait.Deadline, func() { c.server.Process.Kill() })
 	defer late.Stop()
 	if err := c.server.Wait(); err != nil {
 		c.t.Errorf("after SIGTERM the server at %s ended with %v", c.addr, err)

@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package readme
 
@@ -32,7 +32,7 @@ func TestInstall(t *testing.T) {
 		switch {
 		case strings.HasPrefix(c.text, "apt install "):
 			c.text = strings.Replace(c.text, "apt install ", "DEBIAN_FRONTEND=noninteractive apt-get install -y ", 1)
-			runCommand(t, packages, c)
+			runCommand(t, terminal{dir: packages}, c)
 			configure(t, page, machines)
 		case c.text == "systemctl enable --now flotilla":
 			for _, m := range machines {
@@ -43,12 +43,9 @@ func TestInstall(t *testing.T) {
 			}
 		case strings.HasPrefix(c.text, "export "):
 			exports += c.text + "; "
-		case c.text == "flotilla status --check": // a reader takes longer than a new cluster needs for its last replicas
-			c.text = exports + `for _ in $(seq 300); do [ -z "$(` + c.text + ` 2>&1)" ] && exit; sleep 0.1; done; ` + c.text
-			runCommand(t, packages, c, machines[0].inside()...)
 		default:
 			c.text = exports + c.text
-			runCommand(t, packages, c, machines[0].inside()...)
+			runCommand(t, terminal{dir: packages, through: machines[0].inside()}, c)
 		}
 		if t.Failed() {
 			t.FailNow()

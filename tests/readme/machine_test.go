@@ -1,4 +1,4 @@
-//go:build process
+//go:build process && long
 
 package readme
 
@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // unitFile is where the package puts the unit.
@@ -152,7 +154,7 @@ func readStatus(from *net.UnixConn, to chan<- string) {
 
 func (m *machine) waitStatus(want string) {
 	m.t.Helper()
-	deadline := time.After(time.Minute)
+	deadline := time.After(wait.Deadline)
 	for {
 		select {
 		case got := <-m.status:

@@ -1,15 +1,16 @@
-//go:build process
+//go:build process && long
 
 package readme
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 )
 
 const module = "github.com/flotilla-kv/flotilla"
@@ -51,9 +52,9 @@ func TestOutsideTheCheckout(t *testing.T) {
 	if got := o.run(home+"/flotilla", "version"); !strings.Contains(got, commit[:8]) {
 		t.Errorf("the installed program prints %q, want commit %s", got, commit[:8])
 	}
-	port := freeDevPort(t)
+	port := porttest.DevBlock(t)
 	dev := command{page: "go install", text: fmt.Sprintf("%s/flotilla dev --base-port %d", home, port)}
-	defer startServer(t, home, dev)()
+	defer startServer(t, terminal{dir: home}, dev)()
 
 	o.run("go", "mod", "init", "example.com/shop")
 	examples, err := os.ReadFile(filepath.Join(root, "client/example_test.go"))
@@ -118,24 +119,4 @@ func (o *outside) run(args ...string) string {
 		o.t.Fatalf("%s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 	return string(out)
-}
-
-// freeDevPort returns a --base-port for flotilla dev.
-func freeDevPort(t *testing.T) int {
-	t.Helper()
-search:
-	for base := 30_000; base < 60_000; base += 40 {
-		for _, node := range []int{0, 10, 20} {
-			for port := base + node; port < base+node+4; port++ {
-				listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-				if err != nil {
-					continue search
-				}
-				listener.Close()
-			}
-		}
-		return base
-	}
-	t.Fatal("no free ports")
-	return 0
 }

@@ -6,8 +6,8 @@ import (
 	"bufio"
 	"context"
 	"errors"
+	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // A command that a page shows: what follows "$ " in a console block, and
@@ -32,39 +34,52 @@ type command struct {
 var servers = []string{"bin/flotilla dev", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
 
 func TestCommandsOfTheReadme(t *testing.T) {
-	root, err := filepath.Abs("../..")
-	if err != nil {
-		t.Fatal(err)
-	}
 	commands := consoleCommands(t, filepath.Join(root, "README.md"))
 	if len(commands) < 8 {
 		t.Fatalf("found only %d commands in the README", len(commands))
 	}
-	for _, port := range []string{"7000", "7002"} {
-		listener, err := net.Listen("tcp", "127.0.0.1:"+port)
-		if err != nil {
-			t.Skipf("SKIPPED: port %s is taken, and the README uses it: %v", port, err)
-		}
-		listener.Close()
-	}
+	ports := newPorts(t, devPort)
+	at := ports.terminal(root)
 	started := 0
 	stop := func() {}
 	defer func() { stop() }()
 	for _, c := range commands {
-		if slices.Contains(servers, c.text) {
+		switch {
+		case slices.Contains(servers, c.text):
 			stop()
-			stop = startServer(t, root, c)
+			stop = startServer(t, at, ports.translate(c))
 			started++
-			continue
+		case strings.HasPrefix(c.text, "make "), strings.HasPrefix(c.text, "git "): // make test is what runs this test
+		default:
+			runCommand(t, at, ports.translate(c))
 		}
-		if strings.HasPrefix(c.text, "make ") || strings.HasPrefix(c.text, "git ") {
-			continue // make test is what runs this test
-		}
-		runCommand(t, root, c)
 	}
 	if started != len(servers) {
 		t.Errorf("the README shows %d of %q", started, servers)
 	}
+}
+
+// terminal is where the commands of a page are typed.
+type terminal struct {
+	dir     string
+	env     []string // added to the test's own, whose settings for flotilla are left out
+	through []string // a program that runs the shell, if there is one
+}
+
+func (at terminal) shell(ctx context.Context, line string) *exec.Cmd {
+	args := append(slices.Clone(at.through), "bash", "-c", line)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Dir = at.dir
+	cmd.Env = append(slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "FLOTILLA_") }), at.env...)
+	return cmd
+}
+
+// patience is how long a command may take. One that compiles has only the timeout of go test.
+func (c command) patience() time.Duration {
+	if strings.Contains(c.text, " go ") {
+		return time.Hour
+	}
+	return wait.Deadline
 }
 
 // consoleCommands reads the console blocks.
@@ -91,11 +106,10 @@ func consoleCommands(t *testing.T, path string) []command {
 }
 
 // startServer runs the command in the background until it has printed all that
-// the README shows and is ready, and returns what ends it as Ctrl-C would.
-func startServer(t *testing.T, root string, c command) (stop func()) {
+// the page shows and is ready, and returns what ends it as Ctrl-C would.
+func startServer(t *testing.T, at terminal, c command) (stop func()) {
 	t.Helper()
-	cmd := exec.Command("bash", "-c", c.text)
-	cmd.Dir = root
+	cmd := at.shell(context.Background(), c.text)         // stop ends it
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // go run and what it started
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
@@ -115,7 +129,7 @@ func startServer(t *testing.T, root string, c command) (stop func()) {
 		io.Copy(io.Discard, stdout)
 	}()
 	stop = func() { endGroup(t, cmd) }
-	deadline := time.After(3 * time.Minute) // compilation included
+	deadline := time.After(c.patience())
 	ready := false
 	for i := 0; i < len(c.shown) || !ready; i++ {
 		want := "…"
@@ -126,12 +140,12 @@ func startServer(t *testing.T, root string, c command) (stop func()) {
 		case got, open := <-printed:
 			if !open || !matches(want, got) {
 				stop()
-				t.Fatalf("README.md:%d: %s printed %q, the README shows %q", c.line, c.text, got, want)
+				t.Fatalf("%s:%d: %s printed %q, the page shows %q", c.page, c.line, c.text, got, want)
 			}
 			ready = ready || got == "flotilla: ready"
 		case <-deadline:
 			stop()
-			t.Fatalf("README.md:%d: %s did not print %q in time", c.line, c.text, want)
+			t.Fatalf("%s:%d: %s did not print %q in time", c.page, c.line, c.text, want)
 		}
 	}
 	return stop
@@ -145,60 +159,61 @@ func endGroup(t *testing.T, cmd *exec.Cmd) {
 	go func() { done <- cmd.Wait() }()
 	select {
 	case <-done:
-	case <-time.After(30 * time.Second):
+	case <-time.After(wait.Deadline):
 		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		<-done
-		t.Error("the server did not stop within 30 s of an interrupt")
+		t.Error("the server did not stop after an interrupt")
 	}
 }
 
-// runCommand runs a command in a folder, by means of the program before, if one is given.
-func runCommand(t *testing.T, root string, c command, before ...string) {
+// runCommand runs a command, and compares what it prints with what the page shows.
+func runCommand(t *testing.T, at terminal, c command) {
 	t.Helper()
-	if strings.Contains(c.text, "redis-cli") {
-		if _, err := exec.LookPath("redis-cli"); err != nil {
-			t.Logf("SKIPPED %s:%d: redis-cli is not installed", c.page, c.line)
-			return
-		}
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
-	defer cancel()
-	// redis-cli prints to a terminal as the README shows it.
-	text := strings.ReplaceAll(c.text, "redis-cli ", "redis-cli --no-raw ")
-	args := append(slices.Clone(before), "bash", "-c", text)
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(root, "bin")+":"+os.Getenv("PATH"))
-	out, err := cmd.CombinedOutput()
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) {
-		t.Fatalf("%s:%d: %s: %v", c.page, c.line, c.text, err)
-	}
-	got := strings.Split(strings.TrimRight(string(out), "\n"), "\n")
-	want := strings.Split(strings.TrimRight(strings.Join(c.shown, "\n"), "\n"), "\n")
-	if len(got) != len(want) && !hasGap(want) {
-		t.Errorf("%s:%d: %s printed\n%s\nthe page shows\n%s", c.page, c.line, c.text, strings.Join(got, "\n"), strings.Join(want, "\n"))
-		return
-	}
-	for i := range want {
-		if want[i] == "…" {
-			return // the rest is left out
-		}
-		if i >= len(got) || !matches(want[i], got[i]) {
-			t.Errorf("%s:%d: %s printed\n%s\nthe page shows\n%s", c.page, c.line, c.text, strings.Join(got, "\n"), strings.Join(want, "\n"))
-			return
+	switch {
+	case strings.Contains(c.text, "redis-cli "):
+		t.Run("redis-cli", func(t *testing.T) {
+			if _, err := exec.LookPath("redis-cli"); err != nil {
+				t.Skip("SKIPPED: redis-cli is not installed")
+			}
+			c.text = strings.ReplaceAll(c.text, "redis-cli ", "redis-cli --no-raw ") // as on a terminal
+			if err := c.try(t.Context(), at); err != nil {
+				t.Error(err)
+			}
+		})
+	case strings.HasSuffix(c.text, "flotilla status"): // the page shows a cluster that has settled
+		wait.NoError(t, func() error { return c.try(t.Context(), at) })
+	default:
+		if err := c.try(t.Context(), at); err != nil {
+			t.Error(err)
 		}
 	}
 }
 
-// hasGap reports whether a line of the page leaves the rest out.
-func hasGap(shown []string) bool {
-	for _, line := range shown {
+func (c command) try(ctx context.Context, at terminal) error {
+	ctx, cancel := context.WithTimeout(ctx, c.patience())
+	defer cancel()
+	out, err := at.shell(ctx, c.text).CombinedOutput()
+	if err != nil && (ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {
+		return fmt.Errorf("%s:%d: %s: %w\n%s", c.page, c.line, c.text, errors.Join(err, ctx.Err()), out)
+	}
+	got, want := strings.TrimRight(string(out), "\n"), strings.TrimRight(strings.Join(c.shown, "\n"), "\n")
+	if !matchesAll(strings.Split(want, "\n"), strings.Split(got, "\n")) {
+		return fmt.Errorf("%s:%d: %s printed\n%s\nthe page shows\n%s", c.page, c.line, c.text, got, want)
+	}
+	return nil
+}
+
+// matchesAll compares line by line. A shown line that is only an ellipsis leaves the rest out.
+func matchesAll(shown, printed []string) bool {
+	for i, line := range shown {
 		if line == "…" {
 			return true
 		}
+		if i >= len(printed) || !matches(line, printed[i]) {
+			return false
+		}
 	}
-	return false
+	return len(shown) == len(printed)
 }
 
 // matches compares a printed line with a shown one: blanks count as one, and

@@ -1,0 +1,64 @@
+//go:build process
+
+package readme
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+)
+
+// devPort is the default of --base-port, and of the port in --server.
+const devPort = 7000
+
+// ports moves the clusters of a page to ports of the test's own, so that it neither needs the
+// page's ports nor touches a cluster that runs there. It maps the page's base ports to the test's.
+type ports map[int]int
+
+func newPorts(t *testing.T, bases ...int) ports {
+	t.Helper()
+	p := make(ports)
+	for _, base := range bases {
+		p[base] = porttest.DevBlock(t)
+	}
+	return p
+}
+
+// terminal returns one whose commands go to the moved cluster by default.
+func (p ports) terminal(dir string) terminal {
+	return terminal{dir: dir, env: []string{fmt.Sprint("FLOTILLA_SERVER=127.0.0.1:", p[devPort])}}
+}
+
+var fourDigits = regexp.MustCompile(`\b\d{4}\b`)
+
+// translate moves the ports in a command and in its output.
+func (p ports) translate(c command) command {
+	if strings.Contains(c.text, "flotilla dev") && !strings.Contains(c.text, "--base-port") {
+		c.text += fmt.Sprint(" --base-port ", devPort)
+	}
+	return c.edited(func(text string) string { return fourDigits.ReplaceAllStringFunc(text, p.move) })
+}
+
+func (p ports) move(number string) string {
+	n, _ := strconv.Atoi(number) // it has only digits
+	for from, to := range p {
+		if n >= from && n < from+porttest.DevPorts {
+			return strconv.Itoa(n - from + to)
+		}
+	}
+	return number
+}
+
+// edited returns the command with the same edit to its text and to each line of its output.
+func (c command) edited(edit func(string) string) command {
+	c.text, c.shown = edit(c.text), slices.Clone(c.shown)
+	for i, line := range c.shown {
+		c.shown[i] = edit(line)
+	}
+	return c
+}
