@@ -1,16 +1,14 @@
-//go:build process
+//go:build process && long
 
 package upgrade
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"path/filepath"
+	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -19,8 +17,10 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
@@ -32,7 +32,7 @@ func TestDirectories(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
 		const shards = 16
 		old, now := released(t, r), present(t)
-		c := newCluster(t, []build{old, old, old}, "--shards", fmt.Sprint(shards), "--groups", "3")
+		c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 3})
 		d := newContent(c, shards)
 		d.write()
 		c.join(old)
@@ -41,99 +41,62 @@ func TestDirectories(t *testing.T) {
 			next   build
 		}{{syscall.SIGKILL, now}, {syscall.SIGKILL, old}, {syscall.SIGTERM, now}, {syscall.SIGTERM, old}, {syscall.SIGKILL, now}} {
 			moving := d.startMoves()
-			from := c.nodes[0].runs.name
+			from := c.builds[0].name
 			c.restartAll(step.signal, step.next)
-			t.Logf("from %s to %s after %v: %s", from, step.next.name, step.signal, c.movesNow(now))
+			t.Logf("from %s to %s after %v: %s", from, step.next.name, step.signal, c.movesNow())
 			d.check()
-			now.must(t, "move", "wait", "--timeout", "60s", "--server", c.servers())
-			if !c.allDone(now, moving) {
-				t.Errorf("moves %v did not end well", moving)
+			for _, id := range moving {
+				if move := c.WaitMove(id); !move.Verified {
+					t.Errorf("move %d has ended as %s", id, move.Phase)
+				}
 			}
 		}
-		c.waitHealthy(now)
-		t.Logf("%d keys", c.sameReplicas())
+		c.waitHealthy()
+		c.sameReplicas()
 	})
 }
 
-// join adds a node, and returns when a replica is being made there.
-func (c *cluster) join(b build) {
+// join adds a node, and returns as soon as it has a replica.
+func (c *mixedCluster) join(b build) {
 	c.t.Helper()
-	i := len(c.nodes)
-	name := fmt.Sprintf("n%d", i+1)
-	c.nodes = append(c.nodes, &member{name: name, dir: filepath.Join(c.t.TempDir(), name), port: processes.FreePorts(c.t, 1)[0]})
+	i := c.Add()
 	c.start(i, b)
-	processes.Eventually(c.t, 60*time.Second, func() error {
-		if out := b.must(c.t, "status", "-o", "json", "--server", c.nodes[0].grpc()); !strings.Contains(out, `"learner"`) {
-			return errors.New("no group has a learner")
-		}
-		return nil
+	wait.For(c.t, "a replica on the new node", func() bool {
+		return slices.ContainsFunc(c.Status().Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.Name == c.Nodes[i].Name && n.Replicas > 0 })
 	})
 }
 
 // restartAll stops all nodes at once and starts them with another build.
-func (c *cluster) restartAll(signal syscall.Signal, b build) {
+func (c *mixedCluster) restartAll(signal syscall.Signal, b build) {
 	c.t.Helper()
-	var stopping sync.WaitGroup
-	for _, m := range c.nodes {
-		m.Signal(signal)
+	for i := range c.Nodes {
+		c.Process(i).Signal(signal)
 	}
-	for _, m := range c.nodes {
-		stopping.Go(func() { <-m.Exited })
+	for i := range c.Nodes {
+		c.Process(i).WaitExit(wait.Deadline)
 	}
-	stopping.Wait()
-	for i := range c.nodes {
+	for i := range c.Nodes {
 		c.start(i, b)
 	}
-	for i := range c.nodes {
-		c.waitReady(i)
+	for i := range c.Nodes {
+		c.WaitReady(i)
 	}
-}
-
-// moveJSON is a line of flotilla move list -o json.
-type moveJSON struct {
-	ID       uint64
-	Phase    string
-	Verified bool
-}
-
-func (c *cluster) moves(b build, flags ...string) (all []moveJSON) {
-	c.t.Helper()
-	stdout := b.must(c.t, append([]string{"move", "list", "-o", "json", "--server", c.servers()}, flags...)...)
-	if err := json.Unmarshal([]byte(stdout), &all); err != nil {
-		c.t.Fatal(err)
-	}
-	return all
 }
 
 // movesNow says in which phases moves are.
-func (c *cluster) movesNow(b build) string {
+func (c *mixedCluster) movesNow() string {
 	phases := make(map[string]int)
-	for _, m := range c.moves(b) {
+	for _, m := range c.moves() {
 		phases[m.Phase]++
 	}
 	return fmt.Sprintf("moves by phase: %v", phases)
 }
 
-// allDone reports whether moves have ended with a verified copy.
-func (c *cluster) allDone(b build, ids []uint64) bool {
-	verified := make(map[uint64]bool)
-	for _, m := range c.moves(b) {
-		verified[m.ID] = m.Verified
-	}
-	for _, id := range ids {
-		if !verified[id] {
-			return false
-		}
-	}
-	return true
-}
-
 // content is what the test has written, and what the cluster must still know.
 type content struct {
-	c      *cluster
+	c      *mixedCluster
 	shards int
 	client *client.Client
-	nodes  map[string]flotillav1.KVClient // by address
 
 	items   map[string]client.Item // that must be there
 	gone    []string               // deleted or expired
@@ -153,18 +116,9 @@ type numbered struct {
 	result  *flotillav1.Result
 }
 
-func newContent(c *cluster, shards int) *content {
+func newContent(c *mixedCluster, shards int) *content {
 	c.t.Helper()
-	var servers []string
-	for _, m := range c.nodes {
-		servers = append(servers, m.grpc())
-	}
-	cl, err := client.New(client.Options{Servers: servers, Timeout: 30 * time.Second})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.t.Cleanup(func() { cl.Close() })
-	return &content{c: c, shards: shards, client: cl, nodes: make(map[string]flotillav1.KVClient), items: make(map[string]client.Item)}
+	return &content{c: c, shards: shards, client: c.Client(), items: make(map[string]client.Item)}
 }
 
 // write makes keys of all kinds, and numbered writes.
@@ -219,8 +173,14 @@ func (d *content) write() {
 		}
 		d.answers = append(d.answers, numbered{q, p.Results[0]})
 	}
-	if d.c.nodes[0].runs.level >= 2 {
+	if d.c.builds[0].level >= protocol.Level2 {
 		d.writeCollections()
+	}
+	for _, key := range d.gone {
+		wait.For(t, "the expiry of "+key, func() bool {
+			_, err := d.client.Get(ctx, key)
+			return errors.Is(err, client.ErrNotFound)
+		})
 	}
 }
 
@@ -277,25 +237,21 @@ func textOf(r client.Reply) string {
 
 // do sends a request to the nodes until the leader of the shard's group has answered it.
 func (d *content) do(q *flotillav1.Request) (p *flotillav1.Response, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	for ctx.Err() == nil {
-		for _, m := range d.c.nodes {
-			node, connected := d.nodes[m.grpc()]
-			if !connected {
-				node = flotillav1.NewKVClient(connect(d.c.t, m.grpc()))
-				d.nodes[m.grpc()] = node
-			}
+	err = wait.Poll(wait.Deadline, func() (err error) {
+		for _, i := range d.c.Running() {
 			for group := range uint64(3) {
 				q.Group = 2 + group
-				p, err = node.Do(ctx, q)
+				p, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
 				if err == nil && p.Code == flotillav1.Code_OK {
-					return p, nil
+					return nil
 				}
 			}
 		}
-	}
-	return nil, fmt.Errorf("%v, %w", p, err)
+		return fmt.Errorf("%v, %w", p, err)
+	})
+	return p, err
 }
 
 // check requires that all is as it was written.
@@ -330,12 +286,13 @@ func (d *content) check() {
 // startMoves orders moves, and returns their ids at a random moment after that.
 func (d *content) startMoves() (ids []uint64) {
 	d.c.t.Helper()
-	server := flotillav1.NewClusterClient(connect(d.c.t, d.c.nodes[0].grpc()))
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	server, owners := d.c.Operator(0), d.c.Map().Shards
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	for shard := range uint64(d.shards) {
 		// One is refused if the planner moves the shard already.
-		answer, err := server.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + rand.Uint64N(3)})
+		to := 2 + (owners[shard].Group-2+1+rand.Uint64N(2))%3 // one of the two other groups
+		answer, err := server.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
 		if err == nil && answer.MoveId != 0 {
 			ids = append(ids, answer.MoveId)
 		}

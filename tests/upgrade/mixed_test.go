@@ -1,15 +1,16 @@
-//go:build process
+//go:build process && long
 
 package upgrade
 
 import (
 	"flag"
-	"fmt"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
@@ -42,74 +43,68 @@ func TestMixed(t *testing.T) {
 
 func mixed(t *testing.T, programs []string, order []build, old, now build) {
 	const shards = 16
-	c := newCluster(t, order, "--shards", fmt.Sprint(shards), "--groups", "3")
-	var loads []*load
+	c := newCluster(t, order, cluster.Shape{Shards: shards, Groups: 3})
+	var loads []*processes.Process
 	for _, program := range programs {
-		loads = append(loads, startLoad(t, program, c.servers()))
+		loads = append(loads, c.startLoad(program))
 	}
-	moving := startMoves(c, shards, []uint64{2, 3, 4})
+	moving := c.startMoves(shards, []uint64{2, 3, 4})
 	for _, b := range []build{old, now} {
-		for _, m := range c.nodes {
-			b.tryCommands(t, m)
+		for i := range c.Nodes {
+			c.as(b, func() { c.tryCommands(i, "hello from "+b.name) })
 		}
 	}
-	for i := range c.nodes[:2] { // of different builds
-		c.nodes[i].Kill()
+	for i := range 2 { // of different builds
+		c.Kill(i)
 		c.start(i, order[i])
-		c.waitReady(i)
-		c.waitHealthy(now)
+		c.WaitReady(i)
+		c.waitHealthy()
 	}
 	c.comeAndGo(old, now)
 	c.comeAndGo(now, old)
 
-	verified := moving.end(c, now)
-	for i, l := range loads {
-		r := l.stop()
-		longest, _ := c.longest(r)
-		t.Logf("%s: %d requests, longest wait %v", filepath.Base(programs[i]), r.Ops, longest)
-		c.judgeAnswers(l.name, r)
+	moving.end(c)
+	for _, load := range loads {
+		c.judgeLoad(load)
 	}
-	t.Logf("%d moves verified; %d keys", verified, c.sameReplicas())
+	c.sameReplicas()
 }
 
-// tryCommands runs the commands of a build against one node.
-func (b build) tryCommands(t *testing.T, m *member) {
+// presentLoadProgram builds testdata/load with the present client.
+func presentLoadProgram(t testing.TB) string {
 	t.Helper()
-	key := "greeting"
-	if out := b.must(t, "put", key, "hello from "+b.name, "--server", m.grpc()); out != "" {
-		t.Errorf("put of %s at %s prints %q", b.name, m.Name, out)
+	path := filepath.Join(t.TempDir(), "load-present")
+	if out, err := exec.Command("go", "build", "-o", path, "./testdata/load").CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v\n%s", err, out)
+	}
+	return path
+}
+
+// tryCommands runs commands against one node.
+func (c *mixedCluster) tryCommands(i int, greeting string) {
+	c.t.Helper()
+	if out := c.Must("put", "greeting", greeting, "--server", c.GRPC(i)); out != "" {
+		c.t.Errorf("put of %q at %s prints %q", greeting, c.Nodes[i].Name, out)
 	}
 	for _, args := range reads {
-		out := b.must(t, append(args, "--server", m.grpc())...)
-		if out == "" || args[0] == "get" && strings.TrimSpace(out) != "hello from "+b.name {
-			t.Errorf("flotilla %s of %s at %s prints %q", strings.Join(args, " "), b.name, m.Name, out)
+		out := c.Must(append(args, "--server", c.GRPC(i))...)
+		if out == "" || args[0] == "get" && strings.TrimSpace(out) != greeting {
+			c.t.Errorf("after the put of %q, flotilla %s at %s prints %q", greeting, strings.Join(args, " "), c.Nodes[i].Name, out)
 		}
 	}
 }
 
 // comeAndGo adds a node of one build, and drains and removes it with the commands of another.
-func (c *cluster) comeAndGo(joins, commands build) {
+func (c *mixedCluster) comeAndGo(joins, commands build) {
 	c.t.Helper()
-	name := "extra-of-" + joins.name
-	port := processes.FreePorts(c.t, 1)[0]
-	m := &member{name: name, dir: filepath.Join(c.t.TempDir(), name), port: port}
-	c.nodes = append(c.nodes, m)
-	defer func() { c.nodes = c.nodes[:len(c.nodes)-1] }()
-	c.start(len(c.nodes)-1, joins)
-	c.waitReady(len(c.nodes) - 1)
-	server := c.nodes[0].grpc()
-	commands.must(c.t, "node", "drain", name, "--server", server)
-	c.remove(commands, name, server)
-	m.WaitExit(30 * time.Second)
-}
-
-// remove removes a node as soon as it is empty, or known to be down.
-func (c *cluster) remove(commands build, name, server string) {
-	c.t.Helper()
-	processes.Eventually(c.t, 60*time.Second, func() error {
-		if _, stderr, code := commands.run(c.t, "node", "remove", name, "--server", server); code != 0 {
-			return fmt.Errorf("node remove of %s: exit %d: %s", commands.name, code, stderr)
-		}
-		return nil
+	i, name := c.Add(), "extra-of-"+joins.name
+	c.Nodes[i].Name, c.Nodes[i].DataDir = name, filepath.Join(c.t.TempDir(), name)
+	c.start(i, joins)
+	c.WaitReady(i)
+	c.as(commands, func() {
+		c.Must("node", "drain", name, "--server", c.GRPC(0))
+		c.waitSuccess("node", "remove", name, "--server", c.GRPC(0)) // as soon as it is empty
 	})
+	c.Process(i).WaitExit(wait.Deadline)
+	c.Nodes = c.Nodes[:i]
 }

@@ -3,86 +3,112 @@
 package upgrade
 
 import (
-	"flag"
-	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-var rolls = flag.Int("rolls", 1, "how often TestRoll upgrades a cluster")
-
-// waitMax is the longest time that a client may wait during an upgrade.
-const waitMax = 200 * time.Millisecond
-
-// TestRoll upgrades a cluster of three nodes under load, node by node, goes back to the release, upgrades
-// it again, finishes the upgrade, and restarts each node once more. Clients of the release write all the
-// time, and shards move. No request fails, none waits longer than waitMax, and in the end all replicas
-// hold the same. Users can be created when the upgrade is finished, and not before.
+// TestRoll upgrades three nodes of the newest release one by one, and finishes the upgrade. Clients of
+// the release write all the time, and shards move. No request fails, nothing is lost, and in the end
+// all replicas hold the same.
 func TestRoll(t *testing.T) {
-	forEachRelease(t, func(t *testing.T, r releases.Release) {
-		old, now, program := released(t, r), present(t), loadProgram(t, r)
-		for i := range *rolls {
-			t.Run(fmt.Sprint(i+1), func(t *testing.T) { roll(t, program, old, now) })
-		}
-	})
+	newest := releases.All[len(releases.All)-1]
+	r := beginRoll(t, released(t, newest), loadProgram(t, newest))
+	r.rollTo(present(t))
+	r.finish()
+	r.judge()
 }
 
-func roll(t *testing.T, program string, old, now build) {
+// roll is a cluster of three nodes under load.
+type roll struct {
+	*mixedCluster
+	clients *processes.Process
+	doors   *redisLoad
+	moving  *moves
+	hasUser bool
+}
+
+// usersLevel is the feature level that has brought users.
+const usersLevel = protocol.Level3
+
+func beginRoll(t *testing.T, old build, program string) *roll {
 	const shards = 32
-	c := newCluster(t, []build{old, old, old}, "--shards", fmt.Sprint(shards), "--groups", "4")
-	clients := startLoad(t, program, c.servers())
-	doors := startRedisLoad(c)
-	moving := startMoves(c, shards, []uint64{2, 3, 4, 5})
-	for _, to := range []build{now, old, now} {
-		for i := range c.nodes {
-			c.replace(i, to, doors)
-			c.waitHealthy(now)
-			if to == now {
-				c.noUsersYet(c.nodes[i])
-			}
-		}
+	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 4})
+	r := &roll{mixedCluster: c, clients: c.startLoad(program), doors: c.startRedisLoad(), moving: c.startMoves(shards, []uint64{2, 3, 4, 5})}
+	if old.level >= usersLevel {
+		r.createUser()
 	}
-	c.note("the upgrade is finished")
-	now.must(t, "upgrade", "finish", "--server", c.servers())
-	c.note("the command has ended")
-	if err := c.redis(c.nodes[0], "", "").ACLSetUser(t.Context(), "app", "on", ">secret", "~app:*", "+@all").Err(); err != nil {
-		t.Errorf("ACL SETUSER after the upgrade: %v", err)
-	}
-	for i := range c.nodes { // works at the new level too
-		c.replace(i, now, doors)
-		c.waitHealthy(now)
-		app := c.redis(c.nodes[i], "app", "secret")
-		if own, other := app.Set(t.Context(), "app:1", i, 0).Err(), app.Get(t.Context(), "other").Err(); own != nil || !redis.HasErrorPrefix(other, "NOPERM") {
-			t.Errorf("the user at %s: %v for its own key, %v for another", c.nodes[i].name, own, other)
-		}
-	}
-	verified := moving.end(c, now)
-	longest := doors.judge(t)
-	r := clients.stop()
-	c.judgeAnswers(clients.name, r)
-	c.judgeWaits(clients.name, r, longest)
-	keys := c.sameReplicas()
-	most, excused := c.longest(r)
-	t.Logf("%d requests; longest waits: %v, %v of Redis clients, %v of follower reads while a node started; machine: processes late by %v, disk by %v; %d moves verified; %d keys",
-		r.Ops, most, longest.Round(time.Millisecond), excused.Took.Round(time.Millisecond), r.Late.Round(time.Millisecond), r.Sync.Round(time.Millisecond), verified, keys)
+	return r
 }
 
-func (c *cluster) redis(m *member, user, password string) *redis.Client {
-	client := redis.NewClient(&redis.Options{Addr: m.resp(), Username: user, Password: password, MaxRetries: -1, ReadTimeout: 15 * time.Second})
-	c.t.Cleanup(func() { client.Close() })
-	return client
+// rollTo restarts one node after the other with a build, as docs/upgrading.md says.
+func (r *roll) rollTo(b build) {
+	r.t.Helper()
+	for i := range r.Nodes {
+		r.replace(i, b)
+		r.waitHealthy()
+		switch {
+		case r.hasUser:
+			r.userWorks(i)
+		case b.level >= usersLevel:
+			r.noUsersYet(i)
+		}
+	}
+}
+
+// replace restarts a node. Its Redis client waits meanwhile.
+func (r *roll) replace(i int, b build) {
+	r.t.Helper()
+	r.doors.doors[i].using.Lock()
+	defer r.doors.doors[i].using.Unlock()
+	r.restart(i, b)
+}
+
+// finish finishes the upgrade. From then on there can be users.
+func (r *roll) finish() {
+	r.t.Helper()
+	r.Must("upgrade", "finish")
+	if !r.hasUser {
+		r.createUser()
+	}
+}
+
+func (r *roll) judge() {
+	r.t.Helper()
+	r.moving.end(r.mixedCluster)
+	r.doors.judge(r.t)
+	r.judgeLoad(r.clients)
+	r.sameReplicas()
+}
+
+func (r *roll) createUser() {
+	r.t.Helper()
+	if err := r.Redis(0).ACLSetUser(r.t.Context(), "app", "on", ">secret", "~app:*", "+@all").Err(); err != nil {
+		r.t.Fatalf("ACL SETUSER: %v", err)
+	}
+	r.hasUser = true
+}
+
+// userWorks requires that a node knows the user and its rights.
+func (r *roll) userWorks(i int) {
+	r.t.Helper()
+	app := r.RedisWith(redis.Options{Addr: r.RESP(i), Username: "app", Password: "secret"})
+	if own, other := app.Set(r.t.Context(), "app:1", i, 0).Err(), app.Get(r.t.Context(), "other").Err(); own != nil || !redis.HasErrorPrefix(other, "NOPERM") {
+		r.t.Errorf("the user at %s: %v for its own key, %v for another", r.Nodes[i].Name, own, other)
+	}
 }
 
 // noUsersYet requires that a new node tells what to do first, whichever build leads the config group.
-func (c *cluster) noUsersYet(m *member) {
-	c.t.Helper()
-	err := c.redis(m, "", "").ACLSetUser(c.t.Context(), "app", "on").Err()
+func (r *roll) noUsersYet(i int) {
+	r.t.Helper()
+	err := r.Redis(i).ACLSetUser(r.t.Context(), "app", "on").Err()
 	if err == nil || !strings.Contains(err.Error(), "run flotilla upgrade finish") {
-		c.t.Errorf("ACL SETUSER at %s before the upgrade is finished: %v", m.name, err)
+		r.t.Errorf("ACL SETUSER at %s before the upgrade is finished: %v", r.Nodes[i].Name, err)
 	}
 }

@@ -1,0 +1,39 @@
+//go:build process && long
+
+package upgrade
+
+import (
+	"flag"
+	"fmt"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+var rolls = flag.Int("rolls", 1, "how often TestRollThereAndBack upgrades a cluster of each release")
+
+// forEachRelease runs a test for each release beside the present build.
+func forEachRelease(t *testing.T, test func(t *testing.T, r releases.Release)) {
+	for _, r := range releases.All {
+		t.Run(r.Version, func(t *testing.T) { test(t, r) })
+	}
+}
+
+// TestRollThereAndBack is TestRoll for each release, with more steps: it goes back to the release and
+// upgrades again before it finishes the upgrade, and restarts each node once more after that.
+func TestRollThereAndBack(t *testing.T) {
+	forEachRelease(t, func(t *testing.T, release releases.Release) {
+		old, now, program := released(t, release), present(t), loadProgram(t, release)
+		for i := range *rolls {
+			t.Run(fmt.Sprint(i+1), func(t *testing.T) {
+				r := beginRoll(t, old, program)
+				r.rollTo(now)
+				r.rollTo(old)
+				r.rollTo(now)
+				r.finish()
+				r.rollTo(now)
+				r.judge()
+			})
+		}
+	})
+}
