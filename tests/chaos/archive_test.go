@@ -7,28 +7,22 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
-)
 
-// archiveWithin is how long an archive may need until it has everything again, after all faults were healed.
-const archiveWithin = time.Minute
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
 
 // TestArchive keeps an archive of backups during random faults, and kills it again and again. In the end nothing may be missing: whatever
 // moment one goes back to, all writes are there that were acknowledged before it, and none that was sent later.
 func TestArchive(t *testing.T) {
-	s := *seed
-	if s == 0 {
-		s = uint64(time.Now().UnixNano())%1_000_000 + 1
-	}
+	s := chosenSeed()
 	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-archive DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, s, *networkKind))
 	r.recovered(time.Now(), "nothing") // which also writes all keys that it uses
 	a := newArchive(r)
@@ -38,7 +32,7 @@ func TestArchive(t *testing.T) {
 	rounds, kills := 0, 0
 	for end := time.Now().Add(*duration); time.Now().Before(end) && !r.failed(); {
 		drawn := faults.next()
-		if slices.ContainsFunc(drawn.faults, func(f fault) bool { return f.class == clocks }) {
+		if slices.ContainsFunc(drawn.faults, func(f fault) bool { return f.class == clockFaults }) {
 			continue // then a time may stand for several moments: see TestGoingBackToTimesOfWrongClocks
 		}
 		if random.IntN(2) == 0 {
@@ -52,6 +46,9 @@ func TestArchive(t *testing.T) {
 		a.start()
 	}
 	w.end()
+	if r.failed() {
+		return
+	}
 	a.complete(w.all[len(w.all)-1].ended)
 	for range 5 {
 		a.check(w, random.IntN(len(w.all)))
@@ -74,10 +71,7 @@ func beginWrites(r *runner) *writes {
 	w.running.Go(func() {
 		for ctx.Err() == nil {
 			one := written{began: time.Now()}
-			trying, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*archiveWithin)
-			err := probe(trying, r.clients.store, fmt.Sprint("archived-", len(w.all)))
-			cancel()
-			if err != nil {
+			if probe(r.clients.store, fmt.Sprint("archived-", len(w.all))) != nil {
 				return // recovered reports it
 			}
 			one.ended = time.Now()
@@ -95,64 +89,51 @@ func (w *writes) end() {
 
 // archive is a process that runs flotilla backup archive.
 type archive struct {
-	r     *runner
-	place string
-	log   io.Writer
-	cmd   *exec.Cmd // nil: it does not run
-	ended chan error
+	r       *runner
+	place   string
+	process *processes.Process // nil: it was killed
 }
 
 func newArchive(r *runner) *archive {
-	log, err := os.Create(filepath.Join(r.dir, "archive.log"))
-	r.must(err)
-	r.t.Cleanup(func() { log.Close() })
-	a := &archive{r: r, place: filepath.Join(r.dir, "backups"), log: log}
+	a := &archive{r: r, place: filepath.Join(r.dir, "backups")}
 	a.start()
-	r.t.Cleanup(a.kill)
-	r.must(eventually(archiveWithin, func() error { _, err := a.spans(); return err }))
+	wait.NoError(r.t, func() error { _, err := a.r.cluster.archived(a.place); return err })
 	return a
 }
 
 // start starts the archive, unless it runs.
 func (a *archive) start() {
-	if a.cmd != nil {
-		select {
-		case err := <-a.ended:
-			a.r.problem("the archive has ended by itself: %v", err)
-		default:
-			return
-		}
+	if a.process == nil {
+		a.process = a.r.cluster.startArchive(a.place)
 	}
-	servers := a.r.cluster.nodes[0].grpc()
-	for _, n := range a.r.cluster.nodes[1:] {
-		servers += "," + n.grpc()
-	}
-	cmd, ended := exec.Command(a.r.cluster.binary, "backup", "archive", a.place, "--every", "1s", "--server", servers), make(chan error, 1)
-	cmd.Stdout, cmd.Stderr = a.log, a.log
-	if a.r.must(cmd.Start()) {
-		a.cmd, a.ended = cmd, ended
-		go func() { ended <- cmd.Wait() }()
+	select {
+	case <-a.process.Exited:
+		a.r.problem("the archive has ended by itself: %v", a.process.Cmd.ProcessState)
+	default:
 	}
 }
 
 func (a *archive) kill() {
-	if a.cmd != nil {
-		a.cmd.Process.Kill()
-		<-a.ended
-		a.cmd = nil
-	}
+	a.process.Kill()
+	a.process = nil
+}
+
+// startArchive starts an archive that saves every second.
+func (c *faultyCluster) startArchive(place string) *processes.Process {
+	return processes.Launch(c.t, c.Binary, "the archive", "backup", "archive", place, "--every", "1s", "--server", strings.Join(c.Servers(), ","))
 }
 
 // span is a time that one can go back to.
 type span struct{ From, Until time.Time }
 
-func (a *archive) spans() ([]span, error) {
-	out, err := a.r.cluster.flotilla(wait, "backup", "list", a.place, "-o", "json")
+// archived returns the spans of the archive at a place. It is an error if there are none.
+func (c *faultyCluster) archived(place string) ([]span, error) {
+	out, err := c.Try(context.Background(), "backup", "list", place, "-o", "json")
 	if err != nil {
 		return nil, err
 	}
 	var list struct{ Archived []span }
-	if err := json.Unmarshal(out, &list); err != nil {
+	if err := json.Unmarshal([]byte(out), &list); err != nil {
 		return nil, err
 	}
 	if len(list.Archived) == 0 {
@@ -163,17 +144,15 @@ func (a *archive) spans() ([]span, error) {
 
 // complete waits until the archive has the time until last, ends it, and requires that no time is missing.
 func (a *archive) complete(last time.Time) {
-	a.r.must(eventually(archiveWithin, func() error {
-		all, err := a.spans()
+	a.r.must(wait.Poll(wait.Deadline, func() error {
+		all, err := a.r.cluster.archived(a.place)
 		if err == nil && all[len(all)-1].Until.Before(last) {
 			err = fmt.Errorf("the archive has nothing after %v", all[len(all)-1].Until)
 		}
 		return err
 	}))
-	a.r.must(a.cmd.Process.Signal(syscall.SIGTERM))
-	a.r.must(<-a.ended)
-	a.cmd = nil
-	if all, err := a.spans(); a.r.must(err) && len(all) > 1 {
+	a.process.Terminate(wait.Deadline)
+	if all, err := a.r.cluster.archived(a.place); a.r.must(err) && len(all) > 1 {
 		a.r.problem("time is missing between %v", all)
 	}
 }
@@ -181,18 +160,23 @@ func (a *archive) complete(last time.Time) {
 // check goes back to the moment at which a write was acknowledged.
 func (a *archive) check(w *writes, i int) {
 	at := w.all[i].ended
-	out, err := a.r.cluster.flotilla(archiveWithin, "backup", "verify", a.place, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")
-	var has struct{ Keys int }
-	if !a.r.must(err) || !a.r.must(json.Unmarshal(out, &has)) {
-		return
-	}
-	has.Keys -= len(a.r.probes) + len(a.r.cluster.nodes) // those of recovered
+	keys := a.r.cluster.keysAt(a.place, at) - len(a.r.probes) - len(a.r.cluster.Nodes) // without those of recovered
 	most := i + 1
 	for most < len(w.all) && !w.all[most].began.After(at) {
 		most++
 	}
-	if has.Keys < i+1 || has.Keys > most {
-		a.r.problem("at %v there are %d keys, want %d to %d", at, has.Keys, i+1, most)
+	if keys < i+1 || keys > most {
+		a.r.problem("at %v there are %d keys, want %d to %d", at, keys, i+1, most)
 	}
-	a.r.note("went back", "", fmt.Sprintf("to %v: %d keys", at.Format(time.TimeOnly), has.Keys))
+	a.r.note("went back", "", fmt.Sprintf("to %v: %d keys", at.Format(time.TimeOnly), keys))
+}
+
+// keysAt returns how many keys an archive has for a time.
+func (c *faultyCluster) keysAt(place string, at time.Time) int {
+	c.t.Helper()
+	var has struct{ Keys int }
+	if err := json.Unmarshal([]byte(c.Must("backup", "verify", place, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &has); err != nil {
+		c.t.Fatal(err)
+	}
+	return has.Keys
 }

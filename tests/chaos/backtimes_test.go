@@ -3,44 +3,35 @@
 package chaos
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os/exec"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestGoingBackToTimesOfWrongClocks: an archive runs while all clocks are two hours ahead, and after they were put right. Each real time
 // leads to what the cluster held then.
 func TestGoingBackToTimesOfWrongClocks(t *testing.T) {
 	s := newClockStory(t, clusterOptions{ahead: 2 * time.Hour})
-	dir, server := filepath.Join(t.TempDir(), "backups"), s.cluster.nodes[0].grpc()
-	archive := exec.Command(s.cluster.binary, "backup", "archive", dir, "--every", "1s", "--server", server)
-	s.must(archive.Start())
-	ended := make(chan error, 1)
-	go func() { ended <- archive.Wait() }()
-	t.Cleanup(func() { archive.Process.Kill() })
-	last := ""
+	dir := filepath.Join(t.TempDir(), "backups")
+	archive := s.cluster.startArchive(dir)
+	var last time.Time
 	saved := func() { // waits for the next record
-		s.Helper()
-		s.must(eventually(2*wait, func() error {
-			out, err := s.cluster.flotilla(wait, "backup", "list", dir, "-o", "json")
+		t.Helper()
+		wait.NoError(t, func() error {
+			all, err := s.cluster.archived(dir)
 			if err != nil {
 				return err
 			}
-			var list struct{ Archived []struct{ Until string } }
-			if err := json.Unmarshal(out, &list); err != nil {
-				return err
+			if all[len(all)-1].Until.Equal(last) {
+				return errors.New("the archive has saved nothing new")
 			}
-			if n := len(list.Archived); n > 0 && list.Archived[n-1].Until != last {
-				last = list.Archived[n-1].Until
-				return nil
-			}
-			return errors.New("the archive has saved nothing new")
-		}))
+			last = all[len(all)-1].Until
+			return nil
+		})
 	}
 	saved()
 	var times []time.Time // after each write
@@ -56,15 +47,10 @@ func TestGoingBackToTimesOfWrongClocks(t *testing.T) {
 			}
 		}
 	}
-	s.must(archive.Process.Signal(syscall.SIGTERM))
-	s.must(<-ended)
+	archive.Terminate(wait.Deadline)
 	for i, at := range times {
-		out, err := s.cluster.flotilla(wait, "backup", "verify", dir, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")
-		s.must(err)
-		var has struct{ Keys int }
-		s.must(json.Unmarshal(out, &has))
-		if has.Keys != i+1 {
-			t.Errorf("at %v there are %d keys, want %d", at, has.Keys, i+1)
+		if keys := s.cluster.keysAt(dir, at); keys != i+1 {
+			t.Errorf("at %v there are %d keys, want %d", at, keys, i+1)
 		}
 	}
 }

@@ -17,10 +17,7 @@ const roundsPerEpoch = 3
 
 // TestChaos runs rounds of random faults until its time is up.
 func TestChaos(t *testing.T) {
-	s := *seed
-	if s == 0 {
-		s = uint64(time.Now().UnixNano())%1_000_000 + 1
-	}
+	s := chosenSeed()
 	if *nodes != 3 && *nodes != 5 {
 		t.Fatalf("-nodes is %d, want 3 or 5", *nodes)
 	}

@@ -12,38 +12,36 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
 // clockStory is a cluster whose clocks are wrong, and clients that must not notice.
 type clockStory struct {
 	*testing.T
-	cluster *cluster
+	cluster *faultyCluster
 	clients map[string]*client.Client
 	redis   []*redis.Client
 	keys    []string // one in each shard
 	round   int
 }
 
-// wait limits everything that must happen at once on an idle machine.
-const wait = 20 * time.Second
-
+// newClockStory makes the test a parallel one, because it mostly waits.
 func newClockStory(t *testing.T, o clusterOptions) *clockStory {
+	t.Parallel()
 	o.nodes, o.dir = 3, t.TempDir()
 	c := newCluster(t, o, func(err error) { t.Error(err) })
 	s := &clockStory{T: t, cluster: c, clients: make(map[string]*client.Client)}
 	for name, off := range map[string]time.Duration{
 		"right": 0, "90 s fast": 90 * time.Second, "2 h fast": 2 * time.Hour, "a year fast": 365 * 24 * time.Hour, "2 h slow": -2 * time.Hour, "a year slow": -365 * 24 * time.Hour,
 	} {
-		store, err := client.New(client.Options{Servers: c.servers(), Timeout: wait, ClusterClock: func(now time.Time) int64 { return now.Add(off).UnixMilli() }})
+		store, err := client.New(client.Options{Servers: c.Servers(), Timeout: wait.Deadline, ClusterClock: func(now time.Time) int64 { return now.Add(off).UnixMilli() }})
 		s.must(err)
 		t.Cleanup(func() { store.Close() })
 		s.clients[name] = store
 	}
-	for _, n := range c.nodes {
-		door := redis.NewClient(&redis.Options{Addr: n.resp(), MaxRetries: -1, ReadTimeout: wait, WriteTimeout: wait})
-		t.Cleanup(func() { door.Close() })
-		s.redis = append(s.redis, door)
+	for i := range c.Nodes {
+		s.redis = append(s.redis, c.Redis(i))
 	}
 	for shard := range shards {
 		s.keys = append(s.keys, keyOf(shard))
@@ -61,7 +59,7 @@ func (s *clockStory) must(err error) {
 // setClocks changes all clocks by the same amount.
 func (s *clockStory) setClocks(ahead time.Duration) {
 	s.Helper()
-	for i := range s.cluster.nodes {
+	for i := range s.cluster.Nodes {
 		s.must(s.cluster.set(i, func(settings *chaos.Settings) { settings.ClockOffset = ahead }))
 	}
 }
@@ -81,7 +79,7 @@ func (s *clockStory) writeAll(when string) {
 		for i, door := range s.redis {
 			writes++
 			if err := door.Set(s.Context(), key, value, 0).Err(); err != nil {
-				s.Errorf("%s: %s refuses SET: %v", when, s.cluster.nodes[i].name, err)
+				s.Errorf("%s: %s refuses SET: %v", when, s.cluster.Nodes[i].Name, err)
 			}
 		}
 	}
@@ -107,60 +105,53 @@ func (s *clockStory) expiring(ttl time.Duration) (keys []string) {
 func (s *clockStory) gone(keys []string, from, to time.Time, ttl, late time.Duration) {
 	s.Helper()
 	for _, key := range keys {
-		for {
+		wait.NoError(s, func() error {
 			asked := time.Now()
 			n, err := s.redis[0].Exists(s.Context(), key).Result()
-			s.must(err)
-			if n == 0 {
-				if early := time.Until(from.Add(ttl)); early > 0 {
-					s.Fatalf("%s expired %v early", key, early)
-				}
-				break
+			early, over := time.Until(from.Add(ttl)), asked.Sub(to.Add(ttl+late))
+			switch {
+			case err != nil:
+				return err
+			case n == 0 && early > 0:
+				return wait.Final(fmt.Errorf("%s expired %v early", key, early))
+			case n == 0:
+				return nil
+			case over > time.Second: // also a slow machine cannot cause this: the read began too late
+				return wait.Final(fmt.Errorf("%s is still there %v after its time", key, over))
 			}
-			if over := asked.Sub(to.Add(ttl + late)); over > time.Second {
-				s.Fatalf("%s is still there %v after its time", key, over)
-			}
-			time.Sleep(20 * time.Millisecond)
-		}
+			return fmt.Errorf("%s is still there", key)
+		})
 	}
 }
 
-// onTime writes keys that live for a second, and requires that they do.
+// onTime writes keys that live for a second. They must not expire early, and not by the clocks that were hours ahead.
 func (s *clockStory) onTime(when string) {
 	s.Helper()
 	from := time.Now()
 	keys := s.expiring(time.Second)
-	s.gone(keys, from, time.Now(), time.Second, 0)
-	s.Logf("%s: keys of one second live for one second", when)
+	s.gone(keys, from, time.Now(), time.Second, wait.Deadline)
+	s.Logf("%s: keys of one second were gone after %v", when, time.Since(from).Round(time.Millisecond))
 }
 
 // moveAll moves each shard to another group.
 func (s *clockStory) moveAll() {
 	s.Helper()
-	all, err := s.cluster.shards()
-	s.must(err)
-	server := s.cluster.nodes[0].grpc()
-	for _, sh := range all {
-		_, err := s.cluster.flotilla(wait, "shard", "move", fmt.Sprint(sh.Shard), fmt.Sprint(2+(sh.Group-2+1)%groups), "--server", server)
-		s.must(err)
+	for shard, owner := range s.cluster.Map().Shards {
+		s.cluster.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(owner.Group-2+1)%groups))
 	}
-	_, err = s.cluster.flotilla(2*time.Minute, "move", "wait", "--timeout", "100s", "--server", server)
-	s.must(err)
+	s.cluster.Settle()
 }
 
 // restart ends all nodes at once, and starts them again with clocks that are ahead.
 func (s *clockStory) restart(ahead time.Duration) {
 	s.Helper()
-	for _, n := range s.cluster.nodes {
-		s.must(n.life().kill())
-	}
+	all := s.cluster.Running()
+	s.must(s.cluster.kill(all))
 	s.setClocks(ahead)
-	for i := range s.cluster.nodes {
-		s.must(s.cluster.start(i))
+	for _, i := range all {
+		s.cluster.start(i)
 	}
-	for i := range s.cluster.nodes {
-		s.must(s.cluster.ready(i))
-	}
+	s.cluster.Settle()
 }
 
 // TestClocksThatWereWrong: all clocks are two hours ahead when the cluster starts, each group gets
@@ -177,9 +168,9 @@ func TestClocksThatWereWrong(t *testing.T) {
 	s.writeAll("after the clocks were put right")
 	s.onTime("after the clocks were put right")
 	for i, key := range late {
+		most := time.Until(written.Add(ahead + time.Second))
 		left, err := s.redis[i%len(s.redis)].PTTL(t.Context(), key).Result()
-		s.must(err)
-		if most := time.Until(written.Add(ahead + time.Second)); left > most+time.Second {
+		if s.must(err); left > most+time.Second {
 			t.Errorf("%s lives for another %v, want at most %v", key, left, most)
 		}
 	}
@@ -193,9 +184,9 @@ func TestClocksThatWereWrong(t *testing.T) {
 	s.setClocks(ahead)
 	s.writeAll("while running clocks have jumped 2 h ahead")
 	s.onTime("while running clocks have jumped 2 h ahead")
-	s.must(eventually(wait, func() error {
-		out, err := s.cluster.flotilla(wait, "status", "--server", s.cluster.nodes[0].grpc())
-		if want := "its clock has jumped 2h0m0s ahead"; err == nil && strings.Count(string(out), want) != 3 {
+	s.must(wait.Poll(wait.Deadline, func() error {
+		out, err := s.cluster.Try(t.Context(), "status")
+		if want := "its clock has jumped 2h0m0s ahead"; err == nil && strings.Count(out, want) != 3 {
 			err = fmt.Errorf("not every node warns that %s:\n%s", want, out)
 		}
 		return err
@@ -218,7 +209,7 @@ func TestAReleasedClientAfterWrongClocks(t *testing.T) {
 	for _, ahead := range []time.Duration{2 * time.Hour, 0} {
 		s.setClocks(ahead)
 		for _, key := range s.keys {
-			if err := run(old + " put " + key + " old --server " + s.cluster.nodes[1].grpc()); err != nil {
+			if err := run(old + " put " + key + " old --server " + s.cluster.GRPC(1)); err != nil {
 				t.Errorf("with clocks %v ahead: %v", ahead, err)
 			}
 		}
@@ -229,7 +220,7 @@ func TestAReleasedClientAfterWrongClocks(t *testing.T) {
 // feature level 1. Clients get it in answers.
 func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 	s := newClockStory(t, clusterOptions{binary: releases.All[0].Binary(t)})
-	s.cluster.binary = binary
+	s.cluster.Binary = binary
 	for i, ahead := range []time.Duration{2 * time.Hour, 0} {
 		s.restart(ahead)
 		if i == 0 { // only some groups get writes while the clocks are ahead
@@ -239,8 +230,7 @@ func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 		}
 		s.writeAll("at level 1, after the clocks were put right")
 		s.writeAll("at level 1, again")
-		out, err := s.cluster.flotilla(wait, "upgrade", "status", "-o", "json", "--server", s.cluster.nodes[0].grpc())
-		if s.must(err); !strings.Contains(string(out), `"level": 1,`) {
+		if out := s.cluster.Must("upgrade", "status", "-o", "json"); !strings.Contains(out, `"level": 1,`) {
 			t.Errorf("the cluster is not at level 1:\n%s", out)
 		}
 	}
@@ -254,6 +244,5 @@ func TestKeysExpireLateByNoMoreThanTheClocksWereOff(t *testing.T) {
 	keys := s.expiring(2 * time.Second)
 	to := time.Now()
 	s.setClocks(0)
-	s.onTime("after the clocks were put right")
 	s.gone(keys, from, to, 2*time.Second, ahead)
 }

@@ -3,22 +3,24 @@
 package chaos
 
 import (
-	"context"
-	"encoding/json"
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
-	"net"
+	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
-	ports "github.com/flotilla-kv/flotilla/tests/internal/processes"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // The clusters have few shards, so that each can be tested after each fault, and
@@ -28,31 +30,22 @@ const (
 	groups = 6
 )
 
-// readyWithin limits how long a node may take to start, including the replay of
-// its log.
-const readyWithin = 60 * time.Second
-
-// cluster is a set of nodes with faults.
-type cluster struct {
-	network network
-	binary  string
-	problem func(error) // called if a process ends unexpectedly
-	nodes   []*node
+// faultyCluster is a cluster whose nodes have a network, disks and clocks that can fail. Only the
+// test's goroutine starts, ends and changes nodes.
+type faultyCluster struct {
+	*processes.Cluster
+	t        testing.TB
+	dir      string // for data, settings and logs
+	network  network
+	problem  func(error)      // called if a process ends unexpectedly
+	settings []chaos.Settings // by node
+	lives    [][]*life        // by node, the oldest first
 }
 
-// node is a node across all its restarts.
-type node struct {
-	index   int
-	name    string
-	place   place
-	port    int
-	dir     string // its data directory
-	log     string
-	control string // file with its settings
-
-	mu       sync.Mutex // guards what follows
-	settings chaos.Settings
-	process  *process
+// life is one process of a node.
+type life struct {
+	*processes.Process
+	mayExit atomic.Bool // set before something ends it on purpose
 }
 
 // clusterOptions configures a cluster. Zero fields mean defaults.
@@ -67,247 +60,158 @@ type clusterOptions struct {
 	network string // default: the one that -chaos.network selects
 }
 
-// newCluster starts nodes and creates a cluster. The nodes are killed when the
-// test ends.
-func newCluster(t testing.TB, o clusterOptions, problem func(error)) *cluster {
+// newCluster returns a cluster that has settled.
+func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyCluster {
 	t.Helper()
-	ports := freePorts(t, o.nodes)
-	if o.network == "" {
-		o.network = *networkKind
+	c := &faultyCluster{Cluster: processes.New(t, o.nodes), t: t, dir: o.dir, problem: problem, lives: make([][]*life, o.nodes)}
+	c.Binary = cmp.Or(o.binary, binary)
+	c.network = newNetwork(t, cmp.Or(o.network, *networkKind), c.Servers())
+	c.Adjust = func(i int, line []string) []string {
+		return slices.Concat(c.network.place(i).under, []string{"env", chaos.Environment + "=" + c.control(i)}, line, []string{"--insecure"})
 	}
-	c := &cluster{network: newNetwork(t, o.network, ports), binary: o.binary, problem: problem}
-	if c.binary == "" {
-		c.binary = binary
-	}
-	for i := range o.nodes {
-		name := fmt.Sprintf("n%d", i+1)
-		n := &node{index: i, name: name, place: c.network.place(i), port: ports[i],
-			dir: filepath.Join(o.dir, name), log: filepath.Join(o.dir, name+".log"), control: filepath.Join(o.dir, name+".settings")}
-		if disk, ok := o.disks[i]; ok {
-			n.dir = filepath.Join(disk, name)
+	t.Cleanup(c.saveLogs)
+	for i, n := range c.Nodes {
+		place := c.network.place(i)
+		n.Host, n.DataDir = place.host, filepath.Join(cmp.Or(o.disks[i], o.dir), n.Name)
+		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: place.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
+		if err := c.settings[i].Write(c.control(i)); err != nil {
+			t.Fatal(err)
 		}
-		n.settings = chaos.Settings{Dial: n.place.dials, LeaseReads: o.leases, ClockOffset: o.ahead}
-		c.nodes = append(c.nodes, n)
 	}
-	t.Cleanup(c.close)
-	if err := c.bringUp(); err != nil {
-		t.Fatal(err)
+	for i := range c.Nodes {
+		c.start(i)
 	}
+	c.Found(o.nodes, cluster.Shape{Shards: shards, Groups: groups})
 	return c
 }
 
-func (c *cluster) bringUp() error {
-	for i, n := range c.nodes {
-		if err := c.set(i, func(*chaos.Settings) {}); err != nil {
-			return err
+// control returns the file with a node's settings.
+func (c *faultyCluster) control(i int) string {
+	return filepath.Join(c.dir, c.Nodes[i].Name+".settings")
+}
+
+// life returns the last process of a node.
+func (c *faultyCluster) life(i int) *life { return c.lives[i][len(c.lives[i])-1] }
+
+// start starts a node, and reports a problem if it ends by itself.
+func (c *faultyCluster) start(i int) {
+	c.t.Helper()
+	c.Start(i)
+	l := &life{Process: c.Process(i)}
+	c.lives[i] = append(c.lives[i], l)
+	watched := make(chan struct{})
+	c.t.Cleanup(func() { <-watched })
+	go func() {
+		defer close(watched)
+		select {
+		case <-c.t.Context().Done():
+		case <-l.Exited:
+			if !l.mayExit.Load() {
+				c.problem(fmt.Errorf("%s ended by itself: %v; its last lines:\n%s", l.Name, l.Cmd.ProcessState, l.Tail(30)))
+			}
 		}
-		if err := c.start(i); err != nil {
-			return err
-		}
-		if err := n.process.waitLine("flotilla: waiting for init", readyWithin); err != nil {
-			return err
-		}
+	}()
+}
+
+// kill kills nodes at the same time, so that none notices the end of the others.
+func (c *faultyCluster) kill(nodes []int) error {
+	for _, i := range nodes {
+		c.life(i).mayExit.Store(true)
 	}
-	_, err := c.flotilla(time.Minute, "init", "--server", c.nodes[0].grpc(), "--shards", strconv.Itoa(shards), "--groups", strconv.Itoa(groups))
-	for i := 0; err == nil && i < len(c.nodes); i++ {
-		err = c.ready(i)
+	err := c.signal(nodes, syscall.SIGKILL)
+	for _, i := range nodes {
+		c.Kill(i)
 	}
 	return err
 }
 
-func (n *node) at(offset int) string {
-	return net.JoinHostPort(n.place.host, strconv.Itoa(n.port+offset))
-}
-func (n *node) grpc() string { return n.at(0) }
-func (n *node) resp() string { return n.at(2) }
-
-func (n *node) life() *process {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.process
-}
-
-// start starts a node that is not running.
-func (c *cluster) start(i int) error {
-	n := c.nodes[i]
-	args := []string{"start", "--insecure", "--name", n.name, "--data-dir", n.dir, "--listen", n.grpc()}
-	for _, other := range c.nodes {
-		if other != n {
-			args = append(args, "--join", other.at(1))
+// signal sends a signal to those of the nodes that run.
+func (c *faultyCluster) signal(nodes []int, s syscall.Signal) error {
+	for _, i := range nodes {
+		if err := c.life(i).Cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
+			return fmt.Errorf("%v to %s: %w", s, c.Nodes[i].Name, err)
 		}
 	}
-	cmd := n.place.command(c.binary, args...)
-	cmd.Env = append(os.Environ(), chaos.Environment+"="+n.control)
-	p, err := launch(cmd, n.name, n.log, c.problem)
-	if err != nil {
-		return err
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.process = p
 	return nil
 }
 
-func (c *cluster) ready(i int) error {
-	return c.nodes[i].life().waitLine("flotilla: ready", readyWithin)
+// ends waits for a node's end. It requires an exit code, and a text in the last lines.
+func (c *faultyCluster) ends(i, code int, text string) error {
+	l := c.life(i)
+	select {
+	case <-l.Exited:
+	case <-time.After(wait.Deadline):
+		return fmt.Errorf("%s still runs; its last lines:\n%s", l.Name, l.Tail(20))
+	}
+	if l.Cmd.ProcessState.ExitCode() != code || !strings.Contains(l.Tail(20), text) {
+		return fmt.Errorf("%s ended with %v, want exit status %d and the text %q; its last lines:\n%s", l.Name, l.Cmd.ProcessState, code, text, l.Tail(20))
+	}
+	return nil
 }
 
 // set changes a node's settings and waits until a running node has applied them.
-// A paused node applies them when it resumes.
-func (c *cluster) set(i int, change func(*chaos.Settings)) error {
-	n := c.nodes[i]
-	n.mu.Lock()
-	change(&n.settings)
-	n.settings.Number++
-	settings, p := n.settings, n.process
-	n.mu.Unlock()
-	if err := settings.Write(n.control); err != nil || p == nil {
+// The node must not be paused.
+func (c *faultyCluster) set(i int, change func(*chaos.Settings)) error {
+	settings := &c.settings[i]
+	change(settings)
+	settings.Number++
+	if err := settings.Write(c.control(i)); err != nil {
 		return err
 	}
-	return eventually(10*time.Second, func() error {
-		if !p.lives() || stopped(p) || chaos.Taken(n.control) == settings.Number {
+	return wait.Poll(wait.Deadline, func() error {
+		if !c.Runs(i) || chaos.Taken(c.control(i)) == settings.Number {
 			return nil
 		}
-		return fmt.Errorf("%s has not taken settings %d", n.name, settings.Number)
+		return fmt.Errorf("%s has not taken settings %d", c.Nodes[i].Name, settings.Number)
 	})
 }
 
-// stopped reports whether a process is paused by SIGSTOP.
-func stopped(p *process) bool {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
-	_, behind, _ := strings.Cut(string(stat), ") ")
-	return err == nil && strings.HasPrefix(behind, "T")
+// resident returns a node's memory in bytes, or 0 if it does not run.
+func (c *faultyCluster) resident(i int) int64 {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.life(i).Cmd.Process.Pid))
+	_, value, _ := strings.Cut(string(status), "VmRSS:")
+	var kib int64
+	fmt.Sscan(value, &kib)
+	return kib << 10
 }
 
-func (c *cluster) close() {
-	for _, n := range c.nodes {
-		if p := n.life(); p != nil {
-			p.kill()
-		}
-	}
-}
-
-// flotilla runs a command of the binary and returns its output.
-func (c *cluster) flotilla(within time.Duration, args ...string) (stdout []byte, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), within)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, c.binary, args...)
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	if stdout, err = cmd.Output(); err != nil {
-		err = fmt.Errorf("flotilla %s: %w: %s", strings.Join(args, " "), err, stderr.String())
-	}
-	return stdout, err
-}
-
-// status is the part of "flotilla status -o json" that the tests use.
-type status struct {
-	Nodes []struct {
-		ID   uint64 `json:"id"`
-		Addr string `json:"addr"`
-	} `json:"nodes"`
-	Groups []groupStatus `json:"groups"`
-}
-
-type groupStatus struct {
-	ID         uint64 `json:"id"`
-	LeaderNode uint64 `json:"leader_node"`
-	Term       int64  `json:"term"` // -1 means unknown
-	Replicas   []struct {
-		NodeID   uint64 `json:"node_id"`
-		MatchLag int64  `json:"match_lag"`
-	} `json:"replicas"`
-}
-
-// status returns the status from the node that knows the most leaders, because an
-// isolated node knows none.
-func (c *cluster) status() (best status, err error) {
-	known := -1
-	for _, n := range c.nodes {
-		if !n.life().lives() || stopped(n.life()) {
+// busiest returns the node that leads the most groups. Unlike Busiest, it works without a quorum:
+// it believes the node that knows the most leaders, because an isolated node knows none.
+func (c *faultyCluster) busiest() (node int, known bool) {
+	most := 0
+	for _, i := range c.Running() {
+		s, err := c.StatusAt(i)
+		if err != nil {
 			continue
 		}
-		out, askErr := c.flotilla(10*time.Second, "status", "-o", "json", "--server", n.grpc())
-		var s status
-		if askErr == nil {
-			askErr = json.Unmarshal(out, &s)
+		led, leaders := make([]int, len(c.Nodes)), 0
+		for _, g := range s.Groups {
+			for _, n := range s.Nodes {
+				if n.Node.Id == g.LeaderNode {
+					led[slices.Index(c.Servers(), n.Node.Addr)]++
+					leaders++
+				}
+			}
 		}
-		if err = errors.Join(err, askErr); askErr == nil && s.leaders() > known {
-			best, known = s, s.leaders()
+		if leaders > most {
+			node, most = slices.Index(led, slices.Max(led)), leaders
 		}
-		if known >= 0 && known == len(best.Groups) {
+		if most == len(s.Groups) {
 			break
 		}
 	}
-	if known < 0 {
-		return best, errors.Join(errors.New("no node returns the status"), err)
-	}
-	return best, nil
+	return node, most > 0
 }
 
-// leaders returns the number of groups with a known leader.
-func (s status) leaders() (known int) {
-	for _, g := range s.Groups {
-		if g.LeaderNode != 0 {
-			known++
+// saveLogs writes all that a node has printed to a file beside its data.
+func (c *faultyCluster) saveLogs() {
+	for i, lives := range c.lives {
+		var log bytes.Buffer
+		for _, l := range lives {
+			fmt.Fprintln(&log, l.Tail(math.MaxInt))
+		}
+		if err := os.WriteFile(filepath.Join(c.dir, c.Nodes[i].Name+".log"), log.Bytes(), 0o644); err != nil {
+			c.t.Error(err)
 		}
 	}
-	return known
-}
-
-// node returns the index of the node with an id, or -1.
-func (c *cluster) node(s status, id uint64) int {
-	for _, n := range s.Nodes {
-		for i := range c.nodes {
-			if n.ID == id && n.Addr == c.nodes[i].grpc() {
-				return i
-			}
-		}
-	}
-	return -1
-}
-
-// busiest returns the node that leads the most groups.
-func (c *cluster) busiest() (int, error) {
-	s, err := c.status()
-	if err != nil {
-		return 0, err
-	}
-	led := make([]int, len(c.nodes))
-	for _, g := range s.Groups {
-		if i := c.node(s, g.LeaderNode); i >= 0 {
-			led[i]++
-		}
-	}
-	most := 0
-	for i := range led {
-		if led[i] > led[most] {
-			most = i
-		}
-	}
-	return most, nil
-}
-
-// servers returns the gRPC addresses of all nodes.
-func (c *cluster) servers() (all []string) {
-	for _, n := range c.nodes {
-		all = append(all, n.grpc())
-	}
-	return all
-}
-
-// freePorts finds n free ports whose next four ports are free too. They are
-// below the range from which the system assigns ports, so that a restarted node
-// gets the same ones again.
-func freePorts(t testing.TB, n int) (bases []int) {
-	t.Helper()
-	for base := 10_000 + os.Getpid()%2_000*ports.PortsOfNode; len(bases) < n && base < 32_000; base += ports.PortsOfNode {
-		if ports.PortsFree(base) {
-			bases = append(bases, base)
-		}
-	}
-	if len(bases) < n {
-		t.Fatal("no free ports")
-	}
-	return bases
 }

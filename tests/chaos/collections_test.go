@@ -5,7 +5,6 @@ package chaos
 import (
 	"bytes"
 	"context"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
 )
@@ -37,11 +36,11 @@ func (w goPusher) append(ctx context.Context, key, token string) effect {
 // readListPatiently reads all elements of a list of Redis.
 func readListPatiently(c *client.Client) getter {
 	return func(ctx context.Context, key string) (string, error) {
-		for {
-			elements, err := c.List(key).Range(ctx, 0, -1)
-			if err == nil || !sleep(ctx, 50*time.Millisecond) {
-				return string(bytes.Join(elements, nil)), err
-			}
-		}
+		var elements [][]byte
+		err := patiently(ctx, func() (err error) {
+			elements, err = c.List(key).Range(ctx, 0, -1)
+			return err
+		})
+		return string(bytes.Join(elements, nil)), err
 	}
 }

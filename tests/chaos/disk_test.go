@@ -70,13 +70,13 @@ func TestDiskReallyFull(t *testing.T) {
 	if !r.must(err) {
 		return
 	}
-	r.note("disk-full", r.cluster.nodes[victim].name, "not a block is free")
+	r.note("disk-full", r.cluster.Nodes[victim].Name, "not a block is free")
 	r.injured["disk-full"]++
 	for range 20 { // preallocated files still have space for a while
 		r.must(r.flood(256, 64<<10))
 	}
-	r.serves(serveWithin)
-	if !r.cluster.nodes[victim].life().lives() {
+	r.serves()
+	if !r.cluster.Runs(victim) {
 		t.Error("the node with the full disk has ended")
 	}
 	r.must(os.Remove(ballast))

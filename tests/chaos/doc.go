@@ -6,11 +6,11 @@
 //
 // The tests need Linux and Go, and build their own binary.
 //
+//	go test -tags chaos ./tests/chaos       the short run: every test, each fault once, and 30 s of random ones
 //	make chaos DURATION=30m NODES=5         random faults, for 30 minutes, on 5 nodes
 //	make chaos SEED=7                       the faults of seed 7
 //	make chaos-links DURATION=30m           one link at a time cut, and all links slow
 //	make chaos-archive DURATION=10m         an archive of backups during random faults
-//	make chaos-short                        each kind of fault once, and 30 s of random ones
 //	go test -tags chaos ./tests/chaos -v -run TestFaults
 //	                                        each scenario by itself
 //
@@ -22,10 +22,13 @@
 //     took effect once, and a watch reported it once.
 //   - Transfers between 100 accounts in all shards took effect once and as a
 //     whole, and the accounts have the same sum at any time.
-//   - Within 30 s after the faults are healed, every shard serves again.
+//   - After the faults are healed, every shard serves again.
 //   - No process ends unless the test ended it, or its disk failed.
 //   - No node uses more than 1 GiB of memory.
 //   - In the end all replicas of a group hold the same data.
+//
+// The tests log how long clients waited, and fail only at a generous deadline. Limits
+// on time are asserted in virtual time. tests/mutants plants bugs that these tests must find.
 //
 // # Reading a failure
 //

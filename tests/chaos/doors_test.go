@@ -24,17 +24,9 @@ const (
 	think     = 4 * time.Millisecond
 )
 
-// goClient returns a Go client for the cluster.
-func (c *cluster) goClient() (*client.Client, error) {
-	return client.New(client.Options{Servers: c.servers(), Timeout: opTimeout})
-}
-
-// redis returns a client for a node's Redis port.
-func (n *node) redis() *redis.Client {
-	return redis.NewClient(&redis.Options{
-		Addr: n.resp(), MaxRetries: -1, DialerRetries: 1, PoolSize: 16, ContextTimeoutEnabled: true,
-		DialTimeout: time.Second, ReadTimeout: opTimeout, WriteTimeout: opTimeout,
-	})
+// door returns a client for a node's Redis port, whose commands end with their context.
+func (c *faultyCluster) door(i, connections int) *redis.Client {
+	return c.RedisWith(redis.Options{Addr: c.RESP(i), DialerRetries: 1, PoolSize: connections, ContextTimeoutEnabled: true})
 }
 
 // errWithout marks a failure that certainly had no effect.

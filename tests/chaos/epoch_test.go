@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/ops/history"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // clients are the connections that the load uses: a Go client for all nodes, and
@@ -26,23 +27,12 @@ type clients struct {
 	redis []*redis.Client
 }
 
-func newClients(c *cluster) (*clients, error) {
-	store, err := c.goClient()
-	if err != nil {
-		return nil, err
+func newClients(c *faultyCluster) *clients {
+	cs := &clients{store: c.Client()}
+	for i := range c.Nodes {
+		cs.redis = append(cs.redis, c.door(i, 16))
 	}
-	cs := &clients{store: store}
-	for _, n := range c.nodes {
-		cs.redis = append(cs.redis, n.redis())
-	}
-	return cs, nil
-}
-
-func (cs *clients) close() {
-	cs.store.Close()
-	for _, r := range cs.redis {
-		r.Close()
-	}
+	return cs
 }
 
 // An epoch is a period of load with its own keys, from its start to its check. It
@@ -69,7 +59,6 @@ const (
 	registerClients = 6
 	epochMax        = 10 * time.Minute // limit for the load, which is normally stopped earlier
 	searchMax       = 2 * time.Minute
-	readBackWithin  = time.Minute
 )
 
 // beginEpoch starts a new load.
@@ -120,6 +109,22 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	return e
 }
 
+// enough returns an error until the load has done so much that its check proves something.
+func (e *epoch) enough() error {
+	increments := int64(0)
+	for _, c := range e.counters {
+		c.mu.Lock()
+		increments += c.done.ok
+		c.mu.Unlock()
+	}
+	e.ledger.mu.Lock()
+	defer e.ledger.mu.Unlock()
+	if len(e.ledger.problems) == 0 && (increments < 50 || e.ledger.done.ok == 0 || e.ledger.sums == 0) {
+		return fmt.Errorf("%s: only %d increments, %d transfers and %d sums of the accounts were answered", e.name, increments, e.ledger.done.ok, e.ledger.sums)
+	}
+	return nil
+}
+
 // halt stops the load and waits for all operations to end.
 func (e *epoch) halt() {
 	e.stop()
@@ -129,7 +134,7 @@ func (e *epoch) halt() {
 // watched compares what the watch of the counters has reported with what is
 // stored, and ends the watch.
 func (e *epoch) watched() (problems []string) {
-	ctx, cancel := context.WithTimeout(context.Background(), readBackWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	var keys []string
 	for _, c := range e.counters {
@@ -157,7 +162,7 @@ func (e *epoch) tally() (sum tally) {
 // readBack compares what is stored with the answers that the clients of counters,
 // lists and accounts got.
 func (e *epoch) readBack() (problems []string) {
-	ctx, cancel := context.WithTimeout(context.Background(), readBackWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	get := readPatiently(e.clients.store)
 	for _, c := range e.counters {

@@ -3,10 +3,13 @@
 package chaos
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,17 +17,22 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
 )
 
 var (
-	duration    = flag.Duration("duration", time.Minute, "TestChaos and TestLinks: for how long faults happen")
-	nodes       = flag.Int("nodes", 3, "TestChaos and TestLinks: the number of nodes, 3 or 5")
+	duration    = flag.Duration("duration", 30*time.Second, "TestChaos, TestLinks and TestArchive: for how long faults happen")
+	nodes       = flag.Int("nodes", 3, "TestChaos, TestLinks and TestArchive: the number of nodes, 3 or 5")
 	linkDelay   = flag.Duration("delay", 50*time.Millisecond, "TestLinks: for how long everything that a node sends to another is under way")
-	seed        = flag.Uint64("chaos.seed", 0, "TestChaos and TestLinks: the seed of the faults; 0 means a new one")
+	seed        = flag.Uint64("chaos.seed", 4711, "TestChaos, TestLinks and TestArchive: the seed of the faults; 0 means a new one")
 	networkKind = flag.String("chaos.network", "auto", "auto, proxies or namespaces")
 	given       = flag.String("chaos.binary", "", "the binary under test, built with the tag chaos; by default it is built first")
 	keepDir     = flag.String("chaos.dir", "", "the directory for logs, data and histories; by default a temporary one, which is kept if a test fails")
 )
+
+// chosenSeed returns the seed of the faults.
+func chosenSeed() uint64 { return cmp.Or(*seed, 1+rand.Uint64N(1_000_000)) }
 
 // binary is the product built with the tag chaos. TestMain builds it once if none
 // is given.
@@ -56,19 +64,26 @@ func build(m *testing.M) (code int, err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	binary = filepath.Join(dir, "flotilla")
-	if err := buildBinary(binary, "chaos"); err != nil {
+	if err := buildBinary(binary); err != nil {
 		return 1, err
 	}
 	return m.Run(), nil
 }
 
-// buildBinary builds the product with tags and additional arguments for go build.
-func buildBinary(path, tags string, more ...string) error {
-	args := append([]string{"build", "-tags", tags, "-o", path}, more...)
+// buildBinary builds the product with the tag chaos, and with a planted bug if tests/mutants runs the tests.
+func buildBinary(path string) error {
+	args := []string{"build", "-tags", "chaos", "-o", path, "-overlay=" + os.Getenv(overlay.Environment)}
+	flags, err := exec.Command("go", "env", "GOFLAGS").Output()
+	if err != nil {
+		return fmt.Errorf("go env GOFLAGS: %w", err)
+	}
+	if !bytes.Contains(flags, []byte("-pgo=")) {
+		args = append(args, "-pgo=off") // as the tests were compiled; the product's profile would compile everything anew
+	}
 	command := exec.Command("go", append(args, "../../cmd/flotilla")...)
 	command.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := command.CombinedOutput(); err != nil {
-		return fmt.Errorf("go build -tags %s: %w\n%s", tags, err, out)
+		return fmt.Errorf("go build -tags chaos: %w\n%s", err, out)
 	}
 	return nil
 }

@@ -134,19 +134,18 @@ func (f *follower) handle(e *client.Event) (problem string) {
 // problems.
 func (f *follower) check(ctx context.Context, get getter, keys []string) []string {
 	for _, key := range keys {
-		for {
+		err := patiently(ctx, func() error {
 			text, err := get(ctx, key)
-			f.mu.Lock()
-			last := f.keys[key].value
-			broken := len(f.problems) > 0
-			f.mu.Unlock()
 			value, parseErr := strconv.ParseInt("0"+text, 10, 64)
-			if err == nil && parseErr == nil && value == last || broken {
-				break
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			if last := f.keys[key].value; len(f.problems) == 0 && (err != nil || parseErr != nil || value != last) {
+				return fmt.Errorf("%s is %q (%v), but the last value that its watch reported is %d", key, text, err, last)
 			}
-			if !sleep(ctx, think) {
-				return []string{fmt.Sprintf("%s is %q (%v), but the last value that its watch reported is %d", key, text, err, last)}
-			}
+			return nil
+		})
+		if err != nil {
+			return []string{err.Error()}
 		}
 	}
 	f.mu.Lock()

@@ -19,11 +19,10 @@ import (
 type class uint8
 
 const (
-	processes class = iota
-	networks
-	clocks
-	disks
-	classes
+	processFaults class = iota
+	networkFaults
+	clockFaults
+	diskFaults
 )
 
 // kind is a kind of fault.
@@ -55,74 +54,76 @@ func (f fault) minority() []int { return f.order[:max(1, (len(f.order)-1)/2)] }
 
 // kinds lists all kinds of faults.
 var kinds = []*kind{
-	{name: "kill", class: processes, weight: 3, inject: func(r *runner, f fault) (string, error) {
-		return r.names(f.minority()), r.kill(f.minority())
+	{name: "kill", class: processFaults, weight: 3, inject: func(r *runner, f fault) (string, error) {
+		return r.names(f.minority()), r.cluster.kill(f.minority())
 	}},
-	{name: "kill-leader", class: processes, weight: 2, inject: func(r *runner, f fault) (string, error) {
+	{name: "kill-leader", class: processFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		victim := []int{r.leader(f.order[0])}
-		return r.names(victim), r.kill(victim)
+		return r.names(victim), r.cluster.kill(victim)
 	}},
-	{name: "crash-loop", class: processes, amounts: []int{20, 200, 800}, inject: crashLoop},
-	{name: "restart-all", class: processes, inject: func(r *runner, f fault) (string, error) {
-		return "all", errors.Join(r.kill(f.order), r.startAll(f.order))
+	{name: "crash-loop", class: processFaults, amounts: []int{20, 200, 800}, inject: crashLoop},
+	{name: "restart-all", class: processFaults, inject: func(r *runner, f fault) (string, error) {
+		err := r.cluster.kill(f.order)
+		r.startAll(f.order)
+		return "all", err
 	}},
-	{name: "terminate", class: processes, weight: 2, inject: terminate},
-	{name: "pause", class: processes, weight: 3, amounts: []int{200, 800, 2500}, inject: func(r *runner, f fault) (string, error) {
+	{name: "terminate", class: processFaults, weight: 2, inject: terminate},
+	{name: "pause", class: processFaults, weight: 3, amounts: []int{200, 800, 2500}, inject: func(r *runner, f fault) (string, error) {
 		return r.names(f.minority()), r.pause(f.minority(), time.Duration(f.amount)*time.Millisecond)
 	}},
-	{name: "pause-leader", class: processes, weight: 2, amounts: []int{800, 2500}, inject: func(r *runner, f fault) (string, error) {
+	{name: "pause-leader", class: processFaults, weight: 2, amounts: []int{800, 2500}, inject: func(r *runner, f fault) (string, error) {
 		victim := []int{r.leader(f.order[0])}
 		return r.names(victim), r.pause(victim, time.Duration(f.amount)*time.Millisecond)
 	}},
-	{name: "pause-all", class: processes, amounts: []int{500, 1500}, inject: func(r *runner, f fault) (string, error) {
+	{name: "pause-all", class: processFaults, amounts: []int{500, 1500}, inject: func(r *runner, f fault) (string, error) {
 		return "all", r.pause(f.order, time.Duration(f.amount)*time.Millisecond)
 	}},
-	{name: "fsync-error", class: processes, inject: func(r *runner, f fault) (string, error) {
+	{name: "fsync-error", class: processFaults, inject: func(r *runner, f fault) (string, error) {
 		return r.names(f.order[:1]), r.breakDisk(f.order[0], "input/output error", func(s *chaos.Settings) { s.SyncFails = true })
 	}},
-	{name: "disk-full", class: processes, inject: func(r *runner, f fault) (string, error) {
+	{name: "disk-full", class: processFaults, inject: func(r *runner, f fault) (string, error) {
 		// The node waits for space and keeps running.
 		return r.names(f.order[:1]), r.cluster.set(f.order[0], func(s *chaos.Settings) { s.DiskFull = true })
 	}},
 
-	{name: "isolate", class: networks, weight: 2, inject: func(r *runner, f fault) (string, error) {
+	{name: "isolate", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		return r.names(f.order[:1]), r.split(f.order[:1], f.order[1:])
 	}},
-	{name: "isolate-leader", class: networks, weight: 2, inject: func(r *runner, f fault) (string, error) {
+	{name: "isolate-leader", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		victim := []int{r.leader(f.order[0])}
 		return r.names(victim), r.split(victim, without1(f.order, victim[0]))
 	}},
-	{name: "partition", class: networks, weight: 2, inject: func(r *runner, f fault) (string, error) {
+	{name: "partition", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		few := f.minority()
 		many := f.order[len(few):]
 		return r.names(few) + "|" + r.names(many), r.split(few, many)
 	}},
-	{name: "bridge", class: networks, inject: bridge},
-	{name: "ring", class: networks, inject: ring},
-	{name: "chain", class: networks, inject: chain},
-	{name: "one-way-out", class: networks, weight: 2, inject: func(r *runner, f fault) (string, error) {
+	{name: "bridge", class: networkFaults, inject: bridge},
+	{name: "ring", class: networkFaults, inject: ring},
+	{name: "chain", class: networkFaults, inject: chain},
+	{name: "one-way-out", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		return r.names(f.order[:1]) + " ->x", r.each(f.order[:1], f.order[1:], r.cluster.network.cut)
 	}},
-	{name: "one-way-in", class: networks, weight: 2, inject: func(r *runner, f fault) (string, error) {
+	{name: "one-way-in", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		return "x-> " + r.names(f.order[:1]), r.each(f.order[1:], f.order[:1], r.cluster.network.cut)
 	}},
-	{name: "swizzle-clog", class: networks, weight: 2, inject: swizzle, heal: unswizzle},
-	{name: "half-open", class: networks, needs: func(n network) bool { _, can := n.(forgetter); return can },
+	{name: "swizzle-clog", class: networkFaults, weight: 2, inject: swizzle, heal: unswizzle},
+	{name: "half-open", class: networkFaults, needs: func(n network) bool { _, can := n.(forgetter); return can },
 		inject: func(r *runner, f fault) (string, error) {
 			return r.names(f.order[:1]), r.each(f.order[:1], f.order[1:], r.cluster.network.(forgetter).forget)
 		}},
-	{name: "bandwidth", class: networks, amounts: []int{16 << 10, 64 << 10, 256 << 10}, inject: func(r *runner, f fault) (string, error) {
+	{name: "bandwidth", class: networkFaults, amounts: []int{16 << 10, 64 << 10, 256 << 10}, inject: func(r *runner, f fault) (string, error) {
 		return fmt.Sprintf("%s %d KiB/s", r.names(f.order[:1]), f.amount>>10), r.cluster.network.limit(f.order[0], f.amount)
 	}},
-	{name: "delay", class: networks, amounts: []int{20, 100, 400}, needs: func(n network) bool { _, can := n.(delayer); return can },
+	{name: "delay", class: networkFaults, amounts: []int{20, 100, 400}, needs: func(n network) bool { _, can := n.(delayer); return can },
 		inject: func(r *runner, f fault) (string, error) {
 			return fmt.Sprintf("%s %d ms", r.names(f.order[:1]), f.amount), r.delay(f.order[:1], f.order[1:], time.Duration(f.amount)*time.Millisecond)
 		}},
 
-	{name: "clock-jump", class: clocks, weight: 2, amounts: []int{3600, -3600, 5, -5}, inject: func(r *runner, f fault) (string, error) {
+	{name: "clock-jump", class: clockFaults, weight: 2, amounts: []int{3600, -3600, 5, -5}, inject: func(r *runner, f fault) (string, error) {
 		return fmt.Sprintf("%s %+d s", r.names(f.order[:1]), f.amount), r.jump(f.order[0], f.amount)
 	}},
-	{name: "clock-strobe", class: clocks, amounts: []int{3600, 2}, inject: func(r *runner, f fault) (string, error) {
+	{name: "clock-strobe", class: clockFaults, amounts: []int{3600, 2}, inject: func(r *runner, f fault) (string, error) {
 		var errs []error
 		for i := range 10 {
 			errs = append(errs, r.jump(f.order[0], f.amount*(1-2*(i%2))))
@@ -130,14 +131,14 @@ var kinds = []*kind{
 		}
 		return fmt.Sprintf("%s +-%d s", r.names(f.order[:1]), f.amount), errors.Join(errs...)
 	}},
-	{name: "clock-rate", class: clocks, weight: 2, amounts: []int{93, 107}, inject: func(r *runner, f fault) (string, error) {
+	{name: "clock-rate", class: clockFaults, weight: 2, amounts: []int{93, 107}, inject: func(r *runner, f fault) (string, error) {
 		return fmt.Sprintf("%s %d%%", r.names(f.minority()), f.amount), r.setEach(f.minority(), func(s *chaos.Settings) { s.ClockRate = float64(f.amount) / 100 })
 	}},
 
-	{name: "slow-disk", class: disks, amounts: []int{20, 100, 500}, inject: func(r *runner, f fault) (string, error) {
+	{name: "slow-disk", class: diskFaults, amounts: []int{20, 100, 500}, inject: func(r *runner, f fault) (string, error) {
 		return fmt.Sprintf("%s %d ms", r.names(f.minority()), f.amount), r.slowDisks(f.minority(), f.amount)
 	}},
-	{name: "slow-disk-leader", class: disks, amounts: []int{100, 500}, inject: func(r *runner, f fault) (string, error) {
+	{name: "slow-disk-leader", class: diskFaults, amounts: []int{100, 500}, inject: func(r *runner, f fault) (string, error) {
 		victim := []int{r.leader(f.order[0])}
 		return fmt.Sprintf("%s %d ms", r.names(victim), f.amount), r.slowDisks(victim, f.amount)
 	}},
@@ -156,12 +157,13 @@ func kindNamed(name string) *kind {
 // mend ends all faults of a class.
 func (r *runner) mend(c class, order []int) error {
 	switch c {
-	case processes:
-		return errors.Join(r.setEach(order, func(s *chaos.Settings) { s.SyncFails, s.DiskFull = false, false }),
-			r.signal(order, syscall.SIGCONT), r.startAll(order))
-	case networks:
+	case processFaults:
+		err := r.setEach(order, func(s *chaos.Settings) { s.SyncFails, s.DiskFull = false, false })
+		r.startAll(order)
+		return err
+	case networkFaults:
 		return r.joinAll(order)
-	case clocks:
+	case clockFaults:
 		return r.setEach(order, func(s *chaos.Settings) { s.ClockOffset, s.ClockRate = 0, 1 })
 	}
 	return r.slowDisks(order, 0)
@@ -170,7 +172,7 @@ func (r *runner) mend(c class, order []int) error {
 func (r *runner) names(nodes []int) string {
 	var names []string
 	for _, i := range nodes {
-		names = append(names, r.cluster.nodes[i].name)
+		names = append(names, r.cluster.Nodes[i].Name)
 	}
 	return strings.Join(names, ",")
 }
@@ -181,9 +183,9 @@ func (r *runner) wait(d time.Duration) { sleep(context.Background(), d) }
 // leader returns the node that leads the most groups, or the given one if the
 // status is not available.
 func (r *runner) leader(or int) int {
-	i, err := r.cluster.busiest()
-	if err != nil {
-		r.note("no status", r.cluster.nodes[or].name, "is used instead of the leader")
+	i, known := r.cluster.busiest()
+	if !known {
+		r.note("no status", r.cluster.Nodes[or].Name, "is used instead of the leader")
 		return or
 	}
 	return i
@@ -198,84 +200,54 @@ func without1(nodes []int, one int) (others []int) {
 	return others
 }
 
-func (r *runner) kill(victims []int) (err error) {
-	for _, i := range victims {
-		r.cluster.nodes[i].life().mayExit.Store(true)
-	}
-	for _, i := range victims { // in parallel, so that none notices the others' end much earlier
-		err = errors.Join(err, r.cluster.nodes[i].life().signal(syscall.SIGKILL))
-	}
-	for _, i := range victims {
-		<-r.cluster.nodes[i].life().exited
-	}
-	return err
-}
-
 // startAll starts the nodes that are not running, in this order.
-func (r *runner) startAll(nodes []int) (err error) {
+func (r *runner) startAll(nodes []int) {
 	for _, i := range nodes {
-		if !r.cluster.nodes[i].life().lives() {
-			err = errors.Join(err, r.cluster.start(i))
+		if !r.cluster.Runs(i) {
+			r.cluster.start(i)
 		}
 	}
-	return err
-}
-
-func (r *runner) signal(nodes []int, s syscall.Signal) (err error) {
-	for _, i := range nodes {
-		err = errors.Join(err, r.cluster.nodes[i].life().signal(s))
-	}
-	return err
 }
 
 func (r *runner) pause(victims []int, d time.Duration) error {
-	err := r.signal(victims, syscall.SIGSTOP)
+	err := r.cluster.signal(victims, syscall.SIGSTOP)
 	r.wait(d)
-	return errors.Join(err, r.signal(victims, syscall.SIGCONT))
+	return errors.Join(err, r.cluster.signal(victims, syscall.SIGCONT))
 }
 
 func crashLoop(r *runner, f fault) (string, error) {
 	var errs []error
 	for range 3 {
-		errs = append(errs, r.kill(f.order[:1]), r.startAll(f.order[:1]))
+		errs = append(errs, r.cluster.kill(f.order[:1]))
+		r.startAll(f.order[:1])
 		r.wait(time.Duration(f.amount) * time.Millisecond)
 	}
 	return fmt.Sprintf("%s 3x %d ms", r.names(f.order[:1]), f.amount), errors.Join(errs...)
 }
 
-// stopWithin limits a graceful stop. It is a little more than the binary's own
-// limit.
-const stopWithin = 40 * time.Second
-
 func terminate(r *runner, f fault) (string, error) {
-	p := r.cluster.nodes[f.order[0]].life()
-	p.mayExit.Store(true)
-	return r.names(f.order[:1]), errors.Join(p.signal(syscall.SIGTERM), p.waitExit(stopWithin, 0, ""))
+	r.cluster.life(f.order[0]).mayExit.Store(true)
+	return r.names(f.order[:1]), errors.Join(r.cluster.signal(f.order[:1], syscall.SIGTERM), r.cluster.ends(f.order[0], 0, ""))
 }
 
 // breakDisk makes the disk of a node fail. The node must end and say why. If it
-// does not write anything in the meantime, for example because it is isolated, it
-// keeps running.
+// does not write anything for some seconds, for example because it is isolated, it
+// is killed.
 func (r *runner) breakDisk(i int, says string, fail func(*chaos.Settings)) error {
-	p := r.cluster.nodes[i].life()
-	p.mayExit.Store(true)
+	l := r.cluster.life(i)
+	l.mayExit.Store(true)
 	if err := r.cluster.set(i, fail); err != nil {
 		return err
 	}
 	select {
-	case <-p.exited:
-		return p.judgeExit(1, says)
+	case <-l.Exited:
 	case <-time.After(5 * time.Second):
+		if !l.Printed(says) {
+			r.note("wrote nothing", l.Name, "and is killed")
+			return r.cluster.kill([]int{i})
+		}
 	}
-	if err := r.cluster.set(i, func(s *chaos.Settings) { s.SyncFails, s.DiskFull = false, false }); err != nil {
-		return err
-	}
-	if strings.Contains(string(p.printed()), says) { // it failed just before, or is still stopping
-		return p.waitExit(stopWithin, 1, says)
-	}
-	r.note("wrote nothing", p.name, "and therefore keeps running")
-	p.mayExit.Store(false)
-	return nil
+	return r.cluster.ends(i, 1, says)
 }
 
 // each calls do for each pair of nodes.

@@ -163,10 +163,11 @@ func (l *ledger) check(ctx context.Context, by teller) []string {
 			journals = append(journals, l.journal(name, part))
 		}
 	}
-	values, err := by.read(ctx, append(journals, l.accounts...))
-	for err != nil && sleep(ctx, 50*time.Millisecond) {
+	var values []string
+	err := patiently(ctx, func() (err error) {
 		values, err = by.read(ctx, append(journals, l.accounts...))
-	}
+		return err
+	})
 	if err != nil {
 		return append(l.problems, fmt.Sprintf("the accounts %s cannot be read: %v", l.name, err))
 	}

@@ -44,11 +44,11 @@ type (
 )
 
 // newNetwork returns the requested network, or the best one that the machine
-// allows.
-func newNetwork(t testing.TB, kind string, ports []int) network {
+// allows. servers are the gRPC addresses that the nodes would have on loopback.
+func newNetwork(t testing.TB, kind string, servers []string) network {
 	t.Helper()
 	if kind == "auto" || kind == "namespaces" {
-		n, err := newNamespaces(t, len(ports))
+		n, err := newNamespaces(t, len(servers))
 		if err == nil {
 			return n
 		}
@@ -57,13 +57,7 @@ func newNetwork(t testing.TB, kind string, ports []int) network {
 		}
 		t.Logf("SKIPPED network namespaces: %v; using TCP proxies, so gossip is not affected by faults", err)
 	}
-	return newProxies(t, ports)
-}
-
-// command returns a command that runs at a node.
-func (p place) command(path string, args ...string) *exec.Cmd {
-	line := append(append(append([]string(nil), p.under...), path), args...)
-	return exec.Command(line[0], line[1:]...)
+	return newProxies(t, servers)
 }
 
 // run runs a system command.

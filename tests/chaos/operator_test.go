@@ -11,6 +11,8 @@ import (
 	"os/exec"
 	"strings"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // groupsMost limits the number of groups that the operator creates.
@@ -50,13 +52,13 @@ func (o *operator) order() {
 	case draw < 80 && o.last != "":
 		o.say("cancel", "move", "cancel", o.last)
 	case draw < 86:
-		if s, err := o.r.cluster.status(); err == nil && len(s.Groups)-1 < groupsMost {
+		if s, err := o.r.cluster.StatusAt(o.random.IntN(len(o.r.cluster.Nodes))); err == nil && len(s.Groups)-1 < groupsMost {
 			o.say("group-add", "group", "add")
 		}
 	case draw < 92:
 		o.say("group-remove", "group", "remove", group)
-	case len(o.r.cluster.nodes) > 3:
-		node := o.r.cluster.nodes[o.random.IntN(len(o.r.cluster.nodes))].name
+	case len(o.r.cluster.Nodes) > 3:
+		node := o.r.cluster.Nodes[o.random.IntN(len(o.r.cluster.Nodes))].Name
 		if o.random.IntN(2) == 0 {
 			o.say("drain", "node", "drain", node)
 		} else {
@@ -68,10 +70,12 @@ func (o *operator) order() {
 // say runs a command. It may be refused or find no leader, but must not be a
 // usage error.
 func (o *operator) say(kind string, args ...string) string {
-	out, err := o.r.cluster.flotilla(5*time.Second, append(args, "--server", strings.Join(o.r.cluster.servers(), ","))...)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // then the next order is due
+	defer cancel()
+	out, err := o.r.cluster.Try(ctx, args...)
 	if err == nil {
 		o.ordered[kind]++
-		return string(out)
+		return out
 	}
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && exit.ExitCode() == 2 {
@@ -85,21 +89,17 @@ func (o *operator) say(kind string, args ...string) string {
 func (o *operator) end() {
 	o.stop()
 	<-o.done
-	for _, n := range o.r.cluster.nodes {
-		o.say("drain-back", "node", "drain", n.name, "--back")
+	for _, n := range o.r.cluster.Nodes {
+		o.say("drain-back", "node", "drain", n.Name, "--back")
 	}
-	servers := strings.Join(o.r.cluster.servers(), ",")
-	if _, err := o.r.cluster.flotilla(convergeIn+10*time.Second, "move", "wait", "--timeout", convergeIn.String(), "--server", servers); err != nil {
-		o.r.problem("%v", err)
-	}
-	out, err := o.r.cluster.flotilla(10*time.Second, "move", "list", "-o", "json", "--server", servers)
+	o.r.must(wait.Poll(wait.Deadline, o.r.cluster.Unsettled))
+	out, err := o.r.cluster.Try(context.Background(), "move", "list", "-o", "json")
 	var moves []struct {
-		ID      uint64 `json:"id"`
-		Phase   string `json:"phase"`
-		PauseUs int64  `json:"pause_us"`
+		ID    uint64
+		Phase string
 	}
 	if err == nil {
-		err = json.Unmarshal(out, &moves)
+		err = json.Unmarshal([]byte(out), &moves)
 	}
 	o.r.must(err)
 	phases := make(map[string]int)

@@ -7,31 +7,31 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // proxies puts a TCP proxy between every two nodes, one for each direction of
 // dialling. Only gRPC goes through them. Gossip, which decides nothing, does not.
 type proxies struct {
-	ports []int // of the nodes' gRPC, on loopback
 	links map[pair]*link
 }
 
 // pair is a direction from one node to another.
 type pair struct{ from, to int }
 
-func newProxies(t testing.TB, ports []int) *proxies {
+func newProxies(t testing.TB, servers []string) *proxies {
 	t.Helper()
-	p := &proxies{ports: ports, links: make(map[pair]*link)}
-	for from := range ports {
-		for to := range ports {
+	p := &proxies{links: make(map[pair]*link)}
+	for from := range servers {
+		for to := range servers {
 			if from == to {
 				continue
 			}
-			l, err := newLink(loopback(ports[to]))
+			l, err := newLink(servers[to])
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -41,8 +41,6 @@ func newProxies(t testing.TB, ports []int) *proxies {
 	}
 	return p
 }
-
-func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
 func (p *proxies) String() string { return "TCP proxies" }
 
@@ -219,11 +217,11 @@ func (l *link) carry(t *tunnel, i int, from, to net.Conn) {
 	})
 	for c := range chunks {
 		w, _ := l.look(i)
-		wait := time.Until(c.at.Add(w.delay))
+		pause := time.Until(c.at.Add(w.delay))
 		if w.rate > 0 {
-			wait += time.Duration(len(c.bytes)) * time.Second / time.Duration(w.rate)
+			pause += time.Duration(len(c.bytes)) * time.Second / time.Duration(w.rate)
 		}
-		if !sleep(t.ctx, wait) || !l.passable(t.ctx, i) {
+		if !sleep(t.ctx, pause) || !l.passable(t.ctx, i) {
 			return
 		}
 		if _, err := to.Write(c.bytes); err != nil {
@@ -341,7 +339,7 @@ func TestProxies(t *testing.T) {
 
 func heard(t *testing.T, conn net.Conn, want string) {
 	t.Helper()
-	conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+	conn.SetReadDeadline(time.Now().Add(wait.Deadline))
 	buffer := make([]byte, 16)
 	n, err := conn.Read(buffer)
 	if err != nil || string(buffer[:n]) != want {

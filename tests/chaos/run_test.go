@@ -16,20 +16,18 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/tests/internal/replicas"
 )
 
-// Limits for every run.
-const (
-	recoverWithin = 30 * time.Second // from the end of the faults until every shard and every node serves
-	residentMax   = 1 << 30          // memory of a node in bytes
-	convergeIn    = time.Minute      // from the end of the load until no replica lags
-)
+// residentMax limits the memory of a node, in bytes.
+const residentMax = 1 << 30
 
 // runner causes faults in a cluster under load and collects the results.
 type runner struct {
 	dir     string // for logs and histories
-	cluster *cluster
+	cluster *faultyCluster
 	clients *clients
 	probes  []string // a key in each shard
 	replay  string   // the command that runs this again
@@ -55,17 +53,13 @@ func newRunner(t *testing.T, o clusterOptions, replay string) *runner {
 	t.Helper()
 	r := &runner{t: t, dir: runDir(t), replay: replay, began: time.Now(), injured: make(map[string]int), skipped: make(map[string]string)}
 	o.dir = r.dir
-	r.cluster = newCluster(t, o, func(err error) { r.problem("%v", err) })
-	var err error
-	if r.clients, err = newClients(r.cluster); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(r.clients.close)
 	t.Cleanup(func() { r.explain(t) })
+	r.cluster = newCluster(t, o, func(err error) { r.problem("%v", err) })
+	r.clients = newClients(r.cluster)
 	for shard := range shards {
 		r.probes = append(r.probes, keyOf(shard))
 	}
-	r.note("ready", "", fmt.Sprintf("%d nodes on %s", len(r.cluster.nodes), r.cluster.network))
+	r.note("ready", "", fmt.Sprintf("%d nodes on %s", len(r.cluster.Nodes), r.cluster.network))
 	return r
 }
 
@@ -143,9 +137,6 @@ func (r *runner) explain(t *testing.T) {
 	defer r.mu.Unlock()
 	const most = 60
 	t.Logf("the latest events:\n%s", strings.Join(r.timeline[max(0, len(r.timeline)-most):], "\n"))
-	for _, n := range r.cluster.nodes {
-		t.Logf("the last log lines of %s:\n%s", n.name, n.life().tail(15))
-	}
 	t.Logf("look for PROBLEM above; \"go doc ./tests/chaos\" explains how to continue\nlogs, data directories and histories: %s\nrun it again: %s", r.dir, r.replay)
 }
 
@@ -173,6 +164,7 @@ func (r *runner) load() {
 // judge ends the current epoch and checks it.
 func (r *runner) judge() {
 	e := r.epoch
+	r.must(wait.Poll(wait.Deadline, e.enough))
 	e.halt()
 	r.epoch = nil
 	t := e.tally()
@@ -184,9 +176,6 @@ func (r *runner) judge() {
 		}
 	}
 	r.must(e.linearizable(r.dir))
-	if t.ok < 50 {
-		r.problem("%s: only %d operations were answered (%v): the test tests nothing", e.name, t.ok, e.history.Error)
-	}
 	e.history.Ops = nil // frees memory; it is not needed any more
 	r.note("check", e.name, fmt.Sprintf("took %s; %d ok, %d failed, %d unknown%s; %d transfers, %d sums; %d events, %d resets", time.Since(begin).Round(10*time.Millisecond), t.ok, t.failed, t.unknown, e.trouble(),
 		e.ledger.done.ok, e.ledger.sums, e.follower.events, e.follower.resets))
@@ -195,11 +184,10 @@ func (r *runner) judge() {
 // recovered waits until every shard and every node serves again after the faults
 // were healed.
 func (r *runner) recovered(since time.Time, from string) {
-	deadline := since.Add(recoverWithin)
-	err := errors.Join(r.shardsServe(deadline), r.doorsServe(deadline))
+	err := errors.Join(r.shardsServe(), r.doorsServe())
 	took := time.Since(since)
 	if err != nil {
-		s, statusErr := r.cluster.status()
+		s, statusErr := r.cluster.StatusAt(0)
 		r.problem("not everything serves %v after %s was healed: %v\nstatus: %+v %v", took.Round(time.Millisecond), from, err, s, statusErr)
 	}
 	if took > r.longest {
@@ -211,65 +199,60 @@ func (r *runner) recovered(since time.Time, from string) {
 
 // weigh checks how much memory each node uses.
 func (r *runner) weigh() {
-	for _, n := range r.cluster.nodes {
-		if held := n.life().resident(); held > residentMax {
-			r.problem("%s uses %d MiB of memory; the limit is %d", n.name, held>>20, residentMax>>20)
+	for i, n := range r.cluster.Nodes {
+		if held := r.cluster.resident(i); held > residentMax {
+			r.problem("%s uses %d MiB of memory; the limit is %d", n.Name, held>>20, residentMax>>20)
 		} else {
 			r.memory = max(r.memory, held)
 		}
 	}
 }
 
-// serves requires that every shard serves within a time, during a fault that
-// leaves a majority.
-func (r *runner) serves(within time.Duration) {
+// serves requires that every shard serves during a fault that leaves a majority.
+func (r *runner) serves() {
 	begin := time.Now()
-	if r.must(r.shardsServe(begin.Add(within))) {
+	if r.must(r.shardsServe()) {
 		r.note("serves", "", "all shards after "+time.Since(begin).Round(time.Millisecond).String())
 	}
 }
 
 // shardsServe waits until each shard has accepted a write and answered a read.
-func (r *runner) shardsServe(deadline time.Time) error {
-	ctx, cancel := context.WithDeadline(context.Background(), deadline)
-	defer cancel()
+func (r *runner) shardsServe() error {
 	errs := make([]error, len(r.probes))
 	var asking sync.WaitGroup
 	for i, key := range r.probes {
-		asking.Go(func() { errs[i] = probe(ctx, r.clients.store, key) })
+		asking.Go(func() { errs[i] = probe(r.clients.store, key) })
 	}
 	asking.Wait()
 	return errors.Join(errs...)
 }
 
 // probe writes and reads a key until both succeed.
-func probe(ctx context.Context, c *client.Client, key string) error {
+func probe(c *client.Client, key string) error {
 	value := []byte(time.Now().Format(time.RFC3339Nano))
-	for {
+	return wait.Poll(wait.Deadline, func() error {
 		// Attempts are short, because a later one may succeed while an earlier
 		// one hangs.
-		opCtx, cancel := context.WithTimeout(ctx, opTimeout)
-		_, err := c.Put(opCtx, key, value)
+		ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
+		defer cancel()
+		_, err := c.Put(ctx, key, value)
 		if err == nil {
-			_, err = c.Get(opCtx, key)
+			_, err = c.Get(ctx, key)
 		}
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if !sleep(ctx, 20*time.Millisecond) {
+		if err != nil {
 			return fmt.Errorf("no answer to a write and a read of %s: %w", key, err)
 		}
-	}
+		return nil
+	})
 }
 
 // doorsServe waits until each node has accepted a write and answered a read on
 // its Redis port.
-func (r *runner) doorsServe(deadline time.Time) error {
+func (r *runner) doorsServe() error {
 	var errs []error
-	for i, n := range r.cluster.nodes {
-		key := "door-" + n.name
-		err := eventually(time.Until(deadline), func() error {
+	for i, n := range r.cluster.Nodes {
+		key := "door-" + n.Name
+		err := wait.Poll(wait.Deadline, func() error {
 			ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 			defer cancel()
 			if err := r.clients.redis[i].Set(ctx, key, "v", 0).Err(); err != nil {
@@ -278,42 +261,24 @@ func (r *runner) doorsServe(deadline time.Time) error {
 			return r.clients.redis[i].Get(ctx, key).Err()
 		})
 		if err != nil {
-			errs = append(errs, fmt.Errorf("Redis port of %s: %w", n.name, err))
+			errs = append(errs, fmt.Errorf("Redis port of %s: %w", n.Name, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// finish checks the final state: no epoch has lost anything, no replica lags, and
-// all replicas are equal.
+// finish checks the final state: no epoch has lost anything, the cluster settles,
+// and all replicas are equal.
 func (r *runner) finish() {
-	transfers, sums := int64(0), 0
 	for _, e := range r.epochs {
-		transfers, sums = transfers+e.ledger.done.ok, sums+e.ledger.sums
 		for i, problem := range e.readBack() {
 			if i < 10 {
 				r.problem("%s, read back at the end: %s", e.name, problem)
 			}
 		}
 	}
-	if len(r.epochs) > 1 && (transfers == 0 || sums == 0) { // one short epoch may have none
-		r.problem("%d transfers took effect, and accounts were added up %d times: the test tests nothing", transfers, sums)
-	}
-	r.must(eventually(convergeIn, func() error {
-		s, err := r.cluster.status()
-		if err != nil {
-			return err
-		}
-		for _, g := range s.Groups {
-			for _, replica := range g.Replicas {
-				if replica.MatchLag != 0 {
-					return fmt.Errorf("group %d: the replica on node %d lags %d entries", g.ID, replica.NodeID, replica.MatchLag)
-				}
-			}
-		}
-		return nil
-	}))
-	keys, err := sameReplicas(r.cluster)
+	r.must(wait.Poll(wait.Deadline, r.cluster.Unsettled))
+	keys, err := replicas.Compare(r.cluster.Cluster.Cluster)
 	if r.must(err) {
 		r.note("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))
 	}

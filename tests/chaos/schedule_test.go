@@ -65,7 +65,7 @@ func (s *schedule) draw(taken map[class]bool) *kind {
 		}
 	}
 	var free []class
-	for _, c := range []class{processes, processes, networks, networks, clocks, disks} {
+	for _, c := range []class{processFaults, processFaults, networkFaults, networkFaults, clockFaults, diskFaults} {
 		if !taken[c] {
 			free = append(free, c)
 		}

@@ -5,7 +5,6 @@ package chaos
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -14,13 +13,16 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestServiceRestarts: by the unit's rules, systemd starts a node again after whatever ends it but a
 // stop and settings that cannot work.
 func TestServiceRestarts(t *testing.T) {
 	unit := readUnit(t)
-	port := freePorts(t, 1)[0]
+	port := porttest.Block(t)
 	works := []string{"--name", "n1", "--listen", fmt.Sprintf("127.0.0.1:%d", port), "--data-dir"}
 	const started = "flotilla: waiting for init"
 	for _, test := range []struct {
@@ -51,27 +53,18 @@ func TestServiceRestarts(t *testing.T) {
 			if args == nil {
 				args = append(slices.Clip(works), filepath.Join(dir, "data"))
 			}
-			cmd := exec.Command(binary, append([]string{"start"}, args...)...)
-			cmd.Env = append(append(os.Environ(), unit["Environment"]...), chaos.Environment+"="+control)
-			p, err := launch(cmd, "n1", filepath.Join(dir, "log"), func(error) {})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer p.kill() // fails if it has ended
+			line := slices.Concat(unit["Environment"], []string{chaos.Environment + "=" + control, binary, "start"}, args)
+			p := processes.Launch(t, "env", "n1", line...)
 			if test.signal != 0 {
-				if err := p.waitLine(started, readyWithin); err != nil {
-					t.Fatal(err)
-				}
-				if err := p.signal(test.signal); err != nil {
-					t.Fatal(err)
-				}
+				p.WaitLine(started, wait.Deadline)
+				p.Signal(test.signal)
 			}
-			<-p.exited
-			if !strings.Contains(string(p.printed()), test.says) {
-				t.Errorf("it did not print %q:\n%s", test.says, p.tail(20))
+			p.WaitExit(wait.Deadline)
+			if !p.Printed(test.says) {
+				t.Errorf("it did not print %q", test.says)
 			}
-			if got := restarts(t, unit, cmd.ProcessState); got != test.restarts {
-				t.Errorf("%v: systemd starts it again: %v, want %v", cmd.ProcessState, got, test.restarts)
+			if got := restarts(t, unit, p.Cmd.ProcessState); got != test.restarts {
+				t.Errorf("%v: systemd starts it again: %v, want %v", p.Cmd.ProcessState, got, test.restarts)
 			}
 		})
 	}

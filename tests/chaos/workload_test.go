@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // tally counts operations by outcome.
@@ -283,15 +283,26 @@ func (b *bank) check(ctx context.Context, c *client.Client) []string {
 
 // readPatiently returns a getter that retries until it gets an answer.
 func readPatiently(c *client.Client) getter {
-	return func(ctx context.Context, key string) (string, error) {
-		for {
+	return func(ctx context.Context, key string) (value string, err error) {
+		err = patiently(ctx, func() error {
 			item, err := c.Get(ctx, key)
-			switch {
-			case errors.Is(err, client.ErrNotFound):
-				return "", nil
-			case err == nil || !sleep(ctx, 50*time.Millisecond):
-				return string(item.Value), err
+			value = string(item.Value)
+			if errors.Is(err, client.ErrNotFound) {
+				return nil
 			}
-		}
+			return err
+		})
+		return value, err
 	}
+}
+
+// patiently calls try until it succeeds or ctx ends.
+func patiently(ctx context.Context, try func() error) error {
+	return wait.Poll(wait.Deadline, func() error {
+		err := try()
+		if err != nil && ctx.Err() != nil {
+			return wait.Final(err)
+		}
+		return err
+	})
 }

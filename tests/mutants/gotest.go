@@ -10,6 +10,8 @@ import (
 	"os/exec"
 	"strings"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
 )
 
 // outcome is the outcome of a test.
@@ -62,6 +64,7 @@ func (r run) do(ctx context.Context) (result, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = r.root
+	cmd.Env = append(cmd.Environ(), overlay.Environment+"="+r.overlay)
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // go passes the signal on to the test
 	cmd.WaitDelay = 10 * time.Second
 	var stdout, stderr bytes.Buffer

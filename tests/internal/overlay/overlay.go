@@ -9,6 +9,9 @@ import (
 	"path/filepath"
 )
 
+// Environment is the variable with the file for -overlay, for tests that build the product themselves.
+const Environment = "FLOTILLA_OVERLAY"
+
 // Write puts texts, by the absolute paths of the files that they stand for, into
 // dir, and returns the file for go's -overlay.
 func Write(dir string, texts map[string]string) (string, error) {

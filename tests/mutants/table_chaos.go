@@ -1,0 +1,59 @@
+package main
+
+// chaosMutants returns bugs that show that the checks of tests/chaos can fail. Each builds the
+// product, and runs a cluster for up to two minutes.
+func chaosMutants() []*mutant {
+	chaos := func(test string) []killer {
+		return []killer{{pkg: "./tests/chaos", test: test, args: []string{"-tags", "chaos", "-timeout", "10m", "-duration", "2m", "-chaos.seed", "1"}}}
+	}
+	return []*mutant{
+		{
+			name:    "reads-without-a-quorum",
+			breaks:  "a replica answers a read only when it has applied all that was committed before",
+			changes: in("raft/multiraft/rightreads.go", "const wrongReads = false", "const wrongReads = true"),
+			killers: chaos("TestChaos"),
+		},
+		{
+			name:    "leader-commits-alone",
+			breaks:  "a leader commits what a majority has, not what its own log has",
+			changes: in("raft/commit.go", "return uint64(r.matchOf(id))", "return uint64(r.log.durable)"),
+			killers: chaos("TestChaos"),
+		},
+		{
+			name:    "writes-have-no-session",
+			breaks:  "a write that is sent again takes effect once",
+			changes: in("shardkv/internal/machine/apply_write.go", "if w.Session.Seq == 0 {", "if w.Session.Seq >= 0 {"),
+			killers: chaos("TestChaos"),
+		},
+		{
+			name:    "resumed-watch-skips-one",
+			breaks:  "a watch that is resumed reports the change right after its token",
+			changes: in("shardkv/internal/watches/events.go", "c.begun, c.reported = true, c.version", "c.begun, c.reported = true, c.version+1"),
+			killers: chaos("TestChaos"),
+		},
+		{
+			name:    "other-groups-conditions-ignored",
+			breaks:  "a transaction commits only if its conditions hold in all groups",
+			changes: in("shardkv/internal/machine/txn.go", "a.Verdict = verdict\n\treturn a, nil", "a.Verdict = VerdictCompared\n\treturn a, nil"),
+			killers: chaos("TestChaos"),
+		},
+		{
+			name:    "reads-pass-locked-keys",
+			breaks:  "a read waits for a key that a transaction has locked",
+			changes: in("shardkv/internal/machine/txn_lock.go", "return locked || err != nil", "locked = false; return err != nil"),
+			killers: chaos("TestChaos"),
+		},
+		{
+			name:    "no-way-through-a-third-node",
+			breaks:  "two nodes whose link is cut reach each other through a third",
+			changes: in("node/internal/relay/route.go", "if !asks {", "if true || !asks {"),
+			killers: chaos("TestLinks"),
+		},
+		{
+			name:    "archive-begins-anew",
+			breaks:  "an archive that is started again continues where the last one ended",
+			changes: in("internal/ops/backup/create.go", "continued(Of(m.ClusterID, records))", "continued(Of(m.ClusterID, records)[:0])"),
+			killers: chaos("TestArchive"),
+		},
+	}
+}
