@@ -1,16 +1,14 @@
-//go:build process
+//go:build process && long
 
 package alerts
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -22,71 +20,28 @@ import (
 	"testing"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 var recording = flag.Bool("record", false, "record the metrics in testdata anew, which takes some minutes")
 
-// cluster is nodes that are scraped.
-type cluster struct {
-	t     *testing.T
-	bin   string
-	disk  string
-	ports []int
-	nodes []*processes.Process
+// scraped is a cluster whose metrics are recorded.
+type scraped struct {
+	*processes.Cluster
+	t *testing.T
 }
 
-func newCluster(t *testing.T, n int, disk string, init ...string) *cluster {
+func needRecording(t *testing.T) {
 	t.Helper()
 	if !*recording {
 		t.Skip("only with -record")
 	}
-	bin, err := filepath.Abs(cmp.Or(os.Getenv("FLOTILLA_BIN"), "../../bin/flotilla"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := &cluster{t: t, bin: bin, disk: disk, ports: processes.FreePorts(t, n), nodes: make([]*processes.Process, n)}
-	for i := range n {
-		c.start(i)
-	}
-	for _, node := range c.nodes {
-		node.WaitLine("flotilla: waiting for init", time.Minute)
-	}
-	c.run(append([]string{"init"}, init...)...)
-	for _, node := range c.nodes {
-		node.WaitLine("flotilla: ready", time.Minute)
-	}
-	return c
-}
-
-func (c *cluster) start(i int) {
-	args := []string{"start", "--name", name(i), "--data-dir", filepath.Join(c.disk, name(i)), "--listen", c.at(i, 0)}
-	for j := range c.ports {
-		if j != i {
-			args = append(args, "--join", c.at(j, 1))
-		}
-	}
-	c.nodes[i] = processes.Launch(c.t, c.bin, name(i), args...)
-}
-
-func name(i int) string { return fmt.Sprintf("n%d", i+1) }
-
-func (c *cluster) at(i, offset int) string {
-	return net.JoinHostPort("127.0.0.1", strconv.Itoa(c.ports[i]+offset))
-}
-
-func (c *cluster) run(args ...string) {
-	c.t.Helper()
-	if _, stderr, code := processes.Begin(c.t, c.bin, append(args, "--server", c.at(0, 0))...).Wait(time.Minute); code != 0 {
-		c.t.Fatalf("flotilla %v: exit %d: %s", args, code, stderr)
-	}
 }
 
 // load writes and reads through the first node until the test ends.
-func (c *cluster) load() {
-	client := redis.NewClient(&redis.Options{Addr: c.at(0, 2), MaxRetries: -1})
+func (c scraped) load() {
+	client := c.Redis(0)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
@@ -98,11 +53,11 @@ func (c *cluster) load() {
 			time.Sleep(50 * time.Millisecond)
 		}
 	}()
-	c.t.Cleanup(func() { cancel(); <-done; client.Close() })
+	c.t.Cleanup(func() { cancel(); <-done })
 }
 
 // record scrapes all nodes every 5 seconds. Before the scrape with a number in steps, it does what stands there.
-func (c *cluster) record(file string, scrapes int, steps map[int]func()) {
+func (c scraped) record(file string, scrapes int, steps map[int]func()) {
 	wanted := metricsIn(c.t, rulesFile)
 	values := make(map[string][]string)
 	began := time.Now()
@@ -111,7 +66,7 @@ func (c *cluster) record(file string, scrapes int, steps map[int]func()) {
 		if step := steps[n]; step != nil {
 			step()
 		}
-		for i := range c.nodes {
+		for i := range c.Nodes {
 			for series, value := range c.scrape(i, wanted, began) {
 				for len(values[series]) < n {
 					values[series] = append(values[series], "_")
@@ -135,9 +90,9 @@ func (c *cluster) record(file string, scrapes int, steps map[int]func()) {
 }
 
 // scrape returns a node's metrics. There are none if it is down.
-func (c *cluster) scrape(i int, wanted []string, began time.Time) map[string]string {
+func (c scraped) scrape(i int, wanted []string, began time.Time) map[string]string {
 	client := http.Client{Timeout: interval / 2}
-	answer, err := client.Get("http://" + c.at(i, 3) + "/metrics")
+	answer, err := client.Get("http://" + c.HTTP(i) + "/metrics")
 	if err != nil {
 		return nil
 	}
@@ -160,7 +115,7 @@ func (c *cluster) scrape(i int, wanted []string, began time.Time) map[string]str
 		if labels != "" {
 			labels = "," + labels
 		}
-		found[fmt.Sprintf(`%s{job="flotilla",instance=%q%s}`, metric, name(i), labels)] = value
+		found[fmt.Sprintf(`%s{job="flotilla",instance=%q%s}`, metric, c.Nodes[i].Name, labels)] = value
 	}
 	return found
 }
@@ -199,16 +154,18 @@ func shorter(values []string) string {
 
 // TestRecordNodes records a cluster that is well, loses a node, and then its majority.
 func TestRecordNodes(t *testing.T) {
-	c := newCluster(t, 3, t.TempDir(), "--shards", "64", "--groups", "4", "--replicas", "3")
+	needRecording(t)
+	c := scraped{processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
 	c.load()
 	time.Sleep(interval)
 	c.record("well.txt", 24, nil)
-	c.record("node-down.txt", 30, map[int]func(){4: c.nodes[2].Kill})
-	c.record("majority-down.txt", 30, map[int]func(){4: c.nodes[1].Kill})
+	c.record("node-down.txt", 30, map[int]func(){4: func() { c.Kill(2) }})
+	c.record("majority-down.txt", 30, map[int]func(){4: func() { c.Kill(1) }})
 }
 
 // TestRecordDisk records a node whose disk gets full.
 func TestRecordDisk(t *testing.T) {
+	needRecording(t)
 	disk := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=400m", "flotilla", disk).CombinedOutput(); err != nil {
 		t.Skipf("SKIPPED a disk that gets full: %v: %s", err, out)
@@ -218,7 +175,9 @@ func TestRecordDisk(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	c := newCluster(t, 1, disk, "--shards", "8", "--groups", "1", "--replicas", "1")
+	c := scraped{processes.New(t, 1), t}
+	c.Nodes[0].DataDir = filepath.Join(disk, "n1")
+	c.Found(1, cluster.Shape{Shards: 8, Groups: 1, Replicas: 1})
 	c.load()
 	c.record("disk-full.txt", 24, map[int]func(){4: func() {
 		var st syscall.Statfs_t

@@ -16,14 +16,21 @@ import (
 
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 var screenshots = flag.String("screenshots", "", "write pictures of the main states to this `directory`")
 
-// patience is how long the page may take to show what has changed, on a busy machine.
-const patience = 20 * time.Second
-
+// browser is nil if Chromium is not installed.
 var browser context.Context
+
+func needBrowser(t *testing.T) {
+	t.Helper()
+	if browser == nil {
+		t.Skip("chromium is not installed")
+	}
+}
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -33,8 +40,7 @@ func TestMain(m *testing.M) {
 func run(m *testing.M) int {
 	path, err := exec.LookPath("chromium")
 	if err != nil {
-		fmt.Println("SKIPPED browser: chromium is not installed")
-		return 0
+		return m.Run()
 	}
 	if *screenshots != "" {
 		if err := os.MkdirAll(*screenshots, 0o755); err != nil {
@@ -48,7 +54,8 @@ func run(m *testing.M) int {
 		return 1
 	}
 	defer os.RemoveAll(data)
-	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(path), chromedp.UserDataDir(data), chromedp.Headless, chromedp.DisableGPU, chromedp.NoFirstRun}
+	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(path), chromedp.UserDataDir(data), chromedp.Headless, chromedp.DisableGPU, chromedp.NoFirstRun,
+		chromedp.WSURLReadTimeout(wait.Deadline)}
 	for _, name := range []string{"disable-background-networking", "disable-component-update", "disable-sync", "disable-quic"} {
 		options = append(options, chromedp.Flag(name, true))
 	}
@@ -74,6 +81,7 @@ type tab struct {
 }
 
 func (s *site) tab(width, height int64) *tab {
+	needBrowser(s.t)
 	ctx, end := chromedp.NewContext(browser)
 	p := &tab{t: s.t, ctx: ctx}
 	messages := chromedp.Console(ctx)
@@ -96,7 +104,7 @@ func (s *site) tab(width, height int64) *tab {
 
 func (p *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, wait.Deadline)
 	defer cancel()
 	if err := chromedp.Do(ctx, actions...); err != nil {
 		p.t.Fatal(err)
@@ -106,7 +114,7 @@ func (p *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 // ask runs an action that has a result.
 func ask[T any](p *tab, action chromedp.Action[T]) T {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, wait.Deadline)
 	defer cancel()
 	value, err := chromedp.Run(ctx, action)
 	if err != nil {
@@ -125,14 +133,13 @@ func js[T any](p *tab, expression string) T {
 func (p *tab) reads(selector string, parts ...string) {
 	p.t.Helper()
 	name, _ := json.Marshal(selector)
-	var text string
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		text = strings.Join(strings.Fields(js[string](p, fmt.Sprintf("document.querySelector(%s)?.innerText ?? 'nothing'", name))), " ")
-		if hasAll(text, parts) {
-			return
+	wait.NoError(p.t, func() error {
+		text := strings.Join(strings.Fields(js[string](p, fmt.Sprintf("document.querySelector(%s)?.innerText ?? 'nothing'", name))), " ")
+		if !hasAll(text, parts) {
+			return fmt.Errorf("%s reads %q, want %q", selector, text, parts)
 		}
-	}
-	p.t.Fatalf("%s reads %q, want %q", selector, text, parts)
+		return nil
+	})
 }
 
 func hasAll(text string, parts []string) bool {

@@ -12,6 +12,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 func TestAHealthyCluster(t *testing.T) {
@@ -139,12 +140,17 @@ func TestPatches(t *testing.T) {
 }
 
 func TestTheNodeIsGone(t *testing.T) {
+	began := time.Now()
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
 	p.reads("#feed", "Live")
 	s.stop()
 	p.reads("#feed", "Not connected")
-	p.reads("#lost", "n1 has not answered since "+time.Now().Format("15:"), "as it was then", "Ask another node: n2 n3 n4 n5")
+	p.reads("#lost", "as it was then", "Ask another node: n2 n3 n4 n5")
+	lost, since := js[string](p, "document.querySelector('#lost').innerText"), "n1 has not answered since "
+	if !strings.Contains(lost, since+began.Format("15:")) && !strings.Contains(lost, since+time.Now().Format("15:")) {
+		t.Errorf("the page reads %q, want the time of day since which n1 has not answered", lost)
+	}
 	p.picture("lost")
 	s.start()
 	s.set(withDeadNode())
@@ -164,11 +170,7 @@ func TestAHiddenPageCostsNothing(t *testing.T) {
 		js[bool](p, fmt.Sprintf("Object.defineProperty(document, 'hidden', {value: %v, configurable: true}), document.dispatchEvent(new Event('visibilitychange'))", hidden))
 	}
 	hide(true)
-	for end := time.Now().Add(patience); s.open(0) > 0; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the hidden page still has a stream")
-		}
-	}
+	wait.For(t, "the hidden page ends its stream", func() bool { return s.open(0) == 0 })
 	s.set(withDeadNode())
 	hide(false)
 	p.reads("#summary", "n3 has been down")
