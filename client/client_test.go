@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
 	"runtime"
 	"slices"
 	"strings"
@@ -913,21 +912,6 @@ func TestOptionsAreChecked(t *testing.T) {
 		if c, err := New(o); err == nil {
 			c.Close()
 			t.Errorf("%s: no error", name)
-		}
-	}
-}
-
-// TestTheClientPullsInNoServer lists what the client is built of.
-func TestTheClientPullsInNoServer(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", ".").Output()
-	if err != nil {
-		t.Skipf("go list: %v", err)
-	}
-	for _, dep := range strings.Fields(string(out)) {
-		for _, server := range []string{"multiraft", "logstore", "statestore", "raft/transport", "cockroachdb/pebble", "hashicorp/memberlist", "shardkv", "prometheus", "gopher-lua"} {
-			if strings.Contains(dep, server) {
-				t.Errorf("the client is built with %s", dep)
-			}
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -76,8 +76,8 @@ func argument(arg any) (b []byte, ok bool) {
 
 // commandOp finds the keys of a command.
 func commandOp(args [][]byte) Op {
-	c := commands.Find(args)
-	if c == nil || c.Name == "select" || c.Run == nil && c.Name != "eval" && c.Name != "eval_ro" {
+	c := catalog.FindAtLeader(args)
+	if c == nil || c.Name == "select" || !c.Runs && c.Name != "eval" && c.Name != "eval_ro" {
 		return Op{wire: runOp(args, nil, false), err: fmt.Errorf("%w: the client cannot run this command", ErrInvalid)}
 	}
 	at, _ := c.KeysOf(args) // if the arguments are wrong, the reply says so
@@ -120,7 +120,7 @@ func (c *Client) command(ctx context.Context, op Op, options []ReadOption) (Repl
 	run, err := op.wire.GetRun(), op.err
 	var r Reply
 	if err == nil {
-		if keys, timeout := commands.Find(run.Args).Wait(run.Args); len(keys) > 0 {
+		if keys, timeout := catalog.FindAtLeader(run.Args).Wait(run.Args); len(keys) > 0 {
 			r, err = c.runOrWait(ctx, op, keys, timeout)
 		} else {
 			r, err = c.run(ctx, op, options)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // A command that waits, such as BLPOP, runs like any other. If its reply is null, it runs again when one of
@@ -104,7 +104,7 @@ func (c *Client) runToEnd(ctx context.Context, op Op) (Reply, error) {
 // fixLastIDs replaces "$" in an XREAD by the last ID that the stream has now.
 func (c *Client) fixLastIDs(ctx context.Context, op Op) (Op, error) {
 	var failure error
-	args, failed := commands.FixLastIDs(op.wire.GetRun().Args, func(args [][]byte) reply.Reply {
+	args, failed := catalog.FixLastIDs(op.wire.GetRun().Args, func(args [][]byte) reply.Reply {
 		r, err := c.run(ctx, commandOp(args), nil)
 		if err != nil {
 			failure = err

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // grpcCalls measures the requests of clients at the gRPC port. What other nodes send belongs to requests that clients
@@ -215,7 +215,7 @@ func describeRun(run *flotillav1.Run) (kind requests.Kind, command string, key [
 	if len(args) == 0 {
 		return kind, command, nil
 	}
-	if c := commands.Find(args); c != nil {
+	if c := catalog.FindAtLeader(args); c != nil {
 		command = c.Name
 		if c.Group == "scripting" {
 			kind = requests.Script

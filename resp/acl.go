@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Access changes the users of the cluster, and collects what its nodes have refused; see the Access service.
@@ -261,7 +261,7 @@ func runLog(j *job) {
 		j.reply(reply.OK())
 		return
 	}
-	keep, _ := commands.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMax)))))
+	keep, _ := syntax.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMax)))))
 	entries := reply.Array()
 	for _, e := range record.Refusals[:max(0, min(count, keep, int64(len(record.Refusals))))] {
 		age := max(0, time.Since(time.Unix(0, e.LastNs))).Round(time.Millisecond)

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // A blocking command, such as BLPOP, runs like any other. If it finds nothing, the client waits in the queues of its
@@ -23,7 +23,7 @@ func runBlocking(j *job) {
 	if _, ok := j.shardsOf(names); !ok {
 		return
 	}
-	args, failed := commands.FixLastIDs(args, func(args [][]byte) reply.Reply {
+	args, failed := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
 		r, _ := j.runAndWait(args, nil, false)
 		return r
 	})
@@ -31,7 +31,7 @@ func runBlocking(j *job) {
 		j.reply(*failed)
 		return
 	}
-	w := newWaiter(j.c, j.cmd.Command, args, keys, names)
+	w := newWaiter(j.c, j.cmd.Entry, args, keys, names)
 	if j.once != nil {
 		j.replyOrDisconnect(j.blockOnce(w, timeout))
 	} else {
@@ -127,7 +127,7 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 // runAndWait runs a command at the leader of its keys and returns its reply. If that fails, ok is false, and the reply
 // is the error. receipt may be nil. signed is false for a question that the node asks by itself.
 func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, signed bool) (r reply.Reply, ok bool) {
-	c := commands.Find(args)
+	c := catalog.FindAtLeader(args)
 	at, _ := c.KeysOf(args)
 	op := newRun(j.c.session.database, args, at, c.Reads())
 	op.GetRun().Once = receipt

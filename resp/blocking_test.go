@@ -13,7 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // followers are those whom the model tells of changes.
@@ -216,7 +216,7 @@ func TestWorkersTakeTurns(t *testing.T) {
 func TestNewcomersComeLast(t *testing.T) {
 	q := &waitQueue{changes: 1, width: widthMin}
 	for i := range widthMin + 3 {
-		w := &waiter{conn: new(conn), call: waitingCall{cmd: commands.Find([][]byte{[]byte("blpop")}), rivals: "list"}}
+		w := &waiter{conn: new(conn), call: waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), rivals: "list"}}
 		w.newcomer = i == widthMin+2
 		w.places = []*place{{waiter: w, queue: q, seen: 1}}
 		q.places = append(q.places, w.places...)
@@ -344,7 +344,7 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 func TestNoElementForAClientThatIsGone(t *testing.T) {
 	lost := make(chan struct{})
 	close(lost)
-	list := waitingCall{cmd: commands.Find([][]byte{[]byte("blpop")}), rivals: "list"}
+	list := waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), rivals: "list"}
 	q := &waitQueue{changes: 1, width: widthMin}
 	for _, lost := range []chan struct{}{lost, nil} {
 		w := &waiter{conn: new(conn), call: list, lost: lost}

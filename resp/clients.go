@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // runClientKill disconnects clients of this node. There are two forms: an address, or options with values.
@@ -46,7 +46,7 @@ func runClientKill(j *job) {
 func (j *job) killOption(option, value []byte) (test func(*conn) bool, ok bool) {
 	switch {
 	case isWord(option, "id"):
-		id, ok := commands.ParseInt(value)
+		id, ok := syntax.ParseInt(value)
 		if !ok || id <= 0 {
 			return nil, j.failed("ERR client-id should be greater than 0")
 		}
@@ -120,7 +120,7 @@ func (c *conn) waitForUnpause(cmd *command) bool {
 }
 
 func runClientPause(j *job) {
-	ms, ok := commands.ParseInt(j.arg(2))
+	ms, ok := syntax.ParseInt(j.arg(2))
 	all := len(j.args) == 3 || isWord(j.arg(3), "all")
 	switch {
 	case len(j.args) > 4:
@@ -178,7 +178,7 @@ func (j *job) clientFilter(args [][]byte) (keep func(*conn) bool, ok bool) {
 	case len(args) > 1 && isWord(args[0], "id"):
 		ids := make(map[uint64]bool)
 		for _, a := range args[1:] {
-			id, ok := commands.ParseInt(a)
+			id, ok := syntax.ParseInt(a)
 			if !ok || id <= 0 {
 				return nil, j.failed("ERR Invalid client ID")
 			}

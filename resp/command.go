@@ -6,18 +6,17 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // command is a row of the command table. It has what COMMAND tells clients, and how the server runs the
-// command. Package commands has the first for all commands on keys.
+// command.
 type command struct {
-	*commands.Command
-	entry *catalog.Entry
-	run   func(*job)
-	mode  commandMode
-	subs  []*command // subcommands
-	calls *callCounts
+	*catalog.Entry                // may be a changed copy; see own
+	entry          *catalog.Entry // the catalog's own, by which the rules of users know the command
+	run            func(*job)
+	mode           commandMode
+	subs           []*command // subcommands
+	calls          *callCounts
 }
 
 // commandMode says when a command may run.
@@ -45,14 +44,6 @@ func (c *command) news(args [][]byte) string {
 	return c.Name
 }
 
-// allowsArgs reports whether a command may have n arguments, including its name.
-func (c *command) allowsArgs(n int) bool {
-	if c.Arity < 0 {
-		return n >= -c.Arity
-	}
-	return n == c.Arity
-}
-
 // commandTable holds all commands.
 type commandTable struct {
 	byName map[string]*command // in lower case
@@ -70,12 +61,12 @@ func (t *commandTable) add(c *command) {
 	t.byName[c.Name] = c
 }
 
-// own returns a row for a command that is not in package commands.
+// own returns a row for a command that this package runs itself, even if a leader runs it for scripts.
 func own(name, summary string, mode commandMode, run func(*job), subs ...*command) *command {
 	e := catalog.Named(name)
-	c := *e.Command
-	c.Summary, c.Run, c.Subs = summary, nil, nil
-	return &command{Command: &c, entry: e, run: run, mode: mode, subs: subs}
+	c := *e
+	c.Summary, c.Runs = summary, false
+	return &command{Entry: &c, entry: e, run: run, mode: mode, subs: subs}
 }
 
 // nameBytesMax is longer than the name of any command.
@@ -149,7 +140,7 @@ func (t *commandTable) lookup(args [][]byte) (*command, string) {
 		}
 		c = s
 	}
-	if !c.allowsArgs(len(args)) || c.run == nil {
+	if !c.Takes(len(args)) || c.run == nil {
 		return nil, wrongArity(c.Name)
 	}
 	return c, ""

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // commandCommand is the command COMMAND with its subcommands. It also runs without a subcommand.
@@ -89,7 +89,7 @@ func keySpec(s *catalog.Spec) reply.Reply {
 		values := reply.Map()
 		for i, name := range names[words[0]] {
 			value := reply.Text(words[1+i])
-			if n, ok := commands.ParseInt([]byte(words[1+i])); ok {
+			if n, ok := syntax.ParseInt([]byte(words[1+i])); ok {
 				value = reply.Int(n)
 			}
 			values.Elems = append(values.Elems, reply.Text(name), value)

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // parameter is a parameter of CONFIG that is no setting. CONFIG GET tells the truth about it. CONFIG SET accepts that, too.
@@ -152,7 +152,7 @@ func runConfigSet(j *job) {
 	for _, value := range classes {
 		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value)) // the client may subscribe at another node
 	}
-	if from, ok := commands.ParseInt([]byte(kept[slowLogFrom])); ok {
+	if from, ok := syntax.ParseInt([]byte(kept[slowLogFrom])); ok {
 		j.c.server.stats.slowFrom.Store(from)
 	}
 	j.reply(reply.OK())

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // redisVersion is the version of Redis that the server behaves like. Clients decide by it which commands they send.
@@ -68,7 +68,7 @@ func runWait(j *job) {
 	if _, ok := j.integer(j.arg(1)); !ok {
 		return
 	}
-	switch ms, ok := commands.ParseInt(j.arg(2)); {
+	switch ms, ok := syntax.ParseInt(j.arg(2)); {
 	case !ok:
 		j.fail(errTimeoutInteger)
 	case ms < 0:
@@ -122,7 +122,7 @@ func runHello(j *job) {
 		version = 3
 	}
 	if len(j.args) > 1 {
-		n, ok := commands.ParseInt(j.arg(1))
+		n, ok := syntax.ParseInt(j.arg(1))
 		if !ok {
 			j.fail("ERR Protocol version is not an integer or out of range")
 			return
@@ -182,7 +182,7 @@ const errDatabase = "ERR DB index is out of range"
 
 // databaseOf parses the number of a database. If there is none, it returns the error.
 func databaseOf(arg []byte) (db int, fault string) {
-	n, ok := commands.ParseInt(arg)
+	n, ok := syntax.ParseInt(arg)
 	switch {
 	case !ok:
 		return 0, errNotInteger
@@ -211,7 +211,7 @@ func runSelect(j *job) {
 
 func runSwapDB(j *job) {
 	for i, which := range []string{"first", "second"} {
-		if n, ok := commands.ParseInt(j.arg(1 + i)); !ok || n != int64(int32(n)) {
+		if n, ok := syntax.ParseInt(j.arg(1 + i)); !ok || n != int64(int32(n)) {
 			j.fail("ERR invalid " + which + " DB index")
 			return
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -74,7 +74,7 @@ func (j *job) stored(keys [][]byte) [][]byte {
 
 // integer parses an argument. If it is not an integer, the reply is an error.
 func (j *job) integer(arg []byte) (int64, bool) {
-	n, ok := commands.ParseInt(arg)
+	n, ok := syntax.ParseInt(arg)
 	if !ok {
 		j.fail(errNotInteger)
 	}

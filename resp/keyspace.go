@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -43,7 +43,7 @@ func keyspaceCommands() []*command {
 // leader, as in scripts.
 func onAllKeys(name, summary string, run func(*job)) *command {
 	c := own(name, summary, afterAnswers|atLeaderInMulti, run)
-	c.Run = commands.Find([][]byte{[]byte(name)}).Run
+	c.Runs = true
 	return c
 }
 
@@ -154,7 +154,7 @@ func (o *scanOptions) matches(key []byte) bool {
 // that a small database with many shards needs few calls.
 func runScan(j *job) {
 	id, err := strconv.ParseUint(string(j.arg(1)), 10, 64)
-	if n, ok := commands.ParseInt(j.arg(1)); ok && n < 0 { // in Redis, these are behind the last key
+	if n, ok := syntax.ParseInt(j.arg(1)); ok && n < 0 { // in Redis, these are behind the last key
 		j.reply(reply.Array(reply.Text("0"), reply.Bulks(nil)))
 		return
 	}

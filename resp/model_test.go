@@ -19,8 +19,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -292,7 +294,7 @@ func (m *model) run(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 }
 
 func runAsLeader(env *commands.Env, args [][]byte, sources map[string][]byte) reply.Reply {
-	c := commands.Find(args)
+	c := catalog.FindAtLeader(args)
 	if c == nil || c.Group != "scripting" {
 		return commands.Run(env, args)
 	}
@@ -306,7 +308,7 @@ func runAsLeader(env *commands.Env, args [][]byte, sources map[string][]byte) re
 	if fault != "" {
 		panic(fault)
 	}
-	n, _ := commands.ParseInt(args[2])
+	n, _ := syntax.ParseInt(args[2])
 	r, undo := s.Run(env, args[3:3+n], args[3+n:], script.Options{ReadOnly: c.Reads()})
 	if undo {
 		env.Space.Undo()
@@ -487,7 +489,7 @@ func (s *modelShard) incr(i *flotillav1.Incr) *flotillav1.Result {
 	n := int64(0)
 	if ok {
 		var valid bool
-		if n, valid = commands.ParseInt(e.value); !valid {
+		if n, valid = syntax.ParseInt(e.value); !valid {
 			return &flotillav1.Result{Status: flotillav1.Result_NOT_AN_INTEGER}
 		}
 	}

@@ -169,7 +169,7 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 			if n, fault := databaseOf(q.args[1]); fault == "" {
 				db = n
 			}
-		case !reads || q.cmd.Run == nil:
+		case !reads || !q.cmd.Runs:
 		case !q.cmd.Reads():
 			reads = false
 		default:
@@ -184,7 +184,7 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 // start runs the handler of the job's command. led sends it to the leader as it is, even if it has operations.
 func (j *job) start(led bool) {
 	j.track()
-	if led && j.cmd.Run != nil {
+	if led && j.cmd.Runs {
 		runAtLeader(j)
 	} else {
 		j.cmd.run(j)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
@@ -39,7 +39,7 @@ func onceCommand(t *commandTable) *command {
 // unwrap makes the job that of the command after ONCE, or returns an error line.
 func (j *job) unwrap() (fault string) {
 	id, args := j.arg(1), j.args[onceArgs:]
-	seconds, isNumber := commands.ParseInt(j.arg(2))
+	seconds, isNumber := syntax.ParseInt(j.arg(2))
 	switch {
 	case len(id) == 0 || len(id) > limits.OnceIDBytesMax:
 		return fmt.Sprintf(unsupported+"the ID of ONCE has 1 to %d bytes", limits.OnceIDBytesMax)

@@ -148,7 +148,11 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 		t.Fatal(err)
 	}
 	program = bytes.ToLower(program)
-	for text, name := range errorLines(t, "*.go", "internal/*/*.go", "../internal/redis/*/*.go") {
+	sources := []string{"*.go", "internal/*/*.go", "../internal/redis/*/*.go"}
+	for _, pkg := range []string{"catalog", "keyspace", "reply", "syntax"} {
+		sources = append(sources, "../internal/keys/"+pkg+"/*.go")
+	}
+	for text, name := range errorLines(t, sources...) {
 		words, isERR := strings.CutPrefix(text, "ERR ")
 		if param := strings.IndexAny(words, "'%\"-0123456789"); param >= 0 {
 			words = words[:param]

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // setting is a parameter of Redis that tunes its memory or speed, but promises nothing. Programs set them and stop if that
@@ -147,7 +147,7 @@ func oneOf(words ...string) func(string) (string, string) {
 
 func number(low, high int64) func(string) (string, string) {
 	return func(value string) (kept, fault string) {
-		n, ok := commands.ParseInt([]byte(value))
+		n, ok := syntax.ParseInt([]byte(value))
 		switch {
 		case !ok:
 			return "", "argument couldn't be parsed into an integer"
@@ -175,7 +175,7 @@ func bytesFrom(low int64) func(string) (string, string) {
 func clamped(low, high int64, check func(string) (string, string)) func(string) (string, string) {
 	return func(value string) (kept, fault string) {
 		kept, fault = check(value)
-		if n, ok := commands.ParseInt([]byte(kept)); ok {
+		if n, ok := syntax.ParseInt([]byte(kept)); ok {
 			kept = itoa(min(max(n, low), high))
 		}
 		return kept, fault

@@ -4,7 +4,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // SlowRequests returns the last slow commands, the newest first.
@@ -50,7 +50,7 @@ func runSlowLogGet(j *job) {
 	case !j.hasArgsMax(3):
 		return
 	case len(j.args) == 3:
-		n, ok = commands.ParseInt(j.arg(2))
+		n, ok = syntax.ParseInt(j.arg(2))
 		if !ok || n < -1 {
 			j.fail("ERR count should be greater than or equal to -1")
 			return
@@ -81,7 +81,7 @@ func runSlowLogGet(j *job) {
 func (j *job) slowLog() ([]slowCommand, uint64) {
 	all, last := j.c.server.stats.slowLog.Items()
 	setting := findSetting(allSettings(), []byte(slowLogMax))
-	keep, _ := commands.ParseInt([]byte(j.c.server.settings.get(setting)))
+	keep, _ := syntax.ParseInt([]byte(j.c.server.settings.get(setting)))
 	return all[:min(keep, int64(len(all)))], last
 }
 

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
@@ -35,11 +34,14 @@ func (t *commandTable) ofFinder() *commandTable {
 	return f
 }
 
-// keyCommands are the commands of package commands. They run at the leader, except the directCommands.
+// keyCommands are the commands that a leader knows. They run there, except the directCommands.
 func keyCommands() []*command {
 	direct := directCommands()
 	var rows []*command
-	for _, c := range commands.All() {
+	for _, c := range catalog.All() {
+		if !c.AtLeader || strings.Contains(c.Name, "|") {
+			continue
+		}
 		row := leaderCommand(c)
 		if other, ok := direct[c.Name]; ok {
 			row.run, row.mode = other.run, row.mode&hasNews|other.mode
@@ -53,8 +55,8 @@ func keyCommands() []*command {
 var newsCommands = strings.Fields("lpush rpush lpushx rpushx lmove blmove rpoplpush brpoplpush xadd zadd zincrby zrangestore zunionstore zinterstore zdiffstore " +
 	"geoadd geosearchstore georadius georadiusbymember sort rename renamenx copy move restore eval evalsha publish spublish")
 
-func leaderCommand(c *commands.Command) *command {
-	row := &command{Command: c, entry: catalog.Named(c.Name), mode: atLeaderInMulti}
+func leaderCommand(c *catalog.Entry) *command {
+	row := &command{Entry: c, entry: c, mode: atLeaderInMulti}
 	if slices.Contains(newsCommands, c.Name) {
 		row.mode |= hasNews
 	}
@@ -62,11 +64,13 @@ func leaderCommand(c *commands.Command) *command {
 	case c.Blocks != nil:
 		row.run = runBlocking
 		row.mode |= afterAnswers
-	case c.Run != nil:
+	case c.Runs:
 		row.run = runAtLeader
 	}
 	for _, sub := range c.Subs {
-		row.subs = append(row.subs, leaderCommand(sub))
+		if sub.AtLeader {
+			row.subs = append(row.subs, leaderCommand(sub))
+		}
 	}
 	return row
 }

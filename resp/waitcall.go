@@ -9,8 +9,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -31,7 +31,7 @@ const (
 
 // waitingCall is a blocking command and what it waits for.
 type waitingCall struct {
-	cmd      *commands.Command
+	cmd      *catalog.Entry
 	args     [][]byte
 	database int
 	keys     []int            // positions of the keys for which it waits
@@ -68,7 +68,7 @@ func (q *waitQueue) next() {
 	c.peeks = q.peek && !q.read
 	db, name := keyname.Split([]byte(q.key))
 	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.all.cluster.shards()))}
-	for _, args := range commands.Peek(name) {
+	for _, args := range catalog.Peek(name) {
 		if c.peeks || len(req.Ops) == 0 {
 			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true))
 		}
@@ -91,7 +91,7 @@ func (q *waitQueue) next() {
 func (p *place) op() *flotillav1.Op {
 	args := p.call.args
 	if !p.newcomer {
-		args = commands.OnKey(args, p.call.keys, p.at)
+		args = catalog.OnKey(args, p.call.keys, p.at)
 	}
 	positions, _ := p.call.cmd.KeysOf(args)
 	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
@@ -336,7 +336,7 @@ func (all *waitQueues) pollNow() {
 		}
 		db, name := keyname.Split([]byte(q.key))
 		c.queues = append(c.queues, q)
-		op := newRun(db, commands.Peek(name)[0], []int{1}, true)
+		op := newRun(db, catalog.Peek(name)[0], []int{1}, true)
 		if q.places[0].call.kind == "stream" { // it can change as long as it exists
 			op = newRun(db, [][]byte{[]byte("xinfo"), []byte("stream"), name}, []int{2}, true)
 		}

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // Changes tells when keys change.
@@ -115,7 +115,7 @@ func newWaitQueues(c *cluster, o *Options) *waitQueues {
 
 // newWaiter returns a client that is going to wait. args are the arguments of its command, keys the positions of the
 // keys for which it waits, and names the names under which these are stored.
-func newWaiter(c *conn, cmd *commands.Command, args [][]byte, keys []int, names [][]byte) *waiter {
+func newWaiter(c *conn, cmd *catalog.Entry, args [][]byte, keys []int, names [][]byte) *waiter {
 	call := waitingCall{cmd: cmd, args: args, database: c.session.database, keys: keys, names: names}
 	call.kind, call.rivals = cmd.WaitsFor(args)
 	return &waiter{conn: c, call: call, answer: make(chan reply.Reply, 1), unblock: make(chan string, 1)}

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -40,7 +40,7 @@ func (h *halfDown) Submit(q *flotillav1.Request, done func(*flotillav1.Response,
 // waitFor makes a client wait whose command could not run, because a group was down.
 func (h *halfDown) waitFor(all *waitQueues, id uint64, line string) *waiter {
 	args := argsOf(line)
-	cmd := commands.Find(args)
+	cmd := catalog.FindAtLeader(args)
 	keys, _ := cmd.Wait(args)
 	w := newWaiter(&conn{id: id, mailbox: &mailbox{login: new(login)}, gone: make(chan struct{})}, cmd, args, keys, argsAt(args, keys))
 	all.enter(w)

@@ -3,7 +3,7 @@ package shardkv
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -26,7 +26,7 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			return
 		}
 		db, name := keyname.Split(key)
-		run := &flotillav1.Run{Args: [][]byte{[]byte(commands.Sweep), name}, Keys: []uint32{1}, Database: uint32(db)}
+		run := &flotillav1.Run{Args: [][]byte{[]byte(catalog.Sweep), name}, Keys: []uint32{1}, Database: uint32(db)}
 		s.options.Send(&flotillav1.Request{
 			Shard:     uint64(shardmap.Shard(key, s.options.Shards())),
 			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},

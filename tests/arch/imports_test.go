@@ -20,14 +20,14 @@ const module = "github.com/flotilla-kv/flotilla/"
 var arrows = map[string][]string{
 	"examples/jobs":                {},
 	"api/flotilla/v1":              {},
-	"internal/keys/access":         {"internal/base/keyname", "internal/base/limits", "internal/keys/catalog", "internal/redis/commands", "internal/keys/glob", "shardctrler/shardmap"},
+	"internal/keys/access":         {"internal/base/keyname", "internal/base/limits", "internal/keys/catalog", "internal/keys/glob", "shardctrler/shardmap", "internal/keys/syntax"},
 	"internal/base/assert":         {},
 	"internal/etcd/store":          {"internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply"},
 	"internal/etcd/virtual":        {"api/flotilla/v1", "client", "internal/etcd/store", "internal/keys/reply", "internal/base/tick", "raft"},
 	"internal/etcd/snapshot":       {"internal/etcd/store", "internal/etcd/virtual"},
 	"internal/etcd/door":           {"client", "internal/keys/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/keys/catalog", "internal/base/tick", "raft", "shardctrler/shardmap"},
 	"node/internal/guard":          {"api/flotilla/v1", "internal/keys/access", "internal/base/limits", "internal/base/wire", "raft", "shardctrler/shardmap"},
-	"internal/keys/catalog":        {"internal/redis/commands"},
+	"internal/keys/catalog":        {"internal/keys/syntax", "internal/base/keyname", "internal/keys/reply"},
 	"internal/ops/backup":          {"api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick"},
 	"internal/ops/console":         {"api/flotilla/v1", "internal/base/keyname", "internal/ops/report", "shardctrler/shardmap", "internal/base/tick"},
 	"internal/base/disk":           {"internal/base/protocol"},
@@ -39,11 +39,12 @@ var arrows = map[string][]string{
 	"internal/base/limits":         {"internal/base/protocol"},
 	"internal/keys/mapcodec":       {"shardctrler/shardmap", "raft", "api/flotilla/v1"},
 	"internal/keys/glob":           {},
+	"internal/keys/syntax":         {},
 	"internal/keys/reply":          {},
 	"internal/keys/keyspace":       {"internal/base/limits", "internal/base/keyname", "internal/keys/largestring"},
 	"internal/redis/rdb":           {"internal/keys/keyspace", "internal/keys/reply"},
-	"internal/redis/commands":      {"internal/base/limits", "internal/base/protocol", "internal/base/keyname", "internal/keys/glob", "internal/keys/keyspace", "internal/redis/rdb", "internal/keys/reply"},
-	"internal/redis/script":        {"internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply"},
+	"internal/redis/commands":      {"internal/base/limits", "internal/base/protocol", "internal/base/keyname", "internal/keys/glob", "internal/keys/keyspace", "internal/redis/rdb", "internal/keys/reply", "internal/keys/catalog", "internal/keys/syntax"},
+	"internal/redis/script":        {"internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/keys/catalog"},
 	"internal/redis/redistest":     {"internal/keys/reply"},
 	"internal/ops/report":          {"api/flotilla/v1", "raft", "shardctrler"},
 	"internal/base/requests":       {"api/flotilla/v1"},
@@ -65,23 +66,23 @@ var arrows = map[string][]string{
 	"raft/multiraft":               {"internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"shardctrler/shardmap":         {"internal/base/keyname", "raft"},
 	"shardctrler":                  {"internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "shardctrler/internal/topology"},
-	"shardkv":                      {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/locks", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol"},
-	"client":                       {"internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/redis/commands", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick"},
+	"shardkv":                      {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/locks", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol"},
+	"client":                       {"internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog"},
 	"client/routing":               {"internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire"},
 	"gossip":                       {"raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits"},
-	"resp":                         {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire"},
+	"resp":                         {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire", "internal/keys/syntax"},
 
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick"},
 	"shardkv/rebuild":                {"internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},
-	"shardkv/internal/batches":       {"internal/keys/access", "internal/etcd/store", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine"},
+	"shardkv/internal/batches":       {"internal/keys/access", "internal/etcd/store", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine", "internal/keys/catalog", "internal/keys/syntax"},
 	"shardkv/internal/locks":         {"shardctrler/shardmap", "shardkv/internal/machine"},
-	"shardkv/internal/requests":      {"internal/keys/access", "internal/etcd/store", "internal/keys/catalog", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/base/wire", "shardctrler/shardmap", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/wireform"},
+	"shardkv/internal/requests":      {"internal/keys/access", "internal/etcd/store", "internal/keys/catalog", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/base/wire", "shardctrler/shardmap", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/machine":       {"internal/base/limits", "internal/base/keyname", "internal/keys/largestring", "shardctrler/shardmap", "raft/statestore", "raft", "internal/base/protocol"},
 	"shardkv/internal/moves":         {"api/flotilla/v1", "internal/base/protocol", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/watches":       {"api/flotilla/v1", "internal/base/limits", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine"},
 	"shardkv/internal/wireform":      {"api/flotilla/v1", "shardctrler/shardmap", "shardkv/internal/machine"},
 	"shardctrler/internal/topology":  {"shardctrler/shardmap", "raft", "internal/base/protocol", "internal/base/limits"},
-	"resp/internal/parser":           {"internal/base/limits", "internal/redis/commands"},
+	"resp/internal/parser":           {"internal/base/limits", "internal/keys/syntax"},
 	"resp/internal/parsertest":       {},
 }
 
@@ -144,38 +145,86 @@ func TestThePeerStandsAlone(t *testing.T) {
 	}
 }
 
-// TestTheClientPullsInNoServer follows the imports of client through our
-// packages and looks at what they bring.
+// TestTheClientPullsInNoServer looks at all that the client and the controller are built of. Both need to know Redis commands, but
+// only as the catalog describes them.
 func TestTheClientPullsInNoServer(t *testing.T) {
+	redis := []string{module + "internal/redis/", module + "internal/keys/keyspace", "github.com/yuin/gopher-lua"}
+	server := []string{
+		module + "raft/multiraft", module + "raft/logstore", module + "raft/statestore", module + "raft/transport", module + "shardkv",
+		"github.com/cockroachdb/pebble", "github.com/hashicorp/memberlist", "github.com/prometheus/", "github.com/spf13/cobra",
+	}
+	graph := importGraph(t)
+	for pkg, forbidden := range map[string][]string{"client": slices.Concat(redis, server), "shardctrler": redis} {
+		pulled := pulledIn(graph, pkg)
+		if pulled[module+"internal/keys/catalog"] == "" {
+			t.Errorf("%s does not reach the catalog: the test does not see the imports", pkg)
+		}
+		for path, through := range pulled {
+			if slices.ContainsFunc(forbidden, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
+				t.Errorf("%s pulls in %s through %s", pkg, path, through)
+			}
+		}
+	}
+}
+
+// folders are those of internal/, from the lowest to the highest.
+var folders = []string{"base", "keys", "redis", "etcd", "ops", "testkit"}
+
+// TestFoldersImportOnlyThoseBelow also follows imports through packages outside internal/.
+func TestFoldersImportOnlyThoseBelow(t *testing.T) {
+	height := func(path string) (int, bool) {
+		rest, internal := strings.CutPrefix(path, module+"internal/")
+		folder, _, _ := strings.Cut(rest, "/")
+		return slices.Index(folders, folder), internal
+	}
+	graph := importGraph(t)
+	for pkg := range graph {
+		own, internal := height(module + pkg)
+		if !internal {
+			continue
+		}
+		if own < 0 {
+			t.Errorf("%s is in none of the folders %v", pkg, folders)
+			continue
+		}
+		for path, through := range pulledIn(graph, pkg) {
+			if other, internal := height(path); internal && other > own {
+				t.Errorf("%s pulls in %s through %s: internal/%s may import only the folders %v", pkg, path, through, folders[own], folders[:own+1])
+			}
+		}
+	}
+}
+
+// importGraph returns the imports of each of our packages, without those of its tests.
+func importGraph(t *testing.T) map[string][]string {
+	t.Helper()
 	graph := make(map[string][]string)
 	eachFile(t, func(pkg, file string, imports []string) {
 		if !strings.HasSuffix(file, "_test.go") {
 			graph[pkg] = append(graph[pkg], imports...)
 		}
 	})
-	server := []string{"github.com/cockroachdb/pebble", "github.com/hashicorp/memberlist", "github.com/prometheus/", "github.com/spf13/cobra", "github.com/yuin/gopher-lua"}
-	seen := make(map[string]bool)
-	var visit func(pkg string, path []string)
-	visit = func(pkg string, path []string) {
-		if seen[pkg] {
-			return
-		}
-		seen[pkg] = true
-		for _, next := range graph[pkg] {
-			for _, prefix := range server {
-				if strings.HasPrefix(next, prefix) {
-					t.Errorf("client pulls in %s through %s", next, strings.Join(append(path, pkg), " -> "))
-				}
+	return graph
+}
+
+// pulledIn follows the imports of a package through our packages. It returns each import path that it meets, with a chain of
+// packages that leads to it.
+func pulledIn(graph map[string][]string, pkg string) map[string]string {
+	pulled := make(map[string]string)
+	var visit func(pkg, chain string)
+	visit = func(pkg, chain string) {
+		for _, path := range graph[pkg] {
+			if pulled[path] != "" {
+				continue
 			}
-			if own, isOwn := strings.CutPrefix(next, module); isOwn {
-				visit(own, append(path, pkg))
+			pulled[path] = chain
+			if own, isOwn := strings.CutPrefix(path, module); isOwn {
+				visit(own, chain+" -> "+own)
 			}
 		}
 	}
-	visit("client", nil)
-	if len(seen) < 3 {
-		t.Fatalf("followed only %v: the test does not see the imports", seen)
-	}
+	visit(pkg, pkg)
+	return pulled
 }
 
 func isWiring(pkg string) bool {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -278,16 +279,14 @@ func TestRedisCommandsLeaveItWhole(t *testing.T) {
 	all := &pb.RangeRequest{Key: everything, RangeEnd: everything, Revision: 15}
 	want, due := must(w, Range, all), w.due()
 	records := maps.Clone(w.records)
-	for _, command := range commands.All() {
-		for _, c := range append([]*commands.Command{command}, command.Subs...) {
-			for _, words := range [][]string{{key}, {"1", key}, {"other", key}, {"other", "1", key}} {
-				for n := 0; n < 5 && c.Run != nil && (c.Keys != [3]int{} || c.FindKeys != nil); n++ {
-					w.records, w.batch = maps.Clone(records), nil
-					args := slices.Concat(strings.Split(c.Name, "|"), words, slices.Repeat([]string{"1"}, n))
-					w.redis(args...)
-					if w.redis("type", key).Text == "etcd" && !proto.Equal(must(w, Range, all), want) {
-						t.Errorf("%q has changed the virtual etcd", args)
-					}
+	for _, c := range catalog.All() {
+		for _, words := range [][]string{{key}, {"1", key}, {"other", key}, {"other", "1", key}} {
+			for n := 0; n < 5 && c.Runs && (c.Keys != [3]int{} || c.FindKeys != nil); n++ {
+				w.records, w.batch = maps.Clone(records), nil
+				args := slices.Concat(strings.Split(c.Name, "|"), words, slices.Repeat([]string{"1"}, n))
+				w.redis(args...)
+				if w.redis("type", key).Text == "etcd" && !proto.Equal(must(w, Range, all), want) {
+					t.Errorf("%q has changed the virtual etcd", args)
 				}
 			}
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Call is a command with its arguments, in the database that is selected.
@@ -134,7 +134,7 @@ func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
 		}
 	}
 	for _, arg := range named {
-		if n, ok := commands.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.has(int(n)) {
+		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.has(int(n)) {
 			return int(n), true
 		}
 	}

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 func words(line string) [][]byte { return bytes.Split([]byte(line), []byte(" ")) }
@@ -15,8 +13,6 @@ func words(line string) [][]byte { return bytes.Split([]byte(line), []byte(" "))
 func TestEntriesAreComplete(t *testing.T) {
 	for i, e := range All() {
 		switch {
-		case e.Command == nil:
-			t.Fatalf("entry %d has tips or keys in commands.tsv, but no row", i)
 		case e.ID != i || Named(e.Name) != e || Find(words(strings.ToUpper(strings.ReplaceAll(e.Name, "|", " ")))) != e:
 			t.Errorf("%s is not found", e.Name)
 		case e.Arity == 0 || e.In("fast") == e.In("slow"):
@@ -25,13 +21,12 @@ func TestEntriesAreComplete(t *testing.T) {
 			t.Errorf("%s has the flags %q, but the categories %q", e.Name, e.Flags, e.Categories)
 		case (e.Keys[0] != 0 || e.FindKeys != nil) && len(e.Specs) == 0:
 			t.Errorf("%s has keys, but commands.tsv does not specify them, so no pattern would be checked", e.Name)
-		}
-	}
-	for _, c := range commands.All() {
-		for _, c := range append([]*commands.Command{c}, c.Subs...) {
-			if Named(c.Name) == nil {
-				t.Errorf("%s has no entry", c.Name)
-			}
+		case (FindAtLeader(words(strings.ToUpper(strings.ReplaceAll(e.Name, "|", " ")))) == e) != e.AtLeader:
+			t.Errorf("FindAtLeader and the entry of %s disagree on whether a leader knows it", e.Name)
+		case e.AtLeader && e.Has("blocking") != (e.Blocks != nil):
+			t.Errorf("%s has the flags %q, but blocksOf disagrees", e.Name, e.Flags)
+		case e.AtLeader && e.Name != "sort_ro" && e.Has("movablekeys") != (e.FindKeys != nil): // SORT_RO has no STORE
+			t.Errorf("%s has the flags %q, but keyFinder disagrees", e.Name, e.Flags)
 		}
 	}
 }
@@ -41,6 +36,18 @@ func TestFindRefusesWhatIsNoCommand(t *testing.T) {
 		if e := Find(words(line)); e != nil {
 			t.Errorf("%q is %s", line, e.Name)
 		}
+		if e := FindAtLeader(words(line)); e != nil {
+			t.Errorf("%q is %s at a leader", line, e.Name)
+		}
+	}
+}
+
+func TestOnlyLeadersKnowSweep(t *testing.T) {
+	if Named(Sweep) != nil || Find(words(Sweep)) != nil {
+		t.Error("rules can name it")
+	}
+	if e := FindAtLeader(words(Sweep)); e == nil || !e.Runs {
+		t.Errorf("a leader finds %v", e)
 	}
 }
 
@@ -108,7 +115,7 @@ func TestKeysAreThoseOfTheCommand(t *testing.T) {
 	}
 	for _, e := range All() {
 		switch {
-		case e.Run == nil || e.Group == "pubsub": // the "key" of SPUBLISH is a channel
+		case !e.Runs || e.Group == "pubsub": // the "key" of SPUBLISH is a channel
 		case e.Name == "pfmerge": // see AppendKeys
 			agree(e, words("pfmerge a b"))
 		case e.FindKeys != nil && !called[e]:

@@ -9,21 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// allKeysRows are the commands on all keys as scripts and transactions call them. Clients have those of package resp, which go
+// allKeysFamily has the commands on all keys as scripts and transactions call them. Clients have those of package resp, which go
 // through the shards one after another and have no limit.
-func allKeysRows() []*Command {
-	row := func(name string, arity int, flags, more, since, summary string, run func(*Call)) *Command {
-		c := row("generic", name, arity, flags, noKeys, since, summary, run)
-		c.Categories += more
-		return c
-	}
-	return []*Command{
-		row("keys", 2, "readonly", " @dangerous", "1.0.0", "All keys that match a pattern", runKeys),
-		row("scan", -2, "readonly", "", "2.8.0", "All keys, at once", runScan),
-		row("randomkey", 1, "readonly", "", "1.0.0", "Some key", runRandomKey),
-		row("dbsize", 1, "readonly fast", "", "1.0.0", "Count the keys", func(c *Call) { c.answerInt(len(c.Space.Keys(nil, keyspace.Any))) }),
-		row("flushdb", -1, "write", " @dangerous", "1.0.0", "Delete all keys of the database", runFlush),
-		row("flushall", -1, "write", " @dangerous", "1.0.0", "Delete all keys", runFlush),
+func allKeysFamily() family {
+	return family{
+		"keys":      runKeys,
+		"scan":      runScan,
+		"randomkey": runRandomKey,
+		"dbsize":    func(c *Call) { c.answerInt(len(c.Space.Keys(nil, keyspace.Any))) },
+		"flushdb":   runFlush,
+		"flushall":  runFlush,
 	}
 }
 

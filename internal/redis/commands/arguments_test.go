@@ -14,7 +14,7 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 		left right before rank maxlen minid mkstream entriesread group streams block idle force justid full fromlonlat frommember byradius bybox
 		m idx len overflow sat set incrby string hash list zset stream`)
 	keys := strings.Fields("a b ab string hash list zset stream none")
-	here, rng := newLocal(), rand.New(rand.NewPCG(1, 2))
+	all, here, rng := leaderCommands(), newLocal(), rand.New(rand.NewPCG(1, 2))
 	for n := range 50000 {
 		if n%100 == 0 {
 			here.do("flushall")
@@ -23,11 +23,11 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 				here.do(strings.Fields(line)...)
 			}
 		}
-		c := All()[rng.IntN(len(All()))]
+		c := all[rng.IntN(len(all))]
 		if len(c.Subs) > 0 {
 			c = c.Subs[rng.IntN(len(c.Subs))]
 		}
-		if c.Run == nil || c.Name == "pfselftest" { // which takes long
+		if !c.Runs || c.Name == "pfselftest" { // which takes long
 			continue
 		}
 		args := append(strings.Split(c.Name, "|"), keys[rng.IntN(len(keys))])

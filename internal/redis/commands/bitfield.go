@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // bitFieldOp is a part of BITFIELD. It reads or changes an integer somewhere in the value.
@@ -145,7 +146,7 @@ func (c *Call) bitFieldPlace(i int, op *bitFieldOp) {
 	kind, offset := c.arg(i), c.arg(i+1)
 	bits := int64(0)
 	if len(kind) > 1 && (kind[0] == 'i' || kind[0] == 'u') {
-		bits, _ = ParseInt(kind[1:])
+		bits, _ = syntax.ParseInt(kind[1:])
 		op.signed = kind[0] == 'i'
 	}
 	if bits < 1 || bits > 64 || bits == 64 && !op.signed {

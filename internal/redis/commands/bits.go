@@ -8,16 +8,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-func bitRows() []*Command {
-	row := family("bitmap").row
-	return []*Command{
-		row("setbit", 4, "write denyoom", oneKey, "2.2.0", "Set or clear a bit of a key's value", runSetBit),
-		row("getbit", 3, "readonly fast", oneKey, "2.2.0", "Read a bit of a key's value", runGetBit),
-		row("bitcount", -2, "readonly", oneKey, "2.6.0", "Count the bits that are set", runBitCount),
-		row("bitpos", -3, "readonly", oneKey, "2.8.7", "Find the first bit that is set or clear", runBitPos),
-		row("bitop", -4, "write denyoom", [3]int{2, -1, 1}, "2.6.0", "Combine the bits of several values", runBitOp),
-		row("bitfield", -2, "write denyoom", oneKey, "3.2.0", "Read and change integers inside a key's value", runBitField),
-		row("bitfield_ro", -2, "readonly fast", oneKey, "6.0.0", "Read integers inside a key's value", runBitField),
+func bitFamily() family {
+	return family{
+		"setbit":      runSetBit,
+		"getbit":      runGetBit,
+		"bitcount":    runBitCount,
+		"bitpos":      runBitPos,
+		"bitop":       runBitOp,
+		"bitfield":    runBitField,
+		"bitfield_ro": runBitField,
 	}
 }
 

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Env is what commands work with.
@@ -30,13 +32,13 @@ type Rights interface {
 
 // Errors of many commands.
 const (
-	errSyntax      = "ERR syntax error"
-	errNotInteger  = "ERR value is not an integer or out of range"
+	errSyntax      = syntax.ErrSyntax
+	errNotInteger  = syntax.ErrNotInteger
 	errNotFloat    = "ERR value is not a valid float"
 	errWrongType   = "WRONGTYPE Operation against a key holding the wrong kind of value"
 	errOverflow    = "ERR increment or decrement would overflow"
 	errTooLarge    = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
-	errNoSuchKey   = "ERR no such key"
+	errNoSuchKey   = catalog.ErrNoSuchKey
 	errOutOfRange  = "ERR value is out of range"
 	errNotPositive = "ERR value is out of range, must be positive"
 )
@@ -44,7 +46,7 @@ const (
 // Call is one call of a command.
 type Call struct {
 	*Env
-	command *Command
+	command *catalog.Entry
 	args    [][]byte
 	reply   reply.Reply
 }
@@ -72,29 +74,14 @@ func (c *Call) fail(text string) {
 func (c *Call) failed() bool { return c.reply.IsError() }
 
 // is reports whether argument i is a word, ignoring case. word must be in lower case.
-func (c *Call) is(i int, word string) bool { return i < len(c.args) && isWord(c.args[i], word) }
-
-func isWord(arg []byte, word string) bool {
-	if len(arg) != len(word) {
-		return false
-	}
-	for i, b := range arg {
-		if b >= 'A' && b <= 'Z' {
-			b += 'a' - 'A'
-		}
-		if b != word[i] {
-			return false
-		}
-	}
-	return true
-}
+func (c *Call) is(i int, word string) bool { return i < len(c.args) && syntax.IsWord(c.args[i], word) }
 
 // int parses argument i. If it is not an integer, the call fails.
 func (c *Call) int(i int) int64 { return c.toInt(c.args[i], errNotInteger) }
 
 // toInt parses an integer. If it is none, the call fails with that error, and toInt returns 0.
 func (c *Call) toInt(b []byte, err string) int64 {
-	n, ok := ParseInt(b)
+	n, ok := syntax.ParseInt(b)
 	if !ok {
 		c.fail(err)
 		return 0
@@ -110,33 +97,6 @@ func (c *Call) intIn(i int, low, high int64) int64 {
 		return 0
 	}
 	return n
-}
-
-// ParseInt parses a decimal int64. Like Redis, it accepts no spaces, no plus sign, no leading
-// zeros and no "-0".
-func ParseInt(b []byte) (int64, bool) {
-	negative := len(b) > 0 && b[0] == '-'
-	digits := b
-	if negative {
-		digits = b[1:]
-	}
-	if len(digits) == 0 || len(digits) > 19 {
-		return 0, false
-	}
-	if digits[0] == '0' {
-		return 0, len(b) == 1
-	}
-	var n uint64 // 19 digits fit
-	for _, d := range digits {
-		if d < '0' || d > '9' {
-			return 0, false
-		}
-		n = n*10 + uint64(d-'0')
-	}
-	if negative {
-		return -int64(n), n <= 1<<63
-	}
-	return int64(n), n < 1<<63
 }
 
 // key returns the key that argument i names.

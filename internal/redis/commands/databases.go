@@ -31,23 +31,3 @@ func runMove(c *Call) {
 	}
 	c.answerBool(free)
 }
-
-// Others returns the keys that a command uses in other databases than its own, as they are stored.
-func (c *Command) Others(args [][]byte) [][]byte {
-	key, at := 0, 0
-	switch {
-	case c.Name == "move" && c.takes(len(args)):
-		key, at = 1, 2
-	case c.Name == "copy":
-		for i := 3; i+1 < len(args); i++ {
-			if isWord(args[i], "db") {
-				key, at = 2, i+1
-				i++
-			}
-		}
-	}
-	if db, ok := ParseInt(args[at]); ok && key > 0 && db >= 0 && db < keyname.Databases {
-		return [][]byte{keyname.In(int(db), args[key])}
-	}
-	return nil
-}

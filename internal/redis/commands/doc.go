@@ -1,9 +1,9 @@
 // Package commands is what Redis commands do to keys. The same code answers clients and runs inside
 // transactions and scripts.
 //
-// A command is a row in the table of its family: strings.go, keys.go, hashes.go and so on. The row has
-// what COMMAND tells clients, and a function that reads and changes keys of package keyspace and sets the
-// reply. Replies and errors are those of Redis 7.0.
+// Package catalog describes a command: its arity, its flags and where its keys are. Here it is a function that reads
+// and changes keys of package keyspace and sets the reply. The table of its family binds the function to the name:
+// see strings.go, keys.go, hashes.go and so on. Replies and errors are those of Redis 7.0.
 //
 // # How to write a command
 //

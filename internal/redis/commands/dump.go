@@ -9,11 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-func dumpRows() []*Command {
-	dump := row("generic", "dump", 2, "readonly", oneKey, "2.6.0", "Return a key's value in the format of Redis", runDump)
-	restore := row("generic", "restore", -4, "write denyoom", oneKey, "2.6.0", "Create a key from what DUMP returned", runRestore)
-	restore.Categories += " @dangerous"
-	return []*Command{dump, restore}
+func dumpFamily() family {
+	return family{
+		"dump":    runDump,
+		"restore": runRestore,
+	}
 }
 
 func runDump(c *Call) {

@@ -1,6 +1,10 @@
 package commands
 
-import "math"
+import (
+	"math"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+)
 
 // timing is how an argument says when a key expires.
 type timing struct {
@@ -19,13 +23,13 @@ var (
 // timingOf returns the timing that an option names: EX, PX, EXAT or PXAT.
 func timingOf(option []byte) (t timing, ok bool) {
 	switch {
-	case isWord(option, "ex"):
+	case syntax.IsWord(option, "ex"):
 		return inSeconds, true
-	case isWord(option, "px"):
+	case syntax.IsWord(option, "px"):
 		return inMillis, true
-	case isWord(option, "exat"):
+	case syntax.IsWord(option, "exat"):
 		return atSecond, true
-	case isWord(option, "pxat"):
+	case syntax.IsWord(option, "pxat"):
 		return atMilli, true
 	}
 	return t, false

@@ -8,22 +8,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func geoRows() []*Command {
-	row := family("geo").row
-	radius := row("georadius", -6, "write denyoom movablekeys", oneKey, "3.2.0", "Find members around a position, and store them if asked to", runGeoSearch)
-	radius.FindKeys = geoRadiusKeys
-	around := row("georadiusbymember", -5, "write denyoom movablekeys", oneKey, "3.2.0", "Find members around another one, and store them if asked to", runGeoSearch)
-	around.FindKeys = geoRadiusKeys
-	return []*Command{
-		row("geoadd", -5, "write denyoom", oneKey, "3.2.0", "Add members with positions, or change their positions", runGeoAdd),
-		row("geodist", -4, "readonly", oneKey, "3.2.0", "Read the distance of two members", runGeoDist),
-		row("geohash", -2, "readonly", oneKey, "3.2.0", "Read the positions of members as geohashes", runGeoHash),
-		row("geopos", -2, "readonly", oneKey, "3.2.0", "Read the positions of members", runGeoPos),
-		row("geosearch", -7, "readonly", oneKey, "6.2.0", "Find members in a circle or a box", runGeoSearch),
-		row("geosearchstore", -8, "write denyoom", twoKeys, "6.2.0", "Store members in a circle or a box in another sorted set", runGeoSearch),
-		radius, around,
-		row("georadius_ro", -6, "readonly", oneKey, "3.2.10", "Find members around a position", runGeoSearch),
-		row("georadiusbymember_ro", -5, "readonly", oneKey, "3.2.10", "Find members around another one", runGeoSearch),
+func geoFamily() family {
+	return family{
+		"georadius":            runGeoSearch,
+		"georadiusbymember":    runGeoSearch,
+		"geoadd":               runGeoAdd,
+		"geodist":              runGeoDist,
+		"geohash":              runGeoHash,
+		"geopos":               runGeoPos,
+		"geosearch":            runGeoSearch,
+		"geosearchstore":       runGeoSearch,
+		"georadius_ro":         runGeoSearch,
+		"georadiusbymember_ro": runGeoSearch,
 	}
 }
 

@@ -245,15 +245,3 @@ func (s *geoSearch) reply(found []geoFound) reply.Reply {
 	}
 	return reply.Array(replies...)
 }
-
-// geoRadiusKeys finds the keys of GEORADIUS and GEORADIUSBYMEMBER. STORE and STOREDIST name the second one.
-func geoRadiusKeys(args [][]byte) ([]int, bool) {
-	keys := []int{1}
-	for i := 5; i+1 < len(args); i++ {
-		if isWord(args[i], "store") || isWord(args[i], "storedist") {
-			i++
-			keys = append(keys[:1], i)
-		}
-	}
-	return keys, true
-}

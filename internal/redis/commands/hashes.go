@@ -8,27 +8,24 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func hashRows() []*Command {
-	row := func(name string, arity int, flags string, since, summary string, run func(*Call)) *Command {
-		return row("hash", name, arity, flags, oneKey, since, summary, run)
-	}
-	return []*Command{
-		row("hset", -4, "write denyoom fast", "2.0.0", "Set fields of a hash", runHSet),
-		row("hmset", -4, "write denyoom fast", "2.0.0", "Set fields of a hash", runHSet),
-		row("hsetnx", 4, "write denyoom fast", "2.0.0", "Set a field of a hash if it does not exist", runHSetNX),
-		row("hget", 3, "readonly fast", "2.0.0", "Read a field of a hash", runHGet),
-		row("hmget", -3, "readonly fast", "2.0.0", "Read fields of a hash", runHMGet),
-		row("hgetall", 2, "readonly", "2.0.0", "Read all fields of a hash with their values", runHGetAll),
-		row("hkeys", 2, "readonly", "2.0.0", "Read the names of all fields of a hash", runHKeys),
-		row("hvals", 2, "readonly", "2.0.0", "Read the values of all fields of a hash", runHVals),
-		row("hdel", -3, "write fast", "2.0.0", "Delete fields of a hash", runHDel),
-		row("hexists", 3, "readonly fast", "2.0.0", "Look whether a hash has a field", runHExists),
-		row("hlen", 2, "readonly fast", "2.0.0", "Count the fields of a hash", runHLen),
-		row("hstrlen", 3, "readonly fast", "3.2.0", "Read the length of a field's value", runHStrLen),
-		row("hincrby", 4, "write denyoom fast", "2.0.0", "Add to the integer in a field", runHIncrBy),
-		row("hincrbyfloat", 4, "write denyoom fast", "2.6.0", "Add to the number in a field", runHIncrByFloat),
-		row("hrandfield", -2, "readonly", "6.2.0", "Read random fields of a hash", runHRandField),
-		row("hscan", -3, "readonly", "2.8.0", "Read a hash page by page", runHScan),
+func hashFamily() family {
+	return family{
+		"hset":         runHSet,
+		"hmset":        runHSet,
+		"hsetnx":       runHSetNX,
+		"hget":         runHGet,
+		"hmget":        runHMGet,
+		"hgetall":      runHGetAll,
+		"hkeys":        runHKeys,
+		"hvals":        runHVals,
+		"hdel":         runHDel,
+		"hexists":      runHExists,
+		"hlen":         runHLen,
+		"hstrlen":      runHStrLen,
+		"hincrby":      runHIncrBy,
+		"hincrbyfloat": runHIncrByFloat,
+		"hrandfield":   runHRandField,
+		"hscan":        runHScan,
 	}
 }
 

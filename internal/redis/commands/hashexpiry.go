@@ -1,30 +1,33 @@
 package commands
 
 import (
+	"strings"
+
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// hashExpiryRows are the commands for hash fields that expire. They are newer than Redis 7.0. If Redis 8 and Valkey 9 differ,
+// hashExpiryFamily has the commands for hash fields that expire. They are newer than Redis 7.0. If Redis 8 and Valkey 9 differ,
 // they accept what one of the two accepts, and have the errors of Redis.
-func hashExpiryRows() []*Command {
-	row := func(name string, arity int, flags string, since, summary string, run func(*Call)) *Command {
-		return row("hash", name, arity, flags, oneKey, since, summary, run)
-	}
-	return []*Command{
-		row("hexpire", -6, "write fast", "7.4.0", "Let fields expire after seconds", expireFields(inSeconds)),
-		row("hpexpire", -6, "write fast", "7.4.0", "Let fields expire after milliseconds", expireFields(inMillis)),
-		row("hexpireat", -6, "write fast", "7.4.0", "Let fields expire at a unix time", expireFields(atSecond)),
-		row("hpexpireat", -6, "write fast", "7.4.0", "Let fields expire at a unix time in milliseconds", expireFields(atMilli)),
-		row("httl", -5, "readonly fast", "7.4.0", "Read the seconds until fields expire", readFieldExpiry(inSeconds)),
-		row("hpttl", -5, "readonly fast", "7.4.0", "Read the milliseconds until fields expire", readFieldExpiry(inMillis)),
-		row("hexpiretime", -5, "readonly fast", "7.4.0", "Read the unix time at which fields expire", readFieldExpiry(atSecond)),
-		row("hpexpiretime", -5, "readonly fast", "7.4.0", "Read the unix time in milliseconds at which fields expire", readFieldExpiry(atMilli)),
-		row("hpersist", -5, "write fast", "7.4.0", "Remove the expiry of fields", runHPersist),
-		row("hgetex", -5, "write fast", "8.0.0", "Read fields and change their expiry", runHGetEx),
-		row("hsetex", -6, "write denyoom fast", "8.0.0", "Set fields and their expiry", runHSetEx),
-		row("hgetdel", -5, "write fast", "8.0.0", "Read fields and delete them", runHGetDel),
+func hashExpiryFamily() family {
+	return family{
+		"hexpire":      expireFields(inSeconds),
+		"hpexpire":     expireFields(inMillis),
+		"hexpireat":    expireFields(atSecond),
+		"hpexpireat":   expireFields(atMilli),
+		"httl":         readFieldExpiry(inSeconds),
+		"hpttl":        readFieldExpiry(inMillis),
+		"hexpiretime":  readFieldExpiry(atSecond),
+		"hpexpiretime": readFieldExpiry(atMilli),
+		"hpersist":     runHPersist,
+		"hgetex":       runHGetEx,
+		"hsetex":       runHSetEx,
+		"hgetdel":      runHGetDel,
+
+		catalog.Sweep: runSweep,
 	}
 }
 
@@ -40,17 +43,12 @@ const (
 // fieldExpiryMax is the latest expiry of a field, in the year 10889. Redis restores no payload with a later one.
 const fieldExpiryMax = 1<<48 - 1
 
-// Sweep is the command with which a leader removes expired fields of a hash. Clients do not have it.
-const Sweep = "hsweep"
-
 // sweptMax limits the fields of one sweep. If more have expired, the next one follows at once.
 const sweptMax = 256
 
-func sweepRow() *Command {
-	return row("hash", Sweep, 2, "write fast noscript", oneKey, "", "", func(c *Call) {
-		c.key(1).Sweep(sweptMax)
-		c.answer(reply.OK())
-	})
+func runSweep(c *Call) {
+	c.key(1).Sweep(sweptMax)
+	c.answer(reply.OK())
 }
 
 // expiringHash is hash(1) for a command that is going to set the expiry of fields to a time, 0 for never.
@@ -97,7 +95,7 @@ func (c *Call) fieldExpiry(i int, t timing) int64 {
 
 // lastFields parses "FIELDS count name ..." after the key.
 func (c *Call) lastFields() (names [][]byte) {
-	switch n, ok := ParseInt(c.arg(3)); {
+	switch n, ok := syntax.ParseInt(c.arg(3)); {
 	case !c.is(2, "fields"):
 		c.fail("ERR Mandatory argument FIELDS is missing or not at the right position")
 	case !ok || n < 1:
@@ -123,7 +121,7 @@ func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i 
 			i += n
 			continue
 		}
-		n, ok := ParseInt(c.arg(min(i+1, len(c.args)-1)))
+		n, ok := syntax.ParseInt(c.arg(min(i+1, len(c.args)-1)))
 		switch i += 2; {
 		case fields != nil:
 			c.fail("ERR FIELDS keyword specified multiple times")
@@ -246,7 +244,7 @@ type expiryOption struct {
 func (o *expiryOption) parse(c *Call, i int) (n int) {
 	t, timed := timingOf(c.arg(i))
 	switch {
-	case !timed && !c.is(i, lower([]byte(o.other))):
+	case !timed && !c.is(i, strings.ToLower(o.other)):
 		return 0
 	case o.given:
 		c.fail("ERR Only one of EX, PX, EXAT, PXAT or " + o.other + " arguments can be specified")

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
@@ -140,7 +141,7 @@ func TestSweepsAreBounded(t *testing.T) {
 		here.now += 10
 		sweeps := 0
 		for ; here.stored["h"].Kind&keyspace.Timed != 0 && sweeps < 10; sweeps++ {
-			here.do(Sweep, "h")
+			here.do(catalog.Sweep, "h")
 		}
 		if size := keyspace.New(here, here.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {
 			t.Errorf("%+v: %d bytes are left after %d sweeps", test, size, sweeps)

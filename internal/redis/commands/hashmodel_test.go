@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
@@ -102,7 +103,7 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		if args[0] != "copy" {
 			h = plainHash{}
 		}
-	case Sweep:
+	case catalog.Sweep:
 		want = "OK"
 	}
 	m[key] = h
@@ -297,7 +298,7 @@ func checkSwept(t *testing.T, here *local, key string, m plainHashes) {
 	t.Helper()
 	after := stoppedClock()
 	after.now, after.stored = here.now, maps.Clone(here.stored)
-	after.do(Sweep, key)
+	after.do(catalog.Sweep, key)
 	stored, _, _ := after.Load([]byte(key))
 	var got, want string
 	if stored.Kind&keyspace.Timed != 0 {

@@ -3,6 +3,7 @@ package commands
 import (
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
@@ -32,7 +33,7 @@ func (c *Call) failArguments() {
 }
 
 // unknownSubcommand is the error for a subcommand that a command does not have.
-func unknownSubcommand(c *Command, sub []byte) reply.Reply {
+func unknownSubcommand(c *catalog.Entry, sub []byte) reply.Reply {
 	return reply.Error("ERR unknown subcommand '" + cut(sub) + "'. Try " + strings.ToUpper(c.Name) + " HELP.")
 }
 

@@ -7,13 +7,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// hyperLogLogDebugRows are commands with which Redis tests its HyperLogLogs.
-func hyperLogLogDebugRows() []*Command {
-	debug := row("hyperloglog", "pfdebug", 3, "write denyoom admin", [3]int{2, 2, 1}, "2.8.9", "Look into a HyperLogLog", runPFDebug)
-	test := row("hyperloglog", "pfselftest", 1, "admin", noKeys, "2.8.9", "Check that HyperLogLogs work", runPFSelfTest)
-	debug.Categories = "@write @hyperloglog @admin @slow @dangerous"
-	test.Categories = "@hyperloglog @admin @slow @dangerous"
-	return []*Command{debug, test}
+// hyperLogLogDebugFamily has commands with which Redis tests its HyperLogLogs.
+func hyperLogLogDebugFamily() family {
+	return family{
+		"pfdebug":    runPFDebug,
+		"pfselftest": runPFSelfTest,
+	}
 }
 
 func runPFDebug(c *Call) {

@@ -9,13 +9,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func hyperLogLogRows() []*Command {
-	row := family("hyperloglog").row
-	return append([]*Command{
-		row("pfadd", -2, "write denyoom fast", oneKey, "2.8.9", "Add elements to a HyperLogLog", runPFAdd),
-		row("pfcount", -2, "readonly", allKeys, "2.8.9", "Estimate how many elements HyperLogLogs have together", runPFCount),
-		row("pfmerge", -2, "write denyoom", allKeys, "2.8.9", "Merge HyperLogLogs into one", runPFMerge),
-	}, hyperLogLogDebugRows()...)
+func hyperLogLogFamily() family {
+	return family{
+		"pfadd":   runPFAdd,
+		"pfcount": runPFCount,
+		"pfmerge": runPFMerge,
+	}
 }
 
 const errDamagedHLL = "INVALIDOBJ Corrupted HLL object detected"

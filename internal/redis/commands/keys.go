@@ -5,31 +5,27 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func keyRows() []*Command {
-	row := family("generic").row
-	rows := []*Command{
-		row("del", -2, "write", allKeys, "1.0.0", "Delete keys", runDel),
-		row("unlink", -2, "write fast", allKeys, "4.0.0", "Delete keys", runDel),
-		row("exists", -2, "readonly fast", allKeys, "1.0.0", "Count how many of the keys exist", runExists),
-		row("touch", -2, "readonly fast", allKeys, "3.2.1", "Count how many of the keys exist", runExists),
-		row("type", 2, "readonly fast", oneKey, "1.0.0", "Read the type of a key's value", runType),
-		row("rename", 3, "write", twoKeys, "1.0.0", "Rename a key", runRename),
-		row("renamenx", 3, "write fast", twoKeys, "1.0.0", "Rename a key if the new name is free", runRename),
-		row("copy", -3, "write denyoom", twoKeys, "6.2.0", "Copy a key", runCopy),
-		row("move", 3, "write fast", oneKey, "1.0.0", "Move a key to another database", runMove),
-		row("expire", -3, "write fast", oneKey, "1.0.0", "Have a key expire in some seconds", runExpire(inSeconds)),
-		row("pexpire", -3, "write fast", oneKey, "2.6.0", "Have a key expire in some milliseconds", runExpire(inMillis)),
-		row("expireat", -3, "write fast", oneKey, "1.2.0", "Have a key expire at a unix time", runExpire(atSecond)),
-		row("pexpireat", -3, "write fast", oneKey, "2.6.0", "Have a key expire at a unix time in milliseconds", runExpire(atMilli)),
-		row("persist", 2, "write fast", oneKey, "2.2.0", "Remove the expiry of a key", runPersist),
-		row("ttl", 2, "readonly fast", oneKey, "1.0.0", "Read in how many seconds a key expires", runTTL(inSeconds)),
-		row("pttl", 2, "readonly fast", oneKey, "2.6.0", "Read in how many milliseconds a key expires", runTTL(inMillis)),
-		row("expiretime", 2, "readonly fast", oneKey, "7.0.0", "Read the unix time at which a key expires", runTTL(atSecond)),
-		row("pexpiretime", 2, "readonly fast", oneKey, "7.0.0", "Read the unix time in milliseconds at which a key expires", runTTL(atMilli)),
+func keyFamily() family {
+	return family{
+		"del":         runDel,
+		"unlink":      runDel,
+		"exists":      runExists,
+		"touch":       runExists,
+		"type":        runType,
+		"rename":      runRename,
+		"renamenx":    runRename,
+		"copy":        runCopy,
+		"move":        runMove,
+		"expire":      runExpire(inSeconds),
+		"pexpire":     runExpire(inMillis),
+		"expireat":    runExpire(atSecond),
+		"pexpireat":   runExpire(atMilli),
+		"persist":     runPersist,
+		"ttl":         runTTL(inSeconds),
+		"pttl":        runTTL(inMillis),
+		"expiretime":  runTTL(atSecond),
+		"pexpiretime": runTTL(atMilli),
 	}
-	rows = append(rows, objectRow())
-	rows = append(rows, sortRows()...)
-	return append(rows, dumpRows()...)
 }
 
 func runDel(c *Call)    { c.countKeys((*keyspace.Key).Delete) }

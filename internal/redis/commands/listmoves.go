@@ -1,28 +1,21 @@
 package commands
 
 import (
-	"time"
-
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// listMoveRows are the commands that take elements from lists for queues, and those that wait for elements.
-func listMoveRows() []*Command {
-	row := family("list").row
-	lmpop := row("lmpop", -4, "write movablekeys", noKeys, "7.0.0", "Remove and return elements of the first list that has any", runLMPop(1))
-	lmpop.FindKeys = countedKeys(1)
-	blmpop := row("blmpop", -5, "write blocking movablekeys", noKeys, "7.0.0", "Like LMPOP, but wait for elements", runLMPop(2))
-	blmpop.FindKeys = countedKeys(2)
-
-	return []*Command{
-		row("lmove", 5, "write denyoom", twoKeys, "6.2.0", "Move an element from one list to another", runLMove),
-		row("rpoplpush", 3, "write denyoom", twoKeys, "1.2.0", "Move the last element of a list to the head of another", runRPopLPush),
-		lmpop,
-		blocking(row("blpop", -3, "write noscript blocking", keysAndTimeout, "2.0.0", "Like LPOP on the first list that has elements, but wait for them", runBPop(head)), keysThenTimeout),
-		blocking(row("brpop", -3, "write noscript blocking", keysAndTimeout, "2.0.0", "Like RPOP on the first list that has elements, but wait for them", runBPop(tail)), keysThenTimeout),
-		blocking(row("blmove", 6, "write denyoom noscript blocking", twoKeys, "6.2.0", "Like LMOVE, but wait for an element", runLMove), blmoveBlocks),
-		blocking(row("brpoplpush", 4, "write denyoom noscript blocking", twoKeys, "2.2.0", "Like RPOPLPUSH, but wait for an element", runRPopLPush), brpoplpushBlocks),
-		blocking(blmpop, waitingMultiPop("left", "right")),
+// listMoveFamily has the commands that take elements from lists for queues, and those that wait for elements.
+func listMoveFamily() family {
+	return family{
+		"lmpop":      runLMPop(1),
+		"blmpop":     blocking(runLMPop(2)),
+		"lmove":      runLMove,
+		"rpoplpush":  runRPopLPush,
+		"blpop":      blocking(runBPop(head)),
+		"brpop":      blocking(runBPop(tail)),
+		"blmove":     blocking(runLMove),
+		"brpoplpush": blocking(runRPopLPush),
 	}
 }
 
@@ -53,14 +46,14 @@ func runLMove(c *Call) {
 }
 
 func parseEnd(arg []byte) (e end, ok bool) {
-	e = end(isWord(arg, "right"))
-	return e, e == tail || isWord(arg, "left")
+	e = end(syntax.IsWord(arg, "right"))
+	return e, e == tail || syntax.IsWord(arg, "left")
 }
 
 // runBPop is BLPOP or BRPOP.
 func runBPop(from end) func(*Call) {
 	return func(c *Call) {
-		keys, _, _ := keysThenTimeout(c.args)
+		keys, _, _ := c.command.Blocks(c.args)
 		c.answer(reply.NullArray())
 		if l, key, any := firstFilled(c, keys, (*Call).list); any {
 			c.answer(reply.Bulks([][]byte{key, popOne(l, from)}))
@@ -71,29 +64,14 @@ func runBPop(from end) func(*Call) {
 // runLMPop is LMPOP. The number of keys is argument i.
 func runLMPop(i int) func(*Call) {
 	return func(c *Call) {
-		p, fault := parseMultiPop(c.args, i, "left", "right")
+		p, fault := syntax.ParseMultiPop(c.args, i, "left", "right")
 		if fault != "" {
 			c.fail(fault)
 			return
 		}
 		c.answer(reply.NullArray())
-		if l, key, any := firstFilled(c, p.keys, (*Call).list); any {
-			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, end(p.last), p.count))))
+		if l, key, any := firstFilled(c, p.Keys, (*Call).list); any {
+			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, end(p.Last), p.Count))))
 		}
 	}
-}
-
-func blmoveBlocks(args [][]byte) (keys []int, timeout time.Duration, fault string) {
-	for _, arg := range args[3:5] {
-		if _, ok := parseEnd(arg); !ok {
-			return nil, 0, errSyntax
-		}
-	}
-	timeout, fault = secondsTimeout(args[5])
-	return []int{1}, timeout, fault
-}
-
-func brpoplpushBlocks(args [][]byte) (keys []int, timeout time.Duration, fault string) {
-	timeout, fault = secondsTimeout(args[3])
-	return []int{1}, timeout, fault
 }

@@ -8,25 +8,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func listRows() []*Command {
-	row := family("list").row
-	rows := []*Command{
-		row("lpush", -3, "write denyoom fast", oneKey, "1.0.0", "Add elements at the head of a list", runPush(head, false)),
-		row("rpush", -3, "write denyoom fast", oneKey, "1.0.0", "Add elements at the tail of a list", runPush(tail, false)),
-		row("lpushx", -3, "write denyoom fast", oneKey, "2.2.0", "Add elements at the head of a list that exists", runPush(head, true)),
-		row("rpushx", -3, "write denyoom fast", oneKey, "2.2.0", "Add elements at the tail of a list that exists", runPush(tail, true)),
-		row("lpop", -2, "write fast", oneKey, "1.0.0", "Remove and return the first elements of a list", runPop(head)),
-		row("rpop", -2, "write fast", oneKey, "1.0.0", "Remove and return the last elements of a list", runPop(tail)),
-		row("llen", 2, "readonly fast", oneKey, "1.0.0", "Count the elements of a list", runLLen),
-		row("lrange", 4, "readonly", oneKey, "1.0.0", "Return a range of a list", runLRange),
-		row("lindex", 3, "readonly", oneKey, "1.0.0", "Return the element at an index of a list", runLIndex),
-		row("lset", 4, "write denyoom", oneKey, "1.0.0", "Replace the element at an index of a list", runLSet),
-		row("linsert", 5, "write denyoom", oneKey, "2.2.0", "Add an element before or after another one", runLInsert),
-		row("lrem", 4, "write", oneKey, "1.0.0", "Remove elements that are equal to a value", runLRem),
-		row("ltrim", 4, "write", oneKey, "1.0.0", "Remove all elements outside a range", runLTrim),
-		row("lpos", -3, "readonly", oneKey, "6.0.6", "Return the indexes of elements that are equal to a value", runLPos),
+func listFamily() family {
+	return family{
+		"lpush":   runPush(head, false),
+		"rpush":   runPush(tail, false),
+		"lpushx":  runPush(head, true),
+		"rpushx":  runPush(tail, true),
+		"lpop":    runPop(head),
+		"rpop":    runPop(tail),
+		"llen":    runLLen,
+		"lrange":  runLRange,
+		"lindex":  runLIndex,
+		"lset":    runLSet,
+		"linsert": runLInsert,
+		"lrem":    runLRem,
+		"ltrim":   runLTrim,
+		"lpos":    runLPos,
 	}
-	return append(rows, listMoveRows()...)
 }
 
 // end is an end of a list.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
@@ -305,7 +306,7 @@ func TestKeysForWhichClientsWait(t *testing.T) {
 		"lpop a":                     "[] 0s",
 	} {
 		args := fields(line)
-		keys, timeout := Find(args).Wait(args)
+		keys, timeout := catalog.FindAtLeader(args).Wait(args)
 		if got := fmt.Sprint(keys, " ", timeout); got != want {
 			t.Errorf("%s: got %s, want %s", line, got, want)
 		}

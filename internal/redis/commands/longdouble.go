@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"math/big"
 	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // INCRBYFLOAT and HINCRBYFLOAT add numbers of C's type long double. On x86 it has 64 bits of precision, so that
@@ -16,7 +18,7 @@ const (
 
 // parseLongDouble parses a number as Redis does with C's strtold. It may be infinite.
 func parseLongDouble(b []byte) (*big.Float, bool) {
-	if len(b) == 0 || len(b) >= floatBytesMax {
+	if len(b) == 0 || len(b) >= syntax.FloatBytesMax {
 		return nil, false
 	}
 	s := strings.ToLower(string(b))

@@ -5,23 +5,17 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-func objectRow() *Command {
-	sub := func(name string, arity int, flags string, keys [3]int, summary string, run func(*Call)) *Command {
-		return row("generic", "object|"+name, arity, flags, keys, "2.2.3", summary, run)
+func objectFamily() family {
+	return family{
+		"object|encoding": runObjectEncoding,
+		"object|freq":     runObjectFreq,
+		"object|idletime": runObjectIdleTime,
+		"object|refcount": runObjectRefCount,
+		"object|help":     runObjectHelp,
 	}
-	secondArg := [3]int{2, 2, 1}
-	c := row("generic", "object", -2, "", noKeys, "2.2.3", "Read how a key is stored", nil)
-	c.Categories = "@slow"
-	c.Subs = []*Command{
-		sub("encoding", 3, "readonly", secondArg, "Read how Redis would store a key's value", runObjectEncoding),
-		sub("freq", 3, "readonly", secondArg, "Fails, because it is not counted how often keys are used", runObjectFreq),
-		sub("idletime", 3, "readonly", secondArg, "Is 0, because it is not stored when keys are used", runObjectIdleTime),
-		sub("refcount", 3, "readonly", secondArg, "Read how many references Redis would have to a key's value", runObjectRefCount),
-		sub("help", 2, "loading stale", noKeys, "List the subcommands", runObjectHelp),
-	}
-	return c
 }
 
 func runObjectHelp(c *Call) {
@@ -61,7 +55,7 @@ func runObjectRefCount(c *Call) {
 		return
 	}
 	c.answerInt(1)
-	if n, isInt := ParseInt(k.Bytes()); k.Kind() == keyspace.String && isInt && n >= 0 && n < 10000 {
+	if n, isInt := syntax.ParseInt(k.Bytes()); k.Kind() == keyspace.String && isInt && n >= 0 && n < 10000 {
 		c.answerInt(math.MaxInt32)
 	}
 }
@@ -99,7 +93,7 @@ func encoding(k *keyspace.Key) string {
 	case keyspace.KindEtcd:
 		return "etcd"
 	}
-	if _, isInt := ParseInt(k.Bytes()); isInt {
+	if _, isInt := syntax.ParseInt(k.Bytes()); isInt {
 		return "int"
 	}
 	return encodingIf(len(k.Bytes()) <= embeddedBytesMax, "embstr", "raw")
@@ -124,7 +118,7 @@ func hashIsCompact(h *keyspace.Hash) bool {
 func setIsCompact(s *keyspace.Set) bool {
 	compact := s.Len() <= setCompactMax
 	s.Each(func(member []byte) bool {
-		_, isInt := ParseInt(member)
+		_, isInt := syntax.ParseInt(member)
 		compact = compact && isInt
 		return compact
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
@@ -102,7 +103,7 @@ func (l *local) store(changes []keyspace.Change) {
 
 // fault says what is wrong with a command that has run, whatever its reply should be.
 func (l *local) fault(args [][]byte, r reply.Reply, changes []keyspace.Change) string {
-	c := Find(args)
+	c := catalog.FindAtLeader(args)
 	if c == nil {
 		return ""
 	}

@@ -6,21 +6,19 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// setAlgebraRows are the commands that combine sets.
-func setAlgebraRows() []*Command {
-	row := family("set").row
-	card := row("sintercard", -3, "readonly movablekeys", noKeys, "7.0.0", "Count the members that all sets have", runSInterCard)
-	card.FindKeys = countedKeys(1)
-	return []*Command{
-		card,
-		row("sinter", -2, "readonly", allKeys, "1.0.0", "Return the members that all sets have", runCombine(intersect)),
-		row("sunion", -2, "readonly", allKeys, "1.0.0", "Return the members that any of the sets has", runCombine(unite)),
-		row("sdiff", -2, "readonly", allKeys, "1.0.0", "Return the members of a set that no other set has", runCombine(subtract)),
-		row("sinterstore", -3, "write denyoom", allKeys, "1.0.0", "Like SINTER, but store the result", runCombineStore(intersect)),
-		row("sunionstore", -3, "write denyoom", allKeys, "1.0.0", "Like SUNION, but store the result", runCombineStore(unite)),
-		row("sdiffstore", -3, "write denyoom", allKeys, "1.0.0", "Like SDIFF, but store the result", runCombineStore(subtract)),
+// setAlgebraFamily has the commands that combine sets.
+func setAlgebraFamily() family {
+	return family{
+		"sintercard":  runSInterCard,
+		"sinter":      runCombine(intersect),
+		"sunion":      runCombine(unite),
+		"sdiff":       runCombine(subtract),
+		"sinterstore": runCombineStore(intersect),
+		"sunionstore": runCombineStore(unite),
+		"sdiffstore":  runCombineStore(subtract),
 	}
 }
 
@@ -111,7 +109,7 @@ func subtract(sets []*keyspace.Set) (members [][]byte) {
 }
 
 func runSInterCard(c *Call) {
-	n, ok := ParseInt(c.arg(1))
+	n, ok := syntax.ParseInt(c.arg(1))
 	switch {
 	case !ok || n <= 0:
 		c.fail("ERR numkeys should be greater than 0")

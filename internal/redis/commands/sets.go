@@ -7,21 +7,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func setRows() []*Command {
-	row := family("set").row
-	rows := []*Command{
-		row("sadd", -3, "write denyoom fast", oneKey, "1.0.0", "Add members to a set", runSAdd),
-		row("srem", -3, "write fast", oneKey, "1.0.0", "Remove members from a set", runSRem),
-		row("sismember", 3, "readonly fast", oneKey, "1.0.0", "Tell whether a value is a member of a set", runSIsMember),
-		row("smismember", -3, "readonly fast", oneKey, "6.2.0", "Tell which values are members of a set", runSMIsMember),
-		row("scard", 2, "readonly fast", oneKey, "1.0.0", "Count the members of a set", runSCard),
-		row("smembers", 2, "readonly", oneKey, "1.0.0", "Return all members of a set", runSMembers),
-		row("spop", -2, "write fast", oneKey, "1.0.0", "Remove and return random members of a set", runSPop),
-		row("srandmember", -2, "readonly", oneKey, "1.0.0", "Return random members of a set", runSRandMember),
-		row("smove", 4, "write fast", twoKeys, "1.0.0", "Move a member from one set to another", runSMove),
-		row("sscan", -3, "readonly", oneKey, "2.8.0", "Return the members of a set page by page", runSScan),
+func setFamily() family {
+	return family{
+		"sadd":        runSAdd,
+		"srem":        runSRem,
+		"sismember":   runSIsMember,
+		"smismember":  runSMIsMember,
+		"scard":       runSCard,
+		"smembers":    runSMembers,
+		"spop":        runSPop,
+		"srandmember": runSRandMember,
+		"smove":       runSMove,
+		"sscan":       runSScan,
 	}
-	return append(rows, setAlgebraRows()...)
 }
 
 func membersOf(s *keyspace.Set) [][]byte {

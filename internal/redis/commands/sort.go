@@ -7,33 +7,15 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-func sortRows() []*Command {
-	full := row("generic", "sort", -2, "write denyoom movablekeys", oneKey, "1.0.0", "Sort a list, a set or a sorted set", runSort)
-	full.FindKeys = sortKeys
-	reads := row("generic", "sort_ro", -2, "readonly movablekeys", oneKey, "7.0.0", "Sort a list, a set or a sorted set", runSort)
-	full.Categories = "@write @set @sortedset @list @slow @dangerous"
-	reads.Categories = "@read @set @sortedset @list @slow @dangerous"
-	return []*Command{full, reads}
-}
-
-// sortKeys finds the key and that of STORE. The keys that BY and GET read depend on the elements.
-func sortKeys(args [][]byte) ([]int, bool) {
-	keys := []int{1}
-	for i := 2; i < len(args); i++ {
-		switch {
-		case isWord(args[i], "limit"):
-			i += 2
-		case isWord(args[i], "by"), isWord(args[i], "get"):
-			i++
-		case isWord(args[i], "store") && i+1 < len(args):
-			i++
-			keys = append(keys[:1], i)
-		}
+func sortFamily() family {
+	return family{
+		"sort":    runSort,
+		"sort_ro": runSort,
 	}
-	return keys, true
 }
 
 // sortOptions are the options of SORT.
@@ -147,7 +129,7 @@ func (c *Call) sort(elements [][]byte, o *sortOptions) {
 		}
 		if !o.alpha {
 			var exact, ok bool
-			w.score, exact, ok = parseLoosely(w.text)
+			w.score, exact, ok = syntax.ParseLoosely(w.text)
 			valid = valid && exact && ok
 		}
 		all[i] = w

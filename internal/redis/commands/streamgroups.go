@@ -5,6 +5,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // groupRead is what XREADGROUP reads of one stream.
@@ -17,13 +18,13 @@ type groupRead struct {
 }
 
 func runXReadGroup(c *Call) {
-	o, fault := parseRead(c.args)
+	o, fault := syntax.ParseStreamRead(c.args)
 	if fault != "" {
 		c.fail(fault)
 		return
 	}
-	reads := make([]groupRead, o.streams)
-	for i, key := range o.keys() {
+	reads := make([]groupRead, o.Streams)
+	for i, key := range o.Keys() {
 		c.parseGroupRead(&reads[i], key, &o)
 	}
 	if c.failed() {
@@ -34,7 +35,7 @@ func runXReadGroup(c *Call) {
 		if r.fresh && r.stream.TopID().Compare(r.group.LastID) <= 0 {
 			continue // nothing changes, so that clients may ask often, and wait
 		}
-		consumer := r.group.AddConsumer(o.consumer)
+		consumer := r.group.AddConsumer(o.Consumer)
 		read := c.readAgain
 		if r.fresh {
 			read = c.deliver
@@ -44,14 +45,14 @@ func runXReadGroup(c *Call) {
 	c.answerStreams(streams)
 }
 
-func (c *Call) parseGroupRead(r *groupRead, key int, o *readOptions) {
+func (c *Call) parseGroupRead(r *groupRead, key int, o *syntax.StreamRead) {
 	r.key, r.stream = key, c.stream(key)
-	r.group = r.stream.Group(o.group)
+	r.group = r.stream.Group(o.Group)
 	if r.group == nil {
-		c.fail("NOGROUP No such key '" + string(c.arg(key)) + "' or consumer group '" + string(o.group) +
+		c.fail("NOGROUP No such key '" + string(c.arg(key)) + "' or consumer group '" + string(o.Group) +
 			"' in XREADGROUP with GROUP option")
 	}
-	switch id := key + o.streams; string(c.arg(id)) {
+	switch id := key + o.Streams; string(c.arg(id)) {
 	case "$":
 		c.fail("ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of " +
 			"this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would " +
@@ -65,7 +66,7 @@ func (c *Call) parseGroupRead(r *groupRead, key int, o *readOptions) {
 }
 
 // deliver gives the next entries of the stream to a consumer.
-func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *readOptions) reply.Reply {
+func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
 	s, g := r.stream, r.group
 	var entries []reply.Reply
 	var ids []keyspace.EntryID
@@ -74,10 +75,10 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *readOptions
 	s.Each(from, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
 		entries, ids = append(entries, replyEntry(e)), append(ids, e.ID)
 		last, read = e.ID, readAfter(s, e.ID, read)
-		return o.count <= 0 || int64(len(entries)) < o.count
+		return o.Count <= 0 || int64(len(entries)) < o.Count
 	})
 	g.Move(last, read)
-	if !o.noAck {
+	if !o.NoAck {
 		for _, id := range ids {
 			g.Claim(id, consumer, c.Space.Now(), 1)
 		}
@@ -86,13 +87,13 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *readOptions
 }
 
 // readAgain replies what is pending for a consumer.
-func (c *Call) readAgain(r *groupRead, consumer *keyspace.Consumer, o *readOptions) reply.Reply {
+func (c *Call) readAgain(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
 	r.group.See(consumer)
 	var pending []keyspace.Pending
 	from, _ := r.after.Next()
 	r.group.Each(consumer, from, func(p keyspace.Pending) bool {
 		pending = append(pending, p)
-		return int64(len(pending)) != o.count
+		return int64(len(pending)) != o.Count
 	})
 	entries := make([]reply.Reply, len(pending))
 	for i, p := range pending {
@@ -143,23 +144,15 @@ func readUntil(s *keyspace.Stream, id keyspace.EntryID) int64 {
 	return unknownRead
 }
 
-func groupRow() *Command {
-	sub := func(name string, arity int, flags, since, summary string, run func(*Call)) *Command {
-		return row("stream", "xgroup|"+name, arity, flags, [3]int{2, 2, 1}, since, summary, run)
+func groupFamily() family {
+	return family{
+		"xgroup|help":           runXGroupHelp,
+		"xgroup|create":         runXGroupCreate,
+		"xgroup|createconsumer": runXGroupCreateConsumer,
+		"xgroup|delconsumer":    runXGroupDelConsumer,
+		"xgroup|destroy":        runXGroupDestroy,
+		"xgroup|setid":          runXGroupSetID,
 	}
-	c := row("stream", "xgroup", -2, "", noKeys, "5.0.0", "Manage groups of consumers", nil)
-	c.Categories = "@slow"
-	help := row("stream", "xgroup|help", 2, "loading stale", noKeys, "5.0.0", "Explain the subcommands", runXGroupHelp)
-	help.Categories = "@stream @slow"
-	c.Subs = []*Command{
-		sub("create", -5, "write denyoom", "5.0.0", "Create a group of consumers", runXGroupCreate),
-		sub("createconsumer", 5, "write denyoom", "6.2.0", "Create a consumer in a group", runXGroupCreateConsumer),
-		sub("delconsumer", 5, "write", "5.0.0", "Delete a consumer of a group", runXGroupDelConsumer),
-		sub("destroy", 4, "write", "5.0.0", "Delete a group of consumers", runXGroupDestroy),
-		sub("setid", -5, "write", "5.0.0", "Set from where a group gets entries", runXGroupSetID),
-		help,
-	}
-	return c
 }
 
 func runXGroupHelp(c *Call) {

@@ -7,18 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func infoRow() *Command {
-	sub := func(name string, arity int, run func(*Call)) *Command {
-		return row("stream", "xinfo|"+name, arity, "readonly", [3]int{2, 2, 1}, "5.0.0", "Describe the "+name+" of a stream", run)
+func infoFamily() family {
+	return family{
+		"xinfo|consumers": runXInfoConsumers,
+		"xinfo|groups":    runXInfoGroups,
+		"xinfo|stream":    runXInfoStream,
+		"xinfo|help":      runXInfoHelp,
 	}
-	c := row("stream", "xinfo", -2, "", noKeys, "5.0.0", "Describe streams", nil)
-	c.Categories = "@slow"
-	stream := sub("stream", -3, runXInfoStream)
-	stream.Summary = "Describe a stream"
-	help := row("stream", "xinfo|help", 2, "loading stale", noKeys, "5.0.0", "Explain the subcommands", runXInfoHelp)
-	help.Categories = "@stream @slow"
-	c.Subs = []*Command{sub("consumers", 4, runXInfoConsumers), sub("groups", 3, runXInfoGroups), help, stream}
-	return c
 }
 
 func runXInfoHelp(c *Call) {

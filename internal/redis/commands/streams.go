@@ -7,26 +7,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func streamRows() []*Command {
-	row := family("stream").row
-	read := row("xread", -4, "readonly blocking movablekeys", noKeys, "5.0.0", "Read entries of streams behind given IDs", runXRead)
-	readGroup := row("xreadgroup", -7, "write blocking movablekeys", noKeys, "5.0.0", "Read entries of streams as a consumer of a group", runXReadGroup)
-	read.FindKeys, readGroup.FindKeys = streamKeys, streamKeys
-	read.Blocks, readGroup.Blocks = streamsToWaitFor, streamsToWaitFor
-	return []*Command{
-		row("xadd", -5, "write denyoom fast", oneKey, "5.0.0", "Add an entry to a stream", runXAdd),
-		row("xlen", 2, "readonly fast", oneKey, "5.0.0", "Count the entries of a stream", runXLen),
-		row("xrange", -4, "readonly", oneKey, "5.0.0", "Read entries of a stream between two IDs", runXRange),
-		row("xrevrange", -4, "readonly", oneKey, "5.0.0", "Read entries of a stream between two IDs, backwards", runXRevRange),
-		row("xdel", -3, "write fast", oneKey, "5.0.0", "Delete entries of a stream", runXDel),
-		row("xtrim", -4, "write", oneKey, "5.0.0", "Delete the oldest entries of a stream", runXTrim),
-		row("xsetid", -3, "write denyoom fast", oneKey, "5.0.0", "Set the last ID of a stream", runXSetID),
-		read, readGroup,
-		groupRow(), infoRow(),
-		row("xack", -4, "write fast", oneKey, "5.0.0", "Acknowledge entries that a group has got", runXAck),
-		row("xpending", -3, "readonly", oneKey, "5.0.0", "Show entries that a group has got and not acknowledged", runXPending),
-		row("xclaim", -6, "write fast", oneKey, "5.0.0", "Give pending entries to another consumer", runXClaim),
-		row("xautoclaim", -6, "write fast", oneKey, "6.2.0", "Give entries that are pending for long to another consumer", runXAutoClaim),
+func streamFamily() family {
+	return family{
+		"xread":      runXRead,
+		"xreadgroup": runXReadGroup,
+		"xadd":       runXAdd,
+		"xlen":       runXLen,
+		"xrange":     runXRange,
+		"xrevrange":  runXRevRange,
+		"xdel":       runXDel,
+		"xtrim":      runXTrim,
+		"xsetid":     runXSetID,
+		"xack":       runXAck,
+		"xpending":   runXPending,
+		"xclaim":     runXClaim,
+		"xautoclaim": runXAutoClaim,
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
@@ -506,7 +507,7 @@ func TestLastIDsStayWhileClientsWait(t *testing.T) {
 		"blpop s $": "blpop s $",
 	} {
 		args := bytes.Fields([]byte(line))
-		fixed, failed := FixLastIDs(args, func(args [][]byte) reply.Reply {
+		fixed, failed := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
 			return Run(&Env{Space: keyspace.New(here, 1)}, args)
 		})
 		got := string(bytes.Join(fixed, []byte(" ")))
@@ -529,7 +530,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 		"xread block 1 streams s":                             "ERR Unbalanced",
 	} {
 		args := bytes.Fields([]byte(line))
-		keys, timeout, fault := Find(args).Blocks(args)
+		keys, timeout, fault := catalog.FindAtLeader(args).Blocks(args)
 		got := fmt.Sprint(keys, " ", timeout, fault)
 		if fault != "" {
 			got = fault
@@ -537,7 +538,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 		if !strings.HasPrefix(got, want) {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
-		if at, ok := Find(args).KeysOf(args); ok != (fault == "") || len(keys) > 0 && !slices.Equal(at, keys) {
+		if at, ok := catalog.FindAtLeader(args).KeysOf(args); ok != (fault == "") || len(keys) > 0 && !slices.Equal(at, keys) {
 			t.Errorf("%s has keys at %v", line, at)
 		}
 	}

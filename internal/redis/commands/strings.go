@@ -5,31 +5,30 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-func stringRows() []*Command {
-	row := family("string").row
-	return []*Command{
-		row("get", 2, "readonly fast", oneKey, "1.0.0", "Read a key's value", runGet),
-		row("set", -3, "write denyoom", oneKey, "1.0.0", "Write a key's value", runSet),
-		row("getset", 3, "write denyoom fast", oneKey, "1.0.0", "Write a key and return the value before", runGetSet),
-		row("getdel", 2, "write fast", oneKey, "6.2.0", "Return a key's value and delete the key", runGetDel),
-		row("getex", -2, "write fast", oneKey, "6.2.0", "Return a key's value and set its expiry", runGetEx),
-		row("mget", -2, "readonly fast", allKeys, "1.0.0", "Read several keys", runMGet),
-		row("mset", -3, "write denyoom", keyPairs, "1.0.1", "Write several keys together", runMSet),
-		row("msetnx", -3, "write denyoom", keyPairs, "1.0.1", "Write several keys together if all are absent", runMSetNX),
-		row("setnx", 3, "write denyoom fast", oneKey, "1.0.0", "Write a key if it is absent", runSetNX),
-		row("setex", 4, "write denyoom", oneKey, "2.0.0", "Write a key that lives some seconds", runSetEx),
-		row("psetex", 4, "write denyoom", oneKey, "2.6.0", "Write a key that lives some milliseconds", runSetEx),
-		row("append", 3, "write denyoom fast", oneKey, "2.0.0", "Append to a key's value", runAppend),
-		row("strlen", 2, "readonly fast", oneKey, "2.2.0", "Length of a key's value", runStrlen),
-		row("setrange", 4, "write denyoom", oneKey, "2.2.0", "Overwrite a part of a key's value", runSetRange),
-		row("getrange", 4, "readonly", oneKey, "2.4.0", "Read a part of a key's value", runGetRange),
-		row("substr", 4, "readonly", oneKey, "1.0.0", "Read a part of a key's value", runGetRange),
-		row("lcs", -3, "readonly", twoKeys, "7.0.0", "Longest common subsequence of two values", runLCS),
-		row("incr", 2, "write denyoom fast", oneKey, "1.0.0", "Add one to a key's integer", runIncr),
-		row("decr", 2, "write denyoom fast", oneKey, "1.0.0", "Take one from a key's integer", runDecr),
-		row("incrby", 3, "write denyoom fast", oneKey, "1.0.0", "Add to a key's integer", runIncrBy),
-		row("decrby", 3, "write denyoom fast", oneKey, "1.0.0", "Take from a key's integer", runDecrBy),
-		row("incrbyfloat", 3, "write denyoom fast", oneKey, "2.6.0", "Add to a key's floating-point number", runIncrByFloat),
+func stringFamily() family {
+	return family{
+		"get":         runGet,
+		"set":         runSet,
+		"getset":      runGetSet,
+		"getdel":      runGetDel,
+		"getex":       runGetEx,
+		"mget":        runMGet,
+		"mset":        runMSet,
+		"msetnx":      runMSetNX,
+		"setnx":       runSetNX,
+		"setex":       runSetEx,
+		"psetex":      runSetEx,
+		"append":      runAppend,
+		"strlen":      runStrlen,
+		"setrange":    runSetRange,
+		"getrange":    runGetRange,
+		"substr":      runGetRange,
+		"lcs":         runLCS,
+		"incr":        runIncr,
+		"decr":        runDecr,
+		"incrby":      runIncrBy,
+		"decrby":      runDecrBy,
+		"incrbyfloat": runIncrByFloat,
 	}
 }
 

@@ -7,27 +7,18 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-func zalgebraRows() []*Command {
-	reads := func(name, since, summary string) *Command {
-		c := row("sorted-set", name, -3, "readonly movablekeys", noKeys, since, summary, runZAlgebra)
-		c.FindKeys = countedKeys(1)
-		return c
-	}
-	stores := func(name, since, summary string) *Command {
-		c := row("sorted-set", name, -4, "write denyoom movablekeys", oneKey, since, summary, runZAlgebra)
-		c.FindKeys = countedKeys(2, 1)
-		return c
-	}
-	return []*Command{
-		reads("zunion", "6.2.0", "Add several sorted sets"),
-		reads("zinter", "6.2.0", "Intersect several sorted sets"),
-		reads("zdiff", "6.2.0", "Subtract sorted sets from the first"),
-		reads("zintercard", "7.0.0", "Count the members that several sorted sets share"),
-		stores("zunionstore", "2.0.0", "Store what ZUNION returns"),
-		stores("zinterstore", "2.0.0", "Store what ZINTER returns"),
-		stores("zdiffstore", "6.2.0", "Store what ZDIFF returns"),
+func zalgebraFamily() family {
+	return family{
+		"zunion":      runZAlgebra,
+		"zinter":      runZAlgebra,
+		"zdiff":       runZAlgebra,
+		"zintercard":  runZAlgebra,
+		"zunionstore": runZAlgebra,
+		"zinterstore": runZAlgebra,
+		"zdiffstore":  runZAlgebra,
 	}
 }
 
@@ -167,16 +158,16 @@ func (c *Call) zalgebraOptions(i int, inputs []zinput) (o zalgebraOptions) {
 
 func aggregateOf(name []byte) func(a, b float64) float64 {
 	switch {
-	case isWord(name, "sum"):
+	case syntax.IsWord(name, "sum"):
 		return sumScores
-	case isWord(name, "min"):
+	case syntax.IsWord(name, "min"):
 		return func(a, b float64) float64 {
 			if b < a {
 				return b
 			}
 			return a
 		}
-	case isWord(name, "max"):
+	case syntax.IsWord(name, "max"):
 		return func(a, b float64) float64 {
 			if b > a {
 				return b

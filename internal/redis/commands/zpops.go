@@ -3,20 +3,17 @@ package commands
 import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-func zpopRows() []*Command {
-	row := family("sorted-set").row
-	zmpop := row("zmpop", -4, "write movablekeys", noKeys, "7.0.0", "Remove and return the first or last members of one of several sorted sets", runZMPop)
-	zmpop.FindKeys = countedKeys(1)
-	bzmpop := row("bzmpop", -5, "write blocking movablekeys", noKeys, "7.0.0", "Like ZMPOP, but wait if there are no members", runZMPop)
-	bzmpop.FindKeys = countedKeys(2)
-	return []*Command{
-		row("zpopmin", -2, "write fast", oneKey, "5.0.0", "Remove and return members with the lowest scores", runZPop),
-		row("zpopmax", -2, "write fast", oneKey, "5.0.0", "Remove and return members with the highest scores", runZPop),
-		blocking(row("bzpopmin", -3, "write noscript blocking fast", keysAndTimeout, "5.0.0", "Like ZPOPMIN, but wait if there are no members", runBZPop), keysThenTimeout),
-		blocking(row("bzpopmax", -3, "write noscript blocking fast", keysAndTimeout, "5.0.0", "Like ZPOPMAX, but wait if there are no members", runBZPop), keysThenTimeout),
-		zmpop, blocking(bzmpop, waitingMultiPop("min", "max")),
+func zpopFamily() family {
+	return family{
+		"zmpop":    runZMPop,
+		"bzmpop":   blocking(runZMPop),
+		"zpopmin":  runZPop,
+		"zpopmax":  runZPop,
+		"bzpopmin": blocking(runBZPop),
+		"bzpopmax": blocking(runBZPop),
 	}
 }
 
@@ -58,7 +55,7 @@ func runZPop(c *Call) {
 
 // runBZPop is BZPOPMIN and BZPOPMAX.
 func runBZPop(c *Call) {
-	keys, _, _ := keysThenTimeout(c.args)
+	keys, _, _ := c.command.Blocks(c.args)
 	c.answer(reply.NullArray())
 	if z, key, any := firstFilled(c, keys, (*Call).zset); any {
 		member := popEnd(z, 1, c.command.Name == "bzpopmax").flat()
@@ -72,13 +69,13 @@ func runZMPop(c *Call) {
 	if c.command.Name == "bzmpop" {
 		counted = 2
 	}
-	p, fault := parseMultiPop(c.args, counted, "min", "max")
+	p, fault := syntax.ParseMultiPop(c.args, counted, "min", "max")
 	if fault != "" {
 		c.fail(fault)
 		return
 	}
 	c.answer(reply.NullArray())
-	if z, key, any := firstFilled(c, p.keys, (*Call).zset); any {
-		c.answer(reply.Array(reply.Bulk(key), popEnd(z, p.count, p.last).nested()))
+	if z, key, any := firstFilled(c, p.Keys, (*Call).zset); any {
+		c.answer(reply.Array(reply.Bulk(key), popEnd(z, p.Count, p.Last).nested()))
 	}
 }

@@ -2,21 +2,20 @@ package commands
 
 import "strings"
 
-func zrangeRows() []*Command {
-	row := family("sorted-set").row
-	return []*Command{
-		row("zrange", -4, "readonly", oneKey, "1.2.0", "Read members in a range of ranks, scores or names", runZRange),
-		row("zrevrange", -4, "readonly", oneKey, "1.2.0", "Read members in a range of ranks, from the highest", runZRange),
-		row("zrangebyscore", -4, "readonly", oneKey, "1.0.5", "Read members in a range of scores", runZRange),
-		row("zrevrangebyscore", -4, "readonly", oneKey, "2.2.0", "Read members in a range of scores, from the highest", runZRange),
-		row("zrangebylex", -4, "readonly", oneKey, "2.8.9", "Read members in a range of names", runZRange),
-		row("zrevrangebylex", -4, "readonly", oneKey, "2.8.9", "Read members in a range of names, from the last", runZRange),
-		row("zrangestore", -5, "write denyoom", twoKeys, "6.2.0", "Store members in a range in another sorted set", runZRangeStore),
-		row("zcount", 4, "readonly fast", oneKey, "2.0.0", "Count members in a range of scores", runZCount),
-		row("zlexcount", 4, "readonly fast", oneKey, "2.8.9", "Count members in a range of names", runZCount),
-		row("zremrangebyrank", 4, "write", oneKey, "2.0.0", "Remove members in a range of ranks", runZRemRange),
-		row("zremrangebyscore", 4, "write", oneKey, "1.2.0", "Remove members in a range of scores", runZRemRange),
-		row("zremrangebylex", 4, "write", oneKey, "2.8.9", "Remove members in a range of names", runZRemRange),
+func zrangeFamily() family {
+	return family{
+		"zrange":           runZRange,
+		"zrevrange":        runZRange,
+		"zrangebyscore":    runZRange,
+		"zrevrangebyscore": runZRange,
+		"zrangebylex":      runZRange,
+		"zrevrangebylex":   runZRange,
+		"zrangestore":      runZRangeStore,
+		"zcount":           runZCount,
+		"zlexcount":        runZCount,
+		"zremrangebyrank":  runZRemRange,
+		"zremrangebyscore": runZRemRange,
+		"zremrangebylex":   runZRemRange,
 	}
 }
 

@@ -6,27 +6,24 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 const errNaN = "ERR resulting score is not a number (NaN)"
 
-func zsetRows() []*Command {
-	row := family("sorted-set").row
-	rows := []*Command{
-		row("zadd", -4, "write denyoom fast", oneKey, "1.2.0", "Add members to a sorted set, or change their scores", runZAdd),
-		row("zincrby", 4, "write denyoom fast", oneKey, "1.2.0", "Increment the score of a member", runZIncrBy),
-		row("zrem", -3, "write fast", oneKey, "1.2.0", "Remove members from a sorted set", runZRem),
-		row("zcard", 2, "readonly fast", oneKey, "1.2.0", "Count the members of a sorted set", runZCard),
-		row("zscore", 3, "readonly fast", oneKey, "1.2.0", "Read the score of a member", runZScore),
-		row("zmscore", -3, "readonly fast", oneKey, "6.2.0", "Read the scores of members", runZMScore),
-		row("zrank", 3, "readonly fast", oneKey, "2.0.0", "Read the rank of a member, from the lowest score", runZRank),
-		row("zrevrank", 3, "readonly fast", oneKey, "2.0.0", "Read the rank of a member, from the highest score", runZRank),
-		row("zrandmember", -2, "readonly", oneKey, "6.2.0", "Read random members of a sorted set", runZRandMember),
-		row("zscan", -3, "readonly", oneKey, "2.8.0", "Read a sorted set page by page", runZScan),
+func zsetFamily() family {
+	return family{
+		"zadd":        runZAdd,
+		"zincrby":     runZIncrBy,
+		"zrem":        runZRem,
+		"zcard":       runZCard,
+		"zscore":      runZScore,
+		"zmscore":     runZMScore,
+		"zrank":       runZRank,
+		"zrevrank":    runZRank,
+		"zrandmember": runZRandMember,
+		"zscan":       runZScan,
 	}
-	rows = append(rows, zrangeRows()...)
-	rows = append(rows, zalgebraRows()...)
-	return append(rows, zpopRows()...)
 }
 
 // zaddOptions are the options of ZADD.
@@ -35,17 +32,17 @@ type zaddOptions struct{ nx, xx, gt, lt, ch, incr bool }
 // parse reads an option. It returns false if the argument is none.
 func (o *zaddOptions) parse(arg []byte) bool {
 	switch {
-	case isWord(arg, "nx"):
+	case syntax.IsWord(arg, "nx"):
 		o.nx = true
-	case isWord(arg, "xx"):
+	case syntax.IsWord(arg, "xx"):
 		o.xx = true
-	case isWord(arg, "gt"):
+	case syntax.IsWord(arg, "gt"):
 		o.gt = true
-	case isWord(arg, "lt"):
+	case syntax.IsWord(arg, "lt"):
 		o.lt = true
-	case isWord(arg, "ch"):
+	case syntax.IsWord(arg, "ch"):
 		o.ch = true
-	case isWord(arg, "incr"):
+	case syntax.IsWord(arg, "incr"):
 		o.incr = true
 	default:
 		return false

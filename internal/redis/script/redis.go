@@ -5,6 +5,7 @@ import (
 
 	lua "github.com/yuin/gopher-lua"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
@@ -51,7 +52,7 @@ func (c call) run() (v lua.LValue, failed bool) {
 	if fault != "" {
 		return c.errorTable("ERR " + fault), true
 	}
-	command := commands.Find(args)
+	command := catalog.FindAtLeader(args)
 	if fault := c.forbidden(command, args); fault != "" {
 		return c.errorTable("ERR " + fault), true
 	}
@@ -89,13 +90,13 @@ func (c call) commandArgs() (args [][]byte, fault string) {
 }
 
 // forbidden says why a script must not call a command with these arguments.
-func (c call) forbidden(command *commands.Command, args [][]byte) (fault string) {
-	switch n := len(args); {
+func (c call) forbidden(command *catalog.Entry, args [][]byte) (fault string) {
+	switch {
 	case command == nil && isForClients(c.Get(1)):
 		return "This Redis command is not allowed from script"
 	case command == nil:
 		return "Unknown Redis command called from script"
-	case command.Arity > 0 && n != command.Arity, n < -command.Arity:
+	case !command.Takes(len(args)):
 		return "Wrong number of args calling Redis command from script"
 	case command.Has("noscript"):
 		return "This Redis command is not allowed from script"
@@ -106,7 +107,7 @@ func (c call) forbidden(command *commands.Command, args [][]byte) (fault string)
 }
 
 // writes reports whether a command is refused in scripts that only read. PUBLISH is, though it changes no key.
-func writes(c *commands.Command) bool {
+func writes(c *catalog.Entry) bool {
 	return c.Has("write") || c.Name == "publish" || c.Name == "spublish"
 }
 
@@ -224,7 +225,7 @@ func redisACLCheck(c call) int {
 	if fault != "" {
 		c.failRedis(fault)
 	}
-	if commands.Find(args) == nil {
+	if catalog.FindAtLeader(args) == nil {
 		c.failRedis("Invalid command passed to redis.acl_check_cmd()")
 	}
 	env := c.in.env

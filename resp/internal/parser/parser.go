@@ -9,7 +9,7 @@ import (
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Limits of input. They are checked before memory is allocated. Beyond most of them, the client
@@ -359,7 +359,7 @@ func parseLength(line []byte) (int64, bool) {
 	if len(line) < 3 || line[len(line)-1] != '\r' {
 		return 0, false
 	}
-	return commands.ParseInt(line[1 : len(line)-1])
+	return syntax.ParseInt(line[1 : len(line)-1])
 }
 
 // printable replaces control bytes, which would break the protocol in an error line.

@@ -15,8 +15,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -97,7 +99,7 @@ type Command struct {
 	User     string         // whose rights count; "": it may do everything
 }
 
-func (c *Command) isScript() bool { return RunsScript(commands.Find(c.Args), c.Args) }
+func (c *Command) isScript() bool { return RunsScript(catalog.FindAtLeader(c.Args), c.Args) }
 
 // MayChange reports whether the program may have an effect.
 func (p *Program) MayChange() bool { return p != nil && !p.Reads }
@@ -307,7 +309,7 @@ func missesSomething(space *keyspace.Space) bool {
 }
 
 // RunsScript reports whether a command has a script as its first argument. c is nil if there is no such command.
-func RunsScript(c *commands.Command, args [][]byte) bool {
+func RunsScript(c *catalog.Entry, args [][]byte) bool {
 	return c != nil && c.Group == "scripting" && len(args) > 2
 }
 
@@ -317,7 +319,7 @@ func (x *Interpreter) Command(env *commands.Env, c *Command) (r reply.Reply, und
 	case env.Rights != nil: // the catalog has neither of these
 	case etcd.IsCommand(c.Args):
 		return etcd.Run(env, c.Args), false
-	case len(c.Args) == 2 && string(c.Args[0]) == commands.Sweep && etcd.Sweep(env, c.Args[1]):
+	case len(c.Args) == 2 && string(c.Args[0]) == catalog.Sweep && etcd.Sweep(env, c.Args[1]):
 		return reply.OK(), false
 	}
 	if !c.isScript() {
@@ -332,7 +334,7 @@ func (x *Interpreter) Command(env *commands.Env, c *Command) (r reply.Reply, und
 			return reply.Error(fault), false
 		}
 	}
-	keys, ok := commands.ParseInt(c.Args[2])
+	keys, ok := syntax.ParseInt(c.Args[2])
 	switch {
 	case !ok:
 		return reply.Error("ERR value is not an integer or out of range"), false
@@ -343,5 +345,5 @@ func (x *Interpreter) Command(env *commands.Env, c *Command) (r reply.Reply, und
 	}
 	x.Running <- struct{}{}
 	defer func() { <-x.Running }()
-	return code.Run(env, c.Args[3:3+keys], c.Args[3+keys:], script.Options{ReadOnly: commands.Find(c.Args).Reads()})
+	return code.Run(env, c.Args[3:3+keys], c.Args[3+keys:], script.Options{ReadOnly: catalog.FindAtLeader(c.Args).Reads()})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
@@ -247,7 +248,7 @@ func (g *generator) call() []string {
 		word := pick(g.Rand, g.key('k'), g.key('k'), "1", "2", "get", "store", "streams", "by", "db", "limit", "incr")
 		words, g.needs.unknown = slices.Replace(words, at, min(at+g.IntN(2), len(words)), word), true
 	}
-	if c := commands.Find(argsOf(words[:min(2, len(words))]...)); c != nil && !c.Reads() {
+	if c := catalog.FindAtLeader(argsOf(words[:min(2, len(words))]...)); c != nil && !c.Reads() {
 		g.needs.right |= mayWrite
 	}
 	switch words[0] {
@@ -323,7 +324,7 @@ func (g *generator) program() []Command {
 
 // onceOf returns what ONCE adds to a command, nil if the command has no key.
 func onceOf(c *Command) *Once {
-	at, _ := commands.Find(c.Args).KeysOf(c.Args)
+	at, _ := catalog.FindAtLeader(c.Args).KeysOf(c.Args)
 	if len(at) == 0 {
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -88,7 +89,7 @@ type trial struct {
 	logged uint64 // refusals so far
 
 	programs, allowed, refused, guarded, compared, pages int
-	succeeded                                            map[*commands.Command]bool
+	succeeded                                            map[*catalog.Entry]bool
 }
 
 // TestRandomProgramsKeepToTheirRights runs random programs of random users, several on each space. No key is loaded without a right to
@@ -99,7 +100,7 @@ type trial struct {
 func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is small, and each collection drops interpreters of Lua
 	x := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
-	r := &trial{T: t, generator: newGenerator(x), world: newWorld(t), succeeded: make(map[*commands.Command]bool)}
+	r := &trial{T: t, generator: newGenerator(x), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
 	began := time.Now()
 	for r.seed = *firstFlag; r.programs < *programsFlag; r.seed++ {
 		r.Rand = rand.New(rand.NewPCG(r.seed, 0))
@@ -120,12 +121,10 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 	if n := r.programs; r.allowed < n/4 || r.refused < n/4 || r.guarded < n/50 || r.compared < n/8 || r.pages < n/1000 {
 		t.Error("too few programs of one kind: the generator has to be adapted")
 	}
-	for _, c := range commands.All() {
-		for _, c := range append([]*commands.Command{c}, c.Subs...) {
-			// PFSELFTEST is slow and has no keys. OBJECT FREQ always fails.
-			if c.Run != nil && !r.succeeded[c] && c.Name != "pfselftest" && c.Name != "object|freq" {
-				t.Errorf("no call of %s has succeeded: it needs a template", c.Name)
-			}
+	for _, c := range catalog.All() {
+		// PFSELFTEST is slow and has no keys. OBJECT FREQ always fails.
+		if c.Runs && !r.succeeded[c] && c.Name != "pfselftest" && c.Name != "object|freq" {
+			t.Errorf("no call of %s has succeeded: it needs a template", c.Name)
 		}
 	}
 }
@@ -234,7 +233,7 @@ func (r *trial) count(p *Program) (allowed bool) {
 		r.pages++
 	}
 	for i, result := range p.Answer.Results {
-		if c := commands.Find(p.Commands[i].Args); !r.succeeded[c] && !isError(result) {
+		if c := catalog.FindAtLeader(p.Commands[i].Args); !r.succeeded[c] && !isError(result) {
 			r.succeeded[c] = true
 		}
 	}
@@ -334,7 +333,7 @@ func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
 func TestAUserCannotSweep(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~k"}})
-	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(commands.Sweep, "k")})
+	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(catalog.Sweep, "k")})
 	if p.Refused() || !isRefusal(p.Answer.Results[0].Value) {
 		t.Error(programText(p))
 	}

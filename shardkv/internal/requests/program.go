@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -56,7 +56,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if run == nil || len(run.GetArgs()) == 0 {
 			return Request{}, fmt.Errorf("a request has either Redis commands or other operations")
 		}
-		c := commands.Find(run.GetArgs())
+		c := catalog.FindAtLeader(run.GetArgs())
 		borrowed, scripted := -1, batches.RunsScript(c, run.GetArgs())
 		if scripted && !slices.Contains(run.Keys, 1) {
 			borrowed = 1 // the source, until keepScripts

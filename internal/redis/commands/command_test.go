@@ -1,45 +1,41 @@
 package commands
 
 import (
-	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// What COMMAND INFO tells clients must be the same as in Redis: by it, they find keys and choose nodes.
-func TestRowsLikeRedis(t *testing.T) {
-	redis := redistest.Start(t)
-	rows := All()
-	for _, c := range rows {
-		rows = append(rows[:len(rows):len(rows)], c.Subs...)
+// A function without an entry already fails in bind.
+func TestFunctionsMatchTheCatalog(t *testing.T) {
+	bound := make(map[string]int)
+	for _, f := range families() {
+		for name := range f {
+			bound[name]++
+		}
 	}
-	for _, c := range rows {
-		if c.Name == "spublish" {
-			continue // here every node has all channels, so the channel is not a key
+	for id, e := range append(slices.Clone(catalog.All()), catalog.FindAtLeader(fields(catalog.Sweep))) {
+		want := 0
+		if e.Runs {
+			want = 1
 		}
-		if c.Since > "7.0.9" {
-			continue // CI has Redis 7.0; see TestHashExpiryAsRecorded
+		if e.ID != id || bound[e.Name] != want || (functions[e.ID] != nil) != e.Runs {
+			t.Errorf("%s has the ID %d and %d functions, want %d and %d", e.Name, e.ID, bound[e.Name], id, want)
 		}
-		flags, categories := statuses(c.Flags), statuses(c.Categories)
-		row := fmt.Sprintf("*1\r\n*10\r\n$%d\r\n%s\r\n:%d\r\n%s:%d\r\n:%d\r\n:%d\r\n%s",
-			len(c.Name), c.Name, c.Arity, flags, c.Keys[0], c.Keys[1], c.Keys[2], categories)
-		if info := redis.Do(t, "command", "info", c.Name); !strings.HasPrefix(info, row) {
-			t.Errorf("%s\n got %q\nwant %q", c.Name, row, info[:min(len(info), len(row)+20)])
-		}
+		delete(bound, e.Name)
+	}
+	for name := range bound {
+		t.Errorf("%s has a function, but the catalog does not spell it so", name)
 	}
 }
 
-func statuses(words string) string {
-	list := strings.Fields(words)
-	text := fmt.Sprintf("*%d\r\n", len(list))
-	for _, word := range list {
-		text += "+" + word + "\r\n"
-	}
-	return text
+// leaderCommands returns the commands that Run knows, without subcommands.
+func leaderCommands() []*catalog.Entry {
+	return slices.DeleteFunc(slices.Clone(catalog.All()), func(e *catalog.Entry) bool { return !e.AtLeader || strings.Contains(e.Name, "|") })
 }
 
 // Whatever clients send, no command may panic, run for long, or change keys and fail.
@@ -48,7 +44,7 @@ func TestOddArguments(t *testing.T) {
 		f m 1-1 * - + ( [ (1 [f $ > = ~ #1 u8 i64 get set ex px limit count withscores withvalues by nosort store left right min max
 		and not bit byte byscore bylex rev nx xx gt lt incr match idx len weights aggregate sum maxlen minid group streams block fields`)
 	rng := rand.New(rand.NewPCG(5, 0))
-	for _, c := range All() {
+	for _, c := range leaderCommands() {
 		here := newLocal()
 		for range 300 {
 			for _, line := range []string{"set s 12", "hset h f 1 m 2", "rpush l f m 3", "sadd t f m", "zadd z 1 f 2 m", "xadd x 1-1 f m"} {

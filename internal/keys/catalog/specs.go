@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Use is what a command does with a key. 0 means that it only tells whether the key exists, or its type or size.
@@ -119,7 +119,7 @@ func (s *Spec) span(args [][]byte, begin int) (first, last, step int, wellFormed
 	switch {
 	case s.counted:
 		count := args[begin+s.find[0]]
-		n, ok := commands.ParseInt(count)
+		n, ok := syntax.ParseInt(count)
 		first = begin + s.find[1]
 		return first, first + max(0, min(atoi(count), len(args))) - 1, s.find[2], ok && n >= 0
 	case s.find[0] >= 0:

@@ -1,0 +1,126 @@
+package catalog
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+)
+
+// KeysOf returns the positions of the keys in a command's arguments. It returns false if the arguments are
+// wrong, so that running the command will give an error.
+func (e *Entry) KeysOf(args [][]byte) ([]int, bool) {
+	if e.FindKeys != nil {
+		return e.FindKeys(args)
+	}
+	first, last, step := e.Keys[0], e.Keys[1], e.Keys[2]
+	if first == 0 {
+		return nil, true
+	}
+	if last < 0 {
+		last += len(args)
+	}
+	var at []int
+	for i := first; i <= last; i += step {
+		if i >= len(args) {
+			return nil, false
+		}
+		at = append(at, i)
+	}
+	return at, true
+}
+
+// Others returns the keys that a command uses in other databases than its own, as they are stored.
+func (e *Entry) Others(args [][]byte) [][]byte {
+	key, at := 0, 0
+	switch {
+	case e.Name == "move" && e.Takes(len(args)):
+		key, at = 1, 2
+	case e.Name == "copy":
+		for i := 3; i+1 < len(args); i++ {
+			if syntax.IsWord(args[i], "db") {
+				key, at = 2, i+1
+				i++
+			}
+		}
+	}
+	if db, ok := syntax.ParseInt(args[at]); ok && key > 0 && db >= 0 && db < keyname.Databases {
+		return [][]byte{keyname.In(int(db), args[key])}
+	}
+	return nil
+}
+
+// keyFinder returns the FindKeys of a command, nil if its keys have fixed positions.
+func keyFinder(name string) func(args [][]byte) ([]int, bool) {
+	switch name {
+	case "lmpop", "zmpop", "sintercard", "zunion", "zinter", "zdiff", "zintercard":
+		return countedKeys(1)
+	case "blmpop", "bzmpop", "eval", "evalsha", "eval_ro", "evalsha_ro":
+		return countedKeys(2)
+	case "zunionstore", "zinterstore", "zdiffstore":
+		return countedKeys(2, 1)
+	case "sort":
+		return sortKeys
+	case "georadius", "georadiusbymember":
+		return geoRadiusKeys
+	case "xread", "xreadgroup":
+		return streamKeys
+	}
+	return nil
+}
+
+// countedKeys returns a FindKeys for commands whose argument i says how many keys follow it. before
+// are the positions of further keys.
+func countedKeys(i int, before ...int) func(args [][]byte) ([]int, bool) {
+	return func(args [][]byte) ([]int, bool) {
+		if i >= len(args) {
+			return nil, false
+		}
+		n, ok := syntax.ParseInt(args[i])
+		if !ok || n < 0 || n > int64(len(args)-i-1) {
+			return nil, false
+		}
+		keys := slices.Clone(before)
+		for k := range int(n) {
+			keys = append(keys, i+1+k)
+		}
+		return keys, true
+	}
+}
+
+// sortKeys finds the key and that of STORE. The keys that BY and GET read depend on the elements.
+func sortKeys(args [][]byte) ([]int, bool) {
+	keys := []int{1}
+	for i := 2; i < len(args); i++ {
+		switch {
+		case syntax.IsWord(args[i], "limit"):
+			i += 2
+		case syntax.IsWord(args[i], "by"), syntax.IsWord(args[i], "get"):
+			i++
+		case syntax.IsWord(args[i], "store") && i+1 < len(args):
+			i++
+			keys = append(keys[:1], i)
+		}
+	}
+	return keys, true
+}
+
+// geoRadiusKeys finds the keys of GEORADIUS and GEORADIUSBYMEMBER. STORE and STOREDIST name the second one.
+func geoRadiusKeys(args [][]byte) ([]int, bool) {
+	keys := []int{1}
+	for i := 5; i+1 < len(args); i++ {
+		if syntax.IsWord(args[i], "store") || syntax.IsWord(args[i], "storedist") {
+			i++
+			keys = append(keys[:1], i)
+		}
+	}
+	return keys, true
+}
+
+func streamKeys(args [][]byte) ([]int, bool) {
+	o, fault := syntax.ParseStreamRead(args)
+	if fault != "" {
+		return nil, false
+	}
+	return o.Keys(), true
+}

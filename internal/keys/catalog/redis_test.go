@@ -1,0 +1,78 @@
+package catalog
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+)
+
+// Commands go to the groups of their keys, so these must be found without running them.
+func TestKeysOfLikeRedis(t *testing.T) {
+	redis := redistest.Start(t)
+	for _, line := range strings.Split(`lpush a b c
+		blpop a b c 0
+		blmove a b left left 0
+		lmpop 2 a b left count 2
+		blmpop 0 2 a b left
+		smove a b c
+		sinterstore a b c
+		sintercard 2 a b limit 2
+		mset a 1 b 2
+		zadd a 1 b
+		bzpopmin a b 0
+		zunionstore a 2 b c weights 1 2
+		zintercard 1 a
+		bzmpop 0 1 a min`, "\n") {
+		args := bytes.Fields([]byte(line))
+		at, ok := FindAtLeader(args).KeysOf(args)
+		var keys [][]byte
+		for _, i := range at {
+			keys = append(keys, args[i])
+		}
+		want := redis.Do(t, append([]string{"command", "getkeys"}, strings.Fields(line)...)...)
+		if got := redistest.Written(reply.Bulks(keys), false); !ok || got != want {
+			t.Errorf("%s\n got %q (%v)\nwant %q", strings.TrimSpace(line), got, ok, want)
+		}
+	}
+	for _, line := range []string{"lmpop 3 a left", "lmpop x a left", "lmpop -1 a left", "sintercard 9223372036854775807 a", "blmpop 0 0"} {
+		args := bytes.Fields([]byte(line))
+		if at, ok := FindAtLeader(args).KeysOf(args); ok && len(at) > 0 {
+			t.Errorf("%s: keys at %v", line, at)
+		}
+	}
+}
+
+// What COMMAND INFO tells clients must be the same as in Redis: by it, they find keys and choose nodes.
+func TestRowsLikeRedis(t *testing.T) {
+	redis := redistest.Start(t)
+	for _, c := range All() {
+		if !c.AtLeader {
+			continue
+		}
+		if c.Name == "spublish" {
+			continue // here every node has all channels, so the channel is not a key
+		}
+		if c.Since > "7.0.9" {
+			continue // CI has Redis 7.0; see TestHashExpiryAsRecorded
+		}
+		flags, categories := statuses(c.Flags), statuses(c.Categories)
+		row := fmt.Sprintf("*1\r\n*10\r\n$%d\r\n%s\r\n:%d\r\n%s:%d\r\n:%d\r\n:%d\r\n%s",
+			len(c.Name), c.Name, c.Arity, flags, c.Keys[0], c.Keys[1], c.Keys[2], categories)
+		if info := redis.Do(t, "command", "info", c.Name); !strings.HasPrefix(info, row) {
+			t.Errorf("%s\n got %q\nwant %q", c.Name, row, info[:min(len(info), len(row)+20)])
+		}
+	}
+}
+
+func statuses(words string) string {
+	list := strings.Fields(words)
+	text := fmt.Sprintf("*%d\r\n", len(list))
+	for _, word := range list {
+		text += "+" + word + "\r\n"
+	}
+	return text
+}

@@ -1,0 +1,48 @@
+package syntax
+
+import "math"
+
+// MultiPop is a call of LMPOP or ZMPOP: numkeys key [key ...] side [COUNT count].
+type MultiPop struct {
+	Keys  []int // positions of the keys
+	Last  bool  // the second of the two sides
+	Count int
+}
+
+// ParseMultiPop parses the arguments from numkeys, argument i, on. first and last are the words for the two
+// sides. If the arguments are wrong, it returns the error.
+func ParseMultiPop(args [][]byte, i int, first, last string) (p MultiPop, fault string) {
+	n, ok := ParseInt(args[i])
+	if !ok || n <= 0 {
+		return p, "ERR numkeys should be greater than 0"
+	}
+	if n >= int64(len(args)-i-1) {
+		return p, ErrSyntax
+	}
+	for range n {
+		i++
+		p.Keys = append(p.Keys, i)
+	}
+	i++
+	p.Last = IsWord(args[i], last)
+	if !p.Last && !IsWord(args[i], first) {
+		return p, ErrSyntax
+	}
+	p.Count = 1
+	switch rest := args[i+1:]; {
+	case len(rest) == 0:
+		return p, ""
+	case len(rest) == 1 || !IsWord(rest[0], "count"):
+		return p, ErrSyntax
+	default:
+		count, ok := ParseInt(rest[1])
+		if !ok || count <= 0 {
+			return p, "ERR count should be greater than 0"
+		}
+		if len(rest) > 2 {
+			return p, ErrSyntax
+		}
+		p.Count = int(min(count, math.MaxInt))
+		return p, ""
+	}
+}

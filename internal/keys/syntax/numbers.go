@@ -1,0 +1,78 @@
+package syntax
+
+import (
+	"bytes"
+	"errors"
+	"math"
+	"strconv"
+	"strings"
+)
+
+// ParseInt parses a decimal int64. Like Redis, it accepts no spaces, no plus sign, no leading
+// zeros and no "-0".
+func ParseInt(b []byte) (int64, bool) {
+	negative := len(b) > 0 && b[0] == '-'
+	digits := b
+	if negative {
+		digits = b[1:]
+	}
+	if len(digits) == 0 || len(digits) > 19 {
+		return 0, false
+	}
+	if digits[0] == '0' {
+		return 0, len(b) == 1
+	}
+	var n uint64 // 19 digits fit
+	for _, d := range digits {
+		if d < '0' || d > '9' {
+			return 0, false
+		}
+		n = n*10 + uint64(d-'0')
+	}
+	if negative {
+		return -int64(n), n <= 1<<63
+	}
+	return int64(n), n < 1<<63
+}
+
+// ParseFloat parses a number as Redis does, with C's strtod: hexadecimal numbers and infinities count. Spaces,
+// NaN and numbers that a double cannot hold do not.
+func ParseFloat(b []byte) (float64, bool) {
+	f, exact, ok := strtod(string(b))
+	return f, ok && exact
+}
+
+// ParseLoosely parses like strtod, which skips spaces and ends at a zero byte. An empty string is 0. For exact
+// see strtod.
+func ParseLoosely(b []byte) (f float64, exact, ok bool) {
+	b, _, _ = bytes.Cut(b, []byte{0})
+	if len(b) == 0 {
+		return 0, true, true
+	}
+	return strtod(strings.TrimLeft(string(b), " \t\n\v\f\r"))
+}
+
+// FloatBytesMax is the length of the longest number that Redis parses.
+const FloatBytesMax = 5 << 10
+
+// strtod parses a whole string as strtod of C does, except NaN. exact is false if the number is so large that
+// it became infinite, or so small that it became 0.
+func strtod(s string) (f float64, exact, ok bool) {
+	if len(s) > FloatBytesMax || strings.Contains(s, "_") {
+		return 0, false, false
+	}
+	digits, _, _ := strings.Cut(strings.ToLower(s), "e")
+	if hex := strings.TrimLeft(strings.ToLower(s), "+-"); strings.HasPrefix(hex, "0x") {
+		var exponent bool
+		digits, _, exponent = strings.Cut(hex[2:], "p")
+		if !exponent {
+			s += "p0" // which Go requires
+		}
+	}
+	f, err := strconv.ParseFloat(s, 64)
+	if err != nil && !errors.Is(err, strconv.ErrRange) || math.IsNaN(f) {
+		return 0, false, false
+	}
+	tiny := f == 0 && strings.ContainsAny(digits, "123456789abcdef")
+	return f, err == nil && !tiny, true
+}

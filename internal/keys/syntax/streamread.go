@@ -1,0 +1,71 @@
+package syntax
+
+import "time"
+
+// StreamRead is a call of XREAD or XREADGROUP.
+type StreamRead struct {
+	Block           bool
+	Timeout         time.Duration
+	Count           int64 // 0 for all
+	Group, Consumer []byte
+	NoAck           bool
+	first, Streams  int // where the keys begin, and how many there are. Their IDs follow
+}
+
+// ParseStreamRead parses the arguments of XREAD, or of XREADGROUP. Otherwise it returns the error.
+func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
+	groups := len(args[0]) == len("xreadgroup")
+	for i := 1; i < len(args) && o.first == 0; i++ {
+		more := len(args) - i - 1
+		switch word := args[i]; {
+		case IsWord(word, "block") && more >= 1:
+			i++
+			o.Block = true
+			o.Timeout, fault = millisTimeout(args[i])
+			if fault != "" {
+				return o, fault
+			}
+		case IsWord(word, "count") && more >= 1:
+			i++
+			n, ok := ParseInt(args[i])
+			if !ok {
+				return o, ErrNotInteger
+			}
+			o.Count = max(n, 0)
+		case IsWord(word, "streams") && more >= 1:
+			if more%2 != 0 {
+				return o, "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+			}
+			o.first, o.Streams = i+1, more/2
+		case IsWord(word, "group") && more >= 2:
+			if !groups {
+				return o, "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
+			}
+			o.Group, o.Consumer = args[i+1], args[i+2]
+			i += 2
+		case IsWord(word, "noack"):
+			if !groups {
+				return o, "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead."
+			}
+			o.NoAck = true
+		default:
+			return o, ErrSyntax
+		}
+	}
+	switch {
+	case o.first == 0:
+		return o, ErrSyntax
+	case groups && o.Group == nil:
+		return o, "ERR Missing GROUP option for XREADGROUP"
+	}
+	return o, ""
+}
+
+// Keys returns the positions of the keys.
+func (o *StreamRead) Keys() []int {
+	at := make([]int, o.Streams)
+	for i := range at {
+		at[i] = o.first + i
+	}
+	return at
+}
