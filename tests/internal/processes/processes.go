@@ -5,14 +5,11 @@ import (
 	"bufio"
 	"errors"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -228,59 +225,5 @@ func (c *Command) Interrupt() {
 	c.t.Helper()
 	if err := c.cmd.Process.Signal(os.Interrupt); err != nil {
 		c.t.Fatalf("SIGINT to %s: %v", c.cmd, err)
-	}
-}
-
-// portsTried counts the ports that FreePorts has tried, so that no two tests of a process get the same.
-var portsTried atomic.Int64
-
-// PortsOfNode is how many ports in a row a node takes: gRPC, gossip, Redis, HTTP and the finder port.
-const PortsOfNode = 5
-
-// FreePorts finds n base ports with their followers free. They are let
-// go before the node takes them; nothing else on the machine asks for
-// particular ports in this range.
-func FreePorts(t testing.TB, n int) []int {
-	t.Helper()
-	var bases []int
-	for base := 0; len(bases) < n && base < 60_000; {
-		base = 21_000 + os.Getpid()%1_600*PortsOfNode + int(portsTried.Add(PortsOfNode))
-		if PortsFree(base) {
-			bases = append(bases, base)
-		}
-	}
-	if len(bases) < n {
-		t.Fatal("no free ports")
-	}
-	return bases
-}
-
-// PortsFree reports whether a base port and its followers are free on loopback.
-func PortsFree(base int) bool {
-	for port := base; port < base+PortsOfNode; port++ {
-		listener, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-		if err != nil {
-			return false
-		}
-		listener.Close()
-	}
-	return true
-}
-
-// Eventually waits until check has no complaint, and fails with the last one.
-func Eventually(t testing.TB, within time.Duration, check func() error) {
-	t.Helper()
-	deadline := time.Now().Add(within)
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("after %s: %v", within, err)
-		}
-		<-tick.C
 	}
 }
