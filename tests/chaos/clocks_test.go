@@ -26,9 +26,7 @@ type clockStory struct {
 	round   int
 }
 
-// newClockStory makes the test a parallel one, because it mostly waits.
 func newClockStory(t *testing.T, o clusterOptions) *clockStory {
-	t.Parallel()
 	o.nodes, o.dir = 3, t.TempDir()
 	c := newCluster(t, o, func(err error) { t.Error(err) })
 	s := &clockStory{T: t, cluster: c, clients: make(map[string]*client.Client)}
