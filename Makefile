@@ -115,7 +115,7 @@ soak: ## seeds of the simulation until told to stop, or for DURATION, with LIMIT
 load: build ## DURATION of full load with flat memory, and the long tests at full size
 	$(GO) test -count=1 -timeout 3h -tags process ./tests/process -v \
 	  -run '^(TestSoak|TestAwayUnderLoad|TestAStoppedNodeCostsNoMemory|TestNewReplicaSpeed|TestManyKeys|TestManyGroups|TestPagesCost|TestRedisBenchmarkOnACluster|TestIncrementsThroughEverything|TestOnceThroughEverything|TestCachesFollowTheCluster|TestOthersDuringLargeRequests)$$' -soak $(or $(DURATION),10m)
-	$(GO) test -count=1 -timeout 1h ./node -run '^TestTenNodes$$' -v -scale-bytes 1000000000
+	$(GO) test -count=1 -timeout 1h ./node -run '^TestLongTenNodes$$' -v -scale-bytes 1000000000
 	$(GO) test -count=1 -timeout 1h ./tests/sim -run '^(TestEachStepOfAMove|TestAnOperatorsHour)$$' -all-steps -orders 1h
 	$(GO) test -count=1 -timeout 2h ./shardctrler -run '^TestPlansInAnyHistory$$' -rapid.checks=$(or $(HISTORIES),100000)
 

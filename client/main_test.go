@@ -2,7 +2,7 @@ package client_test
 
 import (
 	"bufio"
-	"context"
+	"crypto/tls"
 	"flag"
 	"fmt"
 	"io"
@@ -11,11 +11,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
 )
@@ -66,26 +66,18 @@ func startNodes() (stop func()) {
 // runNodes runs two clusters of one node, of which one uses TLS. It prints the environment variables
 // for the examples, and ends when its input does.
 func runNodes() {
-	dir := must(os.MkdirTemp("", "flotilla-examples-"))
-	defer os.RemoveAll(dir)
-	ca := tlstest.NewCA(setup{}, "examples")
-	pair := ca.Node(setup{}, "127.0.0.1")
-	paths := tlsfiles.Paths{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "cert.pem"), Key: filepath.Join(dir, "key.pem")}
-	for path, content := range map[string][]byte{paths.CA: ca.PEM, paths.Cert: pair.Cert, paths.Key: pair.Key} {
-		check(os.WriteFile(path, content, 0o600))
-	}
-	var nodes [2]*node.Node
-	var started sync.WaitGroup
-	for i, tls := range []tlsfiles.Paths{{}, paths} {
-		started.Go(func() { nodes[i] = startNode(filepath.Join(dir, fmt.Sprint(i)), tls) })
-	}
-	started.Wait()
-	fmt.Printf("FLOTILLA_SERVER=%s\nFLOTILLA_TLS_SERVER=%s\n", nodes[0].Addresses().GRPC, nodes[1].Addresses().GRPC)
-	fmt.Printf("FLOTILLA_TLS_CA=%s\nFLOTILLA_TLS_CERT=%s\nFLOTILLA_TLS_KEY=%s\n\n", paths.CA, paths.Cert, paths.Key)
+	t := new(cluster.Program)
+	defer t.Close()
+	ca, files := tlstest.NewCA(t, "examples"), tlstest.FilesIn(t.TempDir())
+	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
+	plain, secured := nodetest.OnLoopback(t), nodetest.OnLoopback(t)
+	secured.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
+	secured.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+	plain.Found(1, cluster.Shape{Groups: 2})
+	secured.Found(1, cluster.Shape{Groups: 2})
+	fmt.Printf("FLOTILLA_SERVER=%s\nFLOTILLA_TLS_SERVER=%s\n", plain.GRPC(0), secured.GRPC(0))
+	fmt.Printf("FLOTILLA_TLS_CA=%s\nFLOTILLA_TLS_CERT=%s\nFLOTILLA_TLS_KEY=%s\n\n", files.CA, files.Cert, files.Key)
 	io.Copy(io.Discard, os.Stdin)
-	for _, n := range nodes {
-		check(n.Stop(context.Background()))
-	}
 }
 
 // runsExamples reports whether the flag -run selects an example. Other runs, such as those of
@@ -112,17 +104,6 @@ func runsExamples(run string) bool {
 	return false
 }
 
-// startNode starts a cluster of one node on free ports.
-func startNode(dir string, tls tlsfiles.Paths) *node.Node {
-	const free = "127.0.0.1:0"
-	n := must(node.Start(node.Options{Name: "n1", DataDir: dir, Listen: free, GossipListen: free, RespListen: free, HTTPListen: free, TLS: tls}))
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	check(n.Init(ctx, 16, 1, 2))
-	check(n.WaitReady(ctx, func(string) {}))
-	return n
-}
-
 func check(err error) {
 	if err != nil {
 		panic(err)
@@ -133,9 +114,3 @@ func must[T any](v T, err error) T {
 	check(err)
 	return v
 }
-
-// setup is a testing.TB for code that runs before all tests.
-type setup struct{ testing.TB }
-
-func (setup) Helper()           {}
-func (setup) Fatal(args ...any) { panic(fmt.Sprint(args...)) }

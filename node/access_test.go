@@ -21,21 +21,14 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// newScenario is newSecured for a test that takes some seconds.
-func newScenario(t *testing.T) *secured {
-	if testing.Short() {
-		t.Skip("SKIPPED: takes some seconds")
-	}
-	return newSecured(t)
-}
-
 // expectEnforced checks that the user app can work with a key at a node, and that others cannot.
-func (s *secured) expectEnforced(n *Node, key string) {
+func (s *secured) expectEnforced(n testNode, key string) {
 	s.Helper()
 	s.expect(s.redis(n.Addresses().RESP, s.as("no-user")), "GET "+key, "NOAUTH", "AUTH app wrong", "WRONGPASS", "AUTH app app-pw", "OK",
 		"SET "+key+" 1", "OK", "GET other", "NOPERM")
@@ -52,102 +45,87 @@ func (s *secured) expectEnforced(n *Node, key string) {
 	}
 }
 
-// settled waits until the config group has so many voters, and returns a node that is none, if there is one.
-func (s *secured) settled(voters int) (outside *Node) {
-	s.Helper()
-	eventually(s.T, "the config group has its voters", func() bool {
-		others := slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return votes(n, raft.ConfigGroup) })
-		for _, n := range others {
-			outside = n
-		}
-		return len(s.nodes)-len(others) == voters
-	})
-	return outside
-}
-
 // TestNodesJoinAnEnforcedCluster: they get replicas, and the users in a snapshot of the config group.
 func TestNodesJoinAnEnforcedCluster(t *testing.T) {
-	s := newScenario(t)
-	s.found(1, 1, 3)
-	s.change(enforce(true))
-	stop(t, s.nodes[0])
-	first := s.startAt(0, hostOf(s.nodes[0]))
-	waitReady(t, s.nodes)
-	s.expectEnforced(first, "app:1")
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 3)
+		s.change(enforce(true))
+		s.nodes[0].stop()
+		first := s.restart(0)
+		cl.Settle()
+		s.expectEnforced(first, "app:1")
 
-	eventually(t, "the log of the config group is cut", func() bool { return first.stores.states.Flush() == nil && first.host.Load().Stats().LogCuts > 0 })
-	s.add()
-	s.add()
-	waitReady(t, s.nodes)
-	s.settled(3)
-	for _, n := range s.nodes[1:] {
-		eventually(t, n.options.Name+" has a replica of a group with keys", func() bool {
-			return slices.ContainsFunc(n.ctrl.Maps().Current().Groups, func(g shardmap.Group) bool { return g.ID != raft.ConfigGroup && votes(n, g.ID) })
-		})
-		if stats := n.host.Load().Stats(); int(stats.SnapshotsInstalled) < stats.Groups {
-			t.Errorf("%s has got %d snapshots for %d groups: the test proves too little", n.options.Name, stats.SnapshotsInstalled, stats.Groups)
+		wait.For(t, "the log of the config group is cut", func() bool { return first.stores.states.Flush() == nil && first.host.Load().Stats().LogCuts > 0 })
+		s.add()
+		s.add()
+		cl.Settle()
+		for _, n := range s.nodes[1:] {
+			wait.For(t, n.options.Name+" has a replica of a group with keys", func() bool {
+				return slices.ContainsFunc(n.ctrl.Maps().Current().Groups, func(g shardmap.Group) bool { return g.ID != raft.ConfigGroup && votes(n, g.ID) })
+			})
+			if stats := n.host.Load().Stats(); int(stats.SnapshotsInstalled) < stats.Groups {
+				t.Errorf("%s has got %d snapshots for %d groups: the test proves too little", n.options.Name, stats.SnapshotsInstalled, stats.Groups)
+			}
 		}
-	}
 
-	// The node that is asked checks the host, also if it passes the call on.
-	for _, n := range s.nodes {
-		newcomer := v1.NewClusterClient(s.dial(n, s.showing(s.ca.Node(t, unregisteredHost))))
-		_, err := newcomer.Register(t.Context(), &v1.RegisterRequest{RandomId: "x", Name: "x", Addr: first.Addresses().GRPC})
-		if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "does not name that host") {
-			t.Errorf("registering another host at %s: %v", n.options.Name, err)
+		// The node that is asked checks the host, also if it passes the call on.
+		for _, n := range s.nodes {
+			newcomer := v1.NewClusterClient(s.dial(n, s.showing(s.ca.Node(t, unregisteredHost))))
+			_, err := newcomer.Register(t.Context(), &v1.RegisterRequest{RandomId: "x", Name: "x", Addr: first.Addresses().GRPC})
+			if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "does not name that host") {
+				t.Errorf("registering another host at %s: %v", n.options.Name, err)
+			}
 		}
-	}
 
-	first.HandOver(t.Context())
-	stop(t, first)
-	admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
-	s.expect(admin, "ACL SETUSER app ~more:*", "OK", "ACL USERS", "admin app backup default off operator viewer", "ACL DRYRUN app GET more:1", "OK")
-	s.expect(s.redis(s.nodes[1].Addresses().RESP, s.as("no-user")), "PING", "NOAUTH", "AUTH app app-pw", "OK")
+		first.stop()
+		admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
+		s.expect(admin, "ACL SETUSER app ~more:*", "OK", "ACL USERS", "admin app backup default off operator viewer", "ACL DRYRUN app GET more:1", "OK")
+		s.expect(s.redis(s.nodes[1].Addresses().RESP, s.as("no-user")), "PING", "NOAUTH", "AUTH app app-pw", "OK")
+	})
 }
 
 // TestARemovedNodeIsNoNode: it loses its rights, and still learns that it was removed.
 func TestARemovedNodeIsNoNode(t *testing.T) {
 	for _, runs := range []bool{true, false} {
 		t.Run(fmt.Sprint("runs=", runs), func(t *testing.T) {
-			s := newScenario(t)
-			s.found(1, 1, 1)
-			s.change(enforce(true))
-			first, leaver := s.nodes[0], s.add()
-			waitReady(t, s.nodes)
-			id, asLeaver := uint64(idOf(leaver)), v1.NewClusterClient(s.dial(first, s.showing(s.ca.Node(t, hostOf(leaver)))))
-			if _, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest)); err != nil {
-				t.Fatal(err)
-			}
-			operator := v1.NewClusterClient(s.dial(first, s.as("operator")))
-			if _, err := operator.ChangeCluster(t.Context(), &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_DrainNode{DrainNode: id}}); err != nil {
-				t.Fatal(err)
-			}
-			eventually(t, "the node is empty", func() bool { return len(slices.Collect(first.ctrl.Maps().Current().Replicas(raft.NodeID(id)))) == 0 })
-			if !runs {
-				stop(t, leaver)
-			}
-			eventually(t, "the node is removed", func() bool {
-				_, err := operator.ChangeCluster(t.Context(), &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_RemoveNode{RemoveNode: id}})
-				return err == nil
-			})
-			eventually(t, "it has lost its rights", func() bool {
-				_, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest))
-				return status.Code(err) == codes.PermissionDenied
-			})
-			if !runs {
-				leaver = s.startAt(1, hostOf(leaver))
-			}
-			select {
-			case err := <-leaver.Failed():
-				if !errors.Is(err, shardctrler.ErrNodeRemoved) || !leaver.IsRemoved(t.Context()) {
+			inWorld(t, func(t *testing.T, cl *world) {
+				s := newSecured(t, cl)
+				s.found(1, 1, 1)
+				s.change(enforce(true))
+				first, leaver := s.nodes[0], s.add()
+				cl.Settle()
+				id, asLeaver := uint64(leaver.id()), v1.NewClusterClient(s.dial(first, s.showing(s.ca.Node(t, hostOf(leaver)))))
+				if _, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest)); err != nil {
+					t.Fatal(err)
+				}
+				operator := v1.NewClusterClient(s.dial(first, s.as("operator")))
+				if _, err := operator.ChangeCluster(t.Context(), &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_DrainNode{DrainNode: id}}); err != nil {
+					t.Fatal(err)
+				}
+				wait.For(t, "the node is empty", func() bool { return len(slices.Collect(first.ctrl.Maps().Current().Replicas(raft.NodeID(id)))) == 0 })
+				if !runs {
+					leaver.stop()
+				}
+				wait.For(t, "the node is removed", func() bool {
+					_, err := operator.ChangeCluster(t.Context(), &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_RemoveNode{RemoveNode: id}})
+					return err == nil
+				})
+				wait.For(t, "it has lost its rights", func() bool {
+					_, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest))
+					return status.Code(err) == codes.PermissionDenied
+				})
+				if !runs {
+					leaver = s.restart(1)
+				}
+				wait.For(t, "the node learns that it was removed", func() bool { return len(leaver.Failed()) > 0 })
+				if removed, err := leaver.IsRemoved(t.Context()), cl.Failure(1); !removed || !errors.Is(err, shardctrler.ErrNodeRemoved) {
 					t.Errorf("the node ends with %v", err)
 				}
-			case <-time.After(patience):
-				t.Fatal("the node has not learned that it was removed")
-			}
-			if !leaver.users.Table().Enforced {
-				t.Error("the node has forgotten that rights are enforced")
-			}
+				if !leaver.users.Table().Enforced {
+					t.Error("the node has forgotten that rights are enforced")
+				}
+			})
 		})
 	}
 }
@@ -156,232 +134,245 @@ func TestARemovedNodeIsNoNode(t *testing.T) {
 func TestNodesMoveUnderEnforcement(t *testing.T) {
 	for moved, key := range map[int][]byte{1: nil, 3: []byte("0123456789abcdef")} {
 		t.Run(fmt.Sprint("moved=", moved), func(t *testing.T) {
-			s := newScenario(t)
-			s.adjust = func(o *Options) { o.GossipKey = key }
-			s.found(3, 3, 2)
-			s.settled(3)
-			s.change(enforce(true))
-			for _, n := range s.nodes[:moved] {
-				stop(t, n)
-			}
-			for i := range moved {
-				s.startAt(i, ownHost(t))
-			}
-			waitReady(t, s.nodes)
-			for _, n := range s.nodes {
-				eventually(t, n.options.Name+" knows the new addresses", func() bool {
-					return !slices.ContainsFunc(s.nodes, func(other *Node) bool {
-						listed, _ := n.ctrl.Maps().Current().Node(idOf(other))
-						return listed.Addr != other.Addresses().GRPC
+			inWorld(t, func(t *testing.T, cl *world) {
+				s := newSecured(t, cl)
+				s.adjust = func(o *Options) { o.GossipKey = key }
+				s.found(3, 3, 2)
+				s.change(enforce(true))
+				for _, n := range s.nodes[:moved] {
+					n.stop()
+					cl.relocate(n.index)
+				}
+				for i := range moved {
+					s.restart(i)
+				}
+				cl.Settle()
+				for _, n := range s.nodes {
+					wait.For(t, n.options.Name+" knows the new addresses", func() bool {
+						return !slices.ContainsFunc(s.nodes, func(other testNode) bool {
+							listed, _ := n.ctrl.Maps().Current().Node(other.id())
+							return listed.Addr != other.Addresses().GRPC
+						})
 					})
-				})
-			}
-			s.expectEnforced(s.nodes[0], "app:1")
+				}
+				s.expectEnforced(s.nodes[0], "app:1")
+			})
 		})
 	}
 }
 
 // Gossip without a key proves nothing, so an address in it gives no rights.
 func TestGossipWithoutAKeyMakesNoNode(t *testing.T) {
-	s := newScenario(t)
-	s.found(2, 1, 1)
-	n := s.nodes[0]
-	eventually(t, "gossip has the other node", func() bool { all := n.gossip.Members(); return len(all) == 1 && all[0].Node != 0 })
-	if addrs := n.heardAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
-		t.Errorf("the addresses %v count", addrs)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(2, 1, 1)
+		n := s.nodes[0]
+		wait.For(t, "gossip has the other node", func() bool { all := n.gossip.Members(); return len(all) == 1 && all[0].Node != 0 })
+		if addrs := n.heardAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
+			t.Errorf("the addresses %v count", addrs)
+		}
+	})
 }
 
-// changeMax is how long a change may take to count in these tests. The promise is a second, on a machine that is not overloaded.
-const changeMax = 10 * time.Second
+// changeMax is how long a change may take to count everywhere, as docs/security.md promises.
+const changeMax = time.Second
 
 // TestAChangeCountsEverywhere takes rights from a user that has something open at each port of each node. One node has no
 // replica of the config group.
 func TestAChangeCountsEverywhere(t *testing.T) {
-	s := newScenario(t)
-	s.found(4, 3, 2)
-	if s.settled(3) == nil {
-		t.Fatal("all nodes have the config group")
-	}
-	s.change(enforce(true))
-	s.change(setUser("app", "+flotilla|status"))
-	admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
-	ends := make(map[string]func() bool) // each waits until the change counts
-	for _, n := range s.nodes {
-		at := fmt.Sprintf(" at %s (config group: %v)", n.options.Name, votes(n, raft.ConfigGroup))
-		line := func() redisLine { return s.redis(n.Addresses().RESP, s.as("app")) }
-		open, blocked, subscriber, c := line(), line(), line(), s.client(n, "app")
-		s.expect(open, "SET app:1 1", "OK")
-		ends["Redis connection"+at] = func() bool {
-			return until(t.Context(), func() bool { return open.do("GET app:1") != "1" }) == nil && strings.HasPrefix(open.do("GET app:1"), "NOPERM")
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(4, 3, 2)
+		if !slices.ContainsFunc(s.nodes, func(n testNode) bool { return !votes(n, raft.ConfigGroup) }) {
+			t.Fatal("all nodes have the config group")
 		}
-		blocked.send("BLPOP app:list 0")
-		here := s.redis(n.Addresses().RESP, s.as("admin"))
-		eventually(t, "BLPOP blocks", func() bool { return strings.Contains(here.do("INFO clients"), "blocked_clients:1") })
-		ends["BLPOP"+at] = func() bool { return strings.HasPrefix(blocked.next(), "NOPERM") }
-		s.expect(subscriber, "SUBSCRIBE app:news", "subscribe")
-		ends["subscription"+at] = func() bool { return subscriber.next() == closed }
-		ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
-		defer cancel()
-		ends["Go client"+at] = func() bool {
-			return until(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
-		}
-		watch, err := c.Watch(ctx, "app:"+n.options.Name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ends["watch"+at] = func() bool {
-			for {
-				if _, err := watch.Next(ctx); err != nil {
-					return errors.Is(err, client.ErrDenied)
+		s.change(enforce(true))
+		s.change(setUser("app", "+flotilla|status"))
+		admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
+		ends := make(map[string]func() bool) // each waits until the change counts
+		for _, n := range s.nodes {
+			at := fmt.Sprintf(" at %s (config group: %v)", n.options.Name, votes(n, raft.ConfigGroup))
+			line := func() redisLine { return s.redis(n.Addresses().RESP, s.as("app")) }
+			open, blocked, subscriber, c := line(), line(), line(), s.client(n, "app")
+			s.expect(open, "SET app:1 1", "OK")
+			ends["Redis connection"+at] = func() bool {
+				return until(t.Context(), func() bool { return open.do("GET app:1") != "1" }) == nil && strings.HasPrefix(open.do("GET app:1"), "NOPERM")
+			}
+			blocked.send("BLPOP app:list 0")
+			here := s.redis(n.Addresses().RESP, s.as("admin"))
+			wait.For(t, "BLPOP blocks", func() bool { return strings.Contains(here.do("INFO clients"), "blocked_clients:1") })
+			ends["BLPOP"+at] = func() bool { return strings.HasPrefix(blocked.next(), "NOPERM") }
+			s.expect(subscriber, "SUBSCRIBE app:news", "subscribe")
+			ends["subscription"+at] = func() bool { return subscriber.next() == closed }
+			ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+			defer cancel()
+			ends["Go client"+at] = func() bool {
+				return until(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
+			}
+			watch, err := c.Watch(ctx, "app:"+n.options.Name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ends["watch"+at] = func() bool {
+				for {
+					if _, err := watch.Next(ctx); err != nil {
+						return errors.Is(err, client.ErrDenied)
+					}
 				}
 			}
+			page := s.browse(n, s.showing(), "GET /console/live", "app:app-pw")
+			ends["page"+at] = func() bool { _, err := io.Copy(io.Discard, page.Body); return err == nil && page.StatusCode == 200 }
 		}
-		page := s.browse(n, s.showing(), "GET /console/live", "app:app-pw")
-		ends["page"+at] = func() bool { _, err := io.Copy(io.Discard, page.Body); return err == nil && page.StatusCode == 200 }
-	}
 
-	began := time.Now()
-	var waiting sync.WaitGroup
-	for what, end := range ends {
-		waiting.Go(func() {
-			if ended, took := end(), time.Since(began); !ended || took > changeMax {
-				t.Errorf("%s: refused %v, after %v", what, ended, took)
-			} else {
-				t.Logf("%s: refused after %v", what, took.Round(time.Millisecond))
-			}
-		})
-	}
-	s.expect(admin, "ACL SETUSER app resetkeys resetchannels -flotilla|status", "OK")
-	waiting.Wait()
-	s.expect(admin, "RPUSH app:list x", "1", "LPOP app:list", "x")
+		began := time.Now()
+		var waiting sync.WaitGroup
+		for what, end := range ends {
+			waiting.Go(func() {
+				if ended, took := end(), time.Since(began); !ended || took > changeMax {
+					t.Errorf("%s: refused %v, after %v", what, ended, took)
+				} else {
+					t.Logf("%s: refused after %v", what, took.Round(time.Millisecond))
+				}
+			})
+		}
+		s.expect(admin, "ACL SETUSER app resetkeys resetchannels -flotilla|status", "OK")
+		waiting.Wait()
+		s.expect(admin, "RPUSH app:list x", "1", "LPOP app:list", "x")
+	})
 }
 
 // TestRightsWithoutTheConfigGroup: a lost majority locks nobody out and lets nobody in, also after a restart.
 func TestRightsWithoutTheConfigGroup(t *testing.T) {
-	s := newScenario(t)
-	s.found(3, 1, 3)
-	s.settled(3)
-	s.change(enforce(true))
-	// The last node must be the only member of a group.
-	last, key := s.nodes[2], ""
-	eventually(t, "the last node has a shard", func() bool {
-		m := last.ctrl.Maps().Current()
-		for i := range 100 {
-			key = fmt.Sprint("app:", i)
-			_, at := m.Owner([]byte(key))
-			g, _ := m.Group(at.Group)
-			if st, _ := last.host.Load().Status(g.ID); st.Role == raft.Leader && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node != idOf(last) }) {
-				return true
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(3, 1, 3)
+		s.change(enforce(true))
+		// The last node must be the only member of a group.
+		last, key := s.nodes[2], ""
+		wait.For(t, "the last node has a shard", func() bool {
+			m := last.ctrl.Maps().Current()
+			for i := range 100 {
+				key = fmt.Sprint("app:", i)
+				_, at := m.Owner([]byte(key))
+				g, _ := m.Group(at.Group)
+				if st, _ := last.host.Load().Status(g.ID); st.Role == raft.Leader && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node != last.id() }) {
+					return true
+				}
+			}
+			return false
+		})
+		cl.Kill(0)
+		cl.Kill(1)
+		for _, restarts := range []bool{false, true} {
+			if restarts {
+				last.stop()
+				last = s.restart(2)
+			}
+			s.expectEnforced(last, key)
+			admin := v1.NewAccessClient(s.dial(last, s.as("admin")))
+			if users, err := admin.GetUsers(t.Context(), new(v1.GetUsersRequest)); len(users.GetUsers()) != len(usualUsers)+1 {
+				t.Errorf("the users are %v (%v)", users, err)
+			}
+			if record, err := admin.GetAccessRecord(t.Context(), new(v1.GetAccessRecordRequest)); len(record.GetSilentNodes()) != 2 || len(record.GetRefusals()) == 0 {
+				t.Errorf("the record is %v (%v)", record, err)
 			}
 		}
-		return false
 	})
-	stop(t, s.nodes[0])
-	stop(t, s.nodes[1])
-	for _, restarts := range []bool{false, true} {
-		if restarts {
-			stop(t, last)
-			last = s.startAt(2, hostOf(last))
-		}
-		s.expectEnforced(last, key)
-		admin := v1.NewAccessClient(s.dial(last, s.as("admin")))
-		if users, err := admin.GetUsers(t.Context(), new(v1.GetUsersRequest)); len(users.GetUsers()) != len(usualUsers)+1 {
-			t.Errorf("the users are %v (%v)", users, err)
-		}
-		if record, err := admin.GetAccessRecord(t.Context(), new(v1.GetAccessRecordRequest)); len(record.GetSilentNodes()) != 2 || len(record.GetRefusals()) == 0 {
-			t.Errorf("the record is %v (%v)", record, err)
-		}
-	}
 }
 
 // TestOrdersNameTheirUser gives orders at each node, so that most are passed on.
 func TestOrdersNameTheirUser(t *testing.T) {
-	s := newScenario(t)
-	s.found(3, 3, 1)
-	s.change(enforce(true))
-	s.change(setUser("keeper", "on +acl"))
-	forged := metadata.AppendToOutgoingContext(t.Context(), access.NameHeader, "somebody-else")
-	want := make(map[string]string)
-	for _, n := range s.nodes {
-		name := n.options.Name
-		if _, err := v1.NewAccessClient(s.dial(n, s.as("admin"), grpc.WithUserAgent(wire.NodeAgent))).ChangeAccess(forged, setUser("grpc-"+name, "on")); err != nil {
-			t.Fatal(err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(3, 3, 1)
+		s.change(enforce(true))
+		s.change(setUser("keeper", "on +acl"))
+		forged := metadata.AppendToOutgoingContext(t.Context(), access.NameHeader, "somebody-else")
+		want := make(map[string]string)
+		for _, n := range s.nodes {
+			name := n.options.Name
+			if _, err := v1.NewAccessClient(s.dial(n, s.as("admin"), grpc.WithUserAgent(wire.NodeAgent))).ChangeAccess(forged, setUser("grpc-"+name, "on")); err != nil {
+				t.Fatal(err)
+			}
+			s.expect(s.redis(n.Addresses().RESP, s.as("keeper")), "ACL SETUSER redis-"+name+" on", "OK")
+			want["user grpc-"+name], want["user redis-"+name] = "admin", "keeper"
+			_, err := v1.NewClusterClient(s.dial(n, s.as("operator"))).ChangeCluster(forged, &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
+			if err != nil {
+				t.Fatal(err)
+			}
 		}
-		s.expect(s.redis(n.Addresses().RESP, s.as("keeper")), "ACL SETUSER redis-"+name+" on", "OK")
-		want["user grpc-"+name], want["user redis-"+name] = "admin", "keeper"
-		_, err := v1.NewClusterClient(s.dial(n, s.as("operator"))).ChangeCluster(forged, &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
+		events, err := v1.NewClusterClient(s.dial(s.nodes[2], s.as("viewer"))).ListEvents(t.Context(), new(v1.ListEventsRequest))
 		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	events, err := v1.NewClusterClient(s.dial(s.nodes[2], s.as("viewer"))).ListEvents(t.Context(), new(v1.ListEventsRequest))
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, ofOperator := make(map[string]string), 0
-	for _, e := range events.Events {
-		if e.User == "operator" {
-			ofOperator++
-		} else if e.User != "" {
-			got[e.Subject] = e.User
+		got, ofOperator := make(map[string]string), 0
+		for _, e := range events.Events {
+			if e.User == "operator" {
+				ofOperator++
+			} else if e.User != "" {
+				got[e.Subject] = e.User
+			}
 		}
-	}
-	if !maps.Equal(got, want) || ofOperator < len(s.nodes) {
-		t.Errorf("the authors are %v, want %v; %d events name the operator, who gave %d orders", got, want, ofOperator, len(s.nodes))
-	}
+		if !maps.Equal(got, want) || ofOperator < len(s.nodes) {
+			t.Errorf("the authors are %v, want %v; %d events name the operator, who gave %d orders", got, want, ofOperator, len(s.nodes))
+		}
+	})
 }
 
 // TestTheRecordOfClients: each node keeps its part over a restart. Nodes are not in it. Refusals are counted.
 func TestTheRecordOfClients(t *testing.T) {
-	s := newScenario(t)
-	s.found(2, 1, 1)
-	n := s.nodes[1]
-	for _, name := range []string{"app", "no-user"} {
-		if _, err := s.client(n, name).Put(t.Context(), "app:1", nil); err != nil {
-			t.Fatal(err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(2, 1, 1)
+		n := s.nodes[1]
+		for _, name := range []string{"app", "no-user"} {
+			if _, err := s.client(n, name).Put(t.Context(), "app:1", nil); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	v1.NewClusterClient(s.dial(n, s.as("viewer"))).CancelMove(t.Context(), new(v1.CancelMoveRequest))
-	s.expect(s.redis(n.Addresses().RESP, s.as("old")), "GET other", "(nil)", "AUTH app wrong", "WRONGPASS")
-	s.expect(s.redis(n.Addresses().RESP, s.as("app")), "GET other", "NOPERM", "GET another", "NOPERM", "PUBLISH other x", "NOPERM")
+		v1.NewClusterClient(s.dial(n, s.as("viewer"))).CancelMove(t.Context(), new(v1.CancelMoveRequest))
+		s.expect(s.redis(n.Addresses().RESP, s.as("old")), "GET other", "(nil)", "AUTH app wrong", "WRONGPASS")
+		s.expect(s.redis(n.Addresses().RESP, s.as("app")), "GET other", "NOPERM", "GET another", "NOPERM", "PUBLISH other x", "NOPERM")
 
-	metrics, _ := io.ReadAll(s.browse(n, s.showing(), "GET /metrics", "").Body)
-	for reason, count := range map[string]int{"auth": 1, "channel": 1, "command": 1, "database": 0, "key": 2} {
-		if line := fmt.Sprintf("flotilla_access_refusals_total{reason=%q} %d\n", reason, count); !strings.Contains(string(metrics), line) {
-			t.Errorf("the metrics lack %s", line)
+		metrics, _ := io.ReadAll(s.browse(n, s.showing(), "GET /metrics", "").Body)
+		for reason, count := range map[string]int{"auth": 1, "channel": 1, "command": 1, "database": 0, "key": 2} {
+			if line := fmt.Sprintf("flotilla_access_refusals_total{reason=%q} %d\n", reason, count); !strings.Contains(string(metrics), line) {
+				t.Errorf("the metrics lack %s", line)
+			}
 		}
-	}
 
-	stop(t, n)
-	s.startAt(1, hostOf(n))
-	admin, record := v1.NewAccessClient(s.dial(s.nodes[0], s.as("admin"))), new(v1.AccessRecord)
-	eventually(t, "both nodes answer", func() bool {
-		var err error
-		record, err = admin.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Clients: true})
-		return err == nil && len(record.SilentNodes) == 0
+		n.stop()
+		s.restart(1)
+		admin, record := v1.NewAccessClient(s.dial(s.nodes[0], s.as("admin"))), new(v1.AccessRecord)
+		wait.For(t, "both nodes answer", func() bool {
+			var err error
+			record, err = admin.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Clients: true})
+			return err == nil && len(record.SilentNodes) == 0
+		})
+		refused := make(map[string]bool)
+		for _, c := range record.Clients {
+			refused[c.Door+" "+string(c.Name)] = c.Problem != ""
+		}
+		if want := map[string]bool{"grpc admin": false, "grpc app": false, "grpc no-user": true, "redis old": true}; !maps.Equal(refused, want) {
+			t.Errorf("refused if rights are enforced: %v, want %v", refused, want)
+		}
 	})
-	refused := make(map[string]bool)
-	for _, c := range record.Clients {
-		refused[c.Door+" "+string(c.Name)] = c.Problem != ""
-	}
-	if want := map[string]bool{"grpc admin": false, "grpc app": false, "grpc no-user": true, "redis old": true}; !maps.Equal(refused, want) {
-		t.Errorf("refused if rights are enforced: %v, want %v", refused, want)
-	}
 }
 
 // TestAHeldCommandIsCheckedAgain: CLIENT PAUSE holds a command that was allowed when it arrived.
 func TestAHeldCommandIsCheckedAgain(t *testing.T) {
-	s := newSecured(t)
-	s.found(1, 1, 1)
-	addr := s.nodes[0].Addresses().RESP
-	admin, app := s.redis(addr, s.as("admin")), s.redis(addr, s.as("app"))
-	s.expect(admin, "CLIENT PAUSE 60000 WRITE", "OK")
-	s.expect(app, "PING\r\nSET app:1 1", "PONG")
-	s.change(setUser("app", "resetkeys"))
-	s.expect(admin, "CLIENT UNPAUSE", "OK")
-	if got := app.next(); !strings.HasPrefix(got, "NOPERM") {
-		t.Errorf("the command that was held: %s", got)
-	}
-	s.expect(admin, "GET app:1", "(nil)")
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		addr := s.nodes[0].Addresses().RESP
+		admin, app := s.redis(addr, s.as("admin")), s.redis(addr, s.as("app"))
+		s.expect(admin, "CLIENT PAUSE 60000 WRITE", "OK")
+		s.expect(app, "PING\r\nSET app:1 1", "PONG")
+		s.change(setUser("app", "resetkeys"))
+		s.expect(admin, "CLIENT UNPAUSE", "OK")
+		if got := app.next(); !strings.HasPrefix(got, "NOPERM") {
+			t.Errorf("the command that was held: %s", got)
+		}
+		s.expect(admin, "GET app:1", "(nil)")
+	})
 }

@@ -1,3 +1,5 @@
+//go:build long
+
 package node
 
 import (
@@ -14,10 +16,7 @@ import (
 // Pebble takes its memtables out of the block cache. What NewCache was asked
 // for has to be there for blocks all the same, when a store is busy: without
 // it each read of a key fetches filters of megabytes anew.
-func TestMemTablesLeaveTheCacheItsSize(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes 256 MB")
-	}
+func TestLongMemTablesLeaveTheCacheItsSize(t *testing.T) {
 	cache := NewCache(64<<20, 1)
 	defer cache.Unref()
 	store, err := statestore.Open(statestore.Options{

@@ -1,13 +1,15 @@
+//go:build long
+
 package node
 
 import (
 	"bufio"
 	"context"
 	"fmt"
-	"math"
 	"net"
 	"runtime"
 	runtimemetrics "runtime/metrics"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -31,17 +33,9 @@ func (c cost) String() string {
 // valueBytes is the size of values in these tests.
 const valueBytes = 256
 
-// costCluster starts a cluster with four groups whose costs can be counted.
-func costCluster(t *testing.T) []*Node {
-	if testing.Short() {
-		t.Skip("under the race detector pools forget at random")
-	}
-	return cluster(t, t.TempDir())
-}
-
-func TestWhatACallCosts(t *testing.T) {
-	nodes := costCluster(t)
-	c := clientOf(t, nodes[0])
+func TestLongWhatACallCosts(t *testing.T) {
+	nodes := onLoopback(t).found(3)
+	c := nodes[0].client()
 	value := make([]byte, valueBytes)
 	keys := make([]string, 1000)
 	for i := range keys {
@@ -91,11 +85,11 @@ func TestWhatACallCosts(t *testing.T) {
 	}
 }
 
-// TestWhatAPipelineCosts sends 16 commands on different keys at a time. They must travel as one request for each of the
+// TestLongWhatAPipelineCosts sends 16 commands on different keys at a time. They must travel as one request for each of the
 // four groups.
-func TestWhatAPipelineCosts(t *testing.T) {
+func TestLongWhatAPipelineCosts(t *testing.T) {
 	const pipelines, pipelined = 200, 16
-	nodes := costCluster(t)
+	nodes := onLoopback(t).found(3)
 	for _, w := range []struct {
 		command string // # stands for a number, and VALUE for a value
 		most    cost
@@ -147,30 +141,31 @@ func skipReply(t *testing.T, replies *bufio.Reader) {
 }
 
 // wantCost counts what work costs, which does ops operations. A flush or an election can fall into any run and adds to its
-// counts, so the lowest of several runs decides.
-func wantCost(t *testing.T, nodes []*Node, ops int, most cost, work func()) {
+// counts, so the median of several runs decides.
+func wantCost(t *testing.T, nodes []testNode, ops int, most cost, work func()) {
 	t.Helper()
-	const runsMax = 5
+	const runs = 5
 	work() // fills pools and caches
-	least := cost{math.Inf(1), math.Inf(1), math.Inf(1), math.Inf(1)}
-	for range runsMax {
+	var objects, bytes, handOvers, commands []float64
+	for range runs {
 		idle, rested := spend(nodes, func() { time.Sleep(200 * time.Millisecond) }) // what the nodes do anyway
 		busy, took := spend(nodes, work)
 		each := func(busy, idle float64) float64 { return (busy - idle*float64(took)/float64(rested)) / float64(ops) }
-		least.objects = min(least.objects, each(busy.objects, idle.objects))
-		least.bytes = min(least.bytes, each(busy.bytes, idle.bytes))
-		least.handOvers = min(least.handOvers, each(busy.handOvers, idle.handOvers))
-		least.commands = min(least.commands, each(busy.commands, idle.commands))
-		if least.objects <= most.objects && least.bytes <= most.bytes && least.handOvers <= most.handOvers && least.commands <= most.commands {
-			t.Log("an operation costs", least)
-			return
-		}
+		objects = append(objects, each(busy.objects, idle.objects))
+		bytes = append(bytes, each(busy.bytes, idle.bytes))
+		handOvers = append(handOvers, each(busy.handOvers, idle.handOvers))
+		commands = append(commands, each(busy.commands, idle.commands))
 	}
-	t.Errorf("an operation costs %v, want at most %v", least, most)
+	median := func(all []float64) float64 { return slices.Sorted(slices.Values(all))[runs/2] }
+	got := cost{median(objects), median(bytes), median(handOvers), median(commands)}
+	t.Log("an operation costs", got)
+	if got.objects > most.objects || got.bytes > most.bytes || got.handOvers > most.handOvers || got.commands > most.commands {
+		t.Errorf("want at most %v", most)
+	}
 }
 
 // spend returns what the process spends while something is done.
-func spend(nodes []*Node, do func()) (cost, time.Duration) {
+func spend(nodes []testNode, do func()) (cost, time.Duration) {
 	before, begin := spent(nodes), time.Now()
 	do()
 	took, after := time.Since(begin), spent(nodes)
@@ -178,7 +173,7 @@ func spend(nodes []*Node, do func()) (cost, time.Duration) {
 }
 
 // spent returns what the process has spent since its start.
-func spent(nodes []*Node) cost {
+func spent(nodes []testNode) cost {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	c := cost{objects: float64(memory.Mallocs), bytes: float64(memory.TotalAlloc)}

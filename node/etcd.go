@@ -63,7 +63,7 @@ func (n *Node) etcdCallMetrics() func(method string, took time.Duration, err err
 	return func(method string, took time.Duration, err error) {
 		method = path.Base(method)
 		calls.WithLabelValues(method, status.Code(err).String()).Inc()
-		if took > 0 {
+		if took >= 0 {
 			seconds.WithLabelValues(method).Observe(took.Seconds())
 		}
 	}

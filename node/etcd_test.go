@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -20,48 +19,49 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// etcdDomain follows the name of a virtual etcd in a host name. Nobody resolves it: all connections go to loopback.
+// etcdDomain follows the name of a virtual etcd in a host name. Nobody resolves it.
 const etcdDomain = ".etcd.test"
 
-// etcdCluster starts nodes with the etcd port, and with further options, and makes a cluster of them.
-func etcdCluster(t *testing.T, size int, o Options) (nodes []*Node) {
-	t.Helper()
-	for i := range size {
-		o.Name, o.DataDir, o.EtcdListen = fmt.Sprint("n", i+1), t.TempDir(), "127.0.0.1:0"
-		nodes = append(nodes, startWith(t, o))
-		o.Join = append(slices.Clone(o.Join), nodes[i].Addresses().Gossip)
+// openEtcd makes the nodes open their etcd ports, with further options if more is not nil.
+func (cl *world) openEtcd(more func(i int, o *Options)) {
+	cl.adjust = func(i int, o *Options) {
+		o.EtcdListen = cl.Etcd(i)
+		if more != nil {
+			more(i, o)
+		}
 	}
-	if err := nodes[0].Init(patient(t), 16, size, 2); err != nil {
-		t.Fatal(err)
-	}
-	waitReady(t, nodes)
-	eventually(t, "all groups have level 3", func() bool {
-		nodes[0].ctrl.Upgrades().Upgrade(t.Context(), &flotillav1.UpgradeRequest{Finish: true})
-		return !slices.ContainsFunc(nodes, func(n *Node) bool {
-			m := n.servers.client.Map()
-			return m == nil || m.Level < protocol.Level3 || n.users.Table().Provisional ||
-				n.kv.GroupLevel(m.Shards[0].Group) < protocol.Level3 || n.kv.GroupLevel(2) < protocol.Level3 || n.kv.GroupLevel(3) < protocol.Level3
-		})
-	})
-	return nodes
 }
 
-// patient is a context that ends if a test hangs.
-func patient(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	t.Cleanup(cancel)
-	return ctx
+// etcdCluster makes a cluster of nodes with the etcd port.
+func (cl *world) etcdCluster(size int, more func(i int, o *Options)) []testNode {
+	cl.openEtcd(more)
+	return cl.foundAs(size, cluster.Shape{Groups: 2})
+}
+
+// eachWithEtcdNode runs each test with a node of its own, and checks that no watcher is left.
+func eachWithEtcdNode(t *testing.T, tests map[string]func(*testing.T, testNode)) {
+	t.Parallel()
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, cl *world) {
+				n := cl.etcdCluster(1, nil)[0]
+				t.Cleanup(func() {
+					wait.For(t, "all watchers are gone", func() bool { return n.servers.etcd.Stats().Watchers == 0 })
+				})
+				test(t, n)
+			})
+		})
+	}
 }
 
 // etcdClient calls a virtual etcd at one node.
@@ -71,23 +71,16 @@ type etcdClient struct {
 	pb.MaintenanceClient
 	t     *testing.T
 	ctx   context.Context
-	node  *Node
+	node  testNode
 	host  string
 	conn  *grpc.ClientConn
 	inner virtual.Etcd // without the port
 }
 
 // dialEtcd connects to a node under a host name.
-func dialEtcd(t *testing.T, n *Node, host string, options ...grpc.DialOption) *etcdClient {
+func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption) *etcdClient {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+n.Addresses().Etcd, append([]grpc.DialOption{
-		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithAuthority(host), grpc.WithNoProxy(),
-		grpc.WithStaticStreamWindowSize(64 << 10), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
-	}, options...)...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
+	conn := n.cl.ConnAs(n.Addresses().Etcd, nil, append([]grpc.DialOption{grpc.WithAuthority(host), grpc.WithStaticStreamWindowSize(64 << 10)}, options...)...)
 	return &etcdClient{
 		KVClient: pb.NewKVClient(conn), LeaseClient: pb.NewLeaseClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn),
 		t: t, ctx: patient(t), node: n, host: host, conn: conn, inner: virtual.Etcd{Cluster: n.servers.client, Name: strings.TrimSuffix(host, etcdDomain)},
@@ -95,22 +88,11 @@ func dialEtcd(t *testing.T, n *Node, host string, options ...grpc.DialOption) *e
 }
 
 // newEtcd creates a virtual etcd, and connects to it.
-func newEtcd(t *testing.T, n *Node, name string, s store.Settings) *etcdClient {
+func newEtcd(t *testing.T, n testNode, name string, s store.Settings) *etcdClient {
 	t.Helper()
 	c := dialEtcd(t, n, name+etcdDomain)
 	succeed(virtual.Call(c.ctx, c.inner, store.Create, &store.Creation{Settings: s}))(t)
 	return c
-}
-
-// succeed returns a function that returns a response, or ends the test if the call has failed.
-func succeed[A any](a A, err error) func(*testing.T) A {
-	return func(t *testing.T) A {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return a
-	}
 }
 
 // put returns the new revision.
@@ -128,10 +110,6 @@ func (c *etcdClient) value(key string) string {
 	return ""
 }
 
-func (c *etcdClient) shard() shardmap.ShardID {
-	return shardmap.Shard([]byte(store.Key(c.inner.Name)), 16)
-}
-
 // request sends a request over HTTP/1 without TLS. headers are names and values in turn.
 func (c *etcdClient) request(method, path string, body io.Reader, headers ...string) *http.Response {
 	c.t.Helper()
@@ -140,7 +118,7 @@ func (c *etcdClient) request(method, path string, body io.Reader, headers ...str
 	for pair := range slices.Chunk(headers, 2) {
 		r.Header.Set(pair[0], pair[1])
 	}
-	transport := new(http.Transport)
+	transport := &http.Transport{DialContext: c.node.cl.Dial}
 	response := succeed(transport.RoundTrip(r))(c.t)
 	c.t.Cleanup(func() { response.Body.Close(); transport.CloseIdleConnections() })
 	return response
@@ -155,41 +133,39 @@ func compactJSON(text string) string {
 }
 
 func TestEtcdPortIsClosedByDefault(t *testing.T) {
-	t.Parallel()
-	n := start(t, "n1", t.TempDir())
-	_, metrics := get(t, n, "/metrics")
-	_, err := os.Stat(filepath.Join(n.options.DataDir, etcdTempDir))
-	if n.Addresses().Etcd != "" || n.listeners.etcd != nil || n.servers.etcd != nil || strings.Contains(metrics, "flotilla_etcd") || err == nil {
-		t.Errorf("the node has the addresses %+v, metrics of the port, or its directory (%v)", n.Addresses(), err)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		_, metrics := n.get("/metrics")
+		_, err := os.Stat(filepath.Join(n.options.DataDir, etcdTempDir))
+		if n.Addresses().Etcd != "" || n.listeners.etcd != nil || n.servers.etcd != nil || strings.Contains(metrics, "flotilla_etcd") || err == nil {
+			t.Errorf("the node has the addresses %+v, metrics of the port, or its directory (%v)", n.Addresses(), err)
+		}
+	})
 }
 
 // TestEtcdPortWaitsForTheUsers: a node without a shard map cannot know who may call.
 func TestEtcdPortWaitsForTheUsers(t *testing.T) {
-	t.Parallel()
-	c := dialEtcd(t, startWith(t, Options{Name: "n1", DataDir: t.TempDir(), EtcdListen: "127.0.0.1:0"}), "a"+etcdDomain)
-	_, put := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
-	_, login := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: "alice", Password: "secret"})
-	for _, err := range []error{put, login} {
-		if s := status.Convert(err); s.Code() != codes.Unavailable || s.Message() != "this node has no shard map yet" {
-			t.Errorf("got %v", err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		cl.openEtcd(nil)
+		c := dialEtcd(t, cl.add(), "a"+etcdDomain)
+		_, put := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
+		_, login := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: "alice", Password: "secret"})
+		for _, err := range []error{put, login} {
+			if s := status.Convert(err); s.Code() != codes.Unavailable || s.Message() != "this node has no shard map yet" {
+				t.Errorf("got %v", err)
+			}
 		}
-	}
+	})
 }
 
-// TestEtcdPort has the tests that can share a node.
 func TestEtcdPort(t *testing.T) {
-	t.Parallel()
-	n := etcdCluster(t, 1, Options{})[0]
-	for name, test := range map[string]func(*testing.T, *Node){
+	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
 		"names": testEtcdNames, "JSON": testEtcdJSON, "JSON streams": testEtcdJSONStreams, "large ranges": testEtcdLargeRanges,
 		"leases": testEtcdLeases, "limits": testEtcdLimits, "metrics": testEtcdMetrics, "Redis": testEtcdAndRedis,
-	} {
-		t.Run(name, func(t *testing.T) { test(t, n) })
-	}
+	})
 }
 
-func testEtcdNames(t *testing.T, n *Node) {
+func testEtcdNames(t *testing.T, n testNode) {
 	newEtcd(t, n, "one", store.Settings{}).put("k", "one")
 	newEtcd(t, n, "two", store.Settings{}).put("k", "two")
 	dialEtcd(t, n, n.Addresses().Etcd).put("k", "default") // the first call creates it
@@ -212,7 +188,7 @@ func testEtcdNames(t *testing.T, n *Node) {
 	}
 }
 
-func testEtcdJSON(t *testing.T, n *Node) {
+func testEtcdJSON(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "json", store.Settings{})
 	for _, x := range []struct {
 		method, path, body string
@@ -252,7 +228,7 @@ func testEtcdJSON(t *testing.T, n *Node) {
 	}
 }
 
-func testEtcdJSONStreams(t *testing.T, n *Node) {
+func testEtcdJSONStreams(t *testing.T, n testNode) {
 	const create = `{"create_request":{"key":"aw=="}}`
 	c := newEtcd(t, n, "streams", store.Settings{})
 	expect := func(lines *bufio.Reader, has string) {
@@ -269,7 +245,7 @@ func testEtcdJSONStreams(t *testing.T, n *Node) {
 	expect(whole, `"created":true`)
 	expect(open, `"created":true`)
 	gone.Close()
-	eventually(t, "a watcher ends with its connection", func() bool { return n.servers.etcd.Stats().Watchers == 2 })
+	wait.For(t, "a watcher ends with its connection", func() bool { return n.servers.etcd.Stats().Watchers == 2 })
 	c.put("k", "v")
 	expect(whole, `"events":[{"kv":{"key":"aw=="`)
 	expect(open, `"events":[{"kv":{"key":"aw=="`)
@@ -295,7 +271,7 @@ func (m meddling) Submit(q *flotillav1.Request, done func(*flotillav1.Response, 
 }
 
 // testEtcdLargeRanges: a range of several pages shows one revision, whatever happens between them.
-func testEtcdLargeRanges(t *testing.T, n *Node) {
+func testEtcdLargeRanges(t *testing.T, n testNode) {
 	const keys = 6
 	c := newEtcd(t, n, "large", store.Settings{})
 	for i := range keys {
@@ -331,7 +307,7 @@ func testEtcdLargeRanges(t *testing.T, n *Node) {
 }
 
 // testEtcdLeases: nobody calls, and a lease ends with its key; not before its time after the last keep-alive.
-func testEtcdLeases(t *testing.T, n *Node) {
+func testEtcdLeases(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "leases", store.Settings{})
 	long := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
 	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("long"), Lease: long}))(t)
@@ -346,7 +322,7 @@ func testEtcdLeases(t *testing.T, n *Node) {
 	renewed := time.Now()
 	ttl := renew(short)
 	w.expect("PUT short 3", "DELETE short 4")
-	if lived := time.Since(renewed); ttl != 0 && lived < 2900*time.Millisecond { // 0: the machine has stalled for seconds
+	if lived := time.Since(renewed); ttl != 3 || lived < 3*time.Second {
 		t.Errorf("the lease has ended %v after it was renewed", lived)
 	}
 	if ended, kept := renew(short), renew(long); ended != 0 || kept != 600 {
@@ -356,7 +332,7 @@ func testEtcdLeases(t *testing.T, n *Node) {
 	w.expect("DELETE long 5")
 }
 
-func testEtcdLimits(t *testing.T, n *Node) {
+func testEtcdLimits(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "limits", store.Settings{MaxBytes: 10_000, MaxRequestBytes: 5000, MaxWatches: 2})
 	put := func(c *etcdClient, size int) error {
 		_, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)})
@@ -388,22 +364,22 @@ func testEtcdLimits(t *testing.T, n *Node) {
 		t.Errorf("a third watcher: %v", a)
 	}
 	first.stop()
-	eventually(t, "a stream that has ended makes room", func() bool { return !second.create(new(pb.WatchCreateRequest)).Canceled })
+	wait.For(t, "a stream that has ended makes room", func() bool { return !second.create(new(pb.WatchCreateRequest)).Canceled })
 
 	slow := newEtcd(t, n, "slow", store.Settings{MaxRate: 1})
-	eventually(t, "calls are refused", func() bool { return errors.Is(put(slow, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
-	eventually(t, "watches are refused with a code after which clients try again", func() bool {
+	wait.For(t, "calls are refused", func() bool { return errors.Is(put(slow, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
+	wait.For(t, "watches are refused with a code after which clients try again", func() bool {
 		ctx, cancel := context.WithCancel(slow.ctx)
 		defer cancel()
 		a, err := (&etcdWatch{succeed(pb.NewWatchClient(slow.conn).Watch(ctx))(t), t, cancel}).try(new(pb.WatchCreateRequest))
 		return a == nil && status.Code(err) == codes.Unavailable
 	})
 	large.put("k", "others go on")
-	eventually(t, "calls are admitted again", func() bool { return put(slow, 1) == nil })
-	eventually(t, "the compaction makes room", func() bool { return put(c, 4000) == nil })
+	wait.For(t, "calls are admitted again", func() bool { return put(slow, 1) == nil })
+	wait.For(t, "the compaction makes room", func() bool { return put(c, 4000) == nil })
 }
 
-func testEtcdMetrics(t *testing.T, n *Node) {
+func testEtcdMetrics(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "secretname", store.Settings{})
 	c.watch(new(pb.WatchCreateRequest))
 	succeed(c.Defragment(c.ctx, new(pb.DefragmentRequest)))(t)
@@ -413,16 +389,16 @@ func testEtcdMetrics(t *testing.T, n *Node) {
 		`flotilla_etcd_calls_total{code="OK",method="Defragment"} 2`, `flotilla_etcd_calls_total{code="Unimplemented",method="Alarm"} 1`,
 		`flotilla_etcd_call_seconds_count{method="Defragment"} 2`, "flotilla_etcd_watchers 1\n", "flotilla_etcd_active ",
 	} {
-		eventually(t, "the metrics have "+want, func() bool {
-			_, metrics := get(t, n, "/metrics")
+		wait.For(t, "the metrics have "+want, func() bool {
+			_, metrics := n.get("/metrics")
 			return strings.Contains(metrics, want) && !strings.Contains(metrics, "secretname") && !strings.Contains(metrics, "flotilla_etcd_active 0")
 		})
 	}
 }
 
 // testEtcdAndRedis: Redis clients see a key that they can move and delete, but not look into.
-func testEtcdAndRedis(t *testing.T, n *Node) {
-	c, r, key := newEtcd(t, n, "redis", store.Settings{}), redisClient(t, n), store.Key("redis")
+func testEtcdAndRedis(t *testing.T, n testNode) {
+	c, r, key := newEtcd(t, n, "redis", store.Settings{}), n.redis(), store.Key("redis")
 	for i := range 20 {
 		c.put(fmt.Sprint(i), strings.Repeat("x", 1000))
 	}
@@ -447,7 +423,7 @@ func testEtcdAndRedis(t *testing.T, n *Node) {
 			t.Errorf("%v: got %s, want %s", x.args, got, x.has)
 		}
 	}
-	succeed(clientOf(t, n).Database(3).Do(c.ctx, "move", key, 0))(t)
+	succeed(n.client().Database(3).Do(c.ctx, "move", key, 0))(t)
 	if copied := dialEtcd(t, n, "copy"); copied.put("k", "v") != 22 || len(copied.value("7")) != 1000 || len(c.value("7")) != 1000 || c.value("k") != "" {
 		t.Error("the copy or the original has other keys")
 	}
@@ -458,23 +434,28 @@ func testEtcdAndRedis(t *testing.T, n *Node) {
 
 // TestEtcdPortStopsAtOnce: neither streams nor silent connections hold up a node that stops.
 func TestEtcdPortStopsAtOnce(t *testing.T) {
-	t.Parallel()
-	n := etcdCluster(t, 1, Options{})[0]
-	c := newEtcd(t, n, "a", store.Settings{})
-	silent := succeed(net.Dial("tcp", n.Addresses().Etcd))(t)
-	defer silent.Close()
-	w, lines := c.watch(&pb.WatchCreateRequest{Key: []byte("k")}), c.request("POST", "/v3/watch", strings.NewReader(`{"create_request":{}}`)).Body
-	for range 5 {
-		c.put("k", strings.Repeat("x", 100<<10)) // more than the stream takes unread
-	}
-	stop(t, n)
-	var err error
-	for err == nil {
-		_, err = w.Recv()
-	}
-	if status.Code(err) != codes.Unavailable {
-		t.Errorf("the watch ends with %v, on which clients do not try another node", err)
-	}
-	io.Copy(io.Discard, lines)
-	eventually(t, "all watchers are gone", func() bool { return n.servers.etcd.Stats().Watchers == 0 })
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.etcdCluster(1, nil)[0]
+		c := newEtcd(t, n, "a", store.Settings{})
+		silent := succeed(cl.Dial(t.Context(), "tcp", n.Addresses().Etcd))(t)
+		defer silent.Close()
+		w, lines := c.watch(&pb.WatchCreateRequest{Key: []byte("k")}), c.request("POST", "/v3/watch", strings.NewReader(`{"create_request":{}}`)).Body
+		for range 5 {
+			c.put("k", strings.Repeat("x", 100<<10)) // more than the stream takes unread
+		}
+		began := time.Now()
+		n.stop()
+		if took := time.Since(began); took > handOverMax+time.Second {
+			t.Errorf("the node took %v to stop", took)
+		}
+		var err error
+		for err == nil {
+			_, err = w.Recv()
+		}
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("the watch ends with %v, on which clients do not try another node", err)
+		}
+		io.Copy(io.Discard, lines)
+		wait.For(t, "all watchers are gone", func() bool { return n.servers.etcd.Stats().Watchers == 0 })
+	})
 }

@@ -25,10 +25,10 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // etcdRight is what a call needs, or what a caller has.
@@ -65,7 +65,7 @@ type etcdCaller struct {
 	has   etcdRight
 }
 
-func (x etcdCaller) dial(t *testing.T, n *Node) *etcdClient {
+func (x etcdCaller) dial(t *testing.T, n testNode) *etcdClient {
 	var options []grpc.DialOption
 	if x.tls != nil {
 		options = append(options, grpc.WithTransportCredentials(credentials.NewTLS(x.tls)))
@@ -105,8 +105,8 @@ func (x etcdCaller) overJSON(c *etcdClient, transport *http.Transport, path stri
 }
 
 // callAll makes each call of etcd's API, over gRPC and as JSON. It fails if etcdNeeds lacks one.
-func (x etcdCaller) callAll(t *testing.T, n *Node) {
-	c, transport := x.dial(t, n), &http.Transport{TLSClientConfig: x.tls}
+func (x etcdCaller) callAll(t *testing.T, n testNode) {
+	c, transport := x.dial(t, n), &http.Transport{DialContext: n.cl.Dial, TLSClientConfig: x.tls}
 	defer transport.CloseIdleConnections()
 	check := func(call string, needs etcdRight, said string) {
 		refused := false
@@ -143,14 +143,14 @@ func (x etcdCaller) callAll(t *testing.T, n *Node) {
 }
 
 // setEtcdUser changes a user, and waits until the node knows that.
-func setEtcdUser(t *testing.T, n *Node, name, rules string) {
+func setEtcdUser(t *testing.T, n testNode, name, rules string) {
 	t.Helper()
 	q := &flotillav1.SetUser{Name: []byte(name)}
 	for rule := range strings.FieldsSeq(rules) {
 		q.Rules = append(q.Rules, []byte(rule))
 	}
 	a := succeed(n.ctrl.ChangeAccess(patient(t), &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: q}}))(t)
-	eventually(t, "the node knows the user", func() bool { return n.users.Table().Revision >= a.Revision })
+	wait.For(t, "the node knows the user", func() bool { return n.users.Table().Revision >= a.Revision })
 }
 
 func (c *etcdClient) login(user, password string) (token string, err error) {
@@ -159,99 +159,103 @@ func (c *etcdClient) login(user, password string) (token string, err error) {
 }
 
 func TestEtcdRightsWithTLS(t *testing.T) {
-	t.Parallel()
-	ca := tlstest.NewCA(t, "ca")
-	o := tlsNode(t, "", "", ca)
-	tlstest.Files(o.TLS).Write(t, ca.Node(t, loopback, "*"+etcdDomain), ca)
-	n := etcdCluster(t, 1, o)[0]
-	newEtcd(t, n, "a", store.Settings{})
-	for name, rules := range map[string]string{
-		"owner": "on +flotilla|etcd ~etcd:{a}", "neighbor": "on +flotilla|etcd ~etcd:{b}", "reader": "on +flotilla|etcd %R~etcd:{a}",
-		"writer": "on +flotilla|etcd %W~etcd:{a}", "off": "off +flotilla|etcd ~etcd:{a}", "redis": "on +@read +@write ~*", "root": "on +@all ~* &*",
-		"alice": "on >secret +flotilla|etcd ~etcd:{a}", "bob": "on >secret +flotilla|etcd ~etcd:{b}", "open": "on nopass +flotilla|etcd ~etcd:{a}",
-	} {
-		setEtcdUser(t, n, name, rules)
-	}
-	with := func(pairs ...tlstest.Pair) *tls.Config {
-		config := &tls.Config{RootCAs: ca.Pool()}
-		for _, pair := range pairs {
-			config.Certificates = append(config.Certificates, pair.TLS(t))
+	inWorld(t, func(t *testing.T, cl *world) {
+		ca := tlstest.NewCA(t, "ca")
+		cl.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+		n := cl.etcdCluster(1, func(i int, o *Options) { o.TLS = tlsFiles(t, ca, cl.Nodes[i].Host, "*"+etcdDomain) })[0]
+		newEtcd(t, n, "a", store.Settings{})
+		for name, rules := range map[string]string{
+			"owner": "on +flotilla|etcd ~etcd:{a}", "neighbor": "on +flotilla|etcd ~etcd:{b}", "reader": "on +flotilla|etcd %R~etcd:{a}",
+			"writer": "on +flotilla|etcd %W~etcd:{a}", "off": "off +flotilla|etcd ~etcd:{a}", "redis": "on +@read +@write ~*", "root": "on +@all ~* &*",
+			"alice": "on >secret +flotilla|etcd ~etcd:{a}", "bob": "on >secret +flotilla|etcd ~etcd:{b}", "open": "on nopass +flotilla|etcd ~etcd:{a}",
+		} {
+			setEtcdUser(t, n, name, rules)
 		}
-		return config
-	}
-	as := func(user string) *tls.Config { return with(ca.User(t, user)) }
-	nobody := etcdCaller{tls: with()}.dial(t, n)
-	for _, login := range [][2]string{{"alice", "wrong"}, {"alice", ""}, {"absent", "secret"}, {"owner", ""}, {"open", "any"}, {"default", ""}} {
-		if _, err := nobody.login(login[0], login[1]); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
-			t.Errorf("login as %q: %v", login, err)
+		with := func(pairs ...tlstest.Pair) *tls.Config {
+			config := &tls.Config{RootCAs: ca.Pool()}
+			for _, pair := range pairs {
+				config.Certificates = append(config.Certificates, pair.TLS(t))
+			}
+			return config
 		}
-	}
-	alice, bob := succeed(nobody.login("alice", "secret"))(t), succeed(nobody.login("bob", "secret"))(t)
-	for _, x := range []etcdCaller{
-		{"its own certificate", as("owner"), "", etcdWrite},
-		{"an unrestricted user", as("root"), "", etcdWrite},
-		{"a reader", as("reader"), "", etcdRead},
-		{"a user that may only write", as("writer"), "", etcdNothing},
-		{"the certificate of another etcd", as("neighbor"), "", etcdNothing},
-		{"a user that is off", as("off"), "", etcdNothing},
-		{"a user of Redis commands", as("redis"), "", etcdNothing},
-		{"a certificate without a user", as("stranger"), "", etcdNothing},
-		{"a certificate for default", as("default"), "", etcdNothing},
-		{"a node's certificate", with(ca.Node(t, loopback)), "", etcdNothing},
-		{"no certificate", with(), "", etcdNothing},
-		{"its own token", with(), alice, etcdWrite},
-		{"the token of another etcd", with(), bob, etcdNothing},
-		{"a token without the password", as("neighbor"), "YWxpY2Ug", etcdNothing}, // "alice "
-		{"a malformed token", as("owner"), "?", etcdNothing},
-	} {
-		x.callAll(t, n)
-	}
-	expired := ca.Issue(t, func(c *x509.Certificate) { tlstest.Expired(c); c.Subject.CommonName = "owner" })
-	for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: with(expired)}, "of another CA": {tls: with(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
-		c := x.dial(t, n)
-		if _, err := c.Status(c.ctx, new(pb.StatusRequest)); status.Code(err) != codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
-			t.Errorf("%s: %v", name, err)
+		as := func(user string) *tls.Config { return with(ca.User(t, user)) }
+		nobody := etcdCaller{tls: with()}.dial(t, n)
+		for _, login := range [][2]string{{"alice", "wrong"}, {"alice", ""}, {"absent", "secret"}, {"owner", ""}, {"open", "any"}, {"default", ""}} {
+			if _, err := nobody.login(login[0], login[1]); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
+				t.Errorf("login as %q: %v", login, err)
+			}
 		}
-	}
+		alice, bob := succeed(nobody.login("alice", "secret"))(t), succeed(nobody.login("bob", "secret"))(t)
+		for _, x := range []etcdCaller{
+			{"its own certificate", as("owner"), "", etcdWrite},
+			{"an unrestricted user", as("root"), "", etcdWrite},
+			{"a reader", as("reader"), "", etcdRead},
+			{"a user that may only write", as("writer"), "", etcdNothing},
+			{"the certificate of another etcd", as("neighbor"), "", etcdNothing},
+			{"a user that is off", as("off"), "", etcdNothing},
+			{"a user of Redis commands", as("redis"), "", etcdNothing},
+			{"a certificate without a user", as("stranger"), "", etcdNothing},
+			{"a certificate for default", as("default"), "", etcdNothing},
+			{"a node's certificate", with(ca.Node(t, hostOf(n))), "", etcdNothing},
+			{"no certificate", with(), "", etcdNothing},
+			{"its own token", with(), alice, etcdWrite},
+			{"the token of another etcd", with(), bob, etcdNothing},
+			{"a token without the password", as("neighbor"), "YWxpY2Ug", etcdNothing}, // "alice "
+			{"a malformed token", as("owner"), "?", etcdNothing},
+		} {
+			x.callAll(t, n)
+		}
+		expired := ca.Issue(t, func(c *x509.Certificate) { tlstest.Expired(c); c.Subject.CommonName = "owner" })
+		for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: with(expired)}, "of another CA": {tls: with(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
+			c := x.dial(t, n)
+			if _, err := c.Status(c.ctx, new(pb.StatusRequest)); status.Code(err) != codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
 
-	for user, want := range map[string]codes.Code{"owner": codes.PermissionDenied, "redis": codes.PermissionDenied, "root": codes.OK} {
-		direct := succeed(client.New(client.Options{Servers: []string{n.Addresses().GRPC}, Credentials: credentials.NewTLS(as(user))}))(t)
-		if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(nobody.ctx); status.Code(err) != want {
-			t.Errorf("%s sends the command of the port to the gRPC port: got %v, want %v", user, err, want)
+		for user, want := range map[string]codes.Code{"owner": codes.PermissionDenied, "redis": codes.PermissionDenied, "root": codes.OK} {
+			direct := cl.ClientAs(as(user))
+			if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(nobody.ctx); status.Code(err) != want {
+				t.Errorf("%s sends the command of the port to the gRPC port: got %v, want %v", user, err, want)
+			}
 		}
-		direct.Close()
-	}
 
-	for _, x := range []struct {
-		etcdCaller
-		change string
-		want   error
-	}{
-		{etcdCaller{name: "owner", tls: as("owner")}, "resetkeys", rpctypes.ErrGRPCPermissionDenied},
-		{etcdCaller{name: "reader", tls: as("reader")}, "off", rpctypes.ErrGRPCPermissionDenied},
-		{etcdCaller{name: "alice", tls: with(), token: alice}, "resetpass >new", rpctypes.ErrGRPCInvalidAuthToken},
-	} {
-		w := x.dial(t, n).watch(allKeysFrom(0))
-		setEtcdUser(t, n, x.name, x.change)
-		began := time.Now()
-		if w.ends(x.want); time.Since(began) > time.Second {
-			t.Errorf("after %s the watch of %s has gone on for %v", x.change, x.name, time.Since(began))
+		for _, x := range []struct {
+			etcdCaller
+			change string
+			want   error
+		}{
+			{etcdCaller{name: "owner", tls: as("owner")}, "resetkeys", rpctypes.ErrGRPCPermissionDenied},
+			{etcdCaller{name: "reader", tls: as("reader")}, "off", rpctypes.ErrGRPCPermissionDenied},
+			{etcdCaller{name: "alice", tls: with(), token: alice}, "resetpass >new", rpctypes.ErrGRPCInvalidAuthToken},
+		} {
+			w := x.dial(t, n).watch(allKeysFrom(0))
+			setEtcdUser(t, n, x.name, x.change)
+			began := time.Now()
+			if w.ends(x.want); time.Since(began) > time.Second {
+				t.Errorf("after %s the watch of %s has gone on for %v", x.change, x.name, time.Since(began))
+			}
 		}
-	}
+	})
 }
 
 func TestEtcdRightsWithoutTLS(t *testing.T) {
-	t.Parallel()
-	n := etcdCluster(t, 1, Options{})[0]
-	c := newEtcd(t, n, "a", store.Settings{})
-	etcdCaller{name: "anybody", has: etcdWrite}.callAll(t, n)
-	setEtcdUser(t, n, "default", "resetpass >secret")
-	etcdCaller{name: "anybody, if default has a password"}.callAll(t, n)
-	etcdCaller{name: "default", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.etcdCluster(1, nil)[0]
+		c := newEtcd(t, n, "a", store.Settings{})
+		etcdCaller{name: "anybody", has: etcdWrite}.callAll(t, n)
+		setEtcdUser(t, n, "default", "resetpass >secret")
+		etcdCaller{name: "anybody, if default has a password"}.callAll(t, n)
+		etcdCaller{name: "default", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+	})
+}
 
-	n = etcdCluster(t, 1, Options{RespPassword: "secret"})[0]
-	c = newEtcd(t, n, "a", store.Settings{})
-	etcdCaller{name: "anybody, if the Redis port has a password"}.callAll(t, n)
-	etcdCaller{name: "a wrong password", token: "ZGVmYXVsdCB4"}.callAll(t, n) // "default x"
-	etcdCaller{name: "the password of the Redis port", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+func TestEtcdRightsWithTheRedisPassword(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.etcdCluster(1, func(_ int, o *Options) { o.RespPassword = "secret" })[0]
+		c := newEtcd(t, n, "a", store.Settings{})
+		etcdCaller{name: "anybody, if the Redis port has a password"}.callAll(t, n)
+		etcdCaller{name: "a wrong password", token: "ZGVmYXVsdCB4"}.callAll(t, n) // "default x"
+		etcdCaller{name: "the password of the Redis port", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+	})
 }

@@ -18,10 +18,9 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // etcdWatch is a stream of watchers.
@@ -127,72 +126,67 @@ func allKeysFrom(revision int64) *pb.WatchCreateRequest {
 }
 
 func TestEtcdWatchersGetTheirEvents(t *testing.T) {
-	t.Parallel()
-	c := newEtcd(t, etcdCluster(t, 1, Options{})[0], "a", store.Settings{})
-	a, b := []byte("a"), []byte("b")
-	cases := []struct {
-		q    *pb.WatchCreateRequest
-		want []string
-	}{
-		{allKeysFrom(2), []string{"PUT a 2", "PUT b 3", "PUT a 4 1", "PUT aa 5", "DELETE a 6 3", "DELETE aa 6 4", "DELETE b 6 2", "PUT a 7"}},
-		{&pb.WatchCreateRequest{Key: a, StartRevision: 1}, []string{"PUT a 2", "PUT a 4", "DELETE a 6", "PUT a 7"}},
-		{&pb.WatchCreateRequest{Key: a, RangeEnd: b, StartRevision: 5}, []string{"PUT aa 5", "DELETE a 6", "DELETE aa 6", "PUT a 7"}},
-		{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}, []string{"DELETE b 6"}},
-		{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}}, []string{"PUT b 3"}},
-	}
-	var early []*etcdWatch
-	for _, x := range cases {
-		early = append(early, c.watch(x.q))
-	}
-	for i, key := range []string{"a", "b", "a", "aa"} {
-		c.put(key, fmt.Sprint(i+1))
-	}
-	succeed(c.DeleteRange(c.ctx, &pb.DeleteRangeRequest{Key: a, RangeEnd: []byte{0}}))(t)
-	fromNow := c.watch(allKeysFrom(0))
-	c.put("a", "5")
-	fromNow.expectOnly(7, "PUT a 7")
-	for i, x := range cases {
-		early[i].expectOnly(7, x.want...)
-		c.watch(x.q).expectOnly(7, x.want...)
-	}
-
-	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 6}))(t)
-	c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // although the feed may still have it
-	c.watch(allKeysFrom(6)).expectOnly(7, "DELETE a 6", "DELETE aa 6", "DELETE b 6", "PUT a 7")
-
-	w := c.watch(&pb.WatchCreateRequest{Key: a, WatchId: 1})
-	for _, q := range []*pb.WatchCreateRequest{{Key: a, WatchId: 1}, {Key: b, RangeEnd: a}, {Key: a, StartRevision: -1}} {
-		if got := w.create(q); !got.Created || !got.Canceled || got.WatchId != -1 || got.CancelReason == "" {
-			t.Errorf("%v is answered with %v", q, got)
+	inWorld(t, func(t *testing.T, cl *world) {
+		c := newEtcd(t, cl.etcdCluster(1, nil)[0], "a", store.Settings{})
+		a, b := []byte("a"), []byte("b")
+		cases := []struct {
+			q    *pb.WatchCreateRequest
+			want []string
+		}{
+			{allKeysFrom(2), []string{"PUT a 2", "PUT b 3", "PUT a 4 1", "PUT aa 5", "DELETE a 6 3", "DELETE aa 6 4", "DELETE b 6 2", "PUT a 7"}},
+			{&pb.WatchCreateRequest{Key: a, StartRevision: 1}, []string{"PUT a 2", "PUT a 4", "DELETE a 6", "PUT a 7"}},
+			{&pb.WatchCreateRequest{Key: a, RangeEnd: b, StartRevision: 5}, []string{"PUT aa 5", "DELETE a 6", "DELETE aa 6", "PUT a 7"}},
+			{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}, []string{"DELETE b 6"}},
+			{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}}, []string{"PUT b 3"}},
 		}
-	}
-	if first, second := w.create(&pb.WatchCreateRequest{Key: b}), w.create(&pb.WatchCreateRequest{Key: []byte("c")}); first.WatchId != 0 || second.WatchId != 2 {
-		t.Errorf("new watchers get %v and %v", first, second)
-	}
-	w.Send(new(pb.WatchRequest))
-	for _, id := range []int64{9, 1} {
-		w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}})
-	}
-	w.expect("1 canceled, compacted 0")
-	w.CloseSend()
-	c.put("a", "")
-	c.put("b", "")
-	w.expect("PUT b 9")
+		var early []*etcdWatch
+		for _, x := range cases {
+			early = append(early, c.watch(x.q))
+		}
+		for i, key := range []string{"a", "b", "a", "aa"} {
+			c.put(key, fmt.Sprint(i+1))
+		}
+		succeed(c.DeleteRange(c.ctx, &pb.DeleteRangeRequest{Key: a, RangeEnd: []byte{0}}))(t)
+		fromNow := c.watch(allKeysFrom(0))
+		c.put("a", "5")
+		fromNow.expectOnly(7, "PUT a 7")
+		for i, x := range cases {
+			early[i].expectOnly(7, x.want...)
+			c.watch(x.q).expectOnly(7, x.want...)
+		}
+
+		succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 6}))(t)
+		c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // although the feed may still have it
+		c.watch(allKeysFrom(6)).expectOnly(7, "DELETE a 6", "DELETE aa 6", "DELETE b 6", "PUT a 7")
+
+		w := c.watch(&pb.WatchCreateRequest{Key: a, WatchId: 1})
+		for _, q := range []*pb.WatchCreateRequest{{Key: a, WatchId: 1}, {Key: b, RangeEnd: a}, {Key: a, StartRevision: -1}} {
+			if got := w.create(q); !got.Created || !got.Canceled || got.WatchId != -1 || got.CancelReason == "" {
+				t.Errorf("%v is answered with %v", q, got)
+			}
+		}
+		if first, second := w.create(&pb.WatchCreateRequest{Key: b}), w.create(&pb.WatchCreateRequest{Key: []byte("c")}); first.WatchId != 0 || second.WatchId != 2 {
+			t.Errorf("new watchers get %v and %v", first, second)
+		}
+		w.Send(new(pb.WatchRequest))
+		for _, id := range []int64{9, 1} {
+			w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}})
+		}
+		w.expect("1 canceled, compacted 0")
+		w.CloseSend()
+		c.put("a", "")
+		c.put("b", "")
+		w.expect("PUT b 9")
+	})
 }
 
-// TestEtcdWatches has the other tests of watches that can share a node.
 func TestEtcdWatches(t *testing.T) {
-	t.Parallel()
-	n := etcdCluster(t, 1, Options{})[0]
-	for name, test := range map[string]func(*testing.T, *Node){
+	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
 		"idle": testEtcdIdleWatchers, "fragments": testEtcdFragments, "slow readers": testEtcdSlowReaders, "deletion": testEtcdDeletion,
-	} {
-		t.Run(name, func(t *testing.T) { test(t, n) })
-	}
-	eventually(t, "all watchers are gone", func() bool { return n.servers.etcd.Stats().Watchers == 0 })
+	})
 }
 
-func testEtcdIdleWatchers(t *testing.T, n *Node) {
+func testEtcdIdleWatchers(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "idle", store.Settings{ProgressInterval: store.ProgressIntervalMin})
 	revision := c.put("other", "")
 	silent := c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
@@ -207,7 +201,7 @@ func testEtcdIdleWatchers(t *testing.T, n *Node) {
 }
 
 // testEtcdFragments: a revision that is larger than one read of the history comes in one response, or in fragments.
-func testEtcdFragments(t *testing.T, n *Node) {
+func testEtcdFragments(t *testing.T, n testNode) {
 	const keys = 8
 	c := newEtcd(t, n, "fragments", store.Settings{})
 	for i := range keys {
@@ -248,7 +242,7 @@ func testEtcdFragments(t *testing.T, n *Node) {
 }
 
 // testEtcdSlowReaders: a client that does not read holds up nobody. Later it gets all events, or learns that they are compacted.
-func testEtcdSlowReaders(t *testing.T, n *Node) {
+func testEtcdSlowReaders(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "slow", store.Settings{})
 	slow, slower := c.watch(allKeysFrom(0)), c.watch(allKeysFrom(0))
 	quick := c.watch(&pb.WatchCreateRequest{Key: []byte("last")})
@@ -263,24 +257,24 @@ func testEtcdSlowReaders(t *testing.T, n *Node) {
 		}
 	}
 	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: last}))(t)
-	eventually(t, "the history is swept", func() bool { return succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t).DbSize < 150<<10 })
+	wait.For(t, "the history is swept", func() bool { return succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t).DbSize < 150<<10 })
 	if told, compacted := slower.follow(1); !compacted {
 		t.Errorf("a reader behind a compaction is told revision %d of %d, and not that the rest is gone", told, last)
 	}
 }
 
 // testEtcdDeletion: watchers never get the events of another virtual etcd with the same name.
-func testEtcdDeletion(t *testing.T, n *Node) {
+func testEtcdDeletion(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "deleted", store.Settings{})
 	w := c.watch(allKeysFrom(0))
 	other := newEtcd(t, n, "other", store.Settings{})
 	other.put("k", "")
-	succeed(redisClient(t, n).Rename(c.ctx, store.Key("other"), store.Key("deleted")).Result())(t)
+	succeed(n.redis().Rename(c.ctx, store.Key("other"), store.Key("deleted")).Result())(t)
 	w.ends(virtual.ErrReplaced)
 	if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !store.IsMissing(err) {
 		t.Errorf("a put to a virtual etcd that is gone: %v", err)
 	}
-	eventually(t, "the new one can be watched", func() bool {
+	wait.For(t, "the new one can be watched", func() bool {
 		w.Watch_WatchClient = succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t)
 		w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: allKeysFrom(1)}})
 		_, err := w.Recv()
@@ -291,117 +285,106 @@ func testEtcdDeletion(t *testing.T, n *Node) {
 	w.ends(virtual.ErrReplaced)
 }
 
-// TestEtcdOutlivesMovesAndLeaders: clients write while the shard moves and its leader stops. A watcher at each other node gets each
+// TestEtcdOutlivesMovesAndLeaders: clients write while the shard moves and its leader is killed. A watcher at each other node gets each
 // revision once, a long lease stays, and a short one ends after the new leader has given it its whole time.
 func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
-	t.Parallel()
-	nodes := etcdCluster(t, 3, Options{})
-	first := newEtcd(t, nodes[0], "a", store.Settings{})
-	owner := func() raft.GroupID { return nodes[0].ctrl.Maps().Current().Shards[first.shard()].Group }
-	var clients []*etcdClient
-	var watchers []*etcdWatch
-	for _, n := range nodes {
-		clients = append(clients, dialEtcd(t, n, first.host))
-		watchers = append(watchers, clients[len(clients)-1].watch(allKeysFrom(0)))
-	}
-	kept := succeed(first.LeaseGrant(first.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
-	// during writes at some nodes until something has happened. A write that has failed may count or not.
-	acked, unknown := int64(0), int64(0)
-	during := func(clients []*etcdClient, happen func()) {
-		var writers sync.WaitGroup
-		var counts sync.Mutex
-		ctx, done := context.WithCancel(t.Context())
-		defer writers.Wait()
-		defer done()
-		for i, c := range clients {
-			writers.Go(func() {
-				for err := error(nil); ctx.Err() == nil || err != nil && c.ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
-					_, err = c.Put(c.ctx, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: kept})
-					if counts.Lock(); err == nil {
-						acked++
-					} else {
-						unknown++
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.etcdCluster(3, nil)
+		first := newEtcd(t, nodes[0], "a", store.Settings{})
+		var clients []*etcdClient
+		var watchers []*etcdWatch
+		for _, n := range nodes {
+			clients = append(clients, dialEtcd(t, n, first.host))
+			watchers = append(watchers, clients[len(clients)-1].watch(allKeysFrom(0)))
+		}
+		kept := succeed(first.LeaseGrant(first.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
+		// during writes at some nodes until something has happened. A write that has failed may count or not.
+		acked, unknown := int64(0), int64(0)
+		during := func(clients []*etcdClient, happen func()) {
+			var writers sync.WaitGroup
+			var counts sync.Mutex
+			ctx, done := context.WithCancel(t.Context())
+			defer writers.Wait()
+			defer done()
+			for i, c := range clients {
+				writers.Go(func() {
+					for err := error(nil); ctx.Err() == nil || err != nil && c.ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+						_, err = c.Put(c.ctx, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: kept})
+						if counts.Lock(); err == nil {
+							acked++
+						} else {
+							unknown++
+						}
+						counts.Unlock()
 					}
-					counts.Unlock()
-				}
-			})
-		}
-		happen()
-	}
-	during(clients, func() {
-		for range 2 {
-			to := 5 - owner()
-			order := succeed(nodes[0].ctrl.MoveShard(first.ctx, &flotillav1.MoveShardRequest{Shard: uint64(first.shard()), ToGroup: uint64(to)}))(t)
-			if m := waitMove(t, nodes[0], order.MoveId); m.Phase != "done" || !m.Verified {
-				t.Fatalf("the move ended as %+v", m)
+				})
 			}
-			eventually(t, "the map has the move", func() bool { return owner() == to })
+			happen()
 		}
-	})
-	leader := -1
-	eventually(t, "the group has a leader", func() bool {
-		leader = slices.IndexFunc(nodes, func(n *Node) bool {
-			l, _, ok := n.host.Load().Leader(owner())
-			self, _ := n.ctrl.Identity()
-			return ok && l.Node == self.Node
+		during(clients, func() {
+			for range 2 {
+				if m := cl.MoveShardOf(store.Key("a")); !m.Verified {
+					t.Fatalf("the move ended as %+v", m)
+				}
+			}
 		})
-		return leader >= 0
-	})
-	clients, watchers = slices.Delete(clients, leader, leader+1), slices.Delete(watchers, leader, leader+1)
-	c := clients[0]
-	short := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t).ID
-	time.Sleep(time.Second) // which the next leader must give back
-	stopped := time.Now()
-	during(clients, func() { stop(t, nodes[leader]) })
-	inherited := succeed(c.LeaseTimeToLive(c.ctx, &pb.LeaseTimeToLiveRequest{ID: short}))(t).TTL >= 0
-	last := c.put("last", "")
-	if writes := last - 2; writes < acked || writes > acked+unknown {
-		t.Errorf("%d revisions for %d writes and %d that have failed", writes, acked, unknown)
-	}
-	for _, w := range watchers {
-		if told, _ := w.follow(1); told != last {
-			t.Errorf("a watcher gets %d of %d revisions", told, last)
+		leader := cl.LeaderOf(store.Key("a"))
+		clients, watchers = slices.Delete(clients, leader, leader+1), slices.Delete(watchers, leader, leader+1)
+		c := clients[0]
+		succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t)
+		time.Sleep(time.Second) // which the next leader must give back
+		stopped := time.Now()
+		during(clients, func() { cl.Kill(leader) })
+		last := c.put("last", "")
+		if writes := last - 2; writes < acked || writes > acked+unknown {
+			t.Errorf("%d revisions for %d writes and %d that have failed", writes, acked, unknown)
 		}
-	}
-	eventually(t, "only the short lease ends", func() bool {
-		a, _ := c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest))
-		return len(a.GetLeases()) == 1 && a.Leases[0].ID == kept
+		for _, w := range watchers {
+			if told, _ := w.follow(1); told != last {
+				t.Errorf("a watcher gets %d of %d revisions", told, last)
+			}
+		}
+		wait.For(t, "only the short lease ends", func() bool {
+			a, _ := c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest))
+			return len(a.GetLeases()) == 1 && a.Leases[0].ID == kept
+		})
+		if time.Since(stopped) < 3*time.Second {
+			t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stopped))
+		}
 	})
-	if inherited && time.Since(stopped) < 2900*time.Millisecond {
-		t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stopped))
-	}
 }
 
 // TestEtcdWatchWithoutAMajority: a client that asks for a leader learns that its node has none, so that it can try another node.
 // Other watchers wait, and calls do not pile up in the cluster.
 func TestEtcdWatchWithoutAMajority(t *testing.T) {
-	t.Parallel()
-	nodes := etcdCluster(t, 3, Options{})
-	c := newEtcd(t, nodes[0], "a", store.Settings{})
-	waits := c.watch(allKeysFrom(0))
-	c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-	asks := c.watch(allKeysFrom(0))
-	c.put("k", "")
-	asks.expect("PUT k 2")
-	waits.expect("PUT k 2")
-	stop(t, nodes[1])
-	stop(t, nodes[2])
-	var calls sync.WaitGroup
-	var refused atomic.Int64
-	for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) { // more etcds than both groups have turns; they need not exist
-		other := dialEtcd(t, nodes[0], fmt.Sprint("other-", i, etcdDomain))
-		calls.Go(func() {
-			if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
-				refused.Add(1)
-			}
-		})
-	}
-	if calls.Wait(); refused.Load() == 0 {
-		t.Error("the port has passed all calls on")
-	}
-	asks.ends(rpctypes.ErrGRPCNoLeader)
-	waits.stop()
-	if a, err := waits.Recv(); status.Code(err) != codes.Canceled {
-		t.Errorf("the other watcher got %v, %v", a, err)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.etcdCluster(3, nil)
+		c := newEtcd(t, nodes[0], "a", store.Settings{})
+		waits := c.watch(allKeysFrom(0))
+		c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+		asks := c.watch(allKeysFrom(0))
+		c.put("k", "")
+		asks.expect("PUT k 2")
+		waits.expect("PUT k 2")
+		nodes[1].stop()
+		nodes[2].stop()
+		var calls sync.WaitGroup
+		var refused atomic.Int64
+		for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) { // more etcds than both groups have turns; they need not exist
+			other := dialEtcd(t, nodes[0], fmt.Sprint("other-", i, etcdDomain))
+			calls.Go(func() {
+				if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
+					refused.Add(1)
+				}
+			})
+		}
+		if calls.Wait(); refused.Load() == 0 {
+			t.Error("the port has passed all calls on")
+		}
+		asks.ends(rpctypes.ErrGRPCNoLeader)
+		waits.stop()
+		if a, err := waits.Recv(); status.Code(err) != codes.Canceled {
+			t.Errorf("the other watcher got %v, %v", a, err)
+		}
+	})
 }

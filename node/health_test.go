@@ -1,18 +1,14 @@
 package node
 
 import (
-	"context"
-	"fmt"
 	"net/http"
-	"path/filepath"
 	"testing"
-	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
@@ -21,52 +17,45 @@ import (
 // when they get them back and when the node stops; to those who ask and to those who
 // watch.
 func TestHealthAgreesWithReadiness(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	nodes := cluster(t, dir)
-	n := nodes[0]
-	conn, err := grpc.NewClient("passthrough:///"+n.Addresses().GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	watching, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	watch, err := healthv1.NewHealthClient(conn).Watch(watching, &healthv1.HealthCheckRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	expect := func(when string, code int, want healthv1.HealthCheckResponse_ServingStatus) {
-		t.Helper()
-		eventually(t, when+": /readyz", func() bool { status, _ := get(t, n, "/readyz"); return status == code })
-		expectChecks(t, when, n, code)
-		if answer, err := n.servers.health.Check(t.Context(), &healthv1.HealthCheckRequest{}); err != nil || answer.Status != want {
-			t.Fatalf("%s: /readyz answers %d and health %v, %v", when, code, answer, err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		n := nodes[0]
+		watch, err := healthv1.NewHealthClient(cl.Conn(0)).Watch(patient(t), &healthv1.HealthCheckRequest{})
+		if err != nil {
+			t.Fatal(err)
 		}
-		for {
-			told, err := watch.Recv()
-			if err != nil {
-				t.Fatalf("%s: the watch ends: %v", when, err)
+		expect := func(when string, code int, want healthv1.HealthCheckResponse_ServingStatus) {
+			t.Helper()
+			wait.For(t, when+": /readyz", func() bool { status, _ := n.get("/readyz"); return status == code })
+			expectChecks(t, when, n, code)
+			if answer, err := n.servers.health.Check(t.Context(), &healthv1.HealthCheckRequest{}); err != nil || answer.Status != want {
+				t.Fatalf("%s: /readyz answers %d and health %v, %v", when, code, answer, err)
 			}
-			if told.Status == want {
-				return
+			for {
+				told, err := watch.Recv()
+				if err != nil {
+					t.Fatalf("%s: the watch ends: %v", when, err)
+				}
+				if told.Status == want {
+					return
+				}
 			}
 		}
-	}
-	expect("all run", http.StatusOK, healthv1.HealthCheckResponse_SERVING)
-	for _, other := range nodes[1:] {
-		stop(t, other)
-	}
-	expect("alone", http.StatusServiceUnavailable, healthv1.HealthCheckResponse_NOT_SERVING)
-	start(t, nodes[1].Addresses().Name, filepath.Join(dir, "n2"), n.Addresses().Gossip)
-	expect("two run again", http.StatusOK, healthv1.HealthCheckResponse_SERVING)
-	n.HandOver(t.Context())
-	expect("it stops", http.StatusServiceUnavailable, healthv1.HealthCheckResponse_NOT_SERVING)
+		expect("all run", http.StatusOK, healthv1.HealthCheckResponse_SERVING)
+		for _, other := range nodes[1:] {
+			other.stop()
+		}
+		expect("alone", http.StatusServiceUnavailable, healthv1.HealthCheckResponse_NOT_SERVING)
+		cl.Start(1)
+		expect("two run again", http.StatusOK, healthv1.HealthCheckResponse_SERVING)
+		n.HandOver(t.Context())
+		expect("it stops", http.StatusServiceUnavailable, healthv1.HealthCheckResponse_NOT_SERVING)
+	})
 }
 
 // expectChecks checks what load balancers get that do not ask with GET. HAProxy asks with
 // OPTIONS, and for / if it was told no path.
-func expectChecks(t *testing.T, when string, n *Node, ready int) {
+func expectChecks(t *testing.T, when string, n testNode, ready int) {
 	t.Helper()
 	for _, check := range []struct {
 		method, path string
@@ -82,7 +71,7 @@ func expectChecks(t *testing.T, when string, n *Node, ready int) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		response, err := http.DefaultClient.Do(r)
+		response, err := n.cl.Browser(nil).Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -96,63 +85,56 @@ func expectChecks(t *testing.T, when string, n *Node, ready int) {
 // TestReadyBesidesQuorums: a load balancer may keep a node whose groups lack a majority because others
 // are down, but not one that is cut off itself.
 func TestReadyBesidesQuorums(t *testing.T) {
-	t.Parallel()
-	var nodes []*Node
-	var join []string
-	for i := range 5 {
-		n := start(t, fmt.Sprintf("n%d", i+1), t.TempDir(), join...)
-		nodes, join = append(nodes, n), append(join, n.Addresses().Gossip)
-	}
-	if err := nodes[0].Init(t.Context(), 16, 5, 1); err != nil {
-		t.Fatal(err)
-	}
-	waitReady(t, nodes)
-	expect := func(when string, all, besides int) {
-		t.Helper()
-		eventually(t, when, func() bool {
-			plain, _ := get(t, nodes[0], "/readyz")
-			excluded, _ := get(t, nodes[0], "/readyz?exclude=quorum")
-			return plain == all && excluded == besides
-		})
-	}
-	expect("all run", http.StatusOK, http.StatusOK)
-	for _, n := range nodes[2:] {
-		stop(t, n)
-	}
-	expect("two of five run", http.StatusServiceUnavailable, http.StatusOK)
-	stop(t, nodes[1])
-	expect("alone", http.StatusServiceUnavailable, http.StatusServiceUnavailable)
-	if status, body := get(t, nodes[0], "/readyz?exclude=all"); status != http.StatusBadRequest {
-		t.Errorf("an unknown exclude: %d %s", status, body)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.foundAs(5, cluster.Shape{Replicas: 5, Groups: 1})
+		expect := func(when string, all, besides int) {
+			t.Helper()
+			wait.For(t, when, func() bool {
+				plain, _ := nodes[0].get("/readyz")
+				excluded, _ := nodes[0].get("/readyz?exclude=quorum")
+				return plain == all && excluded == besides
+			})
+		}
+		expect("all run", http.StatusOK, http.StatusOK)
+		for _, n := range nodes[2:] {
+			n.stop()
+		}
+		expect("two of five run", http.StatusServiceUnavailable, http.StatusOK)
+		nodes[1].stop()
+		expect("alone", http.StatusServiceUnavailable, http.StatusServiceUnavailable)
+		if status, body := nodes[0].get("/readyz?exclude=all"); status != http.StatusBadRequest {
+			t.Errorf("an unknown exclude: %d %s", status, body)
+		}
+	})
 }
 
 // TestReadyBesidesLeaderlessGroup: one group that no node can lead, although its nodes are up, must not
 // cut clients off from the others.
 func TestReadyBesidesLeaderlessGroup(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	const group = 3
-	members, ok := nodes[0].ctrl.Maps().Current().Group(group)
-	if !ok || len(members.Members) != len(nodes) {
-		t.Fatalf("group %d has the replicas %v", group, members.Members)
-	}
-	for _, n := range nodes[1:] {
-		self, _ := n.ctrl.Identity()
-		for _, m := range members.Members {
-			if m.Node != self.Node {
-				continue
-			}
-			if err := n.host.Load().Remove(raft.ReplicaKey{Group: group, Replica: m.Replica}); err != nil {
-				t.Fatal(err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		const group = 3
+		members, ok := nodes[0].ctrl.Maps().Current().Group(group)
+		if !ok || len(members.Members) != len(nodes) {
+			t.Fatalf("group %d has the replicas %v", group, members.Members)
+		}
+		left := nodes[cl.Leader(group)] // a follower that sleeps would not notice anything
+		for _, n := range nodes {
+			for _, m := range members.Members {
+				if m.Node != n.id() || n == left {
+					continue
+				}
+				if err := n.host.Load().Remove(raft.ReplicaKey{Group: group, Replica: m.Replica}); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
-	}
-	eventually(t, "the node waits for a leader, and clients can use it", func() bool {
-		nodes[0].host.Load().Propose(group, nil, func(multiraft.Result) {}) // wakes the group
-		plain, why := get(t, nodes[0], "/readyz")
-		besides, _ := get(t, nodes[0], "/readyz?exclude=quorum")
-		return plain == http.StatusServiceUnavailable && why == "waiting for a leader of group 3\n" && besides == http.StatusOK
+		wait.For(t, "the node waits for a leader, and clients can use it", func() bool {
+			left.host.Load().Propose(group, nil, func(multiraft.Result) {}) // wakes the group
+			plain, why := left.get("/readyz")
+			besides, _ := left.get("/readyz?exclude=quorum")
+			return plain == http.StatusServiceUnavailable && why == "waiting for a leader of group 3\n" && besides == http.StatusOK
+		})
 	})
 }
 

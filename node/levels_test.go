@@ -38,69 +38,76 @@ func formats(t *testing.T, dir string) (log, state string) {
 // TestPreparedLevels prepares a running node for level 2. The node remembers that after a restart.
 // If a crash has left only one store prepared, the next start prepares the other one.
 func TestPreparedLevels(t *testing.T) {
-	dir := t.TempDir()
-	n := start(t, "n1", dir)
-	if got, want := n.levels.Range(), (protocol.Range{Current: protocol.Highest, Oldest: 1}); got != want {
-		t.Errorf("a new node has levels %+v, want %+v", got, want)
-	}
-	if log, state := formats(t, dir); log != "flotilla logstore 1" || state != "flotilla statestore 1" {
-		t.Errorf("a new node has the formats %q and %q", log, state)
-	}
-	if err := n.levels.Prepare(2); err != nil {
-		t.Fatal(err)
-	}
-	const log2, state2 = "flotilla logstore 2\n(0.2.0)", "flotilla statestore 2\n(0.2.0)"
-	wantPrepared := func(when string) {
-		t.Helper()
-		if log, state := formats(t, dir); log != log2 || state != state2 || n.levels.Prepared() != 2 {
-			t.Errorf("%s: prepared for level %d, with the formats %q and %q", when, n.levels.Prepared(), log, state)
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		dir := n.dir()
+		if got, want := n.levels.Range(), (protocol.Range{Current: protocol.Highest, Oldest: 1}); got != want {
+			t.Errorf("a new node has levels %+v, want %+v", got, want)
 		}
-	}
-	wantPrepared("prepared")
-	stop(t, n)
-	n = start(t, "n1", dir)
-	wantPrepared("restarted")
-	for _, store := range []string{"log", "state"} {
-		stop(t, n)
-		if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 1\n"), 0o600); err != nil {
+		if log, state := formats(t, dir); log != "flotilla logstore 1" || state != "flotilla statestore 1" {
+			t.Errorf("a new node has the formats %q and %q", log, state)
+		}
+		if err := n.levels.Prepare(2); err != nil {
 			t.Fatal(err)
 		}
-		n = start(t, "n1", dir)
-		wantPrepared("after a crash before " + store + " was prepared")
-	}
+		const log2, state2 = "flotilla logstore 2\n(0.2.0)", "flotilla statestore 2\n(0.2.0)"
+		wantPrepared := func(when string) {
+			t.Helper()
+			if log, state := formats(t, dir); log != log2 || state != state2 || n.levels.Prepared() != 2 {
+				t.Errorf("%s: prepared for level %d, with the formats %q and %q", when, n.levels.Prepared(), log, state)
+			}
+		}
+		wantPrepared("prepared")
+		n.stop()
+		n = cl.start(0)
+		wantPrepared("restarted")
+		for _, store := range []string{"log", "state"} {
+			n.stop()
+			if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 1\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			n = cl.start(0)
+			wantPrepared("after a crash before " + store + " was prepared")
+		}
+	})
 }
 
 // TestANewerDataDirIsRefused: the message names the release to start, and does not say that
 // anything is damaged.
 func TestANewerDataDirIsRefused(t *testing.T) {
-	for _, store := range []string{"log", "state"} {
-		dir := t.TempDir()
-		stop(t, start(t, "n1", dir))
-		if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 4\n(0.4.0)\n"), 0o600); err != nil {
-			t.Fatal(err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		for _, store := range []string{"log", "state"} {
+			n := cl.add()
+			n.stop()
+			dir := n.dir()
+			if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 4\n(0.4.0)\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			_, err := cl.launch(n.index, cl.Options(n.index))
+			if err == nil || !strings.HasSuffix(err.Error(), "was written by a newer version of flotilla (format 4, this version supports up to 3). The data is intact: start release 0.4.0 or a later one") {
+				t.Errorf("%s: %v", store, err)
+			}
 		}
-		_, err := Start(Options{Name: "n1", DataDir: dir, Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
-		if err == nil || !strings.HasSuffix(err.Error(), "was written by a newer version of flotilla (format 4, this version supports up to 3). The data is intact: start release 0.4.0 or a later one") {
-			t.Errorf("%s: %v", store, err)
-		}
-	}
+	})
 }
 
 // TestABuildThatIsTooOldStops: the node ends with a sentence that says what to do, and its files stay
 // as they are.
 func TestABuildThatIsTooOldStops(t *testing.T) {
-	dir := t.TempDir()
-	n := start(t, "n1", dir)
-	if n.followLevel(&shardmap.Map{Level: protocol.Highest + 1}) == nil {
-		t.Error("the node follows a map of a level that it does not support")
-	}
-	const want = "the cluster uses feature level 4, but this version of flotilla supports only levels up to 3: start a newer version on this node"
-	if err := <-n.Failed(); err.Error() != want {
-		t.Errorf("the node ends with %v", err)
-	}
-	if log, _ := formats(t, dir); log != "flotilla logstore 1" {
-		t.Errorf("the log has the format %q", log)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		dir := n.dir()
+		if n.followLevel(&shardmap.Map{Level: protocol.Highest + 1}) == nil {
+			t.Error("the node follows a map of a level that it does not support")
+		}
+		const want = "the cluster uses feature level 4, but this version of flotilla supports only levels up to 3: start a newer version on this node"
+		if err := cl.Failure(0); err.Error() != want {
+			t.Errorf("the node ends with %v", err)
+		}
+		if log, _ := formats(t, dir); log != "flotilla logstore 1" {
+			t.Errorf("the log has the format %q", log)
+		}
+	})
 }
 
 // openTestLevels opens stores on fs and completes what a crash has interrupted.

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestStartingNodeTurnsCallersAway: a connection that arrives before the node can serve ends at once,
@@ -20,12 +22,12 @@ func TestStartingNodeTurnsCallersAway(t *testing.T) {
 	defer l.close()
 	call := func() net.Conn {
 		t.Helper()
-		conn, err := net.DialTimeout("tcp", l.addresses.GRPC, 10*time.Second)
+		conn, err := net.DialTimeout("tcp", l.addresses.GRPC, wait.Deadline)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })
-		if err := conn.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(wait.Deadline)); err != nil {
 			t.Fatal(err)
 		}
 		return conn

@@ -2,7 +2,6 @@ package node
 
 import (
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -10,62 +9,65 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestRequestsCountWhereClientsAsk: what nodes pass on to each other does not count again.
 func TestRequestsCountWhereClientsAsk(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	counts := func() (redis, grpc requests.Counts) {
-		for _, n := range nodes {
-			redis, grpc = redis.Plus(n.servers.resp.Requests()), grpc.Plus(n.servers.calls.counts())
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		counts := func() (redis, grpc requests.Counts) {
+			for _, n := range nodes {
+				redis, grpc = redis.Plus(n.servers.resp.Requests()), grpc.Plus(n.servers.calls.counts())
+			}
+			return redis, grpc
 		}
-		return redis, grpc
-	}
-	const each = 20
-	conn, err := net.Dial("tcp", nodes[0].Addresses().RESP)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	for i := range each { // the keys are in all groups, so most go to other nodes
-		fmt.Fprintf(conn, "SET redis%d v\r\n", i)
-	}
-	c := clientOf(t, nodes[0])
-	for i := range each {
-		if _, err := c.Put(t.Context(), fmt.Sprint("grpc", i), []byte("v")); err != nil {
+		const each = 20
+		conn, err := cl.Dial(t.Context(), "tcp", nodes[0].Addresses().RESP)
+		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.Get(t.Context(), fmt.Sprint("grpc", i)); err != nil {
-			t.Fatal(err)
+		defer conn.Close()
+		for i := range each { // the keys are in all groups, so most go to other nodes
+			fmt.Fprintf(conn, "SET redis%d v\r\n", i)
 		}
-	}
-	eventually(t, "the writes of both doors count once", func() bool {
-		redis, grpc := counts()
-		return redis[requests.Write].All() == each && grpc[requests.Write].All() == each && grpc[requests.Read].All() == each
+		c := nodes[0].client()
+		for i := range each {
+			if _, err := c.Put(t.Context(), fmt.Sprint("grpc", i), []byte("v")); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := c.Get(t.Context(), fmt.Sprint("grpc", i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		wait.For(t, "the writes of both doors count once", func() bool {
+			redis, grpc := counts()
+			return redis[requests.Write].All() == each && grpc[requests.Write].All() == each && grpc[requests.Read].All() == each
+		})
+		if _, page := nodes[0].get("/metrics"); !strings.Contains(page, fmt.Sprintf(`flotilla_client_request_seconds_count{kind="write",protocol="redis"} %d`, each)) || strings.Contains(page, "redis1") {
+			t.Errorf("the metrics have no count of writes, or names of keys")
+		}
 	})
-	if _, page := get(t, nodes[0], "/metrics"); !strings.Contains(page, fmt.Sprintf(`flotilla_client_request_seconds_count{kind="write",protocol="redis"} %d`, each)) || strings.Contains(page, "redis1") {
-		t.Errorf("the metrics have no count of writes, or names of keys")
-	}
 }
 
 // TestStatusHasTheLastHour: any node tells the samples and the slow requests of all nodes.
 func TestStatusHasTheLastHour(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	c := clientOf(t, nodes[0])
-	if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
-		t.Fatal(err)
-	}
-	slow := &flotillav1.SlowRequest{Command: "put"}
-	nodes[1].servers.calls.slow.Add(slow)
-	eventually(t, "a sample has the write", func() bool { // a sample takes ten seconds
-		s, err := nodes[2].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{RequestsAfterMs: 1, Slow: true})
-		if err != nil {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		c := nodes[0].client()
+		if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
 			t.Fatal(err)
 		}
-		listed := slices.ContainsFunc(s.Slow, func(r *flotillav1.SlowRequest) bool { return r.Command == "put" && r.NodeId != 0 })
-		return listed && slices.ContainsFunc(s.Requests, func(r *flotillav1.Requests) bool { return r.Writes == 1 && r.EndMs%10_000 == 0 })
+		slow := &flotillav1.SlowRequest{Command: "put"}
+		nodes[1].servers.calls.slow.Add(slow)
+		wait.For(t, "a sample has the write", func() bool { // a sample takes ten seconds
+			s, err := nodes[2].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{RequestsAfterMs: 1, Slow: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+			listed := slices.ContainsFunc(s.Slow, func(r *flotillav1.SlowRequest) bool { return r.Command == "put" && r.NodeId != 0 })
+			return listed && slices.ContainsFunc(s.Requests, func(r *flotillav1.Requests) bool { return r.Writes == 1 && r.EndMs%10_000 == 0 })
+		})
 	})
 }
 
@@ -132,21 +134,22 @@ func TestDescribe(t *testing.T) {
 
 // TestGroupsWithoutMajority: the nodes that are left count the groups that do not serve.
 func TestGroupsWithoutMajority(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	value := func(name string) string {
-		_, page := get(t, nodes[0], "/metrics")
-		lines := strings.Split(page, "\n")
-		i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, name+" ") })
-		return strings.TrimPrefix(lines[max(i, 0)], name+" ")
-	}
-	if value("flotilla_groups_without_quorum") != "0" || value("flotilla_groups_without_leader") != "0" {
-		t.Error("a healthy cluster has groups without a majority or leader")
-	}
-	stop(t, nodes[1])
-	stop(t, nodes[2])
-	groups := value("flotilla_groups")
-	eventually(t, "all groups are without a majority", func() bool {
-		return value("flotilla_groups_without_quorum") == groups && value("flotilla_groups_without_leader") == groups
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		value := func(name string) string {
+			_, page := nodes[0].get("/metrics")
+			lines := strings.Split(page, "\n")
+			i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, name+" ") })
+			return strings.TrimPrefix(lines[max(i, 0)], name+" ")
+		}
+		if value("flotilla_groups_without_quorum") != "0" || value("flotilla_groups_without_leader") != "0" {
+			t.Error("a healthy cluster has groups without a majority or leader")
+		}
+		nodes[1].stop()
+		nodes[2].stop()
+		groups := value("flotilla_groups")
+		wait.For(t, "all groups are without a majority", func() bool {
+			return value("flotilla_groups_without_quorum") == groups && value("flotilla_groups_without_leader") == groups
+		})
 	})
 }

@@ -1,62 +1,60 @@
 package node
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"net/netip"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // Init at all nodes at the same moment, right after their start: one succeeds, the others
 // name its cluster, and all serve in it.
 func TestInitAtAllNodesAtOnce(t *testing.T) {
-	t.Parallel()
 	for round := range 6 {
-		var nodes []*Node
-		var join []string
-		for i := range 3 {
-			n := start(t, fmt.Sprintf("n%d", i+1), t.TempDir(), join...)
-			nodes, join = append(nodes, n), append(join, n.Addresses().Gossip)
+		t.Run(fmt.Sprint(round), func(t *testing.T) { inWorld(t, testInitAtAllNodesAtOnce) })
+	}
+}
+
+func testInitAtAllNodesAtOnce(t *testing.T, cl *world) {
+	nodes := []testNode{cl.add(), cl.add(), cl.add()}
+	errs := make([]error, len(nodes))
+	var inits sync.WaitGroup
+	for i, n := range nodes {
+		inits.Go(func() { errs[i] = n.Init(t.Context(), 16, 3, 2) })
+	}
+	inits.Wait()
+	for i := range nodes {
+		cl.WaitReady(i)
+	}
+	id, _ := nodes[0].ctrl.Identity()
+	made := 0
+	for i, err := range errs {
+		if other, _ := nodes[i].ctrl.Identity(); other.ClusterID != id.ClusterID {
+			t.Errorf("n%d is in cluster %s, n1 in %s", i+1, other.ClusterID, id.ClusterID)
 		}
-		errs := make([]error, len(nodes))
-		var inits sync.WaitGroup
-		for i, n := range nodes {
-			inits.Go(func() { errs[i] = n.Init(t.Context(), 16, 3, 2) })
+		if err == nil {
+			made++
+		} else if !strings.Contains(err.Error(), id.ClusterID) {
+			t.Errorf("init at n%d does not name cluster %s: %v", i+1, id.ClusterID, err)
 		}
-		inits.Wait()
-		waitReady(t, nodes)
-		id, _ := nodes[0].ctrl.Identity()
-		made := 0
-		for i, err := range errs {
-			if other, _ := nodes[i].ctrl.Identity(); other.ClusterID != id.ClusterID {
-				t.Errorf("round %d: n%d is in cluster %s, n1 in %s", round, i+1, other.ClusterID, id.ClusterID)
-			}
-			if err == nil {
-				made++
-			} else if !strings.Contains(err.Error(), id.ClusterID) {
-				t.Errorf("round %d: init at n%d does not name cluster %s: %v", round, i+1, id.ClusterID, err)
-			}
-		}
-		if made != 1 {
-			t.Errorf("round %d: %d inits succeeded", round, made)
-		}
-		for _, n := range nodes {
-			stop(t, n)
-		}
+	}
+	if made != 1 {
+		t.Errorf("%d inits succeeded", made)
 	}
 }
 
 // A name to listen at is looked up here, and others are told what it means.
 func TestListenAtAName(t *testing.T) {
-	n := startWith(t, Options{Name: "n", DataDir: t.TempDir(), Listen: "localhost:0", GossipListen: "localhost:0", RespListen: "127.0.0.1:0"})
+	cl := onLoopback(t)
+	cl.adjust = func(_ int, o *Options) { o.Listen, o.GossipListen = "localhost:0", "localhost:0" }
+	n := cl.add()
 	a := n.Addresses()
 	for what, c := range map[string]struct{ addr, host string }{"gRPC": {a.GRPC, "127.0.0.1"}, "gossip": {a.Gossip, "127.0.0.1"}, "RESP": {a.RESP, "127.0.0.1"}} {
 		if host, _, _ := net.SplitHostPort(c.addr); host != c.host {
@@ -129,7 +127,9 @@ func TestTLSNamesTheHostOfListen(t *testing.T) {
 	for _, named := range []string{"localhost", "127.0.0.1"} {
 		files := tlstest.FilesIn(t.TempDir())
 		files.Write(t, ca.Node(t, named), ca)
-		n := startWith(t, Options{Name: "n", DataDir: t.TempDir(), TLS: tlsfiles.Paths(files), Listen: "localhost:0"})
+		cl := onLoopback(t)
+		cl.adjust = func(_ int, o *Options) { o.TLS, o.Listen = tlsfiles.Paths(files), "localhost:0" }
+		n := cl.add()
 		if host, _, _ := net.SplitHostPort(n.Addresses().GRPC); host != named {
 			t.Errorf("the certificate names %s, and others are told %s", named, host)
 		}
@@ -147,46 +147,40 @@ func TestTLSNamesTheHostOfListen(t *testing.T) {
 
 // --join with the gRPC port of a node is told as that, and no second cluster is made.
 func TestJoinWithTheWrongPort(t *testing.T) {
-	first := start(t, "n1", t.TempDir())
-	if err := first.Init(t.Context(), 16, 1, 1); err != nil {
-		t.Fatal(err)
-	}
-	n := start(t, "n2", t.TempDir(), first.Addresses().GRPC)
-	eventually(t, "it says what is wrong", func() bool {
-		return strings.Contains(n.joinTrouble(), "gRPC port, but --join needs its gossip port, "+first.Addresses().Gossip) && strings.Contains(n.joinTrouble(), "do not run init")
+	inWorld(t, func(t *testing.T, cl *world) {
+		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		cl.adjust = func(_ int, o *Options) { o.Join = []string{first.Addresses().GRPC} }
+		n := cl.add()
+		wait.For(t, "it says what is wrong", func() bool {
+			return strings.Contains(n.joinTrouble(), "gRPC port, but --join needs its gossip port, "+first.Addresses().Gossip) && strings.Contains(n.joinTrouble(), "do not run init")
+		})
+		id, _ := first.ctrl.Identity()
+		if err := n.Init(t.Context(), 16, 1, 1); err == nil || !strings.Contains(err.Error(), id.ClusterID) {
+			t.Errorf("init does not name cluster %s: %v", id.ClusterID, err)
+		}
 	})
-	id, _ := first.ctrl.Identity()
-	if err := n.Init(t.Context(), 16, 1, 1); err == nil || !strings.Contains(err.Error(), id.ClusterID) {
-		t.Errorf("init does not name cluster %s: %v", id.ClusterID, err)
-	}
 }
 
 // All nodes come back with other gRPC ports, and --join names no node that is there: they
 // find each other where the map that they remember has gossip. One alone says what it
 // lacks.
 func TestFoundWhereTheMapHasThem(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	nodes := cluster(t, dir)
-	for _, n := range nodes {
-		stop(t, n)
-	}
-	again := make([]*Node, len(nodes))
-	for i, n := range nodes {
-		name := n.Addresses().Name
-		again[i] = startWith(t, Options{Name: name, DataDir: filepath.Join(dir, name), GossipListen: n.Addresses().Gossip, Join: []string{"127.0.0.1:1"}})
-		if i > 0 {
-			continue
+	inWorld(t, func(t *testing.T, cl *world) {
+		for _, n := range cl.found(3) {
+			n.stop()
+			cl.Nodes[n.index].Port += 100
 		}
-		eventually(t, "the first says that it finds nobody", func() bool {
-			m := again[0].ctrl.Maps().Current()
-			return m != nil && strings.Contains(again[0].isolation(m, 1), "--join")
+		cl.adjust = func(i int, o *Options) { o.GossipListen, o.Join = cl.Nodes[i].Host+":7001", []string{"10.9.9.9:1"} }
+		first := cl.start(0)
+		wait.For(t, "the first says that it finds nobody", func() bool {
+			m := first.ctrl.Maps().Current()
+			return m != nil && strings.Contains(first.isolation(m, 1), "--join")
 		})
-	}
-	waitReady(t, again)
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	if _, err := clientOf(t, again[2]).Put(ctx, "key", nil); err != nil {
-		t.Error(err)
-	}
+		cl.Start(1)
+		cl.Start(2)
+		cl.Settle()
+		if _, err := cl.Client(2).Put(t.Context(), "key", nil); err != nil {
+			t.Error(err)
+		}
+	})
 }

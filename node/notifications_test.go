@@ -1,111 +1,106 @@
 package node
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestNotificationsAtAnyNode: subscribers hear of keys in any database, also after their shard has moved, and of nothing hidden.
 func TestNotificationsAtAnyNode(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	writer, subscriber := redisClient(t, nodes[0]).Conn(), redisClient(t, nodes[2]).PSubscribe(ctx, "__keyevent@*")
-	defer subscriber.Close()
-	if _, err := subscriber.Receive(ctx); err != nil {
-		t.Fatal(err)
-	}
-	said(t, writer, "select 4")
-	heard := func(within time.Duration) string {
-		for {
-			m, err := subscriber.ReceiveTimeout(ctx, within)
-			if text := fmt.Sprint(m); err != nil || text != "Message<__keyevent@4__:del: probe>" || within < time.Second {
-				return text
-			}
-		}
-	}
-	// followed waits until the shard of a key is followed. On a busy machine that may take longer than SUBSCRIBE waits.
-	followed := func() {
-		eventually(t, "changes are heard", func() bool {
-			said(t, writer, "set probe v")
-			said(t, writer, "del probe")
-			return heard(100*time.Millisecond) != "<nil>"
-		})
-	}
-	for range 2 {
-		followed()
-		for _, step := range [][2]string{
-			{"once id 1 rpush {probe}list x", ""},
-			{"lpop {probe}list", "del: {probe}list"},
-			{"set {probe}session v px 1200", "expired: {probe}session"},
-		} {
-			if said(t, writer, step[0]); step[1] == "" {
-				continue
-			}
-			if got, want := heard(20*time.Second), "Message<__keyevent@4__:"+step[1]+">"; got != want {
-				t.Fatalf("after %s: %q, want %q", step[0], got, want)
-			}
-		}
-		shard := shardmap.Shard(keyname.In(4, []byte("{probe}")), 16)
-		order, err := nodes[1].ctrl.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: uint64(shard), ToGroup: uint64(nodes[1].ctrl.Maps().Current().Shards[shard].Group)%4 + 2})
-		if err != nil {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		ctx := patient(t)
+		writer, subscriber := nodes[0].redis().Conn(), nodes[2].redis().PSubscribe(ctx, "__keyevent@*")
+		defer subscriber.Close()
+		if _, err := subscriber.Receive(ctx); err != nil {
 			t.Fatal(err)
 		}
-		waitMove(t, nodes[1], order.MoveId)
-	}
+		said(t, writer, "select 4")
+		heard := func(within time.Duration) string {
+			for {
+				m, err := subscriber.ReceiveTimeout(ctx, within)
+				if text := fmt.Sprint(m); err != nil || text != "Message<__keyevent@4__:del: probe>" || within < time.Second {
+					return text
+				}
+			}
+		}
+		// followed waits until the shard of a key is followed.
+		followed := func() {
+			wait.For(t, "changes are heard", func() bool {
+				said(t, writer, "set probe v")
+				said(t, writer, "del probe")
+				return heard(100*time.Millisecond) != "<nil>"
+			})
+		}
+		for range 2 {
+			followed()
+			for _, step := range [][2]string{
+				{"once id 1 rpush {probe}list x", ""},
+				{"lpop {probe}list", "del: {probe}list"},
+				{"set {probe}session v px 1200", "expired: {probe}session"},
+			} {
+				if said(t, writer, step[0]); step[1] == "" {
+					continue
+				}
+				if got, want := heard(20*time.Second), "Message<__keyevent@4__:"+step[1]+">"; got != want {
+					t.Fatalf("after %s: %q, want %q", step[0], got, want)
+				}
+			}
+			shard := shardmap.Shard(keyname.In(4, []byte("{probe}")), 16)
+			cl.MoveShard(uint64(shard), cl.Map().Shards[shard].Group%4+2)
+		}
+	})
 }
 
 // TestAWatchOfNamesTellsWhenItIsInterrupted, and goes on without the keys.
 func TestAWatchOfNamesTellsWhenItIsInterrupted(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	c := clientOf(t, nodes[0])
-	w, err := c.Database(1).WatchNames(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer w.Close()
-	const shard = 3
-	next := func(kind client.EventKind) client.Event {
-		t.Helper()
-		for {
-			e, err := w.Next(ctx)
-			if err != nil {
-				t.Fatalf("no event %s: %v", kind, err)
-			}
-			if e.Shard == shard && e.Kind == kind {
-				return e
-			}
-		}
-	}
-	key := keyIn(shard, 16)
-	for range 2 {
-		next(client.EventComplete)
-		if _, err := c.Put(ctx, key, make([]byte, 300<<10)); err != nil {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		ctx := patient(t)
+		c := nodes[0].client()
+		w, err := c.Database(1).WatchNames(ctx)
+		if err != nil {
 			t.Fatal(err)
 		}
-		if e := next(client.EventPut); e.Key != key || e.Database != 0 || len(e.Value) > 0 {
-			t.Errorf("key %q of database %d with %d bytes", e.Key, e.Database, len(e.Value))
-		}
-		group := nodes[0].ctrl.Maps().Current().Shards[shard].Group
-		_, term, _ := nodes[0].host.Load().Leader(group)
-		eventually(t, "another node leads", func() bool {
-			_, now, _ := nodes[0].host.Load().Leader(group)
-			if now == term {
-				transfer(nodes, group)
+		defer w.Close()
+		const shard = 3
+		next := func(kind client.EventKind) client.Event {
+			t.Helper()
+			for {
+				e, err := w.Next(ctx)
+				if err != nil {
+					t.Fatalf("no event %s: %v", kind, err)
+				}
+				if e.Shard == shard && e.Kind == kind {
+					return e
+				}
 			}
-			return now > term
-		})
-		next(client.EventReset)
-	}
+		}
+		key := keyIn(shard, 16)
+		for range 2 {
+			next(client.EventComplete)
+			if _, err := c.Put(ctx, key, make([]byte, 300<<10)); err != nil {
+				t.Fatal(err)
+			}
+			if e := next(client.EventPut); e.Key != key || e.Database != 0 || len(e.Value) > 0 {
+				t.Errorf("key %q of database %d with %d bytes", e.Key, e.Database, len(e.Value))
+			}
+			group := nodes[0].ctrl.Maps().Current().Shards[shard].Group
+			_, term, _ := nodes[0].host.Load().Leader(group)
+			wait.For(t, "another node leads", func() bool {
+				_, now, _ := nodes[0].host.Load().Leader(group)
+				if now == term {
+					transfer(nodes, group)
+				}
+				return now > term
+			})
+			next(client.EventReset)
+		}
+	})
 }

@@ -18,6 +18,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // A door takes as many connections as it has places for, closes the next one, and
@@ -55,7 +58,7 @@ func TestTheDoorIsFull(t *testing.T) {
 	defer (<-accepted).Close()
 	for range 2 {
 		refused := dial()
-		refused.SetReadDeadline(time.Now().Add(10 * time.Second))
+		refused.SetReadDeadline(time.Now().Add(wait.Deadline))
 		if n, err := refused.Read(make([]byte, 1)); err != io.EOF && !strings.Contains(err.Error(), "reset") {
 			t.Fatalf("a connection too many reads %d, %v", n, err)
 		}
@@ -73,12 +76,12 @@ func TestTheDoorIsFull(t *testing.T) {
 }
 
 // Clients that hold all places keep no node out, and no client gets one in passing.
-func TestNodesFindAPlace(t *testing.T) {
-	t.Parallel()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestNodesFindAPlace(t *testing.T) { bubble.Test(t, testNodesFindAPlace) }
+
+func testNodesFindAPlace(t *testing.T) {
+	host := memnet.New().Host("10.0.0.1")
+	listener := succeed(host.Listen(t.Context(), "tcp", ":7000"))(t)
+	dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) })
 	door := &gate{Listener: listener, what: "gRPC", max: 3, nodes: true, logger: slog.New(slog.DiscardHandler)}
 	server := grpc.NewServer(door.serverOptions()...)
 	healthv1.RegisterHealthServer(server, health.NewServer())
@@ -86,7 +89,7 @@ func TestNodesFindAPlace(t *testing.T) {
 	go func() { served <- server.Serve(door) }()
 	defer func() { server.Stop(); <-served }()
 	ask := func(options ...grpc.DialOption) (again func() error) {
-		conn, err := grpc.NewClient("passthrough:///"+listener.Addr().String(), append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+		conn, err := grpc.NewClient("passthrough:///"+listener.Addr().String(), append(options, dial, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,7 +116,7 @@ func TestNodesFindAPlace(t *testing.T) {
 	if !door.crowded.Load() {
 		t.Error("the client too many is forgotten before its time")
 	}
-	eventually(t, "its connection is closed", func() bool { return !door.crowded.Load() })
+	wait.For(t, "its connection is closed", func() bool { return !door.crowded.Load() })
 	if err := node(); err != nil {
 		t.Errorf("a node later on: %v", err)
 	}

@@ -10,9 +10,9 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -25,7 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
-	"github.com/flotilla-kv/flotilla/resp"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // Who may make a call if rights are enforced, besides nodes. The words are kinds of certificates; see secured.kinds.
@@ -55,7 +55,7 @@ type rpc struct {
 const unregisteredHost = "127.0.0.19"
 
 // rpcs has every method of the gRPC port. It repeats the table of package guard on purpose. None of the requests changes anything.
-func rpcs(n *Node) []rpc {
+func rpcs(n testNode) []rpc {
 	m := n.ctrl.Maps().Current()
 	get := func(key string) *v1.Request {
 		shard, at := m.Owner([]byte(key))
@@ -158,7 +158,7 @@ func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 }
 
 // callAll makes every call. allowed says who may make it, and isNode that the caller has the rights of a node.
-func (s *secured) callAll(n *Node, who string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
+func (s *secured) callAll(n testNode, who string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
 	s.Helper()
 	hash := []byte(access.Hash([]byte("admin-pw")).String())
 	for _, r := range rpcs(n) {
@@ -176,7 +176,7 @@ func (s *secured) callAll(n *Node, who string, conn *grpc.ClientConn, isNode boo
 }
 
 // kinds returns a client for each kind of certificate that the cluster's CA has signed. Those of users have their names.
-func (s *secured) kinds(n *Node) map[string]*tls.Config {
+func (s *secured) kinds(n testNode) map[string]*tls.Config {
 	all := map[string]*tls.Config{
 		"node":             s.showing(s.ca.Node(s, hostOf(n))),
 		"server":           s.showing(s.ca.Node(s, unregisteredHost)),
@@ -191,84 +191,75 @@ func (s *secured) kinds(n *Node) map[string]*tls.Config {
 }
 
 // outsiders returns clients without a certificate of the cluster's CA.
-func (s *secured) outsiders(n *Node) map[string]*tls.Config {
+func (s *secured) outsiders(n testNode) map[string]*tls.Config {
 	other := tlstest.NewCA(s, "other")
 	return map[string]*tls.Config{"none": s.showing(), "foreign admin": s.showing(other.User(s, "admin")), "foreign node": s.showing(other.Node(s, hostOf(n)))}
 }
 
 // TestEveryRPC calls each method with each kind of certificate and with none, before and after rights are enforced.
 func TestEveryRPC(t *testing.T) {
-	s := newSecured(t)
-	s.found(1, 1, 1)
-	n := s.nodes[0]
-	for service, info := range n.servers.grpc.GetServiceInfo() {
-		for _, method := range info.Methods {
-			if name := "/" + service + "/" + method.Name; !slices.ContainsFunc(rpcs(n), func(r rpc) bool { return r.fullMethod() == name }) {
-				t.Errorf("%s is missing in the table of this test: who may call it?", name)
-			}
-		}
-	}
-	outsiders := s.outsiders(n)
-	outsiders["plain text"] = nil
-	for _, enforced := range []bool{false, true} {
-		s.change(enforce(enforced))
-		for kind, config := range s.kinds(n) {
-			isNode := kind == "node" || !enforced && among(strangers, kind)
-			conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent)) // with TLS, saying so gives no rights
-			s.callAll(n, fmt.Sprintf("%s (enforced: %v)", kind, enforced), conn, isNode, func(r rpc) bool {
-				if register, is := r.request.(*v1.RegisterRequest); is && enforced && isNode {
-					return register.Addr == n.Addresses().GRPC
-				}
-				return isNode || among(r.allowed, kind)
-			})
-		}
-		for kind, config := range outsiders {
-			conn := s.dial(n, config)
-			for _, r := range rpcs(n) {
-				if answer, err := r.call(t.Context(), conn); status.Code(err) != codes.Unavailable || len(answer) > 0 {
-					t.Errorf("%s calls %s: %v, want no connection", kind, r.method, err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		n := s.nodes[0]
+		for service, info := range n.servers.grpc.GetServiceInfo() {
+			for _, method := range info.Methods {
+				if name := "/" + service + "/" + method.Name; !slices.ContainsFunc(rpcs(n), func(r rpc) bool { return r.fullMethod() == name }) {
+					t.Errorf("%s is missing in the table of this test: who may call it?", name)
 				}
 			}
 		}
-	}
+		outsiders := s.outsiders(n)
+		outsiders["plain text"] = nil
+		for _, enforced := range []bool{false, true} {
+			s.change(enforce(enforced))
+			for kind, config := range s.kinds(n) {
+				isNode := kind == "node" || !enforced && among(strangers, kind)
+				conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent)) // with TLS, saying so gives no rights
+				s.callAll(n, fmt.Sprintf("%s (enforced: %v)", kind, enforced), conn, isNode, func(r rpc) bool {
+					if register, is := r.request.(*v1.RegisterRequest); is && enforced && isNode {
+						return register.Addr == n.Addresses().GRPC
+					}
+					return isNode || among(r.allowed, kind)
+				})
+			}
+			for kind, config := range outsiders {
+				conn := s.dial(n, config)
+				for _, r := range rpcs(n) {
+					if answer, err := r.call(t.Context(), conn); status.Code(err) != codes.Unavailable || len(answer) > 0 {
+						t.Errorf("%s calls %s: %v, want no connection", kind, r.method, err)
+					}
+				}
+			}
+		}
+	})
 }
 
 // TestEveryRPCWithoutTLS: every caller is the user default, unless it says that it is a node.
 func TestEveryRPCWithoutTLS(t *testing.T) {
-	s := newSecured(t)
-	s.adjust = func(o *Options) { o.TLS = tlsfiles.Paths{} }
-	s.found(1, 1, 1)
-	n, all := s.nodes[0], func(rpc) bool { return true }
-	caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
-	s.callAll(n, "default", caller, true, all)
-	if _, err := v1.NewAccessClient(caller).ChangeAccess(t.Context(), enforce(true)); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("enforcing rights: %v", err)
-	}
-	for name, rules := range usualUsers {
-		s.change(setUser("default", "reset "+rules))
-		s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || among(r.allowed, name) })
-		s.callAll(n, "a node", node, true, all)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.adjust, cl.TLS = func(o *Options) { o.TLS = tlsfiles.Paths{} }, nil
+		s.found(1, 1, 1)
+		n, all := s.nodes[0], func(rpc) bool { return true }
+		caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
+		s.callAll(n, "default", caller, true, all)
+		if _, err := v1.NewAccessClient(caller).ChangeAccess(t.Context(), enforce(true)); status.Code(err) != codes.FailedPrecondition {
+			t.Errorf("enforcing rights: %v", err)
+		}
+		for name, rules := range usualUsers {
+			s.change(setUser("default", "reset "+rules))
+			s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || among(r.allowed, name) })
+			s.callAll(n, "a node", node, true, all)
+		}
+	})
 }
 
-// withFinder gives a node a fixed Redis port, so that it opens the finder port. It returns the addresses of both.
-func (s *secured) withFinder(password string) (n *Node, addrs []string) {
-	s.adjust = func(o *Options) {
-		host, _, _ := net.SplitHostPort(o.Listen)
-		for port := 20000; len(addrs) < 2 && port < 21000; port++ { // below the ports that the system hands out
-			addrs = nil
-			for _, p := range []int{port, port + resp.FinderOffset} {
-				if l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p))); err == nil {
-					addrs = append(addrs, l.Addr().String())
-					l.Close()
-				}
-			}
-		}
-		o.RespListen, o.RespPassword = addrs[0], password
-	}
+// withFinder makes a cluster of one node, and returns the addresses of its Redis port and its finder port.
+func (s *secured) withFinder(password string) (n testNode, addrs []string) {
+	s.adjust = func(o *Options) { o.RespPassword = password }
 	s.found(1, 1, 1)
-	eventually(s.T, "the finder port is open", s.nodes[0].servers.finderKnown.Load)
-	return s.nodes[0], addrs
+	return s.nodes[0], []string{s.cl.RESP(0), s.cl.Finder(0)}
 }
 
 // redisRights are the replies to GET app:1 and GET other for each user.
@@ -293,47 +284,51 @@ func (s *secured) expectLogins(addr string, config *tls.Config) {
 
 // TestRedisPortsWithCertificates: without --resp-password-file, the Redis port and the finder port need a certificate.
 func TestRedisPortsWithCertificates(t *testing.T) {
-	s := newSecured(t)
-	n, addrs := s.withFinder("")
-	for _, enforced := range []bool{false, true} {
-		s.change(enforce(enforced))
-		for _, addr := range addrs {
-			for kind, config := range s.kinds(n) {
-				want, isUser := redisRights[kind]
-				if !isUser && enforced {
-					want = redisRights["off"]
-				} else if !isUser {
-					want = redisRights["admin"]
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		n, addrs := s.withFinder("")
+		for _, enforced := range []bool{false, true} {
+			s.change(enforce(enforced))
+			for _, addr := range addrs {
+				for kind, config := range s.kinds(n) {
+					want, isUser := redisRights[kind]
+					if !isUser && enforced {
+						want = redisRights["off"]
+					} else if !isUser {
+						want = redisRights["admin"]
+					}
+					t.Logf("%s, enforced %v", kind, enforced)
+					s.expect(s.redis(addr, config), "GET app:1", want[0], "GET other", want[1])
 				}
-				t.Logf("%s, enforced %v", kind, enforced)
-				s.expect(s.redis(addr, config), "GET app:1", want[0], "GET other", want[1])
-			}
-			for _, config := range s.outsiders(n) {
-				s.expect(s.redis(addr, config), "AUTH admin admin-pw", closed)
-			}
-			s.expectLogins(addr, s.as("no-user"))
-			if enforced {
-				s.expect(s.redis(addr, s.as("no-user")), "AUTH default anything", "WRONGPASS")
+				for _, config := range s.outsiders(n) {
+					s.expect(s.redis(addr, config), "AUTH admin admin-pw", closed)
+				}
+				s.expectLogins(addr, s.as("no-user"))
+				if enforced {
+					s.expect(s.redis(addr, s.as("no-user")), "AUTH default anything", "WRONGPASS")
+				}
 			}
 		}
-	}
+	})
 }
 
 // TestRedisPortsWithAPassword: with --resp-password-file, the ports ask for no certificate, so none counts.
 func TestRedisPortsWithAPassword(t *testing.T) {
-	s := newSecured(t)
-	n, addrs := s.withFinder("secret")
-	for _, enforced := range []bool{false, true} {
-		s.change(enforce(enforced))
-		for _, addr := range addrs {
-			for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
-				for _, config := range configs {
-					s.expect(s.redis(addr, config), "GET app:1", "NOAUTH", "AUTH wrong", "WRONGPASS", "AUTH secret", "OK", "ACL WHOAMI", "default")
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		n, addrs := s.withFinder("secret")
+		for _, enforced := range []bool{false, true} {
+			s.change(enforce(enforced))
+			for _, addr := range addrs {
+				for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
+					for _, config := range configs {
+						s.expect(s.redis(addr, config), "GET app:1", "NOAUTH", "AUTH wrong", "WRONGPASS", "AUTH secret", "OK", "ACL WHOAMI", "default")
+					}
 				}
+				s.expectLogins(addr, s.showing())
 			}
-			s.expectLogins(addr, s.showing())
 		}
-	}
+	})
 }
 
 // TestEveryHTTPPath: only passwords count at the HTTP port, and metrics and health checks need none.
@@ -344,81 +339,86 @@ func TestEveryHTTPPath(t *testing.T) {
 	const passes = 0
 	for _, password := range []string{"", "secret"} {
 		t.Run("password="+password, func(t *testing.T) {
-			s := newSecured(t)
-			s.adjust = func(o *Options) { o.HTTPPassword, o.Pprof = password, true }
-			s.found(1, 1, 1)
-			n := s.nodes[0]
-			expect := func(config *tls.Config, login string, requests []string, want int) {
-				t.Helper()
-				for _, request := range requests {
-					response := s.browse(n, config, request, login)
-					response.Body.Close()
-					got := response.StatusCode
-					if got != http.StatusUnauthorized && got != http.StatusForbidden {
-						got = passes
-					}
-					if got != want {
-						t.Errorf("%s as %q, enforced %v: %s, want %d", request, login, n.users.Table().Enforced, response.Status, want)
-					}
-				}
-			}
-			for _, enforced := range []bool{false, true} {
-				s.change(enforce(enforced))
-				logins := map[string][2]int{ // for the page and for profiles
-					"": {401, 401}, "x:secret": {401, 401}, "default:": {401, 401}, "admin:wrong": {401, 401}, "off:off-pw": {401, 401}, "app:app-pw": {403, 403},
-					"viewer:viewer-pw": {passes, 403}, "operator:operator-pw": {passes, 403}, "backup:backup-pw": {passes, passes}, "admin:admin-pw": {passes, passes},
-				}
-				for login, want := range logins {
-					if password == "" && !enforced || login == "x:"+password {
-						want, logins[login] = [2]int{}, [2]int{}
-					}
-					expect(s.showing(), login, page, want[0])
-					expect(s.showing(), login, profiles, want[1])
-				}
-				expect(s.showing(), "", open, passes)
-				for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
-					for _, config := range configs {
-						expect(config, "", page[:1], logins[""][0])
+			inWorld(t, func(t *testing.T, cl *world) {
+				s := newSecured(t, cl)
+				s.adjust = func(o *Options) { o.HTTPPassword, o.Pprof = password, true }
+				s.found(1, 1, 1)
+				n := s.nodes[0]
+				expect := func(config *tls.Config, login string, requests []string, want int) {
+					t.Helper()
+					for _, request := range requests {
+						response := s.browse(n, config, request, login)
+						response.Body.Close()
+						got := response.StatusCode
+						if got != http.StatusUnauthorized && got != http.StatusForbidden {
+							got = passes
+						}
+						if got != want {
+							t.Errorf("%s as %q, enforced %v: %s, want %d", request, login, n.users.Table().Enforced, response.Status, want)
+						}
 					}
 				}
-			}
+				for _, enforced := range []bool{false, true} {
+					s.change(enforce(enforced))
+					logins := map[string][2]int{ // for the page and for profiles
+						"": {401, 401}, "x:secret": {401, 401}, "default:": {401, 401}, "admin:wrong": {401, 401}, "off:off-pw": {401, 401}, "app:app-pw": {403, 403},
+						"viewer:viewer-pw": {passes, 403}, "operator:operator-pw": {passes, 403}, "backup:backup-pw": {passes, passes}, "admin:admin-pw": {passes, passes},
+					}
+					for login, want := range logins {
+						if password == "" && !enforced || login == "x:"+password {
+							want, logins[login] = [2]int{}, [2]int{}
+						}
+						expect(s.showing(), login, page, want[0])
+						expect(s.showing(), login, profiles, want[1])
+					}
+					expect(s.showing(), "", open, passes)
+					for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
+						for _, config := range configs {
+							expect(config, "", page[:1], logins[""][0])
+						}
+					}
+				}
+			})
 		})
 	}
 }
 
 // TestNamesOfKeysInTheStatus: only users who may read all keys see which are hot or slow.
 func TestNamesOfKeysInTheStatus(t *testing.T) {
-	s := newScenario(t)
-	s.found(1, 1, 1)
-	s.change(enforce(true))
-	n := s.nodes[0]
-	n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
-	app := s.redis(n.Addresses().RESP, s.as("app"))
-	go func() { // until the test closes the connection
-		for app.do("GET app:hot") == "(nil)" {
-		}
-	}()
-	conns := map[string]*grpc.ClientConn{"admin": s.dial(n, s.as("admin")), "viewer": s.dial(n, s.as("viewer"))}
-	for _, r := range []rpc{
-		{method: "Cluster/GetStatus", request: &v1.GetStatusRequest{Loads: true, Slow: true}},
-		{method: "Cluster/GetNodeReport", request: &v1.GetNodeReportRequest{HotKeys: true, Slow: true}},
-	} {
-		eventually(t, "the admin sees the names", func() bool {
-			hidden, _ := r.call(t.Context(), conns["viewer"])
-			if bytes.Contains(hidden, []byte("app:")) {
-				t.Fatalf("%s for the viewer: %q", r.method, hidden)
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		s.change(enforce(true))
+		n := s.nodes[0]
+		n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
+		app := s.redis(n.Addresses().RESP, s.as("app"))
+		go func() { // until the test closes the connection
+			for app.do("GET app:hot") == "(nil)" {
+				time.Sleep(5 * time.Millisecond)
 			}
-			shown, _ := r.call(t.Context(), conns["admin"])
-			return bytes.Contains(hidden, []byte("slow-command")) && bytes.Contains(shown, []byte("app:hot")) && bytes.Contains(shown, []byte("app:slow"))
-		})
-	}
-	for _, name := range []string{"admin", "viewer"} {
-		events := bufio.NewScanner(s.browse(n, s.showing(), "GET /console/live", name+":"+name+"-pw").Body)
-		events.Buffer(nil, 1<<24)
-		for events.Scan() && !strings.Contains(events.Text(), `"share":`) { // of a hot key
+		}()
+		conns := map[string]*grpc.ClientConn{"admin": s.dial(n, s.as("admin")), "viewer": s.dial(n, s.as("viewer"))}
+		for _, r := range []rpc{
+			{method: "Cluster/GetStatus", request: &v1.GetStatusRequest{Loads: true, Slow: true}},
+			{method: "Cluster/GetNodeReport", request: &v1.GetNodeReportRequest{HotKeys: true, Slow: true}},
+		} {
+			wait.For(t, "the admin sees the names", func() bool {
+				hidden, _ := r.call(t.Context(), conns["viewer"])
+				if bytes.Contains(hidden, []byte("app:")) {
+					t.Fatalf("%s for the viewer: %q", r.method, hidden)
+				}
+				shown, _ := r.call(t.Context(), conns["admin"])
+				return bytes.Contains(hidden, []byte("slow-command")) && bytes.Contains(shown, []byte("app:hot")) && bytes.Contains(shown, []byte("app:slow"))
+			})
 		}
-		if text := events.Text(); text == "" || strings.Contains(text, "app:hot") != (name == "admin") {
-			t.Errorf("the page of %s gets %s", name, text)
+		for _, name := range []string{"admin", "viewer"} {
+			events := bufio.NewScanner(s.browse(n, s.showing(), "GET /console/live", name+":"+name+"-pw").Body)
+			events.Buffer(nil, 1<<24)
+			for events.Scan() && !strings.Contains(events.Text(), `"share":`) { // of a hot key
+			}
+			if text := events.Text(); text == "" || strings.Contains(text, "app:hot") != (name == "admin") {
+				t.Errorf("the page of %s gets %s", name, text)
+			}
 		}
-	}
+	})
 }

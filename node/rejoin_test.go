@@ -12,26 +12,29 @@ import (
 
 // DeleteData may be interrupted at any point: the next start completes it and makes a new node.
 func TestDeleteDataIsCompleted(t *testing.T) {
-	dir := t.TempDir()
-	n := start(t, "n", dir)
-	old, _ := n.identity.log.Identity()
-	stop(t, n)
-	if err := os.RemoveAll(filepath.Join(dir, "state")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Remove(filepath.Join(dir, "log", "FORMAT")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, deletingMark), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	n = start(t, "renamed", dir)
-	if now, _ := n.identity.log.Identity(); now.RandomID == old.RandomID {
-		t.Error("the node has kept its identity")
-	}
-	if _, err := os.Stat(filepath.Join(dir, deletingMark)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the mark is still there: %v", err)
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		dir := n.dir()
+		old, _ := n.identity.log.Identity()
+		n.stop()
+		if err := os.RemoveAll(filepath.Join(dir, "state")); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Remove(filepath.Join(dir, "log", "FORMAT")); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, deletingMark), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		cl.Nodes[0].Name = "renamed"
+		n = cl.start(0)
+		if now, _ := n.identity.log.Identity(); now.RandomID == old.RandomID {
+			t.Error("the node has kept its identity")
+		}
+		if _, err := os.Stat(filepath.Join(dir, deletingMark)); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("the mark is still there: %v", err)
+		}
+	})
 }
 
 // TestADataDirThatIsAFile: the message does not speak of deleting data, because nothing is deleted.
@@ -49,31 +52,33 @@ func TestADataDirThatIsAFile(t *testing.T) {
 // TestDeleteDataOfARunningNode: nothing is deleted while a node uses the data, also if that node has
 // completed the deletion a moment ago.
 func TestDeleteDataOfARunningNode(t *testing.T) {
-	dir := t.TempDir()
-	mark := filepath.Join(dir, deletingMark)
-	n := start(t, "n", dir)
-	if err := DeleteData(dir); !errors.Is(err, disk.ErrInUse) {
-		t.Errorf("DeleteData: %v", err)
-	}
-	if _, err := os.Stat(mark); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the next start would delete the data: %v", err)
-	}
-	if err := os.WriteFile(mark, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := finishDeletion(dir); !errors.Is(err, disk.ErrInUse) {
-		t.Errorf("finishDeletion: %v", err)
-	}
-	if err := os.Remove(mark); err != nil {
-		t.Fatal(err)
-	}
-	old, _ := n.identity.log.Identity()
-	stop(t, n)
-	if err := whileUnused(dir, func() error { return deleteMarked(dir) }); err != nil {
-		t.Errorf("deleteMarked without a mark: %v", err)
-	}
-	n = start(t, "n", dir)
-	if now, _ := n.identity.log.Identity(); now.RandomID != old.RandomID {
-		t.Error("the node has lost its identity")
-	}
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		dir := n.dir()
+		mark := filepath.Join(dir, deletingMark)
+		if err := DeleteData(dir); !errors.Is(err, disk.ErrInUse) {
+			t.Errorf("DeleteData: %v", err)
+		}
+		if _, err := os.Stat(mark); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("the next start would delete the data: %v", err)
+		}
+		if err := os.WriteFile(mark, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := finishDeletion(dir); !errors.Is(err, disk.ErrInUse) {
+			t.Errorf("finishDeletion: %v", err)
+		}
+		if err := os.Remove(mark); err != nil {
+			t.Fatal(err)
+		}
+		old, _ := n.identity.log.Identity()
+		n.stop()
+		if err := whileUnused(dir, func() error { return deleteMarked(dir) }); err != nil {
+			t.Errorf("deleteMarked without a mark: %v", err)
+		}
+		n = cl.start(0)
+		if now, _ := n.identity.log.Identity(); now.RandomID != old.RandomID {
+			t.Error("the node has lost its identity")
+		}
+	})
 }

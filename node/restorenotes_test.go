@@ -8,52 +8,55 @@ import (
 	"google.golang.org/grpc/status"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestRestoresNameTheirUser: each step has one event, however many nodes take part.
 func TestRestoresNameTheirUser(t *testing.T) {
-	s := newScenario(t)
-	s.found(3, 3, 1)
-	s.change(enforce(true))
-	cluster := v1.NewClusterClient(s.dial(s.nodes[0], s.as("admin")))
-	m, err := cluster.GetMap(t.Context(), &v1.GetMapRequest{Linearizable: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var backups []v1.BackupClient
-	for _, n := range s.nodes {
-		backups = append(backups, v1.NewBackupClient(s.dial(n, s.as("admin"))))
-	}
-	for _, step := range []v1.CloseRequest_Step{v1.CloseRequest_CHECK, v1.CloseRequest_CLOSE, v1.CloseRequest_OPEN_CLEARED} {
-		q := &v1.CloseRequest{ClusterId: m.ClusterId, Group: m.Shards[0].Group, Backup: "b1", Step: step}
-		eventually(t, "the leader takes the step", func() bool {
-			return slices.ContainsFunc(backups, func(b v1.BackupClient) bool {
-				a, err := b.Close(t.Context(), q)
-				return err == nil && a.Code == v1.Code_OK
-			})
-		})
-	}
-	note := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Restore{Restore: &v1.RestoreNote{Backup: "b2"}}}
-	if _, err := v1.NewAccessClient(s.dial(s.nodes[0], s.as("admin"))).ChangeAccess(t.Context(), note); status.Code(err) != codes.PermissionDenied {
-		t.Errorf("a user asks for an event: %v", err)
-	}
-	for _, n := range s.nodes {
-		if _, err := n.ctrl.ChangeAccess(t.Context(), note); err != nil {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(3, 3, 1)
+		s.change(enforce(true))
+		operator := v1.NewClusterClient(s.dial(s.nodes[0], s.as("admin")))
+		m, err := operator.GetMap(t.Context(), &v1.GetMapRequest{Linearizable: true})
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	events, err := cluster.ListEvents(t.Context(), new(v1.ListEventsRequest))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var got []string
-	for _, e := range events.Events {
-		if e.Kind == "restore" {
-			got = append(got, e.User+": "+e.Reason)
+		var backups []v1.BackupClient
+		for _, n := range s.nodes {
+			backups = append(backups, v1.NewBackupClient(s.dial(n, s.as("admin"))))
 		}
-	}
-	want := []string{`admin: backup "b1" is being restored`, `admin: the restore of backup "b1" is given up, and its keys are deleted`, `: backup "b2" is being restored`}
-	if !slices.Equal(got, want) {
-		t.Errorf("the events are %q, want %q", got, want)
-	}
+		for _, step := range []v1.CloseRequest_Step{v1.CloseRequest_CHECK, v1.CloseRequest_CLOSE, v1.CloseRequest_OPEN_CLEARED} {
+			q := &v1.CloseRequest{ClusterId: m.ClusterId, Group: m.Shards[0].Group, Backup: "b1", Step: step}
+			wait.For(t, "the leader takes the step", func() bool {
+				return slices.ContainsFunc(backups, func(b v1.BackupClient) bool {
+					a, err := b.Close(t.Context(), q)
+					return err == nil && a.Code == v1.Code_OK
+				})
+			})
+		}
+		note := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Restore{Restore: &v1.RestoreNote{Backup: "b2"}}}
+		if _, err := v1.NewAccessClient(s.dial(s.nodes[0], s.as("admin"))).ChangeAccess(t.Context(), note); status.Code(err) != codes.PermissionDenied {
+			t.Errorf("a user asks for an event: %v", err)
+		}
+		for _, n := range s.nodes {
+			if _, err := n.ctrl.ChangeAccess(t.Context(), note); err != nil {
+				t.Fatal(err)
+			}
+		}
+		events, err := operator.ListEvents(t.Context(), new(v1.ListEventsRequest))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, e := range events.Events {
+			if e.Kind == "restore" {
+				got = append(got, e.User+": "+e.Reason)
+			}
+		}
+		want := []string{`admin: backup "b1" is being restored`, `admin: the restore of backup "b1" is given up, and its keys are deleted`, `: backup "b2" is being restored`}
+		if !slices.Equal(got, want) {
+			t.Errorf("the events are %q, want %q", got, want)
+		}
+	})
 }

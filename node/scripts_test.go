@@ -1,86 +1,88 @@
 package node
 
 import (
-	"path/filepath"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestScriptsAtAnyNode: EVALSHA finds scripts that were run or loaded at other nodes, also at a node that was
 // restarted. Clients do not fall back to EVAL in a transaction, so that would be lost.
 func TestScriptsAtAnyNode(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	nodes := cluster(t, dir)
-	clients := make([]*redis.Client, len(nodes))
-	for i, n := range nodes {
-		clients[i] = redisClient(t, n)
-	}
-	loaded := clients[0].ScriptLoad(t.Context(), "return redis.call('incr', KEYS[1])").Val()
-	run := redis.NewScript("return redis.call('decr', KEYS[1])")
-	if err := run.Eval(t.Context(), clients[0], []string{"k"}).Err(); err != nil {
-		t.Fatal(err)
-	}
-	both := func(c *redis.Client) {
-		t.Helper()
-		_, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
-			p.EvalSha(t.Context(), loaded, []string{"k"})
-			p.EvalSha(t.Context(), run.Hash(), []string{"k"})
-			return nil
-		})
-		if err != nil {
-			t.Error(err)
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		clients := make([]*redis.Client, len(nodes))
+		for i, n := range nodes {
+			clients[i] = n.redis()
 		}
-	}
-	both(clients[1])
-	stop(t, nodes[2])
-	nodes[2] = start(t, "n3", filepath.Join(dir, "n3"), nodes[0].Addresses().Gossip)
-	waitReady(t, nodes[2:])
-	both(redisClient(t, nodes[2]))
-	if got := clients[0].Get(t.Context(), "k").Val(); got != "-1" {
-		t.Errorf("the scripts counted %s, want -1", got)
-	}
-	clients[1].ScriptFlush(t.Context())
-	if there := clients[0].ScriptExists(t.Context(), loaded, run.Hash()).Val(); there[0] || there[1] {
-		t.Errorf("after SCRIPT FLUSH, scripts are there: %v", there)
-	}
+		loaded := clients[0].ScriptLoad(t.Context(), "return redis.call('incr', KEYS[1])").Val()
+		run := redis.NewScript("return redis.call('decr', KEYS[1])")
+		if err := run.Eval(t.Context(), clients[0], []string{"k"}).Err(); err != nil {
+			t.Fatal(err)
+		}
+		both := func(c *redis.Client) {
+			t.Helper()
+			_, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
+				p.EvalSha(t.Context(), loaded, []string{"k"})
+				p.EvalSha(t.Context(), run.Hash(), []string{"k"})
+				return nil
+			})
+			if err != nil {
+				t.Error(err)
+			}
+		}
+		both(clients[1])
+		nodes[2].stop()
+		nodes[2] = cl.start(2)
+		cl.WaitReady(2)
+		both(nodes[2].redis())
+		if got := clients[0].Get(t.Context(), "k").Val(); got != "-1" {
+			t.Errorf("the scripts counted %s, want -1", got)
+		}
+		clients[1].ScriptFlush(t.Context())
+		if there := clients[0].ScriptExists(t.Context(), loaded, run.Hash()).Val(); there[0] || there[1] {
+			t.Errorf("after SCRIPT FLUSH, scripts are there: %v", there)
+		}
+	})
 }
 
 // TestReceiversInScripts: PUBLISH replies how many clients get the message, also in scripts and transactions.
 func TestReceiversInScripts(t *testing.T) {
-	t.Parallel()
-	nodes := cluster(t, t.TempDir())
-	for _, n := range nodes {
-		s := redisClient(t, n).Subscribe(t.Context(), "news")
-		if _, err := s.Receive(t.Context()); err != nil {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		for _, n := range nodes {
+			s := n.redis().Subscribe(t.Context(), "news")
+			if _, err := s.Receive(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c := nodes[0].redis()
+		wait.For(t, "all subscribers are counted", func() bool { return c.Publish(t.Context(), "news", "1").Val() == 3 })
+		const script = "redis.call('publish', 'news', 'x') if redis.call('publish', KEYS[1], 'y') < 3 then return 'nobody' end return redis.call('publish', 'other', 'z')"
+		if got, err := c.Eval(t.Context(), script, []string{"news"}).Result(); got != int64(0) {
+			t.Errorf("the script replied %v, %v", got, err)
+		}
+		replies, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
+			p.HSet(t.Context(), "h", "f", "v") // runs at the leader
+			p.Publish(t.Context(), "news", "x")
+			p.Eval(t.Context(), "return redis.call('publish', 'news', 'y')", nil)
+			p.Publish(t.Context(), "other", "z")
+			return nil
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	c := redisClient(t, nodes[0])
-	eventually(t, "all subscribers are counted", func() bool { return c.Publish(t.Context(), "news", "1").Val() == 3 })
-	const script = "redis.call('publish', 'news', 'x') if redis.call('publish', KEYS[1], 'y') < 3 then return 'nobody' end return redis.call('publish', 'other', 'z')"
-	if got, err := c.Eval(t.Context(), script, []string{"news"}).Result(); got != int64(0) {
-		t.Errorf("the script replied %v, %v", got, err)
-	}
-	replies, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
-		p.HSet(t.Context(), "h", "f", "v") // runs at the leader
-		p.Publish(t.Context(), "news", "x")
-		p.Eval(t.Context(), "return redis.call('publish', 'news', 'y')", nil)
-		p.Publish(t.Context(), "other", "z")
-		return nil
+		for i, want := range []int64{1, 3, 3, 0} {
+			got, _ := replies[i].(*redis.IntCmd)
+			if i == 2 {
+				n, _ := replies[i].(*redis.Cmd).Int64()
+				got = redis.NewIntResult(n, nil)
+			}
+			if got.Val() != want {
+				t.Errorf("command %d of the transaction replied %d, want %d", i, got.Val(), want)
+			}
+		}
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, want := range []int64{1, 3, 3, 0} {
-		got, _ := replies[i].(*redis.IntCmd)
-		if i == 2 {
-			n, _ := replies[i].(*redis.Cmd).Int64()
-			got = redis.NewIntResult(n, nil)
-		}
-		if got.Val() != want {
-			t.Errorf("command %d of the transaction replied %d, want %d", i, got.Val(), want)
-		}
-	}
 }

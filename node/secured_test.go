@@ -4,25 +4,21 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"path/filepath"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -39,79 +35,46 @@ var usualUsers = map[string]string{
 	"admin":    "on ~* &* +@all",
 }
 
-// secured is a cluster with TLS. Each node has a host of its own, because a certificate is that of a node if it names its host.
+// secured is a cluster with TLS. A certificate is that of a node if it names its host.
 type secured struct {
 	*testing.T
+	cl    *world
 	ca    *tlstest.CA
-	dir   string
-	nodes []*Node
+	nodes []testNode
 	// adjust changes the options of each node that starts.
 	adjust func(*Options)
 }
 
-func newSecured(t *testing.T) *secured {
-	t.Parallel()
-	return &secured{T: t, ca: tlstest.NewCA(t, "ca"), dir: t.TempDir(), adjust: func(*Options) {}}
-}
-
-var hostsTaken atomic.Uint32
-
-// ownHost returns a loopback address that no other test uses now.
-func ownHost(t *testing.T) string {
-	host := fmt.Sprint("127.0.0.", 20+hostsTaken.Add(1)%200)
-	l, err := net.Listen("tcp", host+":0")
-	if err != nil {
-		t.Skipf("SKIPPED: this machine has only one loopback address: %v", err)
+func newSecured(t *testing.T, cl *world) *secured {
+	s := &secured{T: t, cl: cl, ca: tlstest.NewCA(t, "ca"), adjust: func(*Options) {}}
+	cl.TLS = s.as("admin")
+	cl.adjust = func(i int, o *Options) {
+		o.TLS = tlsFiles(t, s.ca, cl.Nodes[i].Host)
+		s.adjust(o)
 	}
-	l.Close()
-	return host
+	return s
 }
 
-func hostOf(n *Node) string {
+func hostOf(n testNode) string {
 	host, _, _ := net.SplitHostPort(n.Addresses().GRPC)
 	return host
 }
 
-func idOf(n *Node) raft.NodeID {
-	id, _ := n.ctrl.Identity()
-	return id.Node
-}
-
-// startAt starts node i, which may be the next one, at a host. It joins those that run.
-func (s *secured) startAt(i int, host string) *Node {
-	s.Helper()
-	name, files, anyPort := fmt.Sprint("n", i+1), tlstest.FilesIn(s.TempDir()), host+":0"
-	files.Write(s, s.ca.Node(s, host), s.ca)
-	o := Options{Name: name, DataDir: filepath.Join(s.dir, name), TLS: tlsfiles.Paths(files), Listen: anyPort, GossipListen: anyPort, RespListen: anyPort, HTTPListen: anyPort}
-	for _, n := range s.nodes {
-		if !n.stopped() {
-			o.Join = append(o.Join, n.Addresses().Gossip)
-		}
-	}
-	if i == len(s.nodes) {
-		s.nodes = append(s.nodes, nil)
-	} else if before := s.nodes[i]; hostOf(before) == host {
-		o.Listen, o.GossipListen = before.Addresses().GRPC, before.Addresses().Gossip
-	}
-	s.adjust(&o)
-	s.nodes[i] = startWith(s.T, o)
+// restart starts a node that is down.
+func (s *secured) restart(i int) testNode {
+	s.nodes[i] = s.cl.start(i)
 	return s.nodes[i]
 }
 
-func (s *secured) add() *Node { return s.startAt(len(s.nodes), ownHost(s.T)) }
+func (s *secured) add() testNode {
+	s.nodes = append(s.nodes, s.cl.add())
+	return s.nodes[len(s.nodes)-1]
+}
 
 // found makes a cluster with the usual users.
 func (s *secured) found(nodes, replicas, groups int) {
 	s.Helper()
-	for range nodes {
-		s.add()
-	}
-	ctx, cancel := context.WithTimeout(s.Context(), patience)
-	defer cancel()
-	if err := s.nodes[0].Init(ctx, 16, replicas, groups); err != nil {
-		s.Fatal(err)
-	}
-	waitReady(s.T, s.nodes)
+	s.nodes = s.cl.foundAs(nodes, cluster.Shape{Replicas: replicas, Groups: groups})
 	for name, rules := range usualUsers {
 		s.change(setUser(name, rules+" >"+name+"-pw"))
 	}
@@ -139,19 +102,19 @@ func (s *secured) change(r *flotillav1.ChangeAccessRequest) {
 		s.Fatal(err)
 	}
 	for _, n := range s.nodes {
-		eventually(s.T, n.options.Name+" has the change", func() bool { return n.stopped() || n.users.Table().Revision >= answer.Revision })
+		wait.For(s.T, n.options.Name+" has the change", func() bool { return !s.cl.Runs(n.index) || n.users.Table().Revision >= answer.Revision })
 	}
 }
 
 // votes reports whether a node is a voter of a group, as far as it knows.
-func votes(n *Node, group raft.GroupID) bool {
+func votes(n testNode, group raft.GroupID) bool {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
 		return false
 	}
 	g, _ := m.Group(group)
 	for _, member := range g.Members {
-		if member.Node == idOf(n) && !member.Learner {
+		if member.Node == n.id() && !member.Learner {
 			return true
 		}
 	}
@@ -171,28 +134,13 @@ func (s *secured) showing(pairs ...tlstest.Pair) *tls.Config {
 func (s *secured) as(user string) *tls.Config { return s.showing(s.ca.User(s, user)) }
 
 // dial connects to the gRPC port, without TLS if config is nil.
-func (s *secured) dial(n *Node, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
-	s.Helper()
-	secure := insecure.NewCredentials()
-	if config != nil {
-		secure = credentials.NewTLS(config)
-	}
-	conn, err := grpc.NewClient("passthrough:///"+n.Addresses().GRPC, append(options, grpc.WithNoProxy(), grpc.WithTransportCredentials(secure))...)
-	if err != nil {
-		s.Fatal(err)
-	}
-	s.Cleanup(func() { conn.Close() })
-	return conn
+func (s *secured) dial(n testNode, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
+	return s.cl.ConnAs(n.Addresses().GRPC, config, options...)
 }
 
-func (s *secured) client(n *Node, user string) *client.Client {
+func (s *secured) client(n testNode, user string) *client.Client {
 	s.Helper()
-	c, err := client.New(client.Options{Servers: []string{n.Addresses().GRPC}, Credentials: credentials.NewTLS(s.as(user))})
-	if err != nil {
-		s.Fatal(err)
-	}
-	s.Cleanup(func() { c.Close() })
-	return c
+	return s.cl.ClientAs(s.as(user), n.index)
 }
 
 // redisLine is one connection to a Redis port. Unlike a client library, it never connects or logs in again.
@@ -206,7 +154,7 @@ const closed = "(closed)"
 
 func (s *secured) redis(addr string, config *tls.Config) redisLine {
 	s.Helper()
-	conn, err := net.Dial("tcp", addr)
+	conn, err := s.cl.Dial(s.Context(), "tcp", addr)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -268,7 +216,7 @@ func (s *secured) expect(l redisLine, talk ...string) {
 }
 
 // browse sends a request such as "GET /" to the HTTP port. login is name:password, or empty.
-func (s *secured) browse(n *Node, config *tls.Config, request, login string) *http.Response {
+func (s *secured) browse(n testNode, config *tls.Config, request, login string) *http.Response {
 	s.Helper()
 	method, path, _ := strings.Cut(request, " ")
 	r, err := http.NewRequestWithContext(s.Context(), method, "https://"+n.Addresses().HTTP+path, nil)
@@ -278,8 +226,7 @@ func (s *secured) browse(n *Node, config *tls.Config, request, login string) *ht
 	if name, password, given := strings.Cut(login, ":"); given {
 		r.SetBasicAuth(name, password)
 	}
-	browser := http.Client{Timeout: 3 * patience, Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}
-	response, err := browser.Do(r)
+	response, err := s.cl.Browser(config).Do(r)
 	if err != nil {
 		s.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
@@ -14,43 +15,40 @@ import (
 // TestANodeSaysThatItStandsStill: a worker that hangs costs the node its leaderships, and
 // it still answers those who ask what is wrong.
 func TestANodeSaysThatItStandsStill(t *testing.T) {
-	t.Parallel()
-	const group = 2
-	nodes := cluster(t, t.TempDir())
-	leader := func(n *Node) raft.NodeID {
-		m, _, _ := n.host.Load().Leader(group)
-		return m.Node
-	}
-	idOf := func(n *Node) raft.NodeID {
-		id, _ := n.ctrl.Identity()
-		return id.Node
-	}
-	i := slices.IndexFunc(nodes, func(n *Node) bool { return leader(n) == idOf(n) })
-	if i < 0 {
-		t.Fatal("nobody leads the group")
-	}
-	stuck, other := nodes[i], nodes[(i+1)%len(nodes)]
-	release := make(chan struct{})
-	goOn := sync.OnceFunc(func() { close(release) })
-	t.Cleanup(goOn)
-	stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release }) // which it must not
+	inWorld(t, func(t *testing.T, cl *world) {
+		const group = 2
+		nodes := cl.found(3)
+		leader := func(n testNode) raft.NodeID {
+			m, _, _ := n.host.Load().Leader(group)
+			return m.Node
+		}
+		i := slices.IndexFunc(nodes, func(n testNode) bool { return leader(n) == n.id() })
+		if i < 0 {
+			t.Fatal("nobody leads the group")
+		}
+		stuck, other := nodes[i], nodes[(i+1)%len(nodes)]
+		release := make(chan struct{})
+		goOn := sync.OnceFunc(func() { close(release) })
+		t.Cleanup(goOn)
+		stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release }) // which it must not
 
-	eventually(t, "it is noticed", func() bool { return stuck.standstill() != "" })
-	eventually(t, "another leads", func() bool { id := leader(other); return id != 0 && id != idOf(stuck) })
-	status, body := get(t, stuck, "/readyz")
-	if status != http.StatusServiceUnavailable || !strings.Contains(body, "to make progress") {
-		t.Errorf("/readyz answers %d: %s", status, body)
-	}
-	if _, body := get(t, stuck, "/metrics"); !strings.Contains(body, "flotilla_standstills_total 1") {
-		t.Errorf("no standstill in the metrics:\n%s", body)
-	}
-	door := &dialer{node: stuck}
-	if id := door.Self(); id != 0 {
-		t.Errorf("reads go to replicas of node %d, which stands still", id)
-	}
-	goOn()
-	waitReady(t, nodes)
-	if id := door.Self(); id != idOf(stuck) {
-		t.Errorf("its own client takes the node for %d", id)
-	}
+		wait.For(t, "it is noticed", func() bool { return stuck.standstill() != "" })
+		wait.For(t, "another leads", func() bool { id := leader(other); return id != 0 && id != stuck.id() })
+		status, body := stuck.get("/readyz")
+		if status != http.StatusServiceUnavailable || !strings.Contains(body, "to make progress") {
+			t.Errorf("/readyz answers %d: %s", status, body)
+		}
+		if _, body := stuck.get("/metrics"); !strings.Contains(body, "flotilla_standstills_total 1") {
+			t.Errorf("no standstill in the metrics:\n%s", body)
+		}
+		door := &dialer{node: stuck.Node}
+		if id := door.Self(); id != 0 {
+			t.Errorf("reads go to replicas of node %d, which stands still", id)
+		}
+		goOn()
+		cl.Settle()
+		if id := door.Self(); id != stuck.id() {
+			t.Errorf("its own client takes the node for %d", id)
+		}
+	})
 }

@@ -2,12 +2,9 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -57,21 +56,10 @@ type etcdNode struct {
 }
 
 func startEtcdNode(t *testing.T) *etcdNode {
-	const local = "127.0.0.1:0"
-	n, err := node.Start(node.Options{Name: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), Listen: local, GossipListen: local, EtcdListen: local,
-		Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { stopNode(n, stopTimeout, false) })
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	e := &etcdNode{t: t, server: n.Addresses().GRPC}
-	e.must(n.Init(ctx, 4, 1, 2))
-	e.must(n.WaitReady(ctx, func(string) {}))
-	e.client, err = client.New(client.Options{Servers: []string{e.server}})
-	e.must(err)
-	t.Cleanup(func() { e.client.Close() })
+	c := nodetest.OnLoopback(t)
+	c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
+	c.Found(1, cluster.Shape{Shards: 4, Groups: 2})
+	n, e := c.Node(0), &etcdNode{t: t, server: c.GRPC(0), client: c.Client()}
 	var greeting strings.Builder
 	if printAddresses(&greeting, n); !strings.HasSuffix(greeting.String(), "  etcd "+n.Addresses().Etcd+"\n") {
 		t.Errorf("the greeting lacks the etcd port: %s", &greeting)

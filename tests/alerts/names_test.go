@@ -1,20 +1,17 @@
 package alerts
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
-	"io"
-	"log/slog"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -42,32 +39,13 @@ func TestMetricsExist(t *testing.T) {
 }
 
 // exportedMetrics is the page of metrics of a node.
-func exportedMetrics(t *testing.T) string {
-	const local = "127.0.0.1:0"
-	n, err := node.Start(node.Options{Name: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), Listen: local, GossipListen: local, RespListen: local, HTTPListen: local,
-		EtcdListen: local, Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	defer n.Stop(context.WithoutCancel(ctx))
-	if err := n.Init(ctx, 4, 1, 1); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.WaitReady(ctx, func(string) {}); err != nil {
-		t.Fatal(err)
-	}
-	answer, err := http.Get("http://" + n.Addresses().HTTP + "/metrics")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer answer.Body.Close()
-	page, err := io.ReadAll(answer.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(page)
+func exportedMetrics(t *testing.T) (page string) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
+		c.Found(1, cluster.Shape{Shards: 4, Groups: 1})
+		_, page = c.Get(0, "/metrics")
+	})
+	return page
 }
 
 // TestRunbooks: every alert leads to a section of the manual that names it.

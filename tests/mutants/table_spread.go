@@ -44,7 +44,7 @@ func spreadMutants() []*mutant {
 			name:    "pipeline-not-spread",
 			breaks:  "a pipeline costs one log command for each group",
 			changes: in("resp/order.go", "\t\to.open[key] = r\n", "\t\t_ = key\n"),
-			killers: by("./node", "TestWhatAPipelineCosts"),
+			killers: by("./node", "TestLongWhatAPipelineCosts"),
 		},
 		{
 			name:    "serial-lane-forgets-unknown-writes",

@@ -40,7 +40,7 @@ type Options struct {
 	Users     *access.Users
 	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
-	// Observe is told each call that has ended, with the full name of its method.
+	// Observe is told each call that has ended, with the full name of its method. For a stream, took is negative.
 	Observe func(method string, took time.Duration, err error)
 	Logger  *slog.Logger
 }
@@ -142,6 +142,6 @@ func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerI
 // observeStream tells no time: a stream lasts as long as its client likes.
 func (s *Server) observeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	err := handle(service, stream)
-	s.options.Observe(info.FullMethod, 0, err)
+	s.options.Observe(info.FullMethod, -1, err)
 	return err
 }

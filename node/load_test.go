@@ -1,0 +1,68 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+// load is clients that increment keys until they are told to stop. No call may fail.
+type load struct {
+	t       *testing.T
+	client  *client.Client
+	end     context.CancelFunc
+	callers sync.WaitGroup
+
+	mu    sync.Mutex // guards acked
+	acked map[string]int
+}
+
+// increment starts a load. Each caller rests after each call.
+func increment(t *testing.T, clients []*client.Client, keys []string, callers int, rest time.Duration) *load {
+	ctx, end := context.WithCancel(t.Context())
+	l := &load{t: t, client: clients[0], end: end, acked: make(map[string]int)}
+	t.Cleanup(l.callers.Wait)
+	for i := range callers {
+		l.callers.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(rest) {
+				key := keys[rand.IntN(len(keys))]
+				if _, err := clients[i%len(clients)].Incr(context.WithoutCancel(ctx), key, 1); err != nil {
+					t.Errorf("an increment failed: %v", err)
+					return
+				}
+				l.mu.Lock()
+				l.acked[key]++
+				l.mu.Unlock()
+			}
+		})
+	}
+	return l
+}
+
+// stop ends the load, and checks that each increment has counted once.
+func (l *load) stop() {
+	l.t.Helper()
+	l.end()
+	l.callers.Wait()
+	if len(l.acked) == 0 {
+		l.t.Error("no increment was acknowledged")
+	}
+	for key, n := range l.acked {
+		if got, err := l.client.Get(l.t.Context(), key); err != nil || string(got.Value) != fmt.Sprint(n) {
+			l.t.Errorf("%s: %d increments were acknowledged, it holds %q: %v", key, n, got.Value, err)
+		}
+	}
+}
+
+// numbered returns so many keys with a prefix.
+func numbered(prefix string, count int) (keys []string) {
+	for i := range count {
+		keys = append(keys, fmt.Sprint(prefix, i))
+	}
+	return keys
+}

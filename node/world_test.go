@@ -1,0 +1,121 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// world is the harness for the tests of this package, which look inside nodes. Tests that need not
+// belong in tests/virtual.
+type world struct {
+	*embedded.Cluster[*Node]
+	// adjust may change the options of a node before each start.
+	adjust func(i int, o *Options)
+}
+
+// inWorld runs a test in virtual time, beside other tests.
+func inWorld(t *testing.T, test func(t *testing.T, cl *world)) {
+	t.Parallel()
+	cl := new(world)
+	embedded.Virtual(t, cl.launch, func(t *testing.T, c *embedded.Cluster[*Node]) {
+		cl.Cluster = c
+		test(t, cl)
+	})
+}
+
+// onLoopback is for tests of the machine's own network and time.
+func onLoopback(t *testing.T) *world {
+	cl := new(world)
+	cl.Cluster = embedded.OnLoopback(t, cl.launch)
+	return cl
+}
+
+func (cl *world) launch(i int, e embedded.Options) (*Node, error) {
+	o := Options{
+		Name: e.Name, DataDir: e.DataDir, Zone: e.Zone, Join: e.Join, Logger: e.Logger, Network: e.Network, Clock: e.Clock,
+		Listen: e.Listen, GossipListen: e.GossipListen, RespListen: e.RespListen, HTTPListen: e.HTTPListen,
+	}
+	if cl.adjust != nil {
+		cl.adjust(i, &o)
+	}
+	return Start(o)
+}
+
+// testNode is one life of a node in a world.
+type testNode struct {
+	*Node
+	cl    *world
+	index int
+}
+
+// found makes a cluster of so many nodes, with 16 shards in 4 groups.
+func (cl *world) found(nodes int) []testNode { return cl.foundAs(nodes, cluster.Shape{}) }
+
+func (cl *world) foundAs(nodes int, shape cluster.Shape) (all []testNode) {
+	cl.Found(nodes, shape)
+	for i := range cl.Nodes {
+		all = append(all, testNode{cl.Node(i), cl, i})
+	}
+	return all
+}
+
+// add starts a new node.
+func (cl *world) add() testNode { return cl.start(cl.Add()) }
+
+func (cl *world) start(i int) testNode {
+	cl.Start(i)
+	return testNode{cl.Node(i), cl, i}
+}
+
+// relocate gives a node that is down another address.
+func (cl *world) relocate(i int) { cl.Nodes[i].Host = fmt.Sprint("10.2.0.", i+1) }
+
+func (n testNode) stop()                  { n.cl.Stop(n.index) }
+func (n testNode) kill()                  { n.cl.Kill(n.index) }
+func (n testNode) dir() string            { return n.cl.Nodes[n.index].DataDir }
+func (n testNode) client() *client.Client { return n.cl.Client(n.index) }
+func (n testNode) redis() *redis.Client   { return n.cl.Redis(n.index) }
+
+func (n testNode) get(path string) (status int, body string) { return n.cl.Get(n.index, path) }
+
+func (n testNode) id() raft.NodeID {
+	id, _ := n.ctrl.Identity()
+	return id.Node
+}
+
+// patient is a context that ends if a test hangs.
+func patient(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*wait.Deadline)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// succeed returns a function that returns a response, or ends the test if the call has failed.
+func succeed[A any](a A, err error) func(*testing.T) A {
+	return func(t *testing.T) A {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return a
+	}
+}
+
+// keyIn is a key of a shard.
+func keyIn(shard shardmap.ShardID, shards int) string {
+	for i := 0; ; i++ {
+		if key := fmt.Sprint("key", i); shardmap.Shard([]byte(key), shards) == shard {
+			return key
+		}
+	}
+}
