@@ -18,8 +18,18 @@ function master(array $nodes): Redis
     throw $e;
 }
 
+// phpredis 5.3.7 crashes if MOVED names a node that was not in its first map (docs/redis.md). On a busy
+// machine a node may be missing from the map for a moment.
+function cluster(array $nodes): RedisCluster
+{
+    while (count(($cluster = new RedisCluster(null, $nodes))->_masters()) < count($nodes)) {
+        usleep(10_000);
+    }
+    return $cluster;
+}
+
 $nodes = explode(',', getenv('REDIS'));
-$cluster = $argv[1] === 'cluster' ? new RedisCluster(null, $nodes) : null;
+$cluster = $argv[1] === 'cluster' ? cluster($nodes) : null;
 for ($master = null; ;) {
     foreach (array_slice($argv, 2) as $key) {
         try {
