@@ -32,7 +32,7 @@ func clientMutants() []*mutant {
 			name:    "interrupted-watch-keeps-caches",
 			breaks:  "caches hear of it if changes may be late",
 			changes: in("client/watchstream.go", "if s.watcher.about.names && !stopped {", "if false {"),
-			killers: by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"),
+			killers: append(by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
 		},
 		{
 			name:    "hidden-names-are-told",
@@ -45,6 +45,12 @@ func clientMutants() []*mutant {
 			breaks:  "a script that has failed after a change has a receipt",
 			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.Once.KeepsErrors ||", "r.IsError() ||"),
 			killers: by(node, "TestOnce"),
+		},
+		{
+			name:    "receipt-ends-early",
+			breaks:  "a receipt outlasts a failover",
+			changes: in("shardkv/internal/batches/once.go", "env.Space.Now()+c.Once.KeepMs", "env.Space.Now()+c.Once.KeepMs/1000"),
+			killers: by("./tests/virtual", "TestOnceCountsOnce"),
 		},
 		{
 			name:    "timeout-has-no-receipt",

@@ -44,7 +44,7 @@ func etcdMutants() []*mutant {
 			name:    "etcd-leases-get-no-grace",
 			breaks:  "a new leader gives each lease its time again",
 			changes: in("internal/etcd/store/lease.go", "grace > e.now &&", "grace < 0 &&"),
-			killers: by(store, "TestManyLeasesEndAtOnce"),
+			killers: append(by(store, "TestManyLeasesEndAtOnce"), by("./tests/virtual", "TestEtcdWatchesAndLeases")...),
 		},
 		{
 			name:    "etcd-put-and-delete-in-one-revision",
@@ -93,6 +93,12 @@ func etcdMutants() []*mutant {
 			breaks:  "progress follows all events up to its revision",
 			changes: in("internal/etcd/door/watch.go", "level = level && x.next == now.revision+1", "level = level && x.next > 0"),
 			killers: by("./node", "TestEtcdWatches"),
+		},
+		{
+			name:    "etcd-watch-resumes-late",
+			breaks:  "a watcher that resumes gets the revision that it asks for",
+			changes: in("internal/etcd/door/watch.go", "next: q.StartRevision, begun", "next: q.StartRevision + min(q.StartRevision, 1), begun"),
+			killers: by("./tests/virtual", "TestEtcdWatchesAndLeases"),
 		},
 		{
 			name:    "etcd-watch-outlives-its-right",

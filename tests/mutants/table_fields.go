@@ -38,6 +38,12 @@ func fieldMutants() []*mutant {
 			killers: by(commands, "TestFieldsDoNotLoseTheirExpiry"),
 		},
 		{
+			name:    "fields-not-swept",
+			breaks:  "the leader removes fields that have expired",
+			changes: in("shardkv/sweeps.go", "s.sweeps.Add(1) > sweepsMax", "s.sweeps.Add(1) > 0"),
+			killers: by("./tests/virtual", "TestFieldsExpireOnTime"),
+		},
+		{
 			name:    "fields-swept-in-another-database",
 			breaks:  "the leader sweeps a hash in its own database",
 			changes: in("shardkv/sweeps.go", "Database: uint32(db)}", "Database: uint32(db) * 0}"),

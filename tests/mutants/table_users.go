@@ -67,7 +67,7 @@ func userMutants() []*mutant {
 			name:    "login-outlives-password",
 			breaks:  "a connection ends if its client could not log in again",
 			changes: in("resp/review.go", "&& !c.server.accepts(t, u, l.proof)", "&& false"),
-			killers: by("./resp", "TestAChangeCountsForOpenConnections"),
+			killers: append(by("./resp", "TestAChangeCountsForOpenConnections"), by("./tests/virtual", "TestRevokedUsersAreRefused")...),
 		},
 		{
 			name:    "subscription-outlives-right",

@@ -1,0 +1,37 @@
+package virtual
+
+import (
+	"crypto/tls"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// TestANewCertificateIsTaken "within ten seconds": docs/security.md, Replace certificates and keys.
+func TestANewCertificateIsTaken(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		ca, files, host := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir()), c.Nodes[c.Add()].Host
+		files.Write(t, ca.Node(t, host), ca)
+		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+		c.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
+		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+
+		next := ca.Node(t, host)
+		files.Write(t, next, ca)
+		time.Sleep(10 * time.Second)
+		conn, err := c.DialTLS(t.Context(), c.RESP(0), c.TLS)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if shown := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]; shown.SerialNumber.Cmp(next.Serial(t)) != 0 {
+			t.Error("the node still shows its old certificate")
+		}
+	})
+}

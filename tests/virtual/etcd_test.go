@@ -1,0 +1,231 @@
+package virtual
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// leaseTTL is the shortest that there is, in seconds.
+const leaseTTL = 2
+
+// TestEtcdWatchesAndLeases: a client writes to a virtual etcd, and watchers at all nodes follow it. If
+// their stream breaks, they resume at the next node. Each gets every revision once and in order. One
+// lease is kept alive and never ends. Others are not, and end on time: docs/etcd.md, What is different.
+func TestEtcdWatchesAndLeases(t *testing.T) {
+	throughFaults(t, "etcd:{default}", func(s *scene) {
+		e := &etcd{scene: s, puts: make(map[int64]string)}
+		for i := range nodes {
+			e.conns[i] = s.ConnAs(s.Etcd(i), nil)
+		}
+		e.home = e.conns[s.spared()[0]]
+		if s.victim != s.follower {
+			e.home = e.conns[s.follower]
+		}
+		first := e.put("first", 0)
+		var watchers [nodes]*watcher
+		for i := range watchers {
+			watchers[i] = e.watch(i, first)
+		}
+
+		// The first lease ends before the strike, the second just after it, and the third is granted just before it.
+		s.plan(2500*time.Millisecond + 10*s.delay)
+		leases := make(chan lease, 3)
+		for l, before := range []time.Duration{2500*time.Millisecond + 10*s.delay, 1900 * time.Millisecond, pace + 10*s.delay} {
+			s.at(-before, func() { leases <- e.grant(fmt.Sprint("lease", l)) })
+		}
+		s.at(-time.Second, func() {
+			kept := e.grant("kept")
+			s.every(leaseTTL*time.Second/3, func() { e.keepAlive(kept) })
+		})
+		s.at(-pace, func() {
+			n := 0
+			s.every(2*pace, func() { n++; e.put(fmt.Sprint("key", n), 0) })
+		})
+
+		s.begin()
+		e.put("struck", 0)
+		resumed := time.Now() // the new leader, or the new group, has had its first command
+		witness := watchers[s.spared()[0]]
+		if s.victim < 0 {
+			witness = watchers[s.leader]
+		}
+		for range cap(leases) { // the fault lasts until then, because a leader that returns would prolong them
+			l := <-leases
+			wait.For(s.t, "a lease ends", func() bool { return !witness.deletion(l.key).IsZero() })
+			e.checkEnd(l, witness.deletion(l.key), resumed)
+		}
+		s.end()
+		last := e.put("last", 0)
+		for _, w := range watchers {
+			wait.Within(s.t, failoverMax, func() error { return w.lacks(last) })
+		}
+		s.finish()
+		for _, w := range watchers {
+			e.checkEvents(w, first, last)
+		}
+	})
+}
+
+// etcd is a client of the virtual etcd "default". Its calls go to a node that the fault spares, and must not fail.
+type etcd struct {
+	*scene
+	conns [nodes]*grpc.ClientConn
+	home  *grpc.ClientConn
+
+	mu   sync.Mutex       // guards puts
+	puts map[int64]string // the key of each revision
+}
+
+func (e *etcd) failed(call string, err error) bool {
+	if err != nil {
+		e.t.Errorf("%s has failed, %s: %v", call, e.when(time.Now()), err)
+	}
+	return err != nil
+}
+
+// put returns the new revision.
+func (e *etcd) put(key string, lease int64) int64 {
+	r, err := pb.NewKVClient(e.home).Put(e.t.Context(), &pb.PutRequest{Key: []byte(key), Lease: lease})
+	if e.failed("Put", err) {
+		return 0
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if other, taken := e.puts[r.Header.Revision]; taken {
+		e.t.Errorf("%s and %s both got revision %d", other, key, r.Header.Revision)
+	}
+	e.puts[r.Header.Revision] = key
+	return r.Header.Revision
+}
+
+// lease has one key.
+type lease struct {
+	id             int64
+	key            string
+	asked, granted time.Time
+}
+
+func (e *etcd) grant(key string) lease {
+	l := lease{key: key, asked: time.Now()}
+	r, err := pb.NewLeaseClient(e.home).LeaseGrant(e.t.Context(), &pb.LeaseGrantRequest{TTL: leaseTTL})
+	if !e.failed("LeaseGrant", err) {
+		l.id, l.granted = r.ID, time.Now()
+		e.put(key, l.id)
+	}
+	return l
+}
+
+func (e *etcd) keepAlive(l lease) {
+	ctx, cancel := context.WithCancel(e.t.Context())
+	defer cancel()
+	stream, err := pb.NewLeaseClient(e.home).LeaseKeepAlive(ctx)
+	if e.failed("LeaseKeepAlive", err) {
+		return
+	}
+	stream.Send(&pb.LeaseKeepAliveRequest{ID: l.id}) // Recv shows a failure
+	if r, err := stream.Recv(); !e.failed("LeaseKeepAlive", err) && r.TTL != leaseTTL {
+		e.t.Errorf("the lease that is kept alive has ended, %s", e.when(time.Now()))
+	}
+}
+
+// checkEnd checks when a watcher heard of the end of a lease.
+func (e *etcd) checkEnd(l lease, ended, resumed time.Time) {
+	const ttl = leaseTTL * time.Second
+	earliest, latest := l.asked.Add(ttl), l.granted.Add(ttl)
+	if earliest.After(e.strikeAt) {
+		if e.elects { // none ends within its time to live after an election
+			earliest = e.strikeAt.Add(ttl)
+		}
+		if e.elects || e.name == movedShard.name {
+			latest = resumed.Add(ttl)
+		}
+	}
+	// The docs give no figure for the last step. Leases are swept as fields are, and then the watcher's node reads the event.
+	latest = latest.Add(sweepMax + 8*e.delay)
+	e.t.Logf("%s has ended %v after the earliest and %v before the latest time", l.key, ended.Sub(earliest), latest.Sub(ended))
+	if ended.Before(earliest) || ended.After(latest) {
+		e.t.Errorf("%s has ended %s, want from %s to %s", l.key, e.when(ended), e.when(earliest), e.when(latest))
+	}
+}
+
+// watcher follows all keys.
+type watcher struct {
+	node int // at first
+
+	mu      sync.Mutex // guards what follows
+	events  []*mvccpb.Event
+	deleted map[string]time.Time
+}
+
+func (e *etcd) watch(node int, from int64) *watcher {
+	w := &watcher{node: node, deleted: make(map[string]time.Time)}
+	e.clients.Go(func() {
+		for at := node; ; at = (at + 1) % nodes {
+			err := w.follow(e.ctx, e.conns[at], &from)
+			if e.ctx.Err() != nil || at != e.victim && e.failed("Watch", err) {
+				return
+			}
+		}
+	})
+	return w
+}
+
+// follow reads one stream until it fails.
+func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64) error {
+	stream, err := pb.NewWatchClient(conn).Watch(ctx)
+	if err != nil {
+		return err
+	}
+	all := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: *next}
+	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}}) // Recv shows a failure
+	for {
+		r, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		w.mu.Lock()
+		for _, event := range r.Events {
+			w.events, *next = append(w.events, event), event.Kv.ModRevision+1
+			if event.Type == mvccpb.Event_DELETE {
+				w.deleted[string(event.Kv.Key)] = time.Now()
+			}
+		}
+		w.mu.Unlock()
+	}
+}
+
+// deletion returns when the watcher heard that a key is gone; zero: it has not.
+func (w *watcher) deletion(key string) time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.deleted[key]
+}
+
+func (w *watcher) lacks(revision int64) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if n := len(w.events); n == 0 || w.events[n-1].Kv.ModRevision < revision {
+		return fmt.Errorf("the watcher of n%d has %d events, and lacks revision %d", w.node+1, n, revision)
+	}
+	return nil
+}
+
+// checkEvents relies on each revision having one event: a put that was answered, or the end of a lease.
+func (e *etcd) checkEvents(w *watcher, first, last int64) {
+	for i, event := range w.events {
+		revision, key := first+int64(i), string(event.Kv.Key)
+		put, isPut := e.puts[revision]
+		if event.Kv.ModRevision != revision || isPut != (event.Type == mvccpb.Event_PUT) || isPut && key != put || key == "kept" && !isPut {
+			e.t.Fatalf("the watcher of n%d got %v in place of revision %d of %d, which put %q", w.node+1, event, revision, last, put)
+		}
+	}
+}

@@ -1,0 +1,106 @@
+package virtual
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// switchMax is "+switch-master after half a second" in docs/redis.md, If a node fails. A node looks at
+// its peers every 50 ms, and the message has to travel.
+const switchMax = 550*time.Millisecond + 2*memnet.Latency
+
+// TestAClusterClientGoesOn: go-redis, when one of its nodes is killed. For finder clients the docs
+// promise "within seconds". The limit is that of any failover.
+//
+// The client dials only once for each attempt. By default it dials five times with pauses of 100 ms,
+// whatever the cluster does, and then needs 1.6 to 2.5 s.
+func TestAClusterClientGoesOn(t *testing.T) {
+	play(t, killedLeader, "key:0", func(s *scene) {
+		s.waitNamed()
+		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.Finder(0), s.Finder(1), s.Finder(2)}, Dialer: s.Dial, DialerRetries: 1})
+		defer r.Close()
+		set := func(key string) error { return r.Set(s.t.Context(), key, 1, 0).Err() }
+		s.writeAll(set)
+		s.plan(0)
+		s.begin()
+		s.writeAll(set).atMost(s.t, failoverMax)
+	})
+}
+
+// TestASentinelClientGoesOn: its master is killed or lost. It hears of the new one from another node, and writes there.
+//
+// The test speaks the protocol itself. The Sentinel client of go-redis holds a mutex while it waits for
+// the network, and virtual time stands still while a goroutine waits for a mutex.
+func TestASentinelClientGoesOn(t *testing.T) {
+	t.Parallel()
+	for _, f := range []fault{killedLeader, unpluggedLeader} {
+		t.Run(f.name, func(t *testing.T) {
+			play(t, f, "", func(s *scene) {
+				s.waitNamed()
+				s.victim = s.masterAt(0)
+				listener := s.sentinel(s.spared()[0])
+				s.must(listener, "SUBSCRIBE +switch-master")
+				s.plan(0)
+				s.begin()
+				message, err := listener.receive(recoveryMax)
+				if err != nil {
+					s.t.Fatal(err)
+				}
+				var heard longest
+				heard.note(time.Since(s.strikeAt), "until +switch-master")
+				heard.atMost(s.t, switchMax)
+
+				text := message.([]any)[2].(string) // name, old host and port, new host and port
+				words := strings.Fields(text)
+				master := s.nodeAt(words[3], words[4])
+				if s.nodeAt(words[1], words[2]) != s.victim || master == s.victim || master != s.masterAt(listener.node) {
+					s.t.Fatalf("%s is gone, and %v sends %q", s.RESP(s.victim), listener, text)
+				}
+				c := connTo(s.Cluster, master)
+				s.writeAll(func(key string) error { _, err := c.do("SET", key, 1); return err }).atMost(s.t, failoverMax)
+			})
+		})
+	}
+}
+
+// writeAll writes 18 keys in turn, with pauses of 10 ms, until each was written. It returns the time since the strike.
+func (s *scene) writeAll(set func(key string) error) *longest {
+	const keys = 18
+	for k, written, began := 0, make(map[int]bool), time.Now(); len(written) < keys; k = (k + 1) % keys {
+		time.Sleep(10 * time.Millisecond)
+		if err := set(fmt.Sprint("key:", k)); err == nil {
+			written[k] = true
+		} else if time.Since(began) > recoveryMax {
+			s.t.Fatal(err)
+		}
+	}
+	return &longest{time: time.Since(s.strikeAt), what: "until all keys were written again"}
+}
+
+func (s *scene) sentinel(node int) *conn { return &conn{c: s.Cluster, node: node, finder: true} }
+
+// waitNamed waits until each node names all of them to clients.
+func (s *scene) waitNamed() {
+	for i := range nodes {
+		c := s.sentinel(i)
+		wait.For(s.t, "all nodes take clients", func() bool { return len(s.must(c, "CLUSTER SHARDS").([]any)) == nodes })
+	}
+}
+
+// masterAt returns the node that another one names to Sentinel clients.
+func (s *scene) masterAt(node int) int {
+	addr := s.must(s.sentinel(node), "SENTINEL get-master-addr-by-name mymaster").([]any)
+	return s.nodeAt(addr[0], addr[1])
+}
+
+func (s *scene) nodeAt(host, port any) int {
+	return slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return s.RESP(i) == fmt.Sprint(host, ":", port) })
+}

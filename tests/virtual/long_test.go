@@ -1,0 +1,37 @@
+//go:build long
+
+package virtual
+
+import "testing"
+
+var cutFastLink = fault{name: "cut-link", strike: cutLink, mend: heal}
+
+// oneWay cuts all that the victim sends to other nodes, or all that it receives from them.
+func oneWay(sends bool) func(*scene) {
+	return func(s *scene) {
+		for _, i := range s.spared() {
+			from, to := s.Nodes[s.victim].Host, s.Nodes[i].Host
+			if !sends {
+				from, to = to, from
+			}
+			s.Net.Cut(from, to)
+		}
+	}
+}
+
+// TestLongWaits is TestWaits with further faults.
+func TestLongWaits(t *testing.T) {
+	t.Parallel()
+	waits(t, fault{name: "leader-cannot-send", strike: oneWay(true), mend: heal, victim: leader}, failoverMax, failoverMax)
+	waits(t, fault{name: "leader-cannot-receive", strike: oneWay(false), mend: heal, victim: leader}, failoverMax, failoverMax)
+	waits(t, cutFastLink, failoverMax, failoverMax)
+}
+
+// TestLongWaitsDuringTransactions is TestWaitsDuringTransactions with a further fault.
+func TestLongWaitsDuringTransactions(t *testing.T) {
+	t.Parallel()
+	waitsOfTransactions(t, cutFastLink, failoverMax)
+}
+
+// TestLongWorkers is TestWorkersWaitLikeOthers with further faults.
+func TestLongWorkers(t *testing.T) { workers(t, unpluggedLeader, movedShard) }

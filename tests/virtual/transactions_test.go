@@ -1,0 +1,209 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// lockedMax is "usable again within 1.5 s" in docs/faults.md, Transactions.
+	lockedMax = 1500 * time.Millisecond
+	// releasedMax is for a transaction that its client has given up. The docs give no figure. It is the
+	// time for which the client tries to release the keys: releaseTimeout of client/routing.
+	releasedMax = time.Second
+	// retriesMax is "retries a command for up to 2.5 seconds" in docs/redis.md, and the way to the node and back.
+	retriesMax = 2500*time.Millisecond + 2*memnet.Latency
+	// steps is more than the milliseconds that a transaction on two groups takes.
+	steps = 16
+)
+
+// TestWaitsDuringTransactions: the strike finds transactions on two groups at each step. They, and
+// single writes of their keys, wait no longer than in any failover. For a kill the docs say only "a
+// short wait": the limit is that for a client that dies, because a node dies with its clients' work.
+func TestWaitsDuringTransactions(t *testing.T) {
+	t.Parallel()
+	waitsOfTransactions(t, killedLeader, lockedMax)   // of the group that decides
+	waitsOfTransactions(t, killedFollower, lockedMax) // which leads the other group
+	waitsOfTransactions(t, cutSlowLink, failoverMax)
+}
+
+func waitsOfTransactions(t *testing.T, f fault, limit time.Duration) {
+	t.Run(f.name, func(t *testing.T) {
+		play(t, f, "", func(s *scene) {
+			g := newGauges(s)
+			_, deciding := s.Locate(g.keys[1])
+			s.aimAt(deciding)
+			step := time.Millisecond + s.delay/2
+			s.plan(300*time.Millisecond + 30*s.delay + steps*step)
+			var pairs [][]string
+			for n := range nodes * steps {
+				c, keys := s.dial(n%nodes), suffixed(g.keys, n)
+				if n < nodes {
+					s.must(c, "MSET", keys[0], 0, keys[1], 0) // opens the node's sessions
+				}
+				pairs = append(pairs, keys)
+				s.at(-time.Duration(n/nodes)*step-time.Millisecond/4, func() {
+					began := time.Now()
+					if _, err := c.do("MSET", keys[0], 100, keys[1], 100); s.served(c, err) {
+						g.note(time.Since(began), "MSET at %v, begun %s", c, s.when(began))
+					}
+				})
+				for _, key := range keys {
+					single := connTo(s.Cluster, s.spared()[n%2])
+					s.at(0, func() {
+						_, err := single.do("APPEND", key, "+")
+						s.served(single, err)
+						g.note(time.Since(s.strikeAt), "a write at %v of a key of an MSET at %v", single, c)
+					})
+				}
+			}
+			s.suffer()
+			s.finish()
+			g.atMost(s.t, limit)
+			s.allOrNothing(s.dial(0), pairs)
+		})
+	})
+}
+
+func suffixed(keys []string, suffix any) (all []string) {
+	for _, key := range keys {
+		all = append(all, fmt.Sprint(key, "-", suffix))
+	}
+	return all
+}
+
+// allOrNothing checks that in each pair both keys begin with 100, or none does.
+func (s *scene) allOrNothing(c *conn, pairs [][]string) {
+	for _, keys := range pairs {
+		values := s.must(c, "MGET", keys[0], keys[1]).([]any)
+		if strings.HasPrefix(fmt.Sprint(values[0]), "100") != strings.HasPrefix(fmt.Sprint(values[1]), "100") {
+			s.t.Errorf("a transaction has left %q with %q", keys, values)
+		}
+	}
+}
+
+func setBoth(ctx context.Context, kv *client.Client, keys []string) error {
+	_, err := kv.Txn().Then(client.PutOp(keys[0], []byte("100")), client.PutOp(keys[1], []byte("100"))).Commit(ctx)
+	return err
+}
+
+// appendAt writes to each key at the time of the strike, and notes how long that takes.
+func (g *gauges) appendAt(keys []string) {
+	for _, key := range keys {
+		c := g.dial(0)
+		g.at(0, func() {
+			_, err := c.do("APPEND", key, "+")
+			g.served(c, err)
+			g.note(time.Since(g.strikeAt), "a write of %s", key)
+		})
+	}
+}
+
+// TestKeysOfAbandonedTransactions: the client dies, or the deadline passes, at each step of a transaction.
+func TestKeysOfAbandonedTransactions(t *testing.T) {
+	play(t, fault{}, "", func(s *scene) {
+		process := s.Net.Host("10.1.0.2")
+		dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return process.DialContext(ctx, "tcp", addr) })
+		kv, err := client.New(client.Options{Servers: s.Servers(), Dialer: &client.GRPCDialer{Options: []grpc.DialOption{dial}}})
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		defer kv.Close()
+		g := newGauges(s)
+		if err := setBoth(s.t.Context(), kv, g.keys); err != nil {
+			s.t.Fatal(err)
+		}
+		for _, dies := range []bool{false, true} {
+			s.plan(pace + 10*steps*time.Millisecond)
+			var pairs [][]string
+			for n := range steps {
+				keys := suffixed(g.keys, fmt.Sprint(dies, "-", n))
+				pairs = append(pairs, keys)
+				s.at(-time.Duration(n)*time.Millisecond-time.Millisecond/4, func() {
+					deadline := s.strikeAt
+					if dies {
+						deadline = deadline.Add(lockedMax)
+					}
+					ctx, cancel := context.WithDeadline(s.t.Context(), deadline)
+					defer cancel()
+					setBoth(ctx, kv, keys) // any outcome is allowed
+				})
+				g.appendAt(keys)
+			}
+			limit := releasedMax
+			if sleepUntil(s.strikeAt); dies {
+				process.Kill()
+				limit = lockedMax
+			}
+			s.clients.Wait()
+			if took := g.atMost(s.t, limit); dies && took < pace {
+				s.t.Error("no key was locked when the client died: the test shows nothing")
+			}
+			s.allOrNothing(s.dial(0), pairs)
+		}
+	})
+}
+
+// TestAGroupWithoutAMajority: its keys get "no quorum" by the deadline, other groups serve, and a
+// transaction that was refused leaves their keys free: docs/faults.md, Processes and Transactions.
+func TestAGroupWithoutAMajority(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: nodes, Replicas: 1})
+		c.LeadersRest = false
+		keys, kv := keyOfEachGroup(c), c.Client()
+		config := c.Leader(uint64(raft.ConfigGroup))
+		lost := keys[slices.IndexFunc(keys, func(key string) bool { return c.LeaderOf(key) != config })]
+		victim := c.LeaderOf(lost)
+		others := slices.DeleteFunc(keys, func(key string) bool { return c.LeaderOf(key) == victim })
+		c.Kill(victim)
+		time.Sleep(failoverMax)
+
+		const deadline = time.Second
+		door := connTo(c, config)
+		var free longest
+		for _, other := range others {
+			ctx, cancel := context.WithTimeout(t.Context(), deadline)
+			began := time.Now()
+			err := setBoth(ctx, kv, []string{lost, other})
+			cancel()
+			if took := time.Since(began); err == nil || errors.Is(err, client.ErrUnknownOutcome) || took > deadline {
+				t.Errorf("a transaction with a deadline of %v: %v after %v, want an error that says that nothing happened", deadline, err, took)
+			}
+			write := func(after string) {
+				began := time.Now()
+				if _, err := door.do("INCR", other); err != nil {
+					t.Errorf("after %s: %v", after, err)
+				}
+				free.note(time.Since(began), "a write after %s", after)
+			}
+			write("a transaction of a Go client")
+			began = time.Now()
+			_, err = door.do("MSET", lost, "x", other, "x")
+			if took := time.Since(began); !strings.HasPrefix(fmt.Sprint(err), "NOTAPPLIED") || took > retriesMax {
+				t.Errorf("MSET: %v after %v, want NOTAPPLIED within %v", err, took, retriesMax)
+			}
+			write("an MSET")
+		}
+		free.atMost(t, releasedMax)
+
+		c.Start(victim)
+		c.WaitReady(victim)
+		wait.Within(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lost, others[0]}) })
+	})
+}

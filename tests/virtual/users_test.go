@@ -1,0 +1,156 @@
+package virtual
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// changeMax is "a change counts at all nodes within a second" in docs/security.md, Rules.
+const changeMax = time.Second
+
+// revocation is a way to take a right from a user. Each may be repeated.
+type revocation struct {
+	command string // with %s for the user
+	open    string // what a read gets on a connection that was open before
+	fresh   string // and what a new client gets, at its login or at its read
+}
+
+var revocations = []revocation{
+	{"ACL SETUSER %s off", "closed", "WRONGPASS"},
+	{"ACL SETUSER %s -get", "NOPERM", "NOPERM"},
+	{"ACL DELUSER %s", "closed", "WRONGPASS"},
+	{"ACL SETUSER %s resetkeys", "NOPERM", "NOPERM"},
+	{"ACL SETUSER %s resetpass", "closed", "WRONGPASS"},
+}
+
+// TestRevokedUsersAreRefused: users lose their rights before, during and after a fault of the config
+// group's nodes. A second after the order was answered, all nodes refuse them, also on open connections.
+// The victim cannot hear of that while it is away, and must have caught up when it is ready again.
+func TestRevokedUsersAreRefused(t *testing.T) {
+	offsets := []time.Duration{-1500, -50, -3, 0, 200, 700, 1500, 2900, 3000, 3100}
+	throughFaults(t, "{app}", func(s *scene) {
+		s.aimAt(uint64(raft.ConfigGroup))
+		admin := s.dial(s.leader)
+		s.addUser(admin, "keeper")
+		for u := range offsets {
+			s.addUser(admin, fmt.Sprint("user", u))
+		}
+		time.Sleep(changeMax)
+		open := make([][nodes]*conn, len(offsets))
+		for u := range offsets {
+			for i := range nodes {
+				open[u][i] = connTo(s.Cluster, i)
+				s.must(open[u][i], "AUTH", fmt.Sprint("user", u), "secret")
+			}
+		}
+
+		s.plan(1500 * time.Millisecond)
+		for u, ms := range offsets {
+			name, r := fmt.Sprint("user", u), revocations[u%len(revocations)]
+			admin := s.dial(s.spared()[u%len(s.spared())])
+			s.at(ms*time.Millisecond, func() {
+				if err := wait.Poll(recoveryMax, func() error { _, err := admin.do(fmt.Sprintf(r.command, name)); return err }); err != nil {
+					s.t.Errorf("%s: %v", r.command, err)
+				}
+				time.Sleep(changeMax)
+				for i, c := range open[u] {
+					if i != s.victim || time.Until(s.strikeAt) > pace {
+						s.clients.Go(func() { s.expect(c, name, "on an open connection", s.read(c), r.open) })
+						s.clients.Go(func() { s.expect(c, name, "as a new client", s.logInAndRead(i, name, s.key), r.fresh) })
+					}
+				}
+			})
+		}
+		for _, i := range s.spared() {
+			c := connTo(s.Cluster, i)
+			s.must(c, "AUTH", "keeper", "secret")
+			s.every(5*pace, func() { s.expect(c, "keeper", "on an open connection", s.read(c), "served") })
+		}
+		s.suffer()
+		s.finish()
+		for i := range nodes {
+			c := connTo(s.Cluster, i)
+			s.expectKeeper(i)
+			for u := range offsets {
+				name := fmt.Sprint("user", u)
+				s.expect(c, name, "at the end", s.logInAndRead(i, name, s.key), revocations[u%len(revocations)].fresh)
+			}
+		}
+	})
+}
+
+// TestRightsSurviveAKillOfAllNodes, at the moment when the last order is answered.
+func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
+	play(t, fault{}, "{app}", func(s *scene) {
+		admin := s.dial(0)
+		s.addUser(admin, "keeper")
+		for u, r := range revocations {
+			s.addUser(admin, fmt.Sprint("user", u))
+			s.must(admin, fmt.Sprintf(r.command, fmt.Sprint("user", u)))
+		}
+		s.strikeAt = time.Now()
+		for i := range nodes {
+			s.Kill(i)
+		}
+		for i := range nodes {
+			s.Start(i)
+		}
+		s.Settle()
+		for i := range nodes {
+			s.expectKeeper(i)
+			for u, r := range revocations {
+				name := fmt.Sprint("user", u)
+				s.expect(connTo(s.Cluster, i), name, "after the restart", s.logInAndRead(i, name, s.key), r.fresh)
+			}
+		}
+	})
+}
+
+// addUser adds one that may read the scene's key, and nothing else.
+func (s *scene) addUser(admin *conn, name string) {
+	s.must(admin, "ACL SETUSER", name, "on >secret +get", "~"+s.key)
+}
+
+func (s *scene) expectKeeper(i int) {
+	c := connTo(s.Cluster, i)
+	s.expect(c, "keeper", "for its key", s.logInAndRead(i, "keeper", s.key), "served")
+	s.expect(c, "keeper", "for another key", s.logInAndRead(i, "keeper", "other"), "NOPERM")
+}
+
+func (s *scene) read(c *conn) error {
+	_, err := c.do("GET", s.key)
+	return err
+}
+
+func (s *scene) logInAndRead(i int, user, key string) error {
+	c := connTo(s.Cluster, i)
+	defer c.close()
+	_, err := c.do("AUTH", user, "secret")
+	if err == nil {
+		_, err = c.do("GET", key)
+	}
+	return err
+}
+
+// expect compares an outcome with "served", "closed" or the first word of an error reply.
+func (s *scene) expect(c *conn, user, how string, err error, want string) {
+	got := "served"
+	if r, refused := errors.AsType[refusal](err); refused {
+		got, _, _ = strings.Cut(string(r), " ")
+	} else if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		got = "closed"
+	} else if err != nil {
+		got = err.Error()
+	}
+	if got != want {
+		s.t.Errorf("%s at %v %s, %s: %s, want %s", user, c, how, s.when(time.Now()), got, want)
+	}
+}
