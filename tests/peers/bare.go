@@ -259,16 +259,13 @@ func (m *bareMember) lead(ctx context.Context) error {
 // startBare starts three members and a client of the leader.
 func startBare(ctx context.Context, _ options, dir string, s *system) error {
 	s.version = ownVersion("google.golang.org/grpc")
-	at, err := freeAddresses(3)
-	if err != nil {
-		return err
-	}
+	at := s.addresses(3)
 	for i, address := range at {
 		args := []string{"bare-member", "-dir", filepath.Join(dir, address), "-listen", address}
 		if i == 0 {
 			args = append(args, "-followers", strings.Join(at[1:], ","))
 		}
-		if err := s.servers.startSelf(args...); err != nil {
+		if err := s.startSelf(args...); err != nil {
 			return err
 		}
 	}

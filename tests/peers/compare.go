@@ -62,6 +62,7 @@ func (t *trial) run(ctx context.Context, all []workload, dir string) {
 	defer t.system.stop()
 	if err := t.peer.start(ctx, t.options, dir, &t.system); err != nil {
 		t.fail("start", err)
+		t.system.harness.Errorf("%s does not start", t.peer.name) // so that it prints what the servers have said
 		return
 	}
 	t.report.introduce(t.peer, t.system.version)

@@ -19,10 +19,10 @@ type spent struct {
 
 // spent reads it and lets the kernel look for a new peak of memory. The peaks of
 // the servers may lie apart in time: their sum is what they need at most.
-func (p processes) spent() (spent, error) {
+func (p servers) spent() (spent, error) {
 	s := spent{client: ownCPU()}
-	for _, cmd := range p {
-		dir := fmt.Sprintf("/proc/%d/", cmd.Process.Pid)
+	for _, server := range p {
+		dir := fmt.Sprintf("/proc/%d/", server.Cmd.Process.Pid)
 		stat, err := os.ReadFile(dir + "stat")
 		if err != nil {
 			return s, fmt.Errorf("a server has ended: %w", err)

@@ -13,6 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // runEtcdMember is one etcd server until ctx ends.
@@ -51,10 +53,7 @@ func runEtcdMember(ctx context.Context, args []string) error {
 // startEtcd starts three members and a client at their leader.
 func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 	s.version = ownVersion("go.etcd.io/etcd/server/v3")
-	at, err := freeAddresses(6)
-	if err != nil {
-		return err
-	}
+	at := s.addresses(6)
 	clients, members := at[:3], at[3:]
 	var cluster []string
 	for i, member := range members {
@@ -62,13 +61,13 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 	}
 	for i := range members {
 		name := fmt.Sprintf("m%d", i)
-		if err := s.servers.startSelf("etcd-member", "-name", name, "-dir", filepath.Join(dir, name),
+		if err := s.startSelf("etcd-member", "-name", name, "-dir", filepath.Join(dir, name),
 			"-client", clients[i], "-peer", members[i], "-cluster", strings.Join(cluster, ",")); err != nil {
 			return err
 		}
 	}
 	var client *clientv3.Client
-	err = until(ctx, "no leader", func(ctx context.Context) (err error) {
+	err := until(ctx, "no leader", func(ctx context.Context) (err error) {
 		client, err = etcdLeader(ctx, clients)
 		return err
 	})
@@ -81,20 +80,10 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 
 // startVirtualEtcd starts three nodes with etcd ports, and a client at the node that leads the default etcd.
 func startVirtualEtcd(ctx context.Context, o options, dir string, s *system) error {
-	ports, err := freeAddresses(15)
-	if err != nil {
-		return err
-	}
-	servers, endpoints := ports[:3], ports[12:]
-	if err := startNodes(ctx, o, dir, s, ports); err != nil {
-		return err
-	}
+	nodes := startNodes(o, dir, s, func(c *processes.Cluster, i int) []string { return []string{"--etcd-listen", c.Etcd(i)} })
 	return until(ctx, "the first write", func(ctx context.Context) error {
-		leader, err := leaderOf(ctx, o, "etcd:{default}", servers)
-		if err != nil {
-			return err
-		}
-		client, err := clientv3.New(clientv3.Config{Endpoints: endpoints[leader : leader+1], DialTimeout: time.Second, Logger: zap.NewNop()})
+		leader := nodes.Etcd(nodes.LeaderOf("etcd:{default}"))
+		client, err := clientv3.New(clientv3.Config{Endpoints: []string{leader}, DialTimeout: time.Second, Logger: zap.NewNop()})
 		if err != nil {
 			return err
 		}

@@ -25,16 +25,11 @@ func startHashicorp(ctx context.Context, o options, dir string, s *system) error
 		return fmt.Errorf("building the nodes in %s: %w\n%s", o.hashiraft, err, out)
 	}
 	s.version = moduleVersion(program, "github.com/hashicorp/raft")
-	at, err := freeAddresses(6)
-	if err != nil {
-		return err
-	}
+	at := s.addresses(6)
 	clients, nodes := at[:3], at[3:]
 	for i := range nodes {
-		if err := s.servers.start(program, "-dir", filepath.Join(dir, fmt.Sprint(i)), "-client", clients[i],
-			"-node", nodes[i], "-nodes", strings.Join(nodes, ",")); err != nil {
-			return err
-		}
+		s.start(program, "-dir", filepath.Join(dir, fmt.Sprint(i)), "-client", clients[i],
+			"-node", nodes[i], "-nodes", strings.Join(nodes, ","))
 	}
 	var wires wires
 	s.close = func() { wires.close() }

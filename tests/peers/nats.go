@@ -53,10 +53,7 @@ func runNATSMember(ctx context.Context, args []string) error {
 func startNATS(syncAlways bool) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = ownVersion("github.com/nats-io/nats-server/v2")
-		at, err := freeAddresses(6)
-		if err != nil {
-			return err
-		}
+		at := s.addresses(6)
 		routes := make([]string, 3)
 		clients := make(map[string]string) // by the server's name
 		for i := range routes {
@@ -65,7 +62,7 @@ func startNATS(syncAlways bool) func(context.Context, options, string, *system) 
 		}
 		for i := range routes {
 			name := fmt.Sprintf("s%d", i)
-			if err := s.servers.startSelf("nats-member", "-name", name, "-dir", filepath.Join(dir, name), "-client", at[i],
+			if err := s.startSelf("nats-member", "-name", name, "-dir", filepath.Join(dir, name), "-client", at[i],
 				"-route", at[3+i], "-routes", strings.Join(routes, ","), fmt.Sprintf("-sync=%t", syncAlways)); err != nil {
 				return err
 			}

@@ -5,6 +5,8 @@ import (
 	"debug/buildinfo"
 	"os"
 	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
 // ours is the system that all others are compared with.
@@ -60,7 +62,8 @@ func (p peer) todo(all []workload) []workload {
 // system is a peer while it runs. What its peer does not do is nil or empty.
 type system struct {
 	version string
-	servers processes
+	harness cluster.Program // owns its processes and ports
+	servers servers
 	put     func(ctx context.Context, key string, value []byte) error
 	get     func(ctx context.Context, key string) error // linearizable; an absent key is no error
 	list    func(ctx context.Context, from, to string) error
@@ -72,7 +75,7 @@ func (s *system) stop() {
 	if s.close != nil {
 		s.close()
 	}
-	s.servers.end()
+	s.harness.Close()
 }
 
 // moduleVersion is that of a module which was built into a program.

@@ -2,95 +2,61 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
+	"path/filepath"
 	"strconv"
-	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// startTimeout is how long a system may take until it answers.
-const startTimeout = 30 * time.Second
+// servers are the processes of one system.
+type servers []*processes.Process
 
-// processes are the servers of one system.
-type processes []*exec.Cmd
-
-// start adds one.
-func (p *processes) start(program string, args ...string) error {
-	cmd := exec.Command(program, args...)
-	cmd.Stderr = os.Stderr
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	*p = append(*p, cmd)
-	return nil
+// start starts a server, which ends with the system.
+func (s *system) start(program string, args ...string) {
+	s.servers = append(s.servers, processes.Launch(&s.harness, program, filepath.Base(program), args...))
 }
 
-// startSelf adds this program with a sub-command.
-func (p *processes) startSelf(args ...string) error {
+// startSelf starts this program with a sub-command.
+func (s *system) startSelf(args ...string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	return p.start(self, args...)
+	s.start(self, args...)
+	return nil
 }
 
-// end stops them all, and kills those that do not listen.
-func (p processes) end() {
-	for _, cmd := range p {
-		cmd.Process.Signal(os.Interrupt)
-	}
-	for _, cmd := range p {
-		done := make(chan struct{})
-		go func() { cmd.Wait(); close(done) }()
-		select {
-		case <-done:
-		case <-time.After(15 * time.Second):
-			cmd.Process.Kill()
-			<-done
-		}
-	}
-}
-
-// until repeats try until it succeeds or startTimeout has passed.
+// until repeats try until it succeeds, the harness's deadline has passed, or ctx ends.
 func until(ctx context.Context, what string, try func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeout(ctx, wait.Deadline)
 	defer cancel()
-	var last error
-	for {
+	return wait.Poll(wait.Deadline, func() error {
 		err := try(ctx)
 		if err == nil {
 			return nil
 		}
-		// An attempt that the end cut short says less than the one before.
-		if last == nil || !errors.Is(err, context.DeadlineExceeded) {
-			last = err
+		if err = fmt.Errorf("%s: %w", what, err); ctx.Err() != nil {
+			return wait.Final(err)
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", what, last)
-		case <-time.After(200 * time.Millisecond):
-		}
-	}
+		return err
+	})
 }
 
-// freeAddresses asks the system for n ports of loopback and lets them go.
-func freeAddresses(n int) ([]string, error) {
-	var addresses []string
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
-		}
-		defer l.Close() // all at the end, or one would be given twice
-		addresses = append(addresses, l.Addr().String())
+// addresses returns up to porttest.BlockPorts free addresses on loopback.
+func (s *system) addresses(n int) (all []string) {
+	first := porttest.Block(&s.harness)
+	for i := range n {
+		all = append(all, net.JoinHostPort("127.0.0.1", strconv.Itoa(first+i)))
 	}
-	return addresses, nil
+	return all
 }
 
-// split is the host and port of an address that freeAddresses gave.
+// split is the host and port of one of these addresses.
 func split(address string) (host string, port int) {
 	host, text, _ := net.SplitHostPort(address)
 	port, _ = strconv.Atoi(text)

@@ -15,10 +15,7 @@ import (
 func startRedis(replicas int) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = redisVersion()
-		at, err := freeAddresses(1 + replicas)
-		if err != nil {
-			return err
-		}
+		at := s.addresses(1 + replicas)
 		s.resp = at[0]
 		for i, addr := range at {
 			own := filepath.Join(dir, strconv.Itoa(i))
@@ -32,9 +29,7 @@ func startRedis(replicas int) func(context.Context, options, string, *system) er
 				host, port := split(s.resp)
 				args = append(args, "--replicaof", host, strconv.Itoa(port))
 			}
-			if err := s.servers.start("redis-server", args...); err != nil {
-				return err
-			}
+			s.start("redis-server", args...)
 		}
 		return until(ctx, "redis", func(ctx context.Context) error { return replicasOnline(ctx, s.resp, replicas) })
 	}
