@@ -71,10 +71,10 @@ alerts: ## the alert rules, on metrics of failures, and the dashboard; needs pro
 	$(call timed,alerts,$(GO) test -count=1 -timeout 5m -v ./tests/alerts)
 
 alerts-recorded: build ## break clusters, and record their metrics for the test above; the full disk needs root
-	$(GO) test -count=1 -timeout 30m -tags process ./tests/alerts -v -run '^TestRecord' -record
+	$(GO) test -count=1 -timeout 30m -tags process,long ./tests/alerts -v -run '^TestRecord' -record
 
 upgrades: build ## ten rolling upgrades in a row under load, and every mixture of builds: make upgrades ROLLS=10
-	$(GO) test -count=1 -timeout 2h -tags process ./tests/upgrade -v -rolls $(or $(ROLLS),10) -orders
+	$(GO) test -count=1 -timeout 2h -tags process,long ./tests/upgrade -v -rolls $(or $(ROLLS),10) -orders
 
 helm: build ## the Helm chart, with real nodes in the place of pods
 	$(call timed,helm,cd deploy/helm/test && if why=$$($(GO) list -deps -test . 2>&1 >/dev/null); then $(GO) test -count=1 -timeout 10m -v .; \
@@ -101,8 +101,8 @@ chaos-links: ## one link between two nodes at a time cut, and all links slow: ma
 chaos-archive: ## an archive of backups during random faults: make chaos-archive DURATION=10m SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestArchive$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
-chaos-short: ## each fault once, on real processes, and half a minute of drawn ones
-	$(call timed,chaos-short,$(GO) test -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 10m -run '^(TestFaults|TestOneLinkIsCut|TestMajoritiesRing|TestProxies|TestSchedule|TestFollowerNotices|TestClocksThatWereWrong|TestServiceRestarts|TestLinks|TestChaos)$$' -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))
+chaos-short: ## all tests of tests/chaos: each fault once, on real processes, and half a minute of drawn ones
+	$(call timed,chaos-short,$(GO) test -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 1h -chaos.network $(NETWORK))
 
 SIM = $(GO) run ./tests/sim/$(or $(LIMITS),run) $(if $(ONLY),-$(ONLY))
 
