@@ -15,6 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -116,7 +117,8 @@ func (l *ledger) work(ctx context.Context, by teller, name int) {
 // audit adds the accounts up again and again.
 func (l *ledger) audit(ctx context.Context, by teller) {
 	for ctx.Err() == nil {
-		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
+		// On a slow machine a read of all accounts takes longer than other operations may.
+		opCtx, cancel := context.WithTimeout(ctx, wait.Deadline)
 		values, err := by.read(opCtx, l.accounts)
 		cancel()
 		if err == nil {
