@@ -9,6 +9,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -186,13 +187,23 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 	}
 	t.Logf("%d of %d rows are sent again", len(again), r.count)
 	conn := dialDoor(t, addr)
-	for _, i := range again {
-		wait.NoError(t, func() error {
-			conn.send(command(i)...)
-			if reply := conn.reply(); !good(i, reply) {
-				return fmt.Errorf("%s %s: %.200q", command(i)[0], rowKey(i), reply)
+	for left := range slices.Chunk(again, 200) { // short pipelines, which a busy machine answers in time
+		wait.NoError(t, func() (refusal error) {
+			sent := left
+			left = nil
+			if err := conn.pipelined(len(sent), func(i int) []string { return command(sent[i]) }, func(i int, reply string) error {
+				if good(sent[i], reply) {
+					return nil
+				}
+				left, refusal = append(left, sent[i]), fmt.Errorf("%s %s: %.200q", command(sent[i])[0], rowKey(sent[i]), reply)
+				if !strings.HasPrefix(reply, "-") {
+					return refusal
+				}
+				return nil
+			}); err != nil {
+				return wait.Final(err)
 			}
-			return nil
+			return refusal
 		})
 	}
 }
