@@ -1,43 +1,75 @@
 # The commands that matter:
 #
 #   make build   the product, bin/flotilla
-#   make test    the tests of all packages, and the README's commands on a real cluster: a few minutes, needs only Go
+#   make test    the quick tests of all packages, and the README's commands on a real cluster; needs only Go
 #   make lint    formatting, linters and generated code
-#   make ci      what CI proves besides: race detector, real processes, chaos, the web page: half an hour
+#   .ci/run      the gate that every change passes: make lint and make gate
+#   make ci      all other tests: before a release, and each when its subject has changed
 #   make help    all commands
+#
+# docs/testing.md describes the two tiers.
 
 GO   ?= go
-PKGS := ./...
-TAGS := browser,chaos,process
+TAGS := browser,chaos,long,process
 
-# Go compiles every dependency anew for each set of flags. All commands use those of the product, and share
-# what has been compiled. Only the race detector needs others. go test need not vet, because make lint does.
+# Go compiles every dependency anew for each set of flags. So tests, linters and the binaries that tests build
+# share one set, which is quick to compile. Only the race detector and the product need others.
+# go test need not vet, because make lint does.
+QUICK := -trimpath -vet=off -pgo=off -gcflags=all=-dwarf=false
+OWN   := $(filter-out $(QUICK),$(shell $(GO) env GOFLAGS))
 export CGO_ENABLED := 0
-export GOFLAGS     := $(shell $(GO) env GOFLAGS) -vet=off '-pgo=$(CURDIR)/cmd/flotilla/default.pgo'
+export GOFLAGS     := $(OWN) $(QUICK)
 
+# Tests run the product as test-build makes it. Those that measure speed run bin/flotilla.
+export FLOTILLA_BIN ?= $(CURDIR)/bin/test/flotilla
+MEASURED := FLOTILLA_BIN='$(CURDIR)/bin/flotilla'
+
+# All tests run through tests/gate, which lists what was skipped, and fails if nothing has run.
+GATE := bin/test/gate
+TEST := $(GATE) test
 # Many tests wait for clocks, so more of them run at once than a small machine has cores.
-UNIT := $(GO) test -parallel 4 -timeout 10m
+UNIT := $(TEST) -parallel 4 -timeout 20m
+LONG := $(TEST) -count=1 -tags process,long
 
-.PHONY: help check build release test ci lint fmt-check size-check generated modules unit full race process chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
+MAKEFLAGS += --no-print-directory
+
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
 
 build: ## the product, without cgo
-	$(GO) build -o bin/flotilla ./cmd/flotilla
+	GOFLAGS='$(OWN)' $(GO) build -o bin/flotilla ./cmd/flotilla
+
+test-build: $(GATE)
+	$(GO) build -ldflags=-w -o bin/test/flotilla ./cmd/flotilla
+
+$(GATE):
+	@$(GO) build -o $@ ./tests/gate
 
 check: lint unit ## the quick loop while you change code
 
-test: unit readme ## the quick tests of all packages, and the README's commands; needs only Go
+test: $(GATE) ## the quick tests of all packages, and the README's commands; needs only Go
+	@$(GATE) run $(MAKE) unit readme
 
-ci: full race mutants-short process chaos-short browser helm s3 ## what CI runs besides lint, modules, test, etcd-judges and packages
+gate: $(GATE) ## the tests that every change passes; fails on an unexpected skip. ".ci/install gate" installs their tools
+	@$(GATE) run -strict $(MAKE) unit readme api race process
+
+ci: $(GATE) ## all tests beyond the gate; fails on an unexpected skip. ".ci/install ci" installs their tools
+	@$(GATE) run -strict $(MAKE) --keep-going modules long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
 
 release: ## binaries, packages and images in dist/; PLATFORMS="linux/amd64" picks
-	$(call timed,release,deploy/release)
+	$(call timed,release,GOFLAGS='$(OWN)' deploy/release)
 
+# The linters see all code with all tags. That hides the files that a tag excludes, so their packages get a second pass.
+UNTAGGED = $$(git grep -lE '^//go:build .*!($(subst $(comma),|,$(TAGS)))' -- '*.go' | $(PACKAGES))
+PACKAGES = xargs -n 1 dirname | sort -u | sed 's|^|./|'
+comma := ,
+
+lint: export GOGC := 200
 lint: fmt-check size-check generated ## formatting, vet, staticcheck (of all build tags), sizes of files, generated code
-	$(call timed,vet,$(GO) vet $(PKGS) && $(GO) vet -tags $(TAGS) ./internal/testkit/chaos ./node ./tests/...)
-	$(call timed,staticcheck,$(GO) tool staticcheck $(PKGS) && $(GO) tool staticcheck -tags $(TAGS) ./internal/testkit/chaos ./node ./tests/...)
+	$(call timed,vet,$(GO) vet -tags $(TAGS) ./... && $(GO) vet $(UNTAGGED))
+	$(call timed,staticcheck,$(GO) tool staticcheck -tags $(TAGS) ./... && $(GO) tool staticcheck $(UNTAGGED))
 
 fmt-check:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$out" || { echo "not gofmt-ed: $$out"; exit 1; }
@@ -51,58 +83,70 @@ generated:
 modules: ## each Go module of the repository builds and is tidy; asks the registry of Go modules
 	$(call timed,modules,.ci/modules)
 
-unit: ## the tests of all packages, with few seeds of the simulations
-	$(call timed,unit,$(UNIT) -short $(PKGS))
+unit: $(GATE) ## the quick tests of all packages
+	$(call timed,unit,$(UNIT) ./...)
 
-full: ## the tests of all packages in which "make unit" leaves something out, in full
-	$(call timed,full,$(UNIT) $$(git grep -l 'testing\.Short()' -- '*_test.go' | xargs -n 1 dirname | sort -u | sed 's|^|./|'))
+long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
+	$(call timed,long,$(UNIT) -tags long -run '^TestLong' $$(git grep -l '^//go:build long$$' -- '*_test.go' | $(PACKAGES)))
 
-race: ## the tests of all packages with goroutines under the race detector; needs a C compiler
-	$(call timed,race,if command -v $$($(GO) env CC) >/dev/null; then CGO_ENABLED=1 $(GO) test -race -pgo=off -short -timeout 15m $$(.ci/concurrent); \
-	  else echo "SKIPPED race: no C compiler"; fi)
+# The gate runs the race detector on the packages that serve requests. make ci runs it on the other concurrent ones.
+RACE    := CGO_ENABLED=1 $(UNIT) -race
+SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/(logstore|multiraft|statestore|transport)|internal/(etcd|redis/pubsub))(/|$$)'
 
-process: build ## real processes: kill -9, restart, load
-	$(call timed,process,$(GO) test -count=1 -p 1 -timeout 25m -tags process ./tests/process/... ./tests/upgrade)
+race: $(GATE) ## the race detector on the concurrent packages that serve requests; needs a C compiler
+	$(call timed,race,$(RACE) $$(.ci/concurrent | grep -E $(SERVING)))
 
-browser: build ## the web page in Chromium, also while things happen to a real cluster
-	$(call timed,browser,$(GO) test -count=1 -timeout 10m -tags browser ./tests/browser)
+race-rest: $(GATE) ## the race detector on the other concurrent packages
+	$(call timed,race-rest,$(RACE) $$(.ci/concurrent | grep -Ev $(SERVING)))
 
-alerts: ## the alert rules, on metrics of failures, and the dashboard; needs promtool, of the Debian package prometheus
-	$(call timed,alerts,$(GO) test -count=1 -timeout 5m -v ./tests/alerts)
+api: $(GATE) ## Go programs that were written for a release still compile; needs the git history
+	$(call timed,api,$(TEST) -C tests/compat/goapi -count=1 -timeout 15m .)
 
-alerts-recorded: build ## break clusters, and record their metrics for the test above; the full disk needs root
-	$(GO) test -count=1 -timeout 30m -tags process,long ./tests/alerts -v -run '^TestRecord' -record
+PROCESS := ./tests/process/... ./tests/internal/processes ./tests/upgrade
 
-upgrades: build ## ten rolling upgrades in a row under load, and every mixture of builds: make upgrades ROLLS=10
-	$(GO) test -count=1 -timeout 2h -tags process,long ./tests/upgrade -v -rolls $(or $(ROLLS),10) -orders
+process: test-build ## real processes: kill -9, disks, signals, and a rolling upgrade from the last release
+	$(call timed,process,$(TEST) -count=1 -p 1 -timeout 25m -tags process $(PROCESS))
 
-helm: build ## the Helm chart, with real nodes in the place of pods
-	$(call timed,helm,cd deploy/helm/test && if why=$$($(GO) list -deps -test . 2>&1 >/dev/null); then $(GO) test -count=1 -timeout 10m -v .; \
-	  elif echo "$$why" | grep -q "go mod tidy"; then echo "$$why"; false; else echo "SKIPPED helm: $$why"; fi)
+process-long: test-build ## all tests with real processes: also the libraries of other languages, and all earlier releases
+	$(call timed,process-long,$(LONG) -p 1 -timeout 1h $(PROCESS))
 
-s3: ## backups on S3 servers, with a proxy that delays, refuses, cuts and loses answers
-	$(call timed,s3,cd tests/s3 && if why=$$($(GO) list -deps -test . 2>&1 >/dev/null); then $(GO) test -count=1 -timeout 5m .; \
-	  elif echo "$$why" | grep -q "go mod tidy"; then echo "$$why"; false; else echo "SKIPPED s3: $$why"; fi)
+browser: test-build ## the web page in Chromium, also while things happen to a real cluster
+	$(call timed,browser,$(TEST) -count=1 -timeout 10m -tags browser ./tests/browser)
 
-etcd-judges: build ## Kubernetes' storage tests and API server, etcd's robustness tests and Patroni, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=15
-	$(call timed,etcd-judges,$(GO) test -count=1 -timeout 30m -tags process ./tests/process -v -run '^TestEtcdJudge$(JUDGE)' -etcd-judges -etcd-rounds $(or $(ROUNDS),3))
+alerts: $(GATE) ## the alert rules, on metrics of failures, and the dashboard; needs promtool, of the Debian package prometheus
+	$(call timed,alerts,$(TEST) -count=1 -timeout 5m -v ./tests/alerts)
+
+alerts-recorded: test-build ## break clusters, and record their metrics for the test above; the full disk needs root
+	$(LONG) -timeout 30m ./tests/alerts -v -run '^TestRecord' -record
+
+upgrades: build $(GATE) ## ten rolling upgrades in a row under load, and every mixture of builds: make upgrades ROLLS=10
+	$(MEASURED) $(LONG) -timeout 2h ./tests/upgrade -v -rolls $(or $(ROLLS),10) -orders
+
+helm: test-build ## the Helm chart, with real nodes in the place of pods
+	$(call timed,helm,$(TEST) -C deploy/helm/test -count=1 -timeout 20m .)
+
+s3: $(GATE) ## backups on S3 servers, with a proxy that delays, refuses, cuts and loses answers
+	$(call timed,s3,$(TEST) -C tests/s3 -count=1 -timeout 10m .)
+
+etcd-judges: test-build ## Kubernetes' storage tests and API server, etcd's robustness tests and Patroni, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=15
+	$(call timed,etcd-judges,PATH="$$PATH:$(CURDIR)/bin/tools/bin" $(LONG) -timeout 30m ./tests/process -v -run '^TestEtcdJudge$(JUDGE)' -etcd-judges -etcd-rounds $(or $(ROUNDS),3))
 
 # The kinds of faults and the two networks are in tests/chaos/doc.go.
-CHAOS   = $(GO) test -count=1 -tags chaos ./tests/chaos
+CHAOS   = $(TEST) -count=1 -tags chaos ./tests/chaos
 NETWORK ?= auto
 
-chaos: ## faults drawn from SEED, on NODES processes, for DURATION: make chaos DURATION=30m NODES=5 SEED=7
+chaos: $(GATE) ## faults drawn from SEED, on NODES processes, for DURATION: make chaos DURATION=30m NODES=5 SEED=7
 	$(CHAOS) -v -timeout 24h -run '^(TestChaos|TestMajoritiesRing|TestDiskReallyFull)$$' -duration $(or $(DURATION),30m) -nodes $(or $(NODES),3) \
 	  -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
-chaos-links: ## one link between two nodes at a time cut, and all links slow: make chaos-links DURATION=30m NODES=5 DELAY=100ms SEED=7
+chaos-links: $(GATE) ## one link between two nodes at a time cut, and all links slow: make chaos-links DURATION=30m NODES=5 DELAY=100ms SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestLinks$$' -duration $(or $(DURATION),30m) -delay $(or $(DELAY),50ms) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0)
 
-chaos-archive: ## an archive of backups during random faults: make chaos-archive DURATION=10m SEED=7
+chaos-archive: $(GATE) ## an archive of backups during random faults: make chaos-archive DURATION=10m SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestArchive$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
-chaos-short: ## all tests of tests/chaos: each fault once, on real processes, and half a minute of drawn ones
-	$(call timed,chaos-short,$(GO) test -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 1h -chaos.network $(NETWORK))
+chaos-short: test-build ## all tests of tests/chaos: each fault once, on real processes, and half a minute of drawn ones
+	$(call timed,chaos-short,$(TEST) -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 1h -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))
 
 SIM = $(GO) run ./tests/sim/$(or $(LIMITS),run) $(if $(ONLY),-$(ONLY))
 
@@ -112,38 +156,38 @@ sim: ## replay a seed of the simulation of clusters: make sim SEED=7; small ones
 soak: ## seeds of the simulation until told to stop, or for DURATION, with LIMITS=tight too; what failed is kept in sim-failures
 	$(SIM) -first $(or $(FIRST),1000000) $(if $(SEEDS),-seeds $(SEEDS)) $(if $(DURATION),-for $(DURATION))
 
-load: build ## DURATION of full load with flat memory, and the long tests at full size
-	$(GO) test -count=1 -timeout 3h -tags process ./tests/process -v \
+load: build $(GATE) ## DURATION of full load with flat memory, and the long tests at full size
+	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v \
 	  -run '^(TestSoak|TestAwayUnderLoad|TestAStoppedNodeCostsNoMemory|TestNewReplicaSpeed|TestManyKeys|TestManyGroups|TestPagesCost|TestRedisBenchmarkOnACluster|TestIncrementsThroughEverything|TestOnceThroughEverything|TestCachesFollowTheCluster|TestOthersDuringLargeRequests)$$' -soak $(or $(DURATION),10m)
-	$(GO) test -count=1 -timeout 1h ./node -run '^TestLongTenNodes$$' -v -scale-bytes 1000000000
-	$(GO) test -count=1 -timeout 1h ./tests/sim -run '^(TestEachStepOfAMove|TestAnOperatorsHour)$$' -all-steps -orders 1h
-	$(GO) test -count=1 -timeout 2h ./shardctrler -run '^TestPlansInAnyHistory$$' -rapid.checks=$(or $(HISTORIES),100000)
+	$(TEST) -count=1 -timeout 1h -tags long ./node -run '^TestLongTenNodes$$' -v -scale-bytes 1000000000
+	$(TEST) -count=1 -timeout 1h ./tests/sim -run '^(TestEachStepOfAMove|TestAnOperatorsHour)$$' -all-steps -orders 1h
+	$(TEST) -count=1 -timeout 2h ./shardctrler -run '^TestPlansInAnyHistory$$' -rapid.checks=$(or $(HISTORIES),100000)
 
-jobs: build ## Sidekiq, Celery, BullMQ and Laravel do 100,000 jobs each, while nodes are killed: make jobs JOBS=2000 BATCH=1000 LIBRARY=BullMQ
-	$(GO) test -count=1 -timeout 24h -tags process ./tests/process -v -run '^TestJobs$$/$(LIBRARY)' -jobs $(or $(JOBS),100000) -job-batch $(or $(BATCH),1)
+jobs: test-build ## Sidekiq, Celery, BullMQ and Laravel do 100,000 jobs each, while nodes are killed: make jobs JOBS=2000 BATCH=1000 LIBRARY=BullMQ
+	$(LONG) -timeout 24h ./tests/process -v -run '^TestJobs$$/$(LIBRARY)' -jobs $(or $(JOBS),100000) -job-batch $(or $(BATCH),1)
 
-redis-units: build ## the tests that Redis 7.0 has for itself; downloads its source, unless REDIS=DIR has it; needs tclsh
+redis-units: test-build ## the tests that Redis 7.0 has for itself; downloads its source, unless REDIS=DIR has it; needs tclsh
 	$(if $(REDIS),,.ci/redis-source $(CURDIR)/bin/redis)
-	$(GO) test -count=1 -timeout 1h -tags process ./tests/process -v -run '^TestRedisUnits$$' -redis-source $(or $(REDIS),$(CURDIR)/bin/redis)
+	$(LONG) -timeout 1h ./tests/process -v -run '^TestRedisUnits$$' -redis-source $(or $(REDIS),$(CURDIR)/bin/redis)
 
-backups: build ## N backups and N moments under load with kills and moves, each restored into another cluster: make backups N=20 DURATION=1h
-	$(GO) test -count=1 -timeout 6h -tags process ./tests/process -v -run '^TestBackup$$' -backups $(or $(N),20) -backup-load $(or $(DURATION),0)
+backups: test-build ## N backups and N moments under load with kills and moves, each restored into another cluster: make backups N=20 DURATION=1h
+	$(LONG) -timeout 6h ./tests/process -v -run '^TestBackup$$' -backups $(or $(N),20) -backup-load $(or $(DURATION),0)
 
-backup-speed: build ## a backup of GB under full load and its restore, compared with the load alone and the bare disk: make backup-speed GB=10
-	$(GO) test -count=1 -timeout 3h -tags process ./tests/process -v -run '^TestBackupSpeed$$' -backup-gb $(or $(GB),10)
+backup-speed: build $(GATE) ## a backup of GB under full load and its restore, compared with the load alone and the bare disk: make backup-speed GB=10
+	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestBackupSpeed$$' -backup-gb $(or $(GB),10)
 
-collections: build ## ten million members in a set, a million hashes, and a list that grows for an hour: make collections DURATION=10m MEMBERS=1000000 HASHES=100000
-	$(GO) test -count=1 -timeout 24h -tags process ./tests/process -v -run '^TestCollections$$' -grow $(or $(DURATION),1h) -members $(or $(MEMBERS),10000000) -hashes $(or $(HASHES),1000000)
+collections: build $(GATE) ## ten million members in a set, a million hashes, and a list that grows for an hour: make collections DURATION=10m MEMBERS=1000000 HASHES=100000
+	$(MEASURED) $(LONG) -timeout 24h ./tests/process -v -run '^TestCollections$$' -grow $(or $(DURATION),1h) -members $(or $(MEMBERS),10000000) -hashes $(or $(HASHES),1000000)
 
-readme: build ## the README's commands, as a new user would run them
-	$(call timed,readme,$(GO) test -count=1 -timeout 5m -tags process ./tests/readme/...)
+readme: test-build ## the README's commands, as a new user would run them
+	$(call timed,readme,$(TEST) -count=1 -timeout 10m -tags process ./tests/readme/...)
 
-packages: ## build package and image, and run three nodes from each; needs root. go install, and the client in another module
-	$(call timed,release,PLATFORMS=linux/$$($(GO) env GOARCH) deploy/release)
-	$(call timed,packages,$(GO) test -count=1 -timeout 10m -tags process ./tests/readme -run '^(TestInstall|TestImage|TestOutsideTheCheckout)$$' -install -v)
+packages: $(GATE) ## build package and image, and run three nodes from each; needs root. go install, and the client in another module
+	$(call timed,release,GOFLAGS='$(OWN)' PLATFORMS=linux/$$($(GO) env GOARCH) deploy/release)
+	$(call timed,packages,$(LONG) -timeout 10m ./tests/readme -run '^(TestInstall|TestImage|TestOutsideTheCheckout)$$' -install -v)
 
-seeds: ## more seeds of the one-group simulation: make seeds SEEDS=5000
-	$(GO) test -count=1 -timeout 60m ./raft/rafttest -run Simulation -seeds $(or $(SEEDS),5000)
+seeds: $(GATE) ## more seeds of the one-group simulation: make seeds SEEDS=5000
+	$(TEST) -count=1 -timeout 60m ./raft/rafttest -run Simulation -seeds $(or $(SEEDS),5000)
 
 mutants: ## planted bugs, each of which a named test must find; MUTANTS=REGEXP picks
 	$(GO) run ./tests/mutants -run '$(MUTANTS)'
@@ -158,14 +202,10 @@ bench: build ## a cluster of three processes under load
 	.ci/bench
 
 profile: ## make the profile by which the binary is optimised anew
-	.ci/profile
+	GOFLAGS='$(OWN)' .ci/profile
 
 bench-peers: build ## ours beside etcd, hashicorp/raft, NATS and Redis
-	cd tests/peers && $(GO) run . $(BENCH_FLAGS)
-
-.PHONY: api
-api: ## Go programs that were written for a release still compile; needs the git history
-	$(call timed,api,cd tests/compat/goapi && $(GO) test -count=1 -timeout 10m .)
+	cd tests/peers && GOFLAGS='$(OWN)' $(GO) run . $(BENCH_FLAGS)
 
 
 # timed NAME,COMMAND runs the command and prints how long it took.

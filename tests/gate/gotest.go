@@ -1,0 +1,244 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// test runs go test, prints its output and records its skips.
+func (g gate) test(ctx context.Context, args []string) error {
+	first := 0 // -C must be the first flag
+	if len(args) > 1 && args[0] == "-C" {
+		first = 2
+	}
+	cmd := g.child(ctx, slices.Concat([]string{"go", "test"}, args[:first], []string{"-json"}, args[first:]))
+	cmd.Stdout = nil
+	events, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	r := report{out: g.stdout, verbose: slices.Contains(args, "-v"), running: make(map[string]*pkg)}
+	readErr := r.read(events)
+	if err := errors.Join(cmd.Wait(), readErr, appendSkips(g.record, r.skips)); err != nil {
+		return fmt.Errorf("go test: %w", err)
+	}
+	return r.verdict(runPattern(args))
+}
+
+// runPattern returns the value of the last -run, or "".
+func runPattern(args []string) (pattern string) {
+	for i, arg := range args {
+		if value, ok := strings.CutPrefix(arg, "-run="); ok {
+			pattern = value
+		} else if arg == "-run" && i+1 < len(args) {
+			pattern = args[i+1]
+		}
+	}
+	return pattern
+}
+
+// event is a line from go test -json.
+type event struct{ Action, Package, Test, Output string }
+
+// report turns events back into the output of go test.
+type report struct {
+	out     io.Writer
+	verbose bool // print all output at once
+	running map[string]*pkg
+
+	failed bool
+	tests  []string // all that were started
+	empty  []string // packages that have tests, none of which was selected
+	skips  []skip
+}
+
+// pkg holds the output of a package until it is known whether anybody needs it.
+type pkg struct {
+	own   []string            // written outside of tests, or directly to the standard streams by tests that passed
+	tests map[string][]string // by test
+}
+
+func (r *report) read(events io.Reader) error {
+	lines := bufio.NewReader(events)
+	for {
+		line, err := lines.ReadBytes('\n')
+		var e event
+		if json.Unmarshal(line, &e) == nil && e.Action != "" {
+			r.take(e)
+		} else {
+			fmt.Fprintf(r.out, "%s", line)
+		}
+		if err == nil {
+			continue
+		}
+		for _, name := range slices.Sorted(maps.Keys(r.running)) { // go test was killed
+			r.endPackage(event{Action: "fail", Package: name})
+		}
+		if err == io.EOF {
+			return nil
+		}
+		return err
+	}
+}
+
+func (r *report) take(e event) {
+	if e.Package == "" { // from the compiler
+		fmt.Fprint(r.out, e.Output)
+		r.failed = r.failed || e.Action == "build-fail"
+		return
+	}
+	p := r.running[e.Package]
+	if p == nil {
+		p = &pkg{tests: make(map[string][]string)}
+		r.running[e.Package] = p
+	}
+	switch e.Action {
+	case "run":
+		r.tests = append(r.tests, e.Test)
+	case "output":
+		if r.verbose {
+			fmt.Fprint(r.out, e.Output)
+		}
+		if e.Test == "" {
+			p.own = append(p.own, e.Output)
+		} else {
+			p.tests[e.Test] = append(p.tests[e.Test], e.Output)
+		}
+	case "pass", "skip", "fail":
+		if e.Test == "" {
+			r.endPackage(e)
+		} else {
+			r.endTest(p, e)
+		}
+	}
+}
+
+// frame matches the lines by which go test -v says which test is running.
+var frame = regexp.MustCompile(`^=== (RUN|PAUSE|CONT|NAME) `)
+
+// take removes a test's output, and returns its result line, such as "--- FAIL: TestA (0.01s)", and
+// its other lines.
+func (p *pkg) take(test string) (result string, lines []string) {
+	for line := range strings.Lines(strings.Join(p.tests[test], "")) { // a long line comes in several events
+		switch {
+		case frame.MatchString(line):
+		case result == "" && strings.HasPrefix(strings.TrimSpace(line), "--- ") && strings.Contains(line, ": "+test+" ("):
+			result = line
+		default:
+			lines = append(lines, line)
+		}
+	}
+	delete(p.tests, test)
+	return result, lines
+}
+
+func (r *report) endTest(p *pkg, e event) {
+	result, lines := p.take(e.Test)
+	if e.Action == "fail" {
+		r.failed = true
+		r.print(result)
+		r.print(lines...)
+		return
+	}
+	messages, direct := split(lines)
+	p.own = append(p.own, direct...) // it may be about another test, like the report of a data race
+	if e.Action == "skip" && len(messages) == 0 {
+		messages = []string{""}
+	}
+	for i, message := range messages {
+		why, partly := strings.CutPrefix(message, "SKIPPED")
+		if partly || e.Action == "skip" && i == len(messages)-1 {
+			why = cmp.Or(strings.TrimLeft(why, ": "), "the test gives no reason")
+			r.skips = append(r.skips, skip{Package: shortName(e.Package), Test: e.Test, Why: why})
+		}
+	}
+}
+
+func (r *report) endPackage(e event) {
+	p := r.running[e.Package]
+	delete(r.running, e.Package)
+	if e.Action != "fail" {
+		if n := len(p.own); n > 0 {
+			r.print(p.own[n-1]) // "ok", or "?" if it has no tests
+			if strings.Contains(p.own[n-1], "[no tests to run]") {
+				r.empty = append(r.empty, shortName(e.Package))
+			}
+		}
+		return
+	}
+	r.failed = true
+	for _, test := range slices.Sorted(maps.Keys(p.tests)) { // a crash or a timeout has cut them off
+		if result, lines := p.take(test); result != "" || len(lines) > 0 {
+			r.print("=== NAME  "+test+"\n", result)
+			r.print(lines...)
+		}
+	}
+	r.print(p.own...)
+}
+
+// print prints output that was held back.
+func (r *report) print(lines ...string) {
+	if !r.verbose {
+		fmt.Fprint(r.out, strings.Join(lines, ""))
+	}
+}
+
+// nameList matches a pattern that is a list of names, such as ^(TestA|TestB)$.
+var nameList = regexp.MustCompile(`^\^\(([\w|]+)\)\$$`)
+
+// verdict returns why a run has failed although go test was content.
+func (r *report) verdict(pattern string) error {
+	switch {
+	case r.failed:
+		return errors.New("go test has reported a failure")
+	case pattern != "" && len(r.empty) > 0:
+		return fmt.Errorf("-run %s matches no test of %s", pattern, strings.Join(r.empty, ", "))
+	case len(r.tests) == 0:
+		return errors.New("no test has run")
+	}
+	if names := nameList.FindStringSubmatch(pattern); names != nil {
+		for name := range strings.SplitSeq(names[1], "|") {
+			if !slices.Contains(r.tests, name) {
+				return fmt.Errorf("-run names %s, but there is no such test", name)
+			}
+		}
+	}
+	return nil
+}
+
+// messageStart matches what t.Log puts before a message. It indents further lines by moreIndent.
+var messageStart = regexp.MustCompile(`^ {4}\S+\.go:\d+: `)
+
+const moreIndent = "        "
+
+// split separates the messages of t.Log and t.Skip, each joined into one line, from the lines that
+// were written directly to the standard streams.
+func split(lines []string) (messages, direct []string) {
+	for _, line := range lines {
+		switch start := messageStart.FindString(line); {
+		case start != "":
+			messages = append(messages, strings.TrimSpace(line[len(start):]))
+		case len(messages) > 0 && strings.HasPrefix(line, moreIndent):
+			messages[len(messages)-1] += " " + strings.TrimSpace(line)
+		default:
+			direct = append(direct, line)
+		}
+	}
+	return messages, direct
+}
+
+func shortName(importPath string) string {
+	return strings.TrimPrefix(importPath, "github.com/flotilla-kv/flotilla/")
+}

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"syscall"
+	"time"
+)
+
+const usage = "usage: gate test [-C DIR] ARGUMENTS, or gate run [-strict] COMMAND"
+
+// recordVariable names the file in which a run collects its skips.
+const recordVariable = "GATE_SKIPS"
+
+// stopTimeout is how long an interrupted command may take to end. Then it is killed.
+const stopTimeout = 30 * time.Second
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	g := gate{record: os.Getenv(recordVariable), expected: expectedFile, root: os.Geteuid() == 0, stdout: os.Stdout, stderr: os.Stderr}
+	status := g.command(ctx, os.Args[1:])
+	stop()
+	os.Exit(status)
+}
+
+// gate is one call of the program.
+type gate struct {
+	record         string // the file of skips; "" until the outermost gate has created it
+	expected       string // the text of expected.txt
+	root           bool
+	stdout, stderr io.Writer
+}
+
+// command runs the program and returns its exit status.
+func (g gate) command(ctx context.Context, args []string) int {
+	var err error
+	switch {
+	case len(args) > 0 && args[0] == "test":
+		err = g.listing(false, func(g gate) error { return g.test(ctx, args[1:]) })
+	case len(args) > 2 && args[0] == "run" && args[1] == "-strict":
+		err = g.listing(true, func(g gate) error { return g.child(ctx, args[2:]).Run() })
+	case len(args) > 1 && args[0] == "run" && args[1] != "-strict":
+		err = g.listing(false, func(g gate) error { return g.child(ctx, args[1:]).Run() })
+	default:
+		fmt.Fprintln(g.stderr, usage)
+		return 2
+	}
+	if err != nil {
+		fmt.Fprintln(g.stderr, "gate: FAIL:", err)
+		return 1
+	}
+	return 0
+}
+
+// listing does the work. Then the outermost gate lists the skips, also after a failure. A strict gate
+// judges them even inside another one.
+func (g gate) listing(strict bool, work func(gate) error) error {
+	expected, err := parseExpected(g.expected, g.root)
+	if err != nil {
+		return err
+	}
+	outermost := g.record == ""
+	if outermost {
+		file, err := os.CreateTemp("", "gate-skips-")
+		if err != nil {
+			return err
+		}
+		g.record = file.Name()
+		defer os.Remove(g.record)
+		if err := file.Close(); err != nil {
+			return err
+		}
+	}
+	failure := work(g)
+	skips, err := readSkips(g.record)
+	if err != nil {
+		return errors.Join(failure, err)
+	}
+	text, unexpected := list(skips, expected, strict)
+	if outermost {
+		fmt.Fprint(g.stdout, text)
+	}
+	if strict && unexpected > 0 {
+		return errors.Join(failure, fmt.Errorf("unexpected skips: %d. Provide what these tests need, or list them in tests/gate/expected.txt", unexpected))
+	}
+	return failure
+}
+
+// child returns a command whose gates add their skips to the record of this one.
+func (g gate) child(ctx context.Context, args []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Env = append(os.Environ(), recordVariable+"="+g.record)
+	cmd.Stdout, cmd.Stderr = g.stdout, g.stderr
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd.WaitDelay = stopTimeout
+	return cmd
+}
