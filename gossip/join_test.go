@@ -131,7 +131,7 @@ func TestMeet(t *testing.T) {
 	}
 }
 
-func TestLongNames(t *testing.T) {
+func TestNamesThatAreLong(t *testing.T) {
 	long := strings.Repeat("n", 63) + "." + strings.Repeat("s", 63) + ".namespace.svc.cluster.local:7000"
 	a := start(t, "1", func(o *Options) { o.Meta.Node, o.Meta.Addr = 1, long })
 	b := start(t, "2", joins(a))

@@ -181,8 +181,8 @@ func TestKeysFoundInData(t *testing.T) {
 	})
 }
 
-// TestLongScripts: a script may take longer than its caller waits for others, if it says so.
-func TestLongScripts(t *testing.T) {
+// TestScriptsThatRunLong: a script may take longer than its caller waits for others, if it says so.
+func TestScriptsThatRunLong(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := acrossBench(t)
 		defer b.server.Close()

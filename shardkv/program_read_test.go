@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// TestLongReadsRunApart reads a whole list that has more pages than may be read together with others, while no more
+// TestSlowReadsRunApart reads a whole list that has more pages than may be read together with others, while no more
 // long reads may run. Other reads do not wait for it.
-func TestLongReadsRunApart(t *testing.T) {
+func TestSlowReadsRunApart(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := acrossBench(t)
 		defer b.server.Close()

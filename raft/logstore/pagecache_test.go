@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk/disktest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -37,10 +38,7 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 // TestFailedSyncsKillsAndPowerCuts tries them in any order, also while the store is opened. Whatever a
 // store has acknowledged, or has shown to its replicas after a start, must be there from then on.
 func TestFailedSyncsKillsAndPowerCuts(t *testing.T) {
-	seeds := uint64(60)
-	if testing.Short() {
-		seeds = 10
-	}
+	seeds := size.Of[uint64](t, 10, 60)
 	starts := 0
 	for seed := range seeds {
 		m := newMachine(t, seed)

@@ -386,62 +386,6 @@ func TestDrainMovesAllLeaders(t *testing.T) {
 	}
 }
 
-// A group that sends as much as it is let shares connections, workers and disks
-// with one that sends little: that waits for a part of what the other has under
-// way, and not for all that it has to say.
-func TestAFatGroupHoldsNobodyUp(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it is about time, of which the race detector takes most")
-	}
-	const fat, thin, patience = 2, 5, 2 * time.Second
-	const size, underWay, much = 100_000, 100, 10_000_000
-	c := newCluster(t, 3, nil)
-	c.group(fat, 1, 2, 3)
-	c.group(thin, 1, 2, 3)
-	c.mustPropose(fat, "x")
-	c.mustPropose(thin, "x")
-	c.until("one node leads both", func() bool { return c.leader(fat) == c.leader(thin) })
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	command := make([]byte, size)
-	room := make(chan struct{}, underWay)
-	var written atomic.Int64
-	var writing sync.WaitGroup
-	writing.Go(func() {
-		for ctx.Err() == nil {
-			leader := c.leading(fat)
-			if leader == nil { // a busy machine may cost it its office
-				time.Sleep(time.Millisecond)
-				continue
-			}
-			room <- struct{}{}
-			writing.Add(1)
-			leader.host.Propose(fat, command, func(r Result) {
-				if r.Err == nil {
-					written.Add(int64(len(command)))
-				}
-				<-room
-				writing.Done()
-			})
-		}
-	})
-	c.until("much is under way", func() bool { return written.Load() > much })
-	began, before := time.Now(), written.Load()
-	var longest time.Duration
-	for time.Since(began) < time.Second {
-		at := time.Now()
-		c.mustPropose(thin, "y")
-		longest = max(longest, time.Since(at))
-	}
-	rate := float64(written.Load()-before) / time.Since(began).Seconds()
-	stop()
-	writing.Wait()
-	if longest > patience || rate < much/10 {
-		t.Errorf("beside %.0f bytes a second the small ones took up to %v", rate, longest)
-	}
-	t.Logf("beside %.1f MB/s the small ones took up to %v", rate/1e6, longest)
-}
-
 // stallable makes the machines of groups to come ready to stand still: those
 // of the node that stall is called with, until the gate opens.
 func (c *cluster) stallable(gate <-chan struct{}) (stall func(*clusterNode)) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
@@ -448,16 +449,13 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 // checks what was promised of each proposal: acknowledged is applied once,
 // refused never, unknown at most once; and all replicas agree.
 func TestSeeds(t *testing.T) {
-	seeds := 40
-	if testing.Short() {
-		seeds = 5
-	}
+	seeds := size.Of(t, 5, 40)
 	done, ran := 0, 0
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			defer func() {
 				if t.Failed() {
-					t.Logf("replay: go test ./raft/multiraft -run '^%s$'", t.Name())
+					t.Logf("replay: go test -tags long ./raft/multiraft -run '^%s$'", t.Name())
 				}
 			}()
 			done += runSeed(t, uint64(seed))

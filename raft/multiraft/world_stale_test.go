@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -141,10 +142,7 @@ func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 // stale read must have applied all that was acknowledged before it was asked
 // less its bound.
 func TestStaleReadsStayWithinTheirBound(t *testing.T) {
-	seeds := 60
-	if testing.Short() {
-		seeds = 8
-	}
+	seeds := size.Of(t, 8, 60)
 	var sum staleTally
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { sum.add(runStaleSeed(t, uint64(seed))) })

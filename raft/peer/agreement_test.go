@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 func TestBasicAgreement(t *testing.T) {
@@ -109,7 +111,7 @@ func TestConcurrentStarts(t *testing.T) {
 		c.retry(5, func() bool {
 			leader := c.leader()
 			before, term := c.must(leader)
-			indexes, commands, steady := c.startTogether(leader, term, short(20, 200))
+			indexes, commands, steady := c.startTogether(leader, term, size.Of(c.t, 20, 200))
 			if !steady {
 				return false // the leader has changed: try again
 			}
@@ -187,7 +189,7 @@ func TestRejoinOfAPartitionedLeader(t *testing.T) {
 // round trips.
 func TestBackUpOverLongConflictingLogs(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		many := short(20, 50)
+		many := size.Of(c.t, 20, 50)
 		c.agree(5)
 
 		// A leader with a single follower: many commands that will not be
@@ -245,7 +247,7 @@ func TestUnreliableAgreement(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.net.set(weather{lossy: true})
 		var running sync.WaitGroup
-		for round := range short(10, 50) {
+		for round := range size.Of(c.t, 10, 50) {
 			for j := range 4 {
 				command := fmt.Appendf(nil, "round %d, %d", round, j)
 				running.Go(func() { c.startAnywhere(command) })
@@ -264,7 +266,7 @@ func TestUnreliableAgreement(t *testing.T) {
 func TestAgreementInAStorm(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.net.set(storm)
-		for round := range short(5, 25) {
+		for round := range size.Of(c.t, 5, 25) {
 			c.agree(3)
 			if round%3 == 0 {
 				leader := c.leader()

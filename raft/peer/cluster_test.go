@@ -81,20 +81,12 @@ func scenarioWith(t *testing.T, n, snapshots int, story func(c *cluster)) {
 	bubble.Test(t, run)
 }
 
-// short returns the smaller number with -short.
-func short(small, full int) int {
-	if testing.Short() {
-		return small
-	}
-	return full
-}
-
 func newCluster(t *testing.T, n, snapshots int) *cluster {
 	seed := *seedFlag
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
-	replay := fmt.Sprintf("go test -race -count=20 ./raft/peer -run '^%s$' -seed %d", t.Name(), seed)
+	replay := fmt.Sprintf("go test -tags long -race -count=20 ./raft/peer -run '^%s$' -seed %d", t.Name(), seed)
 	c := &cluster{
 		t: t, net: newNetwork(n, seed), check: newChecker(t, n, replay),
 		peers: make([]*Raft, n), persisters: make([]*disk, n), ended: make([]chan struct{}, n), stops: make([]chan struct{}, n),

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // TestWireForm: messages survive encoding with gob, and stay small. This includes
@@ -169,7 +170,7 @@ func noise(rng *rand.Rand, n int) []byte {
 func TestHostileDeliveries(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(3, 4))
-	for range short(300, 1000) {
+	for range size.Of(t, 300, 1000) {
 		hostile(t, noise(rng, 800))
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 func TestInitialElection(t *testing.T) {
@@ -57,7 +58,7 @@ func TestReElection(t *testing.T) {
 func TestManyElections(t *testing.T) {
 	scenario(t, 7, func(c *cluster) {
 		c.leader()
-		for range short(4, 12) {
+		for range size.Of(c.t, 4, 12) {
 			away := c.others(-1)[:3]
 			c.unlink(away...)
 			c.leader()
@@ -72,7 +73,7 @@ func TestManyElections(t *testing.T) {
 func TestElectionsInAStorm(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.net.set(storm)
-		for range short(4, 15) {
+		for range size.Of(c.t, 4, 15) {
 			leader := c.leader()
 			c.unlink(leader)
 			c.leader()

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // restart crashes peers and brings them back.
@@ -48,7 +50,7 @@ func TestRestarts(t *testing.T) {
 // Majorities change while other peers are down.
 func TestRestartsOfChangingMajorities(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		for range short(2, 5) {
+		for range size.Of(c.t, 2, 5) {
 			c.agree(5)
 			first := c.leader()
 			rest := c.others(first)
@@ -97,7 +99,7 @@ func TestFigure8(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.agree(1)
 		up := 5
-		for range short(60, 400) {
+		for range size.Of(c.t, 60, 400) {
 			leader := -1
 			for i, rf := range c.peers {
 				if rf == nil {
@@ -143,7 +145,7 @@ func figure8(t *testing.T, first, then weather) {
 	scenario(t, 5, func(c *cluster) {
 		c.net.set(first)
 		c.agree(1)
-		rounds := short(100, 600)
+		rounds := size.Of(c.t, 100, 600)
 		for n := range rounds {
 			if n == rounds/5 {
 				c.net.set(then)
@@ -188,7 +190,7 @@ func churn(t *testing.T, kind weather, least int) {
 		c.agree(5)
 		c.net.set(kind)
 		clients := newClients(c, 3)
-		for range short(6, 20) {
+		for range size.Of(c.t, 6, 20) {
 			c.churnOnce(clients)
 			time.Sleep(time.Duration(100+c.net.intn(600)) * time.Millisecond)
 			c.ok()

@@ -1,6 +1,10 @@
 package peer
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+)
 
 // stateLimit is the largest size of a peer's state if the state machine takes a
 // snapshot after every ten small commands.
@@ -32,7 +36,7 @@ func snapshots(t *testing.T, why away, kind weather, rounds int) {
 		c.net.set(kind)
 		c.agree(3)
 		leader := c.leader()
-		for round := range short(6, rounds) {
+		for round := range size.Of(c.t, 6, rounds) {
 			victim, sender := c.others(leader)[0], leader
 			if round%3 == 1 {
 				sender, victim = c.others(leader)[0], leader
@@ -81,7 +85,7 @@ func (c *cluster) checkStates() {
 func TestSnapshotAllCrash(t *testing.T) {
 	scenarioWith(t, 3, 10, func(c *cluster) {
 		c.agree(3)
-		for range short(2, 5) {
+		for range size.Of(c.t, 2, 5) {
 			for range 5 + c.net.intn(10) {
 				c.agree(3)
 			}
@@ -114,7 +118,7 @@ func TestSnapshotAndSecondRestart(t *testing.T) {
 func TestSnapshotOfEveryCommand(t *testing.T) {
 	scenarioWith(t, 3, 1, func(c *cluster) {
 		c.net.set(weather{lossy: true})
-		for range short(5, 20) {
+		for range size.Of(c.t, 5, 20) {
 			victim := c.net.intn(3)
 			c.crash(victim)
 			for range 3 {

@@ -5,8 +5,10 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/flotilla-kv/flotilla/raft"
 	"pgregory.net/rapid"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // TestNumbersOfCommands steps three replicas by hand, without time, goroutines or
@@ -16,13 +18,14 @@ import (
 func TestNumbersOfCommands(t *testing.T) {
 	t.Parallel()
 	var seen happenings
+	steps := size.Of(t, 200, 600)
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, 3)
 		actions := []func(*rapid.T){
 			w.tick, w.rush, w.start, w.start, w.start, w.deliver, w.deliver, w.deliver, w.deliver,
 			w.settle, w.settle, w.settle, w.snapshot, w.snapshot, w.snapshot, w.crash, w.leave, w.depose,
 		}
-		for range short(200, 600) {
+		for range steps {
 			rapid.SampledFrom(actions).Draw(t, "action")(t)
 			w.examine()
 		}

@@ -1,16 +1,19 @@
 package rafttest
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 var (
-	seeds    = flag.Int("seeds", 1000, "how many seeds TestSimulation runs")
+	seeds    = flag.Int("seeds", 0, "how many seeds TestSimulation runs; 0: the default")
 	seed     = flag.Uint64("seed", 0, "run only this seed, with its trace")
 	duration = flag.Int64("duration", 0, "virtual milliseconds of faults; 0: the default")
 )
@@ -22,10 +25,7 @@ func TestSimulation(t *testing.T) {
 		replay(t, *seed, 1<<30)
 		return
 	}
-	n := *seeds
-	if testing.Short() {
-		n = min(n, 100)
-	}
+	n := cmp.Or(*seeds, size.Of(t, 100, 1000))
 	var total SimResult
 	var mu sync.Mutex
 	var next atomic.Uint64

@@ -13,7 +13,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -325,21 +324,6 @@ func TestInstallReplacesTheState(t *testing.T) {
 		}
 		if _, err := s.Replica(key(5, 5)).Snapshot(); !errors.Is(err, ErrNoState) {
 			t.Fatalf("snapshot of nothing: %v", err)
-		}
-	})
-}
-
-// A transaction that has locked its keys keeps all of its values in one record.
-func TestSnapshotOfAVeryLargeRecord(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it takes some seconds")
-	}
-	engines(t, func(t *testing.T, s *Store) {
-		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
-		put(t, a, 40, "intent="+strings.Repeat("v", limits.RequestBytesMax))
-		copyTo(t, a, b)
-		if value, _, err := b.Get([]byte("intent")); len(value) != limits.RequestBytesMax {
-			t.Errorf("%d bytes, %v", len(value), err)
 		}
 	})
 }

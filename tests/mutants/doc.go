@@ -12,7 +12,8 @@
 // A mutant is a row in table_*.go. It has a name, the rule that it breaks, one or
 // more replacements of source text, and the tests that must fail. The old text
 // must occur exactly once in its file. The compiler gets the changed text with
-// "go test -overlay", so the working tree is not modified.
+// "go test -overlay", so the working tree is not modified. The tests are built
+// with the tag long, so a row may name a TestLong... if the quick variant misses the bug.
 //
 // # Results
 //
@@ -25,9 +26,9 @@
 //	ERROR       the row does not fit the code: its text was changed or moved, the
 //	            mutant does not compile, or a test was renamed. Adapt the row.
 //
-// "go test ./tests/mutants" finds most errors of the table within a minute,
-// without running the mutants. Run it after changing source that the table
-// quotes.
+// "go test -tags long ./tests/mutants" finds most errors of the table within a
+// minute, without running the mutants. Run it after changing source that the
+// table quotes.
 //
 // With -sim there is a column for each simulation that uses the changed package.
 // It shows how many seeds the simulation needed to find the bug, or "-" if all

@@ -55,7 +55,7 @@ const buildTimeout = 10 * time.Minute
 // do runs the command. A failing test is not an error; a command that cannot run
 // is.
 func (r run) do(ctx context.Context) (result, error) {
-	args := []string{"test", "-json", "-vet=off", "-count=1", "-timeout", r.timeout.String(), "-run", r.pattern}
+	args := []string{"test", "-json", "-vet=off", "-tags", "long", "-count=1", "-timeout", r.timeout.String(), "-run", r.pattern}
 	if r.overlay != "" {
 		args = append(args, "-overlay", r.overlay)
 	}

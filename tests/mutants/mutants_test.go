@@ -8,13 +8,13 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // root returns the module's root.
@@ -28,7 +28,8 @@ func root(t *testing.T) string {
 }
 
 // TestEveryMutantFits checks the table without running the mutants: each text
-// occurs once, the changed code parses, and each test exists.
+// occurs once, the changed code parses, and each test exists. The long variant
+// also finds names that a mutant leaves unused.
 func TestEveryMutantFits(t *testing.T) {
 	root := root(t)
 	names := make(map[string]bool)
@@ -50,8 +51,8 @@ func TestEveryMutantFits(t *testing.T) {
 			if _, err := format.Source([]byte(text)); err != nil {
 				t.Errorf("%s: %s: %v", m.name, path, err)
 			}
-			if testing.Short() {
-				continue // checking the types of whole packages is slow under the race detector
+			if !size.Of(t, false, true) {
+				continue // checking the types of whole packages is slow
 			}
 			for _, unused := range leftUnused(t, path, text) {
 				t.Errorf("%s: it does not compile: %v", m.name, unused)
@@ -124,133 +125,6 @@ func testsOf(t *testing.T, dir string) (names []string) {
 	return names
 }
 
-// toy is a module whose tests find some bugs in it.
-var toy = map[string]string{
-	"go.mod": "module toy\n\ngo 1.26\n",
-	"toy.go": `package toy
-
-// Sum adds.
-func Sum(a, b int) int { return a + b }
-
-// Steps counts down.
-func Steps(n int) (steps int) {
-	for ; n > 0; n-- {
-		steps++
-	}
-	return steps
-}
-`,
-	"toy_test.go": `package toy
-
-import "testing"
-
-func TestSum(t *testing.T) {
-	if Sum(1, 2) != 3 {
-		t.Error("wrong")
-	}
-}
-
-func TestZero(t *testing.T) {
-	if Sum(0, 0) != 0 {
-		t.Error("wrong")
-	}
-}
-
-func TestSteps(t *testing.T) {
-	if Steps(3) != 3 {
-		t.Error("wrong")
-	}
-}
-`,
-}
-
-func toyModule(t *testing.T) string {
-	t.Helper()
-	dir := t.TempDir()
-	for name, text := range toy {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return dir
-}
-
-// TestVerdicts runs good and bad rows on a small module and checks the results.
-// The module's files must not change.
-func TestVerdicts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds a module several times")
-	}
-	dir := toyModule(t)
-	sum := func(name, new string, killers ...killer) *mutant {
-		return &mutant{name: name, breaks: "a rule", changes: in("toy.go", "return a + b", new), killers: killers}
-	}
-	sumTest, zeroTest := killer{pkg: ".", test: "TestSum"}, killer{pkg: ".", test: "TestZero"}
-	endless := mutant{name: "endless", changes: in("toy.go", "n--", "n++"), killers: by(".", "TestSteps")}
-	patient := endless
-	patient.hangs = true
-	for _, c := range []struct {
-		m                *mutant
-		survived, failed string
-	}{
-		{m: sum("killed", "return a - b", sumTest)},
-		{m: sum("crashes", "panic(a)", sumTest, zeroTest)},
-		{m: sum("exits", "os.Exit(3); return 0", sumTest), failed: "does not compile"},
-		{m: sum("survives-one", "return a - b", sumTest, zeroTest), survived: "TestZero"},
-		{m: sum("rotten", "return a - b", killer{pkg: ".", test: "TestGone"}), failed: "did not run"},
-		{m: &mutant{name: "rotted", changes: in("toy.go", "return a * b", ""), killers: by(".", "TestSum")}, failed: "occurs 0 times"},
-		{m: &mutant{name: "ambiguous", changes: in("toy.go", "func S", ""), killers: by(".", "TestSum")}, failed: "occurs 2 times"},
-		{m: &endless, failed: "hangs"},
-		{m: &patient},
-	} {
-		v, err := judge(t.Context(), dir, c.m, time.Second)
-		if err != nil {
-			t.Fatal(err)
-		}
-		said := ""
-		if v.err != nil {
-			said = v.err.Error()
-		}
-		if (said == "") != (c.failed == "") || !strings.Contains(said, c.failed) {
-			t.Errorf("%s: error %q, want one that has %q", c.m.name, said, c.failed)
-		}
-		if survived := strings.Join(v.survived, " "); (survived == "") != (c.survived == "") || !strings.Contains(survived, c.survived) {
-			t.Errorf("%s: survived %q, want %q", c.m.name, survived, c.survived)
-		}
-	}
-	for name, text := range toy {
-		if have, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(have) != text {
-			t.Errorf("%s was changed: %v", name, err)
-		}
-	}
-}
-
-// TestASession checks the rows printed for each mutant, and that the error names
-// the survivors.
-func TestASession(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds a module several times")
-	}
-	killed := &mutant{name: "killed", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestSum")}
-	survives := &mutant{name: "survives", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestZero")}
-	var out bytes.Buffer
-	s := &session{root: toyModule(t), mutants: []*mutant{killed, survives}, seeds: 5, timeout: time.Minute, out: &out}
-	err := s.run(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "survived: survives\n") {
-		t.Errorf("error %v", err)
-	}
-	for _, want := range []string{`no column "cluster"`, "\nkilled    . TestSum", "\nsurvives  SURVIVED: . TestZero passes", "2 mutants, 1 killed"} {
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("the output lacks %q:\n%s", want, &out)
-		}
-	}
-
-	s.mutants = []*mutant{{name: "any", changes: killed.changes, killers: by(".", "TestGone")}}
-	if err := s.run(t.Context()); err == nil || !strings.Contains(err.Error(), "TestGone does not pass") {
-		t.Errorf("a killer that is not there: %v", err)
-	}
-}
-
 // TestSimulationColumn parses output of the simulations.
 func TestSimulationColumn(t *testing.T) {
 	for _, c := range []struct {
@@ -261,8 +135,8 @@ func TestSimulationColumn(t *testing.T) {
 		{column: "one group", want: "-", events: []event{{Action: "run", Test: "TestSimulation"}, {Action: "pass", Test: "TestSimulation"}}},
 		{column: "one group", want: "17", events: []event{{Action: "run", Test: "TestSimulation"}, {Action: "fail", Test: "TestSimulation"}},
 			output: "    sim_test.go:42: seed 17: durable vote: replica 2\n"},
-		{column: "many groups", want: "8", events: []event{{Action: "run", Test: "TestSeeds"}, {Action: "fail", Test: "TestSeeds"}},
-			output: "--- FAIL: TestSeeds (3.61s)\n    --- FAIL: TestSeeds/7 (0.06s)\n    --- FAIL: TestSeeds/9 (0.11s)\n"},
+		{column: "many groups", want: "8", events: []event{{Action: "run", Test: "TestLongSeeds"}, {Action: "fail", Test: "TestLongSeeds"}},
+			output: "--- FAIL: TestLongSeeds (3.61s)\n    --- FAIL: TestLongSeeds/7 (0.06s)\n    --- FAIL: TestLongSeeds/9 (0.11s)\n"},
 		{column: "cluster", want: "23", events: []event{{Action: "run", Test: "TestSeeds"}, {Action: "fail", Test: "TestSeeds"}},
 			output: "    sim_test.go:42: seed 23: violation: lost write\n"},
 		{column: "cluster", want: "crash", events: []event{{Action: "run", Test: "TestSeeds"}, {Action: "fail"}}, output: "panic: oh\n"},

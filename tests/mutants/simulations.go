@@ -37,10 +37,10 @@ var simulations = []simulation{
 		seed:    regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): `),
 	},
 	{
-		column: "many groups", pkg: "./raft/multiraft", test: "TestSeeds", first: 0,
+		column: "many groups", pkg: "./raft/multiraft", test: "TestLongSeeds", first: 0,
 		reaches: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore"},
 		args:    func(int) []string { return nil }, // it has a fixed set of seeds
-		seed:    regexp.MustCompile(`(?m)^\s*--- FAIL: TestSeeds/(\d+) `),
+		seed:    regexp.MustCompile(`(?m)^\s*--- FAIL: TestLongSeeds/(\d+) `),
 	},
 	{
 		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", first: 1,

@@ -31,13 +31,13 @@ func collectionMutants() []*mutant {
 			name:    "separator-too-short",
 			breaks:  "an inner node of a collection leads to the child that has a key",
 			changes: in("internal/keys/keyspace/tree.go", "first[:min(n+1, len(first))]", "first[:min(n, len(first))]"),
-			killers: by(keyspace, "TestRandomProgramsWithPages"),
+			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "a-large-element-stays",
 			breaks:  "the pages of a large element go when it is removed",
 			changes: in("internal/keys/keyspace/tree.go", "	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)\n", ""),
-			killers: by(keyspace, "TestRandomProgramsWithPages"),
+			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "pages-of-a-group-stay",
@@ -49,7 +49,7 @@ func collectionMutants() []*mutant {
 			name:    "scores-of-removed-members-stay",
 			breaks:  "ZREMRANGEBYSCORE removes members from both trees of a sorted set",
 			changes: in("internal/keys/keyspace/ranking.go", "	r.second.removeAll(names)\n", ""),
-			killers: by(commands, "TestZSetsInPages"),
+			killers: by(commands, "TestLongZSetsInPages"),
 		},
 		{
 			name:    "failed-command-goes-on",

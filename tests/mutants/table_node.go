@@ -173,7 +173,7 @@ func nodeMutants() []*mutant {
 			name:    "stale-read-without-its-bound",
 			breaks:  "a stale read returns nothing older than it allows",
 			changes: in("raft/multiraft/reads.go", "age <= bound &&", "age <= 1000*bound &&"),
-			killers: by("./raft/multiraft", "TestStaleReadsStayWithinTheirBound"),
+			killers: by("./raft/multiraft", "TestLongStaleReadsStayWithinTheirBound"),
 		},
 		{
 			name:    "log-cut-before-the-flush",

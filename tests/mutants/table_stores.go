@@ -20,7 +20,7 @@ func storeMutants() []*mutant {
 			name:    "page-cache-trusted-by-a-cluster",
 			breaks:  "writes survive failed syncs, restarts and then a power failure on all nodes",
 			changes: in("raft/logstore/model.go", "m.durable, m.lacking = m.volatile, false //", "//"),
-			killers: by("./tests/sim", "TestSeeds"),
+			killers: by("./tests/sim", "TestLongSeeds"),
 		},
 		{
 			name:    "last-entry-of-a-write-dropped",

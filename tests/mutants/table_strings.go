@@ -12,19 +12,19 @@ func stringMutants() []*mutant {
 			name:    "string-loses-what-follows-a-write",
 			breaks:  "a write to a part of a string leaves the rest of the page alone",
 			changes: in("internal/keys/largestring/largestring.go", "	copy(b, page)\n", ""),
-			killers: by(keyspace, "TestRandomProgramsWithPages"),
+			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "string-is-cached-while-pages-are-missing",
 			breaks:  "a program that lacked pages sees them when it runs again",
 			changes: in("internal/keys/keyspace/text.go", "if len(t.key.space.missing) == 0 &&", "if"),
-			killers: by(keyspace, "TestRandomProgramsWithPages"),
+			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "string-is-cached-after-a-write",
 			breaks:  "a program sees what it has written to a string",
 			changes: in("internal/keys/keyspace/text.go", "t.head.Bytes, t.all = max(t.head.Bytes, at+len(part)), nil", "t.head.Bytes = max(t.head.Bytes, at+len(part))"),
-			killers: by(keyspace, "TestRandomProgramsWithPages"),
+			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "new-string-asks-for-its-pages",

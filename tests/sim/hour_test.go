@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"cmp"
 	"flag"
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
@@ -14,13 +16,7 @@ var ordersFlag = flag.Duration("orders", 0, "simulated `duration` of TestAnOpera
 // faults come and go. Every second the test also asks for explanations of
 // everything, and repeats each decision.
 func TestAnOperatorsHour(t *testing.T) {
-	at := *ordersFlag
-	switch {
-	case at == 0 && testing.Short():
-		at = 30 * time.Second
-	case at == 0:
-		at = 2 * time.Minute
-	}
+	at := cmp.Or(*ordersFlag, size.Of(t, 30*time.Second, 2*time.Minute))
 	w := newWorld(Options{Seed: *firstFlag})
 	p := &w.profile
 	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.window, p.keys = 5, 3, 3, 8, 2, 2, 2

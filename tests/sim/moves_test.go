@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -66,7 +67,7 @@ func TestEachStepOfAMove(t *testing.T) {
 			for _, fault := range []string{"kill", "pause", "cut"} {
 				for _, twice := range []bool{false, true} {
 					seed++
-					if !*allSteps && (seed%2 == 1 || testing.Short() && seed%18 != 0) {
+					if !*allSteps && seed%size.Of[uint64](t, 18, 2) != 0 {
 						continue
 					}
 					name := fmt.Sprintf("%v/%s/%s", step, victim, fault)
@@ -95,7 +96,7 @@ func (s *script) play(seed uint64) {
 	r := w.run()
 	defer func() {
 		if s.Failed() {
-			s.Logf("replay: go test ./tests/sim -all-steps -run '^%s$'", s.Name())
+			s.Logf("replay: go test -tags long ./tests/sim -all-steps -run '^%s$'", s.Name())
 		}
 	}()
 	switch {

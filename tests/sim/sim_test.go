@@ -1,11 +1,14 @@
 package sim
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 var (
@@ -13,12 +16,6 @@ var (
 	seedsFlag = flag.Int("seeds", 0, "how many seeds TestSeeds runs; 0 means a default that fits into a test run")
 
 	rewriteFlag = flag.Bool("rewrite", false, "store the current trace hashes in testdata")
-)
-
-// The default numbers of seeds, without and with -short.
-const (
-	seedsInTests      = 100
-	seedsInShortTests = 10
 )
 
 // TestSeeds runs seeds in ascending order and stops at the first violation.
@@ -33,13 +30,7 @@ func TestSmallSeeds(t *testing.T) {
 }
 
 func runSeeds(t *testing.T, o Options, called string) (total Counts) {
-	seeds := *seedsFlag
-	switch {
-	case seeds == 0 && testing.Short():
-		seeds = seedsInShortTests
-	case seeds == 0:
-		seeds = seedsInTests
-	}
+	seeds := cmp.Or(*seedsFlag, size.Of(t, 10, 100))
 	for seed := *firstFlag; seed < *firstFlag+uint64(seeds); seed++ {
 		o.Seed = seed
 		r := Run(o)

@@ -112,7 +112,7 @@ func TestDeleteOfAnEntryThatIsGone(t *testing.T) {
 }
 
 // The keys in inner nodes can be longer than a node should be.
-func TestLongNamesWithTheSameBeginning(t *testing.T) {
+func TestNamesWithTheSameLongBeginning(t *testing.T) {
 	k, beginning := newKey(), strings.Repeat("x", 3*nodeMax)
 	var want []string
 	for i := range 300 {

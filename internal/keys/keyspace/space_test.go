@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // cluster is a source, and what is stored behind it.
@@ -260,10 +261,7 @@ func TestRandomProgramsWithPages(t *testing.T) {
 	defer SmallPages(24, 64)()
 	fieldNames = "xyzuvwopqrstklmnabcdefghij"
 	defer func() { fieldNames = "xyz" }()
-	seeds := uint64(600)
-	if testing.Short() {
-		seeds = 100
-	}
+	seeds := size.Of[uint64](t, 100, 600)
 	testRandomPrograms(t, seeds)
 }
 

@@ -51,8 +51,8 @@ func TestAStartingReplicaIsAskedAgain(t *testing.T) {
 	})
 }
 
-// TestLongCallsAreNotRepeatedForever: a call that fails after a minute has done something, but may never come to an end.
-func TestLongCallsAreNotRepeatedForever(t *testing.T) {
+// TestSlowCallsAreNotRepeatedForever: a call that fails after a minute has done something, but may never come to an end.
+func TestSlowCallsAreNotRepeatedForever(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
 		began := time.Now()

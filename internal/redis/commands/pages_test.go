@@ -9,24 +9,20 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // Collections in pages behave as others do. These tests have small ones use pages too.
 
 func inPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
 
-func pageSteps() int {
-	if testing.Short() {
-		return 500
-	}
-	return 2500
-}
+func pageSteps(t *testing.T) int { return size.Of(t, 500, 2500) }
 
 func TestStringsInPages(t *testing.T) {
 	t.Cleanup(keyspace.SmallPages(6, 24)) // pages of 3 bytes
 	for seed := range uint64(4) {
-		randomLikeRedis(t, seed, stringGrammar, "hset hash field value", pageSteps())
-		randomLikeRedis(t, seed, bitGrammar, "setbit a 500 1", pageSteps())
+		randomLikeRedis(t, seed, stringGrammar, "hset hash field value", pageSteps(t))
+		randomLikeRedis(t, seed, bitGrammar, "setbit a 500 1", pageSteps(t))
 	}
 	t.Run("parts", TestPartsOfStringsLikeRedis)
 	t.Run("bits", TestBitsLikeRedis)
@@ -36,7 +32,7 @@ func TestStringsInPages(t *testing.T) {
 func TestListsInPages(t *testing.T) {
 	inPages(t)
 	for seed := range uint64(4) {
-		randomLikeRedis(t, seed, listGrammar, "hset hash field value", pageSteps())
+		randomLikeRedis(t, seed, listGrammar, "hset hash field value", pageSteps(t))
 	}
 }
 
@@ -47,7 +43,7 @@ func TestZSetsInPages(t *testing.T) {
 		for i := range members {
 			g["MEMBER"] = append(g["MEMBER"], "m"+strconv.Itoa(i))
 		}
-		randomLikeRedis(t, uint64(seed), g, "zadd a 0 "+strings.Join(g["MEMBER"], " 0 "), pageSteps())
+		randomLikeRedis(t, uint64(seed), g, "zadd a 0 "+strings.Join(g["MEMBER"], " 0 "), pageSteps(t))
 	}
 }
 
@@ -55,7 +51,7 @@ func TestSetsInPages(t *testing.T) {
 	inPages(t)
 	for seed, n := range []int{6, 40, 600} {
 		g := setGrammar(n)
-		randomLikeRedis(t, uint64(seed), g, "sadd a "+strings.Join(g["MEMBER"], " "), pageSteps(), "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
+		randomLikeRedis(t, uint64(seed), g, "sadd a "+strings.Join(g["MEMBER"], " "), pageSteps(t), "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
 	}
 }
 
@@ -70,7 +66,7 @@ func TestHashesInPages(t *testing.T) {
 			"KEY":   {"a", "b", "list"},
 			"FIELD": {"a", "b", "c", "d", "12", "13"},
 			"VALUE": {"1", "-2", "0.5", "1e3", "9223372036854775807", "text", "a-longer-text-with-forty-characters-or-so"},
-		}, "rpush list a", pageSteps(), "hgetall", "hkeys", "hvals")
+		}, "rpush list a", pageSteps(t), "hgetall", "hkeys", "hvals")
 	}
 }
 
@@ -80,7 +76,7 @@ func TestStreamsInPages(t *testing.T) {
 	for seed := range uint64(6) {
 		both := newSameStreams(t, redis, seed%2 == 1)
 		g := streamWords{rand.New(rand.NewPCG(seed, 2))}
-		for step := range pageSteps() {
+		for step := range pageSteps(t) {
 			both.do(t, g.command()...)
 			if step%10 == 0 {
 				both.do(t, "copy", g.key(), "copy", "replace")
@@ -105,7 +101,7 @@ func TestManyPendingEntries(t *testing.T) {
 		for i := range pendingIDs {
 			both.do(t, "xadd", "s", strconv.Itoa(i+1), "f", "v")
 		}
-		for range pageSteps() / 5 {
+		for range pageSteps(t) / 5 {
 			both.do(t, "xgroup", "create", "s", g.group(), g.id())
 			both.do(t, g.command()...)
 			both.do(t, g.command()...)

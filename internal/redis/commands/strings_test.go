@@ -350,7 +350,7 @@ func fields(line string) [][]byte {
 }
 
 // Redis refuses strings that are too long in the same way if its limit is the same.
-func TestLongStringsLikeRedis(t *testing.T) {
+func TestStringsOfManyBytesLikeRedis(t *testing.T) {
 	t.Run("short", func(t *testing.T) { testLongStrings(t, limits.ValueBytesMax) })
 	t.Run("large", func(t *testing.T) { testLongStrings(t, limits.StringBytesMax) })
 }

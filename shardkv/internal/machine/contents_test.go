@@ -66,8 +66,8 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	}
 }
 
-// TestLongNamesFitIntoAnAnswer lists keys whose names have more bytes than a message may have.
-func TestLongNamesFitIntoAnAnswer(t *testing.T) {
+// TestAnAnswerHasRoomForLongNames lists keys whose names have more bytes than a message may have.
+func TestAnAnswerHasRoomForLongNames(t *testing.T) {
 	r := levelled(t, 1)
 	const keys, messageBytesMax = 300, 16 << 20
 	for i := range keys {

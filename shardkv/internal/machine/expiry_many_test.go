@@ -5,7 +5,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"testing"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -45,34 +44,5 @@ func TestExpiredKeysGoInOneOrder(t *testing.T) {
 		if left := a.digests(t)[0].Keys + a.digests(t)[1].Keys; left > 0 || a.machine.due != math.MaxInt64 {
 			t.Fatalf("seed %d: %d keys are left, the next expires at %d", seed, left, a.machine.due)
 		}
-	}
-}
-
-// TestManyKeysExpireTogether checks that removal does not delay writers. With one iterator for
-// each entry, removing the keys took fifteen times as long as writing them.
-func TestManyKeysExpireTogether(t *testing.T) {
-	if testing.Short() {
-		t.Skip("SKIPPED what ends together: -short, and it is about time")
-	}
-	r := newPebbleRig(t)
-	r.born(t, epoch, 1)
-	const atOnce, keys = 1000, 300_000
-	began := time.Now()
-	for first := 0; first < keys; first += atOnce {
-		e := entry{stamp: epoch}
-		for i := range atOnce {
-			o := put(fmt.Sprint("k", first+i), "v")
-			o.TTL = 60_000
-			e.commands = append(e.commands, EncodeCommand(plain(0, o)))
-		}
-		r.apply(t, e)
-	}
-	made := time.Since(began)
-	began = time.Now()
-	for stamp := epoch + 60_100; r.machine.due <= stamp; {
-		r.one(t, stamp, TimeOnly{})
-	}
-	if gone := time.Since(began); gone > 5*made {
-		t.Errorf("%d keys were written in %v and expired in %v", keys, made, gone)
 	}
 }

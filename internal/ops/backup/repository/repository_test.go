@@ -58,9 +58,6 @@ func TestWhatIsStoredCanBeRead(t *testing.T) {
 
 func TestTheNextBackupStoresOnlyWhatIsNew(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
-		if testing.Short() && key != nil {
-			t.Skip("splitting is slow under the race detector")
-		}
 		r := openMemory(t, newMemory(), key)
 		unlock := lockFor(t, r)
 		data := content(1, 24<<20)

@@ -22,9 +22,6 @@ func splitAll(data []byte, max int) (pieces [][]byte) {
 }
 
 func TestPiecesDependOnTheContentOnly(t *testing.T) {
-	if testing.Short() {
-		t.Skip("64 MiB take long under the race detector, and nothing is concurrent")
-	}
 	data := make([]byte, 64<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	whole, parts := splitAll(data, len(data)), splitAll(data, 100_000)

@@ -1,0 +1,13 @@
+//go:build long
+
+package commands
+
+import "testing"
+
+func TestLongStringsInPages(t *testing.T)     { TestStringsInPages(t) }
+func TestLongListsInPages(t *testing.T)       { TestListsInPages(t) }
+func TestLongZSetsInPages(t *testing.T)       { TestZSetsInPages(t) }
+func TestLongSetsInPages(t *testing.T)        { TestSetsInPages(t) }
+func TestLongHashesInPages(t *testing.T)      { TestHashesInPages(t) }
+func TestLongStreamsInPages(t *testing.T)     { TestStreamsInPages(t) }
+func TestLongManyPendingEntries(t *testing.T) { TestManyPendingEntries(t) }

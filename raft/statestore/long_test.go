@@ -1,0 +1,22 @@
+//go:build long
+
+package statestore
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+)
+
+// A transaction that has locked its keys keeps all of its values in one record.
+func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
+		put(t, a, 40, "intent="+strings.Repeat("v", limits.RequestBytesMax))
+		copyTo(t, a, b)
+		if value, _, err := b.Get([]byte("intent")); len(value) != limits.RequestBytesMax {
+			t.Errorf("%d bytes, %v", len(value), err)
+		}
+	})
+}

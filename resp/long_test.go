@@ -1,0 +1,30 @@
+//go:build long
+
+package resp
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// KEYS refuses more than the size of a reply, and gives the memory back.
+func TestLongKeysBeyondAReply(t *testing.T) {
+	s, _ := startModel(t, 16, nil)
+	c := dial(t, s.Addr().String())
+	long := []string{"MSET"}
+	for i := range replyBytesMax/60_000 + 1 {
+		long = append(long, fmt.Sprint(strings.Repeat("long", 15_000), i), "")
+		if len(long) > 100 || i == replyBytesMax/60_000 {
+			c.expect("+OK\r\n", long...)
+			long = long[:1]
+		}
+	}
+	if got := c.do("KEYS", "*"); !strings.HasPrefix(got, "-UNSUPPORTED ") {
+		t.Errorf("KEYS of more than 64 MiB: %.100q", got)
+	}
+	eventually(t, "the memory is given back", func() bool {
+		c.expect("+PONG\r\n", "PING")
+		return s.pool.held.Load() < 1<<20
+	})
+}

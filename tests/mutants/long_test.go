@@ -1,0 +1,135 @@
+//go:build long
+
+package main
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestLongEveryMutantFits(t *testing.T) { TestEveryMutantFits(t) }
+
+// toy is a module whose tests find some bugs in it.
+var toy = map[string]string{
+	"go.mod": "module toy\n\ngo 1.26\n",
+	"toy.go": `package toy
+
+// Sum adds.
+func Sum(a, b int) int { return a + b }
+
+// Steps counts down.
+func Steps(n int) (steps int) {
+	for ; n > 0; n-- {
+		steps++
+	}
+	return steps
+}
+`,
+	"toy_test.go": `package toy
+
+import "testing"
+
+func TestSum(t *testing.T) {
+	if Sum(1, 2) != 3 {
+		t.Error("wrong")
+	}
+}
+
+func TestZero(t *testing.T) {
+	if Sum(0, 0) != 0 {
+		t.Error("wrong")
+	}
+}
+
+func TestSteps(t *testing.T) {
+	if Steps(3) != 3 {
+		t.Error("wrong")
+	}
+}
+`,
+}
+
+func toyModule(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	for name, text := range toy {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+// TestLongVerdicts runs good and bad rows on a small module and checks the results.
+// The module's files must not change.
+func TestLongVerdicts(t *testing.T) {
+	dir := toyModule(t)
+	sum := func(name, new string, killers ...killer) *mutant {
+		return &mutant{name: name, breaks: "a rule", changes: in("toy.go", "return a + b", new), killers: killers}
+	}
+	sumTest, zeroTest := killer{pkg: ".", test: "TestSum"}, killer{pkg: ".", test: "TestZero"}
+	endless := mutant{name: "endless", changes: in("toy.go", "n--", "n++"), killers: by(".", "TestSteps")}
+	patient := endless
+	patient.hangs = true
+	for _, c := range []struct {
+		m                *mutant
+		survived, failed string
+	}{
+		{m: sum("killed", "return a - b", sumTest)},
+		{m: sum("crashes", "panic(a)", sumTest, zeroTest)},
+		{m: sum("exits", "os.Exit(3); return 0", sumTest), failed: "does not compile"},
+		{m: sum("survives-one", "return a - b", sumTest, zeroTest), survived: "TestZero"},
+		{m: sum("rotten", "return a - b", killer{pkg: ".", test: "TestGone"}), failed: "did not run"},
+		{m: &mutant{name: "rotted", changes: in("toy.go", "return a * b", ""), killers: by(".", "TestSum")}, failed: "occurs 0 times"},
+		{m: &mutant{name: "ambiguous", changes: in("toy.go", "func S", ""), killers: by(".", "TestSum")}, failed: "occurs 2 times"},
+		{m: &endless, failed: "hangs"},
+		{m: &patient},
+	} {
+		v, err := judge(t.Context(), dir, c.m, time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		said := ""
+		if v.err != nil {
+			said = v.err.Error()
+		}
+		if (said == "") != (c.failed == "") || !strings.Contains(said, c.failed) {
+			t.Errorf("%s: error %q, want one that has %q", c.m.name, said, c.failed)
+		}
+		if survived := strings.Join(v.survived, " "); (survived == "") != (c.survived == "") || !strings.Contains(survived, c.survived) {
+			t.Errorf("%s: survived %q, want %q", c.m.name, survived, c.survived)
+		}
+	}
+	for name, text := range toy {
+		if have, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(have) != text {
+			t.Errorf("%s was changed: %v", name, err)
+		}
+	}
+}
+
+// TestLongASession checks the rows printed for each mutant, and that the error names
+// the survivors.
+func TestLongASession(t *testing.T) {
+	killed := &mutant{name: "killed", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestSum")}
+	survives := &mutant{name: "survives", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestZero")}
+	var out bytes.Buffer
+	s := &session{root: toyModule(t), mutants: []*mutant{killed, survives}, seeds: 5, timeout: time.Minute, out: &out}
+	err := s.run(t.Context())
+	if err == nil || !strings.Contains(err.Error(), "survived: survives\n") {
+		t.Errorf("error %v", err)
+	}
+	for _, want := range []string{`no column "cluster"`, "\nkilled    . TestSum", "\nsurvives  SURVIVED: . TestZero passes", "2 mutants, 1 killed"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the output lacks %q:\n%s", want, &out)
+		}
+	}
+
+	s.mutants = []*mutant{{name: "any", changes: killed.changes, killers: by(".", "TestGone")}}
+	if err := s.run(t.Context()); err == nil || !strings.Contains(err.Error(), "TestGone does not pass") {
+		t.Errorf("a killer that is not there: %v", err)
+	}
+}

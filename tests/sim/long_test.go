@@ -1,0 +1,11 @@
+//go:build long
+
+package sim
+
+import "testing"
+
+func TestLongSeeds(t *testing.T)                  { TestSeeds(t) }
+func TestLongSmallSeeds(t *testing.T)             { TestSmallSeeds(t) }
+func TestLongAnOperatorsHour(t *testing.T)        { TestAnOperatorsHour(t) }
+func TestLongEachStepOfAMove(t *testing.T)        { TestEachStepOfAMove(t) }
+func TestLongEachStepOfATransaction(t *testing.T) { TestEachStepOfATransaction(t) }
