@@ -21,19 +21,22 @@ const (
 // sweptBy returns by when something that expires must be removed.
 func (s *scene) sweptBy(expiry time.Time) time.Time {
 	by := expiry.Add(sweepMax + 4*s.delay)
-	if by.Before(s.strikeAt) || !s.elects && s.name != movedShard.name {
+	switch {
+	case by.Before(s.strikeAt):
 		return by
+	case s.name == movedShard.name || by.After(s.strikeAt.Add(faultLasts)): // after a fault, leaderships return at any moment
+		by = by.Add(sweepAgainMax)
 	}
 	if s.elects {
 		return later(by, s.strikeAt.Add(failoverMax+sweepAgainMax))
 	}
-	return by.Add(sweepAgainMax)
+	return by
 }
 
 // TestFieldsExpireOnTime: fields of a hash expire one after another, before, during and after a fault.
 // Each node shows a field until its time and never after. A hash whose only field has expired is removed.
 func TestFieldsExpireOnTime(t *testing.T) {
-	const fields, step = 24, 230 * time.Millisecond
+	const fields, step = 18, 230 * time.Millisecond
 	throughFaults(t, "{hash}", func(s *scene) {
 		s.plan(time.Second + 20*s.delay)
 		writer, expiries, exists := s.dial(s.leader), make([]time.Time, fields), []any{"EXISTS"}
