@@ -18,6 +18,7 @@ type stream struct {
 	link     *link
 	chunks   []chunk
 	bytes    int
+	sentAt   time.Time // when the last byte leaves, if the link has a limit
 	endAt    time.Time // when the reader learns that no more will come; zero: more may
 	readable signal
 	writable signal
@@ -27,6 +28,17 @@ type stream struct {
 type chunk struct {
 	at   time.Time // of its arrival
 	data []byte
+}
+
+// arrival returns when so many bytes arrive if they are written now.
+func (s *stream) arrival(bytes int) time.Time {
+	if now := time.Now(); s.sentAt.Before(now) {
+		s.sentAt = now
+	}
+	if s.link.rate > 0 {
+		s.sentAt = s.sentAt.Add(time.Duration(bytes) * time.Second / time.Duration(s.link.rate))
+	}
+	return s.sentAt.Add(s.link.delay)
 }
 
 // arrived reports whether the link has delivered what was due at a time.
@@ -106,7 +118,7 @@ func (c *conn) Write(p []byte) (written int, err error) {
 			if len(c.out.chunks) == 0 { // otherwise the reader waits for an earlier time
 				n.wake(&c.out.readable)
 			}
-			c.out.chunks = append(c.out.chunks, chunk{time.Now().Add(c.out.link.delay), bytes.Clone(p[written : written+fits])})
+			c.out.chunks = append(c.out.chunks, chunk{c.out.arrival(fits), bytes.Clone(p[written : written+fits])})
 			c.out.bytes += fits
 			written += fits
 		}

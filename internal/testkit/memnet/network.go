@@ -7,7 +7,7 @@
 // A cut link loses packets. It holds back the bytes of a stream, and also its end, until the link
 // works again. Nobody gets an error from a cut: only timeouts notice it.
 //
-// It has no host names, no limits of bandwidth, and no keep-alives.
+// It has no host names and no keep-alives.
 package memnet
 
 import (
@@ -48,6 +48,7 @@ type link struct {
 	delay time.Duration
 	loss  float64   // of packets
 	cutAt time.Time // zero while it works
+	rate  int       // bytes a second for each stream; 0: no limit
 }
 
 func (l *link) cut() bool { return !l.cutAt.IsZero() }
@@ -97,6 +98,12 @@ func (n *Network) HealAll() {
 // Delay sets how long data takes from one host to another. It is at least the Latency.
 func (n *Network) Delay(from, to string, d time.Duration) {
 	n.change(from, to, func(l *link) { l.delay = max(d, Latency) })
+}
+
+// Limit sets how many bytes a second each stream from one host to another carries; 0 means unlimited.
+// Streams do not slow each other down, as on a link that queues fairly.
+func (n *Network) Limit(from, to string, bytesPerSecond int) {
+	n.change(from, to, func(l *link) { l.rate = bytesPerSecond })
 }
 
 // Lose sets the fraction of the packets from one host to another that are lost. Streams lose nothing.

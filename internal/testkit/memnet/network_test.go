@@ -68,6 +68,16 @@ func TestDelaysKeepTheOrder(t *testing.T) {
 	})
 }
 
+func TestALimitSlowsAStream(t *testing.T) {
+	withPair(t, func(p pair) {
+		p.net.Limit(a, b, 10)
+		io.WriteString(p.near, "12345")
+		io.WriteString(p.near, "67")
+		p.reads(p.far, "12345", nil, 500*time.Millisecond+Latency)
+		p.reads(p.far, "67", nil, 200*time.Millisecond)
+	})
+}
+
 func TestACutHoldsOneDirection(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Cut(a, b)
