@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -145,6 +146,16 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 		}
 	}
 	return st
+}
+
+// snapshots reports the progress of snapshots.
+func (m multiraftHost) snapshots() (all []*flotillav1.SnapshotProgress) {
+	for _, s := range m.host.Snapshots() {
+		all = append(all, &flotillav1.SnapshotProgress{
+			Group: uint64(s.For.Group), ReplicaId: uint64(s.For.Replica), ReceivedBytes: s.Received, Queued: s.Queued,
+		})
+	}
+	return all
 }
 
 // Transfer implements Groups.

@@ -17,8 +17,6 @@ const (
 	// newLeaderRest is how long a new leader keeps its leadership: there may be more elections, or a node may be stopping.
 	// It is longer than observeEvery, so that the preferred node has reported whether it is ready.
 	newLeaderRest = 3 * time.Second
-	// learnerPatience is how long a learner may make no progress until it is given up.
-	learnerPatience = time.Minute
 )
 
 // leadership is the leader of a group, and since when this node knows it.
@@ -26,12 +24,6 @@ type leadership struct {
 	leader raft.NodeID
 	term   raft.Term
 	since  time.Time
-}
-
-// learning is the progress of a learner.
-type learning struct {
-	lag int64
-	at  time.Time // of the last progress
 }
 
 // observe combines what is known: which nodes respond, what the leaders have reported, the state of the config group from
@@ -56,7 +48,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		_, held := r.holds[g.ID]
 		g.Hold = held || in.Now.Sub(r.ledSince(in.Now, g)) < newLeaderRest
 	}
-	r.markStalled(in.Now, o.Groups)
+	r.markStalled(in.Now, o.Groups, in.Reports)
 	r.measureOver(in, o)
 	if now := in.State.Config().Num; now != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
 		r.config, r.lastMoved = now, in.Now
@@ -93,26 +85,6 @@ func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Tim
 		r.leaders[g.ID] = l
 	}
 	return l.since
-}
-
-// markStalled marks the learners that have made no progress for a long time.
-func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup) {
-	seen := make(map[raft.ReplicaKey]learning)
-	for _, g := range groups {
-		for i, m := range g.Members {
-			if !m.Learner {
-				continue
-			}
-			key := raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
-			l, known := r.learners[key]
-			if !known || m.Lag >= 0 && (m.Lag < l.lag || l.lag < 0 || m.Lag <= topology.LearnerLagMax) {
-				l = learning{m.Lag, now}
-			}
-			seen[key] = l
-			g.Members[i].Stalled = now.Sub(l.at) >= learnerPatience
-		}
-	}
-	r.learners = seen
 }
 
 // measureOver sets for how long groups have had too much load.

@@ -51,6 +51,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.SlowRequests != nil && r.Slow {
 		report.Slow = c.options.SlowRequests()
 	}
+	if h, ok := host.(multiraftHost); ok {
+		report.Snapshots = h.snapshots()
+	}
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
 		report.GroupReplicas = uint32(machine.State().Policy.Replicas) // it never changes, so any state that has it will do

@@ -66,6 +66,7 @@ type Host struct {
 	workers  []*worker
 	appliers *appliers
 	sends    *sends
+	arrivals arrivals
 	trimmer  *trimmer
 	progress *progress
 	logPulse logPulse

@@ -22,6 +22,7 @@ type send struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
+	failed    bool // the last attempt, and not because the receiver was busy
 }
 
 // sends streams snapshots to followers, at most max at a time. It has at most one send for each
@@ -142,6 +143,7 @@ func (s *sends) sendNext() bool {
 	default:
 		s.h.stats.snapshotsFailed.Add(1)
 		s.h.log.Warn("snapshot failed, will retry", "group", next.r.key.Group, "to", next.to.Replica, "peer", next.to.Node, "err", err)
+		next.failed = !errors.Is(err, transport.ErrSnapshotBusy)
 		s.retryLater(next)
 	}
 	return true
@@ -317,7 +319,8 @@ func (r *replica) wants(s transport.SnapshotHeader) error {
 func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeader, next func() ([]byte, error)) error {
 	install := r.state.NewInstall(s.Mark)
 	defer install.Abort() // does nothing after Finish
-	err := addAll(ctx, install, next)
+	arrivals := &r.worker.h.arrivals
+	err := addAll(ctx, install, arrivals.count(r.key, next))
 	if err == nil {
 		r.apply.pause()
 		err = r.replaceState(s, install)
@@ -325,6 +328,7 @@ func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeade
 			r.worker.h.appliers.schedule(r)
 		}
 	}
+	arrivals.end(r.key)
 	r.worker.run(func() { r.installing = false })
 	return err
 }

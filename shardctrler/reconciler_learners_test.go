@@ -1,0 +1,50 @@
+package shardctrler
+
+import (
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
+	const never = -1
+	type progress = flotillav1.SnapshotProgress
+	for name, c := range map[string]struct {
+		at     func(second int64) (lag int64, p *progress)
+		stalls int64
+	}{
+		"nothing happens":       {func(s int64) (int64, *progress) { return 1000 + s, nil }, 60},
+		"a copy of hours":       {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: s / 50} }, never},
+		"it waits for its turn": {func(s int64) (int64, *progress) { return 1000 + s, &progress{Queued: true} }, never},
+		"a copy that stops":     {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: min(s, 100)} }, 160},
+		"attempts that fail":    {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: s % 10} }, 69},
+		"the log after a copy, longer than that before it": {func(s int64) (int64, *progress) {
+			if s < 500 {
+				return 1000 + 100*s, &progress{ReceivedBytes: s}
+			}
+			return 50_000 - s, nil
+		}, never},
+	} {
+		var r Reconciler
+		stalls := int64(never)
+		for s := int64(0); s < 10_000 && stalls == never; s++ {
+			lag, p := c.at(s)
+			report := &flotillav1.NodeReport{Snapshots: []*progress{{Group: 2, ReplicaId: 5, Queued: true}}} // of another learner
+			if p != nil {
+				p.Group, p.ReplicaId = 2, 4
+				report.Snapshots = append(report.Snapshots, p)
+			}
+			groups := []topology.ObservedGroup{{ID: 2, Members: []topology.ObservedMember{{Member: shardmap.Member{Replica: 4, Learner: true}, Lag: lag}}}}
+			r.markStalled(time.Unix(s, 0), groups, []*flotillav1.NodeReport{nil, report})
+			if groups[0].Members[0].Stalled {
+				stalls = s
+			}
+		}
+		if stalls != c.stalls {
+			t.Errorf("%s: stalled after %d s, want %d", name, stalls, c.stalls)
+		}
+	}
+}
