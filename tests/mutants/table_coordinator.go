@@ -88,5 +88,17 @@ func coordinatorMutants() []*mutant {
 			changes: in("client/routing/commit.go", "c.number.session.accepted = true", "c.number.session.accepted = c.number.session.accepted"),
 			killers: by(routing, "TestGroupsWithDifferentTimesTakePartInOneTransaction"),
 		},
+		{
+			name:    "slow-copy-given-up",
+			breaks:  "a copy that makes progress may take any time",
+			changes: in("shardctrler/multiraft.go", "ReceivedBytes: s.Received,", "ReceivedBytes: 0,"),
+			killers: by("./node", "TestASlowCopyEndsAtItsFirstAttempt"),
+		},
+		{
+			name:    "config-group-ignores-zones",
+			breaks:  "the config group is spread over the zones",
+			changes: in("shardctrler/internal/topology/plan_zones.go", "if from, to, ok := p.betterZone(q); ok {", "if from, to, ok := p.betterZone(q); ok && false {"),
+			killers: by("./tests/virtual", "TestTheConfigGroupIsSpreadOverZones"),
+		},
 	}
 }

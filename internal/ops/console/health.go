@@ -28,7 +28,7 @@ const (
 // healthOf says in words how the cluster is.
 func healthOf(s *flotillav1.ClusterStatus, now time.Time) Health {
 	survival := report.SurvivalOf(s)
-	problems := slices.Concat(cutOff(s), groupProblems(s), nodeProblems(s, now), shortGroups(survival), moveProblems(s, now), otherProblems(s))
+	problems := slices.Concat(cutOff(s), groupProblems(s), nodeProblems(s, now), shortGroups(survival), weakZones(survival, s), moveProblems(s, now), otherProblems(s))
 	slices.SortStableFunc(problems, func(a, b Problem) int { return cmp.Compare(a.Level, b.Level) }) // "problem" before "warning"
 	h := Health{Level: levelOK, Problems: problems[:min(len(problems), problemsMax)]}
 	if len(problems) > 0 {
@@ -178,6 +178,14 @@ func nameOrID(n *flotillav1.Node) string {
 		}
 	}
 	return n.GetName()
+}
+
+func weakZones(v report.Survival, s *flotillav1.ClusterStatus) []Problem {
+	text := v.ZoneProblem(s)
+	if text == "" {
+		return nil
+	}
+	return []Problem{{Level: levelWarning, Text: strings.ToUpper(text[:1]) + text[1:], Command: "flotilla status"}}
 }
 
 // shortGroups lists groups that need more copies. If there is only one left, the next failure may lose data.

@@ -23,6 +23,8 @@ type Survival struct {
 	// Zones is how many zones the nodes are in, and Weak are those whose failure would stop a group.
 	Zones int
 	Weak  []string
+
+	unzoned bool // a node has no zone
 }
 
 // ShortGroup survives fewer failures than it was set up for, or has fewer copies and no node for the others.
@@ -67,7 +69,7 @@ func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
 			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: n.copies, Replicas: n.wanted, Failures: n.failures, Remedy: c.remedy(g, places)})
 		}
 	}
-	v.Zones = len(c.zones)
+	v.Zones, v.unzoned = len(c.zones), c.zones[""]
 	for zone := range weak {
 		v.Weak = append(v.Weak, zone)
 	}
@@ -232,6 +234,18 @@ func (v Survival) Problems() []Shortage {
 		}
 		return ": " + g.Remedy
 	})
+}
+
+// zonesMin is how many zones, and replicas, a group needs to survive the loss of any zone.
+const zonesMin = 3
+
+// ZoneProblem names the zones whose loss would stop a group, although the cluster has enough zones and
+// replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
+func (v Survival) ZoneProblem(s *flotillav1.ClusterStatus) string {
+	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.Weak) == 0 || v.Failures < v.Planned || v.unzoned {
+		return ""
+	}
+	return fmt.Sprintf("the loss of zone %s would stop a group: wait until its replicas have moved, or add nodes to the other zones", strings.Join(v.Weak, " or "))
 }
 
 // Shortage says which groups have how many copies too few.

@@ -147,10 +147,14 @@ func (p *planner) groupReplicas(g Group) {
 		p.fill(g, seen, voters, kept, usable[:min(len(usable), need)], size)
 	case len(usable) > 0 && g.ID != raft.ConfigGroup:
 		p.swap(g, seen, kept, usable, size)
+	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
+		p.swapConfig(g, seen, kept, usable[0])
 	case len(kept) < len(voters) || len(learners) > 0:
 		p.lacking = true
 		p.replaceVoters(g, seen, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
-	case g.ID != raft.ConfigGroup && !g.Leaving:
+	case g.ID == raft.ConfigGroup:
+		p.rezoneConfig(quietGroup{g, voters, seen.Leader})
+	case !g.Leaving:
 		p.quiet = append(p.quiet, quietGroup{g, voters, seen.Leader})
 	}
 }
@@ -356,47 +360,6 @@ func (p *planner) receivers() []Site {
 
 func caughtUp(learners []ObservedMember) bool {
 	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return m.Lag < 0 || m.Lag > LearnerLagMax })
-}
-
-// rezone moves a replica to another zone if that has at least two fewer replicas of the
-// group.
-func (p *planner) rezone() {
-	for i := 0; i < len(p.quiet) && p.changes < changesMax; {
-		q := p.quiet[i]
-		from, to, ok := p.betterZone(q)
-		if !ok {
-			i++
-			continue
-		}
-		p.quiet = slices.Delete(p.quiet, i, i+1)
-		p.load[from.ID]--
-		p.addLearners(q.group, q.voters, nil, []Site{to}, "zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, q.group.ID, to.Zone)
-	}
-}
-
-// betterZone finds the replica of a group that should move to another zone, and the
-// node with the lowest load there.
-func (p *planner) betterZone(q quietGroup) (from, to Site, ok bool) {
-	sites := p.sitesOf(q.voters)
-	inZone := zonesOf(sites)
-	takers := slices.DeleteFunc(p.receivers(), func(s Site) bool { return isSite(sites, s.ID) })
-	if len(takers) == 0 || len(sites) == 0 {
-		return Site{}, Site{}, false
-	}
-	from = slices.MaxFunc(sites, func(a, b Site) int {
-		return cmp.Or(cmp.Compare(inZone[a.Zone], inZone[b.Zone]), cmp.Compare(p.load[a.ID], p.load[b.ID]), cmp.Compare(a.ID, b.ID))
-	})
-	to = pickSites(takers, sites, 1)[0]
-	return from, to, inZone[from.Zone] >= inZone[to.Zone]+2
-}
-
-// zonesOf counts the sites of each zone.
-func zonesOf(sites []Site) map[string]int {
-	inZone := make(map[string]int)
-	for _, s := range sites {
-		inZone[s.Zone]++
-	}
-	return inZone
 }
 
 // spread moves replicas from the nodes with the most to those with the fewest, until

@@ -366,7 +366,7 @@ func (w *planWorld) check() {
 	if !complete || p.tooManyDown() {
 		return
 	}
-	for _, g := range s.replicaGroups() {
+	for _, g := range s.Groups {
 		w.checkZones(p, g)
 	}
 	if w.zones > 1 {

@@ -1,0 +1,53 @@
+package virtual
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestTheConfigGroupIsSpreadOverZones: nodes join zone by zone, so the first three have the config group.
+func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		add := func(zone string) int {
+			i := c.Add()
+			c.Nodes[i].Zone = zone
+			return i
+		}
+		for range 3 {
+			add("a")
+		}
+		c.Found(3, cluster.Shape{Groups: 1})
+		c.Start(add("b"))
+		c.Start(add("c"))
+		c.LeadersRest = false
+		wait.For(t, "the check names the weak zone", func() bool {
+			problems := report.Problems(c.Status())
+			return len(problems) == 1 && strings.HasPrefix(problems[0], "the loss of zone a would stop a group") && len(c.Map().Groups[0].Members) == 5
+		})
+		c.Start(add("b"))
+		c.Settle()
+		m, voters := c.Map(), make(map[string]int)
+		for _, member := range m.Groups[0].Members {
+			voters[m.Nodes[slices.IndexFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.Id == member.NodeId })].Zone]++
+		}
+		if want := map[string]int{"a": 2, "b": 2, "c": 1}; !maps.Equal(voters, want) {
+			t.Errorf("the config group has the voters %v, want %v", voters, want)
+		}
+		for i := range 3 {
+			c.Kill(i)
+		}
+		c.Map() // needs a majority of the config group
+		if _, err := c.Client(3).Put(t.Context(), "key", nil); err != nil {
+			t.Errorf("without zone a: %v", err)
+		}
+	})
+}
