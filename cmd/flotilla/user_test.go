@@ -123,7 +123,7 @@ func TestWrongFilesOfUsers(t *testing.T) {
 	}
 }
 
-func TestLongVerdicts(t *testing.T) {
+func TestVerdicts(t *testing.T) {
 	on := userWith(t, "u", "on", "%R~a*", "db=0", "+@read", "+set", "+flotilla|status", "+flotilla|backup")
 	for _, test := range []struct {
 		user     *access.User

@@ -1,6 +1,9 @@
 package arch
 
 import (
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,7 +17,6 @@ import (
 func TestTheTagLongGoesWithTheName(t *testing.T) {
 	constraint := regexp.MustCompile(`(?m)^//go:build (.*)$`)
 	ofProcesses := regexp.MustCompile(`\b(process|chaos|browser)\b`)
-	test := regexp.MustCompile(`(?m)^func (Test\w+)\(`)
 	eachFile(t, func(_, file string, _ []string) {
 		if !strings.HasSuffix(file, "_test.go") {
 			return
@@ -30,8 +32,16 @@ func TestTheTagLongGoesWithTheName(t *testing.T) {
 		if ofProcesses.MatchString(tags) {
 			return // their targets select by tag alone
 		}
-		for _, found := range test.FindAllSubmatch(text, -1) {
-			if name := string(found[1]); strings.HasPrefix(name, "TestLong") != (tags == "long") {
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, d := range parsed.Decls {
+			f, ok := d.(*ast.FuncDecl)
+			if !ok || f.Recv != nil || !strings.HasPrefix(f.Name.Name, "Test") {
+				continue
+			}
+			if name := f.Name.Name; strings.HasPrefix(name, "TestLong") != (tags == "long") {
 				t.Errorf("%s: %s: a test is named TestLong... if and only if its file has //go:build long", file, name)
 			}
 		}

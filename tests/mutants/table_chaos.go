@@ -34,7 +34,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "other-groups-conditions-ignored",
 			breaks:  "a transaction commits only if its conditions hold in all groups",
-			changes: in("shardkv/internal/machine/txn.go", "a.Verdict = verdict\n\treturn a, nil", "a.Verdict = VerdictCompared\n\treturn a, nil"),
+			changes: in("shardkv/internal/machine/txn.go", "a.Verdict, a.ResultBytes = verdict,", "a.Verdict, a.ResultBytes = VerdictCompared,"),
 			killers: chaos("TestChaos"),
 		},
 		{
