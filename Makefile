@@ -29,6 +29,8 @@ GATE := bin/test/gate
 TEST := $(GATE) test
 # Many tests wait for clocks, so more of them run at once than a small machine has cores.
 UNIT := $(TEST) -parallel 4 -timeout 20m
+# Property tests (package rapid) draw a fifth of their usual cases, and half of the steps.
+FEW  := RAPID_CHECKS=20 RAPID_STEPS=15
 LONG := $(TEST) -count=1 -tags process,long
 
 MAKEFLAGS += --no-print-directory
@@ -84,13 +86,13 @@ modules: ## each Go module of the repository builds and is tidy; asks the regist
 	$(call timed,modules,.ci/modules)
 
 unit: $(GATE) ## the quick tests of all packages
-	$(call timed,unit,$(UNIT) ./...)
+	$(call timed,unit,$(FEW) $(UNIT) ./...)
 
 long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
 	$(call timed,long,$(UNIT) -tags long -run '^TestLong' $$(git grep -l '^//go:build long$$' -- '*_test.go' | $(PACKAGES)))
 
 # The gate runs the race detector on the packages that serve requests. make ci runs it on the other concurrent ones.
-RACE    := CGO_ENABLED=1 $(UNIT) -race
+RACE    := CGO_ENABLED=1 $(FEW) $(UNIT) -race
 SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/(logstore|multiraft|statestore|transport)|internal/(etcd|redis/pubsub))(/|$$)'
 
 race: $(GATE) ## the race detector on the concurrent packages that serve requests; needs a C compiler

@@ -13,411 +13,440 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 func TestTheMethods(t *testing.T) {
-	c := newFakeCluster(t, 3).client(Options{})
-	ctx := within(t, 10*time.Second)
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 3).client(Options{})
+		ctx := within(t, 10*time.Second)
 
-	if _, err := c.Get(ctx, "k"); !errors.Is(err, ErrNotFound) {
-		t.Fatalf("get of an absent key: %v", err)
-	}
-	put, err := c.Put(ctx, "k", []byte("one"))
-	if err != nil || put.Version == 0 || put.Existed {
-		t.Fatalf("put: %+v, %v", put, err)
-	}
-	item, err := c.Get(ctx, "k")
-	if err != nil || string(item.Value) != "one" || item.Version != put.Version || item.Key != "k" {
-		t.Fatalf("get: %+v, %v", item, err)
-	}
-	if put, err = c.Put(ctx, "k", []byte("two"), Previous(), TTL(1500*time.Microsecond)); err != nil || string(put.Previous) != "one" {
-		t.Fatalf("put with previous: %+v, %v", put, err)
-	}
-	if item, _ = c.Get(ctx, "k"); item.Expires.UnixMilli() != 2 {
-		t.Fatalf("a TTL of 1.5 ms became %v", item.Expires)
-	}
-	if n, err := c.Incr(ctx, "n", 5); err != nil || n != 5 {
-		t.Fatalf("incr: %d, %v", n, err)
-	}
-	if _, err := c.Incr(ctx, "k", 5); !errors.Is(err, ErrNotAnInteger) {
-		t.Fatalf("incr of a word: %v", err)
-	}
-	if n, err := c.Append(ctx, "k", []byte("!")); err != nil || n != 4 {
-		t.Fatalf("append: %d, %v", n, err)
-	}
-	if err := c.Expire(ctx, "nobody", time.Second); !errors.Is(err, ErrNotFound) {
-		t.Fatalf("expire of an absent key: %v", err)
-	}
-	if d, err := c.Delete(ctx, "k"); err != nil || !d.Existed {
-		t.Fatalf("delete: %+v, %v", d, err)
-	}
-	if d, err := c.Delete(ctx, "k"); err != nil || d.Existed {
-		t.Fatalf("delete again: %+v, %v", d, err)
-	}
+		if _, err := c.Get(ctx, "k"); !errors.Is(err, ErrNotFound) {
+			t.Fatalf("get of an absent key: %v", err)
+		}
+		put, err := c.Put(ctx, "k", []byte("one"))
+		if err != nil || put.Version == 0 || put.Existed {
+			t.Fatalf("put: %+v, %v", put, err)
+		}
+		item, err := c.Get(ctx, "k")
+		if err != nil || string(item.Value) != "one" || item.Version != put.Version || item.Key != "k" {
+			t.Fatalf("get: %+v, %v", item, err)
+		}
+		if put, err = c.Put(ctx, "k", []byte("two"), Previous(), TTL(1500*time.Microsecond)); err != nil || string(put.Previous) != "one" {
+			t.Fatalf("put with previous: %+v, %v", put, err)
+		}
+		if item, _ = c.Get(ctx, "k"); item.Expires.UnixMilli() != 2 {
+			t.Fatalf("a TTL of 1.5 ms became %v", item.Expires)
+		}
+		if n, err := c.Incr(ctx, "n", 5); err != nil || n != 5 {
+			t.Fatalf("incr: %d, %v", n, err)
+		}
+		if _, err := c.Incr(ctx, "k", 5); !errors.Is(err, ErrNotAnInteger) {
+			t.Fatalf("incr of a word: %v", err)
+		}
+		if n, err := c.Append(ctx, "k", []byte("!")); err != nil || n != 4 {
+			t.Fatalf("append: %d, %v", n, err)
+		}
+		if err := c.Expire(ctx, "nobody", time.Second); !errors.Is(err, ErrNotFound) {
+			t.Fatalf("expire of an absent key: %v", err)
+		}
+		if d, err := c.Delete(ctx, "k"); err != nil || !d.Existed {
+			t.Fatalf("delete: %+v, %v", d, err)
+		}
+		if d, err := c.Delete(ctx, "k"); err != nil || d.Existed {
+			t.Fatalf("delete again: %+v, %v", d, err)
+		}
+	})
 }
 
 func TestConditions(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{})
-	ctx := within(t, 10*time.Second)
-	if _, err := c.CompareAndSwap(ctx, "k", nil, []byte("a")); err != nil {
-		t.Fatal(err)
-	}
-	_, err := c.CompareAndSwap(ctx, "k", []byte("x"), []byte("b"))
-	var unmet *ConditionError
-	if !errors.Is(err, ErrConditionFailed) || !errors.As(err, &unmet) || !unmet.Present || string(unmet.Found.Value) != "a" {
-		t.Fatalf("cas over another value: %v", err)
-	}
-	if _, err := c.CompareAndSwap(ctx, "k", []byte("a"), []byte("b")); err != nil {
-		t.Fatal(err)
-	}
-	_, err = c.Put(ctx, "absent", nil, IfPresent())
-	if !errors.As(err, &unmet) || unmet.Present {
-		t.Fatalf("put if present of an absent key: %v", err)
-	}
-	if _, err := c.Put(ctx, "k", nil, IfVersion(unmet.Found.Version+99)); !errors.Is(err, ErrConditionFailed) {
-		t.Fatalf("put over another version: %v", err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{})
+		ctx := within(t, 10*time.Second)
+		if _, err := c.CompareAndSwap(ctx, "k", nil, []byte("a")); err != nil {
+			t.Fatal(err)
+		}
+		_, err := c.CompareAndSwap(ctx, "k", []byte("x"), []byte("b"))
+		var unmet *ConditionError
+		if !errors.Is(err, ErrConditionFailed) || !errors.As(err, &unmet) || !unmet.Present || string(unmet.Found.Value) != "a" {
+			t.Fatalf("cas over another value: %v", err)
+		}
+		if _, err := c.CompareAndSwap(ctx, "k", []byte("a"), []byte("b")); err != nil {
+			t.Fatal(err)
+		}
+		_, err = c.Put(ctx, "absent", nil, IfPresent())
+		if !errors.As(err, &unmet) || unmet.Present {
+			t.Fatalf("put if present of an absent key: %v", err)
+		}
+		if _, err := c.Put(ctx, "k", nil, IfVersion(unmet.Found.Version+99)); !errors.Is(err, ErrConditionFailed) {
+			t.Fatalf("put over another version: %v", err)
+		}
+	})
 }
 
 // An empty value is not an absent one, wherever it is told.
 func TestEmptyValues(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{})
-	ctx := within(t, 10*time.Second)
-	if put, err := c.Put(ctx, "k", nil, Previous()); err != nil || put.Previous != nil {
-		t.Fatalf("the value before a first put is %#v, %v", put.Previous, err)
-	}
-	told := map[string][]byte{}
-	item, err := c.Get(ctx, "k")
-	if err != nil {
-		t.Fatal(err)
-	}
-	told["Get"] = item.Value
-	for item, err := range c.Scan(ctx) {
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{})
+		ctx := within(t, 10*time.Second)
+		if put, err := c.Put(ctx, "k", nil, Previous()); err != nil || put.Previous != nil {
+			t.Fatalf("the value before a first put is %#v, %v", put.Previous, err)
+		}
+		told := map[string][]byte{}
+		item, err := c.Get(ctx, "k")
 		if err != nil {
 			t.Fatal(err)
 		}
-		told["Scan"] = item.Value
-	}
-	got, err := c.MultiGet(ctx, []string{"k"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	told["MultiGet"] = got[0].Item.Value
-	var unmet *ConditionError
-	if _, err := c.Put(ctx, "k", nil, IfValue([]byte("x"))); !errors.As(err, &unmet) {
-		t.Fatal(err)
-	}
-	told["ConditionError"] = unmet.Found.Value
-	put, err := c.Put(ctx, "k", nil, Previous())
-	if err != nil {
-		t.Fatal(err)
-	}
-	told["Previous"] = put.Previous
-	for where, value := range told {
-		if value == nil || len(value) != 0 {
-			t.Errorf("%s tells %#v", where, value)
+		told["Get"] = item.Value
+		for item, err := range c.Scan(ctx) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			told["Scan"] = item.Value
 		}
-	}
-	if _, err := c.CompareAndSwap(ctx, "k", item.Value, []byte("new")); err != nil {
-		t.Errorf("what was read cannot be replaced: %v", err)
-	}
-	if deleted, err := c.Delete(ctx, "k"); err != nil || deleted.Previous != nil {
-		t.Errorf("not asked for, and told: %#v, %v", deleted.Previous, err)
-	}
+		got, err := c.MultiGet(ctx, []string{"k"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		told["MultiGet"] = got[0].Item.Value
+		var unmet *ConditionError
+		if _, err := c.Put(ctx, "k", nil, IfValue([]byte("x"))); !errors.As(err, &unmet) {
+			t.Fatal(err)
+		}
+		told["ConditionError"] = unmet.Found.Value
+		put, err := c.Put(ctx, "k", nil, Previous())
+		if err != nil {
+			t.Fatal(err)
+		}
+		told["Previous"] = put.Previous
+		for where, value := range told {
+			if value == nil || len(value) != 0 {
+				t.Errorf("%s tells %#v", where, value)
+			}
+		}
+		if _, err := c.CompareAndSwap(ctx, "k", item.Value, []byte("new")); err != nil {
+			t.Errorf("what was read cannot be replaced: %v", err)
+		}
+		if deleted, err := c.Delete(ctx, "k"); err != nil || deleted.Previous != nil {
+			t.Errorf("not asked for, and told: %#v, %v", deleted.Previous, err)
+		}
+	})
 }
 
 // A list or a hash of a Redis client has no value that Get could return.
 func TestKeysOfAnotherType(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		return &flotillav1.Response{Compared: true, Results: []*flotillav1.Result{{Status: flotillav1.Result_WRONG_TYPE, Existed: true, Type: 1, Version: 7}}}, false
-	}
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	if item, err := c.Get(ctx, "k"); !errors.Is(err, ErrWrongType) {
-		t.Errorf("Get: %+v, %v", item, err)
-	}
-	if r, err := c.Txn().Then(GetOp("k")).Commit(ctx); err != nil || r.Results[0].Err != ErrWrongType {
-		t.Errorf("GetOp: %+v, %v", r, err)
-	}
-	if _, err := c.Incr(ctx, "k", 1); !errors.Is(err, ErrWrongType) {
-		t.Errorf("Incr: %v", err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			return &flotillav1.Response{Compared: true, Results: []*flotillav1.Result{{Status: flotillav1.Result_WRONG_TYPE, Existed: true, Type: 1, Version: 7}}}, false
+		}
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		if item, err := c.Get(ctx, "k"); !errors.Is(err, ErrWrongType) {
+			t.Errorf("Get: %+v, %v", item, err)
+		}
+		if r, err := c.Txn().Then(GetOp("k")).Commit(ctx); err != nil || r.Results[0].Err != ErrWrongType {
+			t.Errorf("GetOp: %+v, %v", r, err)
+		}
+		if _, err := c.Incr(ctx, "k", 1); !errors.Is(err, ErrWrongType) {
+			t.Errorf("Incr: %v", err)
+		}
+	})
 }
 
 func TestExpiryOptions(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{})
-	ctx := within(t, 10*time.Second)
-	const year = 365 * 24 * time.Hour
-	for name, x := range map[string]struct {
-		option PutOption
-		ms     int64
-	}{
-		"a year":                {TTL(year), year.Milliseconds()},
-		"the longest":           {TTL(1<<63 - 1), (1<<63-1)/1_000_000 + 1},
-		"none":                  {TTL(0), 0},
-		"just passed":           {TTL(-1), 1},
-		"passed long ago":       {TTL(-year), 1},
-		"an item without":       {ExpireAt(Item{}.Expires), 0},
-		"the beginning of unix": {ExpireAt(time.Unix(0, 0)), 1},
-	} {
-		if _, err := c.Put(ctx, "k", nil, x.option); err != nil {
-			t.Fatal(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{})
+		ctx := within(t, 10*time.Second)
+		const year = 365 * 24 * time.Hour
+		for name, x := range map[string]struct {
+			option PutOption
+			ms     int64
+		}{
+			"a year":                {TTL(year), year.Milliseconds()},
+			"the longest":           {TTL(1<<63 - 1), (1<<63-1)/1_000_000 + 1},
+			"none":                  {TTL(0), 0},
+			"just passed":           {TTL(-1), 1},
+			"passed long ago":       {TTL(-year), 1},
+			"an item without":       {ExpireAt(Item{}.Expires), 0},
+			"the beginning of unix": {ExpireAt(time.Unix(0, 0)), 1},
+		} {
+			if _, err := c.Put(ctx, "k", nil, x.option); err != nil {
+				t.Fatal(err)
+			}
+			if item, err := c.Get(ctx, "k"); err != nil || !item.Expires.Equal(expiry(x.ms)) {
+				t.Errorf("%s: expires %v, %v", name, item.Expires, err)
+			}
 		}
-		if item, err := c.Get(ctx, "k"); err != nil || !item.Expires.Equal(expiry(x.ms)) {
-			t.Errorf("%s: expires %v, %v", name, item.Expires, err)
+		for ttl, ms := range map[time.Duration]int64{year: year.Milliseconds(), 1: 1, -1: 1, -year: 1} {
+			if err := c.Expire(ctx, "k", ttl); err != nil {
+				t.Fatal(err)
+			}
+			if item, _ := c.Get(ctx, "k"); item.Expires.UnixMilli() != ms {
+				t.Errorf("Expire(%v): expires %v", ttl, item.Expires)
+			}
 		}
-	}
-	for ttl, ms := range map[time.Duration]int64{year: year.Milliseconds(), 1: 1, -1: 1, -year: 1} {
-		if err := c.Expire(ctx, "k", ttl); err != nil {
-			t.Fatal(err)
-		}
-		if item, _ := c.Get(ctx, "k"); item.Expires.UnixMilli() != ms {
-			t.Errorf("Expire(%v): expires %v", ttl, item.Expires)
-		}
-	}
+	})
 }
 
 // The last option of a kind counts, so that a caller can add one to its defaults.
 func TestLaterExpiryOptions(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{})
-	ctx := within(t, 10*time.Second)
-	for name, x := range map[string]struct {
-		options []PutOption
-		ms      int64
-	}{
-		"a TTL after a passed one": {[]PutOption{TTL(-1), TTL(time.Second)}, 1000},
-		"a passed TTL after one":   {[]PutOption{TTL(time.Second), TTL(-1)}, 1},
-		"none after a passed TTL":  {[]PutOption{TTL(-1), TTL(0)}, 0},
-		"no time after a time":     {[]PutOption{ExpireAt(time.Unix(1, 0)), ExpireAt(time.Time{})}, 0},
-	} {
-		if r, err := c.Txn().Then(PutOp("k", nil, x.options...)).Commit(ctx); err != nil || !r.Results[0].Item.Expires.Equal(expiry(x.ms)) {
-			t.Errorf("%s: %+v, %v", name, r.Results, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{})
+		ctx := within(t, 10*time.Second)
+		for name, x := range map[string]struct {
+			options []PutOption
+			ms      int64
+		}{
+			"a TTL after a passed one": {[]PutOption{TTL(-1), TTL(time.Second)}, 1000},
+			"a passed TTL after one":   {[]PutOption{TTL(time.Second), TTL(-1)}, 1},
+			"none after a passed TTL":  {[]PutOption{TTL(-1), TTL(0)}, 0},
+			"no time after a time":     {[]PutOption{ExpireAt(time.Unix(1, 0)), ExpireAt(time.Time{})}, 0},
+		} {
+			if r, err := c.Txn().Then(PutOp("k", nil, x.options...)).Commit(ctx); err != nil || !r.Results[0].Item.Expires.Equal(expiry(x.ms)) {
+				t.Errorf("%s: %+v, %v", name, r.Results, err)
+			}
 		}
-	}
+	})
 }
 
 // A Delete of the version that an absent key has leaves alone what has come since.
 func TestDeleteVersion(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{})
-	ctx := within(t, 10*time.Second)
-	if deleted, err := c.Delete(ctx, "k", DeleteVersion(0)); err != nil || deleted.Existed {
-		t.Errorf("nothing there: %+v, %v", deleted, err)
-	}
-	put, err := c.Put(ctx, "k", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Delete(ctx, "k", DeleteVersion(0)); !errors.Is(err, ErrConditionFailed) {
-		t.Errorf("a key that is there: %v", err)
-	}
-	if deleted, err := c.Delete(ctx, "k", DeleteVersion(put.Version)); err != nil || !deleted.Existed {
-		t.Errorf("its own version: %+v, %v", deleted, err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{})
+		ctx := within(t, 10*time.Second)
+		if deleted, err := c.Delete(ctx, "k", DeleteVersion(0)); err != nil || deleted.Existed {
+			t.Errorf("nothing there: %+v, %v", deleted, err)
+		}
+		put, err := c.Put(ctx, "k", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Delete(ctx, "k", DeleteVersion(0)); !errors.Is(err, ErrConditionFailed) {
+			t.Errorf("a key that is there: %v", err)
+		}
+		if deleted, err := c.Delete(ctx, "k", DeleteVersion(put.Version)); err != nil || !deleted.Existed {
+			t.Errorf("its own version: %+v, %v", deleted, err)
+		}
+	})
 }
 
 // Where the cluster was made anew under a client's eyes, it says so, and that nothing
 // happened; it does so until it is replaced.
 func TestAnotherCluster(t *testing.T) {
-	t.Parallel()
-	f := newFakeCluster(t, 3)
-	c := f.client(Options{})
-	if _, err := c.Put(within(t, 10*time.Second), "k", nil); err != nil {
-		t.Fatal(err)
-	}
-	f.change(func() { f.id = "new" })
-	known := 0 // to have had no effect; the deadline may also meet an attempt that is under way
-	for range 20 {
-		_, err := c.Incr(within(t, 300*time.Millisecond), "k", 1)
-		if !errors.Is(err, ErrUnknownOutcome) {
-			known++
-			if !errors.Is(err, ErrOtherCluster) || !errors.Is(err, ErrUnavailable) {
-				t.Errorf("a write ends with: %v", err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		c := f.client(Options{})
+		if _, err := c.Put(within(t, 10*time.Second), "k", nil); err != nil {
+			t.Fatal(err)
+		}
+		f.change(func() { f.id = "new" })
+		known := 0 // to have had no effect; the deadline may also meet an attempt that is under way
+		for range 20 {
+			_, err := c.Incr(within(t, 300*time.Millisecond), "k", 1)
+			if !errors.Is(err, ErrUnknownOutcome) {
+				known++
+				if !errors.Is(err, ErrOtherCluster) || !errors.Is(err, ErrUnavailable) {
+					t.Errorf("a write ends with: %v", err)
+				}
+			}
+			if known == 3 {
+				break
 			}
 		}
-		if known == 3 {
-			break
+		if known < 3 {
+			t.Errorf("only %d writes are known to have had no effect", known)
 		}
-	}
-	if known < 3 {
-		t.Errorf("only %d writes are known to have had no effect", known)
-	}
-	if _, err := f.client(Options{}).Put(within(t, 10*time.Second), "k", nil); err != nil {
-		t.Errorf("a new client: %v", err)
-	}
+		if _, err := f.client(Options{}).Put(within(t, 10*time.Second), "k", nil); err != nil {
+			t.Errorf("a new client: %v", err)
+		}
+	})
 }
 
 func TestTxn(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{})
-	ctx := within(t, 10*time.Second)
-	move := func() (TxnResult, error) {
-		return c.Txn().If(Absent("a{7}")).
-			Then(PutOp("a{7}", []byte("x")), IncrOp("n{7}", 1)).
-			Else(GetOp("a{7}"), GetOp("b{7}")).Commit(ctx)
-	}
-	r, err := move()
-	if err != nil || !r.Succeeded || len(r.Results) != 2 || r.Results[1].Number != 1 {
-		t.Fatalf("first: %+v, %v", r, err)
-	}
-	r, err = move()
-	if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || !errors.Is(r.Results[1].Err, ErrNotFound) {
-		t.Fatalf("second: %+v, %v", r, err)
-	}
-	if r.Shards != 1 {
-		t.Errorf("%d shards", r.Shards)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{})
+		ctx := within(t, 10*time.Second)
+		move := func() (TxnResult, error) {
+			return c.Txn().If(Absent("a{7}")).
+				Then(PutOp("a{7}", []byte("x")), IncrOp("n{7}", 1)).
+				Else(GetOp("a{7}"), GetOp("b{7}")).Commit(ctx)
+		}
+		r, err := move()
+		if err != nil || !r.Succeeded || len(r.Results) != 2 || r.Results[1].Number != 1 {
+			t.Fatalf("first: %+v, %v", r, err)
+		}
+		r, err = move()
+		if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || !errors.Is(r.Results[1].Err, ErrNotFound) {
+			t.Fatalf("second: %+v, %v", r, err)
+		}
+		if r.Shards != 1 {
+			t.Errorf("%d shards", r.Shards)
+		}
+	})
 }
 
 // Keys of a transaction may be in any shards, here in both groups. The results keep the order of the
 // operations.
 func TestTxnOnSeveralShards(t *testing.T) {
-	f := newFakeCluster(t, 2)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	low, high := keyOf(2, "a"), keyOf(5, "b")
-	move := func() (TxnResult, error) {
-		return c.Txn().If(Absent(low), Absent(high)).
-			Then(PutOp(high, []byte("x")), IncrOp(low, 3)).
-			Else(GetOp(high), GetOp(low), GetOp(keyOf(3, "c"))).Commit(ctx)
-	}
-	r, err := move()
-	if err != nil || !r.Succeeded || len(r.Results) != 2 || r.Results[0].Item.Version == 0 || r.Results[1].Number != 3 || r.Shards != 3 {
-		t.Fatalf("first: %+v, %v", r, err)
-	}
-	r, err = move()
-	if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || !errors.Is(r.Results[2].Err, ErrNotFound) {
-		t.Fatalf("second: %+v, %v", r, err)
-	}
-	decided := len(f.decided)
-	r, err = c.Txn().Then(GetOp(high), GetOp(low)).Commit(ctx)
-	if err != nil || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || r.Shards != 2 {
-		t.Fatalf("a read: %+v, %v", r, err)
-	}
-	if len(f.decided) != decided {
-		t.Error("a read needs a log entry")
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		low, high := keyOf(2, "a"), keyOf(5, "b")
+		move := func() (TxnResult, error) {
+			return c.Txn().If(Absent(low), Absent(high)).
+				Then(PutOp(high, []byte("x")), IncrOp(low, 3)).
+				Else(GetOp(high), GetOp(low), GetOp(keyOf(3, "c"))).Commit(ctx)
+		}
+		r, err := move()
+		if err != nil || !r.Succeeded || len(r.Results) != 2 || r.Results[0].Item.Version == 0 || r.Results[1].Number != 3 || r.Shards != 3 {
+			t.Fatalf("first: %+v, %v", r, err)
+		}
+		r, err = move()
+		if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || !errors.Is(r.Results[2].Err, ErrNotFound) {
+			t.Fatalf("second: %+v, %v", r, err)
+		}
+		decided := len(f.decided)
+		r, err = c.Txn().Then(GetOp(high), GetOp(low)).Commit(ctx)
+		if err != nil || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || r.Shards != 2 {
+			t.Fatalf("a read: %+v, %v", r, err)
+		}
+		if len(f.decided) != decided {
+			t.Error("a read needs a log entry")
+		}
+	})
 }
 
 // With SkipVersions, the last step of a transaction is not waited for.
 func TestTxnSkipsVersions(t *testing.T) {
-	f := newFakeCluster(t, 2)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	puts := []Op{PutOp(keyOf(0, "a"), []byte("1")), PutOp(keyOf(1, "b"), []byte("2"))}
-	commits := []func() error{
-		func() error { _, err := c.Txn().Then(puts...).Commit(ctx); return err },
-		func() error { _, err := c.Txn().Then(puts...).SkipVersions().Commit(ctx); return err },
-		func() error {
-			done := make(chan error, 1)
-			c.NewLane().SkipVersions().Submit(&flotillav1.Request{Ops: wireOps(puts)}, func(_ *flotillav1.Response, err error) { done <- err })
-			return <-done
-		},
-	}
-	for _, commit := range commits {
-		if err := commit(); err != nil {
-			t.Fatal(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		puts := []Op{PutOp(keyOf(0, "a"), []byte("1")), PutOp(keyOf(1, "b"), []byte("2"))}
+		commits := []func() error{
+			func() error { _, err := c.Txn().Then(puts...).Commit(ctx); return err },
+			func() error { _, err := c.Txn().Then(puts...).SkipVersions().Commit(ctx); return err },
+			func() error {
+				done := make(chan error, 1)
+				c.NewLane().SkipVersions().Submit(&flotillav1.Request{Ops: wireOps(puts)}, func(_ *flotillav1.Response, err error) { done <- err })
+				return <-done
+			},
 		}
-	}
-	if len(f.decided) != 3 || !f.decided[0].GetResults() || f.decided[1].GetResults() || f.decided[2].GetResults() {
-		t.Errorf("decided %v", f.decided)
-	}
+		for _, commit := range commits {
+			if err := commit(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if len(f.decided) != 3 || !f.decided[0].GetResults() || f.decided[1].GetResults() || f.decided[2].GetResults() {
+			t.Errorf("decided %v", f.decided)
+		}
+	})
 }
 
 // A transaction on several shards that was sent but not answered may have taken effect. Its number is
 // that of the decision.
 func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
-	for _, want := range []Outcome{Applied, NotApplied} {
-		f := newFakeCluster(t, 2)
-		c := f.client(Options{})
-		ctx, giveUp := context.WithCancel(within(t, 10*time.Second))
-		f.change(func() {
-			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-				if q.GetTxn().GetStep() != flotillav1.Txn_DECIDE {
-					return nil, false
+	loopback.Virtual(t, func(t *testing.T) {
+		for _, want := range []Outcome{Applied, NotApplied} {
+			f := newFakeCluster(t, 2)
+			c := f.client(Options{})
+			ctx, giveUp := context.WithCancel(within(t, 10*time.Second))
+			f.change(func() {
+				f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+					if q.GetTxn().GetStep() != flotillav1.Txn_DECIDE {
+						return nil, false
+					}
+					if want == Applied {
+						f.apply(f.shards[q.GetShard()], q)
+					}
+					giveUp()
+					return nil, true
 				}
-				if want == Applied {
-					f.apply(f.shards[q.GetShard()], q)
-				}
-				giveUp()
-				return nil, true
+			})
+			_, err := c.Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "b"), nil)).Commit(ctx)
+			var unknown *UnknownOutcomeError
+			if !errors.As(err, &unknown) {
+				t.Fatalf("without an answer: %v", err)
 			}
-		})
-		_, err := c.Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "b"), nil)).Commit(ctx)
-		var unknown *UnknownOutcomeError
-		if !errors.As(err, &unknown) {
-			t.Fatalf("without an answer: %v", err)
+			f.change(func() { f.intercept = nil })
+			if got, err := c.Outcome(within(t, 10*time.Second), unknown.Write); got != want || err != nil {
+				t.Errorf("%v, %v; want %v", got, err, want)
+			}
 		}
-		f.change(func() { f.intercept = nil })
-		if got, err := c.Outcome(within(t, 10*time.Second), unknown.Write); got != want || err != nil {
-			t.Errorf("%v, %v; want %v", got, err, want)
-		}
-	}
+	})
 }
 
 // Clusters whose upgrade is not finished have no transactions on several shards.
 func TestErrCrossShard(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	scan := make(chan error, 1) // the answer may come before Submit returns
-	c.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}, getOp([]byte(keyOf(0, "a"))), getOp([]byte(keyOf(1, "a")))}},
-		func(_ *flotillav1.Response, err error) { scan <- err })
-	if err := <-scan; !errors.Is(err, ErrCrossShard) {
-		t.Errorf("a clear: %v", err)
-	}
-	f = newFakeCluster(t, 1)
-	f.level = 1
-	_, err := f.client(Options{}).Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "a"), nil)).Commit(within(t, 10*time.Second))
-	if !errors.Is(err, ErrCrossShard) || !strings.Contains(err.Error(), "flotilla upgrade finish") {
-		t.Errorf("at level 1: %v", err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		scan := make(chan error, 1) // the answer may come before Submit returns
+		c.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}, getOp([]byte(keyOf(0, "a"))), getOp([]byte(keyOf(1, "a")))}},
+			func(_ *flotillav1.Response, err error) { scan <- err })
+		if err := <-scan; !errors.Is(err, ErrCrossShard) {
+			t.Errorf("a clear: %v", err)
+		}
+		f = newFakeCluster(t, 1)
+		f.level = 1
+		_, err := f.client(Options{}).Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "a"), nil)).Commit(within(t, 10*time.Second))
+		if !errors.Is(err, ErrCrossShard) || !strings.Contains(err.Error(), "flotilla upgrade finish") {
+			t.Errorf("at level 1: %v", err)
+		}
+	})
 }
 
 func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	for name, do := range map[string]func() error{
-		"empty key":   func() error { _, err := c.Get(ctx, ""); return err },
-		"long key":    func() error { _, err := c.Get(ctx, strings.Repeat("k", KeyBytesMax+1)); return err },
-		"large value": func() error { _, err := c.Put(ctx, "k", make([]byte, StringBytesMax+1)); return err },
-		"large request": func() error {
-			v := make([]byte, ValueBytesMax)
-			_, err := c.Txn().Then(PutOp("{k}1", v), PutOp("{k}2", v)).Commit(ctx)
-			return err
-		},
-		"two conditions": func() error {
-			_, err := c.CompareAndSwap(ctx, "k", []byte("v"), nil, IfVersion(3))
-			return err
-		},
-		"an expiry kept and set": func() error {
-			_, err := c.Put(ctx, "k", nil, KeepTTL(), TTL(time.Hour))
-			return err
-		},
-		"an expiry kept and passed": func() error {
-			_, err := c.Put(ctx, "k", nil, KeepTTL(), TTL(-time.Hour))
-			return err
-		},
-		"two kinds of expiry": func() error {
-			_, err := c.Put(ctx, "k", nil, TTL(-time.Hour), ExpireAt(time.Unix(1, 0)))
-			return err
-		},
-		"a shard below 0": func() error {
-			_, err := c.Count(ctx, InShard(-5))
-			return err
-		},
-		"nothing": func() error { _, err := c.Txn().Commit(ctx); return err },
-		"no ttl":  func() error { return c.Expire(ctx, "k", 0) },
-	} {
-		if err := do(); !errors.Is(err, ErrInvalid) {
-			t.Errorf("%s: %v", name, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		for name, do := range map[string]func() error{
+			"empty key":   func() error { _, err := c.Get(ctx, ""); return err },
+			"long key":    func() error { _, err := c.Get(ctx, strings.Repeat("k", KeyBytesMax+1)); return err },
+			"large value": func() error { _, err := c.Put(ctx, "k", make([]byte, StringBytesMax+1)); return err },
+			"large request": func() error {
+				v := make([]byte, ValueBytesMax)
+				_, err := c.Txn().Then(PutOp("{k}1", v), PutOp("{k}2", v)).Commit(ctx)
+				return err
+			},
+			"two conditions": func() error {
+				_, err := c.CompareAndSwap(ctx, "k", []byte("v"), nil, IfVersion(3))
+				return err
+			},
+			"an expiry kept and set": func() error {
+				_, err := c.Put(ctx, "k", nil, KeepTTL(), TTL(time.Hour))
+				return err
+			},
+			"an expiry kept and passed": func() error {
+				_, err := c.Put(ctx, "k", nil, KeepTTL(), TTL(-time.Hour))
+				return err
+			},
+			"two kinds of expiry": func() error {
+				_, err := c.Put(ctx, "k", nil, TTL(-time.Hour), ExpireAt(time.Unix(1, 0)))
+				return err
+			},
+			"a shard below 0": func() error {
+				_, err := c.Count(ctx, InShard(-5))
+				return err
+			},
+			"nothing": func() error { _, err := c.Txn().Commit(ctx); return err },
+			"no ttl":  func() error { return c.Expire(ctx, "k", 0) },
+		} {
+			if err := do(); !errors.Is(err, ErrInvalid) {
+				t.Errorf("%s: %v", name, err)
+			}
 		}
-	}
-	if f.requests != 0 {
-		t.Errorf("%d requests reached the server", f.requests)
-	}
-	if _, err := c.Put(ctx, strings.Repeat("k", KeyBytesMax), make([]byte, ValueBytesMax)); err != nil {
-		t.Errorf("at the limits: %v", err)
-	}
+		if f.requests != 0 {
+			t.Errorf("%d requests reached the server", f.requests)
+		}
+		if _, err := c.Put(ctx, strings.Repeat("k", KeyBytesMax), make([]byte, ValueBytesMax)); err != nil {
+			t.Errorf("at the limits: %v", err)
+		}
+	})
 }
 
 // load runs increments of one counter for each worker and returns how many of
@@ -468,7 +497,7 @@ func (l *load) total() (n int64) {
 func (l *load) progress(t *testing.T) {
 	t.Helper()
 	before := l.total()
-	eventually(t, "progress under load", func() bool { return l.total() > before+int64(2*len(l.acked)) })
+	wait.For(t, "progress under load", func() bool { return l.total() > before+int64(2*len(l.acked)) })
 }
 
 // end stops the load and checks that each counter holds what was acknowledged:
@@ -495,408 +524,433 @@ func (l *load) end(t *testing.T, c *Client) {
 }
 
 func TestLeadersMoveUnderLoad(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	c := f.client(Options{})
-	l := startLoad(c, 20)
-	for i := range 12 {
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		c := f.client(Options{})
+		l := startLoad(c, 20)
+		for i := range 12 {
+			l.progress(t)
+			f.change(func() { f.leaders[uint64(2+i%2)] = uint64(1 + i%3) })
+		}
+		f.change(func() { f.leaders[2] = 0 }) // an election
+		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2] = 3 }) })
 		l.progress(t)
-		f.change(func() { f.leaders[uint64(2+i%2)] = uint64(1 + i%3) })
-	}
-	f.change(func() { f.leaders[2] = 0 }) // an election
-	time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2] = 3 }) })
-	l.progress(t)
-	l.end(t, c)
+		l.end(t, c)
+	})
 }
 
 func TestShardsMoveUnderLoad(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	c := f.client(Options{})
-	l := startLoad(c, 20)
-	for i := range 30 {
-		l.progress(t)
-		f.change(func() {
-			s := f.shards[i%fakeShards]
-			s.group, s.generation = 5-s.group, s.generation+1
-			if i%3 == 0 {
-				f.publish()
-			}
-		})
-	}
-	l.end(t, c)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		c := f.client(Options{})
+		l := startLoad(c, 20)
+		for i := range 30 {
+			l.progress(t)
+			f.change(func() {
+				s := f.shards[i%fakeShards]
+				s.group, s.generation = 5-s.group, s.generation+1
+				if i%3 == 0 {
+					f.publish()
+				}
+			})
+		}
+		l.end(t, c)
+	})
 }
 
 func TestANodeDiesUnderLoad(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	c := f.client(Options{})
-	l := startLoad(c, 20)
-	l.progress(t)
-	f.nodes[0].server.Stop() // with requests on its streams
-	f.change(func() { f.leaders[2], f.leaders[3] = 0, 0 })
-	time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2], f.leaders[3] = 3, 2 }) })
-	l.progress(t)
-	l.progress(t)
-	l.end(t, c)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		c := f.client(Options{})
+		l := startLoad(c, 20)
+		l.progress(t)
+		f.nodes[0].server.Stop() // with requests on its streams
+		f.change(func() { f.leaders[2], f.leaders[3] = 0, 0 })
+		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2], f.leaders[3] = 3, 2 }) })
+		l.progress(t)
+		l.progress(t)
+		l.end(t, c)
+	})
 }
 
 func TestLostAnswersAndBusyStormsUnderLoad(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	n := 0
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		n++
-		switch {
-		case q.GetSession() == nil:
-			return nil, false
-		case n%3 == 0:
-			return &flotillav1.Response{Code: flotillav1.Code_BUSY}, false
-		case n%7 == 0: // applied, and the answer is not conclusive
-			if s := f.shards[q.GetShard()]; s.group == q.GetGroup() {
-				f.apply(s, q)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		n := 0
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			n++
+			switch {
+			case q.GetSession() == nil:
+				return nil, false
+			case n%3 == 0:
+				return &flotillav1.Response{Code: flotillav1.Code_BUSY}, false
+			case n%7 == 0: // applied, and the answer is not conclusive
+				if s := f.shards[q.GetShard()]; s.group == q.GetGroup() {
+					f.apply(s, q)
+				}
+				return &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}, false
 			}
-			return &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}, false
+			return nil, false
 		}
-		return nil, false
-	}
-	c := f.client(Options{})
-	l := startLoad(c, 10)
-	for range 5 {
-		l.progress(t)
-	}
-	l.end(t, c)
+		c := f.client(Options{})
+		l := startLoad(c, 10)
+		for range 5 {
+			l.progress(t)
+		}
+		l.end(t, c)
+	})
 }
 
 func TestBusyUntilTheDeadline(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
-		return &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: "queue full"}, false
-	}
-	c := f.client(Options{})
-	if _, err := c.WaitMap(within(t, 10*time.Second)); err != nil {
-		t.Fatal(err)
-	}
-	for range 20 {
-		_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
-		if errors.Is(err, ErrUnknownOutcome) {
-			continue // the deadline met an attempt that was under way, as it may
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
+			return &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: "queue full"}, false
 		}
-		if !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("got %v", err)
+		c := f.client(Options{})
+		if _, err := c.WaitMap(within(t, 10*time.Second)); err != nil {
+			t.Fatal(err)
 		}
-		return
-	}
-	t.Fatal("a write that waits is never known to have had no effect")
+		for range 20 {
+			_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
+			if errors.Is(err, ErrUnknownOutcome) {
+				continue // the deadline met an attempt that was under way, as it may
+			}
+			if !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
+				t.Fatalf("got %v", err)
+			}
+			return
+		}
+		t.Fatal("a write that waits is never known to have had no effect")
+	})
 }
 
 func TestAWriteThatWasSentAndNotAnswered(t *testing.T) {
-	for _, applied := range []bool{true, false} {
-		f := newFakeCluster(t, 1)
-		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-			if q.GetSession() == nil {
-				return nil, false
+	loopback.Virtual(t, func(t *testing.T) {
+		for _, applied := range []bool{true, false} {
+			f := newFakeCluster(t, 1)
+			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+				if q.GetSession() == nil {
+					return nil, false
+				}
+				if applied {
+					f.apply(f.shards[q.GetShard()], q)
+				}
+				return nil, true
 			}
+			c := f.client(Options{})
+			_, err := c.Put(within(t, 100*time.Millisecond), "k", []byte("v"))
+			var unknown *UnknownOutcomeError
+			if !errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &unknown) {
+				t.Fatalf("got %v", err)
+			}
+			got, err := c.Outcome(within(t, 5*time.Second), unknown.Write)
+			want := NotApplied
 			if applied {
-				f.apply(f.shards[q.GetShard()], q)
+				want = Applied
 			}
-			return nil, true
+			if err != nil || got != want {
+				t.Fatalf("outcome is %v (%v), want %v", got, err, want)
+			}
 		}
-		c := f.client(Options{})
-		_, err := c.Put(within(t, 100*time.Millisecond), "k", []byte("v"))
-		var unknown *UnknownOutcomeError
-		if !errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &unknown) {
-			t.Fatalf("got %v", err)
-		}
-		got, err := c.Outcome(within(t, 5*time.Second), unknown.Write)
-		want := NotApplied
-		if applied {
-			want = Applied
-		}
-		if err != nil || got != want {
-			t.Fatalf("outcome is %v (%v), want %v", got, err, want)
-		}
-	}
+	})
 }
 
 // The shard has answered, but the write has changed nothing.
 func TestOutcomeOfARefusedWrite(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
-		t.Fatal(err)
-	}
-	f.change(func() {
-		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-			if q.GetSession() == nil {
-				return nil, false
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
+			t.Fatal(err)
+		}
+		f.change(func() {
+			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+				if q.GetSession() == nil {
+					return nil, false
+				}
+				f.apply(f.shards[q.GetShard()], q)
+				return nil, true
 			}
-			f.apply(f.shards[q.GetShard()], q)
-			return nil, true
+		})
+		for name, write := range map[string]func(context.Context) error{
+			"put": func(ctx context.Context) error {
+				_, err := c.Put(ctx, "k", nil, IfAbsent())
+				return err
+			},
+			"txn": func(ctx context.Context) error {
+				_, err := c.Txn().If(Absent("k")).Then(PutOp("k", nil)).Commit(ctx)
+				return err
+			},
+		} {
+			var unknown *UnknownOutcomeError
+			if err := write(within(t, 100*time.Millisecond)); !errors.As(err, &unknown) {
+				t.Fatalf("%s: got %v", name, err)
+			}
+			if got, err := c.Outcome(within(t, 5*time.Second), unknown.Write); got != Refused || err != nil {
+				t.Errorf("%s: outcome is %v (%v), want refused", name, got, err)
+			}
 		}
 	})
-	for name, write := range map[string]func(context.Context) error{
-		"put": func(ctx context.Context) error {
-			_, err := c.Put(ctx, "k", nil, IfAbsent())
-			return err
-		},
-		"txn": func(ctx context.Context) error {
-			_, err := c.Txn().If(Absent("k")).Then(PutOp("k", nil)).Commit(ctx)
-			return err
-		},
-	} {
-		var unknown *UnknownOutcomeError
-		if err := write(within(t, 100*time.Millisecond)); !errors.As(err, &unknown) {
-			t.Fatalf("%s: got %v", name, err)
-		}
-		if got, err := c.Outcome(within(t, 5*time.Second), unknown.Write); got != Refused || err != nil {
-			t.Errorf("%s: outcome is %v (%v), want refused", name, got, err)
-		}
-	}
 }
 
 func TestAReadThatWasNotAnsweredIsNoUnknownOutcome(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
-	c := f.client(Options{})
-	_, err := c.Get(within(t, 50*time.Millisecond), "k")
-	if errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("got %v", err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+		c := f.client(Options{})
+		_, err := c.Get(within(t, 50*time.Millisecond), "k")
+		if errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("got %v", err)
+		}
+	})
 }
 
 func TestACallerWhoCancels(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	arrived := make(chan struct{}, 16)
-	f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
-		arrived <- struct{}{}
-		return nil, true
-	}
-	c := f.client(Options{})
-	ctx, cancel := context.WithCancel(context.Background())
-	go func() {
-		<-arrived
-		cancel()
-	}()
-	_, err := c.Put(ctx, "k", nil)
-	if !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnknownOutcome) {
-		t.Fatalf("got %v", err)
-	}
-	if _, err := c.Put(ctx, "k", nil); !errors.Is(err, context.Canceled) || errors.Is(err, ErrUnknownOutcome) {
-		t.Fatalf("with a context that had ended: %v", err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		arrived := make(chan struct{}, 16)
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
+			arrived <- struct{}{}
+			return nil, true
+		}
+		c := f.client(Options{})
+		ctx, cancel := context.WithCancel(context.Background())
+		go func() {
+			<-arrived
+			cancel()
+		}()
+		_, err := c.Put(ctx, "k", nil)
+		if !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnknownOutcome) {
+			t.Fatalf("got %v", err)
+		}
+		if _, err := c.Put(ctx, "k", nil); !errors.Is(err, context.Canceled) || errors.Is(err, ErrUnknownOutcome) {
+			t.Fatalf("with a context that had ended: %v", err)
+		}
+	})
 }
 
 func TestNoNodeThere(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
-		t.Fatal(err)
-	}
-	f.nodes[0].server.Stop()
-	eventually(t, "the client notices", func() bool {
-		_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
-		return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrUnknownOutcome)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+			t.Fatal(err)
+		}
+		f.nodes[0].server.Stop()
+		wait.For(t, "the client notices", func() bool {
+			_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
+			return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrUnknownOutcome)
+		})
+		lost, err := New(Options{Servers: []string{f.nodes[0].addr}, Dialer: f.dialer()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer lost.Close()
+		_, err = lost.Put(within(t, 200*time.Millisecond), "k", nil)
+		if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), f.nodes[0].addr) || strings.Contains(err.Error(), "rpc error") {
+			t.Fatalf("without a map: %v", err)
+		}
 	})
-	lost, err := New(Options{Servers: []string{f.nodes[0].addr}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lost.Close()
-	_, err = lost.Put(within(t, 200*time.Millisecond), "k", nil)
-	if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), f.nodes[0].addr) || strings.Contains(err.Error(), "rpc error") {
-		t.Fatalf("without a map: %v", err)
-	}
 }
 
 func TestEveryErrorOfSubmitHasACode(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	askFor := func(q *flotillav1.Request, timeout time.Duration) flotillav1.Code {
-		t.Helper()
-		q.TimeoutMs = uint32(timeout.Milliseconds())
-		errs := make(chan error, 1)
-		c.Submit(q, func(_ *flotillav1.Response, err error) { errs <- err })
-		var coded interface{ Code() flotillav1.Code }
-		if err := <-errs; !errors.As(err, &coded) {
-			t.Fatalf("no code: %v", err)
-		}
-		return coded.Code()
-	}
-	ask := func(q *flotillav1.Request) flotillav1.Code { return askFor(q, 50*time.Millisecond) }
-	for _, code := range []flotillav1.Code{flotillav1.Code_BUSY, flotillav1.Code_NO_QUORUM, flotillav1.Code_UNAVAILABLE, flotillav1.Code_MOVED, flotillav1.Code_INVALID, flotillav1.Code_NOT_LEADER} {
-		f.change(func() {
-			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
-				return &flotillav1.Response{Code: code}, false
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		ask := func(q *flotillav1.Request) flotillav1.Code {
+			t.Helper()
+			q.TimeoutMs = 50
+			errs := make(chan error, 1)
+			c.Submit(q, func(_ *flotillav1.Response, err error) { errs <- err })
+			var coded interface{ Code() flotillav1.Code }
+			if err := <-errs; !errors.As(err, &coded) {
+				t.Fatalf("no code: %v", err)
 			}
+			return coded.Code()
+		}
+		for _, code := range []flotillav1.Code{flotillav1.Code_BUSY, flotillav1.Code_NO_QUORUM, flotillav1.Code_UNAVAILABLE, flotillav1.Code_MOVED, flotillav1.Code_INVALID, flotillav1.Code_NOT_LEADER} {
+			f.change(func() {
+				f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
+					return &flotillav1.Response{Code: code}, false
+				}
+			})
+			if got := ask(readRequest(nil, getOp([]byte("k")))); got != code {
+				t.Errorf("%v became %v", code, got)
+			}
+		}
+		f.change(func() {
+			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
 		})
-		// The code is that of the last answer received in time: on a starved machine
-		// none may be, which is UNAVAILABLE.
-		var got flotillav1.Code
-		for timeout := 50 * time.Millisecond; timeout < 5*time.Second && got != code; timeout *= 2 {
-			got = askFor(readRequest(nil, getOp([]byte("k"))), timeout)
+		if got := ask(writeRequest(incrOp("k", 1))); got != flotillav1.Code_UNKNOWN {
+			t.Errorf("a lost answer became %v", got)
 		}
-		if got != code {
-			t.Errorf("%v became %v", code, got)
+		if got := ask(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
+			t.Errorf("a lost answer to a read became %v", got)
 		}
-	}
-	f.change(func() {
-		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+		if got := ask(&flotillav1.Request{}); got != flotillav1.Code_INVALID {
+			t.Errorf("an empty request became %v", got)
+		}
+		c.Close()
+		if got := ask(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
+			t.Errorf("a closed client says %v", got)
+		}
 	})
-	if got := ask(writeRequest(incrOp("k", 1))); got != flotillav1.Code_UNKNOWN {
-		t.Errorf("a lost answer became %v", got)
-	}
-	if got := ask(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
-		t.Errorf("a lost answer to a read became %v", got)
-	}
-	if got := ask(&flotillav1.Request{}); got != flotillav1.Code_INVALID {
-		t.Errorf("an empty request became %v", got)
-	}
-	c.Close()
-	if got := ask(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
-		t.Errorf("a closed client says %v", got)
-	}
 }
 
 func TestNoQuorumIsNamed(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
-		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: "group 2 has 1 of 3"}, false
-	}
-	c := f.client(Options{})
-	_, err := c.Get(within(t, 100*time.Millisecond), "k")
-	if !errors.Is(err, ErrNoQuorum) || !strings.Contains(err.Error(), "group 2 has 1 of 3") {
-		t.Fatalf("got %v", err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
+			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: "group 2 has 1 of 3"}, false
+		}
+		c := f.client(Options{})
+		_, err := c.Get(within(t, 100*time.Millisecond), "k")
+		if !errors.Is(err, ErrNoQuorum) || !strings.Contains(err.Error(), "group 2 has 1 of 3") {
+			t.Fatalf("got %v", err)
+		}
+	})
 }
 
 func TestAClusterThatIsNotYetMade(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.noMap = true
-	c := f.client(Options{})
-	eventually(t, "the error says why", func() bool {
-		_, err := c.Get(within(t, 50*time.Millisecond), "k")
-		return errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), "not initialised")
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.noMap = true
+		c := f.client(Options{})
+		wait.For(t, "the error says why", func() bool {
+			_, err := c.Get(within(t, 50*time.Millisecond), "k")
+			return errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), "not initialised")
+		})
+		f.change(func() { f.noMap = false })
+		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+			t.Fatalf("after init: %v", err)
+		}
 	})
-	f.change(func() { f.noMap = false })
-	if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
-		t.Fatalf("after init: %v", err)
-	}
 }
 
 func TestManyCallersShareMessages(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	if _, err := c.Put(within(t, 5*time.Second), "warm", nil); err != nil {
-		t.Fatal(err)
-	}
-	const calls = 4000
-	var done sync.WaitGroup
-	done.Add(calls)
-	var failed atomic.Int64
-	f.mu.Lock() // the server holds still, the stream fills up
-	for i := range calls {
-		q := writeRequest(incrOp(fmt.Sprintf("k%d", i), 1))
-		c.Submit(q, func(_ *flotillav1.Response, err error) {
-			if err != nil {
-				failed.Add(1)
-			}
-			done.Done()
-		})
-	}
-	goroutines := runtime.NumGoroutine()
-	f.mu.Unlock()
-	done.Wait()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if failed.Load() > 0 || f.requests < calls {
-		t.Fatalf("%d failed, %d arrived", failed.Load(), f.requests)
-	}
-	if f.messages > calls/4 {
-		t.Errorf("%d calls took %d messages", calls, f.messages)
-	}
-	if goroutines > 100 {
-		t.Errorf("%d goroutines for %d calls", goroutines, calls)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		if _, err := c.Put(within(t, 5*time.Second), "warm", nil); err != nil {
+			t.Fatal(err)
+		}
+		const calls = 4000
+		var done sync.WaitGroup
+		done.Add(calls)
+		var failed atomic.Int64
+		f.mu.Lock() // the server holds still, the stream fills up
+		for i := range calls {
+			q := writeRequest(incrOp(fmt.Sprintf("k%d", i), 1))
+			c.Submit(q, func(_ *flotillav1.Response, err error) {
+				if err != nil {
+					failed.Add(1)
+				}
+				done.Done()
+			})
+		}
+		goroutines := runtime.NumGoroutine()
+		f.mu.Unlock()
+		done.Wait()
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if failed.Load() > 0 || f.requests < calls {
+			t.Fatalf("%d failed, %d arrived", failed.Load(), f.requests)
+		}
+		if f.messages > calls/4 {
+			t.Errorf("%d calls took %d messages", calls, f.messages)
+		}
+		if goroutines > 100 {
+			t.Errorf("%d goroutines for %d calls", goroutines, calls)
+		}
+	})
 }
 
 func TestALaneKeepsItsOrder(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	n := 0
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		n++
-		if n%3 == 0 {
-			return &flotillav1.Response{Code: flotillav1.Code_BUSY}, false
-		}
-		if n%10 == 0 {
-			f.leaders[q.GetGroup()] = uint64(1 + n%3)
-		}
-		return nil, false
-	}
-	c := f.client(Options{})
-	lane := c.NewLane()
-	var done sync.WaitGroup
-	var mu sync.Mutex
-	var order []string
-	want := ""
-	for i := range 300 {
-		done.Add(1)
-		want += fmt.Sprintf("%d,", i)
-		lane.Submit(writeRequest(appendOp("log", fmt.Appendf(nil, "%d,", i))), func(_ *flotillav1.Response, err error) {
-			defer done.Done()
-			mu.Lock()
-			defer mu.Unlock()
-			order = append(order, fmt.Sprint(i))
-			if err != nil {
-				t.Error(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		n := 0
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			n++
+			if n%3 == 0 {
+				return &flotillav1.Response{Code: flotillav1.Code_BUSY}, false
 			}
-		})
-	}
-	done.Wait()
-	item, err := c.Get(within(t, 5*time.Second), "log")
-	if err != nil || string(item.Value) != want {
-		t.Fatalf("%v, the log is %q", err, item.Value)
-	}
-	if !slices.IsSortedFunc(order, func(a, b string) int { return len(a) - len(b) }) {
-		t.Fatalf("answered in the order %v", order)
-	}
+			if n%10 == 0 {
+				f.leaders[q.GetGroup()] = uint64(1 + n%3)
+			}
+			return nil, false
+		}
+		c := f.client(Options{})
+		lane := c.NewLane()
+		var done sync.WaitGroup
+		var mu sync.Mutex
+		var order []string
+		want := ""
+		for i := range 300 {
+			done.Add(1)
+			want += fmt.Sprintf("%d,", i)
+			lane.Submit(writeRequest(appendOp("log", fmt.Appendf(nil, "%d,", i))), func(_ *flotillav1.Response, err error) {
+				defer done.Done()
+				mu.Lock()
+				defer mu.Unlock()
+				order = append(order, fmt.Sprint(i))
+				if err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		done.Wait()
+		item, err := c.Get(within(t, 5*time.Second), "log")
+		if err != nil || string(item.Value) != want {
+			t.Fatalf("%v, the log is %q", err, item.Value)
+		}
+		if !slices.IsSortedFunc(order, func(a, b string) int { return len(a) - len(b) }) {
+			t.Fatalf("answered in the order %v", order)
+		}
+	})
 }
 
 func TestClosingEndsEverything(t *testing.T) {
-	f := newFakeCluster(t, 2)
-	before := runtime.NumGoroutine()
-	c, err := New(Options{Servers: f.addrs()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
-		t.Fatal(err)
-	}
-	f.change(func() {
-		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
-	})
-	errs := make(chan error, 2)
-	go func() { _, err := c.Put(context.Background(), "k", nil); errs <- err }()
-	go func() { _, err := c.Get(context.Background(), "k"); errs <- err }()
-	eventually(t, "both are under way", func() bool {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.requests >= 3
-	})
-	if err := c.Close(); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 {
-		if err := <-errs; !errors.Is(err, ErrClosed) {
-			t.Errorf("ended with %v", err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		before := runtime.NumGoroutine()
+		c, err := New(Options{Servers: f.addrs(), Dialer: f.dialer()})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if _, err := c.Get(context.Background(), "k"); !errors.Is(err, ErrClosed) {
-		t.Errorf("after Close: %v", err)
-	}
-	if err := c.Close(); err != nil {
-		t.Errorf("a second Close: %v", err)
-	}
-	for _, n := range f.nodes {
-		n.server.Stop()
-	}
-	eventually(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= before })
+		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+			t.Fatal(err)
+		}
+		f.change(func() {
+			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+		})
+		errs := make(chan error, 2)
+		go func() { _, err := c.Put(context.Background(), "k", nil); errs <- err }()
+		go func() { _, err := c.Get(context.Background(), "k"); errs <- err }()
+		wait.For(t, "both are under way", func() bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			return f.requests >= 3
+		})
+		if err := c.Close(); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			if err := <-errs; !errors.Is(err, ErrClosed) {
+				t.Errorf("ended with %v", err)
+			}
+		}
+		if _, err := c.Get(context.Background(), "k"); !errors.Is(err, ErrClosed) {
+			t.Errorf("after Close: %v", err)
+		}
+		if err := c.Close(); err != nil {
+			t.Errorf("a second Close: %v", err)
+		}
+		for _, n := range f.nodes {
+			n.server.Stop()
+		}
+		wait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= before })
+	})
 }
 
 func TestOptionsAreChecked(t *testing.T) {

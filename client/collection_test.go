@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
 // replies collects what methods return, to compare it with what they should.
@@ -37,182 +38,194 @@ func (r replies) done(err error) {
 }
 
 func TestHash(t *testing.T) {
-	h, r, ctx := newFakeCluster(t, 1).client(Options{}).Hash("h"), replies{t}, within(t, 10*time.Second)
-	n, err := h.Len(ctx)
-	r.want("0", n, err)
-	all, err := h.All(ctx)
-	r.want("map[]", all, err)
-	r.absent(h.Get(ctx, "a"))
+	loopback.Virtual(t, func(t *testing.T) {
+		h, r, ctx := newFakeCluster(t, 1).client(Options{}).Hash("h"), replies{t}, within(t, 10*time.Second)
+		n, err := h.Len(ctx)
+		r.want("0", n, err)
+		all, err := h.All(ctx)
+		r.want("map[]", all, err)
+		r.absent(h.Get(ctx, "a"))
 
-	r.done(h.Put(ctx, "a", []byte("1")))
-	r.done(h.MultiPut(ctx, map[string][]byte{"b": nil, "c\x00": []byte("\xff")}))
-	r.done(h.MultiPut(ctx, nil))
-	all, err = h.All(ctx)
-	r.want(`map["a":"1" "b":"" "c\x00":"\xff"]`, fmt.Sprintf("%q", all), err)
-	value, err := h.Get(ctx, "b")
-	r.want("true", value != nil && len(value) == 0, err)
-	some, err := h.MultiGet(ctx, "x", "a", "b")
-	r.want(`map["a":"1" "b":""]`, fmt.Sprintf("%q", some), err)
-	some, err = h.MultiGet(ctx)
-	r.want("map[]", some, err)
+		r.done(h.Put(ctx, "a", []byte("1")))
+		r.done(h.MultiPut(ctx, map[string][]byte{"b": nil, "c\x00": []byte("\xff")}))
+		r.done(h.MultiPut(ctx, nil))
+		all, err = h.All(ctx)
+		r.want(`map["a":"1" "b":"" "c\x00":"\xff"]`, fmt.Sprintf("%q", all), err)
+		value, err := h.Get(ctx, "b")
+		r.want("true", value != nil && len(value) == 0, err)
+		some, err := h.MultiGet(ctx, "x", "a", "b")
+		r.want(`map["a":"1" "b":""]`, fmt.Sprintf("%q", some), err)
+		some, err = h.MultiGet(ctx)
+		r.want("map[]", some, err)
 
-	n, err = h.Incr(ctx, "a", 41)
-	r.want("42", n, err)
-	if _, err = h.Incr(ctx, "a", math.MaxInt64); !errors.Is(err, ErrOverflow) {
-		t.Errorf("too much: %v", err)
-	}
-	if _, err = h.Incr(ctx, "b", 1); !errors.Is(err, ErrNotAnInteger) {
-		t.Errorf("an empty field: %v", err)
-	}
-	n, err = h.Delete(ctx, "a", "x")
-	r.want("1", n, err)
-	n, err = h.Delete(ctx)
-	r.want("0", n, err)
-	n, err = h.Len(ctx)
-	r.want("2", n, err)
+		n, err = h.Incr(ctx, "a", 41)
+		r.want("42", n, err)
+		if _, err = h.Incr(ctx, "a", math.MaxInt64); !errors.Is(err, ErrOverflow) {
+			t.Errorf("too much: %v", err)
+		}
+		if _, err = h.Incr(ctx, "b", 1); !errors.Is(err, ErrNotAnInteger) {
+			t.Errorf("an empty field: %v", err)
+		}
+		n, err = h.Delete(ctx, "a", "x")
+		r.want("1", n, err)
+		n, err = h.Delete(ctx)
+		r.want("0", n, err)
+		n, err = h.Len(ctx)
+		r.want("2", n, err)
+	})
 }
 
 func TestList(t *testing.T) {
-	l, r, ctx := newFakeCluster(t, 1).client(Options{}).List("l"), replies{t}, within(t, 10*time.Second)
-	r.absent(l.PopLeft(ctx))
-	r.absent(l.PopRight(ctx))
-	n, err := l.PushRight(ctx, []byte("c"), []byte("d"))
-	r.want("2", n, err)
-	n, err = l.PushLeft(ctx, []byte("b"), []byte("a"))
-	r.want("4", n, err)
-	n, err = l.PushLeft(ctx)
-	r.want("4", n, err)
-	all, err := l.Range(ctx, 0, -1)
-	r.want("[a b c d]", fmt.Sprintf("%s", all), err)
-	all, err = l.Range(ctx, 7, 9)
-	r.want("[]", all, err)
-	first, err := l.PopLeft(ctx)
-	r.want("a", string(first), err)
-	last, err := l.PopRightWait(ctx)
-	r.want("d", string(last), err)
-	r.done(l.Trim(ctx, -1, -1))
-	first, err = l.PopLeftWait(ctx)
-	r.want("c", string(first), err)
-	n, err = l.Len(ctx)
-	r.want("0", n, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		l, r, ctx := newFakeCluster(t, 1).client(Options{}).List("l"), replies{t}, within(t, 10*time.Second)
+		r.absent(l.PopLeft(ctx))
+		r.absent(l.PopRight(ctx))
+		n, err := l.PushRight(ctx, []byte("c"), []byte("d"))
+		r.want("2", n, err)
+		n, err = l.PushLeft(ctx, []byte("b"), []byte("a"))
+		r.want("4", n, err)
+		n, err = l.PushLeft(ctx)
+		r.want("4", n, err)
+		all, err := l.Range(ctx, 0, -1)
+		r.want("[a b c d]", fmt.Sprintf("%s", all), err)
+		all, err = l.Range(ctx, 7, 9)
+		r.want("[]", all, err)
+		first, err := l.PopLeft(ctx)
+		r.want("a", string(first), err)
+		last, err := l.PopRightWait(ctx)
+		r.want("d", string(last), err)
+		r.done(l.Trim(ctx, -1, -1))
+		first, err = l.PopLeftWait(ctx)
+		r.want("c", string(first), err)
+		n, err = l.Len(ctx)
+		r.want("0", n, err)
+	})
 }
 
 func TestSet(t *testing.T) {
-	s, r, ctx := newFakeCluster(t, 1).client(Options{}).Set("s"), replies{t}, within(t, 10*time.Second)
-	members, err := s.Members(ctx)
-	r.want("[]", members, err)
-	n, err := s.Add(ctx, "b", "a", "", "b")
-	r.want("3", n, err)
-	has, err := s.Has(ctx, "")
-	r.want("true", has, err)
-	n, err = s.Remove(ctx, "", "x")
-	r.want("1", n, err)
-	has, err = s.Has(ctx, "")
-	r.want("false", has, err)
-	members, err = s.Members(ctx)
-	r.want("[a b]", slices.Sorted(slices.Values(members)), err)
-	n, err = s.Len(ctx)
-	r.want("2", n, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		s, r, ctx := newFakeCluster(t, 1).client(Options{}).Set("s"), replies{t}, within(t, 10*time.Second)
+		members, err := s.Members(ctx)
+		r.want("[]", members, err)
+		n, err := s.Add(ctx, "b", "a", "", "b")
+		r.want("3", n, err)
+		has, err := s.Has(ctx, "")
+		r.want("true", has, err)
+		n, err = s.Remove(ctx, "", "x")
+		r.want("1", n, err)
+		has, err = s.Has(ctx, "")
+		r.want("false", has, err)
+		members, err = s.Members(ctx)
+		r.want("[a b]", slices.Sorted(slices.Values(members)), err)
+		n, err = s.Len(ctx)
+		r.want("2", n, err)
+	})
 }
 
 func TestSortedSet(t *testing.T) {
-	z, r, ctx := newFakeCluster(t, 1).client(Options{}).SortedSet("z"), replies{t}, within(t, 10*time.Second)
-	r.absent(z.Score(ctx, "ann"))
-	r.absent(z.Rank(ctx, "ann"))
-	for member, score := range map[string]float64{"ann": 0.1, "bob": math.Inf(1), "cleo": -5} {
-		r.done(z.Add(ctx, member, score))
-	}
-	score, err := z.Incr(ctx, "ann", 0.2)
-	r.want("0.30000000000000004", score, err) // every bit counts
-	score, err = z.Score(ctx, "bob")
-	r.want("+Inf", score, err)
-	high := z.Descending()
-	rank, err := z.Rank(ctx, "bob")
-	r.want("2", rank, err)
-	rank, err = high.Rank(ctx, "bob")
-	r.want("0", rank, err)
-	members, err := z.Range(ctx, 0, -1)
-	r.want("[{cleo -5} {ann 0.30000000000000004} {bob +Inf}]", members, err)
-	members, err = high.Range(ctx, 0, 0)
-	r.want("[{bob +Inf}]", members, err)
-	members, err = z.RangeByScore(ctx, -5, 1, 0)
-	r.want("[{cleo -5} {ann 0.30000000000000004}]", members, err)
-	members, err = high.RangeByScore(ctx, math.Inf(-1), 1, 1)
-	r.want("[{ann 0.30000000000000004}]", members, err)
-	n, err := z.Remove(ctx, "ann", "x")
-	r.want("1", n, err)
-	n, err = z.Len(ctx)
-	r.want("2", n, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		z, r, ctx := newFakeCluster(t, 1).client(Options{}).SortedSet("z"), replies{t}, within(t, 10*time.Second)
+		r.absent(z.Score(ctx, "ann"))
+		r.absent(z.Rank(ctx, "ann"))
+		for member, score := range map[string]float64{"ann": 0.1, "bob": math.Inf(1), "cleo": -5} {
+			r.done(z.Add(ctx, member, score))
+		}
+		score, err := z.Incr(ctx, "ann", 0.2)
+		r.want("0.30000000000000004", score, err) // every bit counts
+		score, err = z.Score(ctx, "bob")
+		r.want("+Inf", score, err)
+		high := z.Descending()
+		rank, err := z.Rank(ctx, "bob")
+		r.want("2", rank, err)
+		rank, err = high.Rank(ctx, "bob")
+		r.want("0", rank, err)
+		members, err := z.Range(ctx, 0, -1)
+		r.want("[{cleo -5} {ann 0.30000000000000004} {bob +Inf}]", members, err)
+		members, err = high.Range(ctx, 0, 0)
+		r.want("[{bob +Inf}]", members, err)
+		members, err = z.RangeByScore(ctx, -5, 1, 0)
+		r.want("[{cleo -5} {ann 0.30000000000000004}]", members, err)
+		members, err = high.RangeByScore(ctx, math.Inf(-1), 1, 1)
+		r.want("[{ann 0.30000000000000004}]", members, err)
+		n, err := z.Remove(ctx, "ann", "x")
+		r.want("1", n, err)
+		n, err = z.Len(ctx)
+		r.want("2", n, err)
+	})
 }
 
 func TestStream(t *testing.T) {
-	s, r, ctx := newFakeCluster(t, 1).client(Options{}).Stream("x"), replies{t}, within(t, 10*time.Second)
-	workers := s.Group("workers")
-	r.done(workers.Create(ctx, "0"))
-	r.done(workers.Create(ctx, "0"))
-	var ids []string
-	for i := range 5 {
-		id, err := s.Add(ctx, map[string][]byte{"n": fmt.Append(nil, i), "": nil})
-		r.done(err)
-		ids = append(ids, id)
-	}
-	numbers := func(entries []StreamEntry) (all string) {
-		for _, e := range entries {
-			if !slices.Equal(slices.Sorted(maps.Keys(e.Fields)), []string{"", "n"}) {
-				t.Errorf("an entry has the fields %q", e.Fields)
-			}
-			all += string(e.Fields["n"])
+	loopback.Virtual(t, func(t *testing.T) {
+		s, r, ctx := newFakeCluster(t, 1).client(Options{}).Stream("x"), replies{t}, within(t, 10*time.Second)
+		workers := s.Group("workers")
+		r.done(workers.Create(ctx, "0"))
+		r.done(workers.Create(ctx, "0"))
+		var ids []string
+		for i := range 5 {
+			id, err := s.Add(ctx, map[string][]byte{"n": fmt.Append(nil, i), "": nil})
+			r.done(err)
+			ids = append(ids, id)
 		}
-		return all
-	}
-	want := func(want string, entries []StreamEntry, err error) {
-		t.Helper()
-		r.want(want, numbers(entries), err)
-	}
-	entries, err := s.Range(ctx, "-", "+", 0)
-	want("01234", entries, err)
-	entries, err = s.Range(ctx, "("+ids[1], "+", 2)
-	want("23", entries, err)
-	entries, err = s.Read(ctx, ids[2], 0)
-	want("34", entries, err)
+		numbers := func(entries []StreamEntry) (all string) {
+			for _, e := range entries {
+				if !slices.Equal(slices.Sorted(maps.Keys(e.Fields)), []string{"", "n"}) {
+					t.Errorf("an entry has the fields %q", e.Fields)
+				}
+				all += string(e.Fields["n"])
+			}
+			return all
+		}
+		want := func(want string, entries []StreamEntry, err error) {
+			t.Helper()
+			r.want(want, numbers(entries), err)
+		}
+		entries, err := s.Range(ctx, "-", "+", 0)
+		want("01234", entries, err)
+		entries, err = s.Range(ctx, "("+ids[1], "+", 2)
+		want("23", entries, err)
+		entries, err = s.Read(ctx, ids[2], 0)
+		want("34", entries, err)
 
-	entries, err = workers.Read(ctx, "w1", 3)
-	want("012", entries, err)
-	entries, err = workers.Read(ctx, "w2", 0)
-	want("34", entries, err)
-	n, err := workers.Ack(ctx, ids[0], ids[3], "9-9")
-	r.want("2", n, err)
-	n, err = workers.Ack(ctx)
-	r.want("0", n, err)
-	entries, err = workers.Claim(ctx, "w2", time.Hour, 0)
-	want("", entries, err)
-	entries, err = workers.Claim(ctx, "w2", 0, 2)
-	want("12", entries, err)
+		entries, err = workers.Read(ctx, "w1", 3)
+		want("012", entries, err)
+		entries, err = workers.Read(ctx, "w2", 0)
+		want("34", entries, err)
+		n, err := workers.Ack(ctx, ids[0], ids[3], "9-9")
+		r.want("2", n, err)
+		n, err = workers.Ack(ctx)
+		r.want("0", n, err)
+		entries, err = workers.Claim(ctx, "w2", time.Hour, 0)
+		want("", entries, err)
+		entries, err = workers.Claim(ctx, "w2", 0, 2)
+		want("12", entries, err)
 
-	n, err = s.Trim(ctx, 2)
-	r.want("3", n, err)
-	n, err = s.Len(ctx)
-	r.want("2", n, err)
-	var failed *CommandError
-	if _, err := s.Group("nobody").Read(ctx, "w1", 1); !errors.As(err, &failed) || failed.Code != "NOGROUP" {
-		t.Errorf("a group that does not exist: %v", err)
-	}
+		n, err = s.Trim(ctx, 2)
+		r.want("3", n, err)
+		n, err = s.Len(ctx)
+		r.want("2", n, err)
+		var failed *CommandError
+		if _, err := s.Group("nobody").Read(ctx, "w1", 1); !errors.As(err, &failed) || failed.Code != "NOGROUP" {
+			t.Errorf("a group that does not exist: %v", err)
+		}
+	})
 }
 
 // Options are for reads: a write must not carry them.
 func TestCollectionsReadAsToldTo(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	var sent []string
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		sent = append(sent, fmt.Sprintf("%s %v %t", q.GetOps()[0].GetRun().GetArgs()[0], q.GetConsistency(), q.GetFollower()))
-		return nil, false
-	}
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	c.Set("s", Stale(time.Second)).Add(ctx, "a")
-	c.Set("s", Stale(time.Second)).Has(ctx, "a")
-	c.Set("s", Follower()).Len(ctx)
-	if want := []string{"SADD LINEARIZABLE false", "SISMEMBER STALE false", "SCARD LINEARIZABLE true"}; !slices.Equal(sent, want) {
-		t.Errorf("sent %q, want %q", sent, want)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		var sent []string
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			sent = append(sent, fmt.Sprintf("%s %v %t", q.GetOps()[0].GetRun().GetArgs()[0], q.GetConsistency(), q.GetFollower()))
+			return nil, false
+		}
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		c.Set("s", Stale(time.Second)).Add(ctx, "a")
+		c.Set("s", Stale(time.Second)).Has(ctx, "a")
+		c.Set("s", Follower()).Len(ctx)
+		if want := []string{"SADD LINEARIZABLE false", "SISMEMBER STALE false", "SCARD LINEARIZABLE true"}; !slices.Equal(sent, want) {
+			t.Errorf("sent %q, want %q", sent, want)
+		}
+	})
 }

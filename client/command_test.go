@@ -11,232 +11,247 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
 func TestDo(t *testing.T) {
-	c := newFakeCluster(t, 2).client(Options{})
-	ctx := within(t, 10*time.Second)
-	text := func(name string, args ...any) string {
-		t.Helper()
-		r, err := c.Do(ctx, name, args...)
-		if err != nil {
-			t.Fatalf("%s %v: %v", name, args, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 2).client(Options{})
+		ctx := within(t, 10*time.Second)
+		text := func(name string, args ...any) string {
+			t.Helper()
+			r, err := c.Do(ctx, name, args...)
+			if err != nil {
+				t.Fatalf("%s %v: %v", name, args, err)
+			}
+			got, err := r.Text()
+			if err != nil {
+				t.Fatalf("%s %v: %v", name, args, err)
+			}
+			return got
 		}
-		got, err := r.Text()
-		if err != nil {
-			t.Fatalf("%s %v: %v", name, args, err)
+		exact := "\x00\xff\r\n" // no text in any encoding
+		if got := text("set", exact, []byte(exact)); got != "OK" {
+			t.Errorf("SET replies %q", got)
 		}
-		return got
-	}
-	exact := "\x00\xff\r\n" // no text in any encoding
-	if got := text("set", exact, []byte(exact)); got != "OK" {
-		t.Errorf("SET replies %q", got)
-	}
-	if got := text("GET", exact); got != exact {
-		t.Errorf("%q became %q", exact, got)
-	}
-	for _, arg := range []any{7, int8(7), int16(7), int32(7), int64(7), uint(7), uint8(7), uint16(7), uint32(7), uint64(7), float32(7), float64(7), "7"} {
-		if got := text("ECHO", arg); got != "7" {
-			t.Errorf("the %T 7 arrives as %q", arg, got)
+		if got := text("GET", exact); got != exact {
+			t.Errorf("%q became %q", exact, got)
 		}
-	}
-	if r, err := c.Do(ctx, "GET", "absent"); err != nil || !r.IsNull() {
-		t.Errorf("GET of an absent key: %v, %v", r, err)
-	}
+		for _, arg := range []any{7, int8(7), int16(7), int32(7), int64(7), uint(7), uint8(7), uint16(7), uint32(7), uint64(7), float32(7), float64(7), "7"} {
+			if got := text("ECHO", arg); got != "7" {
+				t.Errorf("the %T 7 arrives as %q", arg, got)
+			}
+		}
+		if r, err := c.Do(ctx, "GET", "absent"); err != nil || !r.IsNull() {
+			t.Errorf("GET of an absent key: %v, %v", r, err)
+		}
 
-	r, err := c.Do(ctx, "LPUSH", exact, "x")
-	var failed *CommandError
-	if !errors.Is(err, ErrWrongType) || !errors.As(err, &failed) || failed.Code != "WRONGTYPE" || errors.Is(err, ErrOverflow) {
-		t.Errorf("LPUSH to a string: %v, %v", r, err)
-	}
-	if _, err = c.Do(ctx, "HGET", "key"); !errors.As(err, &failed) || err.Error() != `hget "key": ERR wrong number of arguments for 'hget' command` {
-		t.Errorf("HGET without a field: %v", err)
-	}
-	if _, err = c.Get(ctx, exact); err != nil {
-		t.Errorf("the key is not a string of Get: %v", err)
-	}
+		r, err := c.Do(ctx, "LPUSH", exact, "x")
+		var failed *CommandError
+		if !errors.Is(err, ErrWrongType) || !errors.As(err, &failed) || failed.Code != "WRONGTYPE" || errors.Is(err, ErrOverflow) {
+			t.Errorf("LPUSH to a string: %v, %v", r, err)
+		}
+		if _, err = c.Do(ctx, "HGET", "key"); !errors.As(err, &failed) || err.Error() != `hget "key": ERR wrong number of arguments for 'hget' command` {
+			t.Errorf("HGET without a field: %v", err)
+		}
+		if _, err = c.Get(ctx, exact); err != nil {
+			t.Errorf("the key is not a string of Get: %v", err)
+		}
+	})
 }
 
 // Commands that nodes would refuse or misread are not sent.
 func TestInvalidCommands(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	run := func(name string, args ...any) error { _, err := c.Do(ctx, name, args...); return err }
-	commit := func(txn *Txn) error { _, err := txn.Commit(ctx); return err }
-	get := CommandOp("GET", "a")
-	for name, err := range map[string]error{
-		"a server's command":    run("CONFIG", "GET", "port"),
-		"a connection's":        run("MULTI"),
-		"a kept script":         run("EVALSHA", "abc", 0),
-		"no name":               run(""),
-		"a duration":            run("EXPIRE", "a", time.Minute),
-		"nil":                   run("SET", "a", nil),
-		"an empty key":          run("HLEN", ""),
-		"too many keys to wait": run("BLPOP", append(slices.Repeat([]any{"a"}, waitKeysMax+1), 0)...),
-		"in a transaction":      commit(c.Txn().Then(get, CommandOp("MULTI"))),
-		"in a batch":            func() error { _, err := c.Batch(ctx, get, CommandOp("SET", "a", true)); return err }(),
-		"with a PutOp":          commit(c.Txn().Then(PutOp("a", nil), get)),
-		"with Else":             commit(c.Txn().If(Absent("a")).Then(get).Else(get)),
-		"only in Else":          commit(c.Txn().If(Absent("a")).Else(get)),
-		"with ValueIs":          commit(c.Txn().If(ValueIs("a", nil)).Then(get)),
-	} {
-		if !errors.Is(err, ErrInvalid) {
-			t.Errorf("%s: %v", name, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		run := func(name string, args ...any) error { _, err := c.Do(ctx, name, args...); return err }
+		commit := func(txn *Txn) error { _, err := txn.Commit(ctx); return err }
+		get := CommandOp("GET", "a")
+		for name, err := range map[string]error{
+			"a server's command":    run("CONFIG", "GET", "port"),
+			"a connection's":        run("MULTI"),
+			"a kept script":         run("EVALSHA", "abc", 0),
+			"no name":               run(""),
+			"a duration":            run("EXPIRE", "a", time.Minute),
+			"nil":                   run("SET", "a", nil),
+			"an empty key":          run("HLEN", ""),
+			"too many keys to wait": run("BLPOP", append(slices.Repeat([]any{"a"}, waitKeysMax+1), 0)...),
+			"in a transaction":      commit(c.Txn().Then(get, CommandOp("MULTI"))),
+			"in a batch":            func() error { _, err := c.Batch(ctx, get, CommandOp("SET", "a", true)); return err }(),
+			"with a PutOp":          commit(c.Txn().Then(PutOp("a", nil), get)),
+			"with Else":             commit(c.Txn().If(Absent("a")).Then(get).Else(get)),
+			"only in Else":          commit(c.Txn().If(Absent("a")).Else(get)),
+			"with ValueIs":          commit(c.Txn().If(ValueIs("a", nil)).Then(get)),
+		} {
+			if !errors.Is(err, ErrInvalid) {
+				t.Errorf("%s: %v", name, err)
+			}
 		}
-	}
-	if f.requests != 0 {
-		t.Errorf("%d requests reached the server", f.requests)
-	}
+		if f.requests != 0 {
+			t.Errorf("%d requests reached the server", f.requests)
+		}
+	})
 }
 
 // A command whose answer is lost is sent again, and takes effect once.
 func TestACommandTakesEffectOnce(t *testing.T) {
-	f := newFakeCluster(t, 3)
-	attempts := 0
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		shard := f.shards[q.GetShard()]
-		if q.GetSession() == nil || shard.group != q.GetGroup() {
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 3)
+		attempts := 0
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			shard := f.shards[q.GetShard()]
+			if q.GetSession() == nil || shard.group != q.GetGroup() {
+				return nil, false
+			}
+			if attempts++; attempts%3 != 0 {
+				f.apply(shard, q)
+				return &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}, false
+			}
 			return nil, false
 		}
-		if attempts++; attempts%3 != 0 {
-			f.apply(shard, q)
-			return &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}, false
+		c := f.client(Options{})
+		ctx := within(t, 20*time.Second)
+		queue, done := c.List(keyOf(0, "queue")), c.List(keyOf(1, "done"))
+		for i := range 4 {
+			if n, err := queue.PushRight(ctx, fmt.Append(nil, i)); err != nil || n != int64(i+1) {
+				t.Fatalf("push %d: length %d, %v", i, n, err)
+			}
 		}
-		return nil, false
-	}
-	c := f.client(Options{})
-	ctx := within(t, 20*time.Second)
-	queue, done := c.List(keyOf(0, "queue")), c.List(keyOf(1, "done"))
-	for i := range 4 {
-		if n, err := queue.PushRight(ctx, fmt.Append(nil, i)); err != nil || n != int64(i+1) {
-			t.Fatalf("push %d: length %d, %v", i, n, err)
+		if first, err := queue.PopLeft(ctx); err != nil || string(first) != "0" {
+			t.Errorf("popped %q, %v", first, err)
 		}
-	}
-	if first, err := queue.PopLeft(ctx); err != nil || string(first) != "0" {
-		t.Errorf("popped %q, %v", first, err)
-	}
-	for i := range 3 {
-		if _, err := c.Txn().Then(CommandOp("LMOVE", queue.key, done.key, "LEFT", "RIGHT"), CommandOp("INCR", keyOf(2, "n"))).Commit(ctx); err != nil {
-			t.Fatalf("move %d: %v", i, err)
+		for i := range 3 {
+			if _, err := c.Txn().Then(CommandOp("LMOVE", queue.key, done.key, "LEFT", "RIGHT"), CommandOp("INCR", keyOf(2, "n"))).Commit(ctx); err != nil {
+				t.Fatalf("move %d: %v", i, err)
+			}
 		}
-	}
-	moved, err := done.Range(ctx, 0, -1)
-	if err != nil || string(bytes.Join(moved, nil)) != "123" {
-		t.Errorf("moved %q, %v", moved, err)
-	}
-	if item, err := c.Get(ctx, keyOf(2, "n")); err != nil || string(item.Value) != "3" {
-		t.Errorf("counted %q, %v", item.Value, err)
-	}
-	if attempts < 3*8 {
-		t.Errorf("only %d attempts: no answer was lost", attempts)
-	}
+		moved, err := done.Range(ctx, 0, -1)
+		if err != nil || string(bytes.Join(moved, nil)) != "123" {
+			t.Errorf("moved %q, %v", moved, err)
+		}
+		if item, err := c.Get(ctx, keyOf(2, "n")); err != nil || string(item.Value) != "3" {
+			t.Errorf("counted %q, %v", item.Value, err)
+		}
+		if attempts < 3*8 {
+			t.Errorf("only %d attempts: no answer was lost", attempts)
+		}
+	})
 }
 
 // A deadline ends a command. Its outcome can be found out.
 func TestACommandWithoutAnAnswer(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		if q.GetSession() != nil {
-			f.apply(f.shards[q.GetShard()], q)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			if q.GetSession() != nil {
+				f.apply(f.shards[q.GetShard()], q)
+			}
+			return nil, q.GetOutcome() == nil
 		}
-		return nil, q.GetOutcome() == nil
-	}
-	c := f.client(Options{})
-	_, err := c.Set("a").Add(within(t, 100*time.Millisecond), "x")
-	var unknown *UnknownOutcomeError
-	if !errors.As(err, &unknown) || !errors.Is(err, context.DeadlineExceeded) || !strings.HasPrefix(err.Error(), `sadd "a": `) {
-		t.Fatalf("a write: %v", err)
-	}
-	if got, err := c.Outcome(within(t, 10*time.Second), unknown.Write); got != Applied {
-		t.Errorf("the write is %v, %v", got, err)
-	}
-	if _, err := c.Set("a").Members(within(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
-		t.Errorf("a read: %v", err)
-	}
+		c := f.client(Options{})
+		_, err := c.Set("a").Add(within(t, 100*time.Millisecond), "x")
+		var unknown *UnknownOutcomeError
+		if !errors.As(err, &unknown) || !errors.Is(err, context.DeadlineExceeded) || !strings.HasPrefix(err.Error(), `sadd "a": `) {
+			t.Fatalf("a write: %v", err)
+		}
+		if got, err := c.Outcome(within(t, 10*time.Second), unknown.Write); got != Applied {
+			t.Errorf("the write is %v, %v", got, err)
+		}
+		if _, err := c.Set("a").Members(within(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
+			t.Errorf("a read: %v", err)
+		}
+	})
 }
 
 func TestTxnOfCommands(t *testing.T) {
-	f := newFakeCluster(t, 2)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	index, user := keyOf(0, "index"), keyOf(5, "user") // in both groups
-	add := func(version uint64) TxnResult {
-		t.Helper()
-		r, err := c.Txn().If(VersionIs(user, version), Absent("lock")).
-			Then(CommandOp("HSET", user, "name", "ann"), CommandOp("LPUSH", user, "x"), CommandOp("SADD", index, "ann", "bob")).Commit(ctx)
-		if err != nil {
-			t.Fatal(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		index, user := keyOf(0, "index"), keyOf(5, "user") // in both groups
+		add := func(version uint64) TxnResult {
+			t.Helper()
+			r, err := c.Txn().If(VersionIs(user, version), Absent("lock")).
+				Then(CommandOp("HSET", user, "name", "ann"), CommandOp("LPUSH", user, "x"), CommandOp("SADD", index, "ann", "bob")).Commit(ctx)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return r
 		}
-		return r
-	}
-	r := add(0)
-	if !r.Succeeded || r.Shards != 3 || len(r.Results) != 3 || r.Results[0].Item.Key != user || !errors.Is(r.Results[1].Err, ErrWrongType) {
-		t.Fatalf("first: %+v", r)
-	}
-	if n, err := r.Results[2].Reply.Int(); n != 2 || err != nil {
-		t.Errorf("added %d, %v", n, err)
-	}
-	if r = add(0); r.Succeeded || len(r.Results) != 0 {
-		t.Errorf("when the key exists: %+v", r)
-	}
-	found, err := c.MultiGet(ctx, []string{user})
-	if err != nil || !errors.Is(found[0].Err, ErrWrongType) {
-		t.Fatalf("%+v, %v", found, err)
-	}
-	if r = add(found[0].Item.Version); !r.Succeeded {
-		t.Errorf("with the version of a hash: %+v", r)
-	}
+		r := add(0)
+		if !r.Succeeded || r.Shards != 3 || len(r.Results) != 3 || r.Results[0].Item.Key != user || !errors.Is(r.Results[1].Err, ErrWrongType) {
+			t.Fatalf("first: %+v", r)
+		}
+		if n, err := r.Results[2].Reply.Int(); n != 2 || err != nil {
+			t.Errorf("added %d, %v", n, err)
+		}
+		if r = add(0); r.Succeeded || len(r.Results) != 0 {
+			t.Errorf("when the key exists: %+v", r)
+		}
+		found, err := c.MultiGet(ctx, []string{user})
+		if err != nil || !errors.Is(found[0].Err, ErrWrongType) {
+			t.Fatalf("%+v, %v", found, err)
+		}
+		if r = add(found[0].Item.Version); !r.Succeeded {
+			t.Errorf("with the version of a hash: %+v", r)
+		}
+	})
 }
 
 // A batch of commands keeps their order in a shard, and uses few requests.
 func TestBatchOfCommands(t *testing.T) {
-	f := newFakeCluster(t, 2)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	if _, err := c.WaitMap(ctx); err != nil {
-		t.Fatal(err)
-	}
-	list, other := keyOf(0, "list"), keyOf(1, "other")
-	var ops []Op
-	for i := range 100 {
-		ops = append(ops, CommandOp("RPUSH", list, i))
-	}
-	ops = append(ops, PutOp(keyOf(0, "string"), nil), CommandOp("LLEN", list), CommandOp("SADD", list, "x"), CommandOp("SUNION", keyOf(0, "a"), other))
-	results, err := c.Batch(ctx, ops...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, r := range results[:100] {
-		if n, err := r.Reply.Int(); n != int64(i+1) || err != nil || r.Err != nil {
-			t.Fatalf("push %d: length %d, %v, %v", i, n, err, r.Err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		if _, err := c.WaitMap(ctx); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if n, _ := results[101].Reply.Int(); n != 100 || !errors.Is(results[102].Err, ErrWrongType) || results[103].Err != nil {
-		t.Errorf("then %+v", results[100:])
-	}
-	if f.requests > 12 {
-		t.Errorf("%d requests", f.requests)
-	}
+		list, other := keyOf(0, "list"), keyOf(1, "other")
+		var ops []Op
+		for i := range 100 {
+			ops = append(ops, CommandOp("RPUSH", list, i))
+		}
+		ops = append(ops, PutOp(keyOf(0, "string"), nil), CommandOp("LLEN", list), CommandOp("SADD", list, "x"), CommandOp("SUNION", keyOf(0, "a"), other))
+		results, err := c.Batch(ctx, ops...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, r := range results[:100] {
+			if n, err := r.Reply.Int(); n != int64(i+1) || err != nil || r.Err != nil {
+				t.Fatalf("push %d: length %d, %v, %v", i, n, err, r.Err)
+			}
+		}
+		if n, _ := results[101].Reply.Int(); n != 100 || !errors.Is(results[102].Err, ErrWrongType) || results[103].Err != nil {
+			t.Errorf("then %+v", results[100:])
+		}
+		if f.requests > 12 {
+			t.Errorf("%d requests", f.requests)
+		}
 
-	// A command on several shards would take its neighbours out of the order.
-	parts := splitBatch([]Op{CommandOp("LPOP", list), CommandOp("LMOVE", list, other, "LEFT", "LEFT"), CommandOp("LPOP", list)}, 0, fakeShards)
-	if len(parts) != 2 || !slices.Equal(parts[0].at, []int{0, 2}) {
-		t.Errorf("a command on several shards shares its request: %v", parts)
-	}
+		// A command on several shards would take its neighbours out of the order.
+		parts := splitBatch([]Op{CommandOp("LPOP", list), CommandOp("LMOVE", list, other, "LEFT", "LEFT"), CommandOp("LPOP", list)}, 0, fakeShards)
+		if len(parts) != 2 || !slices.Equal(parts[0].at, []int{0, 2}) {
+			t.Errorf("a command on several shards shares its request: %v", parts)
+		}
+	})
 }
 
 func TestEvalSendsKeysAndArguments(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	var args []string
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-		run := q.GetOps()[0].GetRun()
-		args = append(args, fmt.Sprintf("%q %v", run.GetArgs(), run.GetKeys()))
-		return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false // the fake runs no scripts
-	}
-	c := f.client(Options{})
-	c.Eval(within(t, 10*time.Second), "return 1", []string{"a", "b"}, "x", 2.5)
-	if want := `["EVAL" "return 1" "2" "a" "b" "x" "2.5"] [3 4]`; !slices.Equal(args, []string{want}) {
-		t.Errorf("sent %s, want %s", args, want)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		var args []string
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+			run := q.GetOps()[0].GetRun()
+			args = append(args, fmt.Sprintf("%q %v", run.GetArgs(), run.GetKeys()))
+			return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false // the fake runs no scripts
+		}
+		c := f.client(Options{})
+		c.Eval(within(t, 10*time.Second), "return 1", []string{"a", "b"}, "x", 2.5)
+		if want := `["EVAL" "return 1" "2" "a" "b" "x" "2.5"] [3 4]`; !slices.Equal(args, []string{want}) {
+			t.Errorf("sent %s, want %s", args, want)
+		}
+	})
 }

@@ -12,51 +12,54 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
 func TestDatabases(t *testing.T) {
-	zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 20*time.Second)
-	r, three, seven := replies{t}, zero.Database(3), zero.Database(7)
-	for i, c := range []*Client{zero, three, seven} {
-		_, err := c.Put(ctx, "k", fmt.Append(nil, i))
-		r.done(err)
-		_, err = c.Hash("h").Incr(ctx, "f", int64(i))
-		r.done(err)
-		_, err = c.Batch(ctx, PutOp("{a}", nil), IncrOp("b", int64(i)), CommandOp("RPUSH", "l", i))
-		r.done(err)
-	}
-	for i, c := range []*Client{zero, three, seven} {
-		item, err := c.Get(ctx, "k")
-		r.want(fmt.Sprintf("k %d", i), item.Key+" "+string(item.Value), err)
-		n, err := c.Hash("h").Incr(ctx, "f", 0)
-		r.want(fmt.Sprint(i), n, err)
-		result, err := c.Txn().If(VersionIs("k", item.Version)).Then(CommandOp("LLEN", "l"), CommandOp("DEL", "none")).Commit(ctx)
-		r.want("true", result.Succeeded, err)
-		result, err = c.Txn().If(ValueIs("k", fmt.Append(nil, i))).Then(GetOp("b"), DeleteOp("{a}")).Commit(ctx)
-		r.want(fmt.Sprintf("true b %d", i), fmt.Sprint(result.Succeeded, " ", result.Results[0].Item.Key, " ", string(result.Results[0].Item.Value)), err)
-		var keys []string
-		for item, err := range c.Scan(ctx) {
+	loopback.Virtual(t, func(t *testing.T) {
+		zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 20*time.Second)
+		r, three, seven := replies{t}, zero.Database(3), zero.Database(7)
+		for i, c := range []*Client{zero, three, seven} {
+			_, err := c.Put(ctx, "k", fmt.Append(nil, i))
 			r.done(err)
-			keys = append(keys, item.Key)
+			_, err = c.Hash("h").Incr(ctx, "f", int64(i))
+			r.done(err)
+			_, err = c.Batch(ctx, PutOp("{a}", nil), IncrOp("b", int64(i)), CommandOp("RPUSH", "l", i))
+			r.done(err)
 		}
-		r.want("[b h k l]", keys, nil)
-		for item, err := range c.Scan(ctx, Range("h", "l"), Prefix("k")) {
-			r.want("k", item.Key, err)
+		for i, c := range []*Client{zero, three, seven} {
+			item, err := c.Get(ctx, "k")
+			r.want(fmt.Sprintf("k %d", i), item.Key+" "+string(item.Value), err)
+			n, err := c.Hash("h").Incr(ctx, "f", 0)
+			r.want(fmt.Sprint(i), n, err)
+			result, err := c.Txn().If(VersionIs("k", item.Version)).Then(CommandOp("LLEN", "l"), CommandOp("DEL", "none")).Commit(ctx)
+			r.want("true", result.Succeeded, err)
+			result, err = c.Txn().If(ValueIs("k", fmt.Append(nil, i))).Then(GetOp("b"), DeleteOp("{a}")).Commit(ctx)
+			r.want(fmt.Sprintf("true b %d", i), fmt.Sprint(result.Succeeded, " ", result.Results[0].Item.Key, " ", string(result.Results[0].Item.Value)), err)
+			var keys []string
+			for item, err := range c.Scan(ctx) {
+				r.done(err)
+				keys = append(keys, item.Key)
+			}
+			r.want("[b h k l]", keys, nil)
+			for item, err := range c.Scan(ctx, Range("h", "l"), Prefix("k")) {
+				r.want("k", item.Key, err)
+			}
 		}
-	}
 
-	reply, err := three.Do(ctx, "COPY", "k", "copy", "DB", 7)
-	r.done(err)
-	n, err := reply.Int()
-	r.want("1", n, err)
-	item, err := seven.Get(ctx, "copy")
-	r.want("1", string(item.Value), err)
-	_, err = three.Clear(ctx)
-	r.done(err)
-	for i, c := range []*Client{zero, three, seven} {
-		n, err := c.Count(ctx)
-		r.want([]string{"4", "0", "5"}[i], n, err)
-	}
+		reply, err := three.Do(ctx, "COPY", "k", "copy", "DB", 7)
+		r.done(err)
+		n, err := reply.Int()
+		r.want("1", n, err)
+		item, err := seven.Get(ctx, "copy")
+		r.want("1", string(item.Value), err)
+		_, err = three.Clear(ctx)
+		r.done(err)
+		for i, c := range []*Client{zero, three, seven} {
+			n, err := c.Count(ctx)
+			r.want([]string{"4", "0", "5"}[i], n, err)
+		}
+	})
 }
 
 // TestEveryOperationIsKnown finds operations and fields of kv.proto that package wire does not know, or names.op:
@@ -86,23 +89,25 @@ func TestEveryOperationIsKnown(t *testing.T) {
 }
 
 func TestWrongDatabasesAndNames(t *testing.T) {
-	zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 10*time.Second)
-	refused := func(_ any, err error) {
-		t.Helper()
-		if !errors.Is(err, ErrInvalid) {
-			t.Errorf("the error is %v, want ErrInvalid", err)
+	loopback.Virtual(t, func(t *testing.T) {
+		zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 10*time.Second)
+		refused := func(_ any, err error) {
+			t.Helper()
+			if !errors.Is(err, ErrInvalid) {
+				t.Errorf("the error is %v, want ErrInvalid", err)
+			}
 		}
-	}
-	for _, n := range []int{-1, 16, 259} {
-		refused(zero.Database(n).Get(ctx, "k"))
-		refused(zero.Database(n).Count(ctx))
-		refused(zero.Database(n).Batch(ctx, GetOp("k")))
-		refused(zero.Database(n).Do(ctx, "HLEN", "h"))
-	}
-	others := string(keyname.In(3, []byte("k")))
-	refused(zero.Get(ctx, others))
-	refused(zero.Database(3).Put(ctx, others, nil))
-	refused(zero.Txn().If(Exists(others)).Then(GetOp("k")).Commit(ctx))
-	refused(zero.Count(ctx, Prefix(others[:10])))
-	refused(zero.Do(ctx, "SELECT", 3))
+		for _, n := range []int{-1, 16, 259} {
+			refused(zero.Database(n).Get(ctx, "k"))
+			refused(zero.Database(n).Count(ctx))
+			refused(zero.Database(n).Batch(ctx, GetOp("k")))
+			refused(zero.Database(n).Do(ctx, "HLEN", "h"))
+		}
+		others := string(keyname.In(3, []byte("k")))
+		refused(zero.Get(ctx, others))
+		refused(zero.Database(3).Put(ctx, others, nil))
+		refused(zero.Txn().If(Exists(others)).Then(GetOp("k")).Commit(ctx))
+		refused(zero.Count(ctx, Prefix(others[:10])))
+		refused(zero.Do(ctx, "SELECT", 3))
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"sync"
@@ -20,10 +19,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// fakeCluster is a cluster of gRPC servers on loopback over one table: what a
+// fakeCluster is a cluster of gRPC servers over one table: what a
 // client can see of the real one, and a test can steer.
 type fakeCluster struct {
 	t     *testing.T
@@ -91,10 +91,7 @@ func newFakeCluster(t *testing.T, n int) *fakeCluster {
 		})
 	}
 	for i := range n {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		listener := loopback.Listen(t, loopback.Any)
 		node := &fakeNode{cluster: f, id: uint64(i + 1), addr: listener.Addr().String(), server: newFakeServer()}
 		flotillav1.RegisterKVServer(node.server, node)
 		flotillav1.RegisterClusterServer(node.server, node)
@@ -128,10 +125,17 @@ func (f *fakeCluster) addrs() []string {
 	return addrs
 }
 
+func (f *fakeCluster) dialer() Dialer {
+	return &GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(loopback.Dialer(f.t))}}
+}
+
 // client makes a client of the cluster; it ends with the test.
 func (f *fakeCluster) client(options Options) *Client {
 	f.t.Helper()
 	options.Servers = f.addrs()
+	if options.Dialer == nil {
+		options.Dialer = f.dialer()
+	}
 	c, err := New(options)
 	if err != nil {
 		f.t.Fatal(err)
@@ -488,16 +492,4 @@ func within(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
-}
-
-// eventually waits for a condition.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for end := time.Now().Add(5 * time.Second); time.Now().Before(end); {
-		if holds() {
-			return
-		}
-		time.Sleep(time.Millisecond)
-	}
-	t.Fatalf("never: %s", what)
 }

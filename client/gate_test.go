@@ -7,6 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
@@ -26,7 +28,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 				entered <- i
 			}
 		}()
-		eventually(t, "it waits", func() bool {
+		wait.For(t, "it waits", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			return len(g.waiting) == waiting+1
@@ -70,21 +72,23 @@ func TestOneWhoGivesUpAtTheGateLeavesNothing(t *testing.T) {
 }
 
 func TestPastItsBoundSubmitIsBusyAndMethodsWait(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
-	c := f.client(Options{CallsMax: 1})
-	first := make(chan error, 1)
-	c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { first <- err })
-	second := make(chan error, 1)
-	c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { second <- err })
-	if err := <-second; !errors.Is(err, ErrBusy) {
-		t.Fatal(err)
-	}
-	if _, err := c.Incr(within(t, 50*time.Millisecond), "k", 1); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
-		t.Fatal(err)
-	}
-	c.Close()
-	<-first
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+		c := f.client(Options{CallsMax: 1})
+		first := make(chan error, 1)
+		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { first <- err })
+		second := make(chan error, 1)
+		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { second <- err })
+		if err := <-second; !errors.Is(err, ErrBusy) {
+			t.Fatal(err)
+		}
+		if _, err := c.Incr(within(t, 50*time.Millisecond), "k", 1); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
+			t.Fatal(err)
+		}
+		c.Close()
+		<-first
+	})
 }
 
 func TestOneWhoGivesUpAsItsTurnComesMakesRoomAgain(t *testing.T) {
@@ -105,36 +109,40 @@ func TestOneWhoGivesUpAsItsTurnComesMakesRoomAgain(t *testing.T) {
 }
 
 func TestEveryCallLeavesTheGate(t *testing.T) {
-	c := newFakeCluster(t, 1).client(Options{CallsMax: 2})
-	for range 10 {
-		if _, err := c.Incr(within(t, 5*time.Second), "k", 1); err != nil {
-			t.Fatal(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1).client(Options{CallsMax: 2})
+		for range 10 {
+			if _, err := c.Incr(within(t, 5*time.Second), "k", 1); err != nil {
+				t.Fatal(err)
+			}
+			done := make(chan error, 1)
+			c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { done <- err })
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
 		}
-		done := make(chan error, 1)
-		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { done <- err })
-		if err := <-done; err != nil {
-			t.Fatal(err)
+		if c.gate.calls != 0 || c.gate.bytes != 0 {
+			t.Fatalf("%d calls and %d bytes are left in the gate", c.gate.calls, c.gate.bytes)
 		}
-	}
-	if c.gate.calls != 0 || c.gate.bytes != 0 {
-		t.Fatalf("%d calls and %d bytes are left in the gate", c.gate.calls, c.gate.bytes)
-	}
+	})
 }
 
 // The calls that fill the gate may wait for a lock that only the end of a transaction removes.
 func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) { return nil, q.GetTxn() == nil }
-	c := f.client(Options{CallsMax: 1})
-	c.Submit(writeRequest(incrOp("k", 1)), func(*flotillav1.Response, error) {})
-	for step, passes := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
-		ended := make(chan error, 1)
-		c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { ended <- err })
-		if err := <-ended; passes && err != nil || !passes && !errors.Is(err, ErrInvalid) {
-			t.Errorf("%v: %v", step, err)
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) { return nil, q.GetTxn() == nil }
+		c := f.client(Options{CallsMax: 1})
+		c.Submit(writeRequest(incrOp("k", 1)), func(*flotillav1.Response, error) {})
+		for step, passes := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
+			ended := make(chan error, 1)
+			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { ended <- err })
+			if err := <-ended; passes && err != nil || !passes && !errors.Is(err, ErrInvalid) {
+				t.Errorf("%v: %v", step, err)
+			}
 		}
-	}
-	if c.gate.calls != 1 {
-		t.Errorf("%d calls at the gate", c.gate.calls)
-	}
+		if c.gate.calls != 1 {
+			t.Errorf("%d calls at the gate", c.gate.calls)
+		}
+	})
 }

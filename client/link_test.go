@@ -11,6 +11,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -44,43 +46,45 @@ func (d *stuckDialer) Close() error { return nil }
 // TestWhatNeverLeftIsToldApartFromWhatDid: of three requests one is in the Send
 // that fails, two are still queued.
 func TestWhatNeverLeftIsToldApartFromWhatDid(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	d := &stuckDialer{entered: make(chan struct{}), fail: make(chan struct{})}
-	m, err := mapcodec.Decode(f.wireMap())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := f.client(Options{Dialer: d, Maps: fixedMap{m}})
-	errs := make(chan error, 3)
-	put := func() { _, err := c.Put(within(t, 300*time.Millisecond), "k", nil); errs <- err }
-	go put()
-	<-d.entered
-	go put()
-	go put()
-	eventually(t, "two are queued", func() bool {
-		c.linksMu.Lock()
-		defer c.linksMu.Unlock()
-		for _, l := range c.links {
-			l.small.mu.Lock()
-			defer l.small.mu.Unlock()
-			return len(l.small.queue) == 2
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		d := &stuckDialer{entered: make(chan struct{}), fail: make(chan struct{})}
+		m, err := mapcodec.Decode(f.wireMap())
+		if err != nil {
+			t.Fatal(err)
 		}
-		return false
+		c := f.client(Options{Dialer: d, Maps: fixedMap{m}})
+		errs := make(chan error, 3)
+		put := func() { _, err := c.Put(within(t, 300*time.Millisecond), "k", nil); errs <- err }
+		go put()
+		<-d.entered
+		go put()
+		go put()
+		wait.For(t, "two are queued", func() bool {
+			c.linksMu.Lock()
+			defer c.linksMu.Unlock()
+			for _, l := range c.links {
+				l.small.mu.Lock()
+				defer l.small.mu.Unlock()
+				return len(l.small.queue) == 2
+			}
+			return false
+		})
+		close(d.fail)
+		var unknown int
+		for range 3 {
+			err := <-errs
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Error(err)
+			}
+			if errors.Is(err, ErrUnknownOutcome) {
+				unknown++
+			}
+		}
+		if unknown != 1 {
+			t.Errorf("%d writes may have happened, one was sent", unknown)
+		}
 	})
-	close(d.fail)
-	var unknown int
-	for range 3 {
-		err := <-errs
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Error(err)
-		}
-		if errors.Is(err, ErrUnknownOutcome) {
-			unknown++
-		}
-	}
-	if unknown != 1 {
-		t.Errorf("%d writes may have happened, one was sent", unknown)
-	}
 }
 
 func TestAMessageIsBounded(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // connect returns a client of the node that the examples use.
@@ -31,7 +32,7 @@ func connect(t *testing.T) *client.Client {
 // TestCommandsOnANode does what the fake cluster of other tests cannot show.
 func TestCommandsOnANode(t *testing.T) {
 	c := connect(t)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	from, to := inTwoGroups(t, c, "node:jobs")
 
@@ -89,7 +90,7 @@ func TestCommandsOnANode(t *testing.T) {
 // TestPassedTTL: a program computes a TTL from a deadline, and the deadline has passed meanwhile.
 func TestPassedTTL(t *testing.T) {
 	c := connect(t)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	_, far := inTwoGroups(t, c, "passed:k")
 	passed := client.TTL(time.Until(time.Now().Add(-time.Microsecond)))

@@ -7,91 +7,99 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // A command that waits runs again when its key has changed.
 func TestAPopWaitsForAnElement(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	ctx := within(t, 10*time.Second)
-	queue := c.List(keyOf(0, "queue"))
-	push := func() {
-		if _, err := queue.PushRight(ctx, []byte("job")); err != nil {
-			t.Error(err)
-		}
-	}
-	f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
-		say(stream, part(partBegin, 0, 0, 5))
-		eventually(t, "the key is read again when the watch has begun", func() (read bool) {
-			f.change(func() { read = len(f.shards[0].answers) == 2 })
-			return read
-		})
-		push()
-		say(stream, part(partChanges, 0, 5, 6, 6))
-	})
-	if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
-		t.Errorf("popped %q, %v", got, err)
-	}
-}
-
-func TestHowAWaitEnds(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	key := keyOf(0, "queue")
-	begun := func(_ *flotillav1.WatchRequest, stream watchSender) {
-		say(stream, part(partBegin, 0, 0, 5))
-		<-stream.Context().Done()
-	}
-	f.scripts(begun, begun, begun, begun)
-
-	if r, err := c.Do(within(t, 10*time.Second), "BLPOP", key, 0.05); err != nil || !r.IsNull() {
-		t.Errorf("after its timeout: %v, %v", r, err)
-	}
-	if _, err := c.List(key).PopLeftWait(within(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
-		t.Errorf("after its deadline: %v", err)
-	}
-	if _, err := c.Stream(key).Read(within(t, 100*time.Millisecond), "$", 1); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a read after its deadline: %v", err)
-	}
-	if _, err := c.Set(key).Add(within(t, 10*time.Second), "x"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Stream(key).Read(within(t, 10*time.Second), "$", 1); !errors.Is(err, ErrWrongType) {
-		t.Errorf("a key of another type: %v", err)
-	}
-	time.AfterFunc(50*time.Millisecond, func() { c.Close() })
-	if _, err := c.List(keyOf(0, "other")).PopLeftWait(context.Background()); !errors.Is(err, ErrClosed) {
-		t.Errorf("when the client is closed: %v", err)
-	}
-}
-
-// The context may end when an element has just been taken away. It must not get lost.
-func TestAWaitThatEndsLosesNoElement(t *testing.T) {
-	f := newFakeCluster(t, 1)
-	c := f.client(Options{})
-	queue := c.List("queue")
-	for _, end := range []func(context.Context) (context.Context, context.CancelFunc){
-		context.WithCancel,
-		func(ctx context.Context) (context.Context, context.CancelFunc) {
-			return context.WithTimeout(ctx, 100*time.Millisecond)
-		},
-	} {
-		if _, err := queue.PushRight(within(t, 10*time.Second), []byte("job")); err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := end(context.Background())
-		f.change(func() {
-			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-				if _, timed := ctx.Deadline(); !timed {
-					cancel()
-				}
-				<-ctx.Done()
-				return nil, false
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		ctx := within(t, 10*time.Second)
+		queue := c.List(keyOf(0, "queue"))
+		push := func() {
+			if _, err := queue.PushRight(ctx, []byte("job")); err != nil {
+				t.Error(err)
 			}
+		}
+		f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
+			say(stream, part(partBegin, 0, 0, 5))
+			wait.For(t, "the key is read again when the watch has begun", func() (read bool) {
+				f.change(func() { read = len(f.shards[0].answers) == 2 })
+				return read
+			})
+			push()
+			say(stream, part(partChanges, 0, 5, 6, 6))
 		})
 		if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
 			t.Errorf("popped %q, %v", got, err)
 		}
-		f.change(func() { f.intercept = nil })
-	}
+	})
+}
+
+func TestHowAWaitEnds(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		key := keyOf(0, "queue")
+		begun := func(_ *flotillav1.WatchRequest, stream watchSender) {
+			say(stream, part(partBegin, 0, 0, 5))
+			<-stream.Context().Done()
+		}
+		f.scripts(begun, begun, begun, begun)
+
+		if r, err := c.Do(within(t, 10*time.Second), "BLPOP", key, 0.05); err != nil || !r.IsNull() {
+			t.Errorf("after its timeout: %v, %v", r, err)
+		}
+		if _, err := c.List(key).PopLeftWait(within(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
+			t.Errorf("after its deadline: %v", err)
+		}
+		if _, err := c.Stream(key).Read(within(t, 100*time.Millisecond), "$", 1); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a read after its deadline: %v", err)
+		}
+		if _, err := c.Set(key).Add(within(t, 10*time.Second), "x"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Stream(key).Read(within(t, 10*time.Second), "$", 1); !errors.Is(err, ErrWrongType) {
+			t.Errorf("a key of another type: %v", err)
+		}
+		time.AfterFunc(50*time.Millisecond, func() { c.Close() })
+		if _, err := c.List(keyOf(0, "other")).PopLeftWait(context.Background()); !errors.Is(err, ErrClosed) {
+			t.Errorf("when the client is closed: %v", err)
+		}
+	})
+}
+
+// The context may end when an element has just been taken away. It must not get lost.
+func TestAWaitThatEndsLosesNoElement(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		c := f.client(Options{})
+		queue := c.List("queue")
+		for _, end := range []func(context.Context) (context.Context, context.CancelFunc){
+			context.WithCancel,
+			func(ctx context.Context) (context.Context, context.CancelFunc) {
+				return context.WithTimeout(ctx, 100*time.Millisecond)
+			},
+		} {
+			if _, err := queue.PushRight(within(t, 10*time.Second), []byte("job")); err != nil {
+				t.Fatal(err)
+			}
+			ctx, cancel := end(context.Background())
+			f.change(func() {
+				f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+					if _, timed := ctx.Deadline(); !timed {
+						cancel()
+					}
+					<-ctx.Done()
+					return nil, false
+				}
+			})
+			if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
+				t.Errorf("popped %q, %v", got, err)
+			}
+			f.change(func() { f.intercept = nil })
+		}
+	})
 }

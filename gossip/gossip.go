@@ -44,8 +44,7 @@ type Options struct {
 	OnHint      func(Hint)
 	OnHighWater func(revision uint64)
 
-	network func(memberlist.NodeAwareTransport) memberlist.Transport         // for tests: wraps the network; may be nil
-	lookup  func(ctx context.Context, addr string) ([]netip.AddrPort, error) // for tests; nil: the system's
+	lookup func(ctx context.Context, addr string) ([]netip.AddrPort, error) // for tests; nil: the system's
 }
 
 // Member is another node that memberlist considers alive.
@@ -178,14 +177,6 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 			return nil, fmt.Errorf("port %s: %w", g.options.Listen, err)
 		}
 		c.Transport, c.BindPort, c.AdvertisePort = t, int(t.at.Port()), int(t.at.Port())
-	}
-	if g.options.network != nil {
-		t, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{c.BindAddr}, BindPort: port, Logger: c.Logger})
-		if err != nil {
-			return nil, err
-		}
-		c.BindPort, c.AdvertisePort = t.GetAutoBindPort(), t.GetAutoBindPort()
-		c.Transport = g.options.network(t)
 	}
 	return c, nil
 }

@@ -7,21 +7,20 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"os"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/memberlist"
-
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -58,26 +57,12 @@ func joins(others ...*Gossip) func(*Options) {
 	}
 }
 
-// eventually waits for a condition that nothing but the network decides.
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(15 * time.Second)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !condition() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 15 s: %s", what)
-		}
-		<-tick.C
-	}
-}
-
 func TestNodesFindEachOther(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
 	b := start(t, "2", joins(a))
 	c := start(t, "3", joins(b))
-	eventually(t, "all see two others", func() bool {
+	wait.For(t, "all see two others", func() bool {
 		return len(a.Members()) == 2 && len(b.Members()) == 2 && len(c.Members()) == 2
 	})
 	if m := a.Members()[0]; m.Addr != "127.0.0.1:12" || m.Zone != "z" || m.Release != "1.0" {
@@ -90,7 +75,7 @@ func TestJoinIsRetriedForEver(t *testing.T) {
 	later := porttest.Closed(t)
 	a := start(t, "1", func(o *Options) { o.Join = []string{later} })
 	b := start(t, "2", func(o *Options) { o.Listen = later })
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
 }
 
 // A node that finds no other where one should be says so, until it does. Finding only itself,
@@ -104,21 +89,21 @@ func TestLonely(t *testing.T) {
 		o.Listen, o.Join = self, []string{later, "localhost:" + port}
 		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
 	})
-	eventually(t, "it is lonely", func() bool { return slices.Equal(a.Lonely(), []string{later}) })
-	eventually(t, "it says so", func() bool { return strings.Contains(said.String(), "no node answers at the gossip addresses") })
+	wait.For(t, "it is lonely", func() bool { return slices.Equal(a.Lonely(), []string{later}) })
+	wait.For(t, "it says so", func() bool { return strings.Contains(said.String(), "no node answers at the gossip addresses") })
 	start(t, "2", func(o *Options) { o.Listen = later })
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
 }
 
 func TestUpdatedMetaSpreads(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
 	b := start(t, "2", joins(a))
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	if err := b.UpdateMeta(Meta{Node: 7, ClusterID: "c", Addr: "127.0.0.1:12"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a hears of node 7", func() bool {
+	wait.For(t, "a hears of node 7", func() bool {
 		members := a.Members()
 		return len(members) == 1 && members[0].Node == 7 && members[0].ClusterID == "c" && members[0].Boot != 0
 	})
@@ -133,7 +118,7 @@ func TestAnotherClusterIsRefused(t *testing.T) {
 	}
 	a := start(t, "1", in("red"))
 	fresh := start(t, "2", in("", a))
-	eventually(t, "a node without a cluster may join", func() bool { return len(a.Members()) == 1 && len(fresh.Members()) == 1 })
+	wait.For(t, "a node without a cluster may join", func() bool { return len(a.Members()) == 1 && len(fresh.Members()) == 1 })
 	blue := start(t, "3", in("blue", a))
 	if _, err := blue.list.Join([]string{a.Addr()}); err == nil {
 		t.Error("a member of blue joined red")
@@ -159,7 +144,7 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 		}
 	}
 	first := start(t, "2", as("127.0.0.1:1000"))
-	eventually(t, "it is found", func() bool { return len(a.Members()) == 1 })
+	wait.For(t, "it is found", func() bool { return len(a.Members()) == 1 })
 	// Gone without a good-bye, as with kill -9.
 	first.stop()
 	if err := first.list.Shutdown(); err != nil {
@@ -167,86 +152,57 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 	}
 	first.running.Wait()
 	second := start(t, "2", as("127.0.0.1:2000"))
-	eventually(t, "it is found elsewhere", func() bool {
+	wait.For(t, "it is found elsewhere", func() bool {
 		members := a.Members()
 		return len(members) == 1 && members[0].Addr == "127.0.0.1:2000" && members[0].GossipAddr == second.Addr()
 	})
-}
-
-// badNetwork loses packets, so many of a hundred, from and to a process at worst;
-// where it loses all it connects no processes.
-type badNetwork struct {
-	memberlist.NodeAwareTransport
-	weather *weather
-	at      string // the process
-}
-
-type weather struct {
-	loss  atomic.Int32 // everywhere
-	worst atomic.Pointer[string]
-}
-
-func (n badNetwork) lost(to memberlist.Address) bool {
-	if worst := n.weather.worst.Load(); worst != nil && (*worst == n.at || *worst == to.Addr) {
-		return true
-	}
-	return rand.Int32N(100) < n.weather.loss.Load()
-}
-
-func (n badNetwork) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if n.lost(to) {
-		return time.Now(), nil
-	}
-	return n.NodeAwareTransport.WriteToAddress(b, to)
-}
-
-func (n badNetwork) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if n.weather.worst.Load() != nil && n.lost(to) {
-		return nil, errors.New("lost")
-	}
-	return n.NodeAwareTransport.DialAddressTimeout(to, timeout)
-}
-
-func under(w *weather, then func(*Options)) func(*Options) {
-	return func(o *Options) {
-		o.network = func(t memberlist.NodeAwareTransport) memberlist.Transport {
-			at := t.(*memberlist.NetTransport).GetAutoBindPort()
-			return badNetwork{t, w, fmt.Sprint("127.0.0.1:", at)}
-		}
-		if then != nil {
-			then(o)
-		}
-	}
 }
 
 // Half of all packets are lost: no node is given up for that. A node that sends
 // nothing at all for seconds is taken for dead, and is there again when its
 // packets arrive.
 func TestLossAndFalseSuspicion(t *testing.T) {
-	t.Parallel()
-	var w weather
-	a := start(t, "1", under(&w, nil))
-	b := start(t, "2", under(&w, joins(a)))
-	c := start(t, "3", under(&w, joins(a)))
-	see := func(n int, of ...*Gossip) func() bool {
-		return func() bool {
-			return !slices.ContainsFunc(of, func(g *Gossip) bool { return len(g.Members()) != n })
+	bubble.Test(t, func(t *testing.T) {
+		network, ips := memnet.New(), []string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}
+		on := func(ip string, others ...*Gossip) func(*Options) {
+			return func(o *Options) {
+				joins(others...)(o)
+				o.Network, o.Listen = network.Host(ip), ip+":7001"
+			}
 		}
-	}
-	eventually(t, "all see two others", see(2, a, b, c))
-	w.loss.Store(50)
-	for range 30 {
-		time.Sleep(100 * time.Millisecond)
-		if !see(2, a, b, c)() {
-			t.Fatal("a node that half of the packets reach was given up")
+		lose := func(fraction float64) {
+			for _, from := range ips {
+				for _, to := range ips {
+					network.Lose(from, to, fraction)
+				}
+			}
 		}
-	}
-	w.loss.Store(0)
-	silent := c.Addr()
-	w.worst.Store(&silent)
-	eventually(t, "c is taken for dead", see(1, a, b))
-	w.worst.Store(nil)
-	eventually(t, "all see two others again", see(2, a, b, c))
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // probes end after their nodes
+		a := start(t, "1", on(ips[0]))
+		b := start(t, "2", on(ips[1], a))
+		c := start(t, "3", on(ips[2], a))
+		see := func(n int, of ...*Gossip) func() bool {
+			return func() bool {
+				return !slices.ContainsFunc(of, func(g *Gossip) bool { return len(g.Members()) != n })
+			}
+		}
+		wait.For(t, "all see two others", see(2, a, b, c))
+		lose(0.5)
+		for range 30 {
+			time.Sleep(100 * time.Millisecond)
+			if !see(2, a, b, c)() {
+				t.Fatal("a node that half of the packets reach was given up")
+			}
+		}
+		lose(0)
+		for _, ip := range ips[:2] {
+			network.Cut(ip, ips[2])
+			network.Cut(ips[2], ip)
+		}
+		wait.For(t, "c is taken for dead", see(1, a, b))
+		network.HealAll()
+		wait.For(t, "all see two others again", see(2, a, b, c))
+	})
 }
 
 // A process that calls itself by another's name, with whatever incarnation, is
@@ -256,14 +212,14 @@ func TestAForgedNameTakesNothing(t *testing.T) {
 	var said syncBuffer
 	a := start(t, "1", func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&said, nil)) })
 	b := start(t, "2", joins(a))
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	true2 := a.Members()[0]
 	forged := start(t, "2", func(o *Options) { o.Meta.Boot, o.Meta.Addr = b.meta.Boot, "127.0.0.1:1666" })
 	for range 5 {
 		_ = forged.UpdateMeta(forged.meta) // which counts its incarnation up
 	}
 	_, _ = forged.list.Join([]string{a.Addr()})
-	eventually(t, "it is told of", func() bool { return strings.Contains(said.String(), "two gossip members have the same name") })
+	wait.For(t, "it is told of", func() bool { return strings.Contains(said.String(), "two gossip members have the same name") })
 	for range 20 {
 		time.Sleep(50 * time.Millisecond)
 		if m := a.Members(); len(m) != 1 || m[0].GossipAddr != true2.GossipAddr {
@@ -299,7 +255,7 @@ func TestHintsAndHighWater(t *testing.T) {
 		o.OnHint = func(h Hint) { hints <- h }
 		o.OnHighWater = func(r uint64) { revisions <- r }
 	})
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
 	want := Hint{Group: 3, Leader: 1, Term: 9}
 	a.BroadcastHint(want)
 	a.SetHighWater(41)
@@ -316,7 +272,7 @@ func TestHintsAndHighWater(t *testing.T) {
 				t.Errorf("revision %d, want 41", r)
 			}
 			got++
-		case <-time.After(15 * time.Second):
+		case <-time.After(wait.Deadline):
 			t.Fatal("hint or revision did not arrive")
 		}
 	}
@@ -334,7 +290,7 @@ func TestKey(t *testing.T) {
 	}
 	a := start(t, "1", with("0123456789abcdef"))
 	friend := start(t, "2", with("0123456789abcdef", a))
-	eventually(t, "the same key meets", func() bool { return len(friend.Members()) == 1 })
+	wait.For(t, "the same key meets", func() bool { return len(friend.Members()) == 1 })
 	for _, key := range []string{"fedcba9876543210", ""} {
 		stranger := start(t, "3", with(key, a))
 		if _, err := stranger.list.Join([]string{a.Addr()}); err == nil {
@@ -352,7 +308,7 @@ func TestKey(t *testing.T) {
 func TestNoiseIsIgnored(t *testing.T) {
 	a := start(t, "1", nil)
 	b := start(t, "2", joins(a))
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	conn, err := net.Dial("udp", a.Addr())
 	if err != nil {
 		t.Fatal(err)
@@ -364,7 +320,7 @@ func TestNoiseIsIgnored(t *testing.T) {
 		}
 	}
 	a.SetHighWater(5)
-	eventually(t, "gossip goes on", func() bool { return b.HighWater() == 5 })
+	wait.For(t, "gossip goes on", func() bool { return b.HighWater() == 5 })
 }
 
 // TestOversizeStreams: who says that gigabytes follow, or more members than there
@@ -373,7 +329,7 @@ func TestOversizeStreams(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
 	b := start(t, "2", joins(a))
-	eventually(t, "they meet", func() bool { return len(a.Members()) == 1 })
+	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	number := func(name string, n uint64) []byte { // of a msgpack map
 		return binary.BigEndian.AppendUint64(append(append([]byte{0xa0 | byte(len(name))}, name...), 0xcf), n)
 	}
@@ -399,7 +355,7 @@ func TestOversizeStreams(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := conn.SetReadDeadline(time.Now().Add(15 * time.Second)); err != nil {
+		if err := conn.SetReadDeadline(time.Now().Add(wait.Deadline)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -412,7 +368,7 @@ func TestOversizeStreams(t *testing.T) {
 		t.Errorf("%d MB were allocated for a few bytes", took>>20)
 	}
 	a.SetHighWater(5)
-	eventually(t, "gossip goes on", func() bool { return b.HighWater() == 5 })
+	wait.For(t, "gossip goes on", func() bool { return b.HighWater() == 5 })
 }
 
 func TestPortInUse(t *testing.T) {

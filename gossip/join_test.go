@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // A host name is looked up before the port is opened: at that address and no other.
@@ -83,12 +84,12 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 	a := start(t, "1", nil)
 	_, port, _ := net.SplitHostPort(a.Addr())
 	given := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(dead), "localhost:"+port) })
-	eventually(t, "it is found among the addresses given", func() bool { return len(given.Members()) == 1 })
+	wait.For(t, "it is found among the addresses given", func() bool { return len(given.Members()) == 1 })
 	remembers := start(t, "3", func(o *Options) {
 		o.Join = dead
 		o.Remembered = func() []string { return append(slices.Repeat(dead[:1], 5), a.Addr()) }
 	})
-	eventually(t, "it is found among those remembered", func() bool { return len(remembers.Members()) == 2 })
+	wait.For(t, "it is found among those remembered", func() bool { return len(remembers.Members()) == 2 })
 }
 
 // One name may stand for all nodes, as that of a service does: all meet, though each
@@ -116,7 +117,7 @@ func TestOneNameForAll(t *testing.T) {
 			nodes[i].Meet(t.Context())
 		}
 	}
-	eventually(t, "all have met", func() bool {
+	wait.For(t, "all have met", func() bool {
 		return !slices.ContainsFunc(nodes, func(g *Gossip) bool { return len(g.Members()) != len(nodes)-1 })
 	})
 }
@@ -135,7 +136,7 @@ func TestNamesThatAreLong(t *testing.T) {
 	long := strings.Repeat("n", 63) + "." + strings.Repeat("s", 63) + ".namespace.svc.cluster.local:7000"
 	a := start(t, "1", func(o *Options) { o.Meta.Node, o.Meta.Addr = 1, long })
 	b := start(t, "2", joins(a))
-	eventually(t, "the name has come", func() bool {
+	wait.For(t, "the name has come", func() bool {
 		members := b.Members()
 		return len(members) == 1 && members[0].Addr == long && members[0].Node == 1
 	})
@@ -159,7 +160,7 @@ func TestStrangersAreSummedUp(t *testing.T) {
 			}
 			io.WriteString(conn, noise)
 			conn.(*net.TCPConn).CloseWrite()
-			conn.SetReadDeadline(time.Now().Add(15 * time.Second))
+			conn.SetReadDeadline(time.Now().Add(wait.Deadline))
 			io.Copy(io.Discard, conn)
 			conn.Close()
 		}
@@ -168,7 +169,7 @@ func TestStrangersAreSummedUp(t *testing.T) {
 		t.Errorf("40 strangers made %d lines, want 1:\n%s", lines, said.String())
 	}
 	other := start(t, "2", func(o *Options) { joins(a)(o); o.Key = []byte("fedcba9876543210") })
-	eventually(t, "the other key is told of", func() bool { return strings.Contains(said.String(), "--gossip-key-file") })
+	wait.For(t, "the other key is told of", func() bool { return strings.Contains(said.String(), "--gossip-key-file") })
 	for range 3 {
 		other.Meet(t.Context())
 	}

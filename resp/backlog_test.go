@@ -3,9 +3,14 @@ package resp
 import (
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // sendAll writes for as long as it takes, and reads nothing.
@@ -20,18 +25,19 @@ func (c *rawClient) sendAll(commands string) {
 // TestAllIsSentBeforeReading is a pipeline whose replies fill every buffer before the first
 // is read. It is executed meanwhile, and each reply is there in the end.
 func TestAllIsSentBeforeReading(t *testing.T) {
-	const n, size = 200_000, 500
+	const bytes = 500
+	n := size.Of(t, 50_000, 200_000)
 	s, _ := startModel(t, 64, func(o *Options) { o.HeldBytesMax = 256 << 20 })
 	c := dial(t, s.Addr().String())
-	echo := strings.Repeat("e", size)
+	echo := strings.Repeat("e", bytes)
 	piece := strings.Repeat("INCR n\r\n"+array("ECHO", echo), 1000)
 	for range n / 1000 {
 		c.sendAll(piece)
 	}
-	other, last := dial(t, s.Addr().String()), fmt.Sprintf("$6\r\n%d\r\n", n)
-	eventually(t, "all is executed", func() bool { return other.do("GET", "n") == last })
+	other, last := dial(t, s.Addr().String()), fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
+	wait.For(t, "all is executed", func() bool { return other.do("GET", "n") == last })
 	for i := range n {
-		for _, want := range []string{fmt.Sprintf(":%d\r\n", i+1), fmt.Sprintf("$%d\r\n%s\r\n", size, echo)} {
+		for _, want := range []string{fmt.Sprintf(":%d\r\n", i+1), fmt.Sprintf("$%d\r\n%s\r\n", bytes, echo)} {
 			if got := c.reply(); got != want {
 				t.Fatalf("reply %d is %.100q", i+1, got)
 			}
@@ -53,7 +59,7 @@ func TestRepliesWithoutRoom(t *testing.T) {
 	pipe.mu.Unlock()
 	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("MULTI") + array("SET", "k", "lost") + array("EXEC"))
 	// All of them: the server carries out commands again as soon as the client has read.
-	eventually(t, "all commands are executed or refused", func() bool {
+	wait.For(t, "all commands are executed or refused", func() bool {
 		m.mu.Lock()
 		ops := m.ops - 1 // without the SET above
 		m.mu.Unlock()
@@ -122,9 +128,11 @@ func TestARefusalAfterReplySkip(t *testing.T) {
 
 // TestAClientThatNeitherReadsNorSends is disconnected.
 func TestAClientThatNeitherReadsNorSends(t *testing.T) {
-	s, _ := startModel(t, 8, func(o *Options) { o.WriteTimeout = 50 * time.Millisecond })
-	c := dial(t, s.Addr().String())
-	c.expect("+OK\r\n", "SET", "k", strings.Repeat("v", 1<<20))
-	c.sendAll(strings.Repeat(array("GET", "k"), 40))
-	eventually(t, "the connection is gone", func() bool { return s.Stats().Clients == 0 })
+	loopback.Virtual(t, func(t *testing.T) {
+		s, _ := startModel(t, 8, func(o *Options) { o.WriteTimeout = 50 * time.Millisecond })
+		c := dial(t, s.Addr().String())
+		c.expect("+OK\r\n", "SET", "k", strings.Repeat("v", 1<<20))
+		c.sendAll(strings.Repeat(array("GET", "k"), 40))
+		wait.For(t, "the connection is gone", func() bool { return s.Stats().Clients == 0 })
+	})
 }

@@ -14,6 +14,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // followers are those whom the model tells of changes.
@@ -123,7 +125,7 @@ func blockedAt(t *testing.T, addr, before, a, b string, resp3 bool) (got []strin
 	id := strings.Trim(p["a"].do("client", "id"), ":\r\n")
 	p["a"].send(array(scriptLine(a)...) + array("ping"))
 	if b != "" {
-		eventually(t, "the client is blocked", func() bool { return strings.Contains(p["b"].do("info", "clients"), "blocked_clients:1") })
+		wait.For(t, "the client is blocked", func() bool { return strings.Contains(p["b"].do("info", "clients"), "blocked_clients:1") })
 	}
 	for _, line := range strings.Split(b, "; ") {
 		if b != "" {
@@ -162,11 +164,11 @@ func TestFirstComeFirstServed(t *testing.T) {
 	for i := range clients {
 		clients[i] = dial(t, s.Addr().String())
 		clients[i].send(array("BLPOP", "k", "0"))
-		eventually(t, "the client is blocked", func() bool { return s.blocked.blocked() == i+1 })
+		wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == i+1 })
 	}
 	clients[1].nc.Close()
 	clients[3].nc.Close()
-	eventually(t, "lost clients are noticed", func() bool { return s.blocked.blocked() == 4 })
+	wait.For(t, "lost clients are noticed", func() bool { return s.blocked.blocked() == 4 })
 	pusher.expect(":4\r\n", "RPUSH", "k", "0", "2", "4", "5")
 	for _, i := range []int{0, 2, 4, 5} {
 		if got, want := clients[i].reply(), fmt.Sprintf("*2\r\n$1\r\nk\r\n$1\r\n%d\r\n", i); got != want {
@@ -184,15 +186,15 @@ func TestWorkersTakeTurns(t *testing.T) {
 	adder := dial(t, s.Addr().String())
 	adder.expect("+OK\r\n", "XGROUP", "CREATE", "k", "g", "$", "MKSTREAM")
 	clients := make([]*rawClient, workers)
-	wait := func(i int) {
+	block := func(i int) {
 		clients[i].send(array("XREADGROUP", "GROUP", "g", fmt.Sprint(i), "COUNT", "1", "BLOCK", "0", "STREAMS", "k", ">"))
-		eventually(t, "all clients are blocked", func() bool {
+		wait.For(t, "all clients are blocked", func() bool {
 			return s.blocked.blocked() == min(i+1, workers) || clients[workers-1] != nil && s.blocked.blocked() == workers
 		})
 	}
 	for i := range clients {
 		clients[i] = dial(t, s.Addr().String())
-		wait(i)
+		block(i)
 	}
 	m.mu.Lock()
 	before := m.requests
@@ -202,7 +204,7 @@ func TestWorkersTakeTurns(t *testing.T) {
 		if got := clients[n%workers].reply(); !strings.Contains(got, fmt.Sprintf("\r\n%d\r\n", n)) {
 			t.Fatalf("the worker whose turn it was got %q, want entry %d", got, n)
 		}
-		wait(n % workers)
+		block(n % workers)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -232,7 +234,7 @@ func TestWaitingWithoutChanges(t *testing.T) {
 	s, _ := startModel(t, 16, func(o *Options) { o.Changes = nil })
 	c := dial(t, s.Addr().String())
 	c.send(array("BLPOP", "k", "0"))
-	eventually(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
 	dial(t, s.Addr().String()).expect(":1\r\n", "RPUSH", "k", "v")
 	if got := c.reply(); got != "*2\r\n$1\r\nk\r\n$1\r\nv\r\n" {
 		t.Error(got)
@@ -254,7 +256,7 @@ func TestPolledStreams(t *testing.T) {
 		}
 		return 0, 0
 	}
-	eventually(t, "the key was polled", func() bool { _, polled := changes(); return polled != 0 })
+	wait.For(t, "the key was polled", func() bool { _, polled := changes(); return polled != 0 })
 	before, _ := changes()
 	time.Sleep(3 * pollPause)
 	if after, _ := changes(); after != before {
@@ -280,7 +282,7 @@ func TestNoClientWaitsForEver(t *testing.T) {
 	s, _ := startModel(t, 16, func(o *Options) { o.Changes = silence{} })
 	c := dial(t, s.Addr().String())
 	c.send(array("BLPOP", "k", "0"))
-	eventually(t, "the key is followed", func() bool {
+	wait.For(t, "the key is followed", func() bool {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		q := s.blocked.byKey["k"]
@@ -301,8 +303,8 @@ func TestClosingEndsWaits(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
 	c.send(array("BLPOP", "k", "0"))
-	eventually(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	ctx, cancel := context.WithTimeout(context.Background(), testDeadline)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Error(err)
@@ -314,29 +316,31 @@ func TestClosingEndsWaits(t *testing.T) {
 
 // TestBlockingClientsHearNoOutage: job queues end if a pop that waits is answered with an error.
 func TestBlockingClientsHearNoOutage(t *testing.T) {
-	s, m := startModel(t, 16, func(o *Options) { o.RequestTimeout = 10 * time.Millisecond })
-	m.level = protocol.Level2
-	answers := func(code flotillav1.Code, times int32) {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		var called atomic.Int32
-		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-			if called.Add(1) > times {
-				return nil, nil
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 16, func(o *Options) { o.RequestTimeout = 10 * time.Millisecond })
+		m.level = protocol.Level2
+		answers := func(code flotillav1.Code, times int32) {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			var called atomic.Int32
+			m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
+				if called.Add(1) > times {
+					return nil, nil
+				}
+				return &flotillav1.Response{Code: code}, nil
 			}
-			return &flotillav1.Response{Code: code}, nil
 		}
-	}
-	c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())
-	pusher.expect(":1\r\n", "RPUSH", "k", "1")
-	answers(flotillav1.Code_NO_QUORUM, 3)
-	c.expect("*2\r\n$1\r\nk\r\n$1\r\n1\r\n", "BLPOP", "k", "0")
+		c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())
+		pusher.expect(":1\r\n", "RPUSH", "k", "1")
+		answers(flotillav1.Code_NO_QUORUM, 3)
+		c.expect("*2\r\n$1\r\nk\r\n$1\r\n1\r\n", "BLPOP", "k", "0")
 
-	answers(flotillav1.Code_UNKNOWN, 1)
-	c.send(array("BLPOP", "k", "0"))
-	if b, err := io.ReadAll(c.nc); err != nil || strings.Contains(string(b), "*2") {
-		t.Errorf("a client whose pop may have taken something reads %q, %v; want a closed connection", b, err)
-	}
+		answers(flotillav1.Code_UNKNOWN, 1)
+		c.send(array("BLPOP", "k", "0"))
+		if b, err := io.ReadAll(c.nc); err != nil || strings.Contains(string(b), "*2") {
+			t.Errorf("a client whose pop may have taken something reads %q, %v; want a closed connection", b, err)
+		}
+	})
 }
 
 // TestNoElementForAClientThatIsGone: the command of a client that has disconnected does not run, even if its reader has
@@ -362,40 +366,42 @@ func TestNobodyStaysForAClientThatIsGone(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	first, second := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	first.send(array("BLPOP", "k", "0"))
-	eventually(t, "the first client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the first client is blocked", func() bool { return s.blocked.blocked() == 1 })
 	hold := make(chan struct{})
 	m.mu.Lock()
 	m.hold = hold
 	m.mu.Unlock()
 	defer close(hold)
 	second.send(array("BLPOP", "k", "0.001"))
-	eventually(t, "the second client's timeout is over", func() bool {
+	wait.For(t, "the second client's timeout is over", func() bool {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		q := s.blocked.byKey["k"]
 		return len(q.places) == 2 && q.places[1].state == waiterLeaving
 	})
 	second.nc.Close()
-	eventually(t, "the second client has left", func() bool { return s.Stats().Clients == 1 })
+	wait.For(t, "the second client has left", func() bool { return s.Stats().Clients == 1 })
 }
 
 // TestWaitingIsNoLatency: the slow log counts from when there is something for a blocked client.
 func TestWaitingIsNoLatency(t *testing.T) {
-	s, _ := startModel(t, 16, nil)
-	c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())
-	pusher.expect("+OK\r\n", "CONFIG", "SET", "slowlog-log-slower-than", "0")
-	c.send(array("BLPOP", "k", "0"))
-	eventually(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
-	blocked := time.Now()
-	eventually(t, "the client has waited", func() bool { return time.Since(blocked) > 50*time.Millisecond })
-	pushed := time.Now()
-	pusher.expect(":1\r\n", "RPUSH", "k", "v")
-	c.reply()
-	limit := time.Since(pushed)
-	slow, _ := s.stats.slowLog.Items()
-	for _, e := range slow {
-		if e.asked.cmd.Name == "blpop" && e.took > limit {
-			t.Errorf("BLPOP took %v, but got its element within %v", e.took, limit)
+	loopback.Virtual(t, func(t *testing.T) {
+		s, _ := startModel(t, 16, nil)
+		c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())
+		pusher.expect("+OK\r\n", "CONFIG", "SET", "slowlog-log-slower-than", "0")
+		c.send(array("BLPOP", "k", "0"))
+		wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+		blocked := time.Now()
+		wait.For(t, "the client has waited", func() bool { return time.Since(blocked) > 50*time.Millisecond })
+		pushed := time.Now()
+		pusher.expect(":1\r\n", "RPUSH", "k", "v")
+		c.reply()
+		limit := time.Since(pushed)
+		slow, _ := s.stats.slowLog.Items()
+		for _, e := range slow {
+			if e.asked.cmd.Name == "blpop" && e.took > limit {
+				t.Errorf("BLPOP took %v, but got its element within %v", e.took, limit)
+			}
 		}
-	}
+	})
 }

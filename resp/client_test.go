@@ -15,6 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -144,34 +145,36 @@ func TestOrderThroughRetries(t *testing.T) {
 // and in one that never answers. A command without effect must get an error that
 // says so; a write of which that is not known must not.
 func TestClientErrors(t *testing.T) {
-	m := newModel(8, 4)
-	t.Cleanup(m.close)
-	var mute atomic.Bool
-	s := startClient(t, m, func(*flotillav1.Request) *flotillav1.Response {
-		if mute.Load() {
-			return nil
+	loopback.Virtual(t, func(t *testing.T) {
+		m := newModel(8, 4)
+		t.Cleanup(m.close)
+		var mute atomic.Bool
+		s := startClient(t, m, func(*flotillav1.Request) *flotillav1.Response {
+			if mute.Load() {
+				return nil
+			}
+			return busy()
+		}, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
+		d := dial(t, s.Addr().String())
+		again := func(reply string) bool { return strings.HasPrefix(reply, "-NOTAPPLIED ") }
+		unknown := func(reply string) bool { return strings.HasPrefix(reply, "-"+errUnknownOutcome) }
+		for _, args := range [][]string{{"GET", "k"}, {"DBSIZE"}} {
+			if got := d.do(args...); !again(got) {
+				t.Errorf("%q of a busy cluster: %q", args, got)
+			}
 		}
-		return busy()
-	}, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
-	d := dial(t, s.Addr().String())
-	again := func(reply string) bool { return strings.HasPrefix(reply, "-NOTAPPLIED ") }
-	unknown := func(reply string) bool { return strings.HasPrefix(reply, "-"+errUnknownOutcome) }
-	for _, args := range [][]string{{"GET", "k"}, {"DBSIZE"}} {
-		if got := d.do(args...); !again(got) {
-			t.Errorf("%q of a busy cluster: %q", args, got)
+		// A write may just be on its way when its time is up.
+		if got := d.do("INCR", "n"); !again(got) && !unknown(got) {
+			t.Errorf("INCR of a busy cluster: %q", got)
 		}
-	}
-	// A write may just be on its way when its time is up.
-	if got := d.do("INCR", "n"); !again(got) && !unknown(got) {
-		t.Errorf("INCR of a busy cluster: %q", got)
-	}
-	mute.Store(true)
-	if got := d.do("GET", "k"); !again(got) {
-		t.Errorf("GET of a silent cluster: %q", got)
-	}
-	if got := d.do("INCR", "n"); !unknown(got) {
-		t.Errorf("INCR of a silent cluster: %q", got)
-	}
+		mute.Store(true)
+		if got := d.do("GET", "k"); !again(got) {
+			t.Errorf("GET of a silent cluster: %q", got)
+		}
+		if got := d.do("INCR", "n"); !unknown(got) {
+			t.Errorf("INCR of a silent cluster: %q", got)
+		}
+	})
 }
 
 // lateWrites is a cluster that may keep writes back, unanswered, and applies
@@ -234,18 +237,20 @@ func TestALateWriteOvertakesNothing(t *testing.T) {
 		{"in steps", [2]string{"DBSIZE", ":0\r\n"}, [2]string{"DBSIZE", ":0\r\n"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			m := newModel(1, 4)
-			t.Cleanup(m.close)
-			late := &lateWrites{model: m, closed: make(map[uint64]bool), keep: true}
-			s := startClient(t, m, late.answer, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
-			c := dial(t, s.Addr().String())
-			if got := c.do("SET", "k", "late"); !strings.HasPrefix(got, "-"+errUnknownOutcome) {
-				t.Fatalf("the write was answered %q", got)
-			}
-			late.setKeep(false)
-			c.exchange(test.behind)
-			late.apply(t)
-			c.exchange(test.after)
+			loopback.Virtual(t, func(t *testing.T) {
+				m := newModel(1, 4)
+				t.Cleanup(m.close)
+				late := &lateWrites{model: m, closed: make(map[uint64]bool), keep: true}
+				s := startClient(t, m, late.answer, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
+				c := dial(t, s.Addr().String())
+				if got := c.do("SET", "k", "late"); !strings.HasPrefix(got, "-"+errUnknownOutcome) {
+					t.Fatalf("the write was answered %q", got)
+				}
+				late.setKeep(false)
+				c.exchange(test.behind)
+				late.apply(t)
+				c.exchange(test.after)
+			})
 		})
 	}
 }

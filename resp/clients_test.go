@@ -16,12 +16,13 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // goRedis is a client of the library that most Go programs use.
 func goRedis(t *testing.T, s *Server, protocol int) *redis.Client {
 	t.Helper()
-	c := redis.NewClient(&redis.Options{Addr: s.Addr().String(), Protocol: protocol, ClientName: "test", MaxRetries: -1, ReadTimeout: 6 * testDeadline})
+	c := redis.NewClient(&redis.Options{Addr: s.Addr().String(), Protocol: protocol, ClientName: "test", MaxRetries: -1, ReadTimeout: testDeadline})
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -109,7 +110,7 @@ func goRedisExpiry(t *testing.T, c *redis.Client) {
 	equal(t, "EXPIREAT", must[bool](t)(c.ExpireAt(ctx, "e", at).Result()), true)
 	equal(t, "EXPIRETIME", must[time.Duration](t)(c.ExpireTime(ctx, "e").Result()), time.Duration(at.Unix())*time.Second)
 	equal(t, "GETEX", must[string](t)(c.GetEx(ctx, "e", 20*time.Millisecond).Result()), "v")
-	eventually(t, "the key expires", func() bool { return errors.Is(c.Get(ctx, "e").Err(), redis.Nil) })
+	wait.For(t, "the key expires", func() bool { return errors.Is(c.Get(ctx, "e").Err(), redis.Nil) })
 }
 
 // goRedisTransactions lets clients count under WATCH: no increment is lost.
@@ -235,7 +236,7 @@ func goRedisServer(t *testing.T, c *redis.Client) {
 		t.Errorf("COMMAND tells of GET: %+v", get)
 	}
 	now := must[time.Time](t)(c.Time(ctx).Result())
-	if d := time.Since(now); d < -time.Second || d > 10*time.Second {
+	if d := time.Since(now); d < -time.Second || d > testDeadline {
 		t.Errorf("TIME is %v off", d)
 	}
 }
@@ -247,7 +248,7 @@ func run(t *testing.T, name string, args ...string) string {
 	if err != nil {
 		t.Skip(name + " is not installed")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*testDeadline)
+	ctx, cancel := context.WithTimeout(t.Context(), testDeadline)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, path, args...).CombinedOutput()
 	if err != nil {

@@ -13,6 +13,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -84,7 +86,7 @@ func TestPipelinesKeepTheirOrder(t *testing.T) {
 	samePipelines(t, s.Addr().String(), 10)
 }
 
-func TestRandomPipelinesAsRedis(t *testing.T) { samePipelines(t, startRedis(t), 60) }
+func TestRandomPipelinesAsRedis(t *testing.T) { samePipelines(t, startRedis(t), size.Of(t, 20, 60)) }
 
 // TestTransfers moves money between accounts in different shards while others add it up: no sum may
 // differ, and nothing may be lost.
@@ -291,7 +293,7 @@ func TestManyScriptsShareRequests(t *testing.T) {
 	m.hold = make(chan struct{})
 	one := array("EVAL", "return redis.call('incr', KEYS[1]) --"+strings.Repeat("x", 10<<10), "2", "a", "b")
 	c.send(strings.Repeat(one, 100))
-	eventually(t, "all commands are read", func() bool { return s.stats.commands.total.Load() >= 100 })
+	wait.For(t, "all commands are read", func() bool { return s.stats.commands.total.Load() >= 100 })
 	close(m.hold)
 	for i := range 100 {
 		if got := c.reply(); got != fmt.Sprintf(":%d\r\n", i+1) {

@@ -17,6 +17,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/resp/internal/parser"
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -137,7 +139,7 @@ func TestWritingAllBeforeReading(t *testing.T) {
 			}
 		}
 		c.nc.Close()
-		eventually(t, "all is given back", func() bool { return s.pool.held.Load() == taken })
+		wait.For(t, "all is given back", func() bool { return s.pool.held.Load() == taken })
 	}
 }
 
@@ -159,7 +161,7 @@ func TestSlowReader(t *testing.T) {
 	for _, conn := range s.conns.all() {
 		pipe = conn.pipe
 	}
-	eventually(t, "replies are held", func() bool {
+	wait.For(t, "replies are held", func() bool {
 		pipe.mu.Lock()
 		defer pipe.mu.Unlock()
 		return pipe.replies.held > 1<<20
@@ -252,37 +254,39 @@ func TestReplyTooLarge(t *testing.T) {
 
 // TestBackendErrors maps what the cluster says to what Redis clients expect.
 func TestBackendErrors(t *testing.T) {
-	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
-	c := dial(t, s.Addr().String())
-	for _, f := range []struct {
-		resp *flotillav1.Response
-		err  error
-		want string
-	}{
-		{resp: &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: "group 3: 1 of 3 replicas"}, want: "-NOTAPPLIED group 3: 1 of 3 replicas\r\n"},
-		{resp: &flotillav1.Response{Code: flotillav1.Code_BUSY}, want: "-NOTAPPLIED busy\r\n"},
-		{resp: &flotillav1.Response{Code: flotillav1.Code_UNKNOWN, Message: "no answer"}, want: "-UNKNOWN outcome unknown: no answer; check the data before you repeat the command\r\n"},
-		{resp: &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: "a\r\n+OK"}, want: "-INTERNAL internal error: a  +OK\r\n"},
-		{resp: &flotillav1.Response{}, want: "-INTERNAL internal error: the answer does not fit the request\r\n"},
-		{err: context.DeadlineExceeded, want: "-UNKNOWN outcome unknown: context deadline exceeded; check the data before you repeat the command\r\n"},
-		{err: unknownError{}, want: "-UNKNOWN outcome unknown: no answer; check the data before you repeat the command\r\n"},
-		{err: codedError{flotillav1.Code_INTERNAL}, want: "-INTERNAL internal error: coded\r\n"},
-		{err: codedError{flotillav1.Code_UNAVAILABLE}, want: "-NOTAPPLIED coded\r\n"},
-		{resp: &flotillav1.Response{Code: flotillav1.Code_INVALID, NoSpace: true, Message: "n1 is full"}, want: "-OOM n1 is full\r\n"},
-		{err: fmt.Errorf("wrapped: %w", fullError{codedError{flotillav1.Code_INVALID}}), want: "-OOM wrapped: coded\r\n"},
-		{err: fmt.Errorf("wrapped: %w", codedError{flotillav1.Code_BUSY}), want: "-NOTAPPLIED wrapped: coded\r\n"},
-	} {
-		m.mu.Lock()
-		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) { return f.resp, f.err }
-		m.mu.Unlock()
-		c.expect(f.want, "GET", "k")
-		c.expect(f.want, "SET", "k", "v")
-		c.expect(f.want, "MGET", "a", "b", "c")
-		c.expect(f.want, "DBSIZE")
-		c.expect("+OK\r\n", "MULTI")
-		c.expect("+QUEUED\r\n", "GET", "k")
-		c.expect(f.want, "EXEC")
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
+		c := dial(t, s.Addr().String())
+		for _, f := range []struct {
+			resp *flotillav1.Response
+			err  error
+			want string
+		}{
+			{resp: &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: "group 3: 1 of 3 replicas"}, want: "-NOTAPPLIED group 3: 1 of 3 replicas\r\n"},
+			{resp: &flotillav1.Response{Code: flotillav1.Code_BUSY}, want: "-NOTAPPLIED busy\r\n"},
+			{resp: &flotillav1.Response{Code: flotillav1.Code_UNKNOWN, Message: "no answer"}, want: "-UNKNOWN outcome unknown: no answer; check the data before you repeat the command\r\n"},
+			{resp: &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: "a\r\n+OK"}, want: "-INTERNAL internal error: a  +OK\r\n"},
+			{resp: &flotillav1.Response{}, want: "-INTERNAL internal error: the answer does not fit the request\r\n"},
+			{err: context.DeadlineExceeded, want: "-UNKNOWN outcome unknown: context deadline exceeded; check the data before you repeat the command\r\n"},
+			{err: unknownError{}, want: "-UNKNOWN outcome unknown: no answer; check the data before you repeat the command\r\n"},
+			{err: codedError{flotillav1.Code_INTERNAL}, want: "-INTERNAL internal error: coded\r\n"},
+			{err: codedError{flotillav1.Code_UNAVAILABLE}, want: "-NOTAPPLIED coded\r\n"},
+			{resp: &flotillav1.Response{Code: flotillav1.Code_INVALID, NoSpace: true, Message: "n1 is full"}, want: "-OOM n1 is full\r\n"},
+			{err: fmt.Errorf("wrapped: %w", fullError{codedError{flotillav1.Code_INVALID}}), want: "-OOM wrapped: coded\r\n"},
+			{err: fmt.Errorf("wrapped: %w", codedError{flotillav1.Code_BUSY}), want: "-NOTAPPLIED wrapped: coded\r\n"},
+		} {
+			m.mu.Lock()
+			m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) { return f.resp, f.err }
+			m.mu.Unlock()
+			c.expect(f.want, "GET", "k")
+			c.expect(f.want, "SET", "k", "v")
+			c.expect(f.want, "MGET", "a", "b", "c")
+			c.expect(f.want, "DBSIZE")
+			c.expect("+OK\r\n", "MULTI")
+			c.expect("+QUEUED\r\n", "GET", "k")
+			c.expect(f.want, "EXEC")
+		}
+	})
 }
 
 // TestPatience: a command that has waited behind a failed one has the rest of its time, as long as another attempt
@@ -377,24 +381,26 @@ func TestOneBadCommandOfMany(t *testing.T) {
 }
 
 func TestNoShardsYet(t *testing.T) {
-	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 50 * time.Millisecond })
-	m.noMap.Store(true)
-	c := dial(t, s.Addr().String())
-	c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "GET", "k")
-	c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "MGET", "k", "l")
-	c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "DBSIZE")
-	c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "SCAN", "0")
-	c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "WATCH", "k")
-	c.expect("+PONG\r\n", "PING")
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 50 * time.Millisecond })
+		m.noMap.Store(true)
+		c := dial(t, s.Addr().String())
+		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "GET", "k")
+		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "MGET", "k", "l")
+		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "DBSIZE")
+		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "SCAN", "0")
+		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "WATCH", "k")
+		c.expect("+PONG\r\n", "PING")
+	})
 }
 
 // TestShardsThatAreSoonKnown: a node that has just begun makes clients wait, not fail.
 func TestShardsThatAreSoonKnown(t *testing.T) {
-	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = testDeadline })
+	s, m := startModel(t, 8, nil)
 	m.noMap.Store(true)
 	c := dial(t, s.Addr().String())
 	c.send(array("SET", "k", "v"))
-	eventually(t, "the command is being executed", func() bool { return m.looks.Load() > 1 })
+	wait.For(t, "the command is being executed", func() bool { return m.looks.Load() > 1 })
 	m.noMap.Store(false)
 	if got := c.reply(); got != "+OK\r\n" {
 		t.Error(got)
@@ -456,27 +462,29 @@ func TestMaxClients(t *testing.T) {
 		t.Errorf("after QUIT: %q", got)
 	}
 	first.nc.Close()
-	eventually(t, "the place is free", func() bool { return s.Stats().Clients == 1 })
+	wait.For(t, "the place is free", func() bool { return s.Stats().Clients == 1 })
 	dial(t, addr).expect("+PONG\r\n", "PING")
 }
 
 func TestIdleTimeout(t *testing.T) {
-	s, m := startModel(t, 8, func(o *Options) { o.IdleTimeout = 50 * time.Millisecond })
-	c := dial(t, s.Addr().String())
-	if got := c.rest(); got != "" {
-		t.Errorf("%q", got)
-	}
-	// A connection that is owed a reply is not idle.
-	hold := make(chan struct{})
-	m.mu.Lock()
-	m.hold = hold
-	m.mu.Unlock()
-	c = dial(t, s.Addr().String())
-	c.send(array("GET", "k"))
-	time.AfterFunc(200*time.Millisecond, func() { close(hold) })
-	if got := c.rest(); got != "$-1\r\n" {
-		t.Errorf("%q", got)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 8, func(o *Options) { o.IdleTimeout = 50 * time.Millisecond })
+		c := dial(t, s.Addr().String())
+		if got := c.rest(); got != "" {
+			t.Errorf("%q", got)
+		}
+		// A connection that is owed a reply is not idle.
+		hold := make(chan struct{})
+		m.mu.Lock()
+		m.hold = hold
+		m.mu.Unlock()
+		c = dial(t, s.Addr().String())
+		c.send(array("GET", "k"))
+		time.AfterFunc(200*time.Millisecond, func() { close(hold) })
+		if got := c.rest(); got != "$-1\r\n" {
+			t.Errorf("%q", got)
+		}
+	})
 }
 
 func TestClientReply(t *testing.T) {
@@ -510,14 +518,14 @@ func TestCloseAnswers(t *testing.T) {
 	m.hold = hold
 	c := dial(t, s.Addr().String())
 	c.send(array("SET", "k", "v") + array("GET", "k"))
-	eventually(t, "the request is under way", func() bool {
+	wait.For(t, "the request is under way", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.requests > 0
 	})
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(context.Background()) }()
-	eventually(t, "closing has begun", s.closing.Load)
+	wait.For(t, "closing has begun", s.closing.Load)
 	close(hold)
 	if got, want := c.rest(), "+OK\r\n$1\r\nv\r\n"; got != want {
 		t.Errorf("%q, want %q", got, want)
@@ -529,98 +537,104 @@ func TestCloseAnswers(t *testing.T) {
 		t.Error("still listening")
 	}
 	m.close()
-	eventually(t, "all goroutines have ended", func() bool { return runtime.NumGoroutine() <= goroutines+1 })
+	wait.For(t, "all goroutines have ended", func() bool { return runtime.NumGoroutine() <= goroutines+1 })
 }
 
 // TestCloseEndsBetweenPipelines closes the server while clients send one pipeline after another, each in several pieces.
 // Libraries send all of a pipeline again if a reply is missing. So of each pipeline, all commands run or none.
 func TestCloseEndsBetweenPipelines(t *testing.T) {
-	const clients, pieces, length = 8, 5, 100
-	m := newModel(8, 2)
-	t.Cleanup(m.close)
-	s := start(t, m, nil)
-	s.quietTime, s.finishTime = 500*time.Millisecond, 3*time.Second // a busy machine may delay a piece
-	var answered atomic.Int64
-	var sending sync.WaitGroup
-	for range clients {
-		c := dial(t, s.Addr().String())
-		c.expect("+PONG\r\n", "PING")
-		sending.Go(func() {
-			for {
-				for range pieces {
-					io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), length/pieces))
-					time.Sleep(2 * time.Millisecond)
-				}
-				for i := range length {
-					if _, err := readReply(c.r); err != nil {
-						if i > 0 {
-							t.Errorf("the connection ended after %d of %d replies: %v", i, length, err)
-						}
-						return
+	loopback.Virtual(t, func(t *testing.T) {
+		const clients, pieces, length = 8, 5, 100
+		m := newModel(8, 2)
+		t.Cleanup(m.close)
+		s := start(t, m, nil)
+		var answered atomic.Int64
+		var sending sync.WaitGroup
+		for range clients {
+			c := dial(t, s.Addr().String())
+			c.expect("+PONG\r\n", "PING")
+			sending.Go(func() {
+				for {
+					for range pieces {
+						io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), length/pieces))
+						time.Sleep(2 * time.Millisecond)
 					}
+					for i := range length {
+						if _, err := readReply(c.r); err != nil {
+							if i > 0 {
+								t.Errorf("the connection ended after %d of %d replies: %v", i, length, err)
+							}
+							return
+						}
+					}
+					answered.Add(length)
 				}
-				answered.Add(length)
-			}
-		})
-	}
-	eventually(t, "pipelines are under way", func() bool { return answered.Load() > clients*length })
-	if err := s.Close(context.Background()); err != nil {
-		t.Error(err)
-	}
-	sending.Wait()
-	want := fmt.Sprintf(":%d\r\n", answered.Load())
-	dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
+			})
+		}
+		wait.For(t, "pipelines are under way", func() bool { return answered.Load() > clients*length })
+		if err := s.Close(context.Background()); err != nil {
+			t.Error(err)
+		}
+		sending.Wait()
+		want := fmt.Sprintf(":%d\r\n", answered.Load())
+		dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
+	})
 }
 
 // TestCloseAnswersAClientThatNeverPauses: the server stops reading in the end, and the client gets the reply to each
 // command that has run.
 func TestCloseAnswersAClientThatNeverPauses(t *testing.T) {
-	m := newModel(8, 2)
-	t.Cleanup(m.close)
-	s := start(t, m, nil)
-	s.finishTime = 50 * time.Millisecond
-	c := dial(t, s.Addr().String())
-	c.expect(":1\r\n", "INCR", "n")
-	var sending sync.WaitGroup
-	defer sending.Wait()
-	defer c.nc.Close()
-	sending.Go(func() {
-		for err := error(nil); err == nil; {
-			_, err = io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), 100))
+	loopback.Virtual(t, func(t *testing.T) {
+		m := newModel(8, 2)
+		t.Cleanup(m.close)
+		s := start(t, m, nil)
+		s.finishTime = 50 * time.Millisecond
+		c := dial(t, s.Addr().String())
+		c.expect(":1\r\n", "INCR", "n")
+		var sending sync.WaitGroup
+		defer sending.Wait()
+		defer c.nc.Close()
+		sending.Go(func() {
+			for err := error(nil); err == nil; {
+				_, err = io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), 100))
+				time.Sleep(time.Millisecond) // far less than quietTime
+			}
+		})
+		closed := make(chan error, 1)
+		go func() { closed <- s.Close(context.Background()) }()
+		want := fmt.Sprintf(":%d\r\n", 1+strings.Count(c.rest(), "\n"))
+		if err := <-closed; err != nil {
+			t.Error(err)
 		}
+		dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
 	})
-	closed := make(chan error, 1)
-	go func() { closed <- s.Close(context.Background()) }()
-	want := fmt.Sprintf(":%d\r\n", 1+strings.Count(c.rest(), "\n"))
-	if err := <-closed; err != nil {
-		t.Error(err)
-	}
-	dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
 }
 
 // TestCloseAwaitsUnfinishedCommands closes the server while a client has sent a part of a command, and nothing
 // for several times quietTime.
 func TestCloseAwaitsUnfinishedCommands(t *testing.T) {
-	m := newModel(8, 2)
-	t.Cleanup(m.close)
-	s := start(t, m, nil)
-	s.quietTime, s.finishTime = time.Millisecond, testDeadline
-	c := dial(t, s.Addr().String())
-	c.send(array("INCR", "n") + "*2\r\n$4\r\nIN")
-	if got := c.reply(); got != ":1\r\n" {
-		t.Fatal(got)
-	}
-	closed := make(chan error, 1)
-	go func() { closed <- s.Close(context.Background()) }()
-	eventually(t, "closing has begun", s.closing.Load)
-	time.Sleep(50 * time.Millisecond)
-	c.send("CR\r\n$1\r\nn\r\n")
-	if got := c.rest(); got != ":2\r\n" {
-		t.Errorf("%q", got)
-	}
-	if err := <-closed; err != nil {
-		t.Error(err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		m := newModel(8, 2)
+		t.Cleanup(m.close)
+		s := start(t, m, nil)
+		s.quietTime, s.finishTime = time.Millisecond, testDeadline
+		c := dial(t, s.Addr().String())
+		c.send(array("INCR", "n") + "*2\r\n$4\r\nIN")
+		if got := c.reply(); got != ":1\r\n" {
+			t.Fatal(got)
+		}
+		closed := make(chan error, 1)
+		go func() { closed <- s.Close(context.Background()) }()
+		wait.For(t, "closing has begun", s.closing.Load)
+		time.Sleep(50 * time.Millisecond)
+		c.send("CR\r\n$1\r\nn\r\n")
+		if got := c.rest(); got != ":2\r\n" {
+			t.Errorf("%q", got)
+		}
+		if err := <-closed; err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestCloseGivesUp closes with a backend that does not answer in time.
@@ -632,7 +646,7 @@ func TestCloseGivesUp(t *testing.T) {
 	c, d := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	c.send(array("SET", "k", "v"))
 	d.send(array("SET", "k", "v") + array("SCAN", "0"))
-	eventually(t, "the requests are under way", func() bool {
+	wait.For(t, "the requests are under way", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.requests == 2
@@ -655,36 +669,38 @@ func TestVanishedClient(t *testing.T) {
 	m.mu.Unlock()
 	c := dial(t, s.Addr().String())
 	c.send(strings.Repeat(array("INCR", "n"), 500))
-	eventually(t, "all is received", func() bool { return s.Stats().Commands == 500 })
+	wait.For(t, "all is received", func() bool { return s.Stats().Commands == 500 })
 	c.nc.Close()
 	close(hold)
-	eventually(t, "the connection is gone", func() bool { return s.Stats().Clients == 0 })
+	wait.For(t, "the connection is gone", func() bool { return s.Stats().Clients == 0 })
 	dial(t, s.Addr().String()).expect("$3\r\n500\r\n", "GET", "n")
 }
 
 // TestAFailureInPart: a command whose other keys were written must not be said to have had
 // no effect.
 func TestAFailureInPart(t *testing.T) {
-	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
-	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
-		if len(q.Ops) > 0 && (q.Ops[0].GetClear() != nil && q.Shard == 7 || slices.ContainsFunc(requestKeys(q), func(k []byte) bool { return string(k) == "{down}" })) {
-			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
+		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			if len(q.Ops) > 0 && (q.Ops[0].GetClear() != nil && q.Shard == 7 || slices.ContainsFunc(requestKeys(q), func(k []byte) bool { return string(k) == "{down}" })) {
+				return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
+			}
+			return nil, nil
 		}
-		return nil, nil
-	}
-	c := dial(t, s.Addr().String())
-	c.expect("+OK\r\n", "SET", "{up}", "v")
-	m.level = 1 // keys in different shards are deleted one by one
-	const in = "-UNKNOWN outcome unknown: it failed for some of its keys: the group has no quorum; check the data before you repeat the command\r\n"
-	c.expect(in, "DEL", "{down}", "{up}")
-	c.expect("$-1\r\n", "GET", "{up}")
-	c.expect(in, "FLUSHALL")
-	c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}")
-	c.expect("-NOTAPPLIED the group has no quorum\r\n", "MGET", "{up}", "{down}")
-	c.expect("+OK\r\n", "SET", "{up}", "v")
-	m.level = protocol.Level2
-	c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}", "{up}")
-	c.expect("$1\r\nv\r\n", "GET", "{up}")
+		c := dial(t, s.Addr().String())
+		c.expect("+OK\r\n", "SET", "{up}", "v")
+		m.level = 1 // keys in different shards are deleted one by one
+		const in = "-UNKNOWN outcome unknown: it failed for some of its keys: the group has no quorum; check the data before you repeat the command\r\n"
+		c.expect(in, "DEL", "{down}", "{up}")
+		c.expect("$-1\r\n", "GET", "{up}")
+		c.expect(in, "FLUSHALL")
+		c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}")
+		c.expect("-NOTAPPLIED the group has no quorum\r\n", "MGET", "{up}", "{down}")
+		c.expect("+OK\r\n", "SET", "{up}", "v")
+		m.level = protocol.Level2
+		c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}", "{up}")
+		c.expect("$1\r\nv\r\n", "GET", "{up}")
+	})
 }
 
 // TestTooManyArguments: the command is refused, and the connection goes on with the next.
@@ -701,25 +717,25 @@ func TestTooManyArguments(t *testing.T) {
 
 // TestCloseRunsAllOfAPipelineThatHasArrived: even if the time for reading ends during the pause behind it.
 func TestCloseRunsAllOfAPipelineThatHasArrived(t *testing.T) {
-	const n = 20_000
-	m := newModel(8, 2)
-	t.Cleanup(m.close)
-	s := start(t, m, nil)
-	s.quietTime, s.finishTime = time.Second, 1900*time.Millisecond
-	began := time.Now()
-	c := dial(t, s.Addr().String())
-	c.expect("+PONG\r\n", "PING")
-	closed := make(chan error, 1)
-	go func() { closed <- s.Close(context.Background()) }()
-	eventually(t, "closing has begun", s.closing.Load)
-	c.send(strings.Repeat(array("INCR", "n"), n))
-	replies := strings.Count(c.rest(), "\n")
-	late := replies == 0 && time.Since(began) >= s.quietTime // on a very busy machine the server saw a pause first
-	if replies != n && !late {
-		t.Errorf("%d of %d replies", replies, n)
-	}
-	c.nc.Close()
-	if err := <-closed; err != nil {
-		t.Error(err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		const n = 20_000
+		m := newModel(8, 2)
+		t.Cleanup(m.close)
+		s := start(t, m, nil)
+		s.quietTime, s.finishTime = time.Second, 1900*time.Millisecond
+		c := dial(t, s.Addr().String())
+		c.expect("+PONG\r\n", "PING")
+		closed := make(chan error, 1)
+		go func() { closed <- s.Close(context.Background()) }()
+		wait.For(t, "closing has begun", s.closing.Load)
+		c.send(strings.Repeat(array("INCR", "n"), n))
+		replies := strings.Count(c.rest(), "\n")
+		if replies != n {
+			t.Errorf("%d of %d replies", replies, n)
+		}
+		c.nc.Close()
+		if err := <-closed; err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 )
 
@@ -77,36 +79,38 @@ func TestTLSOnOneSideOnly(t *testing.T) {
 // Who does not finish a handshake is disconnected in time, however it dawdles,
 // delays no other client, and does not keep the server from closing.
 func TestHandshakeThatStalls(t *testing.T) {
-	ca := tlstest.NewCA(t, "ca")
-	const limit = 200 * time.Millisecond
-	s, _ := startModel(t, 4, func(o *Options) { overTLS(t, ca)(o); o.HandshakeTimeout = limit })
-	began := time.Now()
-	silent, dawdling := dial(t, s.Addr().String()), dial(t, s.Addr().String())
-	stop := make(chan struct{})
-	defer close(stop)
-	go func() { // the header of a handshake of 2,000 bytes, and then a byte now and then
-		io.WriteString(dawdling.nc, "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc")
-		for {
-			select {
-			case <-stop:
-				return
-			case <-time.After(limit / 20):
-				if _, err := dawdling.nc.Write([]byte{0}); err != nil {
+	loopback.Virtual(t, func(t *testing.T) {
+		ca := tlstest.NewCA(t, "ca")
+		const limit = 200 * time.Millisecond
+		s, _ := startModel(t, 4, func(o *Options) { overTLS(t, ca)(o); o.HandshakeTimeout = limit })
+		began := time.Now()
+		silent, dawdling := dial(t, s.Addr().String()), dial(t, s.Addr().String())
+		stop := make(chan struct{})
+		defer close(stop)
+		go func() { // the header of a handshake of 2,000 bytes, and then a byte now and then
+			io.WriteString(dawdling.nc, "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc")
+			for {
+				select {
+				case <-stop:
 					return
+				case <-time.After(limit / 20):
+					if _, err := dawdling.nc.Write([]byte{0}); err != nil {
+						return
+					}
 				}
 			}
+		}()
+		dialTLS(t, s.Addr().String(), ca).expect("+PONG\r\n", "PING")
+		for name, c := range map[string]*rawClient{"silent": silent, "dawdling": dawdling} {
+			if _, err := c.nc.Read(make([]byte, 1)); err == nil || isTimeout(err) {
+				t.Errorf("%s: %v, want the end of the connection", name, err)
+			}
 		}
-	}()
-	dialTLS(t, s.Addr().String(), ca).expect("+PONG\r\n", "PING")
-	for name, c := range map[string]*rawClient{"silent": silent, "dawdling": dawdling} {
-		if _, err := c.nc.Read(make([]byte, 1)); err == nil || isTimeout(err) {
-			t.Errorf("%s: %v, want the end of the connection", name, err)
+		if took := time.Since(began); took < limit || took > limit+10*memnet.Latency {
+			t.Errorf("cut off after %s, want %s", took, limit)
 		}
-	}
-	if took := time.Since(began); took < limit {
-		t.Errorf("cut off after %s, before the limit", took)
-	}
-	dial(t, s.Addr().String()) // and says nothing while the server closes
+		dial(t, s.Addr().String()) // and says nothing while the server closes
+	})
 }
 
 func isTimeout(err error) bool {

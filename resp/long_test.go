@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // KEYS refuses more than the size of a reply, and gives the memory back.
@@ -23,8 +25,12 @@ func TestLongKeysBeyondAReply(t *testing.T) {
 	if got := c.do("KEYS", "*"); !strings.HasPrefix(got, "-UNSUPPORTED ") {
 		t.Errorf("KEYS of more than 64 MiB: %.100q", got)
 	}
-	eventually(t, "the memory is given back", func() bool {
+	wait.For(t, "the memory is given back", func() bool {
 		c.expect("+PONG\r\n", "PING")
 		return s.pool.held.Load() < 1<<20
 	})
 }
+
+func TestLongRandomPipelinesAsRedis(t *testing.T) { TestRandomPipelinesAsRedis(t) }
+
+func TestLongAllIsSentBeforeReading(t *testing.T) { TestAllIsSentBeforeReading(t) }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // pubsubScripts are played here and at Redis. Each line is a command of the client a or b. Everything that both
@@ -180,7 +181,7 @@ func TestPubSubAsRedis(t *testing.T) {
 					t.Errorf("%s, RESP 3 %v: %s also got %q", script.name, resp3, name, rest)
 				}
 			}
-			eventually(t, "Redis notices that the subscriber has gone", func() bool {
+			wait.For(t, "Redis notices that the subscriber has gone", func() bool {
 				return other.do("pubsub", "numsub", "x") == "*2\r\n$1\r\nx\r\n:0\r\n"
 			})
 		}
@@ -231,7 +232,7 @@ func TestMessagesOvertakeReplies(t *testing.T) {
 		t.Errorf("first %q, want the message", got)
 	}
 	a.send(array("subscribe", "y"))
-	eventually(t, "the second subscription begins", func() bool { return b.do("publish", "y", "2") == ":1\r\n" })
+	wait.For(t, "the second subscription begins", func() bool { return b.do("publish", "y", "2") == ":1\r\n" })
 	b.expect(":1\r\n", "publish", "x", "3")
 	release()
 	for i, want := range []string{"_\r\n", "subscribe", bulkOf("2"), bulkOf("3")} {
@@ -258,9 +259,9 @@ func TestASlowSubscriber(t *testing.T) {
 			t.Fatalf("message %d: %q", i, got)
 		}
 	}
-	eventually(t, "the slow one is disconnected", func() bool { return s.Stats().SlowSubscribers == 1 && s.Stats().Clients == 2 })
+	wait.For(t, "the slow one is disconnected", func() bool { return s.Stats().SlowSubscribers == 1 && s.Stats().Clients == 2 })
 	// The last message counts until its writer has returned, which may be after its reader has it.
-	eventually(t, "its bytes no longer count", func() bool { return s.pool.held.Load() <= 1<<20 })
+	wait.For(t, "its bytes no longer count", func() bool { return s.pool.held.Load() <= 1<<20 })
 	if got := s.pubsub.Stats().Channels; got != 1 {
 		t.Errorf("%d channels", got)
 	}
@@ -283,7 +284,7 @@ func TestSubscriptionLimits(t *testing.T) {
 		t.Errorf("%d channels", got)
 	}
 	c.nc.Close()
-	eventually(t, "the subscriptions end with the connection", func() bool { return s.pubsub.Stats() == pubsub.Stats{} })
+	wait.For(t, "the subscriptions end with the connection", func() bool { return s.pubsub.Stats() == pubsub.Stats{} })
 	if held := s.pool.held.Load(); held != 0 {
 		t.Errorf("%d bytes are still counted", held)
 	}

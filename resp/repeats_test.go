@@ -19,6 +19,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
 // repeated is how errors begin after which some client sends commands again by itself, the
@@ -168,8 +169,9 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 // with default options must not send again what was executed behind it.
 func TestPipelineIsAppliedOnce(t *testing.T) {
 	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 20 * time.Millisecond })
-	c := redis.NewClient(&redis.Options{Addr: s.Addr().String()})
+	c := redis.NewClient(&redis.Options{Addr: s.Addr().String(), ReadTimeout: testDeadline})
 	t.Cleanup(func() { c.Close() })
+	patient := dial(t, start(t, m, nil).Addr().String())
 	ctx := t.Context()
 	for number, name := range flotillav1.Code_name {
 		code := flotillav1.Code(number)
@@ -184,16 +186,18 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 			return nil, nil
 		}
 		m.mu.Unlock()
+		var incr *redis.IntCmd
 		_, err := c.Pipelined(ctx, func(p redis.Pipeliner) error {
 			p.Get(ctx, "{down}")
-			p.Incr(ctx, name)
+			incr = p.Incr(ctx, name)
 			return nil
 		})
 		if err == nil {
 			t.Errorf("%s: the first command did not fail", name)
 		}
-		if n, err := c.Get(ctx, name).Int(); n != 1 || err != nil {
-			t.Errorf("%s: one INCR behind a command that failed has counted %d times (%v)", name, n, err)
+		// If the process stands still, the INCR may run out of time too, and then says so.
+		if n := patient.do("INCRBY", name, "0"); n != ":1\r\n" && (n != ":0\r\n" || incr.Err() == nil) {
+			t.Errorf("%s: one INCR behind a command that failed has counted %q times (%v)", name, n, incr.Err())
 		}
 	}
 }
@@ -214,30 +218,32 @@ func TestNothingBehindARefusedConnection(t *testing.T) {
 // pipeline. Only the first may wait for it: a client that waits for too long sends all
 // again.
 func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
-	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 50 * time.Millisecond })
-	var asked atomic.Int32
-	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
-		if string(requestKeys(q)[0]) != "{down}" {
-			return nil, nil
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 50 * time.Millisecond })
+		var asked atomic.Int32
+		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			if string(requestKeys(q)[0]) != "{down}" {
+				return nil, nil
+			}
+			asked.Add(1)
+			time.Sleep(time.Duration(q.TimeoutMs) * time.Millisecond)
+			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
 		}
-		asked.Add(1)
-		time.Sleep(time.Duration(q.TimeoutMs) * time.Millisecond)
-		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
-	}
-	c := dial(t, s.Addr().String())
-	const n = 20
-	c.send(strings.Repeat(array("GET", "{down}")+array("SET", "{down}", "v"), n) + array("INCR", "n"))
-	for range 2 * n {
-		if got := c.reply(); !strings.HasPrefix(got, "-NOTAPPLIED ") {
-			t.Fatal(got)
+		c := dial(t, s.Addr().String())
+		const n = 20
+		c.send(strings.Repeat(array("GET", "{down}")+array("SET", "{down}", "v"), n) + array("INCR", "n"))
+		for range 2 * n {
+			if got := c.reply(); !strings.HasPrefix(got, "-NOTAPPLIED ") {
+				t.Fatal(got)
+			}
 		}
-	}
-	if got := c.reply(); got != ":1\r\n" {
-		t.Error(got)
-	}
-	if asked.Load() != 1 {
-		t.Errorf("%d requests have waited for the shard, one after the other", asked.Load())
-	}
+		if got := c.reply(); got != ":1\r\n" {
+			t.Error(got)
+		}
+		if asked.Load() != 1 {
+			t.Errorf("%d requests have waited for the shard, one after the other", asked.Load())
+		}
+	})
 }
 
 // TestBusyIsRetried: clients do not try again by themselves, so the server does.

@@ -8,72 +8,78 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestRequestsByKind: each command counts once, by what it is for.
 func TestRequestsByKind(t *testing.T) {
-	s, m := startModel(t, 16, nil)
-	c := dial(t, s.Addr().String())
-	for _, command := range []string{
-		"SET k v", "DEL none", "GET k", "EXISTS k", "HGET k f", "EVAL return(1) 0", "MULTI", "SET k v", "SET k v", "EXEC", "WATCH k",
-		"PUBLISH c m", "PING", "FOO", "GET", "CONFIG RESETSTAT", "BLPOP none 0.1",
-	} {
-		c.do(strings.Fields(command)...)
-	}
-	want := [requests.Kinds]uint64{requests.Read: 3, requests.Write: 2, requests.Script: 1, requests.Transaction: 3, requests.PubSub: 1, requests.Other: 4, requests.Blocking: 1}
-	var got requests.Counts
-	eventually(t, "all commands are counted", func() bool { // the writer counts when it writes a reply
-		got = s.Requests()
-		for k := range want {
-			if got[k].All() != want[k] {
-				return false
-			}
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 16, nil)
+		c := dial(t, s.Addr().String())
+		for _, command := range []string{
+			"SET k v", "DEL none", "GET k", "EXISTS k", "HGET k f", "EVAL return(1) 0", "MULTI", "SET k v", "SET k v", "EXEC", "WATCH k",
+			"PUBLISH c m", "PING", "FOO", "GET", "CONFIG RESETSTAT", "BLPOP none 0.1",
+		} {
+			c.do(strings.Fields(command)...)
 		}
-		return true
+		want := [requests.Kinds]uint64{requests.Read: 3, requests.Write: 2, requests.Script: 1, requests.Transaction: 3, requests.PubSub: 1, requests.Other: 4, requests.Blocking: 1}
+		var got requests.Counts
+		wait.For(t, "all commands are counted", func() bool { // the writer counts when it writes a reply
+			got = s.Requests()
+			for k := range want {
+				if got[k].All() != want[k] {
+					return false
+				}
+			}
+			return true
+		})
+		if got[requests.Read].Wrong != 1 || got[requests.Other].Wrong != 2 || got[requests.Read].Failed != 0 {
+			t.Errorf("errors of reads and others: %+v, %+v", got[requests.Read], got[requests.Other])
+		}
+		if waited := got[requests.Blocking].Time; waited >= 100*time.Millisecond {
+			t.Errorf("BLPOP has a latency of %v, which is what the client wanted to wait", waited)
+		}
+		m.mu.Lock()
+		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
+			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
+		}
+		m.mu.Unlock()
+		c.do("GET", "k")
+		wait.For(t, "a failure of the cluster is counted", func() bool { return s.Requests()[requests.Read].Failed == 1 })
 	})
-	if got[requests.Read].Wrong != 1 || got[requests.Other].Wrong != 2 || got[requests.Read].Failed != 0 {
-		t.Errorf("errors of reads and others: %+v, %+v", got[requests.Read], got[requests.Other])
-	}
-	if waited := got[requests.Blocking].Time; waited >= 100*time.Millisecond {
-		t.Errorf("BLPOP has a latency of %v, which is what the client wanted to wait", waited)
-	}
-	m.mu.Lock()
-	m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
-	}
-	m.mu.Unlock()
-	c.do("GET", "k")
-	eventually(t, "a failure of the cluster is counted", func() bool { return s.Requests()[requests.Read].Failed == 1 })
 }
 
 // TestSlowRequests: slow requests have the command and say where the time went.
 func TestSlowRequests(t *testing.T) {
-	s, m := startModel(t, 16, func(o *Options) { o.Password = "secret" })
-	c := dial(t, s.Addr().String())
-	c.expect("+OK\r\n", "AUTH", "secret")
-	m.mu.Lock()
-	m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-		time.Sleep(2 * requests.SlowTime)
-		return &flotillav1.Response{Code: flotillav1.Code_BUSY, SpentUs: 7000, LogUs: 3000}, nil
-	}
-	m.mu.Unlock()
-	c.do("SELECT", "3")
-	c.do("EVAL", "return 1", "1", "\x00key")
-	var r *flotillav1.SlowRequest
-	eventually(t, "the script is there", func() bool { // on a busy machine, others are too
-		slow := s.SlowRequests()
-		i := slices.IndexFunc(slow, func(r *flotillav1.SlowRequest) bool { return r.Command == "eval" })
-		if i >= 0 {
-			r = slow[i]
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 16, func(o *Options) { o.Password, o.RequestTimeout = "secret", time.Second })
+		c := dial(t, s.Addr().String())
+		c.expect("+OK\r\n", "AUTH", "secret")
+		m.mu.Lock()
+		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
+			time.Sleep(2 * requests.SlowTime)
+			return &flotillav1.Response{Code: flotillav1.Code_BUSY, SpentUs: 7000, LogUs: 3000}, nil
 		}
-		return i >= 0
+		m.mu.Unlock()
+		c.do("SELECT", "3")
+		c.do("EVAL", "return 1", "1", "\x00key")
+		var r *flotillav1.SlowRequest
+		wait.For(t, "the script is there", func() bool {
+			slow := s.SlowRequests()
+			i := slices.IndexFunc(slow, func(r *flotillav1.SlowRequest) bool { return r.Command == "eval" })
+			if i >= 0 {
+				r = slow[i]
+			}
+			return i >= 0
+		})
+		if r.Command != "eval" || string(r.Key) != "\x00key" || r.Database != 3 || r.Shard == nil || !r.Failed || r.SpentUs != 7000 || r.LogUs != 3000 ||
+			r.TookUs < 10_000 || r.Door != "redis" || r.Client != c.nc.LocalAddr().String() {
+			t.Errorf("%v", r)
+		}
+		auth := slowCommand{asked: asked{cmd: s.commands.find([]byte("auth")), args: 2, first: []byte("secret")}}
+		if args := strings.Join(auth.args(), " "); args != "auth (redacted)" {
+			t.Errorf("the log would have %q", args)
+		}
 	})
-	if r.Command != "eval" || string(r.Key) != "\x00key" || r.Database != 3 || r.Shard == nil || !r.Failed || r.SpentUs != 7000 || r.LogUs != 3000 ||
-		r.TookUs < 10_000 || r.Door != "redis" || r.Client != c.nc.LocalAddr().String() {
-		t.Errorf("%v", r)
-	}
-	auth := slowCommand{asked: asked{cmd: s.commands.find([]byte("auth")), args: 2, first: []byte("secret")}}
-	if args := strings.Join(auth.args(), " "); args != "auth (redacted)" {
-		t.Errorf("the log would have %q", args)
-	}
 }

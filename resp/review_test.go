@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -168,7 +169,7 @@ func TestCommandsForLeadersNameTheUser(t *testing.T) {
 	c.do("hset", "app:h", "f", "v")
 	c.do("eval", "return 1", "0")
 	c.send(array("blpop", "app:l", "0"))
-	eventually(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
+	wait.For(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
 	w.admin.do("rpush", "app:l", "x")
 	c.reply()
 	w.model.mu.Lock()
@@ -248,7 +249,7 @@ func TestAChangeCountsForOpenConnections(t *testing.T) {
 	w := startUsers(t, "")
 	c := w.login("app", "+@all ~*")
 	c.send(array("blpop", "queue", "0"))
-	eventually(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
+	wait.For(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
 	w.set("app", "resetkeys ~other >second")
 	if got := c.reply(); !strings.HasPrefix(got, "-NOPERM") {
 		t.Errorf("the blocked client got %q", got)

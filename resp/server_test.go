@@ -13,21 +13,20 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
 )
 
 // testDeadline is how long a test waits for anything: it bounds the time
 // without progress, not a test's length.
-const testDeadline = 10 * time.Second
+const testDeadline = wait.Deadline
 
 // start serves a backend on a free port until the test ends.
 func start(t testing.TB, backend Backend, change func(*Options)) *Server {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	o := Options{Listener: listener, Backend: backend, Version: "test"}
+	listener := loopback.Listen(t, loopback.Any)
+	o := Options{Listener: listener, Backend: backend, Version: "test", RequestTimeout: testDeadline, HandshakeTimeout: testDeadline}
 	if change != nil {
 		change(&o)
 	}
@@ -72,7 +71,7 @@ type rawClient struct {
 
 func dial(t testing.TB, addr string) *rawClient {
 	t.Helper()
-	nc, err := net.Dial("tcp", addr)
+	nc, err := loopback.Dialer(t)(context.Background(), addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,18 +157,6 @@ func (c *rawClient) rest() string {
 		c.t.Fatalf("the connection did not end: %v (so far %.100q)", err, all)
 	}
 	return string(all)
-}
-
-// eventually waits for a condition.
-func eventually(t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(testDeadline)
-	for !holds() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
-		}
-		time.Sleep(time.Millisecond)
-	}
 }
 
 func TestStrings(t *testing.T) {
@@ -327,7 +314,7 @@ func TestMemoryForLargeCommands(t *testing.T) {
 	one.expect("+QUEUED\r\n", "SET", "{k}1", value)
 	whole := array("SET", "{k}2", value)
 	go io.WriteString(two.nc, whole[:len(whole)-10])
-	eventually(t, "both count", func() bool { return s.pool.commands.Load() > 6<<20 })
+	wait.For(t, "both count", func() bool { return s.pool.commands.Load() > 6<<20 })
 	three.expect("+OK\r\n", "MULTI")
 	three.expect("-"+errUsedUp+"\r\n", "SET", "{k}3", value)
 	three.expect("-EXECABORT Transaction discarded because of previous errors.\r\n", "EXEC")
@@ -337,5 +324,5 @@ func TestMemoryForLargeCommands(t *testing.T) {
 	two.nc.Close()
 	one.expect("*1\r\n+OK\r\n", "EXEC")
 	one.expect(":1\r\n", "EXISTS", "{k}1")
-	eventually(t, "all is given back", func() bool { return s.pool.commands.Load() == 0 })
+	wait.For(t, "all is given back", func() bool { return s.pool.commands.Load() == 0 })
 }

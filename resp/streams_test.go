@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // consumersAt has two consumers of a group wait, and returns all replies.
@@ -17,7 +18,7 @@ func consumersAt(t *testing.T, addr string, resp3 bool) (got []string) {
 	do("xgroup create k g $ mkstream")
 	for i := range 3 {
 		worker.send(array(scriptLine("xreadgroup group g worker count 1 block 0 streams k >")...))
-		eventually(t, "the consumer waits", func() bool { return strings.Contains(producer.do("info", "clients"), "blocked_clients:1") })
+		wait.For(t, "the consumer waits", func() bool { return strings.Contains(producer.do("info", "clients"), "blocked_clients:1") })
 		do(fmt.Sprintf("xadd k %d-1 job %d", i+1, i))
 		got = append(got, worker.reply())
 	}

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestCommandStats: INFO counts calls and errors by command, until CONFIG RESETSTAT.
@@ -20,9 +21,9 @@ func TestCommandStats(t *testing.T) {
 	c.expect("-"+errWrongType+"\r\n", "HGET", "k", "f")
 	c.do("FOO")
 	c.do("OBJECT", "ENCODING", "k")
-	wait := func(section string, want ...string) {
+	shows := func(section string, want ...string) {
 		t.Helper()
-		eventually(t, fmt.Sprint(want), func() bool { // the writer counts when it writes a reply
+		wait.For(t, fmt.Sprint(want), func() bool { // the writer counts when it writes a reply
 			got := c.do("INFO", section)
 			for _, line := range want {
 				if !strings.Contains(got, "\r\n"+line) {
@@ -32,8 +33,8 @@ func TestCommandStats(t *testing.T) {
 			return true
 		})
 	}
-	wait("commandstats", "cmdstat_get:calls=2,usec=", "cmdstat_set:calls=1,usec=", "cmdstat_hget:calls=1,usec=", "cmdstat_object|encoding:calls=1,usec=")
-	wait("all", "# Commandstats", "errorstat_ERR:count=1", "errorstat_WRONGTYPE:count=1", "db0:keys=1,expires=0,avg_ttl=0")
+	shows("commandstats", "cmdstat_get:calls=2,usec=", "cmdstat_set:calls=1,usec=", "cmdstat_hget:calls=1,usec=", "cmdstat_object|encoding:calls=1,usec=")
+	shows("all", "# Commandstats", "errorstat_ERR:count=1", "errorstat_WRONGTYPE:count=1", "db0:keys=1,expires=0,avg_ttl=0")
 	if got := c.do("INFO"); strings.Contains(got, "Commandstats") || !strings.Contains(got, "# Errorstats") {
 		t.Errorf("INFO without arguments: %q", got)
 	}
@@ -56,7 +57,7 @@ func TestSlowLog(t *testing.T) {
 	c.do("SET", "k", "v", "EX", "100")
 	c.do("GET", strings.Repeat("k", 200))
 	var got string
-	eventually(t, "both commands are in the log", func() bool {
+	wait.For(t, "both commands are in the log", func() bool {
 		got = c.do("SLOWLOG", "GET")
 		return strings.HasPrefix(got, "*2\r\n")
 	})
@@ -84,7 +85,7 @@ func TestClientKill(t *testing.T) {
 		if rest := v.rest(); rest != "" {
 			t.Errorf("a killed client got %q", rest)
 		}
-		eventually(t, "the server has forgotten it", func() bool { return len(s.conns.all()) <= 1 }) // or it is killed and counted again
+		wait.For(t, "the server has forgotten it", func() bool { return len(s.conns.all()) <= 1 }) // or it is killed and counted again
 	}
 	v, id := victim()
 	c.expect(":1\r\n", "CLIENT", "KILL", "ID", id)
@@ -94,7 +95,7 @@ func TestClientKill(t *testing.T) {
 	gone(v)
 	v, _ = victim()
 	v.send(array("BLPOP", "k", "0"))
-	eventually(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
 	c.expect(":1\r\n", "CLIENT", "KILL", "TYPE", "normal")
 	gone(v)
 	c.expect(":1\r\n", "CLIENT", "KILL", "USER", "default", "SKIPME", "no")

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // toldNames is a cluster whose changes a test tells.
@@ -134,7 +135,7 @@ func TestNoInvalidationOvertakesAValue(t *testing.T) {
 		m.hold = hold
 		m.mu.Unlock()
 		c.send(array("get", "k"))
-		eventually(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
+		wait.For(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
 		names.tell(KeyWritten, "k")
 		release()
 		if got := c.reply(); got != "_\r\n" {
@@ -180,7 +181,7 @@ func TestRedirectedInvalidations(t *testing.T) {
 	}
 	c.wasTold()
 	listener.nc.Close()
-	eventually(t, "the server notices", func() bool { return strings.Contains(c.do("client", "trackinginfo"), "broken_redirect") })
+	wait.For(t, "the server notices", func() bool { return strings.Contains(c.do("client", "trackinginfo"), "broken_redirect") })
 	names.tell(KeyDeleted, "b")
 	if got := c.reply(); !strings.Contains(got, "tracking-redir-broken") {
 		t.Errorf("the client got %q", got)
@@ -199,7 +200,7 @@ func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	release := sync.OnceFunc(func() { close(hold) })
 	t.Cleanup(release)
 	c.send(array("get", "k"))
-	eventually(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
+	wait.For(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
 	names.tell(KeyWritten, "k")
 	release()
 	c.reply()
@@ -258,7 +259,7 @@ func TestNotifications(t *testing.T) {
 
 	c.do("punsubscribe")
 	s.feed.stopIfIdle()
-	eventually(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
+	wait.For(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
 }
 
 func TestWhatNeedsTheUpgrade(t *testing.T) {

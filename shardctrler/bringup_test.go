@@ -19,6 +19,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -87,17 +88,11 @@ func mustInit(t *testing.T, n *fakeNode, r *flotillav1.InitRequest) *flotillav1.
 
 func waitSettled(t *testing.T, f *fakeCluster, limit time.Duration, nodes, groups, shards, voters int) time.Duration {
 	t.Helper()
-	var last error
 	began := time.Now()
-	for {
-		if last = f.settled(nodes, groups, shards, voters); last == nil {
-			return time.Since(began)
-		}
-		if time.Since(began) > limit {
-			t.Fatalf("not settled after %v: %v\n%s", limit, last, f.describe())
-		}
-		time.Sleep(5 * time.Millisecond)
+	if err := wait.Poll(limit, func() error { return f.settled(nodes, groups, shards, voters) }); err != nil {
+		t.Fatalf("not settled %v\n%s", err, f.describe())
 	}
+	return time.Since(began)
 }
 
 // describe is what a failed test shows.

@@ -20,6 +20,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -819,16 +820,16 @@ func (n *fakeNode) controller() *Controller {
 	return n.ctrl
 }
 
-// waitFor polls, in virtual time, until ok or the deadline.
+// waitFor requires that ok holds within a limit of virtual time, and returns how long that took.
 func waitFor(t *testing.T, what string, limit time.Duration, ok func() bool) time.Duration {
 	t.Helper()
 	began := time.Now()
-	for !ok() {
-		if time.Since(began) > limit {
-			t.Fatalf("after %v still not: %s", limit, what)
+	wait.Within(t, limit, func() error {
+		if !ok() {
+			return fmt.Errorf("still not: %s", what)
 		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return nil
+	})
 	return time.Since(began)
 }
 

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -11,13 +12,14 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 var (
 	seedFlag  = flag.Uint64("seed", 0, "run only this seed of the simulation")
-	seedsFlag = flag.Int("seeds", 150, "how many seeds of the simulation to run")
+	seedsFlag = flag.Int("seeds", 0, "how many seeds of the simulation to run; 0 means the default")
 )
 
 // TestSimulation drives a router through a hostile cluster: leaders change,
@@ -30,7 +32,7 @@ func TestSimulation(t *testing.T) {
 		simulate(t, *seedFlag)
 		return
 	}
-	for seed := uint64(1); seed <= uint64(*seedsFlag); seed++ {
+	for seed := uint64(1); seed <= uint64(cmp.Or(*seedsFlag, size.Of(t, 50, 150))); seed++ {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { simulate(t, seed) }) {
 			t.Fatalf("replay: go test ./client/routing -run 'TestSimulation$' -seed %d", seed)
 		}

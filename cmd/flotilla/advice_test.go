@@ -14,54 +14,56 @@ import (
 // After a mistake with TLS, one line says what to do. Commands with a single call and
 // commands with a client report it in different ways, so both are tested.
 func TestTLSMistakes(t *testing.T) {
-	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
-	stub := func(pair tlstest.Pair, trusted *tlstest.CA) string {
-		return newKVStub(t, grpc.Creds(credentials.NewTLS(&tls.Config{
-			Certificates: []tls.Certificate{pair.TLS(t)},
-			ClientAuth:   tls.RequireAndVerifyClientCert,
-			ClientCAs:    trusted.Pool(),
-		}))).addr
-	}
-	files := func(pair tlstest.Pair, trusted ...*tlstest.CA) []string {
-		f := tlstest.FilesIn(t.TempDir())
-		f.Write(t, pair, trusted...)
-		return tlsArgs(f)
-	}
-	good := files(ca.Client(t), ca)
-	server := stub(ca.Node(t, "127.0.0.1"), ca)
-	for name, test := range map[string]struct {
-		server string
-		flags  []string
-		want   string
-	}{
-		"the node has TLS, we do not":   {server, nil, "requires TLS: add --tls-ca, --tls-cert and --tls-key"},
-		"we have TLS, the node has not": {newKVStub(t).addr, good, "does not use TLS: omit --tls-ca"},
-		"its CA is not ours":            {stub(other.Node(t, "127.0.0.1"), ca), good, "no CA in --tls-ca signed the node's certificate"},
-		"our CA is not its":             {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
-		"it has another name":           {stub(ca.Node(t, "n1.example"), ca), good, "does not name the host in --server"},
-		"it has no name":                {stub(ca.Node(t), ca), good, "does not name the host in --server"},
-		"it has expired":                {stub(ca.Issue(t, tlstest.Expired), ca), good, "not valid yet"},
-		"ours has expired":              {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
-	} {
-		for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "300ms"}} {
-			args := append(append(command, "--server", test.server), test.flags...)
-			code, out, notes := tool(t, args...)
-			if code != exitFailed || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
-				t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, notes, test.want)
+	inVirtualTime(t, func(t *testing.T) {
+		ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
+		stub := func(pair tlstest.Pair, trusted *tlstest.CA) string {
+			return newKVStub(t, grpc.Creds(credentials.NewTLS(&tls.Config{
+				Certificates: []tls.Certificate{pair.TLS(t)},
+				ClientAuth:   tls.RequireAndVerifyClientCert,
+				ClientCAs:    trusted.Pool(),
+			}))).addr
+		}
+		files := func(pair tlstest.Pair, trusted ...*tlstest.CA) []string {
+			f := tlstest.FilesIn(t.TempDir())
+			f.Write(t, pair, trusted...)
+			return tlsArgs(f)
+		}
+		good := files(ca.Client(t), ca)
+		server := stub(ca.Node(t, "127.0.0.1"), ca)
+		for name, test := range map[string]struct {
+			server string
+			flags  []string
+			want   string
+		}{
+			"the node has TLS, we do not":   {server, nil, "requires TLS: add --tls-ca, --tls-cert and --tls-key"},
+			"we have TLS, the node has not": {newKVStub(t).addr, good, "does not use TLS: omit --tls-ca"},
+			"its CA is not ours":            {stub(other.Node(t, "127.0.0.1"), ca), good, "no CA in --tls-ca signed the node's certificate"},
+			"our CA is not its":             {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
+			"it has another name":           {stub(ca.Node(t, "n1.example"), ca), good, "does not name the host in --server"},
+			"it has no name":                {stub(ca.Node(t), ca), good, "does not name the host in --server"},
+			"it has expired":                {stub(ca.Issue(t, tlstest.Expired), ca), good, "not valid yet"},
+			"ours has expired":              {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
+		} {
+			for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "300ms"}} {
+				args := append(append(command, "--server", test.server), test.flags...)
+				code, out, notes := tool(t, args...)
+				if code != exitFailed || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
+					t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, notes, test.want)
+				}
 			}
 		}
-	}
-	for _, command := range [][]string{{"put", "k", "v"}, {"get", "k"}} {
-		args := append(append(command, "--server", server), good...)
-		if code, _, notes := tool(t, args...); code != exitOK {
-			t.Errorf("%v with all in order: exit %d, %s", command, code, notes)
+		for _, command := range [][]string{{"put", "k", "v"}, {"get", "k"}} {
+			args := append(append(command, "--server", server), good...)
+			if code, _, notes := tool(t, args...); code != exitOK {
+				t.Errorf("%v with all in order: exit %d, %s", command, code, notes)
+			}
 		}
-	}
-	// The same from the environment.
-	for i, name := range []string{"FLOTILLA_TLS_CA", "FLOTILLA_TLS_CERT", "FLOTILLA_TLS_KEY"} {
-		t.Setenv(name, good[2*i+1])
-	}
-	if code, out, notes := tool(t, "get", "k", "--server", server); code != exitOK || out != "v" {
-		t.Errorf("from the environment: exit %d, %q, %s", code, out, notes)
-	}
+		// The same from the environment.
+		for i, name := range []string{"FLOTILLA_TLS_CA", "FLOTILLA_TLS_CERT", "FLOTILLA_TLS_KEY"} {
+			t.Setenv(name, good[2*i+1])
+		}
+		if code, out, notes := tool(t, "get", "k", "--server", server); code != exitOK || out != "v" {
+			t.Errorf("from the environment: exit %d, %q, %s", code, out, notes)
+		}
+	})
 }

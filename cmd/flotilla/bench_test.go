@@ -4,66 +4,88 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"io"
+	"os"
+	"os/signal"
 	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
+
+// inVirtualTime runs a test in virtual time. Its commands must run through tool or runIn.
+func inVirtualTime(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	// The first call starts goroutines that never end, so it must not be made in a bubble.
+	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
+	stop()
+	loopback.Virtual(t, test)
+}
+
+// runIn is run on the network of a test.
+func runIn(ctx context.Context, t *testing.T, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	return execute(ctx, rootCommandOf(&globals{dial: loopback.Dialer(t)}), args, stdin, stdout, stderr)
+}
 
 // tool runs a command line.
 func tool(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, err bytes.Buffer
-	code = run(t.Context(), args, strings.NewReader(""), &out, &err)
+	code = runIn(t.Context(), t, args, strings.NewReader(""), &out, &err)
 	return code, out.String(), err.String()
 }
 
 func TestBenchPrintsTheFieldsOfItsContract(t *testing.T) {
-	s := newKVStub(t)
-	code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "300ms", "--clients", "4", "--pipeline", "3", "--keys", "10", "--keep", "-o", "json")
-	if code != exitOK {
-		t.Fatalf("exit %d: %s", code, notes)
-	}
-	var got map[string]float64
-	if err := json.Unmarshal([]byte(out), &got); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	for _, field := range []string{"ops", "failed", "seconds", "ops_per_s", "p50_us", "p99_us", "max_us"} {
-		if _, ok := got[field]; !ok {
-			t.Errorf("no field %s in %s", field, out)
+	inVirtualTime(t, func(t *testing.T) {
+		s := newKVStub(t)
+		code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "300ms", "--clients", "4", "--pipeline", "3", "--keys", "10", "--keep", "-o", "json")
+		if code != exitOK {
+			t.Fatalf("exit %d: %s", code, notes)
 		}
-	}
-	if len(got) != 7 || got["ops"] < 10 || got["failed"] != 0 || got["p50_us"] <= 0 || got["max_us"] < got["p99_us"] {
-		t.Errorf("printed %s", out)
-	}
-	if s.reads == 0 || len(s.items) != 10 {
-		t.Errorf("%d reads, %d keys", s.reads, len(s.items))
-	}
+		var got map[string]float64
+		if err := json.Unmarshal([]byte(out), &got); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		for _, field := range []string{"ops", "failed", "seconds", "ops_per_s", "p50_us", "p99_us", "max_us"} {
+			if _, ok := got[field]; !ok {
+				t.Errorf("no field %s in %s", field, out)
+			}
+		}
+		if len(got) != 7 || got["ops"] < 10 || got["failed"] != 0 || got["p50_us"] <= 0 || got["max_us"] < got["p99_us"] {
+			t.Errorf("printed %s", out)
+		}
+		if s.reads == 0 || len(s.items) != 10 {
+			t.Errorf("%d reads, %d keys", s.reads, len(s.items))
+		}
+	})
 }
 
 // TestBenchDeletesItsKeys: whatever the requests were, also after Ctrl-C, and nothing else.
 func TestBenchDeletesItsKeys(t *testing.T) {
-	for _, args := range [][]string{{"--reads", "90", "--duration", "200ms"}, {"--reads", "0", "--duration", "200ms"}, {"--reads", "0", "--duration", "1h"}} {
-		s := newKVStub(t)
-		s.write([]byte("bench-other"), nil)
-		s.write([]byte("bench-99999999"), nil)
-		ctx, interrupt := context.WithCancel(t.Context())
-		defer interrupt()
-		go func() { // only the last load goes on for so long
-			for ctx.Err() == nil && s.writes() < 20_000 {
-				time.Sleep(time.Millisecond)
+	inVirtualTime(t, func(t *testing.T) {
+		for _, args := range [][]string{{"--reads", "90", "--duration", "200ms"}, {"--reads", "0", "--duration", "200ms"}, {"--reads", "0", "--duration", "1h"}} {
+			s := newKVStub(t)
+			s.write([]byte("bench-other"), nil)
+			s.write([]byte("bench-99999999"), nil)
+			ctx, interrupt := context.WithCancel(t.Context())
+			defer interrupt()
+			go func() { // only the last load goes on for so long
+				for ctx.Err() == nil && s.writes() < 20_000 {
+					time.Sleep(time.Millisecond)
+				}
+				interrupt()
+			}()
+			var out, notes bytes.Buffer
+			code := runIn(ctx, t, append([]string{"bench", "--server", s.addr, "--keys", "1000"}, args...), strings.NewReader(""), &out, &notes)
+			s.mu.Lock()
+			if code != exitOK || s.count < 100 || len(s.items) != 2 || strings.Contains(notes.String(), "still in the store") {
+				t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.count, len(s.items), &out, &notes)
 			}
-			interrupt()
-		}()
-		var out, notes bytes.Buffer
-		code := run(ctx, append([]string{"bench", "--server", s.addr, "--keys", "1000"}, args...), strings.NewReader(""), &out, &notes)
-		s.mu.Lock()
-		if code != exitOK || s.count < 100 || len(s.items) != 2 || strings.Contains(notes.String(), "still in the store") {
-			t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.count, len(s.items), &out, &notes)
+			s.mu.Unlock()
 		}
-		s.mu.Unlock()
-	}
+	})
 }
 
 func (s *kvStub) writes() uint64 {
@@ -73,40 +95,44 @@ func (s *kvStub) writes() uint64 {
 }
 
 func TestBenchPrintsATableAndProgressInPlainLines(t *testing.T) {
-	s := newKVStub(t)
-	code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "1200ms", "--rate", "200", "--reads", "0")
-	if code != exitOK || !strings.Contains(out, "OPS/S") {
-		t.Fatalf("exit %d: %s%s", code, out, notes)
-	}
-	if !strings.Contains(notes, "ops/s") || strings.Contains(notes, "\r") {
-		t.Errorf("progress: %q", notes)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		s := newKVStub(t)
+		code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "1200ms", "--rate", "200", "--reads", "0")
+		if code != exitOK || !strings.Contains(out, "OPS/S") {
+			t.Fatalf("exit %d: %s%s", code, out, notes)
+		}
+		if !strings.Contains(notes, "ops/s") || strings.Contains(notes, "\r") {
+			t.Errorf("progress: %q", notes)
+		}
+	})
 }
 
 func TestBenchFailsWithOneLine(t *testing.T) {
-	s := newKVStub(t)
-	for name, test := range map[string]struct {
-		args []string
-		code int
-	}{
-		"no clients":   {[]string{"--clients", "0"}, exitUsage},
-		"bad reads":    {[]string{"--reads", "101"}, exitUsage},
-		"many shards":  {[]string{"--txn", "2"}, exitUsage},
-		"hot alone":    {[]string{"--hot"}, exitUsage},
-		"bad output":   {[]string{"-o", "xml"}, exitUsage},
-		"an argument":  {[]string{"now"}, exitUsage},
-		"unknown flag": {[]string{"--fast"}, exitUsage},
-	} {
-		code, out, notes := tool(t, append([]string{"bench", "--server", s.addr}, test.args...)...)
-		if code != test.code || out != "" || strings.Count(notes, "\n") != 1 {
-			t.Errorf("%s: exit %d, %q, %q", name, code, out, notes)
+	inVirtualTime(t, func(t *testing.T) {
+		s := newKVStub(t)
+		for name, test := range map[string]struct {
+			args []string
+			code int
+		}{
+			"no clients":   {[]string{"--clients", "0"}, exitUsage},
+			"bad reads":    {[]string{"--reads", "101"}, exitUsage},
+			"many shards":  {[]string{"--txn", "2"}, exitUsage},
+			"hot alone":    {[]string{"--hot"}, exitUsage},
+			"bad output":   {[]string{"-o", "xml"}, exitUsage},
+			"an argument":  {[]string{"now"}, exitUsage},
+			"unknown flag": {[]string{"--fast"}, exitUsage},
+		} {
+			code, out, notes := tool(t, append([]string{"bench", "--server", s.addr}, test.args...)...)
+			if code != test.code || out != "" || strings.Count(notes, "\n") != 1 {
+				t.Errorf("%s: exit %d, %q, %q", name, code, out, notes)
+			}
 		}
-	}
-	s.mu.Lock()
-	s.code = flotillav1.Code_INVALID
-	s.mu.Unlock()
-	code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "100ms", "--reads", "0")
-	if code != exitFailed || out != "" || !strings.Contains(notes, "no request succeeded") {
-		t.Errorf("with a cluster that refuses: exit %d, %q, %q", code, out, notes)
-	}
+		s.mu.Lock()
+		s.code = flotillav1.Code_INVALID
+		s.mu.Unlock()
+		code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "100ms", "--reads", "0")
+		if code != exitFailed || out != "" || !strings.Contains(notes, "no request succeeded") {
+			t.Errorf("with a cluster that refuses: exit %d, %q, %q", code, out, notes)
+		}
+	})
 }

@@ -33,32 +33,35 @@ func (l *lateInput) Read(p []byte) (int, error) {
 // A value from standard input may arrive after --timeout. It must not exceed the limit of a
 // value, and an interrupt ends the wait.
 func TestPutFromStandardInput(t *testing.T) {
-	s := newKVStub(t, grpc.MaxRecvMsgSize(2*client.ValueBytesMax))
-	put := func(ctx context.Context, timeout string, in io.Reader) (code int, complaint string) {
-		var out, err strings.Builder
-		code = run(ctx, []string{"put", "--server", s.addr, "--timeout", timeout, "k", "-"}, in, &out, &err)
-		return code, err.String()
-	}
-	if code, complaint := put(t.Context(), "300ms", &lateInput{strings.NewReader("text\n"), 400 * time.Millisecond}); code != exitOK {
-		t.Errorf("late input ends with %d: %s", code, complaint)
-	}
-	s.mu.Lock()
-	if value := string(s.items["k"].GetValue()); value != "text\n" {
-		t.Errorf("%q was written", value)
-	}
-	s.mu.Unlock()
-	if code, complaint := put(t.Context(), "10s", endless{}); code != exitUsage || !strings.Contains(complaint, fmt.Sprint(client.StringBytesMax)) {
-		t.Errorf("input without end ends with %d: %s", code, complaint)
-	}
-	if code, complaint := put(t.Context(), "10s", io.LimitReader(endless{}, client.ValueBytesMax)); code != exitOK {
-		t.Errorf("the largest value ends with %d: %s", code, complaint)
-	}
-	ctx, interrupt := context.WithCancel(t.Context())
-	interrupt()
-	never, _ := io.Pipe()
-	if code, _ := put(ctx, "10s", never); code == exitOK {
-		t.Error("an interrupt writes something")
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		s := newKVStub(t, grpc.MaxRecvMsgSize(2*client.ValueBytesMax))
+		put := func(ctx context.Context, timeout string, in io.Reader) (code int, complaint string) {
+			var out, err strings.Builder
+			code = runIn(ctx, t, []string{"put", "--server", s.addr, "--timeout", timeout, "k", "-"}, in, &out, &err)
+			return code, err.String()
+		}
+		if code, complaint := put(t.Context(), "300ms", &lateInput{strings.NewReader("text\n"), 400 * time.Millisecond}); code != exitOK {
+			t.Errorf("late input ends with %d: %s", code, complaint)
+		}
+		s.mu.Lock()
+		if value := string(s.items["k"].GetValue()); value != "text\n" {
+			t.Errorf("%q was written", value)
+		}
+		s.mu.Unlock()
+		if code, complaint := put(t.Context(), "10s", endless{}); code != exitUsage || !strings.Contains(complaint, fmt.Sprint(client.StringBytesMax)) {
+			t.Errorf("input without end ends with %d: %s", code, complaint)
+		}
+		if code, complaint := put(t.Context(), "10s", io.LimitReader(endless{}, client.ValueBytesMax)); code != exitOK {
+			t.Errorf("the largest value ends with %d: %s", code, complaint)
+		}
+		ctx, interrupt := context.WithCancel(t.Context())
+		interrupt()
+		never, writer := io.Pipe()
+		defer writer.Close()
+		if code, _ := put(ctx, "10s", never); code == exitOK {
+			t.Error("an interrupt writes something")
+		}
+	})
 }
 
 // A number is printed even if it is 0, and a value even if it is empty.

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"net"
 	"strconv"
 	"sync"
 	"testing"
@@ -11,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
 // kvStub imitates a cluster of one node and one shard, as far as bench and check need it.
@@ -31,10 +31,7 @@ type kvStub struct {
 }
 
 func newKVStub(t *testing.T, options ...grpc.ServerOption) *kvStub {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := loopback.Listen(t, loopback.Any)
 	s := &kvStub{addr: listener.Addr().String(), items: make(map[string]*flotillav1.Result), old: make(map[string]*flotillav1.Result)}
 	server := grpc.NewServer(options...)
 	flotillav1.RegisterKVServer(server, s)

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // newPipe returns an outlet that writes to a pipe without a reader.
@@ -22,7 +24,7 @@ func newPipe(t *testing.T) (o *outlet, w io.Writer, reader *os.File) {
 	o = newOutlet(new(atomic.Uint64))
 	t.Cleanup(func() {
 		reader.Close() // ends a blocked write
-		o.finish(10 * time.Second)
+		o.finish(wait.Deadline)
 		writer.Close()
 	})
 	return o, stream{o, writer}, reader
@@ -115,7 +117,7 @@ func TestAnOutletEndsWithoutItsReader(t *testing.T) {
 		}
 		got <- last
 	}()
-	o.finish(10 * time.Second)
+	o.finish(wait.Deadline)
 	if last := <-got; last != "99999" {
 		t.Errorf("the last line is %q", last)
 	}
@@ -142,7 +144,7 @@ func TestAnOutletOutlivesItsReader(t *testing.T) {
 	for i := range 10 {
 		fmt.Fprintln(w, i)
 	}
-	o.finish(10 * time.Second)
+	o.finish(wait.Deadline)
 	if n := o.dropped.Load(); n != 10 {
 		t.Errorf("%d lines were dropped, want 10", n)
 	}

@@ -43,8 +43,8 @@ const http2Opening = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + "\x00\x00\x00\x04\x00\
 
 // lookAt finds out what listens at an address, to explain why a command failed. It sends no
 // user data.
-func lookAt(ctx context.Context, addr string) port {
-	conn, hangUp, err := dialPort(ctx, addr)
+func lookAt(ctx context.Context, dial dialFunc, addr string) port {
+	conn, hangUp, err := dialPort(ctx, dial, addr)
 	if err != nil {
 		return port{err: err}
 	}
@@ -53,7 +53,7 @@ func lookAt(ctx context.Context, addr string) port {
 	if p.plain != protocolClosed { // a TLS port closes connections that do not start with TLS
 		return p
 	}
-	conn, hangUp, err = dialPort(ctx, addr)
+	conn, hangUp, err = dialPort(ctx, dial, addr)
 	if err != nil {
 		return p
 	}
@@ -63,7 +63,7 @@ func lookAt(ctx context.Context, addr string) port {
 	if !again {
 		return p
 	}
-	conn, hangUp, err = dialPort(ctx, addr)
+	conn, hangUp, err = dialPort(ctx, dial, addr)
 	if err != nil {
 		return p
 	}
@@ -73,9 +73,13 @@ func lookAt(ctx context.Context, addr string) port {
 }
 
 // dialPort opens a connection. It is closed by hangUp or when ctx ends.
-func dialPort(ctx context.Context, addr string) (conn net.Conn, hangUp func(), err error) {
-	dialer := net.Dialer{Timeout: portDialTimeout}
-	conn, err = dialer.DialContext(ctx, "tcp", addr)
+func dialPort(ctx context.Context, dial dialFunc, addr string) (conn net.Conn, hangUp func(), err error) {
+	if dial != nil {
+		conn, err = dial(ctx, addr)
+	} else {
+		dialer := net.Dialer{Timeout: portDialTimeout}
+		conn, err = dialer.DialContext(ctx, "tcp", addr)
+	}
 	if err != nil {
 		return nil, nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -22,10 +23,21 @@ import (
 // connectTimeout bounds the connection to one server. There may be others to try.
 const connectTimeout = 3 * time.Second
 
+// dialFunc opens a connection in the place of TCP.
+type dialFunc func(ctx context.Context, addr string) (net.Conn, error)
+
+// options makes gRPC use d, unless it is nil.
+func (d dialFunc) options() []grpc.DialOption {
+	if d == nil {
+		return nil
+	}
+	return []grpc.DialOption{grpc.WithContextDialer(d)}
+}
+
 // connect returns a connection that is ready for calls. If the server cannot be reached, the
 // error is an *unreachable.
 func (g *globals) connect(ctx context.Context, server string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
-	options := wire.DialOptions()
+	options := append(wire.DialOptions(), g.dial.options()...)
 	if g.rescue {
 		options = append(options, grpc.WithUserAgent(wire.NodeAgent))
 	}
@@ -68,7 +80,7 @@ func (u *unreachable) Error() string { return u.server + ": " + u.reason }
 
 // whyUnreachable explains why a connection to a server failed with message.
 func (g *globals) whyUnreachable(ctx context.Context, server, message string) *unreachable {
-	p := lookAt(ctx, server)
+	p := lookAt(ctx, g.dial, server)
 	u := &unreachable{server: server, refused: p.isRefused(), passing: isTimeout(p.err) || p.err == nil && p.plain == protocolNone}
 	u.reason = portAdvice(server, p, g.tls.Given())
 	if u.reason == "" {
@@ -107,6 +119,7 @@ func (g *globals) newClient(options client.Options) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	options.Dialer = &client.GRPCDialer{Credentials: options.Credentials, Options: g.dial.options()}
 	return client.New(options)
 }
 

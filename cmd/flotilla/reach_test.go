@@ -17,17 +17,16 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
+
+// nobody is an address in virtual time at which nothing listens.
+const nobody = "127.0.0.1:1"
 
 // answering returns the address of a port that sends the same answer to every caller.
 func answering(t *testing.T, answer string, stays bool) string {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { listener.Close() })
+	listener := loopback.Listen(t, loopback.Any)
 	go func() {
 		for {
 			conn, err := listener.Accept()
@@ -54,90 +53,103 @@ func answering(t *testing.T, answer string, stays bool) string {
 
 // A command that gets the wrong port says which one it seems to be.
 func TestWrongPorts(t *testing.T) {
-	t.Parallel()
-	page := httptest.NewServer(http.NotFoundHandler())
-	defer page.Close()
-	secure := httptest.NewUnstartedServer(http.NotFoundHandler())
-	secure.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
-	secure.StartTLS()
-	defer secure.Close()
-	for name, test := range map[string]struct{ server, want string }{
-		"Redis":           {answering(t, "-ERR unknown command 'PRI'\r\n", true), "port for Redis clients; this command needs the gRPC port"},
-		"HTTP":            {page.Listener.Addr().String(), "an HTTP port; this command needs the gRPC port"},
-		"HTTP over TLS":   {secure.Listener.Addr().String(), "an HTTP port"},
-		"gossip":          {answering(t, "", false), "the gossip port"},
-		"another program": {answering(t, "220 mail.example ESMTP\r\n", true), "another program"},
-		"nobody":          {porttest.Closed(t), "no node is running at"},
-		"no such host":    {"no such host:7000", "is not a host name"},
-	} {
-		for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
-			began := time.Now()
-			code, out, notes := tool(t, append(command, "--server", test.server)...)
-			if code == exitOK || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
-				t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, notes, test.want)
+	inVirtualTime(t, func(t *testing.T) {
+		web := func() *httptest.Server {
+			return &httptest.Server{Listener: loopback.Listen(t, loopback.Any), Config: &http.Server{
+				Handler: http.NotFoundHandler(), ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)}}
+		}
+		page, secure := web(), web()
+		page.Start()
+		defer page.Close()
+		secure.StartTLS()
+		defer secure.Close()
+		for name, test := range map[string]struct{ server, want string }{
+			"Redis":           {answering(t, "-ERR unknown command 'PRI'\r\n", true), "port for Redis clients; this command needs the gRPC port"},
+			"HTTP":            {page.Listener.Addr().String(), "an HTTP port; this command needs the gRPC port"},
+			"HTTP over TLS":   {secure.Listener.Addr().String(), "an HTTP port"},
+			"gossip":          {answering(t, "", false), "the gossip port"},
+			"another program": {answering(t, "220 mail.example ESMTP\r\n", true), "another program"},
+			"nobody":          {nobody, "no node is running at"},
+		} {
+			for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
+				began := time.Now()
+				code, out, notes := tool(t, append(command, "--server", test.server)...)
+				if code == exitOK || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
+					t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, notes, test.want)
+				}
+				if took := time.Since(began); took > startGrace+reachFirst+reachAgain {
+					t.Errorf("%s, %s: it took %v to say so", name, command[0], took)
+				}
 			}
-			if took := time.Since(began); took > dataTimeoutDefault/2 {
-				t.Errorf("%s, %s: it took %v to say so", name, command[0], took)
-			}
+		}
+	})
+}
+
+func TestAServerThatIsNoHostName(t *testing.T) {
+	for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
+		code, out, notes := tool(t, append(command, "--server", "no such host:7000")...)
+		if code == exitOK || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, "is not a host name") {
+			t.Errorf("%s: exit %d, %q, %q", command[0], code, out, notes)
 		}
 	}
 }
 
 // The kernel accepts connections for a suspended process, which then does not answer.
 func TestSilentServer(t *testing.T) {
-	t.Parallel()
-	silent := answering(t, "", true)
-	for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "200ms"}} {
-		code, _, notes := tool(t, append(command, "--server", silent)...)
-		if code != exitFailed || !strings.Contains(notes, "accepts connections but does not answer") || strings.Contains(notes, "TLS") {
-			t.Errorf("%s: exit %d, %q", command[0], code, notes)
+	inVirtualTime(t, func(t *testing.T) {
+		silent := answering(t, "", true)
+		for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "200ms"}} {
+			code, _, notes := tool(t, append(command, "--server", silent)...)
+			if code != exitFailed || !strings.Contains(notes, "accepts connections but does not answer") || strings.Contains(notes, "TLS") {
+				t.Errorf("%s: exit %d, %q", command[0], code, notes)
+			}
 		}
-	}
-	// Other servers answer instead.
-	s := newKVStub(t)
-	for _, command := range [][]string{{"config", "show"}, {"put", "k", "v"}} {
-		began := time.Now()
-		if _, _, notes := tool(t, append(command, "--server", silent+","+porttest.Closed(t)+","+s.addr)...); strings.Contains(notes, "does not answer") {
-			t.Errorf("%s with one server of three: %q", command[0], notes)
+		// Other servers answer instead.
+		s := newKVStub(t)
+		for _, command := range [][]string{{"config", "show"}, {"put", "k", "v"}} {
+			began := time.Now()
+			if _, _, notes := tool(t, append(command, "--server", silent+","+nobody+","+s.addr)...); strings.Contains(notes, "does not answer") {
+				t.Errorf("%s with one server of three: %q", command[0], notes)
+			}
+			if took := time.Since(began); took > 2*connectTimeout {
+				t.Errorf("%s with one server of three took %v", command[0], took)
+			}
 		}
-		if took := time.Since(began); took > 2*connectTimeout {
-			t.Errorf("%s with one server of three took %v", command[0], took)
-		}
-	}
+	})
 }
 
 // A command waits a moment for a closed port: its node may be starting.
 func TestServerThatStarts(t *testing.T) {
-	t.Parallel()
-	addr := porttest.Closed(t)
-	started := make(chan *grpc.Server, 1)
-	time.AfterFunc(startGrace/2, func() {
-		server := grpc.NewServer()
-		flotillav1.RegisterClusterServer(server, flotillav1.UnimplementedClusterServer{})
-		started <- server
-		if listener, err := net.Listen("tcp", addr); err == nil {
-			server.Serve(listener)
+	inVirtualTime(t, func(t *testing.T) {
+		const addr = nobody
+		started := make(chan *grpc.Server, 1)
+		time.AfterFunc(startGrace/2, func() {
+			server := grpc.NewServer()
+			flotillav1.RegisterClusterServer(server, flotillav1.UnimplementedClusterServer{})
+			started <- server
+			server.Serve(loopback.Listen(t, addr))
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		var notes strings.Builder
+		runIn(ctx, t, []string{"put", "k", "v", "--server", addr}, strings.NewReader(""), io.Discard, &notes)
+		(<-started).Stop()
+		if strings.Contains(notes.String(), "no node is running") {
+			t.Errorf("it did not wait: %s", notes.String())
 		}
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	defer cancel()
-	var notes strings.Builder
-	run(ctx, []string{"put", "k", "v", "--server", addr}, strings.NewReader(""), io.Discard, &notes)
-	(<-started).Stop()
-	if strings.Contains(notes.String(), "no node is running") {
-		t.Errorf("it did not wait: %s", notes.String())
-	}
 }
 
 // Scripts that start a node use --timeout to wait for it.
 func TestTimeoutIsForNodesThatStart(t *testing.T) {
-	t.Parallel()
-	const given = 3 * startGrace
-	began := time.Now()
-	_, _, notes := tool(t, "put", "k", "v", "--timeout", given.String(), "--server", porttest.Closed(t))
-	if took := time.Since(began); took < given || !strings.Contains(notes, "no node is running") {
-		t.Errorf("after %v of %v: %s", took, given, notes)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		const given = 3 * startGrace
+		began := time.Now()
+		_, _, notes := tool(t, "put", "k", "v", "--timeout", given.String(), "--server", nobody)
+		if took := time.Since(began); took < given || !strings.Contains(notes, "no node is running") {
+			t.Errorf("after %v of %v: %s", took, given, notes)
+		}
+	})
 }
 
 // The status tells how to recover groups without quorum: the config group first.

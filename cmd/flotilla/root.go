@@ -44,7 +44,10 @@ var errSilent = errors.New("failed")
 
 // run executes one command line and returns its exit code.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	root := newRootCommand()
+	return execute(ctx, newRootCommand(), args, stdin, stdout, stderr)
+}
+
+func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root.SetArgs(flagsFirst(root, args))
 	root.SetIn(stdin)
 	root.SetOut(stdout)
@@ -77,7 +80,8 @@ type globals struct {
 	server string
 	tls    tlsfiles.Paths
 	output string
-	rescue bool // connections say that they come from a node
+	rescue bool     // connections say that they come from a node
+	dial   dialFunc // nil: TCP. Tests in virtual time have a network in memory
 }
 
 // serverDefault is the default of --server: FLOTILLA_SERVER, or the first node of
@@ -89,8 +93,9 @@ func serverDefault() string {
 	return "127.0.0.1:7000"
 }
 
-func newRootCommand() *cobra.Command {
-	g := new(globals)
+func newRootCommand() *cobra.Command { return rootCommandOf(new(globals)) }
+
+func rootCommandOf(g *globals) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "flotilla",
 		Short: "A linearizable, horizontally scalable key-value store",

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // Watch sends a put, a deletion and a clear after version 5.
@@ -57,7 +57,7 @@ func TestWatchPrintsALineAnEvent(t *testing.T) {
 	)
 	watch := func(args ...string) (stdout, stderr string) {
 		t.Helper()
-		ctx, stop := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 		defer stop()
 		out, complaints := &lines{left: 3, stop: stop}, new(bytes.Buffer)
 		if code := run(ctx, append([]string{"watch", "--server", s.addr}, args...), nil, out, complaints); code != exitOK {
@@ -97,7 +97,7 @@ func (d *fullDisk) Write(p []byte) (int, error) {
 // An event that could not be printed comes again when the watch continues.
 func TestWatchGoesOnBehindWhatItHasPrinted(t *testing.T) {
 	s := newKVStub(t)
-	ctx, stop := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 	defer stop()
 	complaints := new(bytes.Buffer)
 	if code := run(ctx, []string{"watch", "--server", s.addr, "k"}, nil, &fullDisk{left: 1}, complaints); code == exitOK {

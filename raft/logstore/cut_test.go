@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -82,7 +83,7 @@ func usedStore(t *testing.T, evidence bool) *vfs.MemFS {
 		s.evidence.mu.Lock()
 		latest := s.evidence.latest
 		s.evidence.mu.Unlock()
-		waitFor(t, func() bool {
+		wait.For(t, "the evidence is written", func() bool {
 			e, _, _, err := readEvidence(fs, "log/evidence")
 			return err == nil && e == latest
 		})
@@ -381,7 +382,7 @@ func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
 	g.armed.Store(true)
 	done := make(chan error, 1)
 	s.Append([]Write{{ID: id, Write: raft.Write{HardState: &raft.HardState{Term: 5}, Entries: entriesOf(1, 5, 1)}}}, func(err error) { done <- err })
-	waitFor(t, func() bool { return g.syncs.Load() > 0 })
+	wait.For(t, "a sync has begun", func() bool { return g.syncs.Load() > 0 })
 	select { // several times the interval at which the evidence file is written
 	case err := <-done:
 		t.Fatalf("answered before the sync: %v", err)

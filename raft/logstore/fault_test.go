@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -235,13 +236,13 @@ func TestAppendBlocksWhenTooMuchIsQueued(t *testing.T) {
 		}
 	}()
 	// The writer takes at most two turns while the sync is blocked.
-	waitFor(t, func() bool { s.queue.mu.Lock(); defer s.queue.mu.Unlock(); return s.queue.bytes > o.QueueBytes })
+	wait.For(t, "the queue is full", func() bool { s.queue.mu.Lock(); defer s.queue.mu.Unlock(); return s.queue.bytes > o.QueueBytes })
 	if q := queued.Load(); q == n {
 		t.Errorf("all %d appends were taken in", q)
 	}
 	close(g.open)
 	<-done
-	waitFor(t, func() bool { return acked.Load() == n })
+	wait.For(t, "all writes are acknowledged", func() bool { return acked.Load() == n })
 }
 
 func TestCloseAnswersWhatIsQueued(t *testing.T) {

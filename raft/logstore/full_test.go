@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -104,5 +105,5 @@ func TestSpareRoom(t *testing.T) {
 	if err := s.SpareRoom(true); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, func() bool { return files() <= 1+freeMaxFull+1 }) // the active one, a free one, and one being made
+	wait.For(t, "files are removed", func() bool { return files() <= 1+freeMaxFull+1 }) // the active one, a free one, and one being made
 }

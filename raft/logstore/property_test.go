@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"pgregory.net/rapid"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -178,7 +179,14 @@ func (p *pair) compact(*rapid.T) {
 	p.real.Compact(id, through)
 	p.ms.Compact(id, through)
 	want := r.FirstIndex()
-	waitFor(p.t, func() bool { return p.real.Reader(id).FirstIndex() == want })
+	if err := wait.Poll(wait.Deadline, func() error {
+		if first := p.real.Reader(id).FirstIndex(); first != want {
+			return fmt.Errorf("the log begins at %d, want %d", first, want)
+		}
+		return nil
+	}); err != nil {
+		p.t.Fatal(err)
+	}
 }
 
 func (p *pair) suspect(*rapid.T) {

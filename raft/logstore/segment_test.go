@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -53,7 +54,7 @@ func wantFilled(t testing.TB, s *Store, id raft.ReplicaKey) {
 func compactWait(t testing.TB, s *Store, id raft.ReplicaKey, through raft.Index) {
 	t.Helper()
 	s.Compact(id, through)
-	waitFor(t, func() bool { return s.Reader(id).FirstIndex() == through+1 })
+	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == through+1 })
 }
 
 // files returns the names of the log's files.

@@ -14,10 +14,11 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-const testDeadline = 10 * time.Second
+const testDeadline = wait.Deadline
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
@@ -271,7 +272,7 @@ func TestCompactForgetsTheBeginning(t *testing.T) {
 	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 100, 7)})
 	before := s.Size(id)
 	s.Compact(id, 60)
-	waitFor(t, func() bool { return s.Reader(id).FirstIndex() == 61 })
+	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 61 })
 	check := func() {
 		t.Helper()
 		wantEntries(t, s.Reader(id), entriesOf(61, 100, 7))
@@ -296,27 +297,12 @@ func TestCompactForgetsTheBeginning(t *testing.T) {
 	defer closeTest(t, s)
 	check()
 	s.Compact(id, 1000)
-	waitFor(t, func() bool { return s.Reader(id).FirstIndex() == 101 })
+	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 101 })
 	if size := s.Size(id); size != 0 {
 		t.Errorf("an empty log has %d bytes", size)
 	}
 	appendTest(t, s, id, raft.Write{Entries: entriesOf(101, 102, 8)})
 	wantEntries(t, s.Reader(id), entriesOf(101, 102, 8))
-}
-
-// fataler has the methods that testing.TB and *rapid.T share.
-type fataler interface {
-	Helper()
-	Fatal(...any)
-}
-
-func waitFor(t fataler, condition func() bool) {
-	t.Helper()
-	for end := time.Now().Add(testDeadline); !condition(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("waited in vain")
-		}
-	}
 }
 
 func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
@@ -344,7 +330,7 @@ func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 		s = openTest(t, o)
 	}
 	s.Compact(id, 202)
-	waitFor(t, func() bool { return s.Reader(id).FirstIndex() == 203 })
+	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 203 })
 	if state, _ := s.Load(id); state.SnapshotMark != nil {
 		t.Fatalf("the mark outlives the compaction: %+v", state.SnapshotMark)
 	}
@@ -513,7 +499,7 @@ func TestAnswersComeInTheOrderOfTheQueue(t *testing.T) {
 			order = append(order, i)
 		})
 	}
-	waitFor(t, func() bool { mu.Lock(); defer mu.Unlock(); return len(order) == n })
+	wait.For(t, "all writes are acknowledged", func() bool { mu.Lock(); defer mu.Unlock(); return len(order) == n })
 	if !slices.IsSorted(order) {
 		t.Errorf("answers came as %v", order)
 	}

@@ -8,57 +8,62 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestAStuckWorkerOverTheRealTransport: the node of a worker that stands still looks dead
 // to the others until it goes on, can still be asked, and says where it hangs.
 func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
-	var log syncedBuffer
-	c := newCluster(t, 3, func(o *Options) {
-		o.Workers, o.Timing.StuckAfter = 2, 2*time.Second
-		if o.Self == 1 {
-			o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	loopback.Virtual(t, func(t *testing.T) {
+		var log syncedBuffer
+		c := newCluster(t, 3, func(o *Options) {
+			o.Workers, o.Timing.StuckAfter = 2, 2*time.Second
+			if o.Self == 1 {
+				o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+			}
+		})
+		c.group(3, 1, 2, 3)
+		c.mustPropose(3, "a")
+		wait.For(c.t, "node 1 leads", func() bool {
+			leader := c.leading(3)
+			if leader != nil && leader != c.node(1) {
+				_ = leader.host.Transfer(3, 1) // another one was quicker
+			}
+			return leader == c.node(1)
+		})
+		wait.For(c.t, "its group sleeps", func() bool { return c.node(1).host.Stats().Awake == 0 })
+		release := make(chan struct{})
+		goOn := sync.OnceFunc(func() { close(release) })
+		t.Cleanup(goOn)
+		c.node(1).host.workerOf(3).inbox.call(func() { <-release })
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		if from, err := time.Now(), c.node(1).host.Drain(ctx); err == nil || time.Since(from) > 200*time.Millisecond {
+			t.Errorf("to hand over took %v: %v", time.Since(from), err)
 		}
-	})
-	c.group(3, 1, 2, 3)
-	c.mustPropose(3, "a")
-	c.until("node 1 leads", func() bool {
-		leader := c.leading(3)
-		if leader != nil && leader != c.node(1) {
-			_ = leader.host.Transfer(3, 1) // another one was quicker: on a busy machine the preferred node may start late
+		wait.For(c.t, "another node leads", func() bool {
+			m, _, ok := c.node(2).host.Leader(3)
+			return ok && m.Node != 1
+		})
+		if c.node(2).tr.Alive(1) {
+			t.Error("the node looks alive")
 		}
-		return leader == c.node(1)
+		if n := c.node(1).host.Stats(); n.Standstills != 1 {
+			t.Errorf("%d standstills", n.Standstills)
+		}
+		if _, ok := c.node(1).host.Status(3); ok {
+			t.Error("a stuck worker has answered")
+		}
+		wait.For(c.t, "the log says where it hangs", func() bool {
+			return strings.Contains(log.String(), "TestAStuckWorkerOverTheRealTransport") && strings.Contains(log.String(), `what="worker 1`)
+		})
+		goOn()
+		wait.For(c.t, "the node is alive again", func() bool { return c.node(2).tr.Alive(1) && c.node(1).tr.Alive(2) })
+		c.mustPropose(3, "b")
+		c.same(3, 2)
 	})
-	c.until("its group sleeps", func() bool { return c.node(1).host.Stats().Awake == 0 })
-	release := make(chan struct{})
-	goOn := sync.OnceFunc(func() { close(release) })
-	t.Cleanup(goOn)
-	c.node(1).host.workerOf(3).inbox.call(func() { <-release })
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	if from, err := time.Now(), c.node(1).host.Drain(ctx); err == nil || time.Since(from) > time.Second {
-		t.Errorf("to hand over took %v: %v", time.Since(from), err)
-	}
-	c.until("another node leads", func() bool {
-		m, _, ok := c.node(2).host.Leader(3)
-		return ok && m.Node != 1
-	})
-	if c.node(2).tr.Alive(1) {
-		t.Error("the node looks alive")
-	}
-	if n := c.node(1).host.Stats(); n.Standstills != 1 {
-		t.Errorf("%d standstills", n.Standstills)
-	}
-	if _, ok := c.node(1).host.Status(3); ok {
-		t.Error("a stuck worker has answered")
-	}
-	c.until("the log says where it hangs", func() bool {
-		return strings.Contains(log.String(), "TestAStuckWorkerOverTheRealTransport") && strings.Contains(log.String(), `what="worker 1`)
-	})
-	goOn()
-	c.until("the node is alive again", func() bool { return c.node(2).tr.Alive(1) && c.node(1).tr.Alive(2) })
-	c.mustPropose(3, "b")
-	c.same(3, 2)
 }
 
 // syncedBuffer is a log that can be read while it is written.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -17,6 +16,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"google.golang.org/grpc"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -24,7 +25,7 @@ import (
 )
 
 // cluster is a few hosts in this process over the real stores and the real
-// transport, on loopback.
+// transport.
 type cluster struct {
 	t     testing.TB
 	id    string // its own: a stopped node's port may go to another test, whose nodes must refuse ours
@@ -99,6 +100,11 @@ func newClusterOn(t testing.TB, n int, tune func(*Options), disk func(i int) (vf
 	}
 	t.Cleanup(func() {
 		for i := range c.nodes {
+			if host := c.nodes[i].host; host != nil && t.Failed() {
+				for _, s := range host.Statuses() {
+					t.Logf("node %d: %+v", i+1, s)
+				}
+			}
 			c.stop(i + 1)
 		}
 	})
@@ -132,7 +138,7 @@ func (c *cluster) start(id int) {
 		}
 	}})
 	c.must(err)
-	n.tr, err = transport.New(transport.Options{Logger: logger})
+	n.tr, err = transport.New(transport.Options{Logger: logger, Dial: loopback.Dialer(c.t)})
 	c.must(err)
 	n.mu.Lock()
 	n.machine = map[raft.GroupID]*lockedTally{}
@@ -145,8 +151,7 @@ func (c *cluster) start(id int) {
 	c.must(err)
 	host.Store(n.host)
 
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	c.must(err)
+	listener := loopback.Listen(c.t, loopback.Any)
 	n.addr = listener.Addr().String()
 	n.server = grpc.NewServer(transport.ServerOptions()...)
 	n.tr.Register(n.server)
@@ -213,29 +218,11 @@ func (c *cluster) stop(id int) {
 	}
 }
 
-func (c *cluster) until(what string, ok func() bool) {
-	c.t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for !ok() {
-		if time.Now().After(deadline) {
-			for _, n := range c.nodes {
-				if n.host != nil {
-					for _, s := range n.host.Statuses() {
-						c.t.Logf("node %d: %+v", n.id, s)
-					}
-				}
-			}
-			c.t.Fatalf("not within 20 s: %s", what)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
-
 // leader waits until a live node says of itself that it leads.
 func (c *cluster) leader(g raft.GroupID) *clusterNode {
 	c.t.Helper()
 	var leader *clusterNode
-	c.until(fmt.Sprintf("group %d has a leader", g), func() bool {
+	wait.For(c.t, fmt.Sprintf("group %d has a leader", g), func() bool {
 		leader = c.leading(g)
 		return leader != nil
 	})
@@ -263,7 +250,7 @@ func (n *clusterNode) propose(g raft.GroupID, command string) Result {
 func (c *cluster) mustPropose(g raft.GroupID, command string) Result {
 	c.t.Helper()
 	var res Result
-	c.until("a proposal succeeds", func() bool {
+	wait.For(c.t, "a proposal succeeds", func() bool {
 		res = c.leader(g).propose(g, command)
 		return res.Err == nil
 	})
@@ -274,7 +261,7 @@ func (c *cluster) mustPropose(g raft.GroupID, command string) Result {
 // leader: it may be the last to hear of the first one, or the preferred node may be taking over.
 func (c *cluster) mustRead(n *clusterNode, g raft.GroupID) {
 	c.t.Helper()
-	c.until(fmt.Sprintf("node %d reads", n.id), func() bool {
+	wait.For(c.t, fmt.Sprintf("node %d reads", n.id), func() bool {
 		answer := make(chan error, 1)
 		n.host.ReadIndex(g, ReadOptions{Follower: true}, func(_ raft.Index, err error) { answer <- err })
 		err := <-answer
@@ -288,7 +275,7 @@ func (c *cluster) mustRead(n *clusterNode, g raft.GroupID) {
 
 func (c *cluster) same(g raft.GroupID, count uint64) {
 	c.t.Helper()
-	c.until(fmt.Sprintf("the replicas of group %d agree on %d commands", g, count), func() bool {
+	wait.For(c.t, fmt.Sprintf("the replicas of group %d agree on %d commands", g, count), func() bool {
 		var hashes []uint64
 		for _, n := range c.nodes {
 			n.mu.Lock()
@@ -313,77 +300,83 @@ func (c *cluster) same(g raft.GroupID, count uint64) {
 }
 
 func TestOverTheRealStoresAndTransport(t *testing.T) {
-	c := newCluster(t, 3, nil)
-	c.group(2, 1, 2, 3)
-	c.group(3, 1, 2, 3)
-	for i := range 20 {
-		if res := c.mustPropose(2, fmt.Sprintf("k=%d", i)); res.Value != uint64(i+1) {
-			t.Fatalf("command %d: %+v", i, res)
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		c.group(2, 1, 2, 3)
+		c.group(3, 1, 2, 3)
+		for i := range 20 {
+			if res := c.mustPropose(2, fmt.Sprintf("k=%d", i)); res.Value != uint64(i+1) {
+				t.Fatalf("command %d: %+v", i, res)
+			}
 		}
-	}
-	for _, n := range c.nodes {
-		c.mustRead(n, 2)
-		if v, _, _ := n.states.Replica(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)}).Get([]byte("kk")); string(v) != "19" {
-			t.Fatalf("node %d reads %q", n.id, v)
+		for _, n := range c.nodes {
+			c.mustRead(n, 2)
+			if v, _, _ := n.states.Replica(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)}).Get([]byte("kk")); string(v) != "19" {
+				t.Fatalf("node %d reads %q", n.id, v)
+			}
 		}
-	}
 
-	leader := int(c.leader(2).id)
-	c.stop(leader)
-	if res := c.mustPropose(2, "x"); res.Value != uint64(21) {
-		t.Fatalf("%+v", res)
-	}
-	c.start(leader)
-	c.mustPropose(3, "y")
-	c.same(2, 21)
+		leader := int(c.leader(2).id)
+		c.stop(leader)
+		if res := c.mustPropose(2, "x"); res.Value != uint64(21) {
+			t.Fatalf("%+v", res)
+		}
+		c.start(leader)
+		c.mustPropose(3, "y")
+		c.same(2, 21)
+	})
 }
 
 // A follower that is away until the log is cut comes back by snapshot.
 func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
-	c := newCluster(t, 3, func(o *Options) {
-		o.Limits.LogKeepBytes = 1
-		o.Timing.TrimEvery = 50 * time.Millisecond
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(o *Options) {
+			o.Limits.LogKeepBytes = 1
+			o.Timing.TrimEvery = 50 * time.Millisecond
+		})
+		c.group(2, 1, 2, 3)
+		c.mustPropose(2, "first")
+		away := int(c.leader(2).id)%3 + 1
+		c.stop(away)
+		// More than a leader sends ahead: what the transport still has queued for
+		// the node when it is back does not bring it up.
+		for range 100 {
+			c.mustPropose(2, "z")
+		}
+		wait.For(c.t, "the log is cut behind what it lacks", func() bool {
+			n := c.leader(2)
+			state, err := n.log.Load(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)})
+			return err == nil && state.First > 100
+		})
+		c.start(away)
+		c.same(2, 101)
+		wait.For(c.t, "it came by snapshot", func() bool { return c.node(away).host.Stats().SnapshotsInstalled > 0 })
 	})
-	c.group(2, 1, 2, 3)
-	c.mustPropose(2, "first")
-	away := int(c.leader(2).id)%3 + 1
-	c.stop(away)
-	// More than a leader sends ahead: what the transport still has queued for
-	// the node when it is back does not bring it up.
-	for range 100 {
-		c.mustPropose(2, "z")
-	}
-	c.until("the log is cut behind what it lacks", func() bool {
-		n := c.leader(2)
-		state, err := n.log.Load(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)})
-		return err == nil && state.First > 100
-	})
-	c.start(away)
-	c.same(2, 101)
-	c.until("it came by snapshot", func() bool { return c.node(away).host.Stats().SnapshotsInstalled > 0 })
 }
 
 func TestDrainMovesAllLeaders(t *testing.T) {
-	c := newCluster(t, 3, nil)
-	const groups = 20
-	for g := raft.GroupID(2); g < 2+groups; g++ {
-		c.group(g, 1, 2, 3)
-	}
-	for g := raft.GroupID(2); g < 2+groups; g++ {
-		c.leader(g)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	if err := c.node(1).host.Drain(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if n := c.node(1).host.Stats().Leaders; n != 0 {
-		t.Errorf("%d groups are still led here", n)
-	}
-	c.stop(1)
-	for g := raft.GroupID(2); g < 2+groups; g++ {
-		c.mustPropose(g, "on")
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		const groups = 20
+		for g := raft.GroupID(2); g < 2+groups; g++ {
+			c.group(g, 1, 2, 3)
+		}
+		for g := raft.GroupID(2); g < 2+groups; g++ {
+			c.leader(g)
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		if err := c.node(1).host.Drain(ctx); err != nil {
+			t.Fatal(err)
+		}
+		if n := c.node(1).host.Stats().Leaders; n != 0 {
+			t.Errorf("%d groups are still led here", n)
+		}
+		c.stop(1)
+		for g := raft.GroupID(2); g < 2+groups; g++ {
+			c.mustPropose(g, "on")
+		}
+	})
 }
 
 // stallable makes the machines of groups to come ready to stand still: those
@@ -403,119 +396,125 @@ func (c *cluster) stallable(gate <-chan struct{}) (stall func(*clusterNode)) {
 // A state machine that does not come forward at the leader: heartbeats go on,
 // what is taken in is bounded and the rest refused at once.
 func TestAStalledApplyAtTheLeader(t *testing.T) {
-	c := newCluster(t, 3, func(o *Options) { o.Limits.GroupBytes = 200_000 })
-	gate := make(chan struct{})
-	open := sync.OnceFunc(func() { close(gate) })
-	t.Cleanup(open)
-	stall := c.stallable(gate)
-	c.group(2, 1, 2, 3)
-	leader := c.leader(2)
-	stall(leader)
-	_, term, _ := leader.host.Leader(2)
-	var answered, busy atomic.Int64
-	command := make([]byte, 1000)
-	for range 1000 {
-		leader.host.Propose(2, command, func(r Result) {
-			switch {
-			case r.Err == nil:
-				answered.Add(1)
-			case errors.Is(r.Err, ErrBusy):
-				busy.Add(1)
-			default:
-				t.Errorf("%+v", r)
-			}
-		})
-	}
-	if b := busy.Load(); b < 800 {
-		t.Errorf("%d of 1000 refused, with room for less than 200", b)
-	}
-	turns := leader.host.Stats().Turns
-	c.until("some heartbeats pass", func() bool { return leader.host.Stats().Turns > turns+40 })
-	if _, now, _ := leader.host.Leader(2); now != term {
-		t.Errorf("the term went from %d to %d while the leader's apply stood", term, now)
-	}
-	if n := answered.Load(); n != 0 {
-		t.Errorf("%d answers without an apply", n)
-	}
-	open()
-	c.until("all are answered", func() bool { return answered.Load()+busy.Load() == 1000 })
-	c.same(2, uint64(answered.Load()))
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(o *Options) { o.Limits.GroupBytes = 200_000 })
+		gate := make(chan struct{})
+		open := sync.OnceFunc(func() { close(gate) })
+		t.Cleanup(open)
+		stall := c.stallable(gate)
+		c.group(2, 1, 2, 3)
+		leader := c.leader(2)
+		stall(leader)
+		_, term, _ := leader.host.Leader(2)
+		var answered, busy atomic.Int64
+		command := make([]byte, 1000)
+		for range 1000 {
+			leader.host.Propose(2, command, func(r Result) {
+				switch {
+				case r.Err == nil:
+					answered.Add(1)
+				case errors.Is(r.Err, ErrBusy):
+					busy.Add(1)
+				default:
+					t.Errorf("%+v", r)
+				}
+			})
+		}
+		if b := busy.Load(); b < 800 {
+			t.Errorf("%d of 1000 refused, with room for less than 200", b)
+		}
+		turns := leader.host.Stats().Turns
+		wait.For(c.t, "some heartbeats pass", func() bool { return leader.host.Stats().Turns > turns+40 })
+		if _, now, _ := leader.host.Leader(2); now != term {
+			t.Errorf("the term went from %d to %d while the leader's apply stood", term, now)
+		}
+		if n := answered.Load(); n != 0 {
+			t.Errorf("%d answers without an apply", n)
+		}
+		open()
+		wait.For(c.t, "all are answered", func() bool { return answered.Load()+busy.Load() == 1000 })
+		c.same(2, uint64(answered.Load()))
+	})
 }
 
 // A follower whose applier is stuck keeps its backlog in the log, not in memory,
 // and does not delay the group.
 func TestAStalledApplyAtAFollower(t *testing.T) {
-	c := newCluster(t, 3, func(o *Options) { o.Limits.UnappliedBytes = 50_000 })
-	gate := make(chan struct{})
-	open := sync.OnceFunc(func() { close(gate) })
-	t.Cleanup(open)
-	stall := c.stallable(gate)
-	c.group(2, 1, 2, 3)
-	follower := c.node(int(c.leader(2).id)%3 + 1)
-	stall(follower)
-	command := string(make([]byte, 10_000))
-	for range 100 {
-		c.mustPropose(2, command)
-	}
-	c.until("the follower has it all in its log", func() bool {
-		s, _ := follower.host.Status(2)
-		return s.Commit > 100
+	loopback.Virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(o *Options) { o.Limits.UnappliedBytes = 50_000 })
+		gate := make(chan struct{})
+		open := sync.OnceFunc(func() { close(gate) })
+		t.Cleanup(open)
+		stall := c.stallable(gate)
+		c.group(2, 1, 2, 3)
+		follower := c.node(int(c.leader(2).id)%3 + 1)
+		stall(follower)
+		command := string(make([]byte, 10_000))
+		for range 100 {
+			c.mustPropose(2, command)
+		}
+		wait.For(c.t, "the follower has it all in its log", func() bool {
+			s, _ := follower.host.Status(2)
+			return s.Commit > 100
+		})
+		r, _ := follower.host.find(2)
+		r.apply.mu.Lock()
+		held := entriesBytes(r.apply.entries)
+		r.apply.mu.Unlock()
+		if held > 50_000+11_000 {
+			t.Errorf("%d bytes are held for an apply that stands still", held)
+		}
+		open()
+		c.same(2, 100)
 	})
-	r, _ := follower.host.find(2)
-	r.apply.mu.Lock()
-	held := entriesBytes(r.apply.entries)
-	r.apply.mu.Unlock()
-	if held > 50_000+11_000 {
-		t.Errorf("%d bytes are held for an apply that stands still", held)
-	}
-	open()
-	c.same(2, 100)
 }
 
 // Many groups start, elect and sleep: none of that costs a goroutine a group,
 // and asleep they cost no turns.
 func TestManyGroupsStartElectAndSleep(t *testing.T) {
-	groups := raft.GroupID(200)
-	c := newCluster(t, 3, func(o *Options) { o.Timing.SleepAfter = 200 * time.Millisecond })
-	before := runtime.NumGoroutine()
-	for g := raft.GroupID(2); g < 2+groups; g++ {
-		c.group(g, 1, 2, 3)
-	}
-	ready := func() bool {
-		leaders := 0
-		for _, n := range c.nodes {
-			leaders += n.host.Stats().Leaders
+	loopback.Virtual(t, func(t *testing.T) {
+		groups := raft.GroupID(200)
+		c := newCluster(t, 3, func(o *Options) { o.Timing.SleepAfter = 200 * time.Millisecond })
+		before := runtime.NumGoroutine()
+		for g := raft.GroupID(2); g < 2+groups; g++ {
+			c.group(g, 1, 2, 3)
 		}
-		return leaders == int(groups)
-	}
-	asleep := func() bool {
-		for _, n := range c.nodes {
-			if n.host.Stats().Awake > 0 {
-				return false
+		ready := func() bool {
+			leaders := 0
+			for _, n := range c.nodes {
+				leaders += n.host.Stats().Leaders
 			}
+			return leaders == int(groups)
 		}
-		return true
-	}
-	c.until("all have a leader", ready)
-	c.until("all sleep", asleep)
-	if n := runtime.NumGoroutine(); n > before+100 { // of 600 replicas
-		t.Errorf("%d goroutines before %d groups, %d after", before, groups, n)
-	}
-	turns := c.node(1).host.stats.turns.Load()
-	time.Sleep(300 * time.Millisecond)
-	if n := c.node(1).host.stats.turns.Load() - turns; n > 10 {
-		t.Errorf("%d turns in 300 ms while all sleep", n)
-	}
-	for id := 1; id <= 3; id++ {
-		c.stop(id)
-	}
-	from := time.Now()
-	for id := 1; id <= 3; id++ {
-		c.start(id)
-	}
-	c.until("all have a leader after the restart of all", ready)
-	if took := time.Since(from); took > 5*time.Second {
-		t.Errorf("that took %v", took)
-	}
-	c.until("all sleep again", asleep)
+		asleep := func() bool {
+			for _, n := range c.nodes {
+				if n.host.Stats().Awake > 0 {
+					return false
+				}
+			}
+			return true
+		}
+		wait.For(c.t, "all have a leader", ready)
+		wait.For(c.t, "all sleep", asleep)
+		if n := runtime.NumGoroutine(); n > before+100 { // of 600 replicas
+			t.Errorf("%d goroutines before %d groups, %d after", before, groups, n)
+		}
+		turns := c.node(1).host.stats.turns.Load()
+		time.Sleep(300 * time.Millisecond)
+		if n := c.node(1).host.stats.turns.Load() - turns; n > 10 {
+			t.Errorf("%d turns in 300 ms while all sleep", n)
+		}
+		for id := 1; id <= 3; id++ {
+			c.stop(id)
+		}
+		from := time.Now()
+		for id := 1; id <= 3; id++ {
+			c.start(id)
+		}
+		wait.For(c.t, "all have a leader after the restart of all", ready)
+		if took := time.Since(from); took > 5*time.Second {
+			t.Errorf("that took %v", took)
+		}
+		wait.For(c.t, "all sleep again", asleep)
+	})
 }

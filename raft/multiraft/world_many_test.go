@@ -1,11 +1,11 @@
 package multiraft
 
 import (
-	"math"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -141,7 +141,7 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	for i := range groups {
 		s.setMark(keyOf(i), 3, raft.Index(i))
 	}
-	took := quickest(func() {
+	took := cputime.Of(func() {
 		for i := range groups {
 			if got := s.lowestMark(keyOf(i)); got != raft.Index(i) {
 				t.Fatalf("group %d: mark %d", i, got)
@@ -153,18 +153,6 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	}
 }
 
-// quickest is how long fn takes when nothing else holds it up: the shortest of some
-// times.
-func quickest(fn func()) time.Duration {
-	least := time.Duration(math.MaxInt64)
-	for range 5 {
-		began := time.Now()
-		fn()
-		least = min(least, time.Since(began))
-	}
-	return least
-}
-
 type deadNodes struct{ Transport }
 
 func (deadNodes) Alive(raft.NodeID) bool { return false }
@@ -172,7 +160,7 @@ func (deadNodes) Alive(raft.NodeID) bool { return false }
 // Likewise when the logs of thousands of groups are cut while a node is away.
 func TestManySnapshotsForADeadNodeBeginWithoutCost(t *testing.T) {
 	opts := Options{Self: 1, Transport: deadNodes{}, Clock: time.Now, Go: func(func()) { t.Error("something began") }}
-	took := quickest(func() {
+	took := cputime.Of(func() {
 		s := newSends(&Host{opts: opts})
 		for i := range 10_000 {
 			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3})

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"fmt"
 	"runtime"
 	"strings"
 	"sync"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // gate is a persister whose Save blocks while the gate is shut.
@@ -257,15 +259,14 @@ func TestKillStopsEverything(t *testing.T) {
 		rf.Kill()
 		rf.Kill()
 	}
-	var left string
-	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	wait.NoError(t, func() error {
 		stacks := make([]byte, 1<<20)
-		left = string(stacks[:runtime.Stack(stacks, true)])
-		if !strings.Contains(left, "peer.(*Raft).loop") && !strings.Contains(left, "peer.(*applier).run") && !strings.Contains(left, "peer.(*lane).run") {
-			return
+		left := string(stacks[:runtime.Stack(stacks, true)])
+		if strings.Contains(left, "peer.(*Raft).loop") || strings.Contains(left, "peer.(*applier).run") || strings.Contains(left, "peer.(*lane).run") {
+			return fmt.Errorf("goroutines after Kill:\n%s", left)
 		}
-	}
-	t.Errorf("goroutines after Kill:\n%s", left)
+		return nil
+	})
 }
 
 // The requests that wait for a peer are limited, and the newest are kept. A

@@ -29,3 +29,7 @@ func TestLongSnapshotInstallInAStorm(t *testing.T)        { TestSnapshotInstallI
 func TestLongSnapshotAllCrash(t *testing.T)               { TestSnapshotAllCrash(t) }
 func TestLongSnapshotOfEveryCommand(t *testing.T)         { TestSnapshotOfEveryCommand(t) }
 func TestLongNumbersOfCommands(t *testing.T)              { TestNumbersOfCommands(t) }
+
+// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+
+func TestLongLogAgreesWithAList(t *testing.T) { TestLogAgreesWithAList(t) }

@@ -374,7 +374,7 @@ func TestCommitsGoOnWhileAFlushWaits(t *testing.T) {
 	}()
 	select {
 	case <-committed:
-	case <-time.After(10 * time.Second):
+	case <-time.After(testDeadline):
 		t.Error("commits wait with the flush")
 	}
 	turns <- struct{}{}

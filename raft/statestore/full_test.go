@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -192,13 +193,13 @@ func TestReclaim(t *testing.T) {
 	// Nothing else flushes the deletions: on a full disk there is space for that
 	// only now and then. Pebble counts deletions and deletes files in the
 	// background.
-	for end := time.Now().Add(testDeadline); size() > before/4 && time.Now().Before(end); {
+	wait.NoError(t, func() error {
 		if err := s.Reclaim(true, func() bool { return false }); err != nil {
-			t.Fatal(err)
+			return wait.Final(err)
 		}
-		time.Sleep(time.Millisecond)
-	}
-	if after := size(); after > before/4 {
-		t.Errorf("%d bytes before the deletes, and %d after them", before, after)
-	}
+		if after := size(); after > before/4 {
+			return fmt.Errorf("%d bytes before the deletes, and %d after them", before, after)
+		}
+		return nil
+	})
 }

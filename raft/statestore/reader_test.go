@@ -3,10 +3,10 @@ package statestore
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -33,9 +33,5 @@ func TestReadsFlattenTheFirstLevel(t *testing.T) {
 		}
 	}
 	reader.Close()
-	for begun := time.Now(); db.Metrics().Levels[0].TablesCount > 0; time.Sleep(time.Millisecond) {
-		if time.Since(begun) > 20*time.Second {
-			t.Fatalf("the files are not compacted:\n%v", db.Metrics())
-		}
-	}
+	wait.For(t, "the files are compacted", func() bool { return db.Metrics().Levels[0].TablesCount == 0 })
 }

@@ -1,17 +1,24 @@
 package transport
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
 
 func TestNodesTellHowFullTheirDisksAre(t *testing.T) {
-	a, b := pair(t)
-	if a.DiskFull(2) != 0 || a.DiskFull(9) != 0 {
-		t.Error("nobody has said anything")
-	}
-	b.TellDiskFull(2)
-	eventually(t, "a knows", func() bool { return a.DiskFull(2) == 2 })
-	if b.DiskFull(1) != 0 {
-		t.Error("a has room")
-	}
-	b.TellDiskFull(0)
-	eventually(t, "a knows of the room", func() bool { return a.DiskFull(2) == 0 })
+	loopback.Virtual(t, func(t *testing.T) {
+		a, b := pair(t)
+		if a.DiskFull(2) != 0 || a.DiskFull(9) != 0 {
+			t.Error("nobody has said anything")
+		}
+		b.TellDiskFull(2)
+		wait.For(t, "a knows", func() bool { return a.DiskFull(2) == 2 })
+		if b.DiskFull(1) != 0 {
+			t.Error("a has room")
+		}
+		b.TellDiskFull(0)
+		wait.For(t, "a knows of the room", func() bool { return a.DiskFull(2) == 0 })
+	})
 }

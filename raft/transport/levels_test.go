@@ -9,6 +9,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -25,40 +27,42 @@ func levelledNode(t *testing.T, id raft.NodeID, highest uint32, log *bytes.Buffe
 // tells anything to a build that only supports level 1, although their streams are open. Streams to
 // other nodes stay.
 func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
-	var logs [3]bytes.Buffer // complete when their nodes have stopped
-	a, levels := levelledNode(t, 1, 2, &logs[0])
-	old, _ := levelledNode(t, 2, 1, &logs[1])
-	other, _ := levelledNode(t, 3, 2, &logs[2])
-	meet(t, a, old, other)
-	awaitUp(t, a, old, other)
-	a.Send(old.id, []raft.Message{numbered(1)})
-	old.Send(a.id, []raft.Message{numbered(1)})
-	eventually(t, "messages arrive at level 1", func() bool { return a.got(old.id) == 1 && old.got(a.id) == 1 })
+	loopback.Virtual(t, func(t *testing.T) {
+		var logs [3]bytes.Buffer // complete when their nodes have stopped
+		a, levels := levelledNode(t, 1, 2, &logs[0])
+		old, _ := levelledNode(t, 2, 1, &logs[1])
+		other, _ := levelledNode(t, 3, 2, &logs[2])
+		meet(t, a, old, other)
+		awaitUp(t, a, old, other)
+		a.Send(old.id, []raft.Message{numbered(1)})
+		old.Send(a.id, []raft.Message{numbered(1)})
+		wait.For(t, "messages arrive at level 1", func() bool { return a.got(old.id) == 1 && old.got(a.id) == 1 })
 
-	if err := levels.Prepare(2); err != nil {
-		t.Fatal(err)
-	}
-	a.Send(old.id, []raft.Message{numbered(2)})
-	old.Send(a.id, []raft.Message{numbered(2)})
-	eventually(t, "the two consider each other down", func() bool { return !a.Alive(old.id) && !old.Alive(a.id) })
-	eventually(t, "both refuse", func() bool { return a.Stats().StreamsRefused > 2 && old.Stats().StreamsRefused > 2 })
-	if a.got(old.id) != 1 || old.got(a.id) != 1 {
-		t.Errorf("%d and %d messages arrived, want only those from before", a.got(old.id), old.got(a.id))
-	}
-	if got := a.eventLine() + "; " + other.eventLine(); strings.Contains(got, "down 3") || strings.Contains(got, "down 1") {
-		t.Errorf("a node of the same build was down: %s", got)
-	}
-	for i, n := range []*testNode{a, old, other} {
-		n.stop()
-		const why = "node 2 supports feature levels up to 1, but node 1 requires level 2: upgrade node 2 first, to release 0.2.0 or a later one"
-		want := 1
-		if n == other {
-			want = 0
+		if err := levels.Prepare(2); err != nil {
+			t.Fatal(err)
 		}
-		if got := strings.Count(logs[i].String(), why); got != want {
-			t.Errorf("node %d says why %d times, want %d:\n%s", n.id, got, want, logs[i].String())
+		a.Send(old.id, []raft.Message{numbered(2)})
+		old.Send(a.id, []raft.Message{numbered(2)})
+		wait.For(t, "the two consider each other down", func() bool { return !a.Alive(old.id) && !old.Alive(a.id) })
+		wait.For(t, "both refuse", func() bool { return a.Stats().StreamsRefused > 2 && old.Stats().StreamsRefused > 2 })
+		if a.got(old.id) != 1 || old.got(a.id) != 1 {
+			t.Errorf("%d and %d messages arrived, want only those from before", a.got(old.id), old.got(a.id))
 		}
-	}
+		if got := a.eventLine() + "; " + other.eventLine(); strings.Contains(got, "down 3") || strings.Contains(got, "down 1") {
+			t.Errorf("a node of the same build was down: %s", got)
+		}
+		for i, n := range []*testNode{a, old, other} {
+			n.stop()
+			const why = "node 2 supports feature levels up to 1, but node 1 requires level 2: upgrade node 2 first, to release 0.2.0 or a later one"
+			want := 1
+			if n == other {
+				want = 0
+			}
+			if got := strings.Count(logs[i].String(), why); got != want {
+				t.Errorf("node %d says why %d times, want %d:\n%s", n.id, got, want, logs[i].String())
+			}
+		}
+	})
 }
 
 // TestMessagesOfANewerVersion: what only a newer build understands is not called malformed.

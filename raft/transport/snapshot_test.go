@@ -10,9 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/raft"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 func testHeader() SnapshotHeader {
@@ -72,12 +73,12 @@ func (n *testNode) installs() <-chan installed {
 	return out
 }
 
-// await receives, within patience.
+// await receives, within the deadline.
 func await[T any](t testing.TB, ch <-chan T) (v T) {
 	t.Helper()
 	select {
 	case v = <-ch:
-	case <-time.After(patience):
+	case <-time.After(wait.Deadline):
 		t.Fatal("nothing came")
 	}
 	return v
@@ -90,64 +91,75 @@ func (r *recorder) onSnapshot(fn func(context.Context, raft.NodeID, SnapshotHead
 }
 
 func TestSnapshotArrivesWhole(t *testing.T) {
-	a, b := pair(t)
-	results := b.installs()
-	for _, count := range []int{0, 1, 20} {
-		next, whole := pieces(count, 100_000)
-		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); err != nil {
-			t.Fatal(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		a, b := pair(t)
+		results := b.installs()
+		for _, count := range []int{0, 1, 20} {
+			next, whole := pieces(count, 100_000)
+			if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); err != nil {
+				t.Fatal(err)
+			}
+			got := await(t, results)
+			if !bytes.Equal(got.data, whole) {
+				t.Errorf("%d chunks: %d bytes arrived, not the %d sent", count, len(got.data), len(whole))
+			}
+			if want := testHeader(); fmt.Sprint(got.header) != fmt.Sprint(want) {
+				t.Errorf("header %+v, want %+v", got.header, want)
+			}
 		}
-		got := await(t, results)
-		if !bytes.Equal(got.data, whole) {
-			t.Errorf("%d chunks: %d bytes arrived, not the %d sent", count, len(got.data), len(whole))
+		if s := a.Stats(); s.SnapshotsSent != 3 || s.SnapshotsSending != 0 || s.SnapshotBytesSent != 21*100_000 {
+			t.Errorf("sender's stats %+v", s)
 		}
-		if want := testHeader(); fmt.Sprint(got.header) != fmt.Sprint(want) {
-			t.Errorf("header %+v, want %+v", got.header, want)
+		if s := b.Stats(); s.SnapshotsReceived != 3 || s.SnapshotsTakenIn != 0 || s.SnapshotBytesReceived != 21*100_000 {
+			t.Errorf("receiver's stats %+v", s)
 		}
-	}
-	if s := a.Stats(); s.SnapshotsSent != 3 || s.SnapshotsSending != 0 || s.SnapshotBytesSent != 21*100_000 {
-		t.Errorf("sender's stats %+v", s)
-	}
-	if s := b.Stats(); s.SnapshotsReceived != 3 || s.SnapshotsTakenIn != 0 || s.SnapshotBytesReceived != 21*100_000 {
-		t.Errorf("receiver's stats %+v", s)
-	}
+	})
 }
 
 // A stream that breaks in the middle is taken up where the receiver stands; no
 // chunk is lost or given twice.
 func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
-	var network faultyNet
-	a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
-	b := startNode(t, nodeSpec{id: 2})
-	meet(t, a, b)
-	awaitUp(t, a, b)
-	results := b.installs()
-	next, whole := pieces(60, 50_000)
-	sent := 0
-	err := a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
-		if sent++; sent%20 == 10 {
-			network.cut()
+	loopback.Virtual(t, func(t *testing.T) {
+		network := newFaultyNet(t)
+		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
+		b := startNode(t, nodeSpec{id: 2})
+		meet(t, a, b)
+		awaitUp(t, a, b)
+		results := b.installs()
+		next, whole := pieces(60, 50_000)
+		sent := 0
+		err := a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
+			if sent++; sent%20 == 10 {
+				network.cut()
+			}
+			return next()
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-		return next()
+		if got := await(t, results); !bytes.Equal(got.data, whole) {
+			t.Errorf("%d bytes arrived, not the %d sent", len(got.data), len(whole))
+		}
+		if a.Stats().SnapshotsResumed < 3 || b.Stats().SnapshotsResumed < 3 {
+			t.Errorf("taken up %d and %d times, want 3", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
+		}
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := await(t, results); !bytes.Equal(got.data, whole) {
-		t.Errorf("%d bytes arrived, not the %d sent", len(got.data), len(whole))
-	}
-	if a.Stats().SnapshotsResumed < 3 || b.Stats().SnapshotsResumed < 3 {
-		t.Errorf("taken up %d and %d times, want 3", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
-	}
 }
 
 func TestSnapshotOutcomes(t *testing.T) {
 	brief := func(o *Options) { o.Timing.SnapshotGrace = 300 * time.Millisecond }
-	a, b := startNode(t, nodeSpec{id: 1, change: brief}), startNode(t, nodeSpec{id: 2, change: brief})
-	meet(t, a, b)
-	awaitUp(t, a, b)
+	run := func(name string, test func(t *testing.T, a, b *testNode)) {
+		t.Run(name, func(t *testing.T) {
+			loopback.Virtual(t, func(t *testing.T) {
+				a, b := startNode(t, nodeSpec{id: 1, change: brief}), startNode(t, nodeSpec{id: 2, change: brief})
+				meet(t, a, b)
+				awaitUp(t, a, b)
+				test(t, a, b)
+			})
+		})
+	}
 
-	t.Run("refused by the handler", func(t *testing.T) {
+	run("refused by the handler", func(t *testing.T, a, b *testNode) {
 		b.onSnapshot(func(context.Context, raft.NodeID, SnapshotHeader, func() ([]byte, error)) error {
 			return errors.New("have a newer one")
 		})
@@ -157,7 +169,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 			t.Errorf("%v, want the handler's refusal", err)
 		}
 	})
-	t.Run("handler stops before the end", func(t *testing.T) {
+	run("handler stops before the end", func(t *testing.T, a, b *testNode) {
 		b.onSnapshot(func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
 			_, err := next()
 			return err
@@ -167,7 +179,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 			t.Errorf("%v: half a snapshot counts as installed", err)
 		}
 	})
-	t.Run("source fails", func(t *testing.T) {
+	run("source fails", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
 		next, _ := pieces(5, 1000)
 		broken, calls := errors.New("disk"), 0
@@ -184,7 +196,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 			t.Errorf("the receiver's handler saw %v after %d bytes", got.err, len(got.data))
 		}
 	})
-	t.Run("cancelled", func(t *testing.T) {
+	run("cancelled", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
 		ctx, cancel := context.WithCancel(t.Context())
 		next, _ := pieces(1000, 1000)
@@ -202,26 +214,26 @@ func TestSnapshotOutcomes(t *testing.T) {
 			t.Errorf("the receiver's handler saw %v", got.err)
 		}
 	})
-	t.Run("chunk too large", func(t *testing.T) {
+	run("chunk too large", func(t *testing.T, a, b *testNode) {
 		b.installs()
 		next, _ := pieces(1, SnapshotChunkBytesMax+1)
 		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotTooLarge) {
 			t.Errorf("%v", err)
 		}
 	})
-	t.Run("unknown peer", func(t *testing.T) {
+	run("unknown peer", func(t *testing.T, a, b *testNode) {
 		if err := a.SendSnapshot(deadlined(t), 9, testHeader(), nil); !errors.Is(err, ErrUnknownPeer) {
 			t.Errorf("%v", err)
 		}
 	})
-	t.Run("nobody there", func(t *testing.T) {
+	run("nobody there", func(t *testing.T, a, b *testNode) {
 		a.SetAddr(5, "127.0.0.1:1")
 		next, _ := pieces(1, 10)
 		if err := a.SendSnapshot(deadlined(t), 5, testHeader(), next); !errors.Is(err, ErrSnapshotBroken) {
 			t.Errorf("%v", err)
 		}
 	})
-	t.Run("receiver restarts", func(t *testing.T) {
+	run("receiver restarts", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
 		next, _ := pieces(100, 1000)
 		calls := 0
@@ -244,67 +256,71 @@ func TestSnapshotOutcomes(t *testing.T) {
 }
 
 func TestSnapshotSenderThatVanishes(t *testing.T) {
-	a := startNode(t, nodeSpec{id: 1})
-	b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Timing.SnapshotGrace = 200 * time.Millisecond }})
-	meet(t, a, b)
-	awaitUp(t, a, b)
-	results := b.installs()
-	next, _ := pieces(100, 1000)
-	calls := 0
-	done := make(chan error, 1)
-	a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
-		if calls++; calls == 50 {
-			go func() { a.stop(); done <- nil }()
-			eventually(t, "b misses a", func() bool { return !b.Alive(1) })
+	loopback.Virtual(t, func(t *testing.T) {
+		a := startNode(t, nodeSpec{id: 1})
+		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Timing.SnapshotGrace = 200 * time.Millisecond }})
+		meet(t, a, b)
+		awaitUp(t, a, b)
+		results := b.installs()
+		next, _ := pieces(100, 1000)
+		calls := 0
+		done := make(chan error, 1)
+		a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
+			if calls++; calls == 50 {
+				go func() { a.stop(); done <- nil }()
+				wait.For(t, "b misses a", func() bool { return !b.Alive(1) })
+			}
+			return next()
+		})
+		<-done
+		if got := await(t, results); !errors.Is(got.err, ErrSnapshotBroken) {
+			t.Errorf("the handler saw %v", got.err)
 		}
-		return next()
+		wait.For(t, "the slot is free", func() bool { return b.Stats().SnapshotsTakenIn == 0 })
 	})
-	<-done
-	if got := await(t, results); !errors.Is(got.err, ErrSnapshotBroken) {
-		t.Errorf("the handler saw %v", got.err)
-	}
-	eventually(t, "the slot is free", func() bool { return b.Stats().SnapshotsTakenIn == 0 })
 }
 
 func TestSnapshotLimits(t *testing.T) {
-	one := func(o *Options) { o.Limits.SnapshotReceivesMax = 1; o.Limits.SnapshotSendsMax = 1 }
-	a, b, c := startNode(t, nodeSpec{id: 1, change: one}), startNode(t, nodeSpec{id: 2, change: one}), startNode(t, nodeSpec{id: 3})
-	meet(t, a, b, c)
-	awaitUp(t, a, b, c)
-	begun, hold := make(chan struct{}, 10), make(chan struct{})
-	b.onSnapshot(func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
-		begun <- struct{}{}
-		<-hold
-		_, err := readAll(next)
-		return err
-	})
-	c.installs()
-	first := make(chan error, 1)
-	go func() {
+	loopback.Virtual(t, func(t *testing.T) {
+		one := func(o *Options) { o.Limits.SnapshotReceivesMax = 1; o.Limits.SnapshotSendsMax = 1 }
+		a, b, c := startNode(t, nodeSpec{id: 1, change: one}), startNode(t, nodeSpec{id: 2, change: one}), startNode(t, nodeSpec{id: 3})
+		meet(t, a, b, c)
+		awaitUp(t, a, b, c)
+		begun, hold := make(chan struct{}, 10), make(chan struct{})
+		b.onSnapshot(func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
+			begun <- struct{}{}
+			<-hold
+			_, err := readAll(next)
+			return err
+		})
+		c.installs()
+		first := make(chan error, 1)
+		go func() {
+			next, _ := pieces(3, 1000)
+			first <- a.SendSnapshot(deadlined(t), 2, testHeader(), next)
+		}()
+		<-begun
 		next, _ := pieces(3, 1000)
-		first <- a.SendSnapshot(deadlined(t), 2, testHeader(), next)
-	}()
-	<-begun
-	next, _ := pieces(3, 1000)
-	if err := c.SendSnapshot(deadlined(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
-		t.Errorf("a second snapshot: %v, want busy", err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if err := a.SendSnapshot(ctx, 3, testHeader(), next); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a second send: %v, want it to wait for its slot", err)
-	}
-	close(hold)
-	if err := <-first; err != nil {
-		t.Error(err)
-	}
-	if err := a.SendSnapshot(deadlined(t), 3, testHeader(), next); err != nil {
-		t.Errorf("after the slot is free: %v", err)
-	}
+		if err := c.SendSnapshot(deadlined(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
+			t.Errorf("a second snapshot: %v, want busy", err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if err := a.SendSnapshot(ctx, 3, testHeader(), next); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a second send: %v, want it to wait for its slot", err)
+		}
+		close(hold)
+		if err := <-first; err != nil {
+			t.Error(err)
+		}
+		if err := a.SendSnapshot(deadlined(t), 3, testHeader(), next); err != nil {
+			t.Errorf("after the slot is free: %v", err)
+		}
+	})
 }
 
 func deadlined(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -315,8 +331,12 @@ func deadlined(t *testing.T) context.Context {
 func TestSnapshotWithoutASender(t *testing.T) {
 	other := testHeader()
 	other.Group++
-	t.Run("makes room", func(t *testing.T) { snapshotWithoutASender(t, 1, other) })
-	t.Run("is replaced", func(t *testing.T) { snapshotWithoutASender(t, 4, testHeader()) })
+	t.Run("makes room", func(t *testing.T) {
+		loopback.Virtual(t, func(t *testing.T) { snapshotWithoutASender(t, 1, other) })
+	})
+	t.Run("is replaced", func(t *testing.T) {
+		loopback.Virtual(t, func(t *testing.T) { snapshotWithoutASender(t, 4, testHeader()) })
+	})
 }
 
 func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
@@ -347,8 +367,8 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 		}
 		return false
 	}
-	eventually(t, "the sender is gone", left)
-	eventually(t, "another gets in", func() bool {
+	wait.For(t, "the sender is gone", left)
+	wait.For(t, "another gets in", func() bool {
 		next, _ := pieces(1, 10)
 		err := c.SendSnapshot(deadlined(t), 2, second, next)
 		if err != nil && !errors.Is(err, ErrSnapshotBusy) {
@@ -375,7 +395,6 @@ func bulkStream(t *testing.T, from, to *testNode) snapshotClient {
 }
 
 func TestSnapshotDamagedOnTheWay(t *testing.T) {
-	a, b := pair(t)
 	good := func(number uint64) *flotillav1.SnapshotChunk {
 		return chunk{number: number, data: []byte("some bytes")}.encode()
 	}
@@ -391,57 +410,60 @@ func TestSnapshotDamagedOnTheWay(t *testing.T) {
 		{"a hello in the middle", &flotillav1.SnapshotChunk{Header: (&SnapshotHeader{}).encode(), Number: 1}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			results := b.installs()
-			stream, header := bulkStream(t, a, b), testHeader()
-			stream.Send(&flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Transfer: uint64(1000 + i)})
-			stream.Send(good(0))
-			stream.Send(good(0)) // a repetition does no harm
-			stream.Send(c.second)
-			got := await(t, results)
-			if !errors.Is(got.err, ErrSnapshotDamaged) {
-				t.Errorf("the handler saw %v after %q", got.err, got.data)
-			}
-			for {
-				reply, err := stream.Recv()
-				if err != nil {
-					t.Fatalf("no verdict: %v", err)
+			loopback.Virtual(t, func(t *testing.T) {
+				a, b := pair(t)
+				results := b.installs()
+				stream, header := bulkStream(t, a, b), testHeader()
+				stream.Send(&flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Transfer: uint64(1000 + i)})
+				stream.Send(good(0))
+				stream.Send(good(0)) // a repetition does no harm
+				stream.Send(c.second)
+				got := await(t, results)
+				if !errors.Is(got.err, ErrSnapshotDamaged) {
+					t.Errorf("the handler saw %v after %q", got.err, got.data)
 				}
-				if r := decodeSnapshotReply(reply); r.refusal != refusalNone || r.installed {
-					if r.installed || r.refusal != refusalDamaged || r.message == "" {
-						t.Errorf("verdict %+v, want damaged and why", r)
+				for {
+					reply, err := stream.Recv()
+					if err != nil {
+						t.Fatalf("no verdict: %v", err)
 					}
-					return
+					if r := decodeSnapshotReply(reply); r.refusal != refusalNone || r.installed {
+						if r.installed || r.refusal != refusalDamaged || r.message == "" {
+							t.Errorf("verdict %+v, want damaged and why", r)
+						}
+						return
+					}
 				}
-			}
+			})
 		})
 	}
 }
 
 func TestSnapshotHelloRefused(t *testing.T) {
-	a, b := pair(t)
-	header := testHeader()
-	for _, c := range []struct {
-		name  string
-		hello *flotillav1.SnapshotChunk
-	}{
-		{"no envelope", &flotillav1.SnapshotChunk{Header: header.encode()}},
-		{"another recipient", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(3), Header: header.encode()}},
-		{"no header", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2)}},
-		{"an unknown transfer", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Number: 5}},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		a, b := pair(t)
+		header := testHeader()
+		for _, c := range []struct {
+			name  string
+			hello *flotillav1.SnapshotChunk
+		}{
+			{"no envelope", &flotillav1.SnapshotChunk{Header: header.encode()}},
+			{"another recipient", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(3), Header: header.encode()}},
+			{"no header", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2)}},
+			{"an unknown transfer", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Number: 5}},
+		} {
 			results := b.installs()
 			stream := bulkStream(t, a, b)
 			stream.Send(c.hello)
 			reply, err := stream.Recv()
 			if err == nil && (reply.GetRefusal() == refusalNone || reply.GetMessage() == "") {
-				t.Errorf("reply %v", reply)
+				t.Errorf("%s: reply %v", c.name, reply)
 			}
 			if len(results) != 0 {
-				t.Error("the handler was called")
+				t.Errorf("%s: the handler was called", c.name)
 			}
-		})
-	}
+		}
+	})
 }
 
 func TestBucketHoldsTheRate(t *testing.T) {
@@ -470,18 +492,20 @@ func TestBucketHoldsTheRate(t *testing.T) {
 }
 
 func TestSnapshotRate(t *testing.T) {
-	a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})
-	b := startNode(t, nodeSpec{id: 2})
-	meet(t, a, b)
-	b.installs()
-	next, _ := pieces(8, 64<<10)
-	begun := time.Now()
-	if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); err != nil {
-		t.Fatal(err)
-	}
-	if took := time.Since(begun); took < 300*time.Millisecond {
-		t.Errorf("512 KiB at 1 MiB/s took %v", took)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})
+		b := startNode(t, nodeSpec{id: 2})
+		meet(t, a, b)
+		b.installs()
+		next, _ := pieces(8, 64<<10)
+		begun := time.Now()
+		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(begun); took < 300*time.Millisecond {
+			t.Errorf("512 KiB at 1 MiB/s took %v", took)
+		}
+	})
 }
 
 // readInto is an install that leaves in got what it read.
@@ -495,39 +519,41 @@ func readInto(got *[]byte) func(context.Context, raft.NodeID, SnapshotHeader, fu
 // Without ReuseChunks a handler may keep the chunks. With it, each is intact until the handler asks
 // for the next, although later ones arrive meanwhile, and their memory is used again.
 func TestHowLongAChunkIsValid(t *testing.T) {
-	const count, size = 200, 100_000
-	for _, reuse := range []bool{false, true} {
-		a := startNode(t, nodeSpec{id: 1})
-		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.ReuseChunks = reuse }})
-		meet(t, a, b)
-		source, whole := pieces(count, size)
-		var kept [][]byte
-		places := make(map[*byte]bool)
-		b.onSnapshot(func(ctx context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
-			for {
-				piece, err := next()
-				if err != nil {
-					return nil // the transport fails the transfer unless this is io.EOF
-				}
-				places[&piece[0]] = true
-				if reuse {
-					// Wait for the rest of the window, which would overwrite a chunk that was freed too early.
-					for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
-						time.Sleep(100 * time.Microsecond)
+	loopback.Virtual(t, func(t *testing.T) {
+		const count, size = 200, 100_000
+		for _, reuse := range []bool{false, true} {
+			a := startNode(t, nodeSpec{id: 1})
+			b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.ReuseChunks = reuse }})
+			meet(t, a, b)
+			source, whole := pieces(count, size)
+			var kept [][]byte
+			places := make(map[*byte]bool)
+			b.onSnapshot(func(ctx context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
+				for {
+					piece, err := next()
+					if err != nil {
+						return nil // the transport fails the transfer unless this is io.EOF
 					}
-					piece = bytes.Clone(piece)
+					places[&piece[0]] = true
+					if reuse {
+						// Wait for the rest of the window, which would overwrite a chunk that was freed too early.
+						for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
+							time.Sleep(100 * time.Microsecond)
+						}
+						piece = bytes.Clone(piece)
+					}
+					kept = append(kept, piece)
 				}
-				kept = append(kept, piece)
+			})
+			if err := a.SendSnapshot(deadlined(t), 2, testHeader(), source); err != nil {
+				t.Fatal(err)
 			}
-		})
-		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), source); err != nil {
-			t.Fatal(err)
+			if !bytes.Equal(bytes.Join(kept, nil), whole) {
+				t.Errorf("ReuseChunks %v: the chunks differ from those that were sent", reuse)
+			}
+			if reused := len(places) < count; reused != reuse {
+				t.Errorf("ReuseChunks %v: %d chunks were in %d places", reuse, count, len(places))
+			}
 		}
-		if !bytes.Equal(bytes.Join(kept, nil), whole) {
-			t.Errorf("ReuseChunks %v: the chunks differ from those that were sent", reuse)
-		}
-		if reused := len(places) < count; reused != reuse {
-			t.Errorf("ReuseChunks %v: %d chunks were in %d places", reuse, count, len(places))
-		}
-	}
+	})
 }

@@ -12,29 +12,15 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 const testCluster = "6f1c2a5e-test"
-
-// patience is how long a condition may take on a busy machine.
-const patience = 15 * time.Second
-
-// eventually waits until ok holds.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(patience)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %v", what, patience)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
 
 // recorder is a Handler that keeps what it is given.
 type recorder struct {
@@ -98,7 +84,7 @@ func (r *recorder) from(node raft.NodeID) []raft.Message {
 	return append([]raft.Message(nil), r.messages[node]...)
 }
 
-// testNode is a transport behind a real gRPC server on loopback.
+// testNode is a transport behind a gRPC server.
 type testNode struct {
 	*Transport
 	*recorder
@@ -127,9 +113,9 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 		spec.cluster = testCluster
 	}
 	if spec.addr == "" {
-		spec.addr = "127.0.0.1:0"
+		spec.addr = loopback.Any
 	}
-	opts := Options{Logger: slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelDebug}))}
+	opts := Options{Dial: loopback.Dialer(t), Logger: slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	if spec.change != nil {
 		spec.change(&opts)
 	}
@@ -137,10 +123,7 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 	if err != nil {
 		t.Fatal(err)
 	}
-	listener, err := net.Listen("tcp", spec.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := loopback.Listen(t, spec.addr)
 	n := &testNode{
 		Transport: tr, recorder: newRecorder(), id: spec.id, addr: listener.Addr().String(),
 		server: grpc.NewServer(ServerOptions()...), served: make(chan struct{}),
@@ -182,7 +165,7 @@ func awaitUp(t testing.TB, nodes ...*testNode) {
 	t.Helper()
 	for _, a := range nodes {
 		for _, b := range nodes {
-			eventually(t, fmt.Sprintf("node %d sees node %d alive", a.id, b.id), func() bool { return a.Alive(b.id) && (a == b || a.toldUp(b.id)) })
+			wait.For(t, fmt.Sprintf("node %d sees node %d alive", a.id, b.id), func() bool { return a.Alive(b.id) && (a == b || a.toldUp(b.id)) })
 		}
 	}
 }
@@ -229,17 +212,12 @@ func noGoroutineLeft(t *testing.T, fn func()) {
 	t.Helper()
 	before := ownGoroutines()
 	fn()
-	deadline := time.Now().Add(patience)
-	for {
-		left := ownGoroutines()
-		if len(left) <= len(before) {
-			return
+	wait.NoError(t, func() error {
+		if left := ownGoroutines(); len(left) > len(before) {
+			return fmt.Errorf("%d goroutines before, %d left:\n%s", len(before), len(left), strings.Join(left, "\n\n"))
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d goroutines before, %d left:\n%s", len(before), len(left), strings.Join(left, "\n\n"))
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return nil
+	})
 }
 
 func ownGoroutines() []string {
@@ -259,12 +237,16 @@ func ownGoroutines() []string {
 // faultyNet is a dialer whose connections can be made to stand still or be
 // refused.
 type faultyNet struct {
+	connect dialFunc
+
 	mu      sync.Mutex
 	refused bool
 	stalled chan struct{} // set: reads and writes wait for its closing
 	conns   []net.Conn
 	dead    chan struct{} // of the connections made from now on; closed: they pass nothing any more
 }
+
+func newFaultyNet(t *testing.T) *faultyNet { return &faultyNet{connect: loopback.Dialer(t)} }
 
 // strand makes every connection made so far a half-open one: nothing passes,
 // and nobody is told.
@@ -289,8 +271,7 @@ func (f *faultyNet) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if refused {
 		return nil, errors.New("refused by the test")
 	}
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "tcp", addr)
+	conn, err := f.connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -307,12 +288,11 @@ func (f *faultyNet) refuse(refused bool) {
 	f.refused = refused
 }
 
-// cut resets every connection made so far.
+// cut ends every connection made so far.
 func (f *faultyNet) cut() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, c := range f.conns {
-		c.(*net.TCPConn).SetLinger(0)
 		c.Close()
 	}
 	f.conns = nil

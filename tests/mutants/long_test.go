@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 func TestLongEveryMutantFits(t *testing.T) { TestEveryMutantFits(t) }
@@ -89,7 +91,11 @@ func TestLongVerdicts(t *testing.T) {
 		{m: &endless, failed: "hangs"},
 		{m: &patient},
 	} {
-		v, err := judge(t.Context(), dir, c.m, time.Second)
+		timeout := wait.Deadline
+		if c.m.name == endless.name {
+			timeout = 3 * time.Second
+		}
+		v, err := judge(t.Context(), dir, c.m, timeout)
 		if err != nil {
 			t.Fatal(err)
 		}

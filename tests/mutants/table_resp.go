@@ -56,7 +56,7 @@ func respMutants() []*mutant {
 			name:    "commands-wait-until-replies-are-read",
 			breaks:  "a pipeline is executed even if its replies are not read",
 			changes: in("resp/output.go", "if o.state.CompareAndSwap(writeBegun, writeBlocked) {", "if false {"),
-			killers: by(resp, "TestAllIsSentBeforeReading"),
+			killers: by(resp, "TestLongAllIsSentBeforeReading"),
 			hangs:   true,
 		},
 		{

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestCluster takes a release through its life, with real nodes at other addresses after each
@@ -135,7 +137,7 @@ const quick = "shards: 64\n"
 // flotilla runs a command for the cluster and returns what it prints.
 func (k *kubernetes) flotilla(args ...string) string {
 	k.t.Helper()
-	ctx, cancel := context.WithTimeout(k.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(k.t.Context(), wait.Deadline)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, k.kubelet.program, append(args, "--server", k.objects.clients.Name+":7000")...)
 	cmd.Env = k.clientEnv()
@@ -149,15 +151,13 @@ func (k *kubernetes) flotilla(args ...string) string {
 // expectWhole waits until the cluster has the nodes of the StatefulSet and no problems.
 func (k *kubernetes) expectWhole(after string) {
 	k.t.Helper()
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(100 * time.Millisecond) {
-		k.flotilla("status", "--check", "--wait", "20s")
-		why := k.differs()
-		if why == "" {
-			return
-		} else if time.Now().After(end) {
-			k.t.Fatalf("after %s: %s", after, why)
+	wait.NoError(k.t, func() error {
+		k.flotilla("status", "--check", "--wait", "100s")
+		if why := k.differs(); why != "" {
+			return fmt.Errorf("%s: %s", after, why)
 		}
-	}
+		return nil
+	})
 }
 
 // differs says how the nodes of the cluster differ from the pods; "" if they do not.

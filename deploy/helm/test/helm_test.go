@@ -15,6 +15,8 @@ import (
 
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // kubernetes is a namespace with one release of the chart.
@@ -173,11 +175,7 @@ func (k *kubernetes) publish() {
 
 func (k *kubernetes) waitReady(i int) {
 	p := k.pod(i)
-	for end := time.Now().Add(90 * time.Second); !p.isReady(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			k.t.Fatalf("%s is not ready after 90 s", p.name)
-		}
-	}
+	wait.For(k.t, p.name+" is ready", p.isReady)
 	k.publish()
 }
 

@@ -3,23 +3,27 @@ package tick
 import (
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // TestTicksFallTogether: whoever begins in between ticks with the others.
 func TestTicksFallTogether(t *testing.T) {
-	const every = 50 * time.Millisecond
-	for range 3 {
-		time.Sleep(7 * time.Millisecond)
-		ticker := New(every)
-		defer ticker.Stop()
-		for range 2 {
-			<-ticker.C
-			if late := time.Since(began) % every; late > every/2 {
-				t.Errorf("a tick %v behind the moment", late)
+	bubble.Test(t, func(t *testing.T) {
+		const every = 50 * time.Millisecond
+		for range 3 {
+			time.Sleep(7 * time.Millisecond)
+			ticker := New(every)
+			defer ticker.Stop()
+			for range 2 {
+				<-ticker.C
+				if late := time.Since(began) % every; late != 0 {
+					t.Errorf("a tick %v behind the moment", late)
+				}
+				ticker.Again()
 			}
-			ticker.Again()
 		}
-	}
+	})
 }
 
 func TestUntilNext(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // serve answers gRPC health checks with credentials until the test ends.
@@ -46,7 +47,7 @@ func call(t *testing.T, addr string, creds credentials.TransportCredentials) err
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	_, err = healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
 	return err
@@ -103,7 +104,7 @@ func TestCallerRefuses(t *testing.T) {
 					return
 				}
 				defer raw.Close()
-				raw.SetDeadline(time.Now().Add(10 * time.Second))
+				raw.SetDeadline(time.Now().Add(wait.Deadline))
 				if test.server == nil {
 					_, err = raw.Write([]byte("-ERR what is this?\r\n"))
 				} else {
@@ -169,7 +170,7 @@ func TestRotation(t *testing.T) {
 	}
 	defer conn.Close()
 	check := func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 		defer cancel()
 		_, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
 		return err
@@ -232,7 +233,7 @@ func TestRefusedCallerLearnsWhy(t *testing.T) {
 	if err := <-refused; err == nil || !strings.Contains(err.Error(), "unknown authority") {
 		t.Fatalf("the server's side: %v", err)
 	}
-	deadline := time.Now().Add(10 * time.Second)
+	deadline := time.Now().Add(wait.Deadline)
 	for err == nil && time.Now().Before(deadline) {
 		_, err = conn.Write([]byte("PRI * HTTP/2.0"))
 	}

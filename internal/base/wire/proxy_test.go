@@ -5,11 +5,12 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestConnectionsAreDirect: a proxy in the environment is not asked. The server is
@@ -41,7 +42,7 @@ func TestConnectionsAreDirect(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	conn.Connect()
 	for state := conn.GetState(); state != connectivity.Ready && asked.Load() == 0; state = conn.GetState() {

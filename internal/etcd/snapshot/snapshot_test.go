@@ -24,6 +24,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // database has the entries of each bucket.
@@ -225,8 +226,8 @@ func TestFileOfARunningEtcd(t *testing.T) {
 // TestDamageNeverCrashes damages a file without a checksum, mostly where pages have their headers and elements.
 func TestDamageNeverCrashes(t *testing.T) {
 	good, path, random := deep().bare(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
-	refused := 0
-	for range 3000 {
+	refused, files := 0, size.Of(t, 600, 3000)
+	for range files {
 		content := slices.Clone(good)
 		for range 1 + random.IntN(4) {
 			content[random.IntN(len(good)/testPageBytes)*testPageBytes+random.IntN(1<<(4+random.IntN(7)))] = byte(random.IntN(1 << random.IntN(9)))
@@ -240,7 +241,7 @@ func TestDamageNeverCrashes(t *testing.T) {
 		must(t, f.parts(t.Context(), func(*store.Part) error { return nil }))
 		f.Close()
 	}
-	if refused < 1000 {
+	if refused < files/3 {
 		t.Errorf("only %d files were refused", refused)
 	}
 }

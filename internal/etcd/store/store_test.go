@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 )
 
 // calling returns a function that runs an operation.
@@ -262,9 +263,9 @@ func TestRepeatedRangesAreBounded(t *testing.T) {
 func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	n := 0
 	q := cube(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
-	began := time.Now()
-	if _, err := checkTxn(q, txnOpsMax); err != nil || time.Since(began) > 15*time.Second {
-		t.Errorf("%d puts are checked in %v: %v", n, time.Since(began), err)
+	var err error
+	if took := cputime.Of(func() { _, err = checkTxn(q, txnOpsMax) }); err != nil || took > 15*time.Second {
+		t.Errorf("%d puts are checked in %v: %v", n, took, err)
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 func newKey() *Key { return New(&cluster{stored: make(map[string]Stored)}, 1).Key([]byte("k")) }
@@ -144,7 +146,7 @@ func TestNamesWithTheSameLongBeginning(t *testing.T) {
 func TestDamagedPages(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(3, 0))
-	for range 2000 {
+	for range size.Of(t, 300, 2000) {
 		c := &cluster{stored: make(map[string]Stored)}
 		space := New(c, 1)
 		space.DrawIDs(rng.Uint64)

@@ -5,3 +5,7 @@ package keyspace
 import "testing"
 
 func TestLongRandomProgramsWithPages(t *testing.T) { TestRandomProgramsWithPages(t) }
+
+func TestLongDamagedPages(t *testing.T) { TestDamagedPages(t) }
+
+func TestLongRandomPrograms(t *testing.T) { TestRandomPrograms(t) }

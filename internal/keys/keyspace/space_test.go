@@ -254,7 +254,7 @@ func runProgram(space *Space, program []step) (results []string) {
 
 // Whatever programs do, they see and leave what the model sees and leaves.
 func TestRandomPrograms(t *testing.T) {
-	testRandomPrograms(t, 300)
+	testRandomPrograms(t, size.Of[uint64](t, 100, 300))
 }
 
 func TestRandomProgramsWithPages(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -99,7 +100,7 @@ type page struct {
 }
 
 func openPage(t *testing.T, url string) *page {
-	ctx, stop := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, stop := context.WithTimeout(t.Context(), wait.Deadline)
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/console/live", nil)
 	if err != nil {
 		t.Fatal(err)

@@ -18,6 +18,8 @@ import (
 // to have.
 type cell struct {
 	fault fault
+	stop  func() // ends the recording
+
 	mu    sync.Mutex // guards what follows
 	count uint64
 	items map[string]client.Item
@@ -48,6 +50,11 @@ func (c *cell) enter(kind Kind) (faulty bool, leave func()) {
 	pause()
 	c.mu.Lock()
 	c.n[kind]++
+	// A wrong answer can be explained by an operation at the same time, so there have to be
+	// several. Deletes are rare, and only every tenth is answered wrongly.
+	if c.n[Get] >= 500 && (c.fault != faultDelete || c.n[Delete] >= 200) {
+		c.stop()
+	}
 	return c.n[kind]%10 == 0, func() {
 		c.mu.Unlock()
 		pause()
@@ -138,26 +145,13 @@ func (c *cell) CompareAndSwap(_ context.Context, key string, old, value []byte, 
 
 func recorded(t *testing.T, f fault) *History {
 	t.Helper()
-	p := Plan{Clients: 6, Keys: 3, OpTimeout: time.Second, Prefix: "k", Reads: []client.ReadOption{client.Follower()}}
-	// A wrong answer can be explained by an operation at the same time, so there have to be
-	// several. Deletes are rare, and only every tenth is answered wrongly.
-	deletesMin := 0
-	if f == faultDelete {
-		deletesMin = 100
+	p := Plan{Clients: 6, Keys: 3, Duration: time.Hour, OpTimeout: time.Hour, Prefix: "k", Reads: []client.ReadOption{client.Follower()}}
+	if err := p.Check(); err != nil {
+		t.Fatal(err)
 	}
-	for p.Duration = 150 * time.Millisecond; ; p.Duration *= 2 { // a busy machine needs more time
-		if err := p.Check(); err != nil {
-			t.Fatal(err)
-		}
-		store := &cell{fault: f, n: make(map[Kind]int), items: make(map[string]client.Item), old: make(map[string]client.Item)}
-		h := Record(t.Context(), store, p)
-		if len(h.Ops) >= 200 && store.n[Delete] >= deletesMin {
-			return h
-		}
-		if p.Duration > 10*time.Second {
-			t.Fatalf("only %d operations: the test tests nothing", len(h.Ops))
-		}
-	}
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	return Record(ctx, &cell{fault: f, stop: stop, n: make(map[Kind]int), items: make(map[string]client.Item), old: make(map[string]client.Item)}, p)
 }
 
 func TestWhatIsLinearizableIsFoundSo(t *testing.T) {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // A function without an entry already fails in bind.
@@ -46,7 +48,7 @@ func TestOddArguments(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 0))
 	for _, c := range leaderCommands() {
 		here := newLocal()
-		for range 300 {
+		for range size.Of(t, 60, 300) {
 			for _, line := range []string{"set s 12", "hset h f 1 m 2", "rpush l f m 3", "sadd t f m", "zadd z 1 f 2 m", "xadd x 1-1 f m"} {
 				if rng.IntN(10) == 0 {
 					here.do(words(line)...)
@@ -62,13 +64,12 @@ func TestOddArguments(t *testing.T) {
 }
 
 func calls(t *testing.T, here *local, args []string) {
-	begun := time.Now()
 	defer func() {
 		if p := recover(); p != nil {
 			t.Errorf("%q: %v", args, p)
-		} else if took := time.Since(begun); took > 3*time.Second {
-			t.Errorf("%q took %v", args, took)
 		}
 	}()
-	here.do(args...)
+	if took := cputime.Of(func() { here.do(args...) }); took > 3*time.Second {
+		t.Errorf("%q took %v", args, took)
+	}
 }

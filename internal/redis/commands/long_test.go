@@ -11,3 +11,7 @@ func TestLongSetsInPages(t *testing.T)        { TestSetsInPages(t) }
 func TestLongHashesInPages(t *testing.T)      { TestHashesInPages(t) }
 func TestLongStreamsInPages(t *testing.T)     { TestStreamsInPages(t) }
 func TestLongManyPendingEntries(t *testing.T) { TestManyPendingEntries(t) }
+
+func TestLongOddArguments(t *testing.T) { TestOddArguments(t) }
+
+func TestLongRandomStreams(t *testing.T) { TestRandomStreams(t) }

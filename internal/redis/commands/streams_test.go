@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
 // sameStreams runs commands here and at a real Redis. All replies must be equal, except for times that depend
@@ -547,7 +548,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 // TestRandomStreams runs random commands with few keys, IDs and names, so that they meet.
 func TestRandomStreams(t *testing.T) {
 	redis := redistest.Start(t)
-	for seed := range uint64(6) {
+	for seed := range size.Of[uint64](t, 2, 6) {
 		both := newSameStreams(t, redis, seed%2 == 1)
 		g := streamWords{rand.New(rand.NewPCG(seed, 1))}
 		for step := range 2000 {

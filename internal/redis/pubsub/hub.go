@@ -41,8 +41,6 @@ type Hub struct {
 	senders  senders
 	programs programs
 
-	answerTime, keepTime time.Duration // the constants, except in tests
-
 	published, delivered, dropped atomic.Uint64
 
 	ctx     context.Context // done when Close is called
@@ -58,7 +56,7 @@ func New(o Options) *Hub {
 	if o.Identity == nil {
 		o.Identity = func() (string, raft.NodeID) { return "", 0 }
 	}
-	h := &Hub{options: o, answerTime: answerTime, keepTime: keepTime, handlers: make(map[string]func([]byte))}
+	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.local.makeTopics()
 	h.senders.streams = make(map[uint64]*inbound)

@@ -13,137 +13,147 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestMessagesReachAllNodes(t *testing.T) {
-	w := newWorld(t, 3)
-	boxes := make([]mailbox, 3)
-	for i, n := range w.nodes {
-		n.Subscribe(Channels, "news", &boxes[i])
-	}
-	w.nodes[1].Subscribe(Patterns, "n*", &boxes[1])
-	w.nodes[2].Subscribe(ShardChannels, "news", &boxes[2])
-	for i, n := range w.nodes {
-		if got := n.publish(Channels, "news", fmt.Sprint(i)); got != 4 {
-			t.Errorf("node %d reached %d subscriptions, want 4", i+1, got)
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		boxes := make([]mailbox, 3)
+		for i, n := range w.nodes {
+			n.Subscribe(Channels, "news", &boxes[i])
 		}
-		if got := n.publish(Channels, "other", "x"); got != 0 {
-			t.Errorf("node %d reached %d subscriptions of a channel without any", i+1, got)
+		w.nodes[1].Subscribe(Patterns, "n*", &boxes[1])
+		w.nodes[2].Subscribe(ShardChannels, "news", &boxes[2])
+		for i, n := range w.nodes {
+			if got := n.publish(Channels, "news", fmt.Sprint(i)); got != 4 {
+				t.Errorf("node %d reached %d subscriptions, want 4", i+1, got)
+			}
+			if got := n.publish(Channels, "other", "x"); got != 0 {
+				t.Errorf("node %d reached %d subscriptions of a channel without any", i+1, got)
+			}
+			if got := n.publish(ShardChannels, "news", "s"); got != 1 {
+				t.Errorf("node %d reached %d subscriptions of the shard channel, want 1", i+1, got)
+			}
 		}
-		if got := n.publish(ShardChannels, "news", "s"); got != 1 {
-			t.Errorf("node %d reached %d subscriptions of the shard channel, want 1", i+1, got)
+		want := [][]string{
+			{"news=0", "news=1", "news=2"},
+			{"news=0", "n*news=0", "news=1", "n*news=1", "news=2", "n*news=2"},
+			{"news=0", "news=s", "news=1", "news=s", "news=2", "news=s"},
 		}
-	}
-	want := [][]string{
-		{"news=0", "news=1", "news=2"},
-		{"news=0", "n*news=0", "news=1", "n*news=1", "news=2", "n*news=2"},
-		{"news=0", "news=s", "news=1", "news=s", "news=2", "news=s"},
-	}
-	for i := range boxes {
-		if got := boxes[i].take(); !slices.Equal(got, want[i]) {
-			t.Errorf("node %d got %q, want %q", i+1, got, want[i])
+		for i := range boxes {
+			if got := boxes[i].take(); !slices.Equal(got, want[i]) {
+				t.Errorf("node %d got %q, want %q", i+1, got, want[i])
+			}
 		}
-	}
-	for i, n := range w.nodes {
-		if got := n.Count(Channels, [][]byte{[]byte("news"), []byte("other")}); !slices.Equal(got, []uint64{3, 0}) {
-			t.Errorf("node %d counts %v", i+1, got)
+		for i, n := range w.nodes {
+			if got := n.Count(Channels, [][]byte{[]byte("news"), []byte("other")}); !slices.Equal(got, []uint64{3, 0}) {
+				t.Errorf("node %d counts %v", i+1, got)
+			}
+			if got := n.List(Patterns, []byte("*")); len(got) != 1 || string(got[0]) != "n*" {
+				t.Errorf("node %d lists the patterns %q", i+1, got)
+			}
+			messages := []keyspace.Message{{Channel: []byte("other")}, {Channel: []byte("news")}, {Channel: []byte("news"), Shard: true}, {Channel: []byte("nothing")}}
+			if got := n.Receivers(messages); !slices.Equal(got, []int{0, 4, 1, 1}) {
+				t.Errorf("node %d counts the receivers %v", i+1, got)
+			}
+			if got := n.List(Channels, []byte("x*")); len(got) != 0 {
+				t.Errorf("node %d lists the channels %q", i+1, got)
+			}
 		}
-		if got := n.List(Patterns, []byte("*")); len(got) != 1 || string(got[0]) != "n*" {
-			t.Errorf("node %d lists the patterns %q", i+1, got)
+		w.nodes[0].Unsubscribe(Channels, "news", &boxes[0])
+		if got := w.nodes[0].publish(Channels, "news", "last"); got != 3 {
+			t.Errorf("reached %d subscriptions after the end of one, want 3", got)
 		}
-		messages := []keyspace.Message{{Channel: []byte("other")}, {Channel: []byte("news")}, {Channel: []byte("news"), Shard: true}, {Channel: []byte("nothing")}}
-		if got := n.Receivers(messages); !slices.Equal(got, []int{0, 4, 1, 1}) {
-			t.Errorf("node %d counts the receivers %v", i+1, got)
+		if got := boxes[0].take(); len(got) != 0 {
+			t.Errorf("after the end of its subscription a client got %q", got)
 		}
-		if got := n.List(Channels, []byte("x*")); len(got) != 0 {
-			t.Errorf("node %d lists the channels %q", i+1, got)
+		if s := w.nodes[0].Stats(); s.Channels != 0 || s.Dropped != 0 || s.Published != 4 {
+			t.Errorf("%+v", s)
 		}
-	}
-	w.nodes[0].Unsubscribe(Channels, "news", &boxes[0])
-	if got := w.nodes[0].publish(Channels, "news", "last"); got != 3 {
-		t.Errorf("reached %d subscriptions after the end of one, want 3", got)
-	}
-	if got := boxes[0].take(); len(got) != 0 {
-		t.Errorf("after the end of its subscription a client got %q", got)
-	}
-	if s := w.nodes[0].Stats(); s.Channels != 0 || s.Dropped != 0 || s.Published != 4 {
-		t.Errorf("%+v", s)
-	}
+	})
 }
 
 // TestScriptsOfOtherNodes: a node finds the scripts that others have.
 func TestScriptsOfOtherNodes(t *testing.T) {
-	w := newWorld(t, 3)
-	if got := w.nodes[0].Script("a"); got != nil {
-		t.Errorf("found %q at nodes without scripts", got)
-	}
-	w.nodes[2].HandleScripts(func(sha1 string) []byte {
-		if sha1 == "a" {
-			return []byte("return 1")
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		if got := w.nodes[0].Script("a"); got != nil {
+			t.Errorf("found %q at nodes without scripts", got)
 		}
-		return nil
+		w.nodes[2].HandleScripts(func(sha1 string) []byte {
+			if sha1 == "a" {
+				return []byte("return 1")
+			}
+			return nil
+		})
+		if got := w.nodes[0].Script("a"); string(got) != "return 1" {
+			t.Errorf("found %q", got)
+		}
+		if got := w.nodes[0].Script("b"); got != nil {
+			t.Errorf("found %q, which no node has", got)
+		}
 	})
-	if got := w.nodes[0].Script("a"); string(got) != "return 1" {
-		t.Errorf("found %q", got)
-	}
-	if got := w.nodes[0].Script("b"); got != nil {
-		t.Errorf("found %q, which no node has", got)
-	}
 }
 
 // TestOrder: a publisher that does not wait for results loses nothing, and all nodes get its messages in order.
 func TestOrder(t *testing.T) {
-	w := newWorld(t, 3)
-	var boxes [3]mailbox
-	for i, n := range w.nodes {
-		n.Subscribe(Channels, "c", &boxes[i])
-	}
-	const messages = 100_000 // more than a queue may have
-	var answered, receivers atomic.Int64
-	for i := range messages {
-		w.nodes[0].Publish(Channels, []byte("c"), fmt.Append(nil, i), func(n int) { receivers.Add(int64(n)); answered.Add(1) })
-	}
-	eventually(t, "all results", func() bool { return answered.Load() == messages })
-	if dropped := w.nodes[0].Stats().Dropped; dropped != 0 {
-		t.Errorf("%d messages were dropped", dropped)
-	}
-	for i := range boxes {
-		got := boxes[i].take()
-		if len(got) != messages {
-			t.Fatalf("node %d got %d messages of %d", i+1, len(got), messages)
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		var boxes [3]mailbox
+		for i, n := range w.nodes {
+			n.Subscribe(Channels, "c", &boxes[i])
 		}
-		for j, m := range got {
-			if m != fmt.Sprint("c=", j) {
-				t.Fatalf("node %d got %s as number %d", i+1, m, j)
+		const messages = 100_000 // more than a queue may have
+		var answered, receivers atomic.Int64
+		for i := range messages {
+			w.nodes[0].Publish(Channels, []byte("c"), fmt.Append(nil, i), func(n int) { receivers.Add(int64(n)); answered.Add(1) })
+		}
+		wait.For(t, "all results", func() bool { return answered.Load() == messages })
+		if dropped := w.nodes[0].Stats().Dropped; dropped != 0 {
+			t.Errorf("%d messages were dropped", dropped)
+		}
+		for i := range boxes {
+			got := boxes[i].take()
+			if len(got) != messages {
+				t.Fatalf("node %d got %d messages of %d", i+1, len(got), messages)
+			}
+			for j, m := range got {
+				if m != fmt.Sprint("c=", j) {
+					t.Fatalf("node %d got %s as number %d", i+1, m, j)
+				}
 			}
 		}
-	}
+	})
 }
 
 // TestANodeThatReturns gets what is published after it serves again, even if others have long given it up.
 func TestANodeThatReturns(t *testing.T) {
-	w := newWorld(t, 2)
-	here, there := w.nodes[0], w.nodes[1]
-	for round := range 5 {
-		box := new(mailbox)
-		there.Subscribe(Channels, "c", box)
-		eventually(t, "publishers wait for the node's answers again", func() bool { return here.publish(Channels, "c", "x") == 1 })
-		if got := box.take(); len(got) == 0 {
-			t.Fatalf("round %d: the node has not got the message", round)
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		here, there := w.nodes[0], w.nodes[1]
+		for round := range 5 {
+			box := new(mailbox)
+			there.Subscribe(Channels, "c", box)
+			wait.For(t, "publishers wait for the node's answers again", func() bool { return here.publish(Channels, "c", "x") == 1 })
+			if got := box.take(); len(got) == 0 {
+				t.Fatalf("round %d: the node has not got the message", round)
+			}
+			there.stop()
+			here.publish(Channels, "c", "lost")
+			for range 100 {
+				here.publish(Channels, "c", "lost") // no publisher waits
+			}
+			time.Sleep(time.Duration(round) * 300 * time.Millisecond) // with each pause between attempts to connect
+			w.start(there, nil)
+			first := new(mailbox)
+			there.Subscribe(Channels, "first", first)
+			here.publish(Channels, "first", "x")
+			wait.For(t, "the first message after the restart arrives", func() bool { return len(first.take()) == 1 })
 		}
-		there.stop()
-		here.publish(Channels, "c", "lost")
-		for range 100 {
-			here.publish(Channels, "c", "lost") // no publisher waits
-		}
-		time.Sleep(time.Duration(round) * 300 * time.Millisecond) // with each pause between attempts to connect
-		w.start(there, nil)
-		first := new(mailbox)
-		there.Subscribe(Channels, "first", first)
-		here.publish(Channels, "first", "x")
-		eventually(t, "the first message after the restart arrives", func() bool { return len(first.take()) == 1 })
-	}
+	})
 }
 
 // silentService takes messages and never answers.
@@ -160,27 +170,28 @@ func (silentService) Publish(stream flotillav1.PubSub_PublishServer) error {
 
 // TestANodeThatDoesNotAnswer delays publishers once, and takes limited memory.
 func TestANodeThatDoesNotAnswer(t *testing.T) {
-	w := newWorld(t, 2)
-	here, there := w.nodes[0], w.nodes[1]
-	there.stop()
-	w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, silentService{}) })
-	here.answerTime = answerTime
-	begun := time.Now()
-	const messages = 100
-	payload, done := make([]byte, 1<<20), make(chan int, 1)
-	for range messages {
-		here.Publish(Channels, []byte("c"), payload, func(receivers int) { done <- receivers })
-		<-done
-	}
-	if took := time.Since(begun); took < answerTime || took > messages*answerTime/2 {
-		t.Errorf("the publisher has waited for %v", took)
-	}
-	p := here.peers()[0]
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.bytes > queueBytesMax || here.Stats().Dropped == 0 {
-		t.Errorf("%d bytes wait, and %d messages were dropped", p.bytes, here.Stats().Dropped)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		here, there := w.nodes[0], w.nodes[1]
+		there.stop()
+		w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, silentService{}) })
+		begun := time.Now()
+		const messages = 100
+		payload, done := make([]byte, 1<<20), make(chan int, 1)
+		for range messages {
+			here.Publish(Channels, []byte("c"), payload, func(receivers int) { done <- receivers })
+			<-done
+		}
+		if took := time.Since(begun); took < answerTime || took > answerTime+100*time.Millisecond {
+			t.Errorf("the publisher has waited for %v", took)
+		}
+		p := here.peers()[0]
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.bytes > queueBytesMax || here.Stats().Dropped == 0 {
+			t.Errorf("%d bytes wait, and %d messages were dropped", p.bytes, here.Stats().Dropped)
+		}
+	})
 }
 
 // deafService gets questions and never answers.
@@ -197,142 +208,154 @@ func (s deafService) GetScript(ctx context.Context, _ *flotillav1.GetScriptReque
 
 // TestADeafNode: a node that has not answered a question is not asked the next one.
 func TestADeafNode(t *testing.T) {
-	w := newWorld(t, 2)
-	here, there := w.nodes[0], w.nodes[1]
-	there.stop()
-	var asked atomic.Int32
-	w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, deafService{asked: &asked}) })
-	eventually(t, "the node is asked", func() bool { here.Script("a"); return asked.Load() > 0 })
-	for range 3 {
-		here.Script("b")
-	}
-	if n := asked.Load(); n != 1 {
-		t.Errorf("it was asked %d times", n)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		here, there := w.nodes[0], w.nodes[1]
+		there.stop()
+		var asked atomic.Int32
+		w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, deafService{asked: &asked}) })
+		wait.For(t, "the node is asked", func() bool { here.Script("a"); return asked.Load() > 0 })
+		for range 3 {
+			here.Script("b")
+		}
+		if n := asked.Load(); n != 1 {
+			t.Errorf("it was asked %d times", n)
+		}
+	})
 }
 
 // TestAnOldRelease is skipped until it is replaced.
 func TestAnOldRelease(t *testing.T) {
-	w := newWorld(t, 2)
-	here, there := w.nodes[0], w.nodes[1]
-	there.stop()
-	w.start(there, func(*grpc.Server) {})
-	for range 20 {
-		here.publish(Channels, "c", "x")
-		time.Sleep(10 * time.Millisecond)
-	}
-	if missed := here.Broadcast("topic", nil); missed != 2 {
-		t.Errorf("%d nodes have missed a message that none knows", missed)
-	}
-	if dropped := here.Stats().Dropped; dropped != 0 {
-		t.Errorf("%d messages count as dropped", dropped)
-	}
-	there.stop()
-	w.start(there, nil)
-	box := new(mailbox)
-	there.Subscribe(Channels, "c", box)
-	here.publish(Channels, "c", "new")
-	eventually(t, "the new release gets the message", func() bool { return slices.Contains(box.take(), "c=new") })
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		here, there := w.nodes[0], w.nodes[1]
+		there.stop()
+		w.start(there, func(*grpc.Server) {})
+		for range 20 {
+			here.publish(Channels, "c", "x")
+			time.Sleep(10 * time.Millisecond)
+		}
+		if missed := here.Broadcast("topic", nil); missed != 2 {
+			t.Errorf("%d nodes have missed a message that none knows", missed)
+		}
+		if dropped := here.Stats().Dropped; dropped != 0 {
+			t.Errorf("%d messages count as dropped", dropped)
+		}
+		there.stop()
+		w.start(there, nil)
+		box := new(mailbox)
+		there.Subscribe(Channels, "c", box)
+		here.publish(Channels, "c", "new")
+		wait.For(t, "the new release gets the message", func() bool { return slices.Contains(box.take(), "c=new") })
+	})
 }
 
 // TestPrograms: messages of programs arrive in the order of the commits, before the programs are answered.
 func TestPrograms(t *testing.T) {
-	w := newWorld(t, 2)
-	var box, shard mailbox
-	w.nodes[1].Subscribe(Channels, "c", &box)
-	w.nodes[1].Subscribe(ShardChannels, "c", &shard)
-	var left sync.WaitGroup
-	var wrong atomic.Int64
-	const programs = 1000
-	var want []string
-	for i := range programs {
-		first, second := fmt.Append(nil, i), fmt.Append(nil, i, "b")
-		want = append(want, fmt.Sprintf("c=%s", first), fmt.Sprintf("c=%s", second))
-		messages := []keyspace.Message{{Channel: []byte("c"), Payload: first}, {Channel: []byte("c"), Shard: true}, {Channel: []byte("none")}, {Channel: []byte("c"), Payload: second}}
-		left.Add(1)
-		w.nodes[0].PublishAll(messages, func(receivers []int) {
-			defer left.Done()
-			if !slices.Equal(receivers, []int{1, 1, 0, 1}) {
-				wrong.Add(1)
-			}
-		})
-	}
-	left.Wait()
-	if wrong.Load() > 0 {
-		t.Errorf("%d programs were told a wrong number of receivers", wrong.Load())
-	}
-	if got := box.take(); !slices.Equal(got, want) {
-		t.Errorf("%d messages, want %d in order: %.300q", len(got), len(want), got)
-	}
-	if got := shard.take(); len(got) != programs {
-		t.Errorf("%d shard messages, want %d", len(got), programs)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		var box, shard mailbox
+		w.nodes[1].Subscribe(Channels, "c", &box)
+		w.nodes[1].Subscribe(ShardChannels, "c", &shard)
+		var left sync.WaitGroup
+		var wrong atomic.Int64
+		const programs = 1000
+		var want []string
+		for i := range programs {
+			first, second := fmt.Append(nil, i), fmt.Append(nil, i, "b")
+			want = append(want, fmt.Sprintf("c=%s", first), fmt.Sprintf("c=%s", second))
+			messages := []keyspace.Message{{Channel: []byte("c"), Payload: first}, {Channel: []byte("c"), Shard: true}, {Channel: []byte("none")}, {Channel: []byte("c"), Payload: second}}
+			left.Add(1)
+			w.nodes[0].PublishAll(messages, func(receivers []int) {
+				defer left.Done()
+				if !slices.Equal(receivers, []int{1, 1, 0, 1}) {
+					wrong.Add(1)
+				}
+			})
+		}
+		left.Wait()
+		if wrong.Load() > 0 {
+			t.Errorf("%d programs were told a wrong number of receivers", wrong.Load())
+		}
+		if got := box.take(); !slices.Equal(got, want) {
+			t.Errorf("%d messages, want %d in order: %.300q", len(got), len(want), got)
+		}
+		if got := shard.take(); len(got) != programs {
+			t.Errorf("%d shard messages, want %d", len(got), programs)
+		}
+	})
 }
 
 func TestBroadcast(t *testing.T) {
-	w := newWorld(t, 3)
-	var got [3]atomic.Int64
-	for i, n := range w.nodes {
-		n.Handle("load", func(payload []byte) { got[i].Add(int64(len(payload))) })
-	}
-	if missed := w.nodes[2].Broadcast("load", []byte("abc")); missed != 0 {
-		t.Errorf("%d nodes have missed it", missed)
-	}
-	w.nodes[1].stop()
-	if missed := w.nodes[2].Broadcast("load", []byte("d")); missed != 1 {
-		t.Errorf("%d nodes have missed it, want the one that is down", missed)
-	}
-	for i, want := range []int64{4, 3, 4} {
-		if got[i].Load() != want {
-			t.Errorf("node %d got %d bytes, want %d", i+1, got[i].Load(), want)
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		var got [3]atomic.Int64
+		for i, n := range w.nodes {
+			n.Handle("load", func(payload []byte) { got[i].Add(int64(len(payload))) })
 		}
-	}
+		if missed := w.nodes[2].Broadcast("load", []byte("abc")); missed != 0 {
+			t.Errorf("%d nodes have missed it", missed)
+		}
+		w.nodes[1].stop()
+		if missed := w.nodes[2].Broadcast("load", []byte("d")); missed != 1 {
+			t.Errorf("%d nodes have missed it, want the one that is down", missed)
+		}
+		for i, want := range []int64{4, 3, 4} {
+			if got[i].Load() != want {
+				t.Errorf("node %d got %d bytes, want %d", i+1, got[i].Load(), want)
+			}
+		}
+	})
 }
 
 // TestTheMapChanges: nodes that are new get messages, and publishers do not wait for those that are gone.
 func TestTheMapChanges(t *testing.T) {
-	w := newWorld(t, 3)
-	all := w.current.Load()
-	less := *all
-	less.Revision, less.Nodes = 2, slices.Clone(all.Nodes)
-	less.Nodes[2].State = shardmap.NodeRemoved
-	var boxes [3]mailbox
-	for i, n := range w.nodes {
-		n.Subscribe(Channels, "c", &boxes[i])
-	}
-	here := w.nodes[0]
-	if got := here.publish(Channels, "c", "1"); got != 3 {
-		t.Errorf("%d receivers, want 3", got)
-	}
-	w.current.Store(&less)
-	if got := here.publish(Channels, "c", "2"); got != 2 {
-		t.Errorf("%d receivers, want 2", got)
-	}
-	again := *all
-	again.Revision = 3
-	w.current.Store(&again)
-	if got := here.publish(Channels, "c", "3"); got != 3 {
-		t.Errorf("%d receivers, want 3", got)
-	}
-	if got := boxes[2].take(); !slices.Equal(got, []string{"c=1", "c=3"}) {
-		t.Errorf("the node got %q", got)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		all := w.current.Load()
+		less := *all
+		less.Revision, less.Nodes = 2, slices.Clone(all.Nodes)
+		less.Nodes[2].State = shardmap.NodeRemoved
+		var boxes [3]mailbox
+		for i, n := range w.nodes {
+			n.Subscribe(Channels, "c", &boxes[i])
+		}
+		here := w.nodes[0]
+		if got := here.publish(Channels, "c", "1"); got != 3 {
+			t.Errorf("%d receivers, want 3", got)
+		}
+		w.current.Store(&less)
+		if got := here.publish(Channels, "c", "2"); got != 2 {
+			t.Errorf("%d receivers, want 2", got)
+		}
+		again := *all
+		again.Revision = 3
+		w.current.Store(&again)
+		if got := here.publish(Channels, "c", "3"); got != 3 {
+			t.Errorf("%d receivers, want 3", got)
+		}
+		if got := boxes[2].take(); !slices.Equal(got, []string{"c=1", "c=3"}) {
+			t.Errorf("the node got %q", got)
+		}
+	})
 }
 
 // TestAnOlderStreamEnds: what it still has must not overtake the messages of the one that has replaced it.
 func TestAnOlderStreamEnds(t *testing.T) {
-	w := newWorld(t, 1)
-	h, older, newer := w.nodes[0].Hub, new(inbound), new(inbound)
-	h.senders.adopt(7, older)
-	if _, err := h.receiveAll(older, nil); err != nil {
-		t.Error(err)
-	}
-	h.senders.adopt(7, newer)
-	if _, err := h.receiveAll(older, nil); err == nil {
-		t.Error("the older stream goes on")
-	}
-	h.senders.remove(7, older)
-	if _, err := h.receiveAll(newer, nil); err != nil || h.senders.streams[7] != newer {
-		t.Error(err)
-	}
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 1)
+		h, older, newer := w.nodes[0].Hub, new(inbound), new(inbound)
+		h.senders.adopt(7, older)
+		if _, err := h.receiveAll(older, nil); err != nil {
+			t.Error(err)
+		}
+		h.senders.adopt(7, newer)
+		if _, err := h.receiveAll(older, nil); err == nil {
+			t.Error("the older stream goes on")
+		}
+		h.senders.remove(7, older)
+		if _, err := h.receiveAll(newer, nil); err != nil || h.senders.streams[7] != newer {
+			t.Error(err)
+		}
+	})
 }

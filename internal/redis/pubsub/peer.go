@@ -76,7 +76,7 @@ func (p *peer) push(m *flotillav1.Publication, t *tally) {
 			e.tally = nil
 		} else if len(p.queue) == 0 {
 			p.alive = e.at
-			p.late.Reset(p.hub.answerTime)
+			p.late.Reset(answerTime)
 		}
 		p.queue = append(p.queue, e)
 		p.bytes += size
@@ -102,7 +102,7 @@ func (p *peer) wake() {
 // expire drops messages that have waited for too long.
 func (p *peer) expire(now time.Time) {
 	n := p.sent
-	for n < len(p.queue) && now.Sub(p.queue[n].at) > p.hub.keepTime {
+	for n < len(p.queue) && now.Sub(p.queue[n].at) > keepTime {
 		n++
 	}
 	p.drop(p.sent, n)
@@ -130,7 +130,7 @@ func (p *peer) remove(from, to int) {
 func (p *peer) judge() {
 	p.mu.Lock()
 	var waiting []*tally
-	if left := p.hub.answerTime - time.Since(p.alive); len(p.queue) > 0 && !p.silent {
+	if left := answerTime - time.Since(p.alive); len(p.queue) > 0 && !p.silent {
 		if left > 0 {
 			p.late.Reset(left)
 		} else {

@@ -168,7 +168,7 @@ func (p *peer) answered(receivers []uint32) bool {
 	p.alive = time.Now()
 	if p.silent {
 		p.silent, p.old = false, false
-		p.late.Reset(p.hub.answerTime)
+		p.late.Reset(answerTime)
 	}
 	p.mu.Unlock()
 	for i, t := range tallies {

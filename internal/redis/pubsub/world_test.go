@@ -2,22 +2,18 @@ package pubsub
 
 import (
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
-
-// testDeadline is how long a test waits for anything.
-const testDeadline = 20 * time.Second
 
 // world is a few nodes with a hub each.
 type world struct {
@@ -28,6 +24,7 @@ type world struct {
 
 type testNode struct {
 	*Hub
+	t      *testing.T
 	id     raft.NodeID
 	addr   string
 	server *grpc.Server
@@ -40,7 +37,7 @@ func newWorld(t *testing.T, nodes int) *world {
 	w := &world{t: t}
 	m := &shardmap.Map{ClusterID: "c", Revision: 1}
 	for i := range nodes {
-		n := &testNode{id: raft.NodeID(i + 1), conns: make(map[string]*grpc.ClientConn)}
+		n := &testNode{t: t, id: raft.NodeID(i + 1), conns: make(map[string]*grpc.ClientConn)}
 		w.nodes = append(w.nodes, n)
 		w.start(n, nil)
 		m.Nodes = append(m.Nodes, shardmap.Node{ID: n.id, Addr: n.addr})
@@ -62,19 +59,15 @@ func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	w.t.Helper()
 	at := n.addr
 	if at == "" {
-		at = "127.0.0.1:0"
+		at = loopback.Any
 	}
-	listener, err := net.Listen("tcp", at)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	listener := loopback.Listen(w.t, at)
 	n.addr = listener.Addr().String()
 	n.Hub = New(Options{
 		Identity: func() (string, raft.NodeID) { return "c", n.id },
 		Map:      w.current.Load,
 		Dial:     n.dial,
 	})
-	n.answerTime, n.keepTime = testDeadline, testDeadline // the machine may be slow
 	n.server = grpc.NewServer()
 	if register == nil {
 		register = n.Register
@@ -100,7 +93,7 @@ func (n *testNode) dial(addr string) (grpc.ClientConnInterface, error) {
 	if c := n.conns[addr]; c != nil {
 		return c, nil
 	}
-	c, err := grpc.NewClient("passthrough:///"+addr, append(wire.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	c, err := grpc.NewClient("passthrough:///"+addr, append(wire.DialOptions(), grpc.WithContextDialer(loopback.Dialer(n.t)), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	n.conns[addr] = c
 	return c, err
 }
@@ -130,14 +123,4 @@ func (b *mailbox) take() []string {
 	got := b.got
 	b.got = nil
 	return got
-}
-
-// eventually waits for a condition.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for begun := time.Now(); !holds(); time.Sleep(time.Millisecond) {
-		if time.Since(begun) > testDeadline {
-			t.Fatalf("not in time: %s", what)
-		}
-	}
 }

@@ -79,7 +79,7 @@ func (s *Server) launch(t testing.TB, path string, options []string) bool {
 		cmd.Process.Kill()
 		<-ended
 	})
-	for late := time.After(20 * time.Second); !strings.Contains(s.printed(), "Ready to accept connections"); {
+	for late := time.After(2 * time.Minute); !strings.Contains(s.printed(), "Ready to accept connections"); {
 		select {
 		case <-ended:
 			return false

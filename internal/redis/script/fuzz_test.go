@@ -3,6 +3,8 @@ package script
 import (
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 )
 
 // fuzz runs a script on arbitrary input. Whatever that is, the script must end without a panic, and must not
@@ -13,12 +15,11 @@ func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	}
 	here := newDatabase()
 	f.Fuzz(func(t *testing.T, a, b string) {
-		begun := time.Now()
-		r := here.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b})
-		if took := time.Since(begun); took > 5*time.Second {
+		var text string
+		if took := cputime.Of(func() { text = here.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); took > 5*time.Second {
 			t.Errorf("%q and %q: the script has run for %v", a, b, took)
 		}
-		if r.Text == "wrong" {
+		if text == "wrong" {
 			t.Errorf("%q and %q: a value has changed when it was encoded and decoded", a, b)
 		}
 	})

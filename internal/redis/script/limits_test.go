@@ -10,6 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // hungry are scripts that want more than they may have. Each must end soon with an error, and take little
@@ -109,13 +112,14 @@ func TestHungryScriptsEnd(t *testing.T) {
 	for _, s := range hungry {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
-		begun := time.Now()
-		r := here.eval(Options{Time: 150 * time.Millisecond}, s, nil, nil)
-		took := time.Since(begun)
+		var text string
+		took := cputime.Of(func() {
+			text = here.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil).Text
+		})
 		runtime.ReadMemStats(&after)
 		grown := int64(after.Sys) - int64(before.Sys)
 		t.Logf("%6d ms %5d MiB %5d MiB %s\n\t%.150s", took.Milliseconds(), (after.TotalAlloc-before.TotalAlloc)>>20, grown>>20, s,
-			strings.TrimSpace(r.Text))
+			strings.TrimSpace(text))
 		if took > 10*time.Second {
 			t.Errorf("took %v: %s", took, s)
 		}
@@ -133,7 +137,7 @@ func TestMemoryIsLimited(t *testing.T) {
 		local t = {} for i = 1, 1e9 do t[i] = {} t[i][1000000] = 1 end
 		local function keep(n, ...) return keep(n + 1, ('x'):rep(1e6) .. n, ...) end keep(1)
 		local f = function() return 1 end for i = 1, 1e9 do local g, s = f, ('x'):rep(1e6) .. i f = function() return g, s end end`) {
-		if r := here.eval(Options{Time: time.Minute}, s, nil, nil); !strings.Contains(r.Text, "not enough memory") {
+		if r := here.eval(Options{Time: wait.Deadline}, s, nil, nil); !strings.Contains(r.Text, "not enough memory") {
 			t.Errorf("%s: the reply is %q", s, r.Text)
 		}
 	}

@@ -20,6 +20,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -44,10 +46,7 @@ func newWorld(t *testing.T, nodes int, old ...raft.NodeID) *world {
 	w := &world{T: t, shards: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
 	for i := range nodes {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		l := loopback.Listen(t, loopback.Any)
 		listeners = append(listeners, l)
 		w.shards.Nodes = append(w.shards.Nodes, shardmap.Node{ID: raft.NodeID(i + 1), Addr: l.Addr().String()})
 	}
@@ -100,8 +99,7 @@ func (w *world) dial(ctx context.Context, from raft.NodeID, addr string) (net.Co
 			return nil, ctx.Err()
 		}
 	}
-	var d net.Dialer
-	return d.DialContext(ctx, "tcp", addr)
+	return loopback.Dialer(w.T)(ctx, addr)
 }
 
 func (w *world) conn(addr string, dial func(context.Context, string) (net.Conn, error)) *grpc.ClientConn {
@@ -126,133 +124,128 @@ func (w *world) check(conn *grpc.ClientConn) error {
 	return err
 }
 
-func (w *world) eventually(what string, is func() bool) {
-	w.Helper()
-	for end := time.Now().Add(20 * time.Second); !is(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			w.Fatalf("not in 20 s: %s", what)
-		}
-	}
-}
-
 // A call reaches a node through any third one that has the service and reaches it, and directly if that is possible.
 func TestAThirdNodeConnects(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t, 5, 2)
-	conn, route := w.reach(5, true)
-	if err := w.check(conn); err != nil || route.Relayed() {
-		t.Fatalf("directly: %v, relayed: %t", err, route.Relayed())
-	}
-	w.setCut(1, 5, true)
-	w.setCut(3, 5, true) // node 2 is of an old release, so node 4 is the only one that can help
-	for range 5 {
-		w.nodes[0].PeerDown(5)
-		w.eventually("the broken connection is noticed", func() bool { return w.check(conn) == nil && route.Relayed() })
-	}
-	if !w.nodes[0].Reaches(5) || w.nodes[0].Reaches(4) {
-		t.Errorf("reaches 5: %t, 4: %t", w.nodes[0].Reaches(5), w.nodes[0].Reaches(4))
-	}
-	w.setCut(4, 5, true)
-	w.nodes[3].PeerDown(5)
-	w.eventually("nobody reaches it any more", func() bool { return !w.nodes[0].Reaches(5) })
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 5, 2)
+		conn, route := w.reach(5, true)
+		if err := w.check(conn); err != nil || route.Relayed() {
+			t.Fatalf("directly: %v, relayed: %t", err, route.Relayed())
+		}
+		w.setCut(1, 5, true)
+		w.setCut(3, 5, true) // node 2 is of an old release, so node 4 is the only one that can help
+		for range 5 {
+			w.nodes[0].PeerDown(5)
+			wait.For(t, "the broken connection is noticed", func() bool { return w.check(conn) == nil && route.Relayed() })
+		}
+		if !w.nodes[0].Reaches(5) || w.nodes[0].Reaches(4) {
+			t.Errorf("reaches 5: %t, 4: %t", w.nodes[0].Reaches(5), w.nodes[0].Reaches(4))
+		}
+		w.setCut(4, 5, true)
+		w.nodes[3].PeerDown(5)
+		wait.For(t, "nobody reaches it any more", func() bool { return !w.nodes[0].Reaches(5) })
+	})
 }
 
 // Calls that wait for an answer survive the return to a direct connection, unless their owner resends them.
 func TestTheDirectWayIsTakenAgain(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t, 3)
-	w.setCut(1, 3, true)
-	var watches []healthv1.Health_WatchClient
-	var conns []*grpc.ClientConn
-	var routes []*Route
-	for _, resends := range []bool{true, false} {
-		conn, route := w.reach(3, resends)
-		watch, err := healthv1.NewHealthClient(conn).Watch(t.Context(), new(healthv1.HealthCheckRequest))
-		if err == nil {
-			_, err = watch.Recv()
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		w.setCut(1, 3, true)
+		var watches []healthv1.Health_WatchClient
+		var conns []*grpc.ClientConn
+		var routes []*Route
+		for _, resends := range []bool{true, false} {
+			conn, route := w.reach(3, resends)
+			watch, err := healthv1.NewHealthClient(conn).Watch(t.Context(), new(healthv1.HealthCheckRequest))
+			if err == nil {
+				_, err = watch.Recv()
+			}
+			if err != nil || !route.Relayed() {
+				t.Fatalf("resends %t: %v, relayed: %t", resends, err, route.Relayed())
+			}
+			watches, conns, routes = append(watches, watch), append(conns, conn), append(routes, route)
 		}
-		if err != nil || !route.Relayed() {
-			t.Fatalf("resends %t: %v, relayed: %t", resends, err, route.Relayed())
+		healed := time.Now()
+		w.setCut(1, 3, false)
+		if _, err := watches[0].Recv(); err == nil || time.Since(healed) < directTime-quietTime {
+			t.Errorf("the connection of an owner that resends: %v after %v", err, time.Since(healed))
 		}
-		watches, conns, routes = append(watches, watch), append(conns, conn), append(routes, route)
-	}
-	healed := time.Now()
-	w.setCut(1, 3, false)
-	if _, err := watches[0].Recv(); err == nil || time.Since(healed) < directTime-quietTime {
-		t.Errorf("the connection of an owner that resends: %v after %v", err, time.Since(healed))
-	}
-	if err := w.check(conns[1]); err != nil || !routes[1].Relayed() {
-		t.Errorf("a call over the other: %v, relayed: %t", err, routes[1].Relayed())
-	}
-	if _, err := watches[1].Recv(); err == nil || time.Since(healed) < quietAfter-quietTime {
-		t.Errorf("the other connection: %v after %v", err, time.Since(healed))
-	}
-	for i, conn := range conns {
-		if err := w.check(conn); err != nil || routes[i].Relayed() {
-			t.Errorf("connection %d: %v, relayed: %t", i, err, routes[i].Relayed())
+		if err := w.check(conns[1]); err != nil || !routes[1].Relayed() {
+			t.Errorf("a call over the other: %v, relayed: %t", err, routes[1].Relayed())
 		}
-	}
+		if _, err := watches[1].Recv(); err == nil || time.Since(healed) < quietAfter-quietTime {
+			t.Errorf("the other connection: %v after %v", err, time.Since(healed))
+		}
+		for i, conn := range conns {
+			if err := w.check(conn); err != nil || routes[i].Relayed() {
+				t.Errorf("connection %d: %v, relayed: %t", i, err, routes[i].Relayed())
+			}
+		}
+	})
 }
 
 // A node connects only members that it reaches, and not too many.
 func TestWhatIsNotCarried(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t, 4)
-	w.shards.Nodes = append(w.shards.Nodes, shardmap.Node{ID: 9, Addr: w.shards.Nodes[3].Addr, State: shardmap.NodeRemoved})
-	w.setCut(2, 4, true)
-	client := flotillav1.NewRelayClient(w.conn(w.shards.Nodes[1].Addr, func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, 1, addr) }))
-	ask := func(cluster string, from, to, node uint64) error {
-		s, err := client.Connect(t.Context())
-		if err != nil {
-			t.Fatal(err)
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 4)
+		w.shards.Nodes = append(w.shards.Nodes, shardmap.Node{ID: 9, Addr: w.shards.Nodes[3].Addr, State: shardmap.NodeRemoved})
+		w.setCut(2, 4, true)
+		client := flotillav1.NewRelayClient(w.conn(w.shards.Nodes[1].Addr, func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, 1, addr) }))
+		ask := func(cluster string, from, to, node uint64) error {
+			s, err := client.Connect(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.Send(&flotillav1.RelayPiece{Node: node, Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: from, ToNode: to}})
+			_, err = s.Recv()
+			return err
 		}
-		s.Send(&flotillav1.RelayPiece{Node: node, Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: from, ToNode: to}})
-		_, err = s.Recv()
-		return err
-	}
-	for _, x := range []struct {
-		about          string
-		cluster        string
-		from, to, node uint64
-		want           codes.Code
-	}{
-		{"another cluster", "d", 1, 2, 3, codes.FailedPrecondition},
-		{"no cluster", "", 1, 2, 3, codes.FailedPrecondition},
-		{"meant for another node", "c", 1, 3, 3, codes.FailedPrecondition},
-		{"from nobody", "c", 0, 2, 3, codes.FailedPrecondition},
-		{"from a removed node", "c", 9, 2, 3, codes.FailedPrecondition},
-		{"to the node itself", "c", 1, 2, 2, codes.FailedPrecondition},
-		{"to the caller", "c", 1, 2, 1, codes.FailedPrecondition},
-		{"to a removed node", "c", 1, 2, 9, codes.FailedPrecondition},
-		{"to an unknown node", "c", 1, 2, 77, codes.FailedPrecondition},
-		{"to a node out of reach", "c", 1, 2, 4, codes.Unavailable},
-		{"the first", "c", 1, 2, 3, codes.OK},
-		{"the second", "c", 1, 2, 3, codes.OK},
-		{"one too many", "c", 1, 2, 3, codes.ResourceExhausted},
-	} {
-		if err := ask(x.cluster, x.from, x.to, x.node); status.Code(err) != x.want {
-			t.Errorf("%s: %v, want %v", x.about, err, x.want)
+		for _, x := range []struct {
+			about          string
+			cluster        string
+			from, to, node uint64
+			want           codes.Code
+		}{
+			{"another cluster", "d", 1, 2, 3, codes.FailedPrecondition},
+			{"no cluster", "", 1, 2, 3, codes.FailedPrecondition},
+			{"meant for another node", "c", 1, 3, 3, codes.FailedPrecondition},
+			{"from nobody", "c", 0, 2, 3, codes.FailedPrecondition},
+			{"from a removed node", "c", 9, 2, 3, codes.FailedPrecondition},
+			{"to the node itself", "c", 1, 2, 2, codes.FailedPrecondition},
+			{"to the caller", "c", 1, 2, 1, codes.FailedPrecondition},
+			{"to a removed node", "c", 1, 2, 9, codes.FailedPrecondition},
+			{"to an unknown node", "c", 1, 2, 77, codes.FailedPrecondition},
+			{"to a node out of reach", "c", 1, 2, 4, codes.Unavailable},
+			{"the first", "c", 1, 2, 3, codes.OK},
+			{"the second", "c", 1, 2, 3, codes.OK},
+			{"one too many", "c", 1, 2, 3, codes.ResourceExhausted},
+		} {
+			if err := ask(x.cluster, x.from, x.to, x.node); status.Code(err) != x.want {
+				t.Errorf("%s: %v, want %v", x.about, err, x.want)
+			}
 		}
-	}
+	})
 }
 
 // If no node reaches a node, dialing it fails as if there were no relay, and costs few calls.
 func TestADeadNode(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t, 4)
-	for id := raft.NodeID(1); id < 4; id++ {
-		w.setCut(id, 4, true)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	if conn, err := w.nodes[0].NewRoute(true).Dial(ctx, w.shards.Nodes[3].Addr); err == nil {
-		t.Errorf("connected over %v", conn.RemoteAddr())
-	}
-	for _, n := range w.nodes[1:3] {
-		if asked := n.carries.Load(); asked != 1 {
-			t.Errorf("node %d was asked %d times", n.id, asked)
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 4)
+		for id := raft.NodeID(1); id < 4; id++ {
+			w.setCut(id, 4, true)
 		}
-	}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if conn, err := w.nodes[0].NewRoute(true).Dial(ctx, w.shards.Nodes[3].Addr); err == nil {
+			t.Errorf("connected over %v", conn.RemoteAddr())
+		}
+		for _, n := range w.nodes[1:3] {
+			if asked := n.carries.Load(); asked != 1 {
+				t.Errorf("node %d was asked %d times", n.id, asked)
+			}
+		}
+	})
 }
 
 // pieces is one side of a stream in memory, whose other side is its peer.

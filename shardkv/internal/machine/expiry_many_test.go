@@ -6,13 +6,14 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestExpiredKeysGoInOneOrder checks that every replica removes the same keys with an entry,
 // whatever it has looked up in advance, and also if other keys get an earlier expiry meanwhile.
 func TestExpiredKeysGoInOneOrder(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range size.Of[uint64](t, 4, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		a, b := newRig(t), newRig(t)
 		due := epoch + 1000

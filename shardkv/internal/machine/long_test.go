@@ -5,8 +5,8 @@ package machine
 import (
 	"fmt"
 	"testing"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -16,22 +16,23 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 	r := newPebbleRig(t)
 	r.born(t, epoch, 1)
 	const atOnce, keys = 1000, 300_000
-	began := time.Now()
-	for first := 0; first < keys; first += atOnce {
-		e := entry{stamp: epoch}
-		for i := range atOnce {
-			o := put(fmt.Sprint("k", first+i), "v")
-			o.TTL = 60_000
-			e.commands = append(e.commands, EncodeCommand(plain(0, o)))
+	made := cputime.Of(func() {
+		for first := 0; first < keys; first += atOnce {
+			e := entry{stamp: epoch}
+			for i := range atOnce {
+				o := put(fmt.Sprint("k", first+i), "v")
+				o.TTL = 60_000
+				e.commands = append(e.commands, EncodeCommand(plain(0, o)))
+			}
+			r.apply(t, e)
 		}
-		r.apply(t, e)
-	}
-	made := time.Since(began)
-	began = time.Now()
-	for stamp := epoch + 60_100; r.machine.due <= stamp; {
-		r.one(t, stamp, TimeOnly{})
-	}
-	if gone := time.Since(began); gone > 5*made {
+	})
+	gone := cputime.Of(func() {
+		for stamp := epoch + 60_100; r.machine.due <= stamp; {
+			r.one(t, stamp, TimeOnly{})
+		}
+	})
+	if gone > 5*made {
 		t.Errorf("%d keys were written in %v and expired in %v", keys, made, gone)
 	}
 }
@@ -43,25 +44,41 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 	r := newPebbleRig(t)
 	r.born(t, epoch, 1)
 	const atOnce = 1024
-	began := time.Now()
-	for first := 1; first < many; first += atOnce {
-		e := entry{stamp: epoch}
-		for i := range atOnce {
-			e.commands = append(e.commands, EncodeCommand(numbered(0, SessionID{Client: uint64(first + i), Birth: epoch}, 1, 1, put("k", "v"))))
+	made := cputime.Of(func() {
+		for first := 1; first < many; first += atOnce {
+			e := entry{stamp: epoch}
+			for i := range atOnce {
+				e.commands = append(e.commands, EncodeCommand(numbered(0, SessionID{Client: uint64(first + i), Birth: epoch}, 1, 1, put("k", "v"))))
+			}
+			r.apply(t, e)
 		}
-		r.apply(t, e)
-	}
-	made := time.Since(began)
-	began = time.Now()
-	for stamp := epoch + sessionLife.Milliseconds(); r.machine.kept.sessions > 0; {
-		r.one(t, stamp, TimeOnly{})
-		r.view(t, func(view *statestore.View) error {
-			v := shardView{view: snapshotView{view}, inc: r.machine.shards[0].Incarnation, time: stamp}
-			_, _, err := v.scan(Span{Limit: 10})
-			return err
-		})
-	}
-	if ended := time.Since(began); ended > 5*made {
+	})
+	ended := cputime.Of(func() {
+		for stamp := epoch + sessionLife.Milliseconds(); r.machine.kept.sessions > 0; {
+			r.one(t, stamp, TimeOnly{})
+			r.view(t, func(view *statestore.View) error {
+				v := shardView{view: snapshotView{view}, inc: r.machine.shards[0].Incarnation, time: stamp}
+				_, _, err := v.scan(Span{Limit: 10})
+				return err
+			})
+		}
+	})
+	if ended > 5*made {
 		t.Errorf("%d sessions were made in %v and ended in %v", many, made, ended)
 	}
 }
+
+func TestLongExpiredKeysGoInOneOrder(t *testing.T) { TestExpiredKeysGoInOneOrder(t) }
+
+// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+
+func TestLongCommandsSurviveTheCodec(t *testing.T) { TestCommandsSurviveTheCodec(t) }
+func TestLongEventsAreTheWrites(t *testing.T)      { TestEventsAreTheWrites(t) }
+func TestLongTheRing(t *testing.T)                 { TestTheRing(t) }
+func TestLongTheMachineIsTheSpec(t *testing.T)     { TestTheMachineIsTheSpec(t) }
+func TestLongRestartsDoNotShow(t *testing.T)       { TestRestartsDoNotShow(t) }
+func TestLongReplicasAgree(t *testing.T)           { TestReplicasAgree(t) }
+func TestLongAMoveDoesNotShow(t *testing.T)        { TestAMoveDoesNotShow(t) }
+func TestLongWhatASpanMeets(t *testing.T)          { TestWhatASpanMeets(t) }
+func TestLongSlotsAgainstASet(t *testing.T)        { TestSlotsAgainstASet(t) }
+func TestLongManyOpenAnswers(t *testing.T)         { TestManyOpenAnswers(t) }

@@ -157,15 +157,17 @@ func TestFailuresAreCountedApart(t *testing.T) {
 }
 
 func TestRunEndsWithItsContext(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	start := time.Now()
-	if _, err := Run(ctx, &stub{}, Workload{Clients: 2, Pipeline: 1, Keys: 1, Duration: time.Hour, Rate: 1}, NewMeter(2)); err != nil {
-		t.Fatal(err)
-	}
-	if took := time.Since(start); took > 5*time.Second {
-		t.Fatalf("after %v", took)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		start := time.Now()
+		if _, err := Run(ctx, &stub{}, Workload{Clients: 2, Pipeline: 1, Keys: 1, Duration: time.Hour, Rate: 1}, NewMeter(2)); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(start); took != 50*time.Millisecond {
+			t.Fatalf("after %v", took)
+		}
+	})
 }
 
 func TestPrepareWritesWhatReadsWillFind(t *testing.T) {

@@ -1,0 +1,12 @@
+// Package cputime measures work for tests that tell a linear algorithm from a quadratic one. Unlike
+// the clock, CPU time does not advance while other processes have the CPU, or while this one is stopped.
+package cputime
+
+import "time"
+
+// Of returns the CPU time that the process uses while work runs. The test must not be parallel.
+func Of(work func()) time.Duration {
+	before := used()
+	work()
+	return used() - before
+}

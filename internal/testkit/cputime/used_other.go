@@ -1,0 +1,8 @@
+//go:build !unix
+
+package cputime
+
+import "time"
+
+// used falls back on the clock.
+func used() time.Duration { return time.Duration(time.Now().UnixNano()) }
