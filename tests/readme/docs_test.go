@@ -75,7 +75,7 @@ func TestNamedTestsExist(t *testing.T) {
 	tests := testsByName(t)
 	for path, text := range files(t, ".md") {
 		for _, name := range testName.FindAllString(text, -1) {
-			if tests[name] == nil && name != "TestNAME" && name != "FuzzNAME" {
+			if tests[name] == nil && !strings.HasSuffix(name, "NAME") {
 				t.Errorf("%s names %s, which does not exist", path, name)
 			}
 		}
@@ -87,7 +87,7 @@ func TestNamedTestsExist(t *testing.T) {
 func TestNamedTestsAreThere(t *testing.T) {
 	short := map[string]string{ // as explained at the top of docs/faults.md
 		"core": "raft", "machine": "shardkv/internal/machine", "topology": "shardctrler/internal/topology",
-		"process": "tests/process", "chaos": "tests/chaos", "s3": "tests/s3",
+		"process": "tests/process", "chaos": "tests/chaos", "s3": "tests/s3", "virtual": "tests/virtual",
 		"repository": "internal/ops/backup/repository",
 		"logstore":   "raft/logstore", "statestore": "raft/statestore", "multiraft": "raft/multiraft", "transport": "raft/transport",
 	}
