@@ -63,6 +63,9 @@ func checkStatus(ctx context.Context, g *globals) (found statusCheckJSON, err er
 			found.Warnings = append(found.Warnings, "waiting for "+what)
 		}
 	}
+	if text := report.SurvivalOf(s).ZoneWarning(s); text != "" {
+		found.Warnings = append(found.Warnings, plainText(text))
+	}
 	found.OK = len(found.Problems) == 0
 	return found, nil
 }

@@ -29,11 +29,14 @@ func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 		c.Start(add("b"))
 		c.Start(add("c"))
 		c.LeadersRest = false
-		wait.For(t, "the check names the weak zone", func() bool {
-			problems := report.Problems(c.Status())
-			return len(problems) == 1 && strings.HasPrefix(problems[0], "the loss of zone a would stop a group") && len(c.Map().Groups[0].Members) == 5
-		})
+		warning := func() string { s := c.Status(); return report.SurvivalOf(s).ZoneWarning(s) }
+		wait.For(t, "the config group has five members", func() bool { return len(c.Map().Groups[0].Members) == 5 })
+		c.Settle()
+		if got := warning(); !strings.HasPrefix(got, "the loss of zone a would stop a group") {
+			t.Errorf("with three of five voters in one zone, the warning is %q", got)
+		}
 		c.Start(add("b"))
+		wait.For(t, "the warning ends", func() bool { return warning() == "" })
 		c.Settle()
 		m, voters := c.Map(), make(map[string]int)
 		for _, member := range m.Groups[0].Members {

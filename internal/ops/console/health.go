@@ -181,7 +181,7 @@ func nameOrID(n *flotillav1.Node) string {
 }
 
 func weakZones(v report.Survival, s *flotillav1.ClusterStatus) []Problem {
-	text := v.ZoneProblem(s)
+	text := v.ZoneWarning(s)
 	if text == "" {
 		return nil
 	}

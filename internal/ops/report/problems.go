@@ -55,12 +55,8 @@ func Problems(s *flotillav1.ClusterStatus) []string {
 			all = append(all, fmt.Sprintf("group %d has %s", group.Id, strings.Join(wrong, " and ")))
 		}
 	}
-	survival := SurvivalOf(s)
-	for _, short := range survival.Problems() {
+	for _, short := range SurvivalOf(s).Problems() {
 		all = append(all, short.Text)
-	}
-	if text := survival.ZoneProblem(s); text != "" {
-		all = append(all, text)
 	}
 	for _, w := range s.TxnWaits {
 		if IsTxnProblem(w) {

@@ -239,9 +239,10 @@ func (v Survival) Problems() []Shortage {
 // zonesMin is how many zones, and replicas, a group needs to survive the loss of any zone.
 const zonesMin = 3
 
-// ZoneProblem names the zones whose loss would stop a group, although the cluster has enough zones and
+// ZoneWarning names the zones whose loss would stop a group, although the cluster has enough zones and
 // replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
-func (v Survival) ZoneProblem(s *flotillav1.ClusterStatus) string {
+// It must not fail status --check: upgrades wait for that, and a cluster may lack the nodes to mend it.
+func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
 	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.Weak) == 0 || v.Failures < v.Planned || v.unzoned {
 		return ""
 	}
