@@ -11,6 +11,8 @@
 
 GO   ?= go
 TAGS := browser,chaos,long,process
+# Each of these tags replaces a file of the product in a binary that a test builds. They exclude each other.
+VARIANTS := protocolfirst protocolnext wrongreads
 
 # Go compiles every dependency anew for each set of flags. So tests, linters and the binaries that tests build
 # share one set, which is quick to compile. Only the race detector and the product need others.
@@ -35,7 +37,7 @@ LONG := $(TEST) -count=1 -tags process,long
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
@@ -58,7 +60,7 @@ gate: $(GATE) ## the tests that every change passes; fails on an unexpected skip
 	@$(GATE) run -strict $(MAKE) unit readme api race process
 
 ci: $(GATE) ## all tests beyond the gate; fails on an unexpected skip. ".ci/install ci" installs their tools
-	@$(GATE) run -strict $(MAKE) --keep-going modules long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
+	@$(GATE) run -strict $(MAKE) --keep-going modules peers long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
 
 release: ## binaries, packages and images in dist/; PLATFORMS="linux/amd64" picks
 	$(call timed,release,GOFLAGS='$(OWN)' deploy/release)
@@ -72,6 +74,8 @@ lint: export GOGC := 200
 lint: fmt-check size-check generated ## formatting, vet, staticcheck (of all build tags), sizes of files, generated code
 	$(call timed,vet,$(GO) vet -tags $(TAGS) ./... && $(GO) vet $(UNTAGGED))
 	$(call timed,staticcheck,$(GO) tool staticcheck -tags $(TAGS) ./... && $(GO) tool staticcheck $(UNTAGGED))
+	$(call timed,variants,(for tag in $(VARIANTS); do packages=$$(git grep -lx "//go:build $$tag" -- '*.go' | $(PACKAGES)); \
+	  $(GO) vet -tags $$tag $$packages && $(GO) tool staticcheck -tags $$tag $$packages || exit; done))
 
 fmt-check:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$out" || { echo "not gofmt-ed: $$out"; exit 1; }
@@ -82,8 +86,14 @@ size-check: # a binary in the repository stays in every clone for ever
 generated:
 	$(call timed,generated,.ci/generated)
 
-modules: ## each Go module of the repository builds and is tidy; asks the registry of Go modules
+modules: ## each Go module of the repository builds, passes vet and is tidy; asks the registry of Go modules
 	$(call timed,modules,.ci/modules)
+
+peers: $(GATE) ## the tests of the program behind bench-peers
+	$(call timed,peers,$(TEST) -C tests/peers -count=1 .)
+
+valkey: test-build ## the rules of users for databases, compared with a server of Valkey 9.1: make valkey SERVER=PATH
+	$(LONG) -timeout 30m ./tests/process -v -run '^TestDatabaseRulesAsValkey$$' -valkey-server $(or $(SERVER),valkey-server)
 
 unit: $(GATE) ## the quick tests of all packages
 	$(call timed,unit,$(FEW) $(UNIT) ./...)
@@ -149,6 +159,7 @@ chaos-archive: $(GATE) ## an archive of backups during random faults: make chaos
 
 chaos-short: test-build ## all tests of tests/chaos: each fault once, on real processes, and half a minute of drawn ones
 	$(call timed,chaos-short,$(TEST) -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 1h -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))
+	$(call timed,chaos-proxies,$(CHAOS) -timeout 1h -duration 30s -chaos.seed 4711 -chaos.network proxies -run '^TestChaos$$')
 
 SIM = $(GO) run ./tests/sim/$(or $(LIMITS),run) $(if $(ONLY),-$(ONLY))
 
@@ -161,6 +172,7 @@ soak: ## seeds of the simulation until told to stop, or for DURATION, with LIMIT
 load: build $(GATE) ## DURATION of full load with flat memory, and the long tests at full size
 	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v \
 	  -run '^(TestSoak|TestAwayUnderLoad|TestAStoppedNodeCostsNoMemory|TestNewReplicaSpeed|TestManyKeys|TestManyGroups|TestPagesCost|TestRedisBenchmarkOnACluster|TestIncrementsThroughEverything|TestOnceThroughEverything|TestCachesFollowTheCluster|TestOthersDuringLargeRequests)$$' -soak $(or $(DURATION),10m)
+	$(MEASURED) $(LONG) -timeout 1h ./tests/process -v -run '^TestRightsSpeed$$' -rights-rounds 24
 	$(TEST) -count=1 -timeout 1h -tags long ./node -run '^TestLongTenNodes$$' -v -scale-bytes 1000000000
 	$(TEST) -count=1 -timeout 1h ./tests/sim -run '^(TestEachStepOfAMove|TestAnOperatorsHour)$$' -all-steps -orders 1h
 	$(TEST) -count=1 -timeout 2h ./shardctrler -run '^TestPlansInAnyHistory$$' -rapid.checks=$(or $(HISTORIES),100000)

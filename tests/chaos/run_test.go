@@ -305,7 +305,7 @@ func (r *runner) summary(t *testing.T, title string) {
 		fmt.Sprintf("  verdict     %s", verdict),
 	}
 	for _, kind := range slices.Sorted(maps.Keys(r.skipped)) {
-		lines = append(lines, fmt.Sprintf("  SKIPPED     %s: %s", kind, r.skipped[kind]))
+		t.Logf("SKIPPED the fault %s: %s", kind, r.skipped[kind])
 	}
 	t.Log("\n" + strings.Join(lines, "\n"))
 }
