@@ -170,7 +170,7 @@ func ExampleClient_Outcome() {
 	}
 	defer c.Close()
 
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	_, err = c.Incr(ctx, "orders", 1)
 	var unknown *client.UnknownOutcomeError

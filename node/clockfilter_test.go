@@ -117,10 +117,9 @@ func TestWallClock(t *testing.T) {
 
 // TestUptime: it advances as fast as the clock.
 func TestUptime(t *testing.T) {
-	before, began := uptime(), time.Now()
-	for time.Since(began) < 20*time.Millisecond {
-		time.Sleep(time.Millisecond)
-	}
+	began := time.Now()
+	before := uptime()
+	time.Sleep(20 * time.Millisecond)
 	if by, want := uptime()-before, time.Since(began); by < 19*time.Millisecond || by > want+time.Millisecond {
 		t.Errorf("the uptime has advanced by %v in %v", by, want)
 	}

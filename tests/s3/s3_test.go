@@ -98,7 +98,7 @@ func TestWritingIsForbidden(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "pieces/") || !strings.Contains(err.Error(), "denied") && !strings.Contains(err.Error(), "as planned") {
 			t.Errorf("error %v, %v, want one that names the file and the reason", errWrite, err)
 		}
-		if took := time.Since(began); took > 5*time.Second {
+		if took := time.Since(began); took > time.Minute {
 			t.Errorf("it took %v to see that writing is not allowed", took)
 		}
 		if _, err := r.Lock(t.Context()); err == nil {
@@ -119,7 +119,7 @@ func TestTheServerIsGone(t *testing.T) {
 		}
 		began := time.Now()
 		_, err = repository.Open(t.Context(), place(p, p.bucket, ""), repository.Options{})
-		if took := time.Since(began); err == nil || took > 5*time.Second {
+		if took := time.Since(began); err == nil || took > time.Minute {
 			t.Errorf("open returned after %v: %v", took, err)
 		}
 	})

@@ -56,7 +56,7 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 		}
 		s.suffer()
 		writing.Wait()
-		wait.Within(s.t, recoveryMax, allHave("new"))
+		wait.Promised(s.t, recoveryMax, allHave("new"))
 
 		var spared, victims longest
 		for _, c := range caches {

@@ -66,7 +66,7 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 		s.end()
 		last := e.put("last", 0)
 		for _, w := range watchers {
-			wait.Within(s.t, failoverMax, func() error { return w.lacks(last) })
+			wait.Promised(s.t, failoverMax, func() error { return w.lacks(last) })
 		}
 		s.finish()
 		for _, w := range watchers {

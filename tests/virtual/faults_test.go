@@ -146,7 +146,7 @@ func (s *scene) begin() {
 func (s *scene) end() {
 	sleepUntil(s.strikeAt.Add(faultLasts))
 	s.mend(s)
-	wait.Within(s.t, recoveryMax, s.Unsettled)
+	wait.Promised(s.t, recoveryMax, s.Unsettled)
 }
 
 // every calls f at a steady pace until the scene finishes. One call is under way at the strike.

@@ -204,6 +204,6 @@ func TestAGroupWithoutAMajority(t *testing.T) {
 
 		c.Start(victim)
 		c.WaitReady(victim)
-		wait.Within(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lost, others[0]}) })
+		wait.Promised(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lost, others[0]}) })
 	})
 }

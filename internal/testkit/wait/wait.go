@@ -1,7 +1,7 @@
 // Package wait is the one way in which tests poll. It works in real and in virtual time.
 //
 // A test that only needs something to happen uses [For] or [NoError], whose deadline is generous.
-// A test that checks a promised time uses [Within], in virtual time.
+// A test that checks a promised time uses [Promised], in virtual time.
 package wait
 
 import (
@@ -38,12 +38,21 @@ func NoError(t testing.TB, check func() error) {
 	Within(t, Deadline, check)
 }
 
-// Within is NoError with another limit: a promise in virtual time, or more than the Deadline for
-// long work.
+// Within is NoError with a longer limit, for long work.
 func Within(t testing.TB, limit time.Duration, check func() error) {
 	t.Helper()
 	if err := Poll(limit, check); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// Promised is NoError for a promise, in virtual time: check must have returned nil within the limit.
+func Promised(t testing.TB, limit time.Duration, check func() error) {
+	t.Helper()
+	began := time.Now()
+	Within(t, limit, check)
+	if took := time.Since(began); took > limit {
+		t.Fatalf("it took %v, but %v is promised", took, limit)
 	}
 }
 

@@ -29,17 +29,18 @@ func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Clus
 		time.Sleep(time.Until(now)) // a bubble begins in the year 2000, before the process and its certificates
 		net := memnet.New()
 		clients := net.Host(ClientHost)
-		t.Cleanup(func() {
-			clients.Kill()
-			time.Sleep(lingerMax)
-		})
-		c := OnLoopback(t, start)
-		c.Net, c.clients, c.LeadersRest = net, clients, true
+		var c *Cluster[N]
 		hung := time.AfterFunc(hangsAfter, func() {
 			debug.SetTraceback("all")
 			panic(fmt.Sprintf("%s has not ended after %v of virtual time. The nodes' logs end with:\n%s", t.Name(), hangsAfter, c.log))
 		})
-		defer hung.Stop()
+		t.Cleanup(func() {
+			hung.Stop()
+			clients.Kill()
+			time.Sleep(lingerMax)
+		})
+		c = OnLoopback(t, start)
+		c.Net, c.clients, c.LeadersRest = net, clients, true
 		test(t, c)
 	})
 }

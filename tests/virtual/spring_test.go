@@ -1,0 +1,86 @@
+package virtual
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestSpringSession sends the commands of Spring Session, which CI cannot install. They were read from its source.
+func TestSpringSession(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		replaySpringSession(t, c.Redis(0), c.Redis(1))
+	})
+}
+
+// replaySpringSession follows RedisIndexedSessionRepository as of July 2026. One application listens, and another changes sessions.
+func replaySpringSession(t *testing.T, listener, other *redis.Client) {
+	const (
+		deleted, expired = "__keyevent@0__:del", "__keyevent@0__:expired"
+		created          = "spring:session:event:0:created:"
+		sessions         = "spring:session:sessions:"
+	)
+	ctx := t.Context()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	// ConfigureNotifyKeyspaceEventsAction sends CONFIG SET only if one of these classes is missing.
+	config, err := listener.ConfigGet(ctx, "notify-keyspace-events").Result()
+	must(err)
+	for _, class := range "Egx" {
+		if !strings.ContainsRune(config["notify-keyspace-events"], class) {
+			t.Errorf("CONFIG GET returns %v, without %c", config, class)
+		}
+	}
+	events := listener.Subscribe(ctx, deleted, expired)
+	defer events.Close()
+	must(events.PSubscribe(ctx, created+"*"))
+	for range 3 {
+		_, err := events.ReceiveTimeout(ctx, wait.Deadline)
+		must(err)
+	}
+	hears := func(channel, payload string) {
+		t.Helper()
+		for {
+			m, err := events.ReceiveTimeout(ctx, 5*time.Second)
+			if err != nil {
+				t.Fatalf("no message %q on %s: %v", payload, channel, err)
+			}
+			if m, is := m.(*redis.Message); is && m.Channel == channel && m.Payload == payload {
+				return
+			}
+		}
+	}
+
+	// A session is a hash, and an empty key whose end is the end of the session. The hash lives five minutes longer.
+	life := func(id string, seconds int, end string) {
+		shadow := sessions + "expires:" + id
+		must(other.HMSet(ctx, sessions+id, "creationTime", 1, "maxInactiveInterval", seconds, "lastAccessedTime", 1).Err())
+		must(other.Publish(ctx, created+id, "attributes").Err())
+		hears(created+id, "attributes")
+		must(other.Append(ctx, shadow, "").Err())
+		must(other.Expire(ctx, shadow, time.Duration(seconds)*time.Second).Err())
+		must(other.Expire(ctx, sessions+id, time.Duration(seconds+300)*time.Second).Err())
+		if end == deleted {
+			must(other.Del(ctx, shadow).Err())
+		}
+		hears(end, shadow)
+		if fields, err := listener.HGetAll(ctx, sessions+id).Result(); len(fields) != 3 {
+			t.Errorf("after %s, the session is %v (%v)", end, fields, err)
+		}
+	}
+	life("session-1", 1800, deleted)
+	life("session-2", 1, expired)
+}
