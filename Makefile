@@ -29,8 +29,8 @@ MEASURED := FLOTILLA_BIN='$(CURDIR)/bin/flotilla'
 # All tests run through tests/gate, which lists what was skipped, and fails if nothing has run.
 GATE := bin/test/gate
 TEST := $(GATE) test
-# Many tests wait for clocks, so more of them run at once than a small machine has cores.
-UNIT := $(TEST) -parallel 4 -timeout 20m
+# Many tests wait for clocks and disks, so more of them run at once than the machine has cores.
+UNIT := $(TEST) -p $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1) -parallel 4 -timeout 20m
 # Property tests (package rapid) draw a fifth of their usual cases, and half of the steps.
 FEW  := RAPID_CHECKS=20 RAPID_STEPS=15
 LONG := $(TEST) -count=1 -tags process,long
