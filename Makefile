@@ -35,6 +35,10 @@ UNIT := $(TEST) -p $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1) -parallel 4 -
 FEW  := RAPID_CHECKS=20 RAPID_STEPS=15
 LONG := $(TEST) -count=1 -tags process,long
 
+# With a larger heap the compiler and the quick tests need a fifth less CPU. The limit is for each process.
+unit test-build generated $(GATE): export GOGC := 400
+unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
+
 MAKEFLAGS += --no-print-directory
 
 .PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded

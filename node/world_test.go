@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -19,6 +20,7 @@ import (
 // belong in tests/virtual.
 type world struct {
 	*embedded.Cluster[*Node]
+	t *testing.T
 	// adjust may change the options of a node before each start.
 	adjust func(i int, o *Options)
 }
@@ -28,14 +30,14 @@ func inWorld(t *testing.T, test func(t *testing.T, cl *world)) {
 	t.Parallel()
 	cl := new(world)
 	embedded.Virtual(t, cl.launch, func(t *testing.T, c *embedded.Cluster[*Node]) {
-		cl.Cluster = c
+		cl.Cluster, cl.t = c, t
 		test(t, cl)
 	})
 }
 
 // onLoopback is for tests of the machine's own network and time.
 func onLoopback(t *testing.T) *world {
-	cl := new(world)
+	cl := &world{t: t}
 	cl.Cluster = embedded.OnLoopback(t, cl.launch)
 	return cl
 }
@@ -84,7 +86,7 @@ func (n testNode) stop()                  { n.cl.Stop(n.index) }
 func (n testNode) kill()                  { n.cl.Kill(n.index) }
 func (n testNode) dir() string            { return n.cl.Nodes[n.index].DataDir }
 func (n testNode) client() *client.Client { return n.cl.Client(n.index) }
-func (n testNode) redis() *redis.Client   { return n.cl.Redis(n.index) }
+func (n testNode) redis() *redis.Client   { return goredis.At(n.cl.t, n.cl.Cluster.Cluster, n.index) }
 
 func (n testNode) get(path string) (status int, body string) { return n.cl.Get(n.index, path) }
 

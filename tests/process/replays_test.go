@@ -12,5 +12,6 @@ import (
 // TestReplays sends the commands of Redis Insight, which CI cannot install. They were read from its source.
 func TestReplays(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	javaScript("the replay of Redis Insight", "insight.js", "ioredis").try(t, []string{c.RESP(2)})
+	insight := javaScript("the replay of Redis Insight", "insight.js", "ioredis")
+	insight.try(t, []string{c.RESP(2)})
 }

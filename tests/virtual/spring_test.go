@@ -8,6 +8,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -17,7 +18,7 @@ func TestSpringSession(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
-		replaySpringSession(t, c.Redis(0), c.Redis(1))
+		replaySpringSession(t, goredis.At(t, c.Cluster.Cluster, 0), goredis.At(t, c.Cluster.Cluster, 1))
 	})
 }
 

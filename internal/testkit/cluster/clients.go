@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
@@ -82,22 +81,6 @@ func (c *Cluster) ClientAs(config *tls.Config, nodes ...int) *client.Client {
 	}
 	c.t.Cleanup(func() { kv.Close() })
 	return kv
-}
-
-// Redis returns a client of a node's Redis port that never sends a command twice. It is closed when
-// the test ends.
-func (c *Cluster) Redis(i int) *redis.Client {
-	return c.RedisWith(redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
-}
-
-// RedisWith is Redis with the given address, login and certificates.
-func (c *Cluster) RedisWith(o redis.Options) *redis.Client {
-	config := o.TLSConfig
-	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
-	o.MaxRetries, o.DialTimeout, o.ReadTimeout = -1, wait.Deadline, wait.Deadline
-	r := redis.NewClient(&o)
-	c.t.Cleanup(func() { r.Close() })
-	return r
 }
 
 // Browser returns an HTTP client with the given certificates, or none.

@@ -10,7 +10,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
@@ -127,6 +130,12 @@ func (c *Cluster) Must(args ...string) (stdout string) {
 	}
 	return stdout
 }
+
+// Redis returns a client of a node's Redis port; see goredis.At.
+func (c *Cluster) Redis(i int) *redis.Client { return goredis.At(c.t, c.Cluster, i) }
+
+// RedisWith is Redis with the given address, login and certificates.
+func (c *Cluster) RedisWith(o redis.Options) *redis.Client { return goredis.With(c.t, c.Cluster, o) }
 
 // backend implements cluster.Backend.
 type backend struct{ *Cluster }

@@ -1,0 +1,30 @@
+// Package goredis connects go-redis to a cluster of the harness. It is a package of its own, because
+// each package that sees the types of go-redis takes seconds longer to compile.
+package goredis
+
+import (
+	"context"
+	"net"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// At returns a client of a node's Redis port that never sends a command twice. It is closed when the
+// test ends.
+func At(t testing.TB, c *cluster.Cluster, i int) *redis.Client {
+	return With(t, c, redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
+}
+
+// With is At with the given address, login and certificates.
+func With(t testing.TB, c *cluster.Cluster, o redis.Options) *redis.Client {
+	config := o.TLSConfig
+	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
+	o.MaxRetries, o.DialTimeout, o.ReadTimeout = -1, wait.Deadline, wait.Deadline
+	r := redis.NewClient(&o)
+	t.Cleanup(func() { r.Close() })
+	return r
+}
