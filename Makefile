@@ -105,15 +105,17 @@ unit: $(GATE) ## the quick tests of all packages
 long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
 	$(call timed,long,$(UNIT) -tags long -run '^TestLong' $$(git grep -l '^//go:build long$$' -- '*_test.go' | $(PACKAGES)))
 
-# The gate runs the race detector on the packages that serve requests. make ci runs it on the other concurrent ones.
-RACE    := CGO_ENABLED=1 $(FEW) $(UNIT) -race
-SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/(logstore|multiraft|statestore|transport)|internal/(etcd|redis/pubsub))(/|$$)'
+# The gate runs the race detector on the packages that serve requests. The tests of node also take it through the stores
+# and multiraft, whose own tests need minutes with it. make ci runs those, and the other concurrent packages.
+# Only the compiler gets a larger heap, because the race detector multiplies a test's memory.
+race-on  = export CGO_ENABLED=1; GOGC=400 $(GO) list -race -test -export $(1) >/dev/null && $(FEW) $(UNIT) -race $(1)
+SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/transport|internal/(etcd|redis/pubsub))(/|$$)'
 
 race: $(GATE) ## the race detector on the concurrent packages that serve requests; needs a C compiler
-	$(call timed,race,$(RACE) $$(.ci/concurrent | grep -E $(SERVING)))
+	$(call timed,race,$(call race-on,$$(.ci/concurrent | grep -E $(SERVING))))
 
 race-rest: $(GATE) ## the race detector on the other concurrent packages
-	$(call timed,race-rest,$(RACE) $$(.ci/concurrent | grep -Ev $(SERVING)))
+	$(call timed,race-rest,$(call race-on,$$(.ci/concurrent | grep -Ev $(SERVING))))
 
 api: $(GATE) ## Go programs that were written for a release still compile; needs the git history
 	$(call timed,api,$(TEST) -C tests/compat/goapi -count=1 -timeout 15m .)
