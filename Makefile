@@ -78,7 +78,7 @@ lint: export GOGC := 200
 lint: fmt-check size-check generated ## formatting, vet, staticcheck (of all build tags), sizes of files, generated code
 	$(call timed,vet,$(GO) vet -tags $(TAGS) ./... && $(GO) vet $(UNTAGGED))
 	$(call timed,staticcheck,$(GO) tool staticcheck -tags $(TAGS) ./... && $(GO) tool staticcheck $(UNTAGGED))
-	$(call timed,variants,(for tag in $(VARIANTS); do packages=$$(git grep -lx "//go:build $$tag" -- '*.go' | $(PACKAGES)); \
+	$(call timed,variants,(for tag in $(VARIANTS); do packages=$$(git grep -l "^//go:build $$tag\$$" -- '*.go' | $(PACKAGES)); \
 	  $(GO) vet -tags $$tag $$packages && $(GO) tool staticcheck -tags $$tag $$packages || exit; done))
 
 fmt-check:
@@ -107,12 +107,13 @@ long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
 
 # The gate runs the race detector on the packages that serve requests. The tests of node also take it through the stores
 # and multiraft, whose own tests need minutes with it. make ci runs those, and the other concurrent packages.
+# node comes first, because it takes longest.
 # Only the compiler gets a larger heap, because the race detector multiplies a test's memory.
 race-on  = export CGO_ENABLED=1; GOGC=400 $(GO) list -race -test -export $(1) >/dev/null && $(FEW) $(UNIT) -race $(1)
 SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/transport|internal/(etcd|redis/pubsub))(/|$$)'
 
 race: $(GATE) ## the race detector on the concurrent packages that serve requests; needs a C compiler
-	$(call timed,race,$(call race-on,$$(.ci/concurrent | grep -E $(SERVING))))
+	$(call timed,race,$(call race-on,./node $$(.ci/concurrent | grep -E $(SERVING))))
 
 race-rest: $(GATE) ## the race detector on the other concurrent packages
 	$(call timed,race-rest,$(call race-on,$$(.ci/concurrent | grep -Ev $(SERVING))))

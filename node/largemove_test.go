@@ -1,0 +1,37 @@
+//go:build long
+
+package node
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+)
+
+// TestLongALargeShardMoves there and back, in more pages than its read-back is
+// committed after.
+func TestLongALargeShardMoves(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		const shard, values = 5, 80
+		value := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 256<<10) }
+		key := func(i int) string { return fmt.Sprintf("{%s}%d", keyIn(shard, 16), i) }
+		c, ctx := nodes[0].client(), t.Context()
+		for i := range values {
+			if _, err := c.Put(ctx, key(i), value(i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, from := cl.Locate(key(0))
+		for _, to := range []uint64{from%4 + 2, from} {
+			if m := cl.MoveShard(shard, to); m.BytesTotal < values*256<<10 {
+				t.Fatalf("the move ended as %+v", m)
+			}
+			for i := range values {
+				if got, err := c.Get(ctx, key(i)); err != nil || !bytes.Equal(got.Value, value(i)) {
+					t.Fatalf("value %d has %d bytes: %v", i, len(got.Value), err)
+				}
+			}
+		}
+	})
+}
