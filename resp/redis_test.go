@@ -1,9 +1,9 @@
 package resp
 
 import (
-	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
@@ -965,30 +965,20 @@ func TestSameAsRedis(t *testing.T) {
 				s, _ := startModel(t, 64, nil)
 				real, ours := dial(t, redis), dial(t, s.Addr().String())
 				real.do("FLUSHALL")
+				began := time.Now()
 				for _, c := range []*rawClient{real, ours} {
 					c.do("HELLO", version)
 				}
 				for _, line := range strings.Split(strings.TrimSpace(script.script), "\n") {
 					args := scriptLine(line)
 					want, got := real.do(args...), ours.do(args...)
-					if !sameReply(want, got) {
+					if !redistest.Same(args, got, want, began) {
 						t.Errorf("%q\n ours: %q\nRedis: %q", args, got, want)
 					}
 				}
 			})
 		}
 	}
-}
-
-// sameReply compares replies; milliseconds left may differ by what passes
-// between the two.
-func sameReply(want, got string) bool {
-	if want == got {
-		return true
-	}
-	var a, b int
-	n, _ := fmt.Sscanf(want+got, ":%d\r\n:%d", &a, &b)
-	return n == 2 && a > 50_000 && a < 1_000_000 && b > a-1000 && b < a+1000
 }
 
 // TestGlobAsRedis matches patterns with keys here and there.

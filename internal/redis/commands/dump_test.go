@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
@@ -215,6 +216,7 @@ func TestRestoreIsLimited(t *testing.T) {
 
 func TestRestoredKeysExpire(t *testing.T) {
 	here := newLocal()
+	here.now = time.Now().UnixMilli()
 	dump := signedDump([]byte("\x00\x01a"))
 	for _, c := range []struct{ ttl, option, want string }{
 		{"100000", "replace", ":100\r\n"}, {"1", "absttl", ":-2\r\n"}, {"0", "absttl", ":-1\r\n"},

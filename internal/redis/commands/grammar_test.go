@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
@@ -32,7 +33,7 @@ func randomLikeRedis(t *testing.T, seed uint64, g grammar, first string, steps i
 	t.Helper()
 	redis := redistest.Start(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	here := newLocal()
+	here, began := newLocal(), time.Now()
 	if here.resp3 = seed%2 == 1; here.resp3 {
 		redis.Do(t, "hello", "3")
 	}
@@ -42,7 +43,7 @@ func randomLikeRedis(t *testing.T, seed uint64, g grammar, first string, steps i
 		if slices.Contains(unordered, args[0]) {
 			want, got = sortLines(want), sortLines(got)
 		}
-		if got != want {
+		if !redistest.Same(args, got, want, began) {
 			t.Fatalf("seed %d: %s\n got %q\nwant %q", seed, line, got, want)
 		}
 	}

@@ -145,13 +145,13 @@ func words(line string) []string {
 	return args
 }
 
-// likeRedis runs the lines of a script here and at a real Redis, in RESP 2 and 3. All replies must be equal,
-// byte for byte.
+// likeRedis runs the lines of a script here and at a real Redis, in RESP 2 and 3. All replies must be the same;
+// see redistest.Same.
 func likeRedis(t *testing.T, script string) {
 	t.Helper()
 	redis := redistest.Start(t)
 	for _, resp3 := range []bool{false, true} {
-		here := newLocal()
+		here, began := newLocal(), time.Now()
 		here.resp3 = resp3
 		redis.Do(t, "flushall")
 		if resp3 {
@@ -162,7 +162,7 @@ func likeRedis(t *testing.T, script string) {
 			if len(args) == 0 {
 				continue
 			}
-			if want, got := redis.Do(t, args...), here.do(args...); got != want {
+			if want, got := redis.Do(t, args...), here.do(args...); !redistest.Same(args, got, want, began) {
 				t.Errorf("RESP3 %v: %s\n got %q\nwant %q", resp3, strings.TrimSpace(line), got, want)
 			}
 		}

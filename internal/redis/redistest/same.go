@@ -1,0 +1,39 @@
+package redistest
+
+import (
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Same reports whether two servers have replied the same to a command, in a comparison that began at
+// the given time.
+//
+// Replies must be equal byte for byte, except those that count time. The servers get each command one
+// after the other, so these may differ by the time that has passed, and by one unit for rounding.
+func Same(args []string, a, b string, began time.Time) bool {
+	if a == b {
+		return true
+	}
+	var unit time.Duration
+	switch name := strings.ToLower(args[0]); {
+	case name == "pttl":
+		unit = time.Millisecond
+	case name == "ttl", name == "object" && len(args) > 1 && strings.EqualFold(args[1], "idletime"):
+		unit = time.Second
+	default:
+		return false
+	}
+	x, y := count(a), count(b)
+	return x >= 0 && y >= 0 && max(x, y)-min(x, y) <= int64(time.Since(began)/unit)+1
+}
+
+// count returns the number of an integer reply, or -1.
+func count(reply string) int64 {
+	text, isInteger := strings.CutPrefix(strings.TrimSpace(reply), ":")
+	n, err := strconv.ParseInt(text, 10, 64)
+	if !isInteger || err != nil {
+		return -1
+	}
+	return n
+}
