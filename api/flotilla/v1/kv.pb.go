@@ -771,7 +771,10 @@ type Request struct {
 	// refusal is recorded, and `replayed` is set, because no attempt will ever have an effect. Redis commands whose keys
 	// have moved apart run as on any keys of several groups. The answer to an Outcome has the results of other ops in the
 	// order of their shards. It needs feature level 3.
-	Spread        bool `protobuf:"varint,18,opt,name=spread,proto3" json:"spread,omitempty"`
+	Spread bool `protobuf:"varint,18,opt,name=spread,proto3" json:"spread,omitempty"`
+	// A linearizable read that a follower may answer if it can do so soon, and exactly as the leader would. Otherwise the
+	// answer is NOT_LEADER, and the caller asks the leader. Followers of release 0.3.0 always answer so.
+	Nearby        bool `protobuf:"varint,19,opt,name=nearby,proto3" json:"nearby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -928,6 +931,13 @@ func (x *Request) GetGraceMs() uint32 {
 func (x *Request) GetSpread() bool {
 	if x != nil {
 		return x.Spread
+	}
+	return false
+}
+
+func (x *Request) GetNearby() bool {
+	if x != nil {
+		return x.Nearby
 	}
 	return false
 }
@@ -2593,9 +2603,10 @@ type Response struct {
 	SpentUs uint64 `protobuf:"varint,18,opt,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
 	LogUs   uint64 `protobuf:"varint,19,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`
 	// Only if the request has times set:
-	ApplyUs       uint64 `protobuf:"varint,20,opt,name=apply_us,json=applyUs,proto3" json:"apply_us,omitempty"` // how much of log_us it took to apply the entry, with others
-	Node          uint64 `protobuf:"varint,21,opt,name=node,proto3" json:"node,omitempty"`                      // that answers
-	NoSpace       bool   `protobuf:"varint,11,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"` // with INVALID: nothing is wrong with the request, but the group's nodes have no room for more data
+	ApplyUs       uint64 `protobuf:"varint,20,opt,name=apply_us,json=applyUs,proto3" json:"apply_us,omitempty"`          // how much of log_us it took to apply the entry, with others
+	Node          uint64 `protobuf:"varint,21,opt,name=node,proto3" json:"node,omitempty"`                               // that answers
+	NoSpace       bool   `protobuf:"varint,11,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`          // with INVALID: nothing is wrong with the request, but the group's nodes have no room for more data
+	LeaderOnly    bool   `protobuf:"varint,22,opt,name=leader_only,json=leaderOnly,proto3" json:"leader_only,omitempty"` // with NOT_LEADER, to a nearby read: the replica works, but this read needs the leader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2773,6 +2784,13 @@ func (x *Response) GetNode() uint64 {
 func (x *Response) GetNoSpace() bool {
 	if x != nil {
 		return x.NoSpace
+	}
+	return false
+}
+
+func (x *Response) GetLeaderOnly() bool {
+	if x != nil {
+		return x.LeaderOnly
 	}
 	return false
 }
@@ -3464,7 +3482,7 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x120\n" +
 	"\brequests\x18\x02 \x03(\v2\x14.flotilla.v1.RequestR\brequests\"D\n" +
 	"\rBatchResponse\x123\n" +
-	"\tresponses\x18\x01 \x03(\v2\x15.flotilla.v1.ResponseR\tresponses\"\x80\x05\n" +
+	"\tresponses\x18\x01 \x03(\v2\x15.flotilla.v1.ResponseR\tresponses\"\x98\x05\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3485,7 +3503,8 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\x05times\x18\x0f \x01(\bR\x05times\x12\x16\n" +
 	"\x06moment\x18\x10 \x01(\x03R\x06moment\x12\x19\n" +
 	"\bgrace_ms\x18\x11 \x01(\rR\agraceMs\x12\x16\n" +
-	"\x06spread\x18\x12 \x01(\bR\x06spread\"\x8b\x01\n" +
+	"\x06spread\x18\x12 \x01(\bR\x06spread\x12\x16\n" +
+	"\x06nearby\x18\x13 \x01(\bR\x06nearby\"\x8b\x01\n" +
 	"\rProgramAnswer\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12.\n" +
 	"\asession\x18\x02 \x01(\v2\x14.flotilla.v1.SessionR\asession\x12\x1a\n" +
@@ -3646,7 +3665,7 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\tclient_id\x18\x01 \x01(\x06R\bclientId\x12\x19\n" +
 	"\bbirth_ms\x18\x02 \x01(\x03R\abirthMs\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x16\n" +
-	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\"\x9b\x05\n" +
+	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\"\xbc\x05\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12%\n" +
 	"\x04code\x18\x02 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
@@ -3671,7 +3690,9 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\x06log_us\x18\x13 \x01(\x04R\x05logUs\x12\x19\n" +
 	"\bapply_us\x18\x14 \x01(\x04R\aapplyUs\x12\x12\n" +
 	"\x04node\x18\x15 \x01(\x04R\x04node\x12\x19\n" +
-	"\bno_space\x18\v \x01(\bR\anoSpace\"\x82\x01\n" +
+	"\bno_space\x18\v \x01(\bR\anoSpace\x12\x1f\n" +
+	"\vleader_only\x18\x16 \x01(\bR\n" +
+	"leaderOnly\"\x82\x01\n" +
 	"\tTxnAnswer\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12-\n" +
 	"\aresults\x18\x02 \x03(\v2\x13.flotilla.v1.ResultR\aresults\x12\x16\n" +
