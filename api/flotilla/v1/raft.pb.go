@@ -1037,17 +1037,24 @@ func (x *ReadIndexReply) GetIndex() uint64 {
 }
 
 type LivenessPing struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Envelope      *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
-	Seq           uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
-	ClockMs       int64                  `protobuf:"varint,3,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`               // the sender's clock, unix milliseconds
-	EchoBoot      uint64                 `protobuf:"varint,4,opt,name=echo_boot,json=echoBoot,proto3" json:"echo_boot,omitempty"`            // the boot number last heard from the receiver; 0: nothing heard
-	EchoSeq       uint64                 `protobuf:"varint,5,opt,name=echo_seq,json=echoSeq,proto3" json:"echo_seq,omitempty"`               // the last sequence number heard from the receiver
-	EchoDelayUs   int64                  `protobuf:"varint,6,opt,name=echo_delay_us,json=echoDelayUs,proto3" json:"echo_delay_us,omitempty"` // how long ago it was heard
-	RttUs         int64                  `protobuf:"varint,7,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`                     // measured round trip; -1: unknown
-	Leaving       bool                   `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`                              // the sender stops: it takes no leadership
-	DiskFull      uint32                 `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`            // 0: its disk has room, or it does not say; 1: no room for new data; 2: nearly nothing is left
-	Finder        bool                   `protobuf:"varint,10,opt,name=finder,proto3" json:"finder,omitempty"`                               // its finder port is open, so Redis clients may be sent to it
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Envelope    *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	Seq         uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
+	ClockMs     int64                  `protobuf:"varint,3,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`               // the sender's clock, unix milliseconds
+	EchoBoot    uint64                 `protobuf:"varint,4,opt,name=echo_boot,json=echoBoot,proto3" json:"echo_boot,omitempty"`            // the boot number last heard from the receiver; 0: nothing heard
+	EchoSeq     uint64                 `protobuf:"varint,5,opt,name=echo_seq,json=echoSeq,proto3" json:"echo_seq,omitempty"`               // the last sequence number heard from the receiver
+	EchoDelayUs int64                  `protobuf:"varint,6,opt,name=echo_delay_us,json=echoDelayUs,proto3" json:"echo_delay_us,omitempty"` // how long ago it was heard
+	RttUs       int64                  `protobuf:"varint,7,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`                     // measured round trip; -1: unknown
+	Leaving     bool                   `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`                              // the sender stops: it takes no leadership
+	DiskFull    uint32                 `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`            // 0: its disk has room, or it does not say; 1: no room for new data; 2: nearly nothing is left
+	Finder      bool                   `protobuf:"varint,10,opt,name=finder,proto3" json:"finder,omitempty"`                               // its finder port is open, so Redis clients may be sent to it
+	// How often the sender wants pings in both directions. 0: it has an earlier version, and needs all of them;
+	// 1: never; 2: slowly; 3: quickly. The higher wish of the two nodes counts.
+	Pace          uint32          `protobuf:"varint,11,opt,name=pace,proto3" json:"pace,omitempty"`
+	Receiving     bool            `protobuf:"varint,12,opt,name=receiving,proto3" json:"receiving,omitempty"`  // bytes from the receiver have arrived since the sender's last ping
+	Watches       bool            `protobuf:"varint,13,opt,name=watches,proto3" json:"watches,omitempty"`      // the sender watches all nodes
+	Silent        []uint64        `protobuf:"varint,14,rep,packed,name=silent,proto3" json:"silent,omitempty"` // to a node that watches: nodes that do not answer the sender's pings
+	Roster        *LivenessRoster `protobuf:"bytes,15,opt,name=roster,proto3" json:"roster,omitempty"`         // from a node that watches, in a stream's first ping and after each change
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1152,6 +1159,85 @@ func (x *LivenessPing) GetFinder() bool {
 	return false
 }
 
+func (x *LivenessPing) GetPace() uint32 {
+	if x != nil {
+		return x.Pace
+	}
+	return 0
+}
+
+func (x *LivenessPing) GetReceiving() bool {
+	if x != nil {
+		return x.Receiving
+	}
+	return false
+}
+
+func (x *LivenessPing) GetWatches() bool {
+	if x != nil {
+		return x.Watches
+	}
+	return false
+}
+
+func (x *LivenessPing) GetSilent() []uint64 {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
+func (x *LivenessPing) GetRoster() *LivenessRoster {
+	if x != nil {
+		return x.Roster
+	}
+	return nil
+}
+
+type LivenessRoster struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Serving       []uint64               `protobuf:"varint,1,rep,packed,name=serving,proto3" json:"serving,omitempty"` // nodes that are up, have their finder port open, and do not stop
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LivenessRoster) Reset() {
+	*x = LivenessRoster{}
+	mi := &file_flotilla_v1_raft_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LivenessRoster) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LivenessRoster) ProtoMessage() {}
+
+func (x *LivenessRoster) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_raft_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LivenessRoster.ProtoReflect.Descriptor instead.
+func (*LivenessRoster) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *LivenessRoster) GetServing() []uint64 {
+	if x != nil {
+		return x.Serving
+	}
+	return nil
+}
+
 // The first message of a stream has envelope, header and transfer and no data;
 // a stream that takes up a broken transfer begins with the same.
 type SnapshotChunk struct {
@@ -1170,7 +1256,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_flotilla_v1_raft_proto_msgTypes[15]
+	mi := &file_flotilla_v1_raft_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1268,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_raft_proto_msgTypes[15]
+	mi := &file_flotilla_v1_raft_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1281,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SnapshotChunk) GetEnvelope() *Envelope {
@@ -1268,7 +1354,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_flotilla_v1_raft_proto_msgTypes[16]
+	mi := &file_flotilla_v1_raft_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1366,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_raft_proto_msgTypes[16]
+	mi := &file_flotilla_v1_raft_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1379,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SnapshotHeader) GetGroup() uint64 {
@@ -1350,7 +1436,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_flotilla_v1_raft_proto_msgTypes[17]
+	mi := &file_flotilla_v1_raft_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1448,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_raft_proto_msgTypes[17]
+	mi := &file_flotilla_v1_raft_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1461,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_raft_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SnapshotReply) GetInstalled() bool {
@@ -1490,7 +1576,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"6\n" +
 	"\x0eReadIndexReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb0\x02\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xc9\x03\n" +
 	"\fLivenessPing\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x19\n" +
@@ -1502,7 +1588,14 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\aleaving\x18\b \x01(\bR\aleaving\x12\x1b\n" +
 	"\tdisk_full\x18\t \x01(\rR\bdiskFull\x12\x16\n" +
 	"\x06finder\x18\n" +
-	" \x01(\bR\x06finder\"\x87\x02\n" +
+	" \x01(\bR\x06finder\x12\x12\n" +
+	"\x04pace\x18\v \x01(\rR\x04pace\x12\x1c\n" +
+	"\treceiving\x18\f \x01(\bR\treceiving\x12\x18\n" +
+	"\awatches\x18\r \x01(\bR\awatches\x12\x16\n" +
+	"\x06silent\x18\x0e \x03(\x04R\x06silent\x123\n" +
+	"\x06roster\x18\x0f \x01(\v2\x1b.flotilla.v1.LivenessRosterR\x06roster\"*\n" +
+	"\x0eLivenessRoster\x12\x18\n" +
+	"\aserving\x18\x01 \x03(\x04R\aserving\"\x87\x02\n" +
 	"\rSnapshotChunk\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x123\n" +
 	"\x06header\x18\x02 \x01(\v2\x1b.flotilla.v1.SnapshotHeaderR\x06header\x12\x16\n" +
@@ -1543,7 +1636,7 @@ func file_flotilla_v1_raft_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_raft_proto_rawDescData
 }
 
-var file_flotilla_v1_raft_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_flotilla_v1_raft_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_flotilla_v1_raft_proto_goTypes = []any{
 	(*Envelope)(nil),           // 0: flotilla.v1.Envelope
 	(*RaftBatch)(nil),          // 1: flotilla.v1.RaftBatch
@@ -1560,9 +1653,10 @@ var file_flotilla_v1_raft_proto_goTypes = []any{
 	(*ReadIndexRequest)(nil),   // 12: flotilla.v1.ReadIndexRequest
 	(*ReadIndexReply)(nil),     // 13: flotilla.v1.ReadIndexReply
 	(*LivenessPing)(nil),       // 14: flotilla.v1.LivenessPing
-	(*SnapshotChunk)(nil),      // 15: flotilla.v1.SnapshotChunk
-	(*SnapshotHeader)(nil),     // 16: flotilla.v1.SnapshotHeader
-	(*SnapshotReply)(nil),      // 17: flotilla.v1.SnapshotReply
+	(*LivenessRoster)(nil),     // 15: flotilla.v1.LivenessRoster
+	(*SnapshotChunk)(nil),      // 16: flotilla.v1.SnapshotChunk
+	(*SnapshotHeader)(nil),     // 17: flotilla.v1.SnapshotHeader
+	(*SnapshotReply)(nil),      // 18: flotilla.v1.SnapshotReply
 }
 var file_flotilla_v1_raft_proto_depIdxs = []int32{
 	0,  // 0: flotilla.v1.RaftBatch.envelope:type_name -> flotilla.v1.Envelope
@@ -1578,20 +1672,21 @@ var file_flotilla_v1_raft_proto_depIdxs = []int32{
 	4,  // 10: flotilla.v1.AppendEntries.entries:type_name -> flotilla.v1.RaftEntry
 	9,  // 11: flotilla.v1.InstallSnapshot.snapshot:type_name -> flotilla.v1.SnapshotMark
 	0,  // 12: flotilla.v1.LivenessPing.envelope:type_name -> flotilla.v1.Envelope
-	0,  // 13: flotilla.v1.SnapshotChunk.envelope:type_name -> flotilla.v1.Envelope
-	16, // 14: flotilla.v1.SnapshotChunk.header:type_name -> flotilla.v1.SnapshotHeader
-	9,  // 15: flotilla.v1.SnapshotHeader.mark:type_name -> flotilla.v1.SnapshotMark
-	1,  // 16: flotilla.v1.RaftTransport.Messages:input_type -> flotilla.v1.RaftBatch
-	14, // 17: flotilla.v1.RaftTransport.Liveness:input_type -> flotilla.v1.LivenessPing
-	15, // 18: flotilla.v1.Bulk.Snapshot:input_type -> flotilla.v1.SnapshotChunk
-	2,  // 19: flotilla.v1.RaftTransport.Messages:output_type -> flotilla.v1.RaftClosed
-	2,  // 20: flotilla.v1.RaftTransport.Liveness:output_type -> flotilla.v1.RaftClosed
-	17, // 21: flotilla.v1.Bulk.Snapshot:output_type -> flotilla.v1.SnapshotReply
-	19, // [19:22] is the sub-list for method output_type
-	16, // [16:19] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	15, // 13: flotilla.v1.LivenessPing.roster:type_name -> flotilla.v1.LivenessRoster
+	0,  // 14: flotilla.v1.SnapshotChunk.envelope:type_name -> flotilla.v1.Envelope
+	17, // 15: flotilla.v1.SnapshotChunk.header:type_name -> flotilla.v1.SnapshotHeader
+	9,  // 16: flotilla.v1.SnapshotHeader.mark:type_name -> flotilla.v1.SnapshotMark
+	1,  // 17: flotilla.v1.RaftTransport.Messages:input_type -> flotilla.v1.RaftBatch
+	14, // 18: flotilla.v1.RaftTransport.Liveness:input_type -> flotilla.v1.LivenessPing
+	16, // 19: flotilla.v1.Bulk.Snapshot:input_type -> flotilla.v1.SnapshotChunk
+	2,  // 20: flotilla.v1.RaftTransport.Messages:output_type -> flotilla.v1.RaftClosed
+	2,  // 21: flotilla.v1.RaftTransport.Liveness:output_type -> flotilla.v1.RaftClosed
+	18, // 22: flotilla.v1.Bulk.Snapshot:output_type -> flotilla.v1.SnapshotReply
+	20, // [20:23] is the sub-list for method output_type
+	17, // [17:20] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_raft_proto_init() }
@@ -1615,7 +1710,7 @@ func file_flotilla_v1_raft_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_raft_proto_rawDesc), len(file_flotilla_v1_raft_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
