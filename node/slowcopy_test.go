@@ -2,7 +2,6 @@ package node
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -18,25 +17,14 @@ func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const values, valueBytes, seconds = 50, 100_000, 100
 		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
-		kv, value := cl.Client(), make([]byte, valueBytes)
-		random := rand.NewChaCha8([32]byte{})
-		for i := range values {
-			random.Read(value)
-			if _, err := kv.Put(t.Context(), fmt.Sprint("value", i), value); err != nil {
-				t.Fatal(err)
-			}
-		}
-		wait.For(t, "the log is cut, so that only a snapshot helps", func() bool {
-			return first.stores.states.Flush() == nil && first.host.Load().Stats().LogCuts >= 2
-		})
+		kv := cl.Client()
+		cl.fillShard(values)
+		first.cutLogs()
 		cl.Start(cl.Add())
 		cl.Settle()
 		cl.Net.Limit(cl.Nodes[0].Host, cl.Nodes[1].Host, values*valueBytes/seconds)
 		began := time.Now()
-		drain := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: cl.ID(0)}}
-		if _, err := cl.Operator(0).ChangeCluster(t.Context(), drain); err != nil {
-			t.Fatal(err)
-		}
+		cl.drain(0)
 		target := cl.ID(1)
 		wait.Within(t, 2*seconds*time.Second, func() error {
 			time.Sleep(time.Second)

@@ -160,6 +160,12 @@ func (s *Server) updateImporter(update func(now time.Time)) {
 	signal(s.drivers.wake)
 }
 
+// SetCopyRate limits how fast all moves into the groups that this node leads copy together, also those
+// under way. With 0, each move copies up to 64 MiB a second.
+func (s *Server) SetCopyRate(bytesPerSecond int64) {
+	s.updateImporter(func(time.Time) { s.drivers.importers.SetRate(bytesPerSecond) })
+}
+
 // proposeImport proposes entries of an import in order. Requests that wait for the shard follow
 // Activate immediately.
 func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries []*machine.MoveEntry, now time.Time) {

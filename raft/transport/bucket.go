@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"sync"
 	"time"
 )
@@ -8,37 +9,58 @@ import (
 // bucket is a token bucket that limits bytes per second. It may go into debt: the caller takes all
 // bytes at once and then waits until the debt is paid. So there is no limit for a single piece.
 type bucket struct {
-	rate  float64 // bytes per second; not positive: no limit
-	burst float64 // the most tokens that it can save
-
-	mu     sync.Mutex // guards all below
-	tokens float64
-	last   time.Time
+	mu      sync.Mutex // guards all below
+	rate    float64    // bytes per second; not positive: no limit
+	tokens  float64
+	last    time.Time
+	changed chan struct{} // closed and replaced when the rate changes
 }
 
 // burstTime is the time for which an unused bucket saves tokens.
 const burstTime = 100 * time.Millisecond
 
 func newBucket(bytesPerSecond int) *bucket {
-	rate := float64(bytesPerSecond)
-	burst := rate * burstTime.Seconds()
-	return &bucket{rate: rate, burst: burst, tokens: burst}
+	b := &bucket{changed: make(chan struct{})}
+	b.setRate(bytesPerSecond)
+	return b
 }
 
-// take takes n bytes and returns how long to wait before they are sent.
-func (b *bucket) take(now time.Time, n int) time.Duration {
-	if b.rate <= 0 {
-		return 0
-	}
+// setRate changes the rate. It forgives the debt, which may take very long to pay at the old rate.
+func (b *bucket) setRate(bytesPerSecond int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if rate := float64(bytesPerSecond); rate != b.rate {
+		b.rate, b.tokens = rate, rate*burstTime.Seconds()
+		close(b.changed)
+		b.changed = make(chan struct{})
+	}
+}
+
+// take takes n bytes and returns how long to wait before they are sent. The channel ends the wait.
+func (b *bucket) take(now time.Time, n int) (time.Duration, <-chan struct{}) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.rate <= 0 {
+		return 0, nil
+	}
 	if !b.last.IsZero() {
-		b.tokens = min(b.burst, b.tokens+max(0, now.Sub(b.last).Seconds())*b.rate)
+		b.tokens = min(b.rate*burstTime.Seconds(), b.tokens+max(0, now.Sub(b.last).Seconds())*b.rate)
 	}
 	b.last = now
 	b.tokens -= float64(n)
-	if b.tokens >= 0 {
-		return 0
+	return time.Duration(max(0, -b.tokens) / b.rate * float64(time.Second)), b.changed
+}
+
+// wait returns when n bytes may be sent, or with the error of ctx.
+func (b *bucket) wait(ctx context.Context, now time.Time, n int) error {
+	if d, changed := b.take(now, n); d > 0 {
+		timer := time.NewTimer(d)
+		defer timer.Stop()
+		select {
+		case <-timer.C:
+		case <-changed:
+		case <-ctx.Done():
+		}
 	}
-	return time.Duration(-b.tokens / b.rate * float64(time.Second))
+	return ctx.Err()
 }

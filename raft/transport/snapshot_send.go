@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,12 @@ func newSnapshotSender(t *Transport) *snapshotSender {
 		slots:  make(chan struct{}, t.opts.Limits.SnapshotSendsMax),
 		bucket: newBucket(t.opts.Limits.SnapshotBytesPerSecond),
 	}
+}
+
+// SetSnapshotRate replaces Limits.SnapshotBytesPerSecond, also for the snapshots in progress. 0 returns
+// to that limit.
+func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
+	t.snapshotsOut.bucket.setRate(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
 }
 
 // SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. next
@@ -213,7 +220,7 @@ func (s *sending) converse(ctx context.Context, stream snapshotClient, replies *
 type snapshotClient = grpc.BidiStreamingClient[flotillav1.SnapshotChunk, flotillav1.SnapshotReply]
 
 func (s *sending) sendChunk(ctx context.Context, stream snapshotClient, c chunk) error {
-	if tick.Sleep(ctx, s.t.snapshotsOut.bucket.take(s.t.opts.Clock(), len(c.data))) != nil {
+	if s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), len(c.data)) != nil {
 		return nil // the caller's loop checks ctx
 	}
 	if err := stream.Send(c.encode()); err != nil && !errors.Is(err, io.EOF) {

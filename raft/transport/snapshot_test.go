@@ -471,7 +471,7 @@ func TestBucketHoldsTheRate(t *testing.T) {
 	now := time.Unix(1000, 0)
 	var total time.Duration
 	for range 50 {
-		wait := b.take(now, 100)
+		wait, _ := b.take(now, 100)
 		total += wait
 		now = now.Add(wait)
 	}
@@ -480,13 +480,13 @@ func TestBucketHoldsTheRate(t *testing.T) {
 		t.Errorf("5,000 bytes at 1,000/s took %v", total)
 	}
 	now = now.Add(time.Hour)
-	if wait := b.take(now, 100); wait != 0 {
+	if wait, _ := b.take(now, 100); wait != 0 {
 		t.Errorf("after a pause: waits %v", wait)
 	}
-	if wait := b.take(now, 1000); wait < 900*time.Millisecond {
+	if wait, _ := b.take(now, 1000); wait < 900*time.Millisecond {
 		t.Errorf("an hour was saved up: waits %v", wait)
 	}
-	if wait := newBucket(-1).take(now, 1<<30); wait != 0 {
+	if wait, _ := newBucket(-1).take(now, 1<<30); wait != 0 {
 		t.Errorf("no limit: waits %v", wait)
 	}
 }

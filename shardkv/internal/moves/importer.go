@@ -15,12 +15,6 @@ import (
 // differs from what was handed off.
 const attemptsMax = 3
 
-// copyBytesPerSecond limits how fast a move copies a shard, and reads the copy back for
-// comparison. It is a fraction of what disks and networks can do, so that they can go on
-// serving. Changes made during the copy are not limited, because the move must catch up with
-// them.
-const copyBytesPerSecond = 64 << 20
-
 // comparedPages is how many pages are compared before the progress is committed, unless the
 // server's limits say otherwise. A new leader continues from there.
 const comparedPages = 64
@@ -63,7 +57,9 @@ type Importer struct {
 
 	failures int       // in a row
 	retryAt  time.Time // do nothing before
-	copyAt   time.Time // do not ask for a page of the copy before
+
+	own    pace  // of this import alone
+	shared *pace // of all imports of the node; it counts instead if it has a rate. May be nil
 
 	began time.Time // when the source answered first; zero if it has not
 	// sourceLevel is the source's feature level when it sent its last page. Nothing from the source
@@ -163,7 +159,7 @@ func (v *Importer) nextServed(now time.Time, x Target) Action {
 	if !v.phase.served() {
 		v.succeeded()
 		v.phase, v.comparison.through = comparingPages, x.Import.Compared
-		v.page, v.copyAt, v.cancelRefused = nil, time.Time{}, false
+		v.page, v.own, v.cancelRefused = nil, pace{}, false
 	}
 	page := v.page
 	v.page = nil
@@ -206,11 +202,10 @@ func (v *Importer) ask(x Target, want flotillav1.PullRequest_Want, from []byte) 
 	return Action{Ask: &flotillav1.PullRequest{Group: uint64(x.Source()), Shard: uint64(x.Shard), Migration: uint64(x.Record.Migration), Generation: x.Import.Generation, Want: want, From: from}}
 }
 
-// askForCopy asks for the next page of the source's copy, unless that would exceed
-// copyBytesPerSecond.
+// askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
 func (v *Importer) askForCopy(now time.Time, x Target, from []byte) Action {
-	if now.Before(v.copyAt) {
-		return Action{Wait: v.copyAt.Sub(now)}
+	if next := v.pace().next; now.Before(next) {
+		return Action{Wait: next.Sub(now)}
 	}
 	return v.ask(x, flotillav1.PullRequest_WANT_SCAN, from)
 }
@@ -272,7 +267,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
-		v.copyAt = now.Add(time.Duration(PageBytes(r)) * time.Second / copyBytesPerSecond)
+		v.pace().copied(now, PageBytes(r))
 		if !v.phase.served() {
 			v.phase = copying
 		}

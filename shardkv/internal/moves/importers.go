@@ -30,6 +30,7 @@ type ImportID struct {
 type Importers struct {
 	byID      map[ImportID]*Importer
 	restUntil map[raft.GroupID]time.Time
+	pace      pace
 }
 
 // NewImporters returns Importers without any.
@@ -42,7 +43,7 @@ func NewImporters() *Importers {
 func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	v := m.byID[id]
 	if v == nil {
-		v = &Importer{retryAt: m.restUntil[id.Group]}
+		v = &Importer{shared: &m.pace, retryAt: m.restUntil[id.Group]}
 		v.comparison.pagesMax = comparedPages
 		m.byID[id] = v
 	}

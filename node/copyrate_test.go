@@ -1,0 +1,77 @@
+package node
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// fillShard writes incompressible values of 100 kB into a shard of 16.
+func (cl *world) fillShard(values int) (key string) {
+	kv, value, random := cl.Client(), make([]byte, 100_000), rand.NewChaCha8([32]byte{})
+	for i := range values {
+		random.Read(value)
+		key = fmt.Sprintf("{%s}%d", keyIn(0, 16), i)
+		succeed(kv.Put(cl.t.Context(), key, value))(cl.t)
+	}
+	return key
+}
+
+// cutLogs waits until only a snapshot can bring a new replica up to date.
+func (n testNode) cutLogs() {
+	wait.For(n.cl.t, "the log is cut", func() bool {
+		return n.stores.states.Flush() == nil && n.host.Load().Stats().LogCuts >= 2
+	})
+}
+
+// drain begins to move all replicas away from a node.
+func (cl *world) drain(i int) {
+	change := &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: cl.ID(i)}
+	succeed(cl.Operator(i).ChangeCluster(cl.t.Context(), &flotillav1.ChangeClusterRequest{Change: change}))(cl.t)
+}
+
+func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.foundAs(1, cluster.Shape{Groups: 2})[0]
+		shard, from := cl.Locate(cl.fillShard(10))
+		n.setCopyRate(1000)
+		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - from}
+		order := succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
+		time.Sleep(5 * time.Second)
+		if cl.Map().Shards[shard].Group != from {
+			t.Fatal("the shard has moved faster than the rate allows")
+		}
+		n.setCopyRate(0)
+		began := time.Now()
+		if m := cl.WaitMove(order.MoveId); m.Phase != "done" || time.Since(began) > 2*time.Second {
+			t.Errorf("%v after the rate was lifted, the move is %v", time.Since(began), m)
+		}
+	})
+}
+
+func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		cl.fillShard(10)
+		first.cutLogs()
+		second := cl.add()
+		cl.Settle()
+		first.setCopyRate(1000)
+		cl.drain(0)
+		time.Sleep(10 * time.Second)
+		arrived := func() bool { return second.transport.Stats().SnapshotBytesReceived >= 1_000_000 }
+		if arrived() {
+			t.Fatal("the snapshot has arrived faster than the rate allows")
+		}
+		first.setCopyRate(0)
+		time.Sleep(time.Second)
+		if !arrived() {
+			t.Error("the snapshot has not arrived a second after the rate was lifted")
+		}
+	})
+}
