@@ -336,6 +336,7 @@ func (x *RegisterResponse) GetMap() *ShardMap {
 type GetMapRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Linearizable  bool                   `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
+	ChangesSince  *uint64                `protobuf:"fixed64,2,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"` // as in WatchMapRequest; ignored with linearizable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -377,11 +378,21 @@ func (x *GetMapRequest) GetLinearizable() bool {
 	return false
 }
 
+func (x *GetMapRequest) GetChangesSince() uint64 {
+	if x != nil && x.ChangesSince != nil {
+		return *x.ChangesSince
+	}
+	return 0
+}
+
 type WatchMapRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	AfterRevision uint64                 `protobuf:"varint,1,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"` // send only what is newer
 	Origin        bool                   `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`                                    // the watch ends when the node asked has no up-to-date replica of the config group
 	Users         bool                   `protobuf:"varint,3,opt,name=users,proto3" json:"users,omitempty"`                                      // the maps have the users; only nodes may ask for that
+	// If set, maps may come as changes. It is the digest of the map that the caller has; 0: it has none.
+	// Releases up to 0.3.0 ignore this, and send whole maps.
+	ChangesSince  *uint64 `protobuf:"fixed64,4,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -437,6 +448,13 @@ func (x *WatchMapRequest) GetUsers() bool {
 	return false
 }
 
+func (x *WatchMapRequest) GetChangesSince() uint64 {
+	if x != nil && x.ChangesSince != nil {
+		return *x.ChangesSince
+	}
+	return 0
+}
+
 type ShardMap struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -445,8 +463,10 @@ type ShardMap struct {
 	Shards        []*Assignment          `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"` // indexed by shard
 	Groups        []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
 	Nodes         []*Node                `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Level         uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"` // feature level of the cluster; 0: 1
-	Users         *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`  // only for nodes; absent: they were never changed
+	Level         uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`     // feature level of the cluster; 0: 1
+	Users         *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`      // only for nodes; absent: they were never changed
+	Digest        uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"` // names this map; only if changes_since was set
+	Change        *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`   // absent: the map is whole
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -537,6 +557,99 @@ func (x *ShardMap) GetUsers() *Users {
 	return nil
 }
 
+func (x *ShardMap) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
+func (x *ShardMap) GetChange() *MapChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+// MapChange turns a ShardMap into a change of another map, its base. Then shards, groups and nodes have only
+// the elements that are new or differ. All other fields are as in a whole map.
+type MapChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The digest of the base: that of the previous map of the stream, or for the first one changes_since.
+	Base          uint64   `protobuf:"fixed64,1,opt,name=base,proto3" json:"base,omitempty"`
+	Shards        []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"` // the number of each element of ShardMap.shards
+	RemovedGroups []uint64 `protobuf:"varint,3,rep,packed,name=removed_groups,json=removedGroups,proto3" json:"removed_groups,omitempty"`
+	RemovedNodes  []uint64 `protobuf:"varint,4,rep,packed,name=removed_nodes,json=removedNodes,proto3" json:"removed_nodes,omitempty"`
+	SameUsers     bool     `protobuf:"varint,5,opt,name=same_users,json=sameUsers,proto3" json:"same_users,omitempty"` // the users are those of the base
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MapChange) Reset() {
+	*x = MapChange{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MapChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MapChange) ProtoMessage() {}
+
+func (x *MapChange) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MapChange.ProtoReflect.Descriptor instead.
+func (*MapChange) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *MapChange) GetBase() uint64 {
+	if x != nil {
+		return x.Base
+	}
+	return 0
+}
+
+func (x *MapChange) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *MapChange) GetRemovedGroups() []uint64 {
+	if x != nil {
+		return x.RemovedGroups
+	}
+	return nil
+}
+
+func (x *MapChange) GetRemovedNodes() []uint64 {
+	if x != nil {
+		return x.RemovedNodes
+	}
+	return nil
+}
+
+func (x *MapChange) GetSameUsers() bool {
+	if x != nil {
+		return x.SameUsers
+	}
+	return false
+}
+
 // Users are the users of the cluster; see the Access service.
 type Users struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -549,7 +662,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +674,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +687,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Users) GetRevision() uint64 {
@@ -609,7 +722,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +734,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +747,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *User) GetName() string {
@@ -668,7 +781,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -680,7 +793,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -693,7 +806,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Assignment) GetGroup() uint64 {
@@ -722,7 +835,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +847,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +860,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Group) GetId() uint64 {
@@ -790,7 +903,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +915,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +928,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GroupMember) GetReplicaId() uint64 {
@@ -862,7 +975,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -874,7 +987,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -887,7 +1000,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Node) GetId() uint64 {
@@ -958,7 +1071,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1083,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1096,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetStatusRequest) GetShards() bool {
@@ -1037,7 +1150,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1162,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1175,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -1188,7 +1301,7 @@ type TxnWait struct {
 
 func (x *TxnWait) Reset() {
 	*x = TxnWait{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1200,7 +1313,7 @@ func (x *TxnWait) String() string {
 func (*TxnWait) ProtoMessage() {}
 
 func (x *TxnWait) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1213,7 +1326,7 @@ func (x *TxnWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnWait.ProtoReflect.Descriptor instead.
 func (*TxnWait) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TxnWait) GetGroup() uint64 {
@@ -1276,7 +1389,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1401,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1414,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *NodeStatus) GetNode() *Node {
@@ -1392,7 +1505,7 @@ type GroupStatus struct {
 
 func (x *GroupStatus) Reset() {
 	*x = GroupStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1517,7 @@ func (x *GroupStatus) String() string {
 func (*GroupStatus) ProtoMessage() {}
 
 func (x *GroupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1530,7 @@ func (x *GroupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStatus.ProtoReflect.Descriptor instead.
 func (*GroupStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GroupStatus) GetId() uint64 {
@@ -1503,7 +1616,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1628,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1641,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReplicaStatus) GetReplicaId() uint64 {
@@ -1581,7 +1694,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1706,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1719,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ShardStatus) GetShard() uint64 {
@@ -1668,13 +1781,14 @@ type GetNodeReportRequest struct {
 	// Only include the groups that have changed since this revision; 0: all. The answer then says what
 	// revision it leads to. Releases up to 0.1.0 ignore this, and include all groups.
 	GroupsAfter   *uint64 `protobuf:"varint,6,opt,name=groups_after,json=groupsAfter,proto3,oneof" json:"groups_after,omitempty"`
+	OnlyKeys      bool    `protobuf:"varint,15,opt,name=only_keys,json=onlyKeys,proto3" json:"only_keys,omitempty"` // the report has only node_id and keys. Releases up to 0.3.0 ignore this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetNodeReportRequest) Reset() {
 	*x = GetNodeReportRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1800,7 @@ func (x *GetNodeReportRequest) String() string {
 func (*GetNodeReportRequest) ProtoMessage() {}
 
 func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1813,7 @@ func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReportRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeReportRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetNodeReportRequest) GetShards() bool {
@@ -1744,6 +1858,13 @@ func (x *GetNodeReportRequest) GetGroupsAfter() uint64 {
 	return 0
 }
 
+func (x *GetNodeReportRequest) GetOnlyKeys() bool {
+	if x != nil {
+		return x.OnlyKeys
+	}
+	return false
+}
+
 type NodeReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1771,13 +1892,14 @@ type NodeReport struct {
 	Left          []uint64               `protobuf:"varint,23,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // if partial: groups that this node does not lead any more
 	GroupReplicas uint32                 `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"` // that each group should have; 0: the node has no replica of the config group
 	Snapshots     []*SnapshotProgress    `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // in any order; releases up to 0.3.0 report none
+	Keys          *KeyCounts             `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"`                                         // only with only_keys
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1789,7 +1911,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1802,7 +1924,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *NodeReport) GetNodeId() uint64 {
@@ -1980,6 +2102,111 @@ func (x *NodeReport) GetSnapshots() []*SnapshotProgress {
 	return nil
 }
 
+func (x *NodeReport) GetKeys() *KeyCounts {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// KeyCounts has the numbers of keys in the groups that a node leads.
+type KeyCounts struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Groups        []*GroupKeys           `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyCounts) Reset() {
+	*x = KeyCounts{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyCounts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyCounts) ProtoMessage() {}
+
+func (x *KeyCounts) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyCounts.ProtoReflect.Descriptor instead.
+func (*KeyCounts) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *KeyCounts) GetGroups() []*GroupKeys {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// GroupKeys is the number of keys in a group: exact if they are few, otherwise an estimate.
+type GroupKeys struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Databases     []int64                `protobuf:"varint,2,rep,packed,name=databases,proto3" json:"databases,omitempty"` // keys in database 0, 1 and so on
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupKeys) Reset() {
+	*x = GroupKeys{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupKeys) ProtoMessage() {}
+
+func (x *GroupKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupKeys.ProtoReflect.Descriptor instead.
+func (*GroupKeys) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *GroupKeys) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *GroupKeys) GetDatabases() []int64 {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
 // SnapshotProgress is about a snapshot that the node receives, or that waits there to be sent to a learner.
 type SnapshotProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1993,7 +2220,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2232,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2245,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotProgress) GetGroup() uint64 {
@@ -2061,7 +2288,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2300,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2313,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Absence) GetNodeId() uint64 {
@@ -2127,7 +2354,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2366,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2379,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Requests) GetEndMs() int64 {
@@ -2222,7 +2449,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2461,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2474,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SlowRequest) GetNodeId() uint64 {
@@ -2367,7 +2594,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2606,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2619,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GroupLoad) GetGroup() uint64 {
@@ -2430,7 +2657,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2442,7 +2669,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2455,7 +2682,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ShardLoad) GetShard() uint64 {
@@ -2506,7 +2733,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2518,7 +2745,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2531,7 +2758,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HotKey) GetKey() []byte {
@@ -2571,7 +2798,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2583,7 +2810,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2596,7 +2823,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetConfigRequest) GetNum() uint64 {
@@ -2619,7 +2846,7 @@ type Config struct {
 
 func (x *Config) Reset() {
 	*x = Config{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2631,7 +2858,7 @@ func (x *Config) String() string {
 func (*Config) ProtoMessage() {}
 
 func (x *Config) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2644,7 +2871,7 @@ func (x *Config) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Config.ProtoReflect.Descriptor instead.
 func (*Config) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Config) GetNum() uint64 {
@@ -2692,7 +2919,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2931,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2944,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -2743,7 +2970,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2755,7 +2982,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2768,7 +2995,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -2795,7 +3022,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +3034,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +3047,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Event) GetId() uint64 {
@@ -2909,7 +3136,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3148,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3161,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExecuteRequest) GetClusterId() string {
@@ -3082,7 +3309,7 @@ type Settle struct {
 
 func (x *Settle) Reset() {
 	*x = Settle{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3321,7 @@ func (x *Settle) String() string {
 func (*Settle) ProtoMessage() {}
 
 func (x *Settle) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3334,7 @@ func (x *Settle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settle.ProtoReflect.Descriptor instead.
 func (*Settle) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Settle) GetGroups() []uint64 {
@@ -3158,7 +3385,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3397,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3410,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Recover) GetReplica() uint64 {
@@ -3222,7 +3449,7 @@ type ImportShard struct {
 
 func (x *ImportShard) Reset() {
 	*x = ImportShard{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +3461,7 @@ func (x *ImportShard) String() string {
 func (*ImportShard) ProtoMessage() {}
 
 func (x *ImportShard) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,7 +3474,7 @@ func (x *ImportShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportShard.ProtoReflect.Descriptor instead.
 func (*ImportShard) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImportShard) GetShard() uint64 {
@@ -3303,7 +3530,7 @@ type MoveReport struct {
 
 func (x *MoveReport) Reset() {
 	*x = MoveReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3315,7 +3542,7 @@ func (x *MoveReport) String() string {
 func (*MoveReport) ProtoMessage() {}
 
 func (x *MoveReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3328,7 +3555,7 @@ func (x *MoveReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReport.ProtoReflect.Descriptor instead.
 func (*MoveReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MoveReport) GetId() uint64 {
@@ -3403,7 +3630,7 @@ type TransferLeader struct {
 
 func (x *TransferLeader) Reset() {
 	*x = TransferLeader{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3642,7 @@ func (x *TransferLeader) String() string {
 func (*TransferLeader) ProtoMessage() {}
 
 func (x *TransferLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3655,7 @@ func (x *TransferLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeader.ProtoReflect.Descriptor instead.
 func (*TransferLeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TransferLeader) GetToNode() uint64 {
@@ -3447,7 +3674,7 @@ type ChangeMembership struct {
 
 func (x *ChangeMembership) Reset() {
 	*x = ChangeMembership{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3686,7 @@ func (x *ChangeMembership) String() string {
 func (*ChangeMembership) ProtoMessage() {}
 
 func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3699,7 @@ func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembership.ProtoReflect.Descriptor instead.
 func (*ChangeMembership) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChangeMembership) GetMembers() []*GroupMember {
@@ -3494,7 +3721,7 @@ type Birth struct {
 
 func (x *Birth) Reset() {
 	*x = Birth{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3733,7 @@ func (x *Birth) String() string {
 func (*Birth) ProtoMessage() {}
 
 func (x *Birth) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3746,7 @@ func (x *Birth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Birth.ProtoReflect.Descriptor instead.
 func (*Birth) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Birth) GetShards() []uint64 {
@@ -3550,7 +3777,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3789,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3802,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ExecuteResponse) GetAccepted() bool {
@@ -3630,7 +3857,7 @@ type ReplicaStateRequest struct {
 
 func (x *ReplicaStateRequest) Reset() {
 	*x = ReplicaStateRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3869,7 @@ func (x *ReplicaStateRequest) String() string {
 func (*ReplicaStateRequest) ProtoMessage() {}
 
 func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3882,7 @@ func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateRequest.ProtoReflect.Descriptor instead.
 func (*ReplicaStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReplicaStateRequest) GetGroup() uint64 {
@@ -3682,7 +3909,7 @@ type ReplicaStateResponse struct {
 
 func (x *ReplicaStateResponse) Reset() {
 	*x = ReplicaStateResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3921,7 @@ func (x *ReplicaStateResponse) String() string {
 func (*ReplicaStateResponse) ProtoMessage() {}
 
 func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3934,7 @@ func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateResponse.ProtoReflect.Descriptor instead.
 func (*ReplicaStateResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReplicaStateResponse) GetRemoved() bool {
@@ -3734,7 +3961,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3746,7 +3973,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3759,7 +3986,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *MoveShardRequest) GetShard() uint64 {
@@ -3786,7 +4013,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +4025,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +4038,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *MoveShardResponse) GetMoveId() uint64 {
@@ -3837,7 +4064,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4076,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4089,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CancelMoveRequest) GetMoveId() uint64 {
@@ -3880,7 +4107,7 @@ type CancelMoveResponse struct {
 
 func (x *CancelMoveResponse) Reset() {
 	*x = CancelMoveResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +4119,7 @@ func (x *CancelMoveResponse) String() string {
 func (*CancelMoveResponse) ProtoMessage() {}
 
 func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +4132,7 @@ func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 type ListMovesRequest struct {
@@ -3918,7 +4145,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3930,7 +4157,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3943,7 +4170,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListMovesRequest) GetActive() bool {
@@ -3970,7 +4197,7 @@ type ListMovesResponse struct {
 
 func (x *ListMovesResponse) Reset() {
 	*x = ListMovesResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4209,7 @@ func (x *ListMovesResponse) String() string {
 func (*ListMovesResponse) ProtoMessage() {}
 
 func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4222,7 @@ func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesResponse.ProtoReflect.Descriptor instead.
 func (*ListMovesResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListMovesResponse) GetMoves() []*Move {
@@ -4036,7 +4263,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4275,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4288,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Move) GetId() uint64 {
@@ -4193,7 +4420,7 @@ type ChangeClusterRequest struct {
 
 func (x *ChangeClusterRequest) Reset() {
 	*x = ChangeClusterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4432,7 @@ func (x *ChangeClusterRequest) String() string {
 func (*ChangeClusterRequest) ProtoMessage() {}
 
 func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4445,7 @@ func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ChangeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ChangeClusterRequest) GetChange() isChangeClusterRequest_Change {
@@ -4392,7 +4619,7 @@ type RecoverGroup struct {
 
 func (x *RecoverGroup) Reset() {
 	*x = RecoverGroup{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4404,7 +4631,7 @@ func (x *RecoverGroup) String() string {
 func (*RecoverGroup) ProtoMessage() {}
 
 func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4417,7 +4644,7 @@ func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverGroup.ProtoReflect.Descriptor instead.
 func (*RecoverGroup) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RecoverGroup) GetGroup() uint64 {
@@ -4446,7 +4673,7 @@ type ChangeClusterResponse struct {
 
 func (x *ChangeClusterResponse) Reset() {
 	*x = ChangeClusterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4685,7 @@ func (x *ChangeClusterResponse) String() string {
 func (*ChangeClusterResponse) ProtoMessage() {}
 
 func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4698,7 @@ func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterResponse.ProtoReflect.Descriptor instead.
 func (*ChangeClusterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ChangeClusterResponse) GetConfigNum() uint64 {
@@ -4516,7 +4743,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4755,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4768,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -4600,7 +4827,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4612,7 +4839,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4625,7 +4852,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -4726,7 +4953,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4738,7 +4965,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4751,7 +4978,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -4800,7 +5027,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +5039,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +5052,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -4860,7 +5087,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4872,7 +5099,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4885,7 +5112,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -4920,7 +5147,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4932,7 +5159,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4945,7 +5172,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -4984,7 +5211,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5223,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5236,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -5096,7 +5323,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5335,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5348,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -5174,7 +5401,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5186,7 +5413,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5199,7 +5426,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -5271,13 +5498,17 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12'\n" +
-	"\x03map\x18\x03 \x01(\v2\x15.flotilla.v1.ShardMapR\x03map\"3\n" +
+	"\x03map\x18\x03 \x01(\v2\x15.flotilla.v1.ShardMapR\x03map\"o\n" +
 	"\rGetMapRequest\x12\"\n" +
-	"\flinearizable\x18\x01 \x01(\bR\flinearizable\"f\n" +
+	"\flinearizable\x18\x01 \x01(\bR\flinearizable\x12(\n" +
+	"\rchanges_since\x18\x02 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
+	"\x0e_changes_since\"\xa2\x01\n" +
 	"\x0fWatchMapRequest\x12%\n" +
 	"\x0eafter_revision\x18\x01 \x01(\x04R\rafterRevision\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\bR\x06origin\x12\x14\n" +
-	"\x05users\x18\x03 \x01(\bR\x05users\"\xaa\x02\n" +
+	"\x05users\x18\x03 \x01(\bR\x05users\x12(\n" +
+	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
+	"\x0e_changes_since\"\xf2\x02\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -5288,7 +5519,16 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06groups\x18\x05 \x03(\v2\x12.flotilla.v1.GroupR\x06groups\x12'\n" +
 	"\x05nodes\x18\x06 \x03(\v2\x11.flotilla.v1.NodeR\x05nodes\x12\x14\n" +
 	"\x05level\x18\a \x01(\rR\x05level\x12(\n" +
-	"\x05users\x18\b \x01(\v2\x12.flotilla.v1.UsersR\x05users\"h\n" +
+	"\x05users\x18\b \x01(\v2\x12.flotilla.v1.UsersR\x05users\x12\x16\n" +
+	"\x06digest\x18\x0e \x01(\x06R\x06digest\x12.\n" +
+	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\"\xa2\x01\n" +
+	"\tMapChange\x12\x12\n" +
+	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +
+	"\x06shards\x18\x02 \x03(\rR\x06shards\x12%\n" +
+	"\x0eremoved_groups\x18\x03 \x03(\x04R\rremovedGroups\x12#\n" +
+	"\rremoved_nodes\x18\x04 \x03(\x04R\fremovedNodes\x12\x1d\n" +
+	"\n" +
+	"same_users\x18\x05 \x01(\bR\tsameUsers\"h\n" +
 	"\x05Users\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\benforced\x18\x02 \x01(\bR\benforced\x12'\n" +
@@ -5400,7 +5640,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x03R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06others\x18\a \x03(\x03R\x06others\"\xe1\x01\n" +
+	"\x06others\x18\a \x03(\x03R\x06others\"\xfe\x01\n" +
 	"\x14GetNodeReportRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x19\n" +
 	"\bhot_keys\x18\x02 \x01(\bR\ahotKeys\x12\x1d\n" +
@@ -5408,8 +5648,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"replica_of\x18\x03 \x01(\x04R\treplicaOf\x12*\n" +
 	"\x11requests_after_ms\x18\x04 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
-	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01B\x0f\n" +
-	"\r_groups_after\"\x98\a\n" +
+	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
+	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
+	"\r_groups_after\"\xc4\a\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -5439,7 +5680,13 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\apartial\x18\x16 \x01(\bR\apartial\x12\x12\n" +
 	"\x04left\x18\x17 \x03(\x04R\x04left\x12%\n" +
 	"\x0egroup_replicas\x18\x18 \x01(\rR\rgroupReplicas\x12;\n" +
-	"\tsnapshots\x18\x19 \x03(\v2\x1d.flotilla.v1.SnapshotProgressR\tsnapshots\"\x86\x01\n" +
+	"\tsnapshots\x18\x19 \x03(\v2\x1d.flotilla.v1.SnapshotProgressR\tsnapshots\x12*\n" +
+	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\";\n" +
+	"\tKeyCounts\x12.\n" +
+	"\x06groups\x18\x01 \x03(\v2\x16.flotilla.v1.GroupKeysR\x06groups\"?\n" +
+	"\tGroupKeys\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1c\n" +
+	"\tdatabases\x18\x02 \x03(\x03R\tdatabases\"\x86\x01\n" +
 	"\x10SnapshotProgress\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1d\n" +
 	"\n" +
@@ -5750,7 +5997,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_cluster_proto_rawDescData
 }
 
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*InitRequest)(nil),           // 0: flotilla.v1.InitRequest
 	(*InitResponse)(nil),          // 1: flotilla.v1.InitResponse
@@ -5759,152 +6006,158 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*GetMapRequest)(nil),         // 4: flotilla.v1.GetMapRequest
 	(*WatchMapRequest)(nil),       // 5: flotilla.v1.WatchMapRequest
 	(*ShardMap)(nil),              // 6: flotilla.v1.ShardMap
-	(*Users)(nil),                 // 7: flotilla.v1.Users
-	(*User)(nil),                  // 8: flotilla.v1.User
-	(*Assignment)(nil),            // 9: flotilla.v1.Assignment
-	(*Group)(nil),                 // 10: flotilla.v1.Group
-	(*GroupMember)(nil),           // 11: flotilla.v1.GroupMember
-	(*Node)(nil),                  // 12: flotilla.v1.Node
-	(*GetStatusRequest)(nil),      // 13: flotilla.v1.GetStatusRequest
-	(*ClusterStatus)(nil),         // 14: flotilla.v1.ClusterStatus
-	(*TxnWait)(nil),               // 15: flotilla.v1.TxnWait
-	(*NodeStatus)(nil),            // 16: flotilla.v1.NodeStatus
-	(*GroupStatus)(nil),           // 17: flotilla.v1.GroupStatus
-	(*ReplicaStatus)(nil),         // 18: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 19: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 20: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 21: flotilla.v1.NodeReport
-	(*SnapshotProgress)(nil),      // 22: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 23: flotilla.v1.Absence
-	(*Requests)(nil),              // 24: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 25: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 26: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 27: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 28: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 29: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 30: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 31: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 32: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 33: flotilla.v1.Event
-	(*ExecuteRequest)(nil),        // 34: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 35: flotilla.v1.Settle
-	(*Recover)(nil),               // 36: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 37: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 38: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 39: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 40: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 41: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 42: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 43: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 44: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 45: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 46: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 47: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 48: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 49: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 50: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 51: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 52: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 53: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 54: flotilla.v1.ChangeClusterResponse
-	(*Recovery)(nil),              // 55: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 56: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 57: flotilla.v1.Foresight
-	(*ShardChange)(nil),           // 58: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 59: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 60: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 61: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 62: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 63: flotilla.v1.Candidate
+	(*MapChange)(nil),             // 7: flotilla.v1.MapChange
+	(*Users)(nil),                 // 8: flotilla.v1.Users
+	(*User)(nil),                  // 9: flotilla.v1.User
+	(*Assignment)(nil),            // 10: flotilla.v1.Assignment
+	(*Group)(nil),                 // 11: flotilla.v1.Group
+	(*GroupMember)(nil),           // 12: flotilla.v1.GroupMember
+	(*Node)(nil),                  // 13: flotilla.v1.Node
+	(*GetStatusRequest)(nil),      // 14: flotilla.v1.GetStatusRequest
+	(*ClusterStatus)(nil),         // 15: flotilla.v1.ClusterStatus
+	(*TxnWait)(nil),               // 16: flotilla.v1.TxnWait
+	(*NodeStatus)(nil),            // 17: flotilla.v1.NodeStatus
+	(*GroupStatus)(nil),           // 18: flotilla.v1.GroupStatus
+	(*ReplicaStatus)(nil),         // 19: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 20: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 21: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 22: flotilla.v1.NodeReport
+	(*KeyCounts)(nil),             // 23: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 24: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 25: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 26: flotilla.v1.Absence
+	(*Requests)(nil),              // 27: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 28: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 29: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 30: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 31: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 32: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 33: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 34: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 35: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 36: flotilla.v1.Event
+	(*ExecuteRequest)(nil),        // 37: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 38: flotilla.v1.Settle
+	(*Recover)(nil),               // 39: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 40: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 41: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 42: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 43: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 44: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 45: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 46: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 47: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 48: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 49: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 50: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 51: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 52: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 53: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 54: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 55: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 56: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 57: flotilla.v1.ChangeClusterResponse
+	(*Recovery)(nil),              // 58: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 59: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 60: flotilla.v1.Foresight
+	(*ShardChange)(nil),           // 61: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 62: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 63: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 64: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 65: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 66: flotilla.v1.Candidate
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	9,  // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	10, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	12, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
-	7,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
-	8,  // 5: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	11, // 6: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	16, // 7: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	17, // 8: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	19, // 9: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	51, // 10: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	26, // 11: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	15, // 12: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	24, // 13: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	25, // 14: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	12, // 15: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	18, // 16: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	17, // 17: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	19, // 18: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	38, // 19: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	26, // 20: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	56, // 21: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	15, // 22: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	23, // 23: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	24, // 24: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	25, // 25: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	22, // 26: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	27, // 27: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	28, // 28: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	10, // 29: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	33, // 30: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	39, // 31: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	40, // 32: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	41, // 33: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	37, // 34: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	36, // 35: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	35, // 36: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	11, // 37: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	38, // 38: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	19, // 39: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	51, // 40: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	53, // 41: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	45, // 42: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	57, // 43: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	55, // 44: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	56, // 45: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	58, // 46: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	59, // 47: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	60, // 48: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	63, // 49: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	33, // 50: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	62, // 51: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 52: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 53: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 54: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 55: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	13, // 56: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	20, // 57: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	29, // 58: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	31, // 59: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	34, // 60: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	43, // 61: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	45, // 62: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	47, // 63: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	49, // 64: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	52, // 65: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	61, // 66: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 67: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 68: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 69: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 70: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	14, // 71: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	21, // 72: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	30, // 73: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	32, // 74: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	42, // 75: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	44, // 76: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	46, // 77: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	48, // 78: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	50, // 79: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	54, // 80: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	62, // 81: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	67, // [67:82] is the sub-list for method output_type
-	52, // [52:67] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	10, // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	11, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	13, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	8,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
+	7,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
+	9,  // 6: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	12, // 7: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	17, // 8: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	18, // 9: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	20, // 10: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	54, // 11: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	29, // 12: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	16, // 13: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	27, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	28, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	13, // 16: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	19, // 17: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	18, // 18: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	20, // 19: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	41, // 20: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	29, // 21: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	59, // 22: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	16, // 23: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	26, // 24: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	27, // 25: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	28, // 26: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	25, // 27: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	23, // 28: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	24, // 29: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	30, // 30: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	31, // 31: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	11, // 32: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	36, // 33: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	42, // 34: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	43, // 35: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	44, // 36: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	40, // 37: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	39, // 38: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	38, // 39: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	12, // 40: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	41, // 41: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	20, // 42: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	54, // 43: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	56, // 44: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	48, // 45: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	60, // 46: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	58, // 47: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	59, // 48: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	61, // 49: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	62, // 50: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	63, // 51: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	66, // 52: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	36, // 53: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	65, // 54: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 55: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 56: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 57: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 58: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 59: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	21, // 60: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	32, // 61: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	34, // 62: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	37, // 63: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	46, // 64: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	48, // 65: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	50, // 66: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	52, // 67: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	55, // 68: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	64, // 69: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 70: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 71: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 72: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 73: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 74: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	22, // 75: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	33, // 76: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	35, // 77: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	45, // 78: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	47, // 79: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	49, // 80: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	51, // 81: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	53, // 82: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	57, // 83: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	65, // 84: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	70, // [70:85] is the sub-list for method output_type
+	55, // [55:70] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -5912,9 +6165,11 @@ func file_flotilla_v1_cluster_proto_init() {
 	if File_flotilla_v1_cluster_proto != nil {
 		return
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[20].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[34].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[21].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[28].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[37].OneofWrappers = []any{
 		(*ExecuteRequest_TransferLeader)(nil),
 		(*ExecuteRequest_ChangeMembership)(nil),
 		(*ExecuteRequest_Birth)(nil),
@@ -5922,7 +6177,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ExecuteRequest_Recover)(nil),
 		(*ExecuteRequest_Settle)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[52].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[55].OneofWrappers = []any{
 		(*ChangeClusterRequest_AddGroups)(nil),
 		(*ChangeClusterRequest_RemoveGroup)(nil),
 		(*ChangeClusterRequest_DrainNode)(nil),
@@ -5932,7 +6187,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_RemakeShard)(nil),
 		(*ChangeClusterRequest_MoveShard)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[61].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[64].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -5944,7 +6199,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   64,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -256,7 +256,7 @@ func (x Txn_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Txn_Step.Descriptor instead.
 func (Txn_Step) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{4, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{5, 0}
 }
 
 type Txn_Verdict int32
@@ -308,7 +308,7 @@ func (x Txn_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Txn_Verdict.Descriptor instead.
 func (Txn_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{4, 1}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{5, 1}
 }
 
 type Compare_Target int32
@@ -363,7 +363,7 @@ func (x Compare_Target) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Compare_Target.Descriptor instead.
 func (Compare_Target) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{8, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{9, 0}
 }
 
 type Put_Condition int32
@@ -418,7 +418,7 @@ func (x Put_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Put_Condition.Descriptor instead.
 func (Put_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{14, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{15, 0}
 }
 
 type Result_Status int32
@@ -479,7 +479,7 @@ func (x Result_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Result_Status.Descriptor instead.
 func (Result_Status) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{24, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type WatchFrom_Start int32
@@ -528,7 +528,7 @@ func (x WatchFrom_Start) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchFrom_Start.Descriptor instead.
 func (WatchFrom_Start) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{27, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type WatchPart_Kind int32
@@ -586,7 +586,7 @@ func (x WatchPart_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchPart_Kind.Descriptor instead.
 func (WatchPart_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{30, 0}
 }
 
 type WatchEvent_Kind int32
@@ -638,7 +638,7 @@ func (x WatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchEvent_Kind.Descriptor instead.
 func (WatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{30, 0}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{31, 0}
 }
 
 type BatchRequest struct {
@@ -774,7 +774,8 @@ type Request struct {
 	Spread bool `protobuf:"varint,18,opt,name=spread,proto3" json:"spread,omitempty"`
 	// A linearizable read that a follower may answer if it can do so soon, and exactly as the leader would. Otherwise the
 	// answer is NOT_LEADER, and the caller asks the leader. Followers of release 0.3.0 always answer so.
-	Nearby        bool `protobuf:"varint,19,opt,name=nearby,proto3" json:"nearby,omitempty"`
+	Nearby        bool           `protobuf:"varint,19,opt,name=nearby,proto3" json:"nearby,omitempty"`
+	Further       *FurtherShards `protobuf:"bytes,20,opt,name=further,proto3" json:"further,omitempty"` // only if the request is a single Scan. Releases up to 0.3.0 ignore this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -942,6 +943,67 @@ func (x *Request) GetNearby() bool {
 	return false
 }
 
+func (x *Request) GetFurther() *FurtherShards {
+	if x != nil {
+		return x.Further
+	}
+	return nil
+}
+
+// FurtherShards repeats the Scan of a request in other shards of the group, to save requests. The node takes them
+// in order, and may stop before any of them. Response.further_done says how far it came.
+type FurtherShards struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shards        []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"` // ascending
+	Keys          uint32                 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`            // it stops when the response has so many keys; 0: the server's limit
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FurtherShards) Reset() {
+	*x = FurtherShards{}
+	mi := &file_flotilla_v1_kv_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FurtherShards) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FurtherShards) ProtoMessage() {}
+
+func (x *FurtherShards) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_kv_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FurtherShards.ProtoReflect.Descriptor instead.
+func (*FurtherShards) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FurtherShards) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *FurtherShards) GetKeys() uint32 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
 // ProgramAnswer is the answer to a request with Runs. If the number of the session was answered before, the
 // transaction that it belongs to has no effect.
 type ProgramAnswer struct {
@@ -956,7 +1018,7 @@ type ProgramAnswer struct {
 
 func (x *ProgramAnswer) Reset() {
 	*x = ProgramAnswer{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[3]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1030,7 @@ func (x *ProgramAnswer) String() string {
 func (*ProgramAnswer) ProtoMessage() {}
 
 func (x *ProgramAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[3]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1043,7 @@ func (x *ProgramAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProgramAnswer.ProtoReflect.Descriptor instead.
 func (*ProgramAnswer) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ProgramAnswer) GetShard() uint64 {
@@ -1035,7 +1097,7 @@ type Txn struct {
 
 func (x *Txn) Reset() {
 	*x = Txn{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[4]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1109,7 @@ func (x *Txn) String() string {
 func (*Txn) ProtoMessage() {}
 
 func (x *Txn) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[4]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1122,7 @@ func (x *Txn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Txn.ProtoReflect.Descriptor instead.
 func (*Txn) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Txn) GetStep() Txn_Step {
@@ -1151,7 +1213,7 @@ type TxnPart struct {
 
 func (x *TxnPart) Reset() {
 	*x = TxnPart{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[5]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1225,7 @@ func (x *TxnPart) String() string {
 func (*TxnPart) ProtoMessage() {}
 
 func (x *TxnPart) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[5]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1238,7 @@ func (x *TxnPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnPart.ProtoReflect.Descriptor instead.
 func (*TxnPart) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TxnPart) GetShard() uint64 {
@@ -1241,7 +1303,7 @@ type TxnNumber struct {
 
 func (x *TxnNumber) Reset() {
 	*x = TxnNumber{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[6]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1315,7 @@ func (x *TxnNumber) String() string {
 func (*TxnNumber) ProtoMessage() {}
 
 func (x *TxnNumber) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[6]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1328,7 @@ func (x *TxnNumber) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnNumber.ProtoReflect.Descriptor instead.
 func (*TxnNumber) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TxnNumber) GetShard() uint64 {
@@ -1310,7 +1372,7 @@ type Session struct {
 
 func (x *Session) Reset() {
 	*x = Session{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[7]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1384,7 @@ func (x *Session) String() string {
 func (*Session) ProtoMessage() {}
 
 func (x *Session) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[7]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1397,7 @@ func (x *Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Session.ProtoReflect.Descriptor instead.
 func (*Session) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Session) GetClientId() uint64 {
@@ -1378,7 +1440,7 @@ type Compare struct {
 
 func (x *Compare) Reset() {
 	*x = Compare{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[8]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1452,7 @@ func (x *Compare) String() string {
 func (*Compare) ProtoMessage() {}
 
 func (x *Compare) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[8]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1465,7 @@ func (x *Compare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Compare.ProtoReflect.Descriptor instead.
 func (*Compare) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Compare) GetTarget() Compare_Target {
@@ -1455,7 +1517,7 @@ type Op struct {
 
 func (x *Op) Reset() {
 	*x = Op{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[9]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1529,7 @@ func (x *Op) String() string {
 func (*Op) ProtoMessage() {}
 
 func (x *Op) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[9]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1542,7 @@ func (x *Op) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Op.ProtoReflect.Descriptor instead.
 func (*Op) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Op) GetOp() isOp_Op {
@@ -1660,7 +1722,7 @@ type Splice struct {
 
 func (x *Splice) Reset() {
 	*x = Splice{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[10]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1734,7 @@ func (x *Splice) String() string {
 func (*Splice) ProtoMessage() {}
 
 func (x *Splice) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[10]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1747,7 @@ func (x *Splice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Splice.ProtoReflect.Descriptor instead.
 func (*Splice) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Splice) GetKey() []byte {
@@ -1749,7 +1811,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[11]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1761,7 +1823,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[11]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1774,7 +1836,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Run) GetArgs() [][]byte {
@@ -1851,7 +1913,7 @@ type Once struct {
 
 func (x *Once) Reset() {
 	*x = Once{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1863,7 +1925,7 @@ func (x *Once) String() string {
 func (*Once) ProtoMessage() {}
 
 func (x *Once) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[12]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1876,7 +1938,7 @@ func (x *Once) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Once.ProtoReflect.Descriptor instead.
 func (*Once) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Once) GetKey() []byte {
@@ -1932,7 +1994,7 @@ type Get struct {
 
 func (x *Get) Reset() {
 	*x = Get{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2006,7 @@ func (x *Get) String() string {
 func (*Get) ProtoMessage() {}
 
 func (x *Get) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[13]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2019,7 @@ func (x *Get) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Get.ProtoReflect.Descriptor instead.
 func (*Get) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Get) GetKey() []byte {
@@ -2001,7 +2063,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2013,7 +2075,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[14]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2026,7 +2088,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Put) GetKey() []byte {
@@ -2110,7 +2172,7 @@ type Delete struct {
 
 func (x *Delete) Reset() {
 	*x = Delete{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2184,7 @@ func (x *Delete) String() string {
 func (*Delete) ProtoMessage() {}
 
 func (x *Delete) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[15]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2197,7 @@ func (x *Delete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delete.ProtoReflect.Descriptor instead.
 func (*Delete) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Delete) GetKey() []byte {
@@ -2169,7 +2231,7 @@ type Append struct {
 
 func (x *Append) Reset() {
 	*x = Append{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2243,7 @@ func (x *Append) String() string {
 func (*Append) ProtoMessage() {}
 
 func (x *Append) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[16]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2256,7 @@ func (x *Append) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Append.ProtoReflect.Descriptor instead.
 func (*Append) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Append) GetKey() []byte {
@@ -2222,7 +2284,7 @@ type Incr struct {
 
 func (x *Incr) Reset() {
 	*x = Incr{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2296,7 @@ func (x *Incr) String() string {
 func (*Incr) ProtoMessage() {}
 
 func (x *Incr) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[17]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2309,7 @@ func (x *Incr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incr.ProtoReflect.Descriptor instead.
 func (*Incr) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Incr) GetKey() []byte {
@@ -2282,7 +2344,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2356,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[18]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2369,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Expire) GetKey() []byte {
@@ -2374,7 +2436,7 @@ type Scan struct {
 
 func (x *Scan) Reset() {
 	*x = Scan{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2448,7 @@ func (x *Scan) String() string {
 func (*Scan) ProtoMessage() {}
 
 func (x *Scan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[19]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2461,7 @@ func (x *Scan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scan.ProtoReflect.Descriptor instead.
 func (*Scan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Scan) GetStart() []byte {
@@ -2456,7 +2518,7 @@ type Clear struct {
 
 func (x *Clear) Reset() {
 	*x = Clear{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2530,7 @@ func (x *Clear) String() string {
 func (*Clear) ProtoMessage() {}
 
 func (x *Clear) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[20]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2543,7 @@ func (x *Clear) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clear.ProtoReflect.Descriptor instead.
 func (*Clear) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Clear) GetStart() []byte {
@@ -2519,7 +2581,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2593,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[21]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2606,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Outcome) GetClientId() uint64 {
@@ -2603,8 +2665,11 @@ type Response struct {
 	SpentUs uint64 `protobuf:"varint,18,opt,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
 	LogUs   uint64 `protobuf:"varint,19,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`
 	// Only if the request has times set:
-	ApplyUs       uint64 `protobuf:"varint,20,opt,name=apply_us,json=applyUs,proto3" json:"apply_us,omitempty"`          // how much of log_us it took to apply the entry, with others
-	Node          uint64 `protobuf:"varint,21,opt,name=node,proto3" json:"node,omitempty"`                               // that answers
+	ApplyUs uint64 `protobuf:"varint,20,opt,name=apply_us,json=applyUs,proto3" json:"apply_us,omitempty"` // how much of log_us it took to apply the entry, with others
+	Node    uint64 `protobuf:"varint,21,opt,name=node,proto3" json:"node,omitempty"`                      // that answers
+	// How many of Request.further were scanned. Those with keys have their result in parts. With count_only, the counts of
+	// shards that were scanned to their end are added to that in results instead.
+	FurtherDone   uint32 `protobuf:"varint,23,opt,name=further_done,json=furtherDone,proto3" json:"further_done,omitempty"`
 	NoSpace       bool   `protobuf:"varint,11,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`          // with INVALID: nothing is wrong with the request, but the group's nodes have no room for more data
 	LeaderOnly    bool   `protobuf:"varint,22,opt,name=leader_only,json=leaderOnly,proto3" json:"leader_only,omitempty"` // with NOT_LEADER, to a nearby read: the replica works, but this read needs the leader
 	unknownFields protoimpl.UnknownFields
@@ -2613,7 +2678,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2690,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[22]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2703,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2781,6 +2846,13 @@ func (x *Response) GetNode() uint64 {
 	return 0
 }
 
+func (x *Response) GetFurtherDone() uint32 {
+	if x != nil {
+		return x.FurtherDone
+	}
+	return 0
+}
+
 func (x *Response) GetNoSpace() bool {
 	if x != nil {
 		return x.NoSpace
@@ -2808,7 +2880,7 @@ type TxnAnswer struct {
 
 func (x *TxnAnswer) Reset() {
 	*x = TxnAnswer{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2820,7 +2892,7 @@ func (x *TxnAnswer) String() string {
 func (*TxnAnswer) ProtoMessage() {}
 
 func (x *TxnAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[23]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2833,7 +2905,7 @@ func (x *TxnAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnAnswer.ProtoReflect.Descriptor instead.
 func (*TxnAnswer) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TxnAnswer) GetShard() uint64 {
@@ -2882,7 +2954,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +2966,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[24]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +2979,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Result) GetStatus() Result_Status {
@@ -2993,7 +3065,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3005,7 +3077,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[25]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3018,7 +3090,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KeyValue) GetKey() []byte {
@@ -3071,7 +3143,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3083,7 +3155,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[26]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3096,7 +3168,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WatchRequest) GetClusterId() string {
@@ -3153,7 +3225,7 @@ type WatchFrom struct {
 
 func (x *WatchFrom) Reset() {
 	*x = WatchFrom{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3165,7 +3237,7 @@ func (x *WatchFrom) String() string {
 func (*WatchFrom) ProtoMessage() {}
 
 func (x *WatchFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[27]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3178,7 +3250,7 @@ func (x *WatchFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchFrom.ProtoReflect.Descriptor instead.
 func (*WatchFrom) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchFrom) GetShard() uint64 {
@@ -3216,7 +3288,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3300,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[28]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3313,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchResponse) GetCode() Code {
@@ -3301,7 +3373,7 @@ type WatchPart struct {
 
 func (x *WatchPart) Reset() {
 	*x = WatchPart{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3385,7 @@ func (x *WatchPart) String() string {
 func (*WatchPart) ProtoMessage() {}
 
 func (x *WatchPart) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[29]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3398,7 @@ func (x *WatchPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPart.ProtoReflect.Descriptor instead.
 func (*WatchPart) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchPart) GetKind() WatchPart_Kind {
@@ -3388,7 +3460,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_flotilla_v1_kv_proto_msgTypes[30]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3472,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_kv_proto_msgTypes[30]
+	mi := &file_flotilla_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3485,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_flotilla_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WatchEvent) GetKind() WatchEvent_Kind {
@@ -3482,7 +3554,7 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x120\n" +
 	"\brequests\x18\x02 \x03(\v2\x14.flotilla.v1.RequestR\brequests\"D\n" +
 	"\rBatchResponse\x123\n" +
-	"\tresponses\x18\x01 \x03(\v2\x15.flotilla.v1.ResponseR\tresponses\"\x98\x05\n" +
+	"\tresponses\x18\x01 \x03(\v2\x15.flotilla.v1.ResponseR\tresponses\"\xce\x05\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3504,7 +3576,11 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\x06moment\x18\x10 \x01(\x03R\x06moment\x12\x19\n" +
 	"\bgrace_ms\x18\x11 \x01(\rR\agraceMs\x12\x16\n" +
 	"\x06spread\x18\x12 \x01(\bR\x06spread\x12\x16\n" +
-	"\x06nearby\x18\x13 \x01(\bR\x06nearby\"\x8b\x01\n" +
+	"\x06nearby\x18\x13 \x01(\bR\x06nearby\x124\n" +
+	"\afurther\x18\x14 \x01(\v2\x1a.flotilla.v1.FurtherShardsR\afurther\";\n" +
+	"\rFurtherShards\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\rR\x04keys\"\x8b\x01\n" +
 	"\rProgramAnswer\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12.\n" +
 	"\asession\x18\x02 \x01(\v2\x14.flotilla.v1.SessionR\asession\x12\x1a\n" +
@@ -3665,7 +3741,7 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\tclient_id\x18\x01 \x01(\x06R\bclientId\x12\x19\n" +
 	"\bbirth_ms\x18\x02 \x01(\x03R\abirthMs\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x16\n" +
-	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\"\xbc\x05\n" +
+	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\"\xdf\x05\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12%\n" +
 	"\x04code\x18\x02 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
@@ -3689,7 +3765,8 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\bspent_us\x18\x12 \x01(\x04R\aspentUs\x12\x15\n" +
 	"\x06log_us\x18\x13 \x01(\x04R\x05logUs\x12\x19\n" +
 	"\bapply_us\x18\x14 \x01(\x04R\aapplyUs\x12\x12\n" +
-	"\x04node\x18\x15 \x01(\x04R\x04node\x12\x19\n" +
+	"\x04node\x18\x15 \x01(\x04R\x04node\x12!\n" +
+	"\ffurther_done\x18\x17 \x01(\rR\vfurtherDone\x12\x19\n" +
 	"\bno_space\x18\v \x01(\bR\anoSpace\x12\x1f\n" +
 	"\vleader_only\x18\x16 \x01(\bR\n" +
 	"leaderOnly\"\x82\x01\n" +
@@ -3825,7 +3902,7 @@ func file_flotilla_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_flotilla_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_flotilla_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_flotilla_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),      // 0: flotilla.v1.Consistency
 	(Code)(0),             // 1: flotilla.v1.Code
@@ -3841,96 +3918,98 @@ var file_flotilla_v1_kv_proto_goTypes = []any{
 	(*BatchRequest)(nil),  // 11: flotilla.v1.BatchRequest
 	(*BatchResponse)(nil), // 12: flotilla.v1.BatchResponse
 	(*Request)(nil),       // 13: flotilla.v1.Request
-	(*ProgramAnswer)(nil), // 14: flotilla.v1.ProgramAnswer
-	(*Txn)(nil),           // 15: flotilla.v1.Txn
-	(*TxnPart)(nil),       // 16: flotilla.v1.TxnPart
-	(*TxnNumber)(nil),     // 17: flotilla.v1.TxnNumber
-	(*Session)(nil),       // 18: flotilla.v1.Session
-	(*Compare)(nil),       // 19: flotilla.v1.Compare
-	(*Op)(nil),            // 20: flotilla.v1.Op
-	(*Splice)(nil),        // 21: flotilla.v1.Splice
-	(*Run)(nil),           // 22: flotilla.v1.Run
-	(*Once)(nil),          // 23: flotilla.v1.Once
-	(*Get)(nil),           // 24: flotilla.v1.Get
-	(*Put)(nil),           // 25: flotilla.v1.Put
-	(*Delete)(nil),        // 26: flotilla.v1.Delete
-	(*Append)(nil),        // 27: flotilla.v1.Append
-	(*Incr)(nil),          // 28: flotilla.v1.Incr
-	(*Expire)(nil),        // 29: flotilla.v1.Expire
-	(*Scan)(nil),          // 30: flotilla.v1.Scan
-	(*Clear)(nil),         // 31: flotilla.v1.Clear
-	(*Outcome)(nil),       // 32: flotilla.v1.Outcome
-	(*Response)(nil),      // 33: flotilla.v1.Response
-	(*TxnAnswer)(nil),     // 34: flotilla.v1.TxnAnswer
-	(*Result)(nil),        // 35: flotilla.v1.Result
-	(*KeyValue)(nil),      // 36: flotilla.v1.KeyValue
-	(*WatchRequest)(nil),  // 37: flotilla.v1.WatchRequest
-	(*WatchFrom)(nil),     // 38: flotilla.v1.WatchFrom
-	(*WatchResponse)(nil), // 39: flotilla.v1.WatchResponse
-	(*WatchPart)(nil),     // 40: flotilla.v1.WatchPart
-	(*WatchEvent)(nil),    // 41: flotilla.v1.WatchEvent
+	(*FurtherShards)(nil), // 14: flotilla.v1.FurtherShards
+	(*ProgramAnswer)(nil), // 15: flotilla.v1.ProgramAnswer
+	(*Txn)(nil),           // 16: flotilla.v1.Txn
+	(*TxnPart)(nil),       // 17: flotilla.v1.TxnPart
+	(*TxnNumber)(nil),     // 18: flotilla.v1.TxnNumber
+	(*Session)(nil),       // 19: flotilla.v1.Session
+	(*Compare)(nil),       // 20: flotilla.v1.Compare
+	(*Op)(nil),            // 21: flotilla.v1.Op
+	(*Splice)(nil),        // 22: flotilla.v1.Splice
+	(*Run)(nil),           // 23: flotilla.v1.Run
+	(*Once)(nil),          // 24: flotilla.v1.Once
+	(*Get)(nil),           // 25: flotilla.v1.Get
+	(*Put)(nil),           // 26: flotilla.v1.Put
+	(*Delete)(nil),        // 27: flotilla.v1.Delete
+	(*Append)(nil),        // 28: flotilla.v1.Append
+	(*Incr)(nil),          // 29: flotilla.v1.Incr
+	(*Expire)(nil),        // 30: flotilla.v1.Expire
+	(*Scan)(nil),          // 31: flotilla.v1.Scan
+	(*Clear)(nil),         // 32: flotilla.v1.Clear
+	(*Outcome)(nil),       // 33: flotilla.v1.Outcome
+	(*Response)(nil),      // 34: flotilla.v1.Response
+	(*TxnAnswer)(nil),     // 35: flotilla.v1.TxnAnswer
+	(*Result)(nil),        // 36: flotilla.v1.Result
+	(*KeyValue)(nil),      // 37: flotilla.v1.KeyValue
+	(*WatchRequest)(nil),  // 38: flotilla.v1.WatchRequest
+	(*WatchFrom)(nil),     // 39: flotilla.v1.WatchFrom
+	(*WatchResponse)(nil), // 40: flotilla.v1.WatchResponse
+	(*WatchPart)(nil),     // 41: flotilla.v1.WatchPart
+	(*WatchEvent)(nil),    // 42: flotilla.v1.WatchEvent
 }
 var file_flotilla_v1_kv_proto_depIdxs = []int32{
 	13, // 0: flotilla.v1.BatchRequest.requests:type_name -> flotilla.v1.Request
-	33, // 1: flotilla.v1.BatchResponse.responses:type_name -> flotilla.v1.Response
-	18, // 2: flotilla.v1.Request.session:type_name -> flotilla.v1.Session
+	34, // 1: flotilla.v1.BatchResponse.responses:type_name -> flotilla.v1.Response
+	19, // 2: flotilla.v1.Request.session:type_name -> flotilla.v1.Session
 	0,  // 3: flotilla.v1.Request.consistency:type_name -> flotilla.v1.Consistency
-	19, // 4: flotilla.v1.Request.compares:type_name -> flotilla.v1.Compare
-	20, // 5: flotilla.v1.Request.ops:type_name -> flotilla.v1.Op
-	20, // 6: flotilla.v1.Request.otherwise:type_name -> flotilla.v1.Op
-	32, // 7: flotilla.v1.Request.outcome:type_name -> flotilla.v1.Outcome
-	15, // 8: flotilla.v1.Request.txn:type_name -> flotilla.v1.Txn
-	14, // 9: flotilla.v1.Request.programs:type_name -> flotilla.v1.ProgramAnswer
-	18, // 10: flotilla.v1.ProgramAnswer.session:type_name -> flotilla.v1.Session
-	3,  // 11: flotilla.v1.Txn.step:type_name -> flotilla.v1.Txn.Step
-	16, // 12: flotilla.v1.Txn.parts:type_name -> flotilla.v1.TxnPart
-	17, // 13: flotilla.v1.Txn.home:type_name -> flotilla.v1.TxnNumber
-	17, // 14: flotilla.v1.Txn.participant:type_name -> flotilla.v1.TxnNumber
-	17, // 15: flotilla.v1.Txn.participants:type_name -> flotilla.v1.TxnNumber
-	4,  // 16: flotilla.v1.Txn.verdict:type_name -> flotilla.v1.Txn.Verdict
-	19, // 17: flotilla.v1.TxnPart.compares:type_name -> flotilla.v1.Compare
-	20, // 18: flotilla.v1.TxnPart.ops:type_name -> flotilla.v1.Op
-	20, // 19: flotilla.v1.TxnPart.otherwise:type_name -> flotilla.v1.Op
-	14, // 20: flotilla.v1.TxnPart.programs:type_name -> flotilla.v1.ProgramAnswer
-	5,  // 21: flotilla.v1.Compare.target:type_name -> flotilla.v1.Compare.Target
-	24, // 22: flotilla.v1.Op.get:type_name -> flotilla.v1.Get
-	25, // 23: flotilla.v1.Op.put:type_name -> flotilla.v1.Put
-	26, // 24: flotilla.v1.Op.delete:type_name -> flotilla.v1.Delete
-	27, // 25: flotilla.v1.Op.append:type_name -> flotilla.v1.Append
-	28, // 26: flotilla.v1.Op.incr:type_name -> flotilla.v1.Incr
-	29, // 27: flotilla.v1.Op.expire:type_name -> flotilla.v1.Expire
-	30, // 28: flotilla.v1.Op.scan:type_name -> flotilla.v1.Scan
-	31, // 29: flotilla.v1.Op.clear:type_name -> flotilla.v1.Clear
-	22, // 30: flotilla.v1.Op.run:type_name -> flotilla.v1.Run
-	21, // 31: flotilla.v1.Op.splice:type_name -> flotilla.v1.Splice
-	23, // 32: flotilla.v1.Run.once:type_name -> flotilla.v1.Once
-	6,  // 33: flotilla.v1.Put.condition:type_name -> flotilla.v1.Put.Condition
-	1,  // 34: flotilla.v1.Response.code:type_name -> flotilla.v1.Code
-	35, // 35: flotilla.v1.Response.results:type_name -> flotilla.v1.Result
-	2,  // 36: flotilla.v1.Response.outcome:type_name -> flotilla.v1.OutcomeState
-	4,  // 37: flotilla.v1.Response.verdict:type_name -> flotilla.v1.Txn.Verdict
-	34, // 38: flotilla.v1.Response.parts:type_name -> flotilla.v1.TxnAnswer
-	35, // 39: flotilla.v1.TxnAnswer.results:type_name -> flotilla.v1.Result
-	7,  // 40: flotilla.v1.Result.status:type_name -> flotilla.v1.Result.Status
-	36, // 41: flotilla.v1.Result.pairs:type_name -> flotilla.v1.KeyValue
-	38, // 42: flotilla.v1.WatchRequest.shards:type_name -> flotilla.v1.WatchFrom
-	8,  // 43: flotilla.v1.WatchFrom.start:type_name -> flotilla.v1.WatchFrom.Start
-	1,  // 44: flotilla.v1.WatchResponse.code:type_name -> flotilla.v1.Code
-	40, // 45: flotilla.v1.WatchResponse.parts:type_name -> flotilla.v1.WatchPart
-	9,  // 46: flotilla.v1.WatchPart.kind:type_name -> flotilla.v1.WatchPart.Kind
-	41, // 47: flotilla.v1.WatchPart.events:type_name -> flotilla.v1.WatchEvent
-	10, // 48: flotilla.v1.WatchEvent.kind:type_name -> flotilla.v1.WatchEvent.Kind
-	11, // 49: flotilla.v1.KV.Batch:input_type -> flotilla.v1.BatchRequest
-	13, // 50: flotilla.v1.KV.Do:input_type -> flotilla.v1.Request
-	37, // 51: flotilla.v1.KV.Watch:input_type -> flotilla.v1.WatchRequest
-	12, // 52: flotilla.v1.KV.Batch:output_type -> flotilla.v1.BatchResponse
-	33, // 53: flotilla.v1.KV.Do:output_type -> flotilla.v1.Response
-	39, // 54: flotilla.v1.KV.Watch:output_type -> flotilla.v1.WatchResponse
-	52, // [52:55] is the sub-list for method output_type
-	49, // [49:52] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	20, // 4: flotilla.v1.Request.compares:type_name -> flotilla.v1.Compare
+	21, // 5: flotilla.v1.Request.ops:type_name -> flotilla.v1.Op
+	21, // 6: flotilla.v1.Request.otherwise:type_name -> flotilla.v1.Op
+	33, // 7: flotilla.v1.Request.outcome:type_name -> flotilla.v1.Outcome
+	16, // 8: flotilla.v1.Request.txn:type_name -> flotilla.v1.Txn
+	15, // 9: flotilla.v1.Request.programs:type_name -> flotilla.v1.ProgramAnswer
+	14, // 10: flotilla.v1.Request.further:type_name -> flotilla.v1.FurtherShards
+	19, // 11: flotilla.v1.ProgramAnswer.session:type_name -> flotilla.v1.Session
+	3,  // 12: flotilla.v1.Txn.step:type_name -> flotilla.v1.Txn.Step
+	17, // 13: flotilla.v1.Txn.parts:type_name -> flotilla.v1.TxnPart
+	18, // 14: flotilla.v1.Txn.home:type_name -> flotilla.v1.TxnNumber
+	18, // 15: flotilla.v1.Txn.participant:type_name -> flotilla.v1.TxnNumber
+	18, // 16: flotilla.v1.Txn.participants:type_name -> flotilla.v1.TxnNumber
+	4,  // 17: flotilla.v1.Txn.verdict:type_name -> flotilla.v1.Txn.Verdict
+	20, // 18: flotilla.v1.TxnPart.compares:type_name -> flotilla.v1.Compare
+	21, // 19: flotilla.v1.TxnPart.ops:type_name -> flotilla.v1.Op
+	21, // 20: flotilla.v1.TxnPart.otherwise:type_name -> flotilla.v1.Op
+	15, // 21: flotilla.v1.TxnPart.programs:type_name -> flotilla.v1.ProgramAnswer
+	5,  // 22: flotilla.v1.Compare.target:type_name -> flotilla.v1.Compare.Target
+	25, // 23: flotilla.v1.Op.get:type_name -> flotilla.v1.Get
+	26, // 24: flotilla.v1.Op.put:type_name -> flotilla.v1.Put
+	27, // 25: flotilla.v1.Op.delete:type_name -> flotilla.v1.Delete
+	28, // 26: flotilla.v1.Op.append:type_name -> flotilla.v1.Append
+	29, // 27: flotilla.v1.Op.incr:type_name -> flotilla.v1.Incr
+	30, // 28: flotilla.v1.Op.expire:type_name -> flotilla.v1.Expire
+	31, // 29: flotilla.v1.Op.scan:type_name -> flotilla.v1.Scan
+	32, // 30: flotilla.v1.Op.clear:type_name -> flotilla.v1.Clear
+	23, // 31: flotilla.v1.Op.run:type_name -> flotilla.v1.Run
+	22, // 32: flotilla.v1.Op.splice:type_name -> flotilla.v1.Splice
+	24, // 33: flotilla.v1.Run.once:type_name -> flotilla.v1.Once
+	6,  // 34: flotilla.v1.Put.condition:type_name -> flotilla.v1.Put.Condition
+	1,  // 35: flotilla.v1.Response.code:type_name -> flotilla.v1.Code
+	36, // 36: flotilla.v1.Response.results:type_name -> flotilla.v1.Result
+	2,  // 37: flotilla.v1.Response.outcome:type_name -> flotilla.v1.OutcomeState
+	4,  // 38: flotilla.v1.Response.verdict:type_name -> flotilla.v1.Txn.Verdict
+	35, // 39: flotilla.v1.Response.parts:type_name -> flotilla.v1.TxnAnswer
+	36, // 40: flotilla.v1.TxnAnswer.results:type_name -> flotilla.v1.Result
+	7,  // 41: flotilla.v1.Result.status:type_name -> flotilla.v1.Result.Status
+	37, // 42: flotilla.v1.Result.pairs:type_name -> flotilla.v1.KeyValue
+	39, // 43: flotilla.v1.WatchRequest.shards:type_name -> flotilla.v1.WatchFrom
+	8,  // 44: flotilla.v1.WatchFrom.start:type_name -> flotilla.v1.WatchFrom.Start
+	1,  // 45: flotilla.v1.WatchResponse.code:type_name -> flotilla.v1.Code
+	41, // 46: flotilla.v1.WatchResponse.parts:type_name -> flotilla.v1.WatchPart
+	9,  // 47: flotilla.v1.WatchPart.kind:type_name -> flotilla.v1.WatchPart.Kind
+	42, // 48: flotilla.v1.WatchPart.events:type_name -> flotilla.v1.WatchEvent
+	10, // 49: flotilla.v1.WatchEvent.kind:type_name -> flotilla.v1.WatchEvent.Kind
+	11, // 50: flotilla.v1.KV.Batch:input_type -> flotilla.v1.BatchRequest
+	13, // 51: flotilla.v1.KV.Do:input_type -> flotilla.v1.Request
+	38, // 52: flotilla.v1.KV.Watch:input_type -> flotilla.v1.WatchRequest
+	12, // 53: flotilla.v1.KV.Batch:output_type -> flotilla.v1.BatchResponse
+	34, // 54: flotilla.v1.KV.Do:output_type -> flotilla.v1.Response
+	40, // 55: flotilla.v1.KV.Watch:output_type -> flotilla.v1.WatchResponse
+	53, // [53:56] is the sub-list for method output_type
+	50, // [50:53] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_kv_proto_init() }
@@ -3938,7 +4017,7 @@ func file_flotilla_v1_kv_proto_init() {
 	if File_flotilla_v1_kv_proto != nil {
 		return
 	}
-	file_flotilla_v1_kv_proto_msgTypes[9].OneofWrappers = []any{
+	file_flotilla_v1_kv_proto_msgTypes[10].OneofWrappers = []any{
 		(*Op_Get)(nil),
 		(*Op_Put)(nil),
 		(*Op_Delete)(nil),
@@ -3956,7 +4035,7 @@ func file_flotilla_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_kv_proto_rawDesc), len(file_flotilla_v1_kv_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -78,6 +78,8 @@ type PublishBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Envelope      *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"` // in the first batch of a stream, which has no messages
 	Messages      []*Publication         `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
+	Ask           bool                   `protobuf:"varint,3,opt,name=ask,proto3" json:"ask,omitempty"`             // the reply is to have the receiver's interest, with a lease
+	Confirmed     uint64                 `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"` // the number of the last Interest that the sender has applied
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -124,6 +126,20 @@ func (x *PublishBatch) GetMessages() []*Publication {
 		return x.Messages
 	}
 	return nil
+}
+
+func (x *PublishBatch) GetAsk() bool {
+	if x != nil {
+		return x.Ask
+	}
+	return false
+}
+
+func (x *PublishBatch) GetConfirmed() uint64 {
+	if x != nil {
+		return x.Confirmed
+	}
+	return 0
 }
 
 type Publication struct {
@@ -187,8 +203,10 @@ func (x *Publication) GetPayload() []byte {
 }
 
 type PublishReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Receivers     []uint32               `protobuf:"varint,1,rep,packed,name=receivers,proto3" json:"receivers,omitempty"` // of each message in the batch
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Receivers []uint32               `protobuf:"varint,1,rep,packed,name=receivers,proto3" json:"receivers,omitempty"` // of each message in the batch
+	// Only in a stream that has asked for it, and then also in replies to no batch. Releases up to 0.3.0 send none.
+	Interest      *Interest `protobuf:"bytes,2,opt,name=interest,proto3" json:"interest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -230,6 +248,77 @@ func (x *PublishReply) GetReceivers() []uint32 {
 	return nil
 }
 
+func (x *PublishReply) GetInterest() *Interest {
+	if x != nil {
+		return x.Interest
+	}
+	return nil
+}
+
+// Interest tells which messages a node wants, as a change of a set of bits that is empty when the stream
+// begins. Each channel and each pattern with subscribers sets one bit; see internal/redis/pubsub.
+type Interest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Number  uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`          // grows within the stream
+	Flipped []uint32               `protobuf:"varint,2,rep,packed,name=flipped,proto3" json:"flipped,omitempty"` // bits
+	// This answers an ask. For a second from then on, the node confirms no subscription to its client before
+	// the sender has confirmed its bit.
+	Lease         bool `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Interest) Reset() {
+	*x = Interest{}
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Interest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Interest) ProtoMessage() {}
+
+func (x *Interest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Interest.ProtoReflect.Descriptor instead.
+func (*Interest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Interest) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Interest) GetFlipped() []uint32 {
+	if x != nil {
+		return x.Flipped
+	}
+	return nil
+}
+
+func (x *Interest) GetLease() bool {
+	if x != nil {
+		return x.Lease
+	}
+	return false
+}
+
 type GetSubscriptionsRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -244,7 +333,7 @@ type GetSubscriptionsRequest struct {
 
 func (x *GetSubscriptionsRequest) Reset() {
 	*x = GetSubscriptionsRequest{}
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[3]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -256,7 +345,7 @@ func (x *GetSubscriptionsRequest) String() string {
 func (*GetSubscriptionsRequest) ProtoMessage() {}
 
 func (x *GetSubscriptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[3]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -269,7 +358,7 @@ func (x *GetSubscriptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSubscriptionsRequest.ProtoReflect.Descriptor instead.
 func (*GetSubscriptionsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetSubscriptionsRequest) GetClusterId() string {
@@ -310,7 +399,7 @@ type GetSubscriptionsResponse struct {
 
 func (x *GetSubscriptionsResponse) Reset() {
 	*x = GetSubscriptionsResponse{}
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[4]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -322,7 +411,7 @@ func (x *GetSubscriptionsResponse) String() string {
 func (*GetSubscriptionsResponse) ProtoMessage() {}
 
 func (x *GetSubscriptionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[4]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -335,7 +424,7 @@ func (x *GetSubscriptionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSubscriptionsResponse.ProtoReflect.Descriptor instead.
 func (*GetSubscriptionsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetSubscriptionsResponse) GetSubscribers() []uint64 {
@@ -362,7 +451,7 @@ type GetScriptRequest struct {
 
 func (x *GetScriptRequest) Reset() {
 	*x = GetScriptRequest{}
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[5]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +463,7 @@ func (x *GetScriptRequest) String() string {
 func (*GetScriptRequest) ProtoMessage() {}
 
 func (x *GetScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[5]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +476,7 @@ func (x *GetScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetScriptRequest.ProtoReflect.Descriptor instead.
 func (*GetScriptRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetScriptRequest) GetClusterId() string {
@@ -413,7 +502,7 @@ type GetScriptResponse struct {
 
 func (x *GetScriptResponse) Reset() {
 	*x = GetScriptResponse{}
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[6]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +514,7 @@ func (x *GetScriptResponse) String() string {
 func (*GetScriptResponse) ProtoMessage() {}
 
 func (x *GetScriptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_pubsub_proto_msgTypes[6]
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +527,7 @@ func (x *GetScriptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetScriptResponse.ProtoReflect.Descriptor instead.
 func (*GetScriptResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetScriptResponse) GetSource() []byte {
@@ -452,16 +541,23 @@ var File_flotilla_v1_pubsub_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_pubsub_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/pubsub.proto\x12\vflotilla.v1\x1a\x16flotilla/v1/raft.proto\"w\n" +
+	"\x18flotilla/v1/pubsub.proto\x12\vflotilla.v1\x1a\x16flotilla/v1/raft.proto\"\xa7\x01\n" +
 	"\fPublishBatch\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x124\n" +
-	"\bmessages\x18\x02 \x03(\v2\x18.flotilla.v1.PublicationR\bmessages\"w\n" +
+	"\bmessages\x18\x02 \x03(\v2\x18.flotilla.v1.PublicationR\bmessages\x12\x10\n" +
+	"\x03ask\x18\x03 \x01(\bR\x03ask\x12\x1c\n" +
+	"\tconfirmed\x18\x04 \x01(\x04R\tconfirmed\"w\n" +
 	"\vPublication\x124\n" +
 	"\x05space\x18\x01 \x01(\x0e2\x1e.flotilla.v1.SubscriptionSpaceR\x05space\x12\x18\n" +
 	"\achannel\x18\x02 \x01(\fR\achannel\x12\x18\n" +
-	"\apayload\x18\x03 \x01(\fR\apayload\",\n" +
+	"\apayload\x18\x03 \x01(\fR\apayload\"_\n" +
 	"\fPublishReply\x12\x1c\n" +
-	"\treceivers\x18\x01 \x03(\rR\treceivers\"\x9e\x01\n" +
+	"\treceivers\x18\x01 \x03(\rR\treceivers\x121\n" +
+	"\binterest\x18\x02 \x01(\v2\x15.flotilla.v1.InterestR\binterest\"R\n" +
+	"\bInterest\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x18\n" +
+	"\aflipped\x18\x02 \x03(\rR\aflipped\x12\x14\n" +
+	"\x05lease\x18\x03 \x01(\bR\x05lease\"\x9e\x01\n" +
 	"\x17GetSubscriptionsRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x124\n" +
@@ -500,34 +596,36 @@ func file_flotilla_v1_pubsub_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_pubsub_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_pubsub_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_flotilla_v1_pubsub_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_flotilla_v1_pubsub_proto_goTypes = []any{
 	(SubscriptionSpace)(0),           // 0: flotilla.v1.SubscriptionSpace
 	(*PublishBatch)(nil),             // 1: flotilla.v1.PublishBatch
 	(*Publication)(nil),              // 2: flotilla.v1.Publication
 	(*PublishReply)(nil),             // 3: flotilla.v1.PublishReply
-	(*GetSubscriptionsRequest)(nil),  // 4: flotilla.v1.GetSubscriptionsRequest
-	(*GetSubscriptionsResponse)(nil), // 5: flotilla.v1.GetSubscriptionsResponse
-	(*GetScriptRequest)(nil),         // 6: flotilla.v1.GetScriptRequest
-	(*GetScriptResponse)(nil),        // 7: flotilla.v1.GetScriptResponse
-	(*Envelope)(nil),                 // 8: flotilla.v1.Envelope
+	(*Interest)(nil),                 // 4: flotilla.v1.Interest
+	(*GetSubscriptionsRequest)(nil),  // 5: flotilla.v1.GetSubscriptionsRequest
+	(*GetSubscriptionsResponse)(nil), // 6: flotilla.v1.GetSubscriptionsResponse
+	(*GetScriptRequest)(nil),         // 7: flotilla.v1.GetScriptRequest
+	(*GetScriptResponse)(nil),        // 8: flotilla.v1.GetScriptResponse
+	(*Envelope)(nil),                 // 9: flotilla.v1.Envelope
 }
 var file_flotilla_v1_pubsub_proto_depIdxs = []int32{
-	8, // 0: flotilla.v1.PublishBatch.envelope:type_name -> flotilla.v1.Envelope
+	9, // 0: flotilla.v1.PublishBatch.envelope:type_name -> flotilla.v1.Envelope
 	2, // 1: flotilla.v1.PublishBatch.messages:type_name -> flotilla.v1.Publication
 	0, // 2: flotilla.v1.Publication.space:type_name -> flotilla.v1.SubscriptionSpace
-	0, // 3: flotilla.v1.GetSubscriptionsRequest.space:type_name -> flotilla.v1.SubscriptionSpace
-	1, // 4: flotilla.v1.PubSub.Publish:input_type -> flotilla.v1.PublishBatch
-	4, // 5: flotilla.v1.PubSub.GetSubscriptions:input_type -> flotilla.v1.GetSubscriptionsRequest
-	6, // 6: flotilla.v1.PubSub.GetScript:input_type -> flotilla.v1.GetScriptRequest
-	3, // 7: flotilla.v1.PubSub.Publish:output_type -> flotilla.v1.PublishReply
-	5, // 8: flotilla.v1.PubSub.GetSubscriptions:output_type -> flotilla.v1.GetSubscriptionsResponse
-	7, // 9: flotilla.v1.PubSub.GetScript:output_type -> flotilla.v1.GetScriptResponse
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	4, // 3: flotilla.v1.PublishReply.interest:type_name -> flotilla.v1.Interest
+	0, // 4: flotilla.v1.GetSubscriptionsRequest.space:type_name -> flotilla.v1.SubscriptionSpace
+	1, // 5: flotilla.v1.PubSub.Publish:input_type -> flotilla.v1.PublishBatch
+	5, // 6: flotilla.v1.PubSub.GetSubscriptions:input_type -> flotilla.v1.GetSubscriptionsRequest
+	7, // 7: flotilla.v1.PubSub.GetScript:input_type -> flotilla.v1.GetScriptRequest
+	3, // 8: flotilla.v1.PubSub.Publish:output_type -> flotilla.v1.PublishReply
+	6, // 9: flotilla.v1.PubSub.GetSubscriptions:output_type -> flotilla.v1.GetSubscriptionsResponse
+	8, // 10: flotilla.v1.PubSub.GetScript:output_type -> flotilla.v1.GetScriptResponse
+	8, // [8:11] is the sub-list for method output_type
+	5, // [5:8] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_pubsub_proto_init() }
@@ -542,7 +640,7 @@ func file_flotilla_v1_pubsub_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_pubsub_proto_rawDesc), len(file_flotilla_v1_pubsub_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
