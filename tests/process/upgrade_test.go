@@ -82,7 +82,7 @@ func TestFinishUpgrade(t *testing.T) {
 		t.Errorf("finish with a node that is away: exit %d: %s", code, text)
 	}
 	for i := range 2 {
-		if format := c.format(i); strings.Contains(format, "0.3.0") {
+		if format := c.format(i); strings.Contains(format, protocol.Release(protocol.Highest)) {
 			t.Errorf("node %d is prepared although nothing should have changed: %s", i+1, format)
 		}
 	}
@@ -109,7 +109,7 @@ func TestFinishUpgrade(t *testing.T) {
 		if s := c.upgraded(i); s.Level != protocol.Highest || len(s.WaitingFor) != 0 {
 			t.Errorf("afterwards node %d says %+v", i+1, s)
 		}
-		if format := c.format(i); !strings.HasPrefix(format, "flotilla logstore 3\n") {
+		if format := c.format(i); !strings.HasPrefix(format, fmt.Sprintln("flotilla logstore", protocol.Highest)) {
 			t.Errorf("the files of node %d are of format %q", i+1, format)
 		}
 		r.check(t, c.RESP(i))
@@ -118,7 +118,7 @@ func TestFinishUpgrade(t *testing.T) {
 	c.Stop(away)
 	c.Binary = first
 	c.Start(away)
-	if code := c.Process(away).WaitExit(wait.Deadline); code != 1 || !strings.Contains(c.Process(away).Tail(1<<10), "0.3.0") {
+	if code := c.Process(away).WaitExit(wait.Deadline); code != 1 || !strings.Contains(c.Process(away).Tail(1<<10), protocol.Release(protocol.Highest)) {
 		t.Errorf("an old build opens the files: exit %d: %s", code, c.Process(away).Tail(1<<10))
 	}
 	c.Binary = present

@@ -2,4 +2,4 @@
 
 package protocol
 
-const highest = Level3
+const highest = Level4

@@ -21,6 +21,10 @@ const (
 	//   - fields of hashes that expire, receipts of ONCE, and watches of names
 	//   - users, and their names in events
 	Level3 = 3
+	// Level4 brings
+	//   - settings of the cluster
+	//   - a planner that knows bytes and owns the number of groups
+	Level4 = 4
 )
 
 // What this build supports.
@@ -30,7 +34,7 @@ const (
 )
 
 // releases are the first releases that support each level.
-var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0"}
+var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0"}
 
 // Release returns the first release that supports a level; "" if this build does not know the level.
 func Release(level uint32) string { return releases[level] }

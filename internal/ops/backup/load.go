@@ -47,7 +47,7 @@ func (b *Rebuilt) Load(ctx context.Context, to Cluster, progress Progress) (Cont
 // take them and misread them.
 func (b *Rebuilt) fits(ctx context.Context, to Cluster, only *Keys) error {
 	m, err := to.Map(ctx)
-	if err != nil || m.Level >= protocol.Highest {
+	if err != nil || m.Level >= protocol.Level3 { // no key needs a higher one
 		return err
 	}
 	check := func(r rebuild.Record) error {

@@ -45,6 +45,17 @@ var releasedBytes = map[uint32]map[string]string{
 		"pieces":   "adbc3404f0da7359687820c18ab3e634",
 		"strings":  "c9bc3c61e80aaf59bee7d64d88d7b86f",
 	},
+	4: {
+		"writes":   "4d5884d57417525e901e86568c85e496",
+		"sessions": "c7773db522fa2a168ed4e384553c9502",
+		"refusals": "8c803f9f4a4b9804ed38d1d18620ad2b",
+		"moves":    "2cc2884a948a79b0196c7ab46a74760b",
+		"settled":  "ec05a18625bb2acdbcad773c2e88ff19",
+		"clocks":   "99cf981e2ba685db87e1b0c8b1db2b38",
+		"txns":     "4f94785cfa3ed7f157b19e2baecfcfad",
+		"pieces":   "8828e1f64a5a420c08bbc6c201d91282",
+		"strings":  "3f18c61076348f5d50db7afbed263c02",
+	},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored
