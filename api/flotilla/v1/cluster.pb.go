@@ -27,6 +27,7 @@ type InitRequest struct {
 	Replicas       uint32                 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	Groups         uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`
 	ReplaceAfterMs uint64                 `protobuf:"varint,4,opt,name=replace_after_ms,json=replaceAfterMs,proto3" json:"replace_after_ms,omitempty"` // a node silent for so long has its replicas made anew elsewhere; 0: the usual time
+	AutoGroups     bool                   `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`               // the planner adds and removes groups; it needs feature level 4
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -87,6 +88,13 @@ func (x *InitRequest) GetReplaceAfterMs() uint64 {
 		return x.ReplaceAfterMs
 	}
 	return 0
+}
+
+func (x *InitRequest) GetAutoGroups() bool {
+	if x != nil {
+		return x.AutoGroups
+	}
+	return false
 }
 
 type InitResponse struct {
@@ -463,10 +471,12 @@ type ShardMap struct {
 	Shards        []*Assignment          `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"` // indexed by shard
 	Groups        []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
 	Nodes         []*Node                `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Level         uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`     // feature level of the cluster; 0: 1
-	Users         *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`      // only for nodes; absent: they were never changed
-	Digest        uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"` // names this map; only if changes_since was set
-	Change        *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`   // absent: the map is whole
+	Level         uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of the cluster; 0: 1
+	Users         *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`                         // only for nodes; absent: they were never changed
+	Replicas      uint32                 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`                  // that each group but the config group should have; 0 below feature level 4
+	CopyRate      uint64                 `protobuf:"varint,10,opt,name=copy_rate,json=copyRate,proto3" json:"copy_rate,omitempty"` // bytes a second of the copies of each node; 0: the defaults
+	Digest        uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`                    // names this map; only if changes_since was set
+	Change        *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`                      // absent: the map is whole
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -555,6 +565,20 @@ func (x *ShardMap) GetUsers() *Users {
 		return x.Users
 	}
 	return nil
+}
+
+func (x *ShardMap) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *ShardMap) GetCopyRate() uint64 {
+	if x != nil {
+		return x.CopyRate
+	}
+	return 0
 }
 
 func (x *ShardMap) GetDigest() uint64 {
@@ -1144,6 +1168,7 @@ type ClusterStatus struct {
 	Requests      []*Requests            `protobuf:"bytes,13,rep,name=requests,proto3" json:"requests,omitempty"`                      // of all nodes, ascending by time; several may end at the same time
 	Slow          []*SlowRequest         `protobuf:"bytes,14,rep,name=slow,proto3" json:"slow,omitempty"`                              // of all nodes, ascending by time; only when asked for
 	Replicas      uint32                 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`                     // that each group but the config group should have; 0: unknown
+	Advice        []string               `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`                          // what would make the cluster work better
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1283,6 +1308,13 @@ func (x *ClusterStatus) GetReplicas() uint32 {
 	return 0
 }
 
+func (x *ClusterStatus) GetAdvice() []string {
+	if x != nil {
+		return x.Advice
+	}
+	return nil
+}
+
 // TxnWait sums up the transactions that have waited in a group for another group for a second or
 // more.
 type TxnWait struct {
@@ -1383,6 +1415,9 @@ type NodeStatus struct {
 	ReplacedAtMs  int64                  `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"` // when its replicas will be recreated on other nodes; 0: they will not
 	DiskFree      uint64                 `protobuf:"varint,9,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`               // bytes on the disk of its data dir
 	DiskTotal     uint64                 `protobuf:"varint,10,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`           // likewise; 0: unknown
+	StoredBytes   uint64                 `protobuf:"varint,11,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`     // the sum of the sizes of the groups that have a replica there
+	LedBytes      uint64                 `protobuf:"varint,12,opt,name=led_bytes,json=ledBytes,proto3" json:"led_bytes,omitempty"`              // likewise of those that it leads
+	Cores         uint32                 `protobuf:"varint,13,opt,name=cores,proto3" json:"cores,omitempty"`                                    // 0: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1487,6 +1522,27 @@ func (x *NodeStatus) GetDiskTotal() uint64 {
 	return 0
 }
 
+func (x *NodeStatus) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetLedBytes() uint64 {
+	if x != nil {
+		return x.LedBytes
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetCores() uint32 {
+	if x != nil {
+		return x.Cores
+	}
+	return 0
+}
+
 type GroupStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1499,6 +1555,7 @@ type GroupStatus struct {
 	Joint         bool                   `protobuf:"varint,8,opt,name=joint,proto3" json:"joint,omitempty"`                        // a membership change is half done
 	Level         uint32                 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of its log; 0: unknown
 	BackedUp      int64                  `protobuf:"varint,10,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"` // when its last complete backup was made, unix milliseconds; 0: never, or unknown
+	Size          *GroupSize             `protobuf:"bytes,11,opt,name=size,proto3" json:"size,omitempty"`                          // absent: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1603,6 +1660,126 @@ func (x *GroupStatus) GetBackedUp() int64 {
 	return 0
 }
 
+func (x *GroupStatus) GetSize() *GroupSize {
+	if x != nil {
+		return x.Size
+	}
+	return nil
+}
+
+// GroupSize is an estimate of what a replica takes on the disk.
+type GroupSize struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bytes         uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Shards        uint64                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`  // that the group served when it was measured
+	Unusual       []*ShardSize           `protobuf:"bytes,3,rep,name=unusual,proto3" json:"unusual,omitempty"` // ascending; shards that are far larger or smaller than the others
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupSize) Reset() {
+	*x = GroupSize{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupSize) ProtoMessage() {}
+
+func (x *GroupSize) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupSize.ProtoReflect.Descriptor instead.
+func (*GroupSize) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *GroupSize) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *GroupSize) GetShards() uint64 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *GroupSize) GetUnusual() []*ShardSize {
+	if x != nil {
+		return x.Unusual
+	}
+	return nil
+}
+
+type ShardSize struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardSize) Reset() {
+	*x = ShardSize{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardSize) ProtoMessage() {}
+
+func (x *ShardSize) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardSize.ProtoReflect.Descriptor instead.
+func (*ShardSize) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ShardSize) GetShard() uint64 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *ShardSize) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 type ReplicaStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ReplicaId     uint64                 `protobuf:"varint,1,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
@@ -1616,7 +1793,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1805,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1818,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReplicaStatus) GetReplicaId() uint64 {
@@ -1694,7 +1871,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1883,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1896,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ShardStatus) GetShard() uint64 {
@@ -1788,7 +1965,7 @@ type GetNodeReportRequest struct {
 
 func (x *GetNodeReportRequest) Reset() {
 	*x = GetNodeReportRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1977,7 @@ func (x *GetNodeReportRequest) String() string {
 func (*GetNodeReportRequest) ProtoMessage() {}
 
 func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1990,7 @@ func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReportRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeReportRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetNodeReportRequest) GetShards() bool {
@@ -1892,14 +2069,19 @@ type NodeReport struct {
 	Left          []uint64               `protobuf:"varint,23,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // if partial: groups that this node does not lead any more
 	GroupReplicas uint32                 `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"` // that each group should have; 0: the node has no replica of the config group
 	Snapshots     []*SnapshotProgress    `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // in any order; releases up to 0.3.0 report none
-	Keys          *KeyCounts             `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"`                                         // only with only_keys
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Cores         uint32                 `protobuf:"varint,26,opt,name=cores,proto3" json:"cores,omitempty"`                                      // that the node may use; 0: unknown
+	DiskReserve   uint64                 `protobuf:"varint,27,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`       // bytes of its disk that are not for new data
+	// What the planner says of the whole cluster, as in ClusterStatus. Only from the leader of the config group.
+	PlannerWarnings []string   `protobuf:"bytes,28,rep,name=planner_warnings,json=plannerWarnings,proto3" json:"planner_warnings,omitempty"`
+	PlannerAdvice   []string   `protobuf:"bytes,29,rep,name=planner_advice,json=plannerAdvice,proto3" json:"planner_advice,omitempty"`
+	Keys            *KeyCounts `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"` // only with only_keys
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2093,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2106,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NodeReport) GetNodeId() uint64 {
@@ -2102,6 +2284,34 @@ func (x *NodeReport) GetSnapshots() []*SnapshotProgress {
 	return nil
 }
 
+func (x *NodeReport) GetCores() uint32 {
+	if x != nil {
+		return x.Cores
+	}
+	return 0
+}
+
+func (x *NodeReport) GetDiskReserve() uint64 {
+	if x != nil {
+		return x.DiskReserve
+	}
+	return 0
+}
+
+func (x *NodeReport) GetPlannerWarnings() []string {
+	if x != nil {
+		return x.PlannerWarnings
+	}
+	return nil
+}
+
+func (x *NodeReport) GetPlannerAdvice() []string {
+	if x != nil {
+		return x.PlannerAdvice
+	}
+	return nil
+}
+
 func (x *NodeReport) GetKeys() *KeyCounts {
 	if x != nil {
 		return x.Keys
@@ -2119,7 +2329,7 @@ type KeyCounts struct {
 
 func (x *KeyCounts) Reset() {
 	*x = KeyCounts{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2341,7 @@ func (x *KeyCounts) String() string {
 func (*KeyCounts) ProtoMessage() {}
 
 func (x *KeyCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2354,7 @@ func (x *KeyCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyCounts.ProtoReflect.Descriptor instead.
 func (*KeyCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KeyCounts) GetGroups() []*GroupKeys {
@@ -2165,7 +2375,7 @@ type GroupKeys struct {
 
 func (x *GroupKeys) Reset() {
 	*x = GroupKeys{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2177,7 +2387,7 @@ func (x *GroupKeys) String() string {
 func (*GroupKeys) ProtoMessage() {}
 
 func (x *GroupKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2190,7 +2400,7 @@ func (x *GroupKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupKeys.ProtoReflect.Descriptor instead.
 func (*GroupKeys) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GroupKeys) GetGroup() uint64 {
@@ -2220,7 +2430,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2442,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2455,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotProgress) GetGroup() uint64 {
@@ -2288,7 +2498,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2300,7 +2510,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2313,7 +2523,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Absence) GetNodeId() uint64 {
@@ -2354,7 +2564,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2576,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2589,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Requests) GetEndMs() int64 {
@@ -2449,7 +2659,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2671,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2684,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SlowRequest) GetNodeId() uint64 {
@@ -2594,7 +2804,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2816,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2829,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GroupLoad) GetGroup() uint64 {
@@ -2657,7 +2867,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2669,7 +2879,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2682,7 +2892,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ShardLoad) GetShard() uint64 {
@@ -2733,7 +2943,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2745,7 +2955,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2758,7 +2968,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HotKey) GetKey() []byte {
@@ -2798,7 +3008,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +3020,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +3033,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetConfigRequest) GetNum() uint64 {
@@ -2846,7 +3056,7 @@ type Config struct {
 
 func (x *Config) Reset() {
 	*x = Config{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +3068,7 @@ func (x *Config) String() string {
 func (*Config) ProtoMessage() {}
 
 func (x *Config) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +3081,7 @@ func (x *Config) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Config.ProtoReflect.Descriptor instead.
 func (*Config) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Config) GetNum() uint64 {
@@ -2919,7 +3129,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3141,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3154,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -2970,7 +3180,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2982,7 +3192,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2995,7 +3205,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -3022,7 +3232,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3034,7 +3244,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3047,7 +3257,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Event) GetId() uint64 {
@@ -3136,7 +3346,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3358,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3371,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ExecuteRequest) GetClusterId() string {
@@ -3309,7 +3519,7 @@ type Settle struct {
 
 func (x *Settle) Reset() {
 	*x = Settle{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3321,7 +3531,7 @@ func (x *Settle) String() string {
 func (*Settle) ProtoMessage() {}
 
 func (x *Settle) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3334,7 +3544,7 @@ func (x *Settle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settle.ProtoReflect.Descriptor instead.
 func (*Settle) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Settle) GetGroups() []uint64 {
@@ -3385,7 +3595,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3607,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3620,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Recover) GetReplica() uint64 {
@@ -3449,7 +3659,7 @@ type ImportShard struct {
 
 func (x *ImportShard) Reset() {
 	*x = ImportShard{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3461,7 +3671,7 @@ func (x *ImportShard) String() string {
 func (*ImportShard) ProtoMessage() {}
 
 func (x *ImportShard) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3474,7 +3684,7 @@ func (x *ImportShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportShard.ProtoReflect.Descriptor instead.
 func (*ImportShard) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ImportShard) GetShard() uint64 {
@@ -3530,7 +3740,7 @@ type MoveReport struct {
 
 func (x *MoveReport) Reset() {
 	*x = MoveReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3752,7 @@ func (x *MoveReport) String() string {
 func (*MoveReport) ProtoMessage() {}
 
 func (x *MoveReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3765,7 @@ func (x *MoveReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReport.ProtoReflect.Descriptor instead.
 func (*MoveReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MoveReport) GetId() uint64 {
@@ -3630,7 +3840,7 @@ type TransferLeader struct {
 
 func (x *TransferLeader) Reset() {
 	*x = TransferLeader{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3852,7 @@ func (x *TransferLeader) String() string {
 func (*TransferLeader) ProtoMessage() {}
 
 func (x *TransferLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3865,7 @@ func (x *TransferLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeader.ProtoReflect.Descriptor instead.
 func (*TransferLeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TransferLeader) GetToNode() uint64 {
@@ -3674,7 +3884,7 @@ type ChangeMembership struct {
 
 func (x *ChangeMembership) Reset() {
 	*x = ChangeMembership{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +3896,7 @@ func (x *ChangeMembership) String() string {
 func (*ChangeMembership) ProtoMessage() {}
 
 func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +3909,7 @@ func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembership.ProtoReflect.Descriptor instead.
 func (*ChangeMembership) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ChangeMembership) GetMembers() []*GroupMember {
@@ -3721,7 +3931,7 @@ type Birth struct {
 
 func (x *Birth) Reset() {
 	*x = Birth{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3943,7 @@ func (x *Birth) String() string {
 func (*Birth) ProtoMessage() {}
 
 func (x *Birth) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3956,7 @@ func (x *Birth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Birth.ProtoReflect.Descriptor instead.
 func (*Birth) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Birth) GetShards() []uint64 {
@@ -3777,7 +3987,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +3999,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +4012,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ExecuteResponse) GetAccepted() bool {
@@ -3857,7 +4067,7 @@ type ReplicaStateRequest struct {
 
 func (x *ReplicaStateRequest) Reset() {
 	*x = ReplicaStateRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +4079,7 @@ func (x *ReplicaStateRequest) String() string {
 func (*ReplicaStateRequest) ProtoMessage() {}
 
 func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +4092,7 @@ func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateRequest.ProtoReflect.Descriptor instead.
 func (*ReplicaStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReplicaStateRequest) GetGroup() uint64 {
@@ -3909,7 +4119,7 @@ type ReplicaStateResponse struct {
 
 func (x *ReplicaStateResponse) Reset() {
 	*x = ReplicaStateResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4131,7 @@ func (x *ReplicaStateResponse) String() string {
 func (*ReplicaStateResponse) ProtoMessage() {}
 
 func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4144,7 @@ func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateResponse.ProtoReflect.Descriptor instead.
 func (*ReplicaStateResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReplicaStateResponse) GetRemoved() bool {
@@ -3961,7 +4171,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3973,7 +4183,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3986,7 +4196,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MoveShardRequest) GetShard() uint64 {
@@ -4013,7 +4223,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +4235,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +4248,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MoveShardResponse) GetMoveId() uint64 {
@@ -4064,7 +4274,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4076,7 +4286,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4089,7 +4299,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CancelMoveRequest) GetMoveId() uint64 {
@@ -4107,7 +4317,7 @@ type CancelMoveResponse struct {
 
 func (x *CancelMoveResponse) Reset() {
 	*x = CancelMoveResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4119,7 +4329,7 @@ func (x *CancelMoveResponse) String() string {
 func (*CancelMoveResponse) ProtoMessage() {}
 
 func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4132,7 +4342,7 @@ func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 type ListMovesRequest struct {
@@ -4145,7 +4355,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4367,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4380,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListMovesRequest) GetActive() bool {
@@ -4197,7 +4407,7 @@ type ListMovesResponse struct {
 
 func (x *ListMovesResponse) Reset() {
 	*x = ListMovesResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4419,7 @@ func (x *ListMovesResponse) String() string {
 func (*ListMovesResponse) ProtoMessage() {}
 
 func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4432,7 @@ func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesResponse.ProtoReflect.Descriptor instead.
 func (*ListMovesResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListMovesResponse) GetMoves() []*Move {
@@ -4263,7 +4473,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4275,7 +4485,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4288,7 +4498,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Move) GetId() uint64 {
@@ -4420,7 +4630,7 @@ type ChangeClusterRequest struct {
 
 func (x *ChangeClusterRequest) Reset() {
 	*x = ChangeClusterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4432,7 +4642,7 @@ func (x *ChangeClusterRequest) String() string {
 func (*ChangeClusterRequest) ProtoMessage() {}
 
 func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4445,7 +4655,7 @@ func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ChangeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ChangeClusterRequest) GetChange() isChangeClusterRequest_Change {
@@ -4619,7 +4829,7 @@ type RecoverGroup struct {
 
 func (x *RecoverGroup) Reset() {
 	*x = RecoverGroup{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4841,7 @@ func (x *RecoverGroup) String() string {
 func (*RecoverGroup) ProtoMessage() {}
 
 func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4854,7 @@ func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverGroup.ProtoReflect.Descriptor instead.
 func (*RecoverGroup) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RecoverGroup) GetGroup() uint64 {
@@ -4663,17 +4873,18 @@ func (x *RecoverGroup) GetNode() uint64 {
 
 type ChangeClusterResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConfigNum     uint64                 `protobuf:"varint,1,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"` // 0: no config was made
-	Groups        []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`                 // made or removed
-	Foresight     *Foresight             `protobuf:"bytes,3,opt,name=foresight,proto3" json:"foresight,omitempty"`                   // of a dry run
-	Recovery      *Recovery              `protobuf:"bytes,4,opt,name=recovery,proto3" json:"recovery,omitempty"`                     // of a recover_group, dry run or not
+	ConfigNum     uint64                 `protobuf:"varint,1,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`       // 0: no config was made
+	Groups        []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`                       // made or removed
+	Foresight     *Foresight             `protobuf:"bytes,3,opt,name=foresight,proto3" json:"foresight,omitempty"`                         // of a dry run
+	Recovery      *Recovery              `protobuf:"bytes,4,opt,name=recovery,proto3" json:"recovery,omitempty"`                           // of a recover_group, dry run or not
+	GroupsFixed   bool                   `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"` // the order has changed the setting "groups" from auto to fixed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeClusterResponse) Reset() {
 	*x = ChangeClusterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4685,7 +4896,7 @@ func (x *ChangeClusterResponse) String() string {
 func (*ChangeClusterResponse) ProtoMessage() {}
 
 func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4698,7 +4909,7 @@ func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterResponse.ProtoReflect.Descriptor instead.
 func (*ChangeClusterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ChangeClusterResponse) GetConfigNum() uint64 {
@@ -4729,6 +4940,13 @@ func (x *ChangeClusterResponse) GetRecovery() *Recovery {
 	return nil
 }
 
+func (x *ChangeClusterResponse) GetGroupsFixed() bool {
+	if x != nil {
+		return x.GroupsFixed
+	}
+	return false
+}
+
 // Recovery is what a group would be recovered from.
 type Recovery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4743,7 +4961,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4755,7 +4973,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4768,7 +4986,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -4827,7 +5045,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4839,7 +5057,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4852,7 +5070,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -4945,15 +5163,17 @@ type Foresight struct {
 	Shards        []*ShardChange         `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
 	Replicas      []*ReplicaChange       `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Leaders       []*LeaderChange        `protobuf:"bytes,3,rep,name=leaders,proto3" json:"leaders,omitempty"`
-	WaitingFor    []string               `protobuf:"bytes,4,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"` // what would still be missing in the end
-	Steps         []string               `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`                             // the planner's operations with their reasons
+	WaitingFor    []string               `protobuf:"bytes,4,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`     // what would still be missing in the end
+	Steps         []string               `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`                                 // the planner's operations with their reasons
+	CopiedBytes   uint64                 `protobuf:"varint,6,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"` // by all moves and new replicas, counted for each replica that gets them
+	Nodes         []*NodeChange          `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`                                 // ascending; empty if sizes are unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4965,7 +5185,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4978,7 +5198,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -5016,18 +5236,110 @@ func (x *Foresight) GetSteps() []string {
 	return nil
 }
 
+func (x *Foresight) GetCopiedBytes() uint64 {
+	if x != nil {
+		return x.CopiedBytes
+	}
+	return 0
+}
+
+func (x *Foresight) GetNodes() []*NodeChange {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// NodeChange is what a node stores now, and what it would store.
+type NodeChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	BytesBefore   uint64                 `protobuf:"varint,3,opt,name=bytes_before,json=bytesBefore,proto3" json:"bytes_before,omitempty"`
+	BytesAfter    uint64                 `protobuf:"varint,4,opt,name=bytes_after,json=bytesAfter,proto3" json:"bytes_after,omitempty"`
+	DiskTotal     uint64                 `protobuf:"varint,5,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"` // 0: unknown
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeChange) Reset() {
+	*x = NodeChange{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeChange) ProtoMessage() {}
+
+func (x *NodeChange) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
+func (*NodeChange) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *NodeChange) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *NodeChange) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NodeChange) GetBytesBefore() uint64 {
+	if x != nil {
+		return x.BytesBefore
+	}
+	return 0
+}
+
+func (x *NodeChange) GetBytesAfter() uint64 {
+	if x != nil {
+		return x.BytesAfter
+	}
+	return 0
+}
+
+func (x *NodeChange) GetDiskTotal() uint64 {
+	if x != nil {
+		return x.DiskTotal
+	}
+	return 0
+}
+
 type ShardChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
 	To            uint64                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // an estimate
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5351,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5364,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -5076,18 +5388,26 @@ func (x *ShardChange) GetTo() uint64 {
 	return 0
 }
 
+func (x *ShardChange) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 type ReplicaChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	Before        []uint64               `protobuf:"varint,2,rep,packed,name=before,proto3" json:"before,omitempty"` // nodes
 	After         []uint64               `protobuf:"varint,3,rep,packed,name=after,proto3" json:"after,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // of one replica afterwards, an estimate
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5419,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +5432,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -5136,6 +5456,13 @@ func (x *ReplicaChange) GetAfter() []uint64 {
 	return nil
 }
 
+func (x *ReplicaChange) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 type LeaderChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -5147,7 +5474,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5159,7 +5486,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5172,7 +5499,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -5211,7 +5538,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5223,7 +5550,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5236,7 +5563,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -5323,7 +5650,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5335,7 +5662,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5348,7 +5675,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -5401,7 +5728,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5413,7 +5740,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5426,7 +5753,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -5468,12 +5795,14 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\"\x83\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\"\xa4\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
 	"\x06groups\x18\x03 \x01(\rR\x06groups\x12(\n" +
-	"\x10replace_after_ms\x18\x04 \x01(\x04R\x0ereplaceAfterMs\"G\n" +
+	"\x10replace_after_ms\x18\x04 \x01(\x04R\x0ereplaceAfterMs\x12\x1f\n" +
+	"\vauto_groups\x18\x05 \x01(\bR\n" +
+	"autoGroups\"G\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -5508,7 +5837,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06origin\x18\x02 \x01(\bR\x06origin\x12\x14\n" +
 	"\x05users\x18\x03 \x01(\bR\x05users\x12(\n" +
 	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
-	"\x0e_changes_since\"\xf2\x02\n" +
+	"\x0e_changes_since\"\xab\x03\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -5519,7 +5848,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06groups\x18\x05 \x03(\v2\x12.flotilla.v1.GroupR\x06groups\x12'\n" +
 	"\x05nodes\x18\x06 \x03(\v2\x11.flotilla.v1.NodeR\x05nodes\x12\x14\n" +
 	"\x05level\x18\a \x01(\rR\x05level\x12(\n" +
-	"\x05users\x18\b \x01(\v2\x12.flotilla.v1.UsersR\x05users\x12\x16\n" +
+	"\x05users\x18\b \x01(\v2\x12.flotilla.v1.UsersR\x05users\x12\x1a\n" +
+	"\breplicas\x18\t \x01(\rR\breplicas\x12\x1b\n" +
+	"\tcopy_rate\x18\n" +
+	" \x01(\x04R\bcopyRate\x12\x16\n" +
 	"\x06digest\x18\x0e \x01(\x06R\x06digest\x12.\n" +
 	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
@@ -5568,7 +5900,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xdd\x04\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xf5\x04\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -5588,7 +5920,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\ttxn_waits\x18\f \x03(\v2\x14.flotilla.v1.TxnWaitR\btxnWaits\x121\n" +
 	"\brequests\x18\r \x03(\v2\x15.flotilla.v1.RequestsR\brequests\x12,\n" +
 	"\x04slow\x18\x0e \x03(\v2\x18.flotilla.v1.SlowRequestR\x04slow\x12\x1a\n" +
-	"\breplicas\x18\x0f \x01(\rR\breplicas\"\x9f\x01\n" +
+	"\breplicas\x18\x0f \x01(\rR\breplicas\x12\x16\n" +
+	"\x06advice\x18\x10 \x03(\tR\x06advice\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +
@@ -5596,7 +5929,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xbb\x02\n" +
+	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\x91\x03\n" +
 	"\n" +
 	"NodeStatus\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.flotilla.v1.NodeR\x04node\x12\x18\n" +
@@ -5610,7 +5943,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\tdisk_free\x18\t \x01(\x04R\bdiskFree\x12\x1d\n" +
 	"\n" +
 	"disk_total\x18\n" +
-	" \x01(\x04R\tdiskTotal\"\x95\x02\n" +
+	" \x01(\x04R\tdiskTotal\x12!\n" +
+	"\fstored_bytes\x18\v \x01(\x04R\vstoredBytes\x12\x1b\n" +
+	"\tled_bytes\x18\f \x01(\x04R\bledBytes\x12\x14\n" +
+	"\x05cores\x18\r \x01(\rR\x05cores\"\xc1\x02\n" +
 	"\vGroupStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
 	"\vleader_node\x18\x02 \x01(\x04R\n" +
@@ -5623,7 +5959,15 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05joint\x18\b \x01(\bR\x05joint\x12\x14\n" +
 	"\x05level\x18\t \x01(\rR\x05level\x12\x1b\n" +
 	"\tbacked_up\x18\n" +
-	" \x01(\x03R\bbackedUp\"\x92\x01\n" +
+	" \x01(\x03R\bbackedUp\x12*\n" +
+	"\x04size\x18\v \x01(\v2\x16.flotilla.v1.GroupSizeR\x04size\"k\n" +
+	"\tGroupSize\x12\x14\n" +
+	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x16\n" +
+	"\x06shards\x18\x02 \x01(\x04R\x06shards\x120\n" +
+	"\aunusual\x18\x03 \x03(\v2\x16.flotilla.v1.ShardSizeR\aunusual\"7\n" +
+	"\tShardSize\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x92\x01\n" +
 	"\rReplicaStatus\x12\x1d\n" +
 	"\n" +
 	"replica_id\x18\x01 \x01(\x04R\treplicaId\x12\x17\n" +
@@ -5650,7 +5994,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xc4\a\n" +
+	"\r_groups_after\"\xcf\b\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -5680,7 +6024,11 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\apartial\x18\x16 \x01(\bR\apartial\x12\x12\n" +
 	"\x04left\x18\x17 \x03(\x04R\x04left\x12%\n" +
 	"\x0egroup_replicas\x18\x18 \x01(\rR\rgroupReplicas\x12;\n" +
-	"\tsnapshots\x18\x19 \x03(\v2\x1d.flotilla.v1.SnapshotProgressR\tsnapshots\x12*\n" +
+	"\tsnapshots\x18\x19 \x03(\v2\x1d.flotilla.v1.SnapshotProgressR\tsnapshots\x12\x14\n" +
+	"\x05cores\x18\x1a \x01(\rR\x05cores\x12!\n" +
+	"\fdisk_reserve\x18\x1b \x01(\x04R\vdiskReserve\x12)\n" +
+	"\x10planner_warnings\x18\x1c \x03(\tR\x0fplannerWarnings\x12%\n" +
+	"\x0eplanner_advice\x18\x1d \x03(\tR\rplannerAdvice\x12*\n" +
 	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\";\n" +
 	"\tKeyCounts\x12.\n" +
 	"\x06groups\x18\x01 \x03(\v2\x16.flotilla.v1.GroupKeysR\x06groups\"?\n" +
@@ -5897,13 +6245,14 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06change\"8\n" +
 	"\fRecoverGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node\"\xb7\x01\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\"\xda\x01\n" +
 	"\x15ChangeClusterResponse\x12\x1d\n" +
 	"\n" +
 	"config_num\x18\x01 \x01(\x04R\tconfigNum\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x124\n" +
 	"\tforesight\x18\x03 \x01(\v2\x16.flotilla.v1.ForesightR\tforesight\x121\n" +
-	"\brecovery\x18\x04 \x01(\v2\x15.flotilla.v1.RecoveryR\brecovery\"\xa2\x01\n" +
+	"\brecovery\x18\x04 \x01(\v2\x15.flotilla.v1.RecoveryR\brecovery\x12!\n" +
+	"\fgroups_fixed\x18\x05 \x01(\bR\vgroupsFixed\"\xa2\x01\n" +
 	"\bRecovery\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x125\n" +
@@ -5926,22 +6275,35 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05epoch\x18\n" +
 	" \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06voters\x18\v \x03(\x04R\x06voters\x12\x1a\n" +
-	"\boutgoing\x18\f \x03(\x04R\boutgoing\"\xe1\x01\n" +
+	"\boutgoing\x18\f \x03(\x04R\boutgoing\"\xb3\x02\n" +
 	"\tForesight\x120\n" +
 	"\x06shards\x18\x01 \x03(\v2\x18.flotilla.v1.ShardChangeR\x06shards\x126\n" +
 	"\breplicas\x18\x02 \x03(\v2\x1a.flotilla.v1.ReplicaChangeR\breplicas\x123\n" +
 	"\aleaders\x18\x03 \x03(\v2\x19.flotilla.v1.LeaderChangeR\aleaders\x12\x1f\n" +
 	"\vwaiting_for\x18\x04 \x03(\tR\n" +
 	"waitingFor\x12\x14\n" +
-	"\x05steps\x18\x05 \x03(\tR\x05steps\"G\n" +
+	"\x05steps\x18\x05 \x03(\tR\x05steps\x12!\n" +
+	"\fcopied_bytes\x18\x06 \x01(\x04R\vcopiedBytes\x12-\n" +
+	"\x05nodes\x18\a \x03(\v2\x17.flotilla.v1.NodeChangeR\x05nodes\"\x9c\x01\n" +
+	"\n" +
+	"NodeChange\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
+	"\fbytes_before\x18\x03 \x01(\x04R\vbytesBefore\x12\x1f\n" +
+	"\vbytes_after\x18\x04 \x01(\x04R\n" +
+	"bytesAfter\x12\x1d\n" +
+	"\n" +
+	"disk_total\x18\x05 \x01(\x04R\tdiskTotal\"]\n" +
 	"\vShardChange\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\x04R\x02to\"S\n" +
+	"\x02to\x18\x03 \x01(\x04R\x02to\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"i\n" +
 	"\rReplicaChange\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06before\x18\x02 \x03(\x04R\x06before\x12\x14\n" +
-	"\x05after\x18\x03 \x03(\x04R\x05after\"H\n" +
+	"\x05after\x18\x03 \x03(\x04R\x05after\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"H\n" +
 	"\fLeaderChange\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x0e\n" +
@@ -5997,7 +6359,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_cluster_proto_rawDescData
 }
 
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*InitRequest)(nil),           // 0: flotilla.v1.InitRequest
 	(*InitResponse)(nil),          // 1: flotilla.v1.InitResponse
@@ -6018,54 +6380,57 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*TxnWait)(nil),               // 16: flotilla.v1.TxnWait
 	(*NodeStatus)(nil),            // 17: flotilla.v1.NodeStatus
 	(*GroupStatus)(nil),           // 18: flotilla.v1.GroupStatus
-	(*ReplicaStatus)(nil),         // 19: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 20: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 21: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 22: flotilla.v1.NodeReport
-	(*KeyCounts)(nil),             // 23: flotilla.v1.KeyCounts
-	(*GroupKeys)(nil),             // 24: flotilla.v1.GroupKeys
-	(*SnapshotProgress)(nil),      // 25: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 26: flotilla.v1.Absence
-	(*Requests)(nil),              // 27: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 28: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 29: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 30: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 31: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 32: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 33: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 34: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 35: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 36: flotilla.v1.Event
-	(*ExecuteRequest)(nil),        // 37: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 38: flotilla.v1.Settle
-	(*Recover)(nil),               // 39: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 40: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 41: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 42: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 43: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 44: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 45: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 46: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 47: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 48: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 49: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 50: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 51: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 52: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 53: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 54: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 55: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 56: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 57: flotilla.v1.ChangeClusterResponse
-	(*Recovery)(nil),              // 58: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 59: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 60: flotilla.v1.Foresight
-	(*ShardChange)(nil),           // 61: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 62: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 63: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 64: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 65: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 66: flotilla.v1.Candidate
+	(*GroupSize)(nil),             // 19: flotilla.v1.GroupSize
+	(*ShardSize)(nil),             // 20: flotilla.v1.ShardSize
+	(*ReplicaStatus)(nil),         // 21: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 22: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 23: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 24: flotilla.v1.NodeReport
+	(*KeyCounts)(nil),             // 25: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 26: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 27: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 28: flotilla.v1.Absence
+	(*Requests)(nil),              // 29: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 30: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 31: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 32: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 33: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 34: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 35: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 36: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 37: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 38: flotilla.v1.Event
+	(*ExecuteRequest)(nil),        // 39: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 40: flotilla.v1.Settle
+	(*Recover)(nil),               // 41: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 42: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 43: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 44: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 45: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 46: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 47: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 48: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 49: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 50: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 51: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 52: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 53: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 54: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 55: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 56: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 57: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 58: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 59: flotilla.v1.ChangeClusterResponse
+	(*Recovery)(nil),              // 60: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 61: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 62: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 63: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 64: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 65: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 66: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 67: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 68: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 69: flotilla.v1.Candidate
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -6078,86 +6443,89 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	12, // 7: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
 	17, // 8: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
 	18, // 9: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	20, // 10: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	54, // 11: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	29, // 12: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	22, // 10: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	56, // 11: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	31, // 12: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
 	16, // 13: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	27, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	28, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	29, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	30, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
 	13, // 16: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	19, // 17: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	18, // 18: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	20, // 19: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	41, // 20: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	29, // 21: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	59, // 22: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	16, // 23: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	26, // 24: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	27, // 25: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	28, // 26: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	25, // 27: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	23, // 28: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	24, // 29: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	30, // 30: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	31, // 31: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	11, // 32: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	36, // 33: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	42, // 34: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	43, // 35: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	44, // 36: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	40, // 37: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	39, // 38: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	38, // 39: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	12, // 40: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	41, // 41: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	20, // 42: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	54, // 43: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	56, // 44: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	48, // 45: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	60, // 46: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	58, // 47: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	59, // 48: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	61, // 49: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	62, // 50: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	63, // 51: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	66, // 52: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	36, // 53: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	65, // 54: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 55: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 56: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 57: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 58: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 59: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	21, // 60: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	32, // 61: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	34, // 62: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	37, // 63: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	46, // 64: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	48, // 65: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	50, // 66: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	52, // 67: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	55, // 68: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	64, // 69: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 70: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 71: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 72: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 73: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 74: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	22, // 75: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	33, // 76: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	35, // 77: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	45, // 78: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	47, // 79: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	49, // 80: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	51, // 81: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	53, // 82: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	57, // 83: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	65, // 84: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	70, // [70:85] is the sub-list for method output_type
-	55, // [55:70] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	21, // 17: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	19, // 18: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	20, // 19: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	18, // 20: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	22, // 21: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	43, // 22: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	31, // 23: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	61, // 24: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	16, // 25: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	28, // 26: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	29, // 27: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	30, // 28: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	27, // 29: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	25, // 30: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	26, // 31: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	32, // 32: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	33, // 33: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	11, // 34: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	38, // 35: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	44, // 36: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	45, // 37: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	46, // 38: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	42, // 39: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	41, // 40: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	40, // 41: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	12, // 42: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	43, // 43: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	22, // 44: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	56, // 45: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	58, // 46: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	50, // 47: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	62, // 48: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	60, // 49: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	61, // 50: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	64, // 51: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	65, // 52: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	66, // 53: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	63, // 54: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	69, // 55: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	38, // 56: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	68, // 57: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 58: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 59: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 60: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 61: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 62: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	23, // 63: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	34, // 64: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	36, // 65: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	39, // 66: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	48, // 67: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	50, // 68: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	52, // 69: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	54, // 70: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	57, // 71: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	67, // 72: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 73: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 74: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 75: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 76: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 77: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	24, // 78: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	35, // 79: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	37, // 80: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	47, // 81: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	49, // 82: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	51, // 83: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	53, // 84: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	55, // 85: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	59, // 86: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	68, // 87: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	73, // [73:88] is the sub-list for method output_type
+	58, // [58:73] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -6167,9 +6535,9 @@ func file_flotilla_v1_cluster_proto_init() {
 	}
 	file_flotilla_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[21].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[28].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[37].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[30].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[39].OneofWrappers = []any{
 		(*ExecuteRequest_TransferLeader)(nil),
 		(*ExecuteRequest_ChangeMembership)(nil),
 		(*ExecuteRequest_Birth)(nil),
@@ -6177,7 +6545,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ExecuteRequest_Recover)(nil),
 		(*ExecuteRequest_Settle)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[55].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[57].OneofWrappers = []any{
 		(*ChangeClusterRequest_AddGroups)(nil),
 		(*ChangeClusterRequest_RemoveGroup)(nil),
 		(*ChangeClusterRequest_DrainNode)(nil),
@@ -6187,7 +6555,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_RemakeShard)(nil),
 		(*ChangeClusterRequest_MoveShard)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[64].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[67].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -6199,7 +6567,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   67,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
