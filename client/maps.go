@@ -38,6 +38,7 @@ type mapWatch struct {
 
 	mu      sync.Mutex // guards the fields below
 	current *shardmap.Map
+	digest  uint64 // of current
 	changed chan struct{}
 	asked   bool   // Refresh was called
 	wanted  uint64 // the revision given to Refresh
@@ -153,13 +154,17 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 		return false, err
 	}
 	defer cc.Close()
-	after := w.revision()
+	base := w.version()
+	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest)}
+	if base.Map != nil {
+		request.AfterRevision = base.Map.Revision
+	}
 	first := time.AfterFunc(w.first.now(), cancel)
 	defer first.Stop()
-	if after > 0 {
+	if request.AfterRevision > 0 {
 		first.Stop() // there need not be a newer one
 	}
-	stream, err := flotillav1.NewClusterClient(cc).WatchMap(ctx, &flotillav1.WatchMapRequest{AfterRevision: after})
+	stream, err := flotillav1.NewClusterClient(cc).WatchMap(ctx, request)
 	if err != nil {
 		return false, err
 	}
@@ -169,7 +174,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 		if err != nil {
 			return got, err
 		}
-		if err := w.update(m); err != nil {
+		if base, err = w.update(base, m); err != nil {
 			return got, err
 		}
 		got = true
@@ -208,33 +213,36 @@ func (w *mapWatch) get(ctx context.Context, addr string) error {
 		return fmt.Errorf("%s: %w", addr, err)
 	}
 	defer cc.Close()
-	m, err := flotillav1.NewClusterClient(cc).GetMap(ctx, &flotillav1.GetMapRequest{}, grpc.WaitForReady(false))
+	base := w.version()
+	request := &flotillav1.GetMapRequest{ChangesSince: new(base.Digest)}
+	m, err := flotillav1.NewClusterClient(cc).GetMap(ctx, request, grpc.WaitForReady(false))
 	if err != nil {
 		return fmt.Errorf("%s: %w", addr, readable(err))
 	}
-	return w.update(m)
+	_, err = w.update(base, m)
+	return err
 }
 
 var errOtherCluster = errors.New("the node belongs to another cluster")
 
-// update keeps a map if it is newer.
-func (w *mapWatch) update(wire *flotillav1.ShardMap) error {
-	m, err := mapcodec.Decode(wire)
+// update returns the map in a message, which may be a change of base. It keeps the map if it is newer.
+func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (mapcodec.Version, error) {
+	v, err := base.Next(wire)
 	if err != nil {
-		return err
+		return v, err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.current != nil && m.ClusterID != w.current.ClusterID {
-		return errOtherCluster
+	if w.current != nil && v.Map.ClusterID != w.current.ClusterID {
+		return v, errOtherCluster
 	}
-	if w.current != nil && m.Revision <= w.current.Revision {
-		return nil
+	if w.current != nil && v.Map.Revision <= w.current.Revision {
+		return v, nil
 	}
-	w.current, w.err = m, nil
+	w.current, w.digest, w.err = v.Map, v.Digest, nil
 	close(w.changed)
 	w.changed = make(chan struct{})
-	return nil
+	return v, nil
 }
 
 func (w *mapWatch) failed(err error) {
@@ -243,11 +251,10 @@ func (w *mapWatch) failed(err error) {
 	w.err = err
 }
 
-func (w *mapWatch) revision() uint64 {
-	if m := w.Current(); m != nil {
-		return m.Revision
-	}
-	return 0
+func (w *mapWatch) version() mapcodec.Version {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return mapcodec.Version{Map: w.current, Digest: w.digest}
 }
 
 func (w *mapWatch) isWanted() bool {

@@ -61,12 +61,12 @@ func TestAnotherClustersMapIsRefused(t *testing.T) {
 		}
 		other := f.wireMap()
 		other.ClusterId, other.Revision = "other", 99
-		if err := w.update(other); !errors.Is(err, errOtherCluster) {
+		if _, err := w.update(w.version(), other); !errors.Is(err, errOtherCluster) {
 			t.Fatalf("got %v", err)
 		}
 		bad := f.wireMap()
 		bad.Revision, bad.Shards = 99, bad.Shards[:3]
-		if err := w.update(bad); err == nil || w.Current().Revision != 1 {
+		if _, err := w.update(w.version(), bad); err == nil || w.Current().Revision != 1 {
 			t.Fatalf("three shards: %v", err)
 		}
 	})

@@ -117,7 +117,7 @@ func New(options Options) *Controller {
 		proposals: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
 	c.candidacy.self = options.Registration.RandomID
 	c.ctx, c.stop = context.WithCancel(context.Background())
-	c.maps = newMapSource(c, options.SaveMap, options.Logger)
+	c.maps = newMapSource(c, options.Logger)
 	c.maps.users = cmp.Or(options.Users, c.maps.users)
 	if last, err := DecodeMap(options.LastMap); err == nil {
 		c.maps.users.Follow(last) // even if the cluster has a new ID after a recovery
@@ -143,9 +143,13 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start begins to register, to follow the map and to reconcile.
 func (c *Controller) Start() {
-	for _, run := range []func(context.Context){c.register, c.maps.run, c.confirm, c.reconcile} {
+	for _, run := range []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.reconcile} {
 		c.running.Go(func() { run(c.ctx) })
 	}
+}
+
+func (c *Controller) saveMaps(ctx context.Context) {
+	(&mapSaver{save: c.options.SaveMap, logger: c.logger}).run(ctx, c.maps)
 }
 
 // BeginStop must be called before the node hands over its leaderships. From then on the

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -22,7 +23,6 @@ const (
 	freshCheck      = 250 * time.Millisecond // how often to check whether the local replica is up to date
 	watchBackoffMin = 20 * time.Millisecond
 	watchBackoffMax = 500 * time.Millisecond
-	saveEvery       = 5 * time.Second // if only shards have changed
 	// How long a stream has to bring a newer map before a Refresh ends it. It doubles
 	// while no stream brings one.
 	patienceMin = 250 * time.Millisecond
@@ -36,7 +36,6 @@ const (
 type MapSource struct {
 	view    view
 	users   *access.Users
-	save    func([]byte) error
 	logger  *slog.Logger
 	changed signal
 	kick    chan struct{} // has an element after Refresh
@@ -45,14 +44,7 @@ type MapSource struct {
 	mu      sync.Mutex // guards all below
 	cluster string     // "" until known; maps of others are refused
 	current *shardmap.Map
-
-	saved savedMap // of the goroutine that runs the source
-}
-
-// savedMap is the map that was saved last.
-type savedMap struct {
-	m  *shardmap.Map
-	at time.Time
+	history mapcodec.History // ends with current
 }
 
 // view is what the map source needs from its node.
@@ -71,8 +63,8 @@ type view interface {
 	News() <-chan struct{}
 }
 
-func newMapSource(v view, save func([]byte) error, logger *slog.Logger) *MapSource {
-	return &MapSource{view: v, users: access.NewUsers(), save: save, logger: logger, kick: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
+func newMapSource(v view, logger *slog.Logger) *MapSource {
+	return &MapSource{view: v, users: access.NewUsers(), logger: logger, kick: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
 }
 
 // Current returns the latest map; nil if there is none yet. It is never modified.
@@ -80,6 +72,25 @@ func (s *MapSource) Current() *shardmap.Map {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.current
+}
+
+// version returns the latest map with its digest.
+func (s *MapSource) version() mapcodec.Version {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.history.Latest()
+}
+
+// encode returns the latest map, and its message for a receiver that has the map with a digest. If since is nil, the
+// receiver does not understand changes. Both results are nil if there is no map.
+func (s *MapSource) encode(since *uint64, withUsers bool) (*shardmap.Map, *flotillav1.ShardMap) {
+	s.mu.Lock()
+	m, message := s.current, s.history.Since(since)
+	s.mu.Unlock()
+	if m == nil {
+		return nil, nil
+	}
+	return m, message.Encode(withUsers) // without the lock: a whole map takes a while, and each request reads the map
 }
 
 // Changed returns a channel that is closed when there is a newer map. Call it before
@@ -105,7 +116,7 @@ func (s *MapSource) setCluster(cluster string) {
 	defer s.mu.Unlock()
 	s.cluster = cluster
 	if s.current != nil && s.current.ClusterID != cluster {
-		s.current = nil
+		s.current, s.history = nil, mapcodec.History{}
 	}
 }
 
@@ -130,6 +141,7 @@ func (s *MapSource) merge(m *shardmap.Map) bool {
 	}
 	s.users.Follow(merged) // first, so that no request finds the map and not its users
 	s.current = merged
+	s.history.Add(merged)
 	return true
 }
 
@@ -138,7 +150,6 @@ func (s *MapSource) run(ctx context.Context) {
 	w := &watcher{source: s}
 	for ctx.Err() == nil {
 		w.follow(ctx)
-		s.remember(time.Now())
 	}
 }
 
@@ -159,7 +170,6 @@ func (w *watcher) follow(ctx context.Context) {
 		w.backoff = 0
 		changed := machine.Changed()
 		s.offer(machine.Map())
-		s.remember(time.Now())
 		sleep(ctx, freshCheck, changed, news, s.kick)
 		return
 	}
@@ -234,11 +244,12 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var after uint64
-	if m := s.Current(); m != nil {
-		after = m.Revision
+	base := s.version()
+	request := &flotillav1.WatchMapRequest{Origin: true, Users: true, ChangesSince: new(base.Digest)}
+	if base.Map != nil {
+		request.AfterRevision = base.Map.Revision
 	}
-	stream, err := flotillav1.NewClusterClient(conn).WatchMap(ctx, &flotillav1.WatchMapRequest{AfterRevision: after, Origin: true, Users: true})
+	stream, err := flotillav1.NewClusterClient(conn).WatchMap(ctx, request)
 	if err != nil {
 		return false
 	}
@@ -252,13 +263,12 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 		if err != nil {
 			return got
 		}
-		m, err := mapFromWire(update)
+		base, err = base.Next(update)
 		if err != nil {
 			s.logger.Warn("ignored an invalid shard map", "addr", addr, "error", err)
 			return got
 		}
-		got = s.offer(m) || got
-		s.remember(time.Now())
+		got = s.offer(base.Map) || got
 	}
 }
 
@@ -320,34 +330,4 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan s
 		}
 	}()
 	return ended
-}
-
-// remember saves the map for the next start: at once if nodes, groups or users have changed,
-// otherwise now and then.
-func (s *MapSource) remember(now time.Time) {
-	m := s.Current()
-	if s.save == nil || m == nil || m == s.saved.m {
-		return
-	}
-	if !placesDiffer(s.saved.m, m) && s.saved.m.Access.Revision == m.Access.Revision && now.Sub(s.saved.at) < saveEvery {
-		return
-	}
-	b, err := EncodeMap(m)
-	if err == nil {
-		err = s.save(b)
-	}
-	if err != nil {
-		s.logger.Warn("cannot save the shard map for the next start", "error", err)
-	}
-	s.saved = savedMap{m, now}
-}
-
-// placesDiffer reports whether a restarted node would look for something elsewhere.
-func placesDiffer(a, b *shardmap.Map) bool {
-	if a == nil || b == nil {
-		return a != b
-	}
-	return !slices.Equal(a.Nodes, b.Nodes) || !slices.EqualFunc(a.Groups, b.Groups, func(a, b shardmap.Group) bool {
-		return a.ID == b.ID && slices.Equal(a.Members, b.Members)
-	})
 }

@@ -162,11 +162,10 @@ func identityOf(r *flotillav1.RegisterResponse) Identity {
 // GetMap returns this node's map, or with Linearizable the latest one.
 func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	if !r.Linearizable {
-		m, err := c.currentMap()
-		if err != nil {
-			return nil, toStatus(err)
+		if _, w := c.maps.encode(r.ChangesSince, false); w != nil {
+			return w, nil
 		}
-		return mapcodec.Encode(m), nil
+		return nil, toStatus(c.noMap())
 	}
 	return readState(ctx, c, flotillav1.ClusterClient.GetMap, r, func(s *topology.State) (*flotillav1.ShardMap, error) {
 		return mapcodec.Encode(s.Map()), nil
@@ -174,7 +173,7 @@ func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*
 }
 
 // WatchMap sends this node's map if its revision is higher than asked for, and then
-// each newer one. It skips maps if they change faster than it can send. Another node's
+// each newer one, as changes if the caller asks for that. It skips maps if they change faster than it can send. Another node's
 // MapSource asks with Origin: then the stream ends when this node's replica of the
 // config group is no longer up to date, because two nodes that watch each other would
 // both wait for ever.
@@ -183,17 +182,20 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 	if r.Origin {
 		look = freshCheck
 	}
-	encode := mapcodec.Encode
-	if r.Users {
-		encode = mapcodec.EncodeForNodes
-	}
+	since := r.ChangesSince
 	for {
 		changed, news := c.maps.Changed(), (<-chan struct{})(nil)
 		if m := c.maps.Current(); m != nil && m != sent && (m.Revision > after || sent != nil) {
-			if err := stream.Send(encode(m)); err != nil {
+			var w *flotillav1.ShardMap
+			if sent, w = c.maps.encode(since, r.Users); w == nil {
+				continue
+			}
+			if since != nil {
+				since = new(w.Digest)
+			}
+			if err := stream.Send(w); err != nil {
 				return err
 			}
-			sent = m
 		}
 		if r.Origin {
 			news = c.News()

@@ -3,15 +3,19 @@ package shardctrler
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -22,7 +26,7 @@ func smallMap(revision uint64, generation shardmap.Generation) *shardmap.Map {
 }
 
 func TestSourceTakesWhatIsNewer(t *testing.T) {
-	s := newMapSource(nil, nil, slog.New(slog.DiscardHandler))
+	s := newMapSource(nil, slog.New(slog.DiscardHandler))
 	if s.offer(smallMap(1, 1)) {
 		t.Error("a map was taken before it is known whose")
 	}
@@ -59,34 +63,111 @@ func TestSourceTakesWhatIsNewer(t *testing.T) {
 	}
 }
 
-// TestSourceRemembersSparingly: a change of nodes or members is saved at once, a change
-// of shards only now and then.
-func TestSourceRemembersSparingly(t *testing.T) {
+// TestTheMapIsSavedSparingly: what a node needs at its start is saved at once, all else only now and then, and a
+// large map more rarely.
+func TestTheMapIsSavedSparingly(t *testing.T) {
 	saves := 0
-	s := newMapSource(nil, func([]byte) error { saves++; return nil }, slog.New(slog.DiscardHandler))
-	s.setCluster("c")
-	now := time.Unix(1_000, 0)
-	step := func(what string, m *shardmap.Map, after time.Duration, want int) {
+	s := mapSaver{save: func([]byte) error { saves++; return nil }}
+	now, m := time.Unix(1_000, 0), smallMap(1, 1)
+	step := func(what string, change func(*shardmap.Map), after time.Duration, want int) (wait time.Duration) {
 		t.Helper()
-		s.offer(m)
+		if change != nil {
+			m = new(*m)
+			m.Nodes = slices.Clone(m.Nodes)
+			change(m)
+		}
 		now = now.Add(after)
-		s.remember(now)
+		wait = s.consider(now, m, 1)
 		if saves != want {
 			t.Errorf("%s: saved %d times, want %d", what, saves, want)
 		}
+		return wait
 	}
-	step("the first", smallMap(1, 1), 0, 1)
+	revise := func(m *shardmap.Map) { m.Revision++ }
+	group := func(id raft.GroupID, on raft.NodeID) func(*shardmap.Map) {
+		return func(m *shardmap.Map) {
+			m.Groups = append(m.Groups, shardmap.Group{ID: id, Members: []shardmap.Member{{Replica: 1, Node: on}}})
+		}
+	}
+	step("the first", nil, 0, 1)
 	step("nothing new", nil, saveEvery, 1)
-	step("a shard, long after", smallMap(2, 2), 0, 2)
-	step("a shard, at once", smallMap(3, 3), time.Millisecond, 2)
-	step("later", nil, saveEvery, 3)
-	moved := smallMap(4, 3)
-	moved.Nodes[0].Addr = "b:1"
-	step("a node, at once", moved, time.Millisecond, 4)
-	grown := smallMap(5, 3)
-	grown.Nodes[0].Addr = "b:1"
-	grown.Groups = []shardmap.Group{{ID: 1, Members: []shardmap.Member{{Replica: 1, Node: 1}}}}
-	step("a group, at once", grown, time.Millisecond, 5)
+	step("a revision, long after", revise, 0, 2)
+	step("when it is due", nil, step("a revision, soon after", revise, time.Second, 2), 3)
+	step("an address", func(m *shardmap.Map) { m.Nodes[0].Addr = "b:1" }, 0, 4)
+	step("the state of a node", func(m *shardmap.Map) { m.Nodes[0].State = shardmap.NodeDown }, 0, 4)
+	step("the config group", group(raft.ConfigGroup, 2), 0, 5)
+	step("a group of other nodes", group(2, 2), 0, 5)
+	step("a group of this node", group(3, 1), 0, 6)
+	step("the users", func(m *shardmap.Map) { m.Access.Revision++ }, 0, 7)
+	step("many shards", func(m *shardmap.Map) { m.Shards = slices.Repeat(m.Shards, 16_384) }, saveEvery, 8)
+	if wait := step("a revision of many shards", revise, saveEvery, 8); wait < 15*time.Second || wait > 30*time.Second {
+		t.Errorf("a large map is saved again after %v", wait)
+	}
+}
+
+// tap is the view of a node without the config group. It counts the shards in the maps that it receives.
+type tap struct {
+	view
+	grpc.ClientConnInterface
+	shards *atomic.Int64
+}
+
+func (tap) local() (*Machine, bool) { return nil, false }
+
+func (t tap) dial(addr string) (_ grpc.ClientConnInterface, err error) {
+	t.ClientConnInterface, err = t.view.dial(addr)
+	return t, err
+}
+
+func (t tap) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	stream, err := t.ClientConnInterface.NewStream(ctx, desc, method, options...)
+	return tappedStream{stream, t.shards}, err
+}
+
+type tappedStream struct {
+	grpc.ClientStream
+	shards *atomic.Int64
+}
+
+func (s tappedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	s.shards.Add(int64(len(m.(*flotillav1.ShardMap).Shards)))
+	return err
+}
+
+// TestNodesGetChanges: also in the first message of a stream, and from GetMap.
+func TestNodesGetChanges(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		a := f.add("a", "")
+		b := f.add("b", "")
+		f.add("c", "")
+		mustInit(t, a, initRequest(64, 3, 2))
+		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
+		first := a.controller().maps.version()
+		var shards atomic.Int64
+		s := newMapSource(tap{view: b.controller(), shards: &shards}, slog.New(slog.DiscardHandler))
+		s.setCluster(first.Map.ClusterID)
+		s.offer(first.Map)
+		ctx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		defer running.Wait()
+		defer cancel()
+		running.Go(func() { s.run(ctx) })
+		f.add("d", "")
+		waitSettled(t, f, 5*time.Second, 4, 2, 64, 3)
+		time.Sleep(time.Second)
+		if got, want := s.version(), a.controller().maps.version(); got.Digest != want.Digest || shards.Load() != 0 {
+			t.Errorf("after %d shards the node has %+v, want %+v", shards.Load(), got.Map, want.Map)
+		}
+		w, err := a.controller().GetMap(ctx, &flotillav1.GetMapRequest{ChangesSince: &first.Digest})
+		if err != nil || w.Change == nil || len(w.Shards) != 0 {
+			t.Errorf("GetMap returns %v, %v", w, err)
+		}
+	})
 }
 
 // TestOnlyOriginsServeOtherSources: a node without the config group ends the

@@ -127,10 +127,15 @@ func (c *Controller) currentMap() (*shardmap.Map, error) {
 	if m := c.maps.Current(); m != nil {
 		return m, nil
 	}
+	return nil, c.noMap()
+}
+
+// noMap returns why this node has no map.
+func (c *Controller) noMap() error {
 	if c.identity().Node == 0 {
-		return nil, c.noCluster()
+		return c.noCluster()
 	}
-	return nil, errNoMap
+	return errNoMap
 }
 
 // noCluster returns why this node has no cluster: there is none, or the node cannot know that.

@@ -65,13 +65,20 @@ func (r *routes) update(m *shardmap.Map) bool {
 }
 
 // mergeOwners keeps the assignment with the higher generation for each shard, even if
-// the other one comes from a newer map.
+// the other one comes from a newer map. It modifies neither slice, and usually returns come.
 func mergeOwners(have, come []shardmap.Assignment) []shardmap.Assignment {
-	merged := slices.Clone(come)
+	if len(have) == 0 || &have[0] == &come[0] {
+		return come
+	}
+	merged := come
 	for i, a := range have {
-		if a.Generation > merged[i].Generation {
-			merged[i] = a
+		if a.Generation <= come[i].Generation {
+			continue
 		}
+		if &merged[0] == &come[0] {
+			merged = slices.Clone(come)
+		}
+		merged[i] = a
 	}
 	return merged
 }

@@ -60,6 +60,9 @@ func Merge(old, update *Map) *Map {
 // withHigherGenerations returns m with the assignments of other that have a higher
 // generation, or m itself if there are none.
 func (m *Map) withHigherGenerations(other *Map) *Map {
+	if len(m.Shards) > 0 && len(other.Shards) > 0 && &m.Shards[0] == &other.Shards[0] {
+		return m
+	}
 	merged := m
 	for s := range min(len(m.Shards), len(other.Shards)) {
 		if other.Shards[s].Generation <= m.Shards[s].Generation {

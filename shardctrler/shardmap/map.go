@@ -105,10 +105,9 @@ func (m *Map) Group(id raft.GroupID) (Group, bool) {
 
 // Node finds a node by id.
 func (m *Map) Node(id raft.NodeID) (Node, bool) {
-	for _, n := range m.Nodes {
-		if n.ID == id {
-			return n, true
-		}
+	i, found := slices.BinarySearchFunc(m.Nodes, id, func(n Node, id raft.NodeID) int { return cmp.Compare(n.ID, id) })
+	if !found {
+		return Node{}, false
 	}
-	return Node{}, false
+	return m.Nodes[i], true
 }

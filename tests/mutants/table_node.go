@@ -158,6 +158,18 @@ func nodeMutants() []*mutant {
 			killers: by("./node", "TestHalfOpenConnectionsOfControllers"),
 		},
 		{
+			name:    "change-of-the-map-keeps-old-users",
+			breaks:  "a change leads to the same map as the sender has",
+			changes: in("internal/keys/mapcodec/history.go", "all.users = all.users || s.users", "all.users = s.users"),
+			killers: by("./internal/keys/mapcodec", "TestChangesLeadToTheSameMap"),
+		},
+		{
+			name:    "new-stream-brings-the-whole-map",
+			breaks:  "only a receiver that is far behind gets the whole map",
+			changes: in("shardctrler/mapsource.go", "ChangesSince: new(base.Digest)", "ChangesSince: new(uint64)"),
+			killers: by("./shardctrler", "TestNodesGetChanges"),
+		},
+		{
 			name:    "impatience-ends-the-map's-stream",
 			breaks:  "a newer map arrives, however often it is requested",
 			changes: in("shardctrler/mapsource.go", "look, kick = min(look, left), nil", "look = min(look, left)"),

@@ -1,5 +1,3 @@
-// Package mapcodec translates the shard map between its Go types and its
-// protobuf messages. Servers and the Go client share it.
 package mapcodec
 
 import (
@@ -27,12 +25,14 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 // Encode returns m as a protobuf message, without the users.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level}
-	for _, a := range m.Shards {
-		w.Shards = append(w.Shards, &flotillav1.Assignment{Group: uint64(a.Group), Generation: uint64(a.Generation)})
+	assignments := make([]flotillav1.Assignment, len(m.Shards))
+	w.Shards = make([]*flotillav1.Assignment, len(m.Shards))
+	for i, a := range m.Shards {
+		w.Shards[i] = &assignments[i]
+		w.Shards[i].Group, w.Shards[i].Generation = uint64(a.Group), uint64(a.Generation)
 	}
 	for _, g := range m.Groups {
-		w.Groups = append(w.Groups, &flotillav1.Group{Id: uint64(g.ID), Members: EncodeMembers(g.Members),
-			PreferredNode: uint64(g.Preferred), Epoch: g.Epoch})
+		w.Groups = append(w.Groups, encodeGroup(g))
 	}
 	for _, n := range m.Nodes {
 		w.Nodes = append(w.Nodes, EncodeNode(n))
@@ -40,16 +40,24 @@ func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	return w
 }
 
-// Decode returns the map in w. It refuses a map that names no cluster or has an
+// Decode returns the map in w. It refuses a change, and a map that names no cluster or has an
 // impossible number of shards. Groups and nodes come back sorted by ID, even if
 // the sender did not sort them.
 func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 	if w.GetClusterId() == "" {
 		return nil, fmt.Errorf("shard map of revision %d has no cluster ID", w.GetRevision())
 	}
+	if w.GetChange() != nil {
+		return nil, fmt.Errorf("shard map of revision %d is only a change", w.GetRevision())
+	}
 	if err := shardmap.CheckShards(len(w.GetShards())); err != nil {
 		return nil, fmt.Errorf("shard map of revision %d: %w", w.GetRevision(), err)
 	}
+	return decode(w), nil
+}
+
+// decode returns what w has, be it a whole map or a change.
+func decode(w *flotillav1.ShardMap) *shardmap.Map {
 	m := &shardmap.Map{
 		ClusterID: w.GetClusterId(),
 		Revision:  w.GetRevision(),
@@ -75,7 +83,12 @@ func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 	}
 	slices.SortFunc(m.Groups, func(a, b shardmap.Group) int { return cmp.Compare(a.ID, b.ID) })
 	slices.SortFunc(m.Nodes, func(a, b shardmap.Node) int { return cmp.Compare(a.ID, b.ID) })
-	return m, nil
+	return m
+}
+
+func encodeGroup(g shardmap.Group) *flotillav1.Group {
+	return &flotillav1.Group{Id: uint64(g.ID), Members: EncodeMembers(g.Members),
+		PreferredNode: uint64(g.Preferred), Epoch: g.Epoch}
 }
 
 // EncodeNode returns n as a protobuf message.

@@ -1,0 +1,173 @@
+package mapcodec
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// stepsMax is how many maps a receiver may have missed and still get a change.
+const stepsMax = 1024
+
+// History has a sender's latest map, and knows what differs from the maps before. It keeps none of these. The zero
+// value is ready to use. It is not safe for concurrent use.
+type History struct {
+	latest   *shardmap.Map
+	sum      uint64 // of the hashes of all shards, groups and nodes in latest
+	steps    []step // the oldest first
+	elements int    // that the steps name; at most half of those in latest, because a whole map is no dearer then
+}
+
+// step names what differs between a map and the next one.
+type step struct {
+	from   uint64 // the digest of the earlier map
+	shards []uint32
+	groups []raft.GroupID
+	nodes  []raft.NodeID
+	users  bool
+}
+
+func (s *step) elements() int { return len(s.shards) + len(s.groups) + len(s.nodes) }
+
+// Latest returns the map that was added last. Its Map is nil if there is none.
+func (h *History) Latest() Version {
+	if h.latest == nil {
+		return Version{}
+	}
+	rest := binary.LittleEndian.AppendUint64([]byte(h.latest.ClusterID), h.latest.Access.Revision)
+	return Version{Map: h.latest, Digest: (h.sum + xxhash.Sum64(rest)) | 1}
+}
+
+// Add makes m the latest map.
+func (h *History) Add(m *shardmap.Map) {
+	old := h.latest
+	if old == nil || old.ClusterID != m.ClusterID || len(old.Shards) != len(m.Shards) {
+		*h = History{latest: m}
+		h.compare(new(shardmap.Map), m)
+		return
+	}
+	from := h.Latest().Digest
+	s := h.compare(old, m)
+	h.latest = m
+	if s.elements() == 0 && !s.users {
+		return
+	}
+	s.from = from
+	h.steps = append(h.steps, s)
+	h.elements += s.elements()
+	for len(h.steps) > stepsMax || h.elements > (len(m.Shards)+len(m.Groups)+len(m.Nodes))/2 {
+		h.elements -= h.steps[0].elements()
+		h.steps[0] = step{}
+		h.steps = h.steps[1:]
+	}
+}
+
+// compare returns what differs between two maps, and changes the sum accordingly.
+func (h *History) compare(old, m *shardmap.Map) (s step) {
+	s.users = old.Access.Revision != m.Access.Revision
+	s.groups = groups.compare(old.Groups, m.Groups, &h.sum)
+	s.nodes = nodes.compare(old.Nodes, m.Nodes, &h.sum)
+	if len(old.Shards) > 0 && &old.Shards[0] == &m.Shards[0] {
+		return s
+	}
+	for i, a := range m.Shards {
+		if i < len(old.Shards) {
+			if a == old.Shards[i] {
+				continue
+			}
+			h.sum -= hashShard(i, old.Shards[i])
+		}
+		h.sum += hashShard(i, a)
+		s.shards = append(s.shards, uint32(i))
+	}
+	return s
+}
+
+// Update is a map, or a change, that is ready to be encoded. It does not refer to its history.
+type Update struct {
+	m      *shardmap.Map
+	digest uint64
+	change *flotillav1.MapChange
+}
+
+// Since returns the latest map for a receiver that has the map with a digest: as a change if the history reaches
+// back so far, otherwise whole. nil stands for a receiver that does not understand changes.
+func (h *History) Since(digest *uint64) Update {
+	if digest == nil || h.latest == nil {
+		return Update{m: h.latest}
+	}
+	u := Update{m: h.latest, digest: h.Latest().Digest}
+	if *digest == u.digest {
+		u.m, u.change = h.part(nil, *digest)
+		return u
+	}
+	for i, s := range slices.Backward(h.steps) {
+		if s.from == *digest {
+			u.m, u.change = h.part(h.steps[i:], *digest)
+			break
+		}
+	}
+	return u
+}
+
+// Encode returns the update as a protobuf message. The history must have had a map.
+func (u Update) Encode(withUsers bool) *flotillav1.ShardMap {
+	encode := Encode
+	if withUsers {
+		encode = EncodeForNodes
+	}
+	w := encode(u.m)
+	w.Digest, w.Change = u.digest, u.change
+	return w
+}
+
+// part returns the latest map with only the shards, groups and nodes that some steps name.
+func (h *History) part(steps []step, base uint64) (*shardmap.Map, *flotillav1.MapChange) {
+	var all step
+	for _, s := range steps {
+		all.shards = append(all.shards, s.shards...)
+		all.groups = append(all.groups, s.groups...)
+		all.nodes = append(all.nodes, s.nodes...)
+		all.users = all.users || s.users
+	}
+	change := &flotillav1.MapChange{Base: base, Shards: sortedSet(all.shards), SameUsers: !all.users}
+	part := *h.latest
+	part.Shards = make([]shardmap.Assignment, len(change.Shards))
+	for i, shard := range change.Shards {
+		part.Shards[i] = h.latest.Shards[shard]
+	}
+	part.Groups, change.RemovedGroups = groups.pick(h.latest.Groups, sortedSet(all.groups))
+	part.Nodes, change.RemovedNodes = nodes.pick(h.latest.Nodes, sortedSet(all.nodes))
+	if change.SameUsers {
+		part.Access = shardmap.Access{}
+	}
+	return &part, change
+}
+
+func sortedSet[T cmp.Ordered](s []T) []T {
+	slices.Sort(s)
+	return slices.Compact(s)
+}
+
+func hashShard(shard int, a shardmap.Assignment) uint64 {
+	var b [24]byte
+	binary.LittleEndian.PutUint64(b[:], uint64(shard))
+	binary.LittleEndian.PutUint64(b[8:], uint64(a.Group))
+	binary.LittleEndian.PutUint64(b[16:], uint64(a.Generation))
+	return xxhash.Sum64(b[:])
+}
+
+// hashMessage hashes what is sent of an element, so that a node with the config group and a node without it have
+// the same digest.
+func hashMessage(kind byte, m proto.Message) uint64 {
+	// An error means text that is not UTF-8. Such a map cannot be sent either.
+	b, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte{kind}, m)
+	return xxhash.Sum64(b)
+}

@@ -1,0 +1,199 @@
+package mapcodec
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func largeMap(shards, nodes int) *shardmap.Map {
+	m := &shardmap.Map{ClusterID: "c", Revision: 1, Shards: make([]shardmap.Assignment, shards)}
+	for i := range m.Shards {
+		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(2 + i%nodes), Generation: 1}
+	}
+	for i := 1; i <= nodes; i++ {
+		m.Nodes = append(m.Nodes, shardmap.Node{ID: raft.NodeID(i), Name: fmt.Sprint("n", i)})
+		m.Groups = append(m.Groups, shardmap.Group{ID: raft.GroupID(i), Members: []shardmap.Member{{Node: raft.NodeID(i)}}})
+	}
+	return m
+}
+
+func withMove(m *shardmap.Map, shard int) *shardmap.Map {
+	m = new(*m)
+	m.Revision++
+	m.Shards = slices.Clone(m.Shards)
+	m.Shards[shard].Group++
+	m.Shards[shard].Generation++
+	return m
+}
+
+// toggled returns a list with an element, or at random without any of its ID.
+func toggled[E any, ID ~uint64](r *rand.Rand, l list[E, ID], all []E, e E) []E {
+	all = slices.DeleteFunc(slices.Clone(all), func(other E) bool { return l.id(other) == l.id(e) })
+	if r.IntN(3) > 0 {
+		all = append(all, e)
+	}
+	slices.SortFunc(all, func(a, b E) int { return int(l.id(a)) - int(l.id(b)) })
+	return all
+}
+
+// revised changes a map from few choices, so that changes are often undone.
+func revised(r *rand.Rand, m *shardmap.Map) *shardmap.Map {
+	m = new(*m)
+	m.Revision += r.Uint64N(2)
+	switch r.IntN(5) {
+	case 0:
+		return withMove(m, r.IntN(len(m.Shards)))
+	case 1:
+		m.Groups = toggled(r, groups, m.Groups, shardmap.Group{ID: raft.GroupID(1 + r.IntN(6)), Epoch: r.Uint64N(2),
+			Preferred: raft.NodeID(r.IntN(2)), Members: []shardmap.Member{{Learner: r.IntN(2) == 0}}})
+	case 2:
+		node := shardmap.Node{ID: raft.NodeID(1 + r.IntN(6)), State: shardmap.NodeState(r.IntN(2))}
+		m.Nodes = toggled(r, nodes, m.Nodes, node)
+	case 3:
+		m.Access = shardmap.Access{Revision: m.Access.Revision + 1, Users: []shardmap.User{{Name: fmt.Sprint(r.Int())}}}
+	case 4:
+		m.Config, m.Level = m.Config+1, r.Uint32()
+	}
+	return m
+}
+
+// TestChangesLeadToTheSameMap: two senders skip different maps, and a receiver changes between them at will.
+func TestChangesLeadToTheSameMap(t *testing.T) {
+	for _, withUsers := range []bool{false, true} {
+		r, m := rand.New(rand.NewPCG(1, 2)), largeMap(64, 4)
+		var senders [2]History
+		var have Version
+		changes, wholes := 0, 0
+		for i := range 3000 {
+			m = revised(r, m)
+			h := &senders[r.IntN(2)]
+			h.Add(m)
+			if r.IntN(3) > 0 {
+				continue
+			}
+			w := h.Since(&have.Digest).Encode(withUsers)
+			if w.Change != nil {
+				changes++
+			} else {
+				wholes++
+			}
+			if !withUsers && w.Users != nil {
+				t.Fatalf("a client gets users: %v", w)
+			}
+			var err error
+			if have, err = have.Next(w); err != nil {
+				t.Fatal(err)
+			}
+			if got, want := EncodeForNodes(have.Map), h.Since(nil).Encode(withUsers); !proto.Equal(got, want) {
+				t.Fatalf("map %d after %v\nis   %v\nwant %v", i, w, got, want)
+			}
+			var fresh History
+			if fresh.Add(m); fresh.Latest().Digest != have.Digest {
+				t.Fatalf("the digest of map %d depends on the maps before it", i)
+			}
+		}
+		if changes < 100 || wholes < 100 {
+			t.Errorf("only %d changes and %d whole maps", changes, wholes)
+		}
+	}
+}
+
+func TestOnlyAReceiverFarBehindGetsTheWholeMap(t *testing.T) {
+	for shards, reach := range map[int]int{4096: stepsMax, 64: (64 + 2*8) / 2} {
+		var h History
+		m := largeMap(shards, 8)
+		h.Add(m)
+		first := h.Latest()
+		for i := range reach + 1 {
+			if w := h.Since(&first.Digest).change; i%reach == 0 && (w == nil || len(w.Shards) != i) {
+				t.Fatalf("%d shards: after %d moves the change is %v", shards, i, w)
+			}
+			m = withMove(m, i)
+			h.Add(m)
+		}
+		if w := h.Since(&first.Digest).Encode(false); w.Change != nil || len(w.Shards) != shards {
+			t.Errorf("%d shards: the history is not bounded", shards)
+		}
+	}
+}
+
+func TestAMoveIsSmallAndSharesTheRest(t *testing.T) {
+	var h History
+	h.Add(largeMap(16_384, 200))
+	before := h.Latest()
+	h.Add(withMove(before.Map, 16_000))
+	w := h.Since(&before.Digest).Encode(true)
+	after, err := before.Next(w)
+	if err != nil || !reflect.DeepEqual(after, h.Latest()) || proto.Size(w) > 100 {
+		t.Fatalf("%d bytes: %v", proto.Size(w), err)
+	}
+	if &after.Map.Groups[0] != &before.Map.Groups[0] || &after.Map.Nodes[0] != &before.Map.Nodes[0] {
+		t.Error("groups or nodes were copied")
+	}
+	if before.Map.Shards[16_000].Generation != 1 {
+		t.Error("the base was modified")
+	}
+	if _, err := Decode(w); err == nil {
+		t.Error("a change passes for a whole map")
+	}
+}
+
+func TestNextRefuses(t *testing.T) {
+	var h History
+	h.Add(largeMap(16, 3))
+	base := h.Latest()
+	h.Add(withMove(base.Map, 3))
+	for what, spoil := range map[string]func(*Version, *flotillav1.ShardMap){
+		"no base":         func(v *Version, _ *flotillav1.ShardMap) { *v = Version{} },
+		"another base":    func(_ *Version, w *flotillav1.ShardMap) { w.Change.Base++ },
+		"another cluster": func(_ *Version, w *flotillav1.ShardMap) { w.ClusterId = "d" },
+		"no such shard":   func(_ *Version, w *flotillav1.ShardMap) { w.Change.Shards[0] = 16 },
+		"no assignment":   func(_ *Version, w *flotillav1.ShardMap) { w.Shards = nil },
+	} {
+		v, w := base, h.Since(&base.Digest).Encode(false)
+		spoil(&v, w)
+		if _, err := v.Next(w); err == nil {
+			t.Errorf("%s: accepted", what)
+		}
+	}
+}
+
+// BenchmarkMove is what the move of a shard costs a sender and a receiver together, with 200 nodes.
+func BenchmarkMove(b *testing.B) {
+	for _, shards := range []int{1024, 16_384} {
+		first := largeMap(shards, 200)
+		maps := [2]*shardmap.Map{first, withMove(first, 7)}
+		for name, changes := range map[string]bool{"whole": false, "change": true} {
+			b.Run(fmt.Sprint(shards, "/", name), func(b *testing.B) {
+				var h History
+				var have Version
+				for i := 0; b.Loop(); i++ {
+					h.Add(maps[i%2])
+					var since *uint64
+					if changes {
+						since = &have.Digest
+					}
+					sent, _ := proto.Marshal(h.Since(since).Encode(false))
+					w := new(flotillav1.ShardMap)
+					err := proto.Unmarshal(sent, w)
+					if err == nil {
+						have, err = have.Next(w)
+					}
+					if err != nil {
+						b.Fatal(err)
+					}
+					b.ReportMetric(float64(len(sent)), "sent-bytes")
+				}
+			})
+		}
+	}
+}

@@ -1,0 +1,91 @@
+package mapcodec
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// list compares and changes the groups or the nodes of maps. Both are ascending by ID.
+type list[E any, ID ~uint64] struct {
+	id    func(E) ID
+	equal func(a, b E) bool
+	hash  func(E) uint64
+}
+
+var groups = list[shardmap.Group, raft.GroupID]{
+	id:    func(g shardmap.Group) raft.GroupID { return g.ID },
+	equal: sameGroup,
+	hash:  func(g shardmap.Group) uint64 { return hashMessage('g', encodeGroup(g)) },
+}
+
+var nodes = list[shardmap.Node, raft.NodeID]{
+	id:    func(n shardmap.Node) raft.NodeID { return n.ID },
+	equal: func(a, b shardmap.Node) bool { return a == b },
+	hash:  func(n shardmap.Node) uint64 { return hashMessage('n', EncodeNode(n)) },
+}
+
+func sameGroup(a, b shardmap.Group) bool {
+	_ = struct { // does not compile if a group gets a field that is not compared here
+		ID        raft.GroupID
+		Members   []shardmap.Member
+		Preferred raft.NodeID
+		Epoch     uint64
+	}(a)
+	return a.ID == b.ID && slices.Equal(a.Members, b.Members) && a.Preferred == b.Preferred && a.Epoch == b.Epoch
+}
+
+// compare returns the IDs of the elements that are new, differ or are gone. It changes a sum of the hashes in old to
+// that of those in now.
+func (l list[E, ID]) compare(old, now []E, sum *uint64) (ids []ID) {
+	for len(old) > 0 || len(now) > 0 {
+		switch {
+		case len(now) == 0 || len(old) > 0 && l.id(old[0]) < l.id(now[0]):
+			*sum -= l.hash(old[0])
+			ids, old = append(ids, l.id(old[0])), old[1:]
+		case len(old) == 0 || l.id(now[0]) < l.id(old[0]):
+			*sum += l.hash(now[0])
+			ids, now = append(ids, l.id(now[0])), now[1:]
+		default:
+			if !l.equal(old[0], now[0]) {
+				*sum += l.hash(now[0]) - l.hash(old[0])
+				ids = append(ids, l.id(now[0]))
+			}
+			old, now = old[1:], now[1:]
+		}
+	}
+	return ids
+}
+
+// pick returns the elements with some IDs, and the IDs that none has.
+func (l list[E, ID]) pick(all []E, ids []ID) (found []E, missing []uint64) {
+	for _, id := range ids {
+		if i, ok := slices.BinarySearchFunc(all, id, func(e E, id ID) int { return cmp.Compare(l.id(e), id) }); ok {
+			found = append(found, all[i])
+		} else {
+			missing = append(missing, uint64(id))
+		}
+	}
+	return found, missing
+}
+
+// apply returns base with the changed elements, and without the removed ones. It does not modify base.
+func (l list[E, ID]) apply(base, changed []E, removed []uint64) []E {
+	if len(changed) == 0 && len(removed) == 0 {
+		return base
+	}
+	removed = slices.Sorted(slices.Values(removed))
+	all := make([]E, 0, len(base)+len(changed))
+	for _, e := range base {
+		id, replaced := l.id(e), false
+		for ; len(changed) > 0 && l.id(changed[0]) <= id; changed = changed[1:] {
+			all, replaced = append(all, changed[0]), l.id(changed[0]) == id
+		}
+		if _, gone := slices.BinarySearch(removed, uint64(id)); !gone && !replaced {
+			all = append(all, e)
+		}
+	}
+	return append(all, changed...)
+}

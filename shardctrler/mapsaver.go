@@ -1,0 +1,77 @@
+package shardctrler
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Limits of saving changes that are not urgent. So they cost a large cluster no more than a small one.
+const (
+	saveEvery          = 5 * time.Second
+	saveBytesPerSecond = 4 << 10
+)
+
+// mapSaver saves the map for the next start of the node.
+type mapSaver struct {
+	save   func([]byte) error
+	logger *slog.Logger
+
+	saved *shardmap.Map
+	next  time.Time // before that, only urgent changes are saved
+}
+
+// run saves the maps of a source until ctx ends, and then the last one.
+func (s *mapSaver) run(ctx context.Context, source *MapSource) {
+	for ctx.Err() == nil {
+		changed := source.Changed()
+		sleep(ctx, s.consider(time.Now(), source.Current(), source.view.self()), changed)
+	}
+	s.consider(s.next, source.Current(), source.view.self())
+}
+
+// consider saves m if that is due. It returns when to call it again, if the map does not change.
+func (s *mapSaver) consider(now time.Time, m *shardmap.Map, self raft.NodeID) (wait time.Duration) {
+	if s.save == nil || m == nil || m == s.saved {
+		return time.Hour
+	}
+	if now.Before(s.next) && !urgent(s.saved, m, self) {
+		return s.next.Sub(now)
+	}
+	b, err := EncodeMap(m)
+	if err == nil {
+		err = s.save(b)
+	}
+	if err != nil {
+		s.logger.Warn("cannot save the shard map for the next start", "error", err)
+	}
+	s.saved, s.next = m, now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
+	return time.Hour
+}
+
+// urgent reports whether a node that starts with the old map would miss something that it needs before it has a
+// newer one: the users, the addresses of nodes, or the members of the config group and of its own groups.
+func urgent(old, m *shardmap.Map, self raft.NodeID) bool {
+	sameNode := func(a, b shardmap.Node) bool {
+		a.State = b.State
+		return a == b
+	}
+	sameMembers := func(a, b shardmap.Group) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
+	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level ||
+		!slices.EqualFunc(old.Nodes, m.Nodes, sameNode) ||
+		!slices.EqualFunc(neededGroups(old, self), neededGroups(m, self), sameMembers)
+}
+
+// neededGroups returns the config group, and the groups with a replica on a node.
+func neededGroups(m *shardmap.Map, node raft.NodeID) (groups []shardmap.Group) {
+	for _, g := range m.Groups {
+		if g.ID == raft.ConfigGroup || slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node }) {
+			groups = append(groups, g)
+		}
+	}
+	return groups
+}

@@ -1,0 +1,75 @@
+package virtual
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// countedConn counts the bytes that it receives.
+type countedConn struct {
+	net.Conn
+	received *atomic.Int64
+}
+
+func (c countedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.received.Add(int64(n))
+	return n, err
+}
+
+// TestAMoveSendsLittleToAnIdleClient: so does the loss of the node that the client watches. A client of release 0.3.0
+// still gets whole maps.
+func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const shards, bytesMax = 16_384, 2000
+		c.Found(3, cluster.Shape{Shards: shards, Groups: 2})
+		var received atomic.Int64
+		dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			conn, err := c.Dial(ctx, "tcp", addr)
+			return countedConn{conn, &received}, err
+		})
+		dialer := &client.GRPCDialer{Options: []grpc.DialOption{dial}}
+		idle, err := client.New(client.Options{Servers: []string{c.GRPC(2)}, Dialer: dialer})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer idle.Close()
+		m, err := idle.WaitMap(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		old, err := c.Operator(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
+		if err != nil {
+			t.Fatal(err)
+		}
+		move := func(what string, shard uint64) {
+			to := 2 + 3 - m.Shards[shard].Group
+			c.MoveShard(shard, uint64(to))
+			wait.For(t, "the client knows of the move", func() bool { return idle.Map().Shards[shard].Group == to })
+			time.Sleep(time.Second)
+			n := received.Swap(0)
+			if t.Logf("%s: %d bytes", what, n); n > bytesMax {
+				t.Errorf("%s: the client has received %d bytes, want at most %d", what, n, bytesMax)
+			}
+		}
+		received.Store(0)
+		move("a move", 7)
+		if whole, err := old.Recv(); err != nil || whole.Change != nil || len(whole.Shards) != shards {
+			t.Errorf("an old client gets %d shards: %v", len(whole.GetShards()), err)
+		}
+		c.Stop(2)
+		move("another node, and a move", 8)
+	})
+}
