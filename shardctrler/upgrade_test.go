@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -54,6 +55,7 @@ func (r *rolling) roll(nodes ...*fakeNode) {
 	r.t.Helper()
 	for _, n := range nodes {
 		n.crash()
+		synctest.Wait() // the others notice that their connections have ended
 		n.release = protocol.Highest
 		n.start()
 		r.ready()
