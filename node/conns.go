@@ -34,6 +34,17 @@ const (
 	connIdleTime     = 30 * time.Second // without calls, before a connection ends that may lead through a third node
 )
 
+// handshakeMax limits a handshake over a route, which itself notices a node that does not respond. A busy
+// node needs long, and would need longer if it had to begin again.
+const handshakeMax = 20 * time.Second
+
+func connectParams(timeout time.Duration) grpc.DialOption {
+	return grpc.WithConnectParams(grpc.ConnectParams{
+		Backoff:           backoff.Config{BaseDelay: connBackoffMin, Multiplier: 1.6, Jitter: 0.2, MaxDelay: connBackoffMax},
+		MinConnectTimeout: timeout,
+	})
+}
+
 // conns keeps a connection for each address, for calls between the controllers of nodes. The
 // connections are established in the background.
 type conns struct {
@@ -76,19 +87,20 @@ func (c *conns) get(addr string) (grpc.ClientConnInterface, error) {
 	if len(c.byAddr) >= connsMax {
 		c.drop()
 	}
+	timeout := connTimeout
+	if c.route != nil {
+		timeout = handshakeMax
+	}
 	options := append(wire.DialOptions(),
 		grpc.WithTransportCredentials(c.credentials),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: connBackoffMin, Multiplier: 1.6, Jitter: 0.2, MaxDelay: connBackoffMax},
-			MinConnectTimeout: connTimeout,
-		}),
+		connectParams(timeout),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: connAliveEvery, Timeout: connAliveTimeout, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(transport.ReceiveBytesMax)))
 	options = append(options, c.options...)
 	var route *relay.Route
 	if c.route != nil {
 		route = c.route()
-		options = append(options, grpc.WithContextDialer(route.Dial), grpc.WithIdleTimeout(connIdleTime))
+		options = append(append(options, route.DialOptions()...), grpc.WithIdleTimeout(connIdleTime))
 	}
 	conn, err := grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {

@@ -69,8 +69,8 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 	if id == p.Self() {
 		return !p.node.life.stopping.Load()
 	}
-	t := p.node.transport
-	return t.Alive(id) && t.Finder(id) && !t.Leaving(id)
+	serves, current := p.node.transport.Serves(id)
+	return serves && (current || p.node.gossip.knows(id)) // gossip is slower, but needs no config group
 }
 
 // Alone implements resp.Peers.

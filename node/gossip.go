@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -17,6 +18,28 @@ type neighbours struct {
 	// ctrl is the controller that gossip tells its news. It opens after gossip, so it is
 	// nil at first.
 	ctrl atomic.Pointer[shardctrler.Controller]
+
+	changes atomic.Uint64 // of the members
+	known   atomic.Pointer[knownNodes]
+}
+
+// knownNodes are the members after so many changes.
+type knownNodes struct {
+	changes uint64
+	nodes   map[raft.NodeID]bool
+}
+
+// knows reports whether gossip takes a node for alive.
+func (g *neighbours) knows(id raft.NodeID) bool {
+	known, changes := g.known.Load(), g.changes.Load()
+	if known == nil || known.changes != changes {
+		known = &knownNodes{changes, make(map[raft.NodeID]bool)}
+		for _, m := range g.Members() {
+			known.nodes[m.Node] = true
+		}
+		g.known.Store(known)
+	}
+	return known.nodes[id]
 }
 
 // openGossip opens the gossip port and begins to join the other nodes.
@@ -38,6 +61,7 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 		Logger:  n.logger,
 		Network: n.options.Network,
 		OnChange: func() {
+			n.gossip.changes.Add(1)
 			n.assigned.wake()
 			n.gossip.notifyController(func(c *shardctrler.Controller) { c.PeersChanged() })
 		},

@@ -31,17 +31,19 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		return shardctrler.OverMultiraft(host), nil
 	}
 	host, err := multiraft.Open(multiraft.Options{
-		Self:      id.Node,
-		Log:       n.stores.log,
-		States:    n.stores.states,
-		Transport: n.transport,
-		Logger:    n.logger,
-		Clock:     n.around.clock,
-		Wall:      n.clock.now,
-		OnLeader:  n.leaderChanged,
-		OnRemoved: n.assigned.replicaRemoved,
-		OnFatal:   n.fail,
-		Observe:   n.metrics.observers(),
+		Self:       id.Node,
+		Log:        n.stores.log,
+		States:     n.stores.states,
+		Transport:  n.transport,
+		Logger:     n.logger,
+		Clock:      n.around.clock,
+		Wall:       n.clock.now,
+		OnLeader:   n.leaderChanged,
+		OnRemoved:  n.assigned.replicaRemoved,
+		OnPartners: n.partnersChanged,
+		Lateness:   n.transport.Lateness,
+		OnFatal:    n.fail,
+		Observe:    n.metrics.observers(),
 	})
 	if err != nil {
 		return nil, err
@@ -63,6 +65,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		return nil, err
 	}
 	n.assigned.wake()
+	n.partnersChanged()
 	return shardctrler.OverMultiraft(host), nil
 }
 
@@ -94,6 +97,7 @@ func (n *Node) leaderChanged(c multiraft.LeaderChange) {
 	}
 	if c.Group == raft.ConfigGroup {
 		n.assigned.wake()
+		n.partnersChanged()
 	}
 }
 

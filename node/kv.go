@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -73,8 +74,8 @@ func (n *Node) address(id raft.NodeID) string {
 }
 
 // hasQuorum reports whether a majority of a group's voters is on live nodes. It returns true if the
-// group is unknown. The host's callbacks may call it, so it uses the map and the transport, and
-// must not wait for the host.
+// group is unknown. In a group without a replica here, nodes that are not pinged count as alive. The host's
+// callbacks may call it, so it uses the map and the transport, and must not wait for the host.
 func (n *Node) hasQuorum(id raft.GroupID) bool {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
@@ -86,12 +87,13 @@ func (n *Node) hasQuorum(id raft.GroupID) bool {
 	}
 	self, _ := n.ctrl.Identity()
 	voters, alive := 0, 0
+	here := slices.ContainsFunc(group.Members, func(m shardmap.Member) bool { return m.Node == self.Node })
 	for _, member := range group.Members {
 		if member.Learner {
 			continue
 		}
 		voters++
-		if member.Node == self.Node || n.transport.Alive(member.Node) {
+		if member.Node == self.Node || n.transport.Alive(member.Node) || !here && !n.transport.Silent(member.Node) {
 			alive++
 		}
 	}

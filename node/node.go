@@ -47,6 +47,7 @@ type Node struct {
 	keys      keyCount
 	host      replicaHost
 	assigned  assignments
+	partners  chan struct{} // has an element if followPartners may have something to do
 	replays   replays
 	archives  archives
 	servers   servers
@@ -64,7 +65,7 @@ func Start(options Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{options: options, logger: options.Logger, users: access.NewUsers(), replays: newReplays()}
-	n.assigned = newAssignments(n)
+	n.assigned, n.partners = newAssignments(n), make(chan struct{}, 1)
 	n.life.makeContext()
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())
@@ -132,6 +133,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
+	n.transport.SetPartners(nil) // until followPartners knows them
 	if err := n.openGossip(identity); err != nil {
 		return err
 	}

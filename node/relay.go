@@ -2,6 +2,8 @@ package node
 
 import (
 	"context"
+	"errors"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -31,7 +33,7 @@ func (n *Node) openReach(files openFiles) {
 			return id.ClusterID, id.Node
 		},
 		Map:        func() *shardmap.Map { return n.ctrl.Maps().Current() },
-		Alive:      n.transport.Alive,
+		Pings:      n.transport,
 		Dial:       n.around.connect,
 		Conn:       n.reach.thirds.get,
 		CarriedMax: files.relayed,
@@ -55,13 +57,22 @@ func (n *Node) peerUp(id raft.NodeID) {
 }
 
 // peerDown closes connections to a node that no longer responds. They are as dead as the transport's, but
-// have no heartbeats that would soon show it.
+// have no heartbeats that would soon show it. Those that nothing waits for stay for a while, because the
+// node may only be slow.
 func (n *Node) peerDown(id raft.NodeID) {
-	n.reach.PeerDown(id)
-	if addr := n.address(id); addr != "" {
-		n.conns.forget(addr)
-		n.reach.thirds.forget(addr)
+	if !n.transport.Silent(id) {
+		return // it has restarted, or is no longer pinged
 	}
+	n.reach.PeerDown(id)
+	wait := connTimeout + n.transport.Lateness()
+	if n.reach.Uses(id) {
+		wait = 0
+	}
+	time.AfterFunc(wait, func() {
+		if n.transport.Silent(id) {
+			n.reach.thirds.forget(n.address(id))
+		}
+	})
 }
 
 // farDialer connects the node's client to other nodes.
@@ -69,15 +80,57 @@ type farDialer struct{ node *Node }
 
 // Dial implements client.Dialer. The client resends requests whose connection breaks.
 func (d farDialer) Dial(ctx context.Context, to client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {
-	return d.over(d.node.reach.NewRoute(true)).Dial(ctx, to, deliver)
+	ctx, cancel := d.prolong(ctx)
+	defer cancel()
+	route := d.node.reach.NewRoute(true)
+	route.Sent(1)
+	defer route.Answered(1)
+	conn, err := d.over(route).Dial(ctx, to, func(answers []*flotillav1.Response, err error) {
+		route.Answered(len(answers))
+		deliver(answers, err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return routedConn{conn, route}, nil
+}
+
+// prolong gives an attempt to connect more time while nodes are late.
+func (d farDialer) prolong(ctx context.Context) (context.Context, context.CancelFunc) {
+	deadline, limited := ctx.Deadline()
+	late := d.node.transport.Lateness()
+	if !limited || late == 0 {
+		return ctx, func() {}
+	}
+	longer, cancel := context.WithDeadline(d.node.life.ctx, deadline.Add(2*late))
+	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			cancel()
+		}
+	})
+	return longer, func() { stop(); cancel() }
+}
+
+// routedConn tells its route which answers are due.
+type routedConn struct {
+	client.Conn
+	route *relay.Route
+}
+
+// Send implements client.Conn.
+func (c routedConn) Send(requests []*flotillav1.Request) error {
+	c.route.Sent(len(requests))
+	return c.Conn.Send(requests)
 }
 
 // DialWatches implements client.WatchDialer. Watches resume if their connection breaks.
 func (d farDialer) DialWatches(to client.Target) (client.WatchConn, error) {
-	return d.over(d.node.reach.NewRoute(true)).DialWatches(to)
+	route := d.node.reach.NewRoute(true)
+	route.Sent(1) // a watch always waits
+	return d.over(route).DialWatches(to)
 }
 
 func (d farDialer) over(route *relay.Route) *client.GRPCDialer {
-	options := append(d.node.around.dialOptions(), grpc.WithContextDialer(route.Dial))
+	options := append(d.node.around.dialOptions(), grpc.WithContextDialer(route.Dial), connectParams(handshakeMax))
 	return &client.GRPCDialer{Credentials: d.node.security.credentials(), Options: options}
 }

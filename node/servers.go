@@ -116,7 +116,7 @@ func (n *Node) startServers(each clients) error {
 	}
 	ctx := n.life.ctx
 	n.life.running.Go(func() {
-		if err := d.grpc.Serve(callers); err != nil && ctx.Err() == nil {
+		if err := d.grpc.Serve(n.transport.Listener(callers)); err != nil && ctx.Err() == nil {
 			n.fail(fmt.Errorf("the gRPC port failed: %w", err))
 		}
 	})
@@ -131,6 +131,7 @@ func (n *Node) startServers(each clients) error {
 	}
 	n.life.running.Go(func() { n.saveClients(ctx) })
 	n.life.running.Go(func() { n.assigned.follow(ctx) })
+	n.life.running.Go(func() { n.followPartners(ctx) })
 	n.life.running.Go(func() { d.history.Follow(ctx) })
 	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })
 	n.life.running.Go(func() { d.health.follow(ctx) })

@@ -11,18 +11,28 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestASlowCopyEndsAtItsFirstAttempt: a group moves to another node over a link on which that takes
-// 100 s, while it is written to.
-func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) {
+func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) { copySlowly(t, 100, true) }
+
+// The entries share their connection with the pings, and each takes seconds.
+func TestASlowCopyFromTheLogEnds(t *testing.T) { copySlowly(t, 20, false) }
+
+// copySlowly moves a group to another node over a link on which that takes so many seconds, while it is
+// written to.
+func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		const values, valueBytes, seconds = 50, 100_000, 100
 		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
 		kv := cl.Client()
-		cl.fillShard(values)
-		first.cutLogs()
-		cl.Start(cl.Add())
+		fill := func() { cl.fillShard(int(seconds) / 2) }
+		if bySnapshot {
+			fill()
+			first.cutLogs()
+		}
+		second := cl.add()
 		cl.Settle()
-		cl.Net.Limit(cl.Nodes[0].Host, cl.Nodes[1].Host, values*valueBytes/seconds)
+		if !bySnapshot {
+			fill()
+		}
+		cl.Net.Limit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
 		began := time.Now()
 		cl.drain(0)
 		target := cl.ID(1)
@@ -40,6 +50,12 @@ func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) {
 			}
 			return nil
 		})
+		if downs := first.transport.Stats().PeerDowns + second.transport.Stats().PeerDowns; downs > 0 {
+			t.Errorf("the nodes took each other for down %d times", downs)
+		}
+		if got := second.host.Load().Stats().SnapshotsInstalled > 0; got != bySnapshot {
+			t.Errorf("a snapshot was installed: %t", got)
+		}
 		if took := time.Since(began); took < seconds*time.Second {
 			t.Errorf("the copy took only %v: the test proves nothing", took)
 		}

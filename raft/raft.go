@@ -150,6 +150,21 @@ func (r *Raft) Tick() {
 	r.afterStep()
 }
 
+// Excuse makes the next Tick not count against other replicas: a follower waits a tick longer for its
+// leader, and a leader for its quorum and for a transfer. Heartbeats keep their pace. The driver calls it
+// if it knows that messages are late. With LeaseReads it has no effect.
+func (r *Raft) Excuse() {
+	switch {
+	case r.asleep || r.options.LeaseReads:
+	case r.role == Leader:
+		r.leading.sinceQuorum = max(r.leading.sinceQuorum-1, -1)
+		r.leading.transferElapsed = max(r.leading.transferElapsed-1, -1)
+	case r.leader != 0:
+		r.election.elapsed = max(r.election.elapsed-1, -1)
+		r.election.sinceLeader = max(r.election.sinceLeader-1, -1)
+	}
+}
+
 // Step processes a message. An error says why the message was refused. The
 // replica is then unchanged, except after ErrLogCut: the driver must stop the
 // replica.

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -42,7 +43,9 @@ type finder struct {
 	hub     *pubsub.Hub
 	roster  atomic.Pointer[roster]
 
-	mu      sync.Mutex // guards history, and changes of roster
+	mu      sync.Mutex // guards what follows, and changes of roster
+	m       *shardmap.Map
+	listed  []listedNode // of m
 	history map[raft.NodeID]presence
 }
 
@@ -54,11 +57,12 @@ type presence struct {
 
 // follow updates the roster until closed.
 func (f *finder) follow(closed <-chan struct{}) {
-	ticker := time.NewTicker(finderPeriod)
+	ticker := tick.New(finderPeriod)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
+			ticker.Again()
 			f.update(time.Now())
 		case <-closed:
 			return
@@ -70,8 +74,11 @@ func (f *finder) follow(closed <-chan struct{}) {
 func (f *finder) update(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	all, before := listNodes(f.backend.Map()), f.roster.Load()
-	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == f.peers.Self() })
+	if m := f.backend.Map(); m != f.m {
+		f.m, f.listed = m, listNodes(m)
+	}
+	all, before, id := slices.Clone(f.listed), f.roster.Load(), f.peers.Self()
+	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == id })
 	if self < 0 { // the node is being removed
 		return
 	}
@@ -91,7 +98,8 @@ func (f *finder) update(now time.Time) {
 // since is listedNode.since of a node. r may be nil.
 func (r *roster) since(id raft.NodeID) time.Time {
 	if r != nil {
-		if i := slices.IndexFunc(r.all, func(m listedNode) bool { return m.id == id }); i >= 0 {
+		byID := func(m listedNode, id raft.NodeID) int { return cmp.Compare(m.id, id) }
+		if i, found := slices.BinarySearchFunc(r.all, id, byID); found {
 			return r.all[i].since
 		}
 	}

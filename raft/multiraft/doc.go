@@ -135,6 +135,9 @@
 // group is alive, the host starts no campaign for it, and the core's own election timer runs at an
 // eighth of its speed.
 //
+// While nodes are late, a follower waits longer for its leader, and a leader for its quorum; see
+// Options.Lateness. Heartbeats keep their pace.
+//
 // # Progress
 //
 // Other nodes consider this one alive while its pings arrive, but pings do not pass through a

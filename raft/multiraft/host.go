@@ -67,6 +67,7 @@ type Host struct {
 	appliers *appliers
 	sends    *sends
 	arrivals arrivals
+	partners partners
 	trimmer  *trimmer
 	progress *progress
 	logPulse logPulse

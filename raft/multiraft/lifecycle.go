@@ -162,6 +162,8 @@ func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
 // add adds a new replica to the worker. The replica stands for election when its rank's turn comes.
 func (w *worker) add(r *replica) {
 	w.groups[r.key.Group] = r
+	r.peers.counted = true
+	w.h.replacePartners(nil, r.peers.members)
 	r.standLater(0, startGap)
 	w.touch(r)
 }
@@ -199,6 +201,8 @@ func (h *Host) Remove(key raft.ReplicaKey) error {
 
 // drop removes a replica from the worker.
 func (w *worker) drop(r *replica) {
+	r.peers.counted = false
+	w.h.replacePartners(r.peers.members, nil)
 	delete(w.groups, r.key.Group)
 	r.close()
 	w.noteRemoval(r)

@@ -36,6 +36,11 @@ type Options struct {
 	// OnRemoved is called when a replica has applied its own removal from the group. The rules are
 	// those of OnLeader. The callee must then call Remove from another goroutine.
 	OnRemoved func(raft.ReplicaKey)
+	// OnPartners is called when Host.Partners has changed. The rules are those of OnLeader.
+	OnPartners func()
+	// Lateness returns by how much messages may be later than usual, because nodes are short of CPU.
+	// Replicas wait so much longer before they give up a leader or a quorum. It must not block. nil: 0.
+	Lateness func() time.Duration
 	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
 	// its own, except with Manual.
 	OnFatal func(error)
@@ -136,6 +141,9 @@ func (o Options) withDefaults() (Options, error) {
 	if o.Wall == nil {
 		clock := o.Clock
 		o.Wall = func() int64 { return clock().UnixMilli() }
+	}
+	if o.Lateness == nil {
+		o.Lateness = func() time.Duration { return 0 }
 	}
 	if o.Rand == nil {
 		o.Rand = rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))

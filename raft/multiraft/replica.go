@@ -97,6 +97,7 @@ type peers struct {
 	members []raft.Member // of the membership in effect
 	index   raft.Index    // of the entry with that membership
 	term    raft.Term
+	counted bool                           // members are among the host's partners
 	heard   map[raft.ReplicaID]raft.NodeID // other senders of messages, so that a replica without a membership can answer them
 }
 
@@ -139,6 +140,9 @@ func (r *replica) learnMembers() {
 		r.heard(member.Replica, member.Node)
 	}
 	r.voters.Store(&voters)
+	if p.counted {
+		r.worker.h.replacePartners(former, p.members)
+	}
 }
 
 // memberOn returns the member on a node.

@@ -45,7 +45,7 @@ func (r *replica) watchDisk(now time.Time) {
 		if durable < commit {
 			d.index, d.since = commit, now
 		}
-	case now.Sub(d.since) >= slowSync && now.Sub(d.led) >= slowSettle:
+	case now.Sub(d.since) >= slowSync+r.worker.h.opts.Lateness() && now.Sub(d.led) >= slowSettle:
 		d.since = now // if no replica takes over, it is tried again later
 		r.transferFromSlowDisk(now, commit, durable)
 	}

@@ -18,6 +18,7 @@ func (w *worker) tick() {
 		return
 	}
 	w.ticked = w.ticked.Add(time.Duration(n) * interval)
+	excused := w.excused(n)
 	campaigning := 0
 	var due []*replica
 	for _, r := range w.awake {
@@ -25,7 +26,7 @@ func (w *worker) tick() {
 			continue
 		}
 		w.touch(r)
-		r.tick(n, w.now)
+		r.tick(n, excused, w.now)
 		if r.campaigning() {
 			campaigning++
 		}
@@ -36,13 +37,23 @@ func (w *worker) tick() {
 	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaigning)
 }
 
+// excused returns how many of n ticks must not count against other nodes, so that an election timeout
+// grows by Options.Lateness.
+func (w *worker) excused(n int) int {
+	late := w.h.opts.Lateness()
+	w.excuses += float64(min(n, maxTicksAtOnce)) * float64(late) / float64(late+w.h.opts.Timing.Election)
+	whole := int(w.excuses)
+	w.excuses -= float64(whole)
+	return whole
+}
+
 // maxTicksAtOnce limits the ticks that a replica gets at once after the process was paused. The
 // replica should read the messages in the inbox before it considers its leader dead. A group with
 // leases gets all ticks, because otherwise a lease would last too long.
 const maxTicksAtOnce = 3
 
-// tick gives the replica n ticks.
-func (r *replica) tick(n int, now time.Time) {
+// tick gives the replica n ticks, of which some are excused.
+func (r *replica) tick(n, excused int, now time.Time) {
 	before := r.ticks
 	r.ticks += n
 	if !r.spec.LeaseReads {
@@ -51,7 +62,10 @@ func (r *replica) tick(n int, now time.Time) {
 	if r.timerRests(now) {
 		n = 0
 	}
-	for range n {
+	for i := range n {
+		if i < excused {
+			r.core.Excuse()
+		}
 		r.core.Tick()
 	}
 	if second := int(time.Second / r.worker.h.opts.Timing.Tick); before/second != r.ticks/second {

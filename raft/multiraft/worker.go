@@ -20,9 +20,10 @@ type worker struct {
 	pulse pulse
 	spare turnInput // an empty input, whose memory the inbox reuses
 
-	groups map[raft.GroupID]*replica
-	awake  []*replica // replicas that get ticks
-	ticked time.Time  // the time up to which ticks have been given
+	groups  map[raft.GroupID]*replica
+	awake   []*replica // replicas that get ticks
+	ticked  time.Time  // the time up to which ticks have been given
+	excuses float64    // the part of a tick that is not excused yet; see excused
 
 	now     time.Time  // of this turn
 	touched []*replica // replicas that this turn advances

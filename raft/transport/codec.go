@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -344,6 +345,10 @@ func encodePing(first *flotillav1.Envelope, p ping) *flotillav1.LivenessPing {
 		EchoBoot: p.echoBoot, EchoSeq: p.echoSeq, EchoDelayUs: p.echoDelay.Microseconds(),
 		RttUs:   -1,
 		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finder,
+		Pace: uint32(p.wish), Receiving: p.receiving, Watches: p.watches, Silent: convertIDs[uint64](p.silent),
+	}
+	if p.roster != nil {
+		out.Roster = &flotillav1.LivenessRoster{Serving: convertIDs[uint64](p.roster.serving)}
 	}
 	if p.rtt >= 0 {
 		out.RttUs = p.rtt.Microseconds()
@@ -358,6 +363,12 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		boot: boot, seq: p.GetSeq(), clock: p.GetClockMs(),
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
 		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finder: p.GetFinder(),
+		wish: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), watches: p.GetWatches(),
+		silent: convertIDs[raft.NodeID](p.GetSilent()),
+	}
+	if r := p.GetRoster(); r != nil {
+		out.roster = &roster{serving: convertIDs[raft.NodeID](r.GetServing())}
+		slices.Sort(out.roster.serving)
 	}
 	if us := p.GetEchoDelayUs(); us >= 0 && us < math.MaxInt64/int64(time.Microsecond) {
 		out.echoDelay = time.Duration(us) * time.Microsecond
@@ -366,6 +377,16 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		out.rtt = time.Duration(us) * time.Microsecond
 	}
 	return out
+}
+
+// idsMax limits the nodes that a ping names. No cluster has more.
+const idsMax = 4096
+
+func convertIDs[To, From ~uint64](ids []From) (converted []To) {
+	for _, id := range ids[:min(len(ids), idsMax)] {
+		converted = append(converted, To(id))
+	}
+	return converted
 }
 
 func (h *SnapshotHeader) encode() *flotillav1.SnapshotHeader {

@@ -1,6 +1,6 @@
 // Package transport carries Raft messages, liveness pings and snapshots between the nodes of
-// a cluster. Each pair of nodes shares one gRPC connection for the messages of all groups, and
-// a second one for snapshots.
+// a cluster. Two nodes that have to do with each other share one gRPC connection for the
+// messages of all groups, and a second one for snapshots.
 //
 // # Contract
 //
@@ -9,9 +9,9 @@
 //   - The queue of messages to a peer is limited in messages and bytes. When it is full, the
 //     oldest messages are dropped. When a stream breaks, the whole queue is dropped, because the
 //     next stream may reach another process of the peer.
-//   - A peer is up if, within SuspectAfter, we have heard it and it has confirmed that it hears
-//     us. It goes down at once if its connection is refused or reset, or if it has a new boot
-//     number. The handler learns of these changes in order.
+//   - A peer is up if, within SuspectAfter, it has confirmed that it hears us. It goes down at once
+//     if its connection is refused or reset, or if it has a new boot number. The handler learns of
+//     these changes in order.
 //   - A snapshot arrives complete and undamaged. Otherwise the handler's next returns an error
 //     other than io.EOF, and the handler must not install anything.
 //   - The transport connects only to nodes that SetAddr has named.
@@ -47,13 +47,23 @@
 // same node.
 //
 // A gRPC Send blocks while the peer does not read. So each stream has its own goroutine, and the
-// transport cancels the stream of messages when the peer goes down, or when a Send to a peer that
-// is not up has been blocked for SuspectAfter. It does not cancel the stream of a peer that is up
-// but slow; the queue then drops the oldest messages.
+// queue drops the oldest messages.
 //
-// The transport also closes the connection to a peer that goes down, or that does not come up over
-// it. A new connection works as soon as the network is back, whereas the old one would wait for
-// TCP's next retransmission.
+// The connection to a peer that is silent stays open for four times as long as that peer may be
+// quiet. Then it is replaced, because a new connection works as soon as the network is back, whereas
+// the old one would wait for TCP's next retransmission. If that does not help, the time doubles twice.
+//
+// # Who is pinged
+//
+// Each ping says how often its sender wants pings. The higher wish of the two nodes counts for both.
+//
+//	every PingInterval   a partner (SetPartners); for two seconds after Ask, or after a Send to a node
+//	                     that was not pinged; all peers while one of them has an earlier version
+//	ten times slower     all other peers, by the one node that watches (WatchAll)
+//	never                the rest. Their streams end, and their connections 30 seconds later
+//
+// A node tells the watcher which of its peers are silent, and the watcher then pings those quickly.
+// The watcher tells all nodes which of them serve; see Serves.
 //
 // # Liveness
 //
@@ -62,6 +72,10 @@
 // the receiver, and how long ago that was. It proves to the receiver that its ping has arrived. So
 // a peer that can send but not receive is not up. PeerLiveness.ProvenAt is the time at which the
 // proven ping was sent.
+//
+// On a slow link pings wait behind messages. So it is enough that confirmations keep coming, however
+// old they are. Bytes from the peer count too (see Listener), and so does a ping that says that our
+// bytes arrive.
 //
 // A delayed ping makes the sender's clock look slow. So for five seconds the transport prefers the
 // reading with the shortest delay.
@@ -73,6 +87,11 @@
 // A node whose handler makes no progress (see ProgressHandler) sends no pings, so that the others
 // consider it down. After a process itself has been paused, it first gives its peers SuspectAfter
 // to be heard again.
+//
+// A node that is short of CPU looks like a dead one, and treating it so makes more work for all. So a
+// node remembers by how much its own timer and each peer's confirmations were late, and waits three
+// times that much longer. One delay adds at most 0.3 s, each further one doubles that, up to 4.5 s,
+// and it halves every five seconds. Lateness tells other parts of the node.
 //
 // # Snapshots
 //

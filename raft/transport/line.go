@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -24,7 +25,8 @@ import (
 
 // line is the connection to a peer at one address. It consists of two gRPC connections. The first
 // carries a stream of messages and one of pings, each with a goroutine that reopens it when it
-// breaks. If the peer's address changes, a new line replaces this one.
+// breaks. While neither node wants pings, the line rests: it has no streams, and after idleTime no
+// connections. If the peer's address changes, a new line replaces this one.
 type line struct {
 	t    *Transport
 	p    *peer
@@ -40,12 +42,11 @@ type line struct {
 	taken   []raft.Message
 	encoder batchEncoder
 
-	mu           sync.Mutex // guards all below
-	cancelSend   context.CancelFunc
-	sendingSince time.Time // start of the Send in progress; zero: none
-	complaint    string    // the last reason that was logged; see complain
-	socket       net.Conn  // the latest socket of conn; nil: none, or hangUp has closed it
-	socketSince  time.Time
+	mu          sync.Mutex // guards all below
+	complaint   string     // the last reason that was logged; see complain
+	socket      net.Conn   // the latest socket of conn; nil: none, or it was hung up
+	socketSince time.Time
+	hangUps     int // since the peer was last up
 }
 
 // The most that gRPC writes to a connection in one system call.
@@ -57,11 +58,13 @@ const (
 func (t *Transport) newLine(p *peer, addr string) (*line, error) {
 	l := &line{t: t, p: p, addr: addr}
 	var err error
-	l.conn, err = t.newConn(addr, l.dial, messagesWriteBytes)
+	l.conn, err = t.newConn(addr, l.dial, grpc.WithWriteBufferSize(messagesWriteBytes))
 	if err != nil {
 		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
 	}
-	l.bulk, err = t.newConn(addr, t.opts.Dial, bulkWriteBytes)
+	// Only this connection has keepalives. On the other one they could wait too long behind messages.
+	alive := keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}
+	l.bulk, err = t.newConn(addr, t.dial, grpc.WithWriteBufferSize(bulkWriteBytes), grpc.WithKeepaliveParams(alive))
 	if err != nil {
 		l.conn.Close()
 		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
@@ -72,44 +75,64 @@ func (t *Transport) newLine(p *peer, addr string) (*line, error) {
 
 type dialFunc = func(ctx context.Context, addr string) (net.Conn, error)
 
-// dial makes the first connection and remembers the socket, for hangUp.
-func (l *line) dial(ctx context.Context, addr string) (net.Conn, error) {
-	socket, err := l.t.opts.Dial(ctx, addr)
-	if err == nil {
-		l.mu.Lock()
-		l.socket, l.socketSince = socket, l.t.opts.Clock()
-		l.mu.Unlock()
-	}
-	return socket, err
+func (t *Transport) dial(ctx context.Context, addr string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, t.opts.Timing.ConnectTimeout+t.Lateness())
+	defer cancel()
+	return t.opts.Dial(ctx, addr)
 }
 
-// hangUp closes the socket of the first connection, because the peer has gone down or does not come
-// up over it. The connection may be half open. TCP would notice that only after its
-// retransmissions, and their intervals grow while the network is down. A new connection works as
-// soon as the network is back.
-func (l *line) hangUp() {
+// dial makes the first connection and remembers the socket, for hangUpIfUseless.
+func (l *line) dial(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := l.t.dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	s := &socket{Conn: conn, t: l.t}
+	s.readAt.Store(&l.p.answeredAt)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.socket, l.socketSince = s, l.t.opts.Clock()
+	return s, nil
+}
+
+// When a connection to a silent peer is replaced.
+const (
+	hangUpAfter     = 4 // times as long as a peer may be quiet
+	hangUpDoublings = 2 // of that time, one for each new connection that has not helped
+	hangUpMax       = 30 * time.Second
+)
+
+// hangUpIfUseless closes the socket of the first connection if the peer has been silent over it for long.
+// The connection may be half open. TCP would notice that only after its retransmissions, and their
+// intervals grow while the network is down. A new connection works as soon as the network is back. But the
+// peer may also just be slow, and then a handshake makes it slower.
+func (l *line) hangUpIfUseless(now, silentSince time.Time, patience time.Duration) {
 	l.mu.Lock()
 	socket := l.socket
-	l.socket = nil
+	wait := min(hangUpAfter*patience<<min(l.hangUps, hangUpDoublings), max(hangUpMax, patience))
+	useless := socket != nil && min(now.Sub(silentSince), now.Sub(l.socketSince)) > wait
+	if useless {
+		l.socket = nil
+		l.hangUps++
+	}
 	l.mu.Unlock()
-	if socket != nil {
-		socket.Close()
+	if useless && socket.Close() == nil {
+		l.t.count.streamsCancelled.Add(1)
 	}
 }
 
-func (t *Transport) newConn(addr string, dial dialFunc, writeBytes int) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr, append(wire.DialOptions(),
+func (t *Transport) newConn(addr string, dial dialFunc, more ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+addr, append(append(wire.DialOptions(), more...),
 		grpc.WithTransportCredentials(t.opts.Credentials),
 		grpc.WithContextDialer(dial),
 		grpc.WithUserAgent(wire.NodeAgent),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax},
-			MinConnectTimeout: t.opts.Timing.ConnectTimeout,
+			MinConnectTimeout: hangUpMax, // includes the handshake, which takes long on a busy machine
 		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout, PermitWithoutStream: true}),
+		grpc.WithIdleTimeout(idleTime),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(ReceiveBytesMax)),
 		grpc.WithDisableRetry(),
-		grpc.WithWriteBufferSize(writeBytes),
 		grpc.WithDisableServiceConfig(),
 	)...)
 }
@@ -132,15 +155,26 @@ func (l *line) close() {
 	l.wg.Wait()
 }
 
-// keep runs one stream after another until the line is closed. It calls broken when one has ended.
-func (l *line) keep(run func() error, broken func()) {
+// errResting ends a stream because neither node wants pings any more.
+var errResting = errors.New("the line rests")
+
+// keep runs one stream after another while pings are wanted, until the line is closed. It calls broken
+// when one has ended for another reason.
+func (l *line) keep(run func(resting <-chan struct{}) error, broken func()) {
 	defer l.wg.Done()
 	var twin time.Time // since when the peer reports a twin; zero: it does not
 	for fruitless := 0; l.ctx.Err() == nil; {
-		began := l.t.opts.Clock()
-		err := run()
-		if l.ctx.Err() != nil {
+		active, _ := l.p.activity()
+		select {
+		case <-active:
+		case <-l.ctx.Done():
 			return
+		}
+		_, resting := l.p.activity()
+		began := l.t.opts.Clock()
+		err := run(resting)
+		if l.ctx.Err() != nil || errors.Is(err, errResting) {
+			continue
 		}
 		broken()
 		switch {
@@ -158,14 +192,14 @@ func (l *line) keep(run func() error, broken func()) {
 		if l.t.opts.Clock().Sub(began) > backoffMax {
 			fruitless = 0
 		}
-		l.rest(fruitless, err)
+		l.pause(fruitless, err)
 	}
 }
 
-// rest pauses before the next attempt. The pause grows with each attempt; it is RefusedPause if the
+// pause waits before the next attempt. The pause grows with each attempt; it is RefusedPause if the
 // peer refuses us. It ends early if the peer is heard, except after a refusal. If there is no
-// connection, rest then waits for gRPC's backoff.
-func (l *line) rest(fruitless int, err error) {
+// connection, it then waits for gRPC's backoff.
+func (l *line) pause(fruitless int, err error) {
 	pause := backoffBase
 	for range fruitless {
 		pause = min(backoffMax, time.Duration(float64(pause)*backoffMultiplier))
@@ -219,11 +253,11 @@ func (l *line) complain(err error) {
 	l.t.log.Info("stream to peer ended, reconnecting", "peer", l.p.id, "addr", l.addr, "err", text)
 }
 
-// connected is called when the peer is up: complain then logs the next reason in any case.
+// connected is called when the peer is up. complain then logs the next reason in any case.
 func (l *line) connected() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.complaint = ""
+	l.complaint, l.hangUps = "", 0
 }
 
 // outgoing is an open stream to the peer.
@@ -253,6 +287,17 @@ func (o *outgoing) end() error {
 	return <-o.ended
 }
 
+// finish ends a stream properly, so that the peer does not take its end for a death.
+func (o *outgoing) finish(stream grpc.ClientStream) error {
+	defer time.AfterFunc(finishTime, o.cancel).Stop()
+	stream.CloseSend() // cannot fail
+	<-o.ended
+	return errResting
+}
+
+// finishTime is how long a stream waits for the peer to confirm its end.
+const finishTime = time.Second
+
 // outdated reports whether a stream to the peer must end, because the node was prepared for a
 // feature level that the peer does not support. announced is the prepared level at the stream's
 // beginning. The next stream announces the new one, so the peer refuses it.
@@ -262,11 +307,9 @@ func (l *line) outdated(announced uint32) bool {
 }
 
 // sendMessages runs one stream of messages until it breaks.
-func (l *line) sendMessages() error {
+func (l *line) sendMessages(resting <-chan struct{}) error {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
-	l.setCancelSend(cancel)
-	defer l.setCancelSend(nil)
 	stream, err := flotillav1.NewRaftTransportClient(l.conn).Messages(ctx)
 	if err != nil {
 		return err
@@ -277,14 +320,20 @@ func (l *line) sendMessages() error {
 	if l.send(stream, first, nil) == nil {
 		l.t.count.streamsOpened.Add(1)
 		l.t.log.Debug("stream to peer opened", "peer", l.p.id, "addr", l.addr)
-		for l.sendBatch(out.ctx, stream, announced) == nil {
+		for err == nil {
+			err = l.sendBatch(out.ctx, resting, stream, announced)
+		}
+		if errors.Is(err, errResting) {
+			return out.finish(stream)
 		}
 	}
 	return out.end()
 }
 
+type messagesClient = grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed]
+
 // sendBatch waits until messages are queued and sends as many as fit in one batch.
-func (l *line) sendBatch(ctx context.Context, stream grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed], announced uint32) error {
+func (l *line) sendBatch(ctx context.Context, resting <-chan struct{}, stream messagesClient, announced uint32) error {
 	for {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -296,6 +345,8 @@ func (l *line) sendBatch(ctx context.Context, stream grpc.ClientStreamingClient[
 		select {
 		case <-l.p.wake:
 			runtime.Gosched() // lets other goroutines add their messages to the batch
+		case <-resting:
+			return errResting
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -310,10 +361,8 @@ func (l *line) sendBatch(ctx context.Context, stream grpc.ClientStreamingClient[
 	return err
 }
 
-func (l *line) send(stream grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed], first *flotillav1.Envelope, ms []raft.Message) error {
-	l.setSendingSince(l.t.opts.Clock())
+func (l *line) send(stream messagesClient, first *flotillav1.Envelope, ms []raft.Message) error {
 	err := stream.Send(l.encoder.encode(first, ms))
-	l.setSendingSince(time.Time{})
 	l.encoder.release()
 	count := &l.t.count
 	if err != nil {
@@ -330,43 +379,9 @@ func (l *line) send(stream grpc.ClientStreamingClient[flotillav1.RaftBatch, flot
 	return nil
 }
 
-func (l *line) setCancelSend(cancel context.CancelFunc) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.cancelSend = cancel
-}
-
-func (l *line) setSendingSince(now time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.sendingSince = now
-}
-
-// suspect is called regularly while the peer is not up. It cancels the stream of messages if the
-// peer has just gone down, or if a Send has been blocked for suspectAfter. It closes the connection
-// if the peer has just gone down, or if the connection is older than hangUpAfter and the peer has
-// not come up.
-func (l *line) suspect(now time.Time, wentDown bool, suspectAfter time.Duration) {
-	l.mu.Lock()
-	cancel := l.cancelSend
-	blocked := !l.sendingSince.IsZero() && now.Sub(l.sendingSince) > suspectAfter
-	useless := now.Sub(l.socketSince) > hangUpAfter*suspectAfter
-	l.mu.Unlock()
-	if cancel != nil && (wentDown || blocked) {
-		cancel()
-		l.t.count.streamsCancelled.Add(1)
-	}
-	if wentDown || useless {
-		l.hangUp()
-	}
-}
-
-// hangUpAfter is the age, as a multiple of SuspectAfter, at which a connection to a peer that is
-// not up is replaced by a new one.
-const hangUpAfter = 4
-
-// sendPings runs one stream of pings until it breaks. It sends the first ping immediately.
-func (l *line) sendPings() error {
+// sendPings runs one stream of pings until it breaks. It sends the first ping immediately. The last
+// one says that this node wants no more.
+func (l *line) sendPings(<-chan struct{}) error {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	stream, err := flotillav1.NewRaftTransportClient(l.conn).Liveness(ctx)
@@ -374,22 +389,35 @@ func (l *line) sendPings() error {
 		return err
 	}
 	out := watch(ctx, cancel, stream)
-	ticker := tick.New(l.t.opts.Timing.PingInterval)
-	defer ticker.Stop()
+	timing := &l.t.opts.Timing
+	quick, slow := tick.New(timing.PingInterval), tick.New(slowPings*timing.PingInterval)
+	defer quick.Stop()
+	defer slow.Stop()
 	first := l.t.envelopeTo(l.p.id)
 	announced := first.OldestProtocol
+	var told *roster
 	for {
 		if l.outdated(announced) {
 			return out.end()
 		}
+		to := l.p.state()
 		if !isStuck(l.t.handler) {
-			next := l.p.nextPing(l.t.opts.Clock(), l.t.opts.Wall())
+			var next ping
+			next, to = l.p.nextPing(l.t.opts.Clock(), l.t.opts.Wall())
 			next.leaving, next.finder = l.t.leaving.Load(), l.t.finder.Load()
+			told = l.t.circle.annotate(&next, to, told)
 			if stream.Send(encodePing(first, next)) != nil {
 				return out.end()
 			}
 			first = nil
 			l.t.count.pingsSent.Add(1)
+		}
+		ticker := quick
+		switch to.pace {
+		case paceNone:
+			return out.finish(stream)
+		case paceSlow:
+			ticker = slow
 		}
 		select {
 		case <-ticker.C:

@@ -158,7 +158,7 @@ func (m *Memory) Turn() (delivered int) {
 	}
 	for _, n := range slices.Clone(m.nodes) {
 		for _, p := range n.peers {
-			if p.expire(now, m.timing.SuspectAfter) {
+			if p.judge(now, m.timing.SuspectAfter, true).down {
 				n.tell(p)
 			}
 		}
@@ -256,7 +256,9 @@ func (n *MemoryNode) addPeer(id raft.NodeID) {
 	if n.peer(id) != nil {
 		return
 	}
-	n.peers = append(n.peers, newPeer(id, n.id, Limits{}))
+	p := newPeer(id, n.id, new(Options))
+	p.want(time.Time{}, paceQuick)
+	n.peers = append(n.peers, p)
 	slices.SortFunc(n.peers, func(a, b *peer) int { return cmp.Compare(a.id, b.id) })
 }
 
@@ -274,7 +276,7 @@ func (n *MemoryNode) ping(now time.Time) {
 		return
 	}
 	for _, p := range n.peers {
-		out := p.nextPing(now, now.Add(n.skew).UnixMilli())
+		out, _ := p.nextPing(now, now.Add(n.skew).UnixMilli())
 		n.net.post(parcel{from: n.id.Self, to: p.id, ping: marshal(encodePing(nil, out))})
 	}
 }

@@ -84,10 +84,10 @@ type Limits struct {
 // Timing of the transport. A zero field stands for its default.
 type Timing struct {
 	PingInterval time.Duration // between two pings to a peer. Default 100 ms
-	// SuspectAfter is how long a silent peer still counts as up, and how long a Send to a peer that
-	// is not up may block. Default 500 ms, the shortest election timeout.
+	// SuspectAfter is how long a silent peer still counts as up, unless it or this node was late
+	// recently; see Transport.Lateness. Default 500 ms, the shortest election timeout.
 	SuspectAfter   time.Duration
-	ConnectTimeout time.Duration // for one attempt to connect. Default 2 s
+	ConnectTimeout time.Duration // for one attempt to connect, without the handshake. Default 2 s
 	RefusedPause   time.Duration // before the next attempt at a peer that refuses us. Default 1 s
 	TwinAfter      time.Duration // see Options.OnTwin. Default 1 s
 	// SnapshotGrace is the time in which a new stream may continue a broken snapshot. Default 10 s.
@@ -116,6 +116,7 @@ const (
 	keepaliveTime     = 10 * time.Second
 	keepaliveTimeout  = 5 * time.Second
 	keepaliveMinTime  = 5 * time.Second
+	idleTime          = 30 * time.Second // without streams, before a connection is closed
 )
 
 func (o Options) withDefaults() Options {

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"sync"
@@ -213,6 +214,8 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 		return err
 	}
 	t.inbounds.adopt(in, livenessStream, hello.from)
+	socket := t.socketOf(stream.Context())
+	var told *roster
 	for {
 		if in.isSuperseded() {
 			return errSuperseded
@@ -221,7 +224,10 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 			t.pingsEnded(in, hello.from, err)
 			return err
 		}
-		t.pinged(hello, p)
+		next := decodePing(hello.boot, p)
+		told = cmp.Or(next.roster, told)
+		next.roster = told
+		t.pinged(hello, next, socket)
 		if err := stream.RecvMsg(p); err != nil {
 			t.pingsEnded(in, hello.from, err)
 			return endOf(err)
@@ -230,8 +236,8 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 }
 
 // pinged handles one ping. It ignores nodes that SetAddr has not named, so that strangers take no
-// memory.
-func (t *Transport) pinged(hello envelope, p *flotillav1.LivenessPing) {
+// memory. over may be nil.
+func (t *Transport) pinged(hello envelope, p ping, over *socket) {
 	t.count.pingsReceived.Add(1)
 	from := t.peer(hello.from)
 	if from == nil {
@@ -239,8 +245,14 @@ func (t *Transport) pinged(hello envelope, p *flotillav1.LivenessPing) {
 	}
 	from.highest.Store(hello.protocols.Current)
 	now, timing := t.opts.Clock(), &t.opts.Timing
-	if from.heard(now, decodePing(hello.boot, p), timing.SuspectAfter) {
+	if over != nil {
+		over.readAt.Store(&from.readAt)
+	}
+	if from.heard(now, p, timing.SuspectAfter) {
 		t.announce()
+	}
+	if len(p.silent) > 0 {
+		t.checkSilent(p.silent)
 	}
 	from.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
 	if l := from.currentLine(); l != nil {

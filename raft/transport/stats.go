@@ -14,7 +14,7 @@ type Stats struct {
 	DroppedInvalid                     uint64 // received, but malformed
 	StreamsOpened, StreamsBroken       uint64 // outgoing
 	StreamsRefused                     uint64 // incoming, with the wrong cluster, sender or recipient
-	StreamsCancelled                   uint64 // outgoing, because the peer went down or a Send was blocked
+	StreamsCancelled                   uint64 // outgoing, with their connection, because the peer was silent for long
 	PingsSent, PingsReceived           uint64
 	PeerUps, PeerDowns                 uint64
 	SnapshotsSent, SnapshotsReceived   uint64 // installed

@@ -8,13 +8,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -30,7 +28,8 @@ type Handler interface {
 	// done when the transfer ends. The sender is told the error that HandleSnapshot returns.
 	HandleSnapshot(ctx context.Context, from raft.NodeID, header SnapshotHeader, next func() ([]byte, error)) error
 	// PeerUp and PeerDown are called in order, from one goroutine, and must return quickly. If a
-	// new process replaces the peer's old one, PeerDown is called and then PeerUp.
+	// new process replaces the peer's old one, PeerDown is called and then PeerUp. PeerDown is also
+	// called if the two nodes stop pinging each other; Transport.Silent is false then.
 	PeerUp(node raft.NodeID, boot uint64)
 	PeerDown(node raft.NodeID)
 }
@@ -65,6 +64,10 @@ type Transport struct {
 
 	// peers is never modified, only replaced, so that reading it takes no lock.
 	peers atomic.Pointer[map[raft.NodeID]*peer]
+
+	circle   circle
+	lateness atomic.Int64 // see Lateness
+	sockets  sync.Map     // remote address -> *accepted
 
 	inbounds     inbounds
 	snapshotsOut *snapshotSender
@@ -177,7 +180,7 @@ func (t *Transport) SetAddr(node raft.NodeID, addr string) error {
 	}
 	p := (*t.peers.Load())[node]
 	if p == nil {
-		p = newPeer(node, t.identity, t.opts.Limits)
+		p = newPeer(node, t.identity, &t.opts)
 	} else if old := p.currentLine(); old.addr == addr {
 		return nil
 	}
@@ -187,6 +190,9 @@ func (t *Transport) SetAddr(node raft.NodeID, addr string) error {
 	}
 	t.replaceLine(p, l)
 	t.storePeer(node, p)
+	t.circle.mu.Lock()
+	p.want(t.opts.Clock(), t.circle.wantedLocked(node))
+	t.circle.mu.Unlock()
 	l.start()
 	t.log.Info("peer has a new address", "peer", node, "addr", addr)
 	return nil
@@ -264,8 +270,12 @@ func (t *Transport) Send(to raft.NodeID, ms []raft.Message) {
 			break
 		}
 	}
-	if dropped := p.push(ms); dropped > 0 {
+	dropped, rests := p.push(ms)
+	if dropped > 0 {
 		t.count.droppedQueueFull.Add(uint64(dropped))
+	}
+	if rests {
+		p.ask(t.opts.Clock())
 	}
 }
 
@@ -320,14 +330,20 @@ func (t *Transport) tellNews() {
 
 func (t *Transport) tellOf(p *peer) {
 	down, up, boot := p.news()
+	level := slog.LevelDebug // pings for a question begin and end all the time
+	if p.matters() {
+		level = slog.LevelInfo
+	}
 	if down {
-		t.count.peerDowns.Add(1)
-		t.log.Info("peer down", "peer", p.id)
+		if p.state().pace != paceNone {
+			t.count.peerDowns.Add(1)
+			t.log.Info("peer down", "peer", p.id)
+		}
 		t.handler.PeerDown(p.id)
 	}
 	if up {
 		t.count.peerUps.Add(1)
-		t.log.Info("peer up", "peer", p.id, "boot", boot)
+		t.log.Log(t.ctx, level, "peer up", "peer", p.id, "boot", boot)
 		if l := p.currentLine(); l != nil {
 			l.connected()
 		}
@@ -344,57 +360,8 @@ func (t *Transport) sortedPeers() []*peer {
 	return sorted
 }
 
-// watchPeers marks silent peers as down until the transport closes.
-func (t *Transport) watchPeers() {
-	defer t.wg.Done()
-	timing := t.opts.Timing
-	ticker := tick.New(timing.PingInterval / 2)
-	defer ticker.Stop()
-	watch := pauseWatch{suspectAfter: timing.SuspectAfter, last: t.opts.Clock()}
-	for {
-		select {
-		case <-ticker.C:
-			ticker.Again()
-		case <-t.ctx.Done():
-			return
-		}
-		if now := t.opts.Clock(); watch.mayJudge(now) {
-			t.suspectSilent(now)
-		}
-	}
-}
-
-// pauseWatch detects that this process itself was paused. It has then not read the pings that
-// arrived in the meantime, so for suspectAfter it must not mark peers as down.
-type pauseWatch struct {
-	suspectAfter time.Duration
-	last         time.Time
-	notBefore    time.Time
-}
-
-func (w *pauseWatch) mayJudge(now time.Time) bool {
-	if now.Sub(w.last) > w.suspectAfter/2 {
-		w.notBefore = now.Add(w.suspectAfter)
-	}
-	w.last = now
-	return !now.Before(w.notBefore)
-}
-
-func (t *Transport) suspectSilent(now time.Time) {
-	suspectAfter := t.opts.Timing.SuspectAfter
-	for _, p := range *t.peers.Load() {
-		down := p.expire(now, suspectAfter)
-		if down {
-			t.announce()
-		}
-		if l := p.currentLine(); l != nil && !p.up() {
-			l.suspect(now, down, suspectAfter)
-		}
-	}
-}
-
 // Alive reports whether a node is up: we have heard it, and it has confirmed that it hears us,
-// within SuspectAfter. For this node it is true.
+// within SuspectAfter. For this node it is true, and for a node that is not pinged it is false.
 func (t *Transport) Alive(node raft.NodeID) bool {
 	if p := t.peer(node); p != nil {
 		return p.up()

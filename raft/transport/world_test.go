@@ -134,7 +134,7 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 	}
 	go func() {
 		defer close(n.served)
-		n.server.Serve(listener)
+		n.server.Serve(tr.Listener(listener))
 	}()
 	t.Cleanup(n.stop)
 	return n

@@ -13,7 +13,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "half-open-connections-are-kept",
 			breaks:  "connections to a node that no longer responds end at once",
-			changes: in("node/internal/relay/route.go", "if c.to == node {", "if false {"),
+			changes: in("node/internal/relay/direct.go", "if c.to == node {", "if false {"),
 			killers: by(relay, "TestAThirdNodeConnects"),
 		},
 		{

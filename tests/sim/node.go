@@ -167,6 +167,7 @@ func (n *node) openHost() {
 		OnLeader:  n.leaderChanged,
 		OnRemoved: func(key raft.ReplicaKey) { life.removed = append(life.removed, key) },
 		OnFatal:   func(err error) { life.failed = err },
+		Lateness:  n.lateness,
 		Limits:    w.profile.limits(),
 		Timing:    w.profile.timing(),
 	})

@@ -60,6 +60,18 @@ func (n *node) pinged(from greeting, p transport.Ping) {
 	n.settle()
 }
 
+// lateness is what transport.Transport.Lateness says of the peers.
+func (n *node) lateness() (most time.Duration) {
+	if !n.up() {
+		return 0
+	}
+	now := n.clock()
+	for _, l := range n.lives {
+		most = max(most, l.Lateness(now))
+	}
+	return most
+}
+
 // reset is called when the connection to a node has broken.
 func (n *node) reset(o *node) {
 	if l := n.lives[o.id]; l != nil && n.host != nil {

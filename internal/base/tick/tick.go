@@ -47,4 +47,5 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-func untilNext(now, every time.Duration) time.Duration { return every - now%every }
+// untilNext also takes a negative time, because virtual time may begin before the process.
+func untilNext(now, every time.Duration) time.Duration { return every - (now%every+every)%every }

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -28,6 +29,21 @@ type stream struct {
 type chunk struct {
 	at   time.Time // of its arrival
 	data []byte
+}
+
+// piecesPerSecond is in how many pieces a link with a limit delivers the bytes of a second.
+const piecesPerSecond = 20
+
+// add sends data.
+func (s *stream) add(data []byte) {
+	s.link.writes++
+	size := len(data)
+	if s.link.rate > 0 {
+		size = max(1, s.link.rate/piecesPerSecond)
+	}
+	for piece := range slices.Chunk(data, size) {
+		s.chunks = append(s.chunks, chunk{s.arrival(len(piece)), piece})
+	}
 }
 
 // arrival returns when so many bytes arrive if they are written now.
@@ -118,7 +134,7 @@ func (c *conn) Write(p []byte) (written int, err error) {
 			if len(c.out.chunks) == 0 { // otherwise the reader waits for an earlier time
 				n.wake(&c.out.readable)
 			}
-			c.out.chunks = append(c.out.chunks, chunk{c.out.arrival(fits), bytes.Clone(p[written : written+fits])})
+			c.out.add(bytes.Clone(p[written : written+fits]))
 			c.out.bytes += fits
 			written += fits
 		}

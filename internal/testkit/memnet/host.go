@@ -142,6 +142,8 @@ type listener struct {
 	queue    []*conn
 	deadline time.Time
 	closed   bool
+
+	connections int // so far
 }
 
 // connect makes both ends of a stream, and returns the caller's.
@@ -152,6 +154,7 @@ func (l *listener) connect(from *Host) *conn {
 	far := &conn{host: l.host, in: there, out: back, local: l.at, remote: near.local}
 	from.open[near], l.host.open[far] = struct{}{}, struct{}{}
 	l.queue = append(l.queue, far)
+	l.connections++
 	n.wake(&l.arrived)
 	return near
 }

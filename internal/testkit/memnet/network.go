@@ -49,6 +49,8 @@ type link struct {
 	loss  float64   // of packets
 	cutAt time.Time // zero while it works
 	rate  int       // bytes a second for each stream; 0: no limit
+
+	writes int // see Packets
 }
 
 func (l *link) cut() bool { return !l.cutAt.IsZero() }
@@ -109,6 +111,29 @@ func (n *Network) Limit(from, to string, bytesPerSecond int) {
 // Lose sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
 func (n *Network) Lose(from, to string, fraction float64) {
 	n.change(from, to, func(l *link) { l.loss = fraction })
+}
+
+// Packets returns how many packets a host has sent to others. A write to a stream counts as one.
+func (n *Network) Packets(host string) (packets int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	from := netip.MustParseAddr(host)
+	for r, l := range n.links {
+		if r.from == from && r.to != from {
+			packets += l.writes
+		}
+	}
+	return packets
+}
+
+// Connections returns how many connections were made to an address since it was opened.
+func (n *Network) Connections(addr string) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if l := n.listeners[netip.MustParseAddrPort(addr)]; l != nil {
+		return l.connections
+	}
+	return 0
 }
 
 // signal wakes the goroutines that wait for a change. A sync.Cond has no timeout.

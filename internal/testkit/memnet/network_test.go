@@ -71,10 +71,11 @@ func TestDelaysKeepTheOrder(t *testing.T) {
 func TestALimitSlowsAStream(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Limit(a, b, 10)
-		io.WriteString(p.near, "12345")
-		io.WriteString(p.near, "67")
-		p.reads(p.far, "12345", nil, 500*time.Millisecond+Latency)
-		p.reads(p.far, "67", nil, 200*time.Millisecond)
+		io.WriteString(p.near, "12")
+		io.WriteString(p.near, "3")
+		p.reads(p.far, "1", nil, 100*time.Millisecond+Latency)
+		p.reads(p.far, "2", nil, 100*time.Millisecond)
+		p.reads(p.far, "3", nil, 100*time.Millisecond)
 	})
 }
 

@@ -77,6 +77,7 @@ func (m *mailbox) WriteTo(p []byte, addr net.Addr) (int, error) {
 		return 0, net.ErrClosed
 	}
 	link, receiver := n.link(m.host.ip, to.Addr()), n.mailboxes[to]
+	link.writes++
 	if m.host.killed || receiver == nil || len(receiver.packets) == packetsMax || link.loses() {
 		return len(p), nil
 	}

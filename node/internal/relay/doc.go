@@ -12,18 +12,22 @@
 //
 // # Choosing a way
 //
-// The pings of package transport say which nodes respond. While the other node responds, a Route dials it
+// The pings of package transport say which nodes respond. Unless the other node is silent, a Route dials it
 // directly. Otherwise it also asks nodes that respond to connect it, one after another in random order,
 // and takes the direct connection only if none of them can. A node without this service counts as one
 // that cannot.
 //
-// When a node stops responding, [Relay.PeerDown] closes the direct connections to it, so that their owners
-// dial again. When it responds directly again, relayed connections to it end, but not while calls wait for
-// answers of requests that the caller would not repeat.
+// Most nodes of a large cluster do not ping each other. So the owner of a Route tells it which answers are
+// due, and if a connection or an attempt to connect then brings nothing for 150 ms, the Route has the node
+// pinged. If the node is silent, the connection is closed, so that its owner dials again. A connection on
+// which nothing is due gets two more seconds.
+//
+// When a node responds directly again, relayed connections to it end, but not while calls wait for answers
+// of requests that the caller would not repeat.
 //
 // # What a node refuses
 //
-// It connects only members of its cluster, to the address in its own shard map, and only if the pings say
-// that it reaches the node. It always dials directly, so there are no chains or loops. It carries at most
+// It connects only members of its cluster, to the address in its own shard map, and not if the pings say
+// that the node is silent. It always dials directly, so there are no chains or loops. It carries at most
 // carriedMax connections, and keeps at most windowBytes of each in each direction.
 package relay

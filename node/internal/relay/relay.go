@@ -21,16 +21,23 @@ import (
 // CarriedMax is the default of Options.CarriedMax.
 const CarriedMax = 128
 
-// carryDialTimeout limits the attempt to connect to a node for another one.
-const carryDialTimeout = 2 * time.Second
+// Pings know which nodes respond directly. *transport.Transport implements it. No method may block.
+type Pings interface {
+	// Alive and Silent report whether a node is known to respond, or known not to.
+	Alive(raft.NodeID) bool
+	Silent(raft.NodeID) bool
+	// Ask makes one of the two true soon, and for a while.
+	Ask(raft.NodeID)
+	// Lateness is how much longer than usual answers may take.
+	Lateness() time.Duration
+}
 
 // Options connect a Relay with its node. All but the last two are required.
 type Options struct {
 	// Identity returns the cluster and this node; the node is 0 before it has joined a cluster.
 	Identity func() (cluster string, self raft.NodeID)
 	Map      func() *shardmap.Map // nil: none yet
-	// Alive reports whether a node responds directly. It must not block.
-	Alive func(raft.NodeID) bool
+	Pings    Pings
 	// Dial connects to an address directly.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Conn returns a gRPC connection that is made with Dial, for calls to nodes in the middle.
@@ -101,6 +108,18 @@ func (r *Relay) Reaches(node raft.NodeID) bool {
 	return r.relayed[node] > 0
 }
 
+// Uses reports whether a node is the one that last connected this one with another that is still reached so.
+func (r *Relay) Uses(third raft.NodeID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for to := range r.relayed {
+		if r.through[to] == third {
+			return true
+		}
+	}
+	return false
+}
+
 // count adds to the connections that lead through third nodes.
 func (r *Relay) count(to raft.NodeID, n int) {
 	r.mu.Lock()
@@ -111,7 +130,10 @@ func (r *Relay) count(to raft.NodeID, n int) {
 	}
 }
 
-var errClosed = errors.New("the node is stopping")
+var (
+	errClosed = errors.New("the node is stopping")
+	errSilent = errors.New("it does not respond")
+)
 
 // Connect carries a connection for another node; see flotillav1.Relay.
 func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
@@ -136,13 +158,21 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	ctx, cancel := context.WithCancel(s.Context())
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
-	dialing, connected := context.WithTimeout(ctx, carryDialTimeout)
-	socket, err := r.options.Dial(dialing, to.Addr)
+	dialing, connected := context.WithTimeout(ctx, r.dialTimeout())
+	direct := r.dialUnlessSilent(dialing, to.ID, to.Addr)
+	socket, err := net.Conn(nil), errSilent
+	if direct.ended() {
+		socket, err = direct.conn, direct.err
+	} else {
+		direct.abandon()
+	}
 	connected()
 	if err != nil {
 		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", to.ID, err)
 	}
-	socket = r.keep(to.ID, socket) // the caller dials again if it ends
+	carried := r.NewRoute(false)
+	carried.Sent(1)                      // nobody knows here whether its ends wait for something
+	socket = carried.keep(to.ID, socket) // the caller dials again if it ends
 	defer socket.Close()
 	if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
 		return err
@@ -168,7 +198,7 @@ func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (to shardmap.Node, err er
 	if !known || target == self || uint64(target) == e.GetFromNode() {
 		return to, status.Errorf(codes.FailedPrecondition, "there is no node %d to connect to", target)
 	}
-	if !r.options.Alive(target) {
+	if r.options.Pings.Silent(target) {
 		return to, status.Errorf(codes.Unavailable, "node %d does not respond to this node either", target)
 	}
 	return to, nil

@@ -42,6 +42,17 @@ type testNode struct {
 	carries atomic.Int64 // calls of Relay.Connect that were accepted or refused
 }
 
+// pings know at all times which links are cut.
+type pings struct {
+	w    *world
+	self raft.NodeID
+}
+
+func (p pings) Alive(to raft.NodeID) bool  { return !p.Silent(to) }
+func (p pings) Silent(to raft.NodeID) bool { return p.w.isCut(p.self, to) }
+func (p pings) Ask(raft.NodeID)            {}
+func (p pings) Lateness() time.Duration    { return 0 }
+
 func newWorld(t *testing.T, nodes int, old ...raft.NodeID) *world {
 	w := &world{T: t, shards: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
@@ -55,7 +66,7 @@ func newWorld(t *testing.T, nodes int, old ...raft.NodeID) *world {
 		n.Relay = New(Options{
 			Identity: func() (string, raft.NodeID) { return "c", n.id },
 			Map:      func() *shardmap.Map { return w.shards },
-			Alive:    func(to raft.NodeID) bool { return !w.isCut(n.id, to) },
+			Pings:    pings{w, n.id},
 			Dial:     func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, n.id, addr) },
 			Conn: func(addr string) (grpc.ClientConnInterface, error) {
 				return w.conn(addr, func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, n.id, addr) }), nil
@@ -134,8 +145,14 @@ func TestAThirdNodeConnects(t *testing.T) {
 		}
 		w.setCut(1, 5, true)
 		w.setCut(3, 5, true) // node 2 is of an old release, so node 4 is the only one that can help
+		w.nodes[0].PeerDown(5)
+		time.Sleep(idleDoubtTime / 2)
+		if err := w.check(conn); err != nil || route.Relayed() {
+			t.Fatalf("an idle connection was closed at the first suspicion: %v", err)
+		}
 		for range 5 {
 			w.nodes[0].PeerDown(5)
+			time.Sleep(2 * idleDoubtTime)
 			wait.For(t, "the broken connection is noticed", func() bool { return w.check(conn) == nil && route.Relayed() })
 		}
 		if !w.nodes[0].Reaches(5) || w.nodes[0].Reaches(4) {

@@ -17,9 +17,11 @@ import (
 )
 
 const (
-	lookEvery = 50 * time.Millisecond  // at a node that is being dialed
+	dialTime  = 2 * time.Second        // for a connection, without its handshake
+	lookEvery = 50 * time.Millisecond  // at a node that is being dialed, or does not answer
 	askNext   = 150 * time.Millisecond // without an answer, before another node is asked too
 	askMax    = 8                      // nodes asked for one connection. The next attempt asks others
+	askMin    = 2                      // if fewer nodes are known to respond, others are asked too
 
 	// After the node has responded directly for directTime, a relayed connection ends if its owner resends.
 	// Otherwise it ends after quietAfter, which is enough for calls that wait for an answer, as soon as no data
@@ -34,6 +36,10 @@ type Route struct {
 	relay   *Relay
 	resends bool
 	relayed atomic.Bool
+
+	mu      sync.Mutex  // guards what follows, and the fields of the route's direct connections
+	pending int         // requests without an answer
+	direct  *directConn // the latest; nil: none
 }
 
 // NewRoute returns a Route that has not dialed yet. resends says that the owner sends requests again if their
@@ -47,15 +53,15 @@ func (t *Route) Relayed() bool { return t.relayed.Load() }
 func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	t.relayed.Store(false)
 	r := t.relay
+	ctx, cancel := context.WithTimeout(ctx, r.dialTimeout())
+	defer cancel()
 	to, asks := r.asksFor(addr)
 	if !asks {
 		return r.options.Dial(ctx, addr)
 	}
-	direct := r.dial(ctx, addr)
-	for r.options.Alive(to) && direct.waits(ctx, lookEvery) {
-	}
-	if r.options.Alive(to) && direct.ended() && direct.err == nil {
-		return r.keep(to, direct.conn), nil
+	direct := r.dialUnlessSilent(ctx, to, addr)
+	if !r.options.Pings.Silent(to) && direct.ended() && direct.err == nil {
+		return t.keep(to, direct.conn), nil
 	}
 	conn, err := r.ask(ctx, to, t.resends)
 	if err != nil {
@@ -63,7 +69,7 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		return r.keep(to, conn), nil
+		return t.keep(to, conn), nil
 	}
 	direct.abandon()
 	t.relayed.Store(true)
@@ -99,6 +105,20 @@ func (r *Relay) dial(ctx context.Context, addr string) *dialing {
 		defer close(d.done)
 		d.conn, d.err = r.options.Dial(ctx, addr)
 	}()
+	return d
+}
+
+// dialTimeout limits an attempt to connect.
+func (r *Relay) dialTimeout() time.Duration { return dialTime + r.options.Pings.Lateness() }
+
+// dialUnlessSilent begins to connect directly. It returns when that has ended, or the node is silent.
+func (r *Relay) dialUnlessSilent(ctx context.Context, to raft.NodeID, addr string) *dialing {
+	pings, d := r.options.Pings, r.dial(ctx, addr)
+	for doubt := time.Now().Add(r.doubtAfter()); !pings.Silent(to) && d.waits(ctx, lookEvery); {
+		if !time.Now().Before(doubt) {
+			pings.Ask(to)
+		}
+	}
 	return d
 }
 
@@ -199,24 +219,27 @@ func closeAll(late <-chan answer, n int) {
 	}
 }
 
-// thirds returns nodes that respond and may reach another one. The first is the one that did so last.
+// thirds returns nodes that may reach another one. The first is the one that did so last.
 func (r *Relay) thirds(to raft.NodeID) []shardmap.Node {
 	_, self := r.options.Identity()
 	m := r.options.Map()
 	r.mu.Lock()
 	last := r.through[to]
 	r.mu.Unlock()
-	var thirds []shardmap.Node
+	var thirds, unknown []shardmap.Node
 	for _, i := range rand.Perm(len(m.Nodes)) {
 		n := m.Nodes[i]
 		switch {
-		case n.ID == self || n.ID == to || n.State == shardmap.NodeRemoved || n.Addr == "" || !r.options.Alive(n.ID):
+		case n.ID == self || n.ID == to || n.State == shardmap.NodeRemoved || n.Addr == "" || r.options.Pings.Silent(n.ID):
 		case n.ID == last:
 			thirds = slices.Insert(thirds, 0, n)
-		default:
+		case r.options.Pings.Alive(n.ID):
 			thirds = append(thirds, n)
+		default:
+			unknown = append(unknown, n)
 		}
 	}
+	thirds = append(thirds, unknown[:min(len(unknown), max(0, askMin-len(thirds)))]...)
 	return thirds[:min(len(thirds), askMax)]
 }
 
@@ -263,7 +286,7 @@ func (r *Relay) connect(ctx context.Context, third shardmap.Node, to raft.NodeID
 		defer r.running.Done()
 		defer r.count(to, -1)
 		var watching sync.WaitGroup
-		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, to, resends) })
+		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, third.ID, to, resends) })
 		p.run(streamCtx)
 		cancel()
 		watching.Wait()
@@ -271,15 +294,18 @@ func (r *Relay) connect(ctx context.Context, third shardmap.Node, to raft.NodeID
 	return near, nil
 }
 
-// endWhenDirect ends a relayed connection when it is no longer needed.
-func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pipe, to raft.NodeID, resends bool) {
+// endWhenDirect ends a relayed connection when it is no longer needed. Until then it keeps the pings to
+// both other nodes going.
+func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pipe, third, to raft.NodeID, resends bool) {
 	ticker := time.NewTicker(quietTime)
 	defer ticker.Stop()
 	silent := time.Now() // when the node last did not respond directly
 	for {
 		select {
 		case now := <-ticker.C:
-			if !r.options.Alive(to) {
+			r.options.Pings.Ask(third)
+			r.options.Pings.Ask(to)
+			if !r.options.Pings.Alive(to) {
 				silent = now
 			}
 			direct := now.Sub(silent)
@@ -289,44 +315,5 @@ func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pi
 		case <-ctx.Done():
 			return
 		}
-	}
-}
-
-// directConn is a direct connection to a node.
-type directConn struct {
-	net.Conn
-	relay *Relay
-	to    raft.NodeID
-}
-
-func (r *Relay) keep(to raft.NodeID, conn net.Conn) net.Conn {
-	c := &directConn{conn, r, to}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.direct[c] = struct{}{}
-	return c
-}
-
-// Close closes the connection.
-func (c *directConn) Close() error {
-	c.relay.mu.Lock()
-	delete(c.relay.direct, c)
-	c.relay.mu.Unlock()
-	return c.Conn.Close()
-}
-
-// PeerDown closes the direct connections to a node that no longer responds. They may be half open, and what waits
-// for an answer over them would wait for long.
-func (r *Relay) PeerDown(node raft.NodeID) {
-	r.mu.Lock()
-	var dead []*directConn
-	for c := range r.direct {
-		if c.to == node {
-			dead = append(dead, c)
-		}
-	}
-	r.mu.Unlock()
-	for _, c := range dead {
-		c.Close()
 	}
 }

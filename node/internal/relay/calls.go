@@ -1,0 +1,45 @@
+package relay
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+)
+
+// DialOptions make a gRPC connection use the route, and tell it which answers are due. They are for an
+// owner that does not call Sent and Answered itself.
+func (t *Route) DialOptions() []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithContextDialer(t.Dial),
+		grpc.WithChainUnaryInterceptor(t.call),
+		grpc.WithChainStreamInterceptor(t.openStream),
+	}
+}
+
+func (t *Route) call(ctx context.Context, method string, request, reply any, cc *grpc.ClientConn,
+	invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+	t.Sent(1)
+	defer t.Answered(1)
+	return invoke(ctx, method, request, reply, cc, options...)
+}
+
+func (t *Route) openStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+	open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	t.Sent(1)
+	defer t.Answered(1)
+	s, err := open(ctx, desc, cc, method, options...)
+	if err != nil {
+		return nil, err
+	}
+	return routedStream{s, t}, nil
+}
+
+type routedStream struct {
+	grpc.ClientStream
+	route *Route
+}
+
+func (s routedStream) SendMsg(m any) error {
+	s.route.Sent(0)
+	return s.ClientStream.SendMsg(m)
+}

@@ -1,0 +1,196 @@
+package relay
+
+import (
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// doubtTime is how long a connection may bring nothing, while an answer is due, before its node is pinged.
+	doubtTime = 150 * time.Millisecond
+	// idleDoubtTime is how long a connection to a silent node stays open if no answer is due.
+	idleDoubtTime = 2 * time.Second
+	// unusedTime is how long a connection without requests stays open if its owner resends and its node
+	// is not pinged. Otherwise a node would for ever exchange keepalives with all that it has once asked.
+	unusedTime = time.Minute
+)
+
+func (r *Relay) doubtAfter() time.Duration { return doubtTime + r.options.Pings.Lateness() }
+
+// directConn is a direct connection to a node. It may be half open, and what waits for an answer over it
+// would wait for long. So if an answer is overdue it has the node pinged, and closes itself if that is silent.
+type directConn struct {
+	net.Conn
+	route  *Route
+	to     raft.NodeID
+	opened time.Time
+	readAt atomic.Int64 // when bytes last arrived, as the time since opened
+
+	// The route's lock guards these.
+	timer   *time.Timer // calls look
+	since   time.Time   // since when bytes are due; zero: none are
+	doubted bool        // a look is due even if no request is pending
+	usedAt  time.Time   // when bytes were last due
+	closed  bool
+}
+
+func (t *Route) keep(to raft.NodeID, conn net.Conn) net.Conn {
+	c := &directConn{Conn: conn, route: t, to: to, opened: time.Now()}
+	t.mu.Lock()
+	t.direct = c
+	if t.pending > 0 {
+		c.watchLocked(t.relay.doubtAfter())
+	}
+	t.mu.Unlock()
+	t.relay.mu.Lock()
+	defer t.relay.mu.Unlock()
+	t.relay.direct[c] = struct{}{}
+	return c
+}
+
+// Sent counts requests that are sent. Answered must follow for each. With 0 it tells of a message
+// that may get no answer: then one sign of life is enough.
+func (t *Route) Sent(requests int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pending += requests
+	if c := t.direct; c != nil {
+		if c.since.IsZero() || t.pending == requests && requests > 0 {
+			c.since = time.Time{}
+			c.watchLocked(t.relay.doubtAfter())
+		}
+		c.doubted = c.doubted || requests == 0
+	}
+}
+
+// Answered counts requests that are answered, or that nobody waits for any more.
+func (t *Route) Answered(requests int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pending = max(0, t.pending-requests)
+	if c := t.direct; c != nil && t.pending == 0 && !c.doubted {
+		c.stopLocked()
+	}
+}
+
+// watchLocked has look called after a time.
+func (c *directConn) watchLocked(after time.Duration) {
+	if c.closed {
+		return
+	}
+	if c.since.IsZero() {
+		c.since = time.Now()
+	}
+	if c.timer == nil {
+		c.timer = time.AfterFunc(after, c.look)
+		return
+	}
+	c.timer.Reset(after)
+}
+
+func (c *directConn) stopLocked() {
+	c.since, c.doubted, c.usedAt = time.Time{}, false, time.Now()
+	switch {
+	case c.timer == nil:
+	case c.route.resends && !c.closed:
+		c.timer.Reset(unusedTime)
+	default:
+		c.timer.Stop()
+	}
+}
+
+func (c *directConn) look() {
+	if c.isUseless() {
+		c.Close()
+	}
+}
+
+// isUseless reports whether the connection is unused, or has brought nothing for too long while its node is
+// silent. Otherwise it plans the next look, if one is needed.
+func (c *directConn) isUseless() bool {
+	t, pings := c.route, c.route.relay.options.Pings
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c.since.IsZero() {
+		unused := t.resends && time.Since(c.usedAt) >= unusedTime
+		if unused && pings.Alive(c.to) {
+			c.stopLocked()
+			return false
+		}
+		return unused
+	}
+	if read := c.opened.Add(time.Duration(c.readAt.Load())); read.After(c.since) {
+		c.since, c.doubted = read, false
+	}
+	left := t.relay.doubtAfter() - time.Since(c.since)
+	switch {
+	case t.pending == 0 && (!c.doubted || pings.Alive(c.to)):
+		c.stopLocked()
+	case left > 0:
+		c.watchLocked(left)
+	case pings.Silent(c.to):
+		return true
+	case pings.Alive(c.to): // PeerDown tells if that ends
+		pings.Ask(c.to)
+		c.watchLocked(askAgain)
+	default:
+		pings.Ask(c.to)
+		c.watchLocked(lookEvery)
+	}
+	return false
+}
+
+// askAgain is the time between two calls of Pings.Ask for a node that responds.
+const askAgain = time.Second
+
+func (c *directConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.readAt.Store(int64(time.Since(c.opened)))
+	}
+	return n, err
+}
+
+// Close closes the connection.
+func (c *directConn) Close() error {
+	t := c.route
+	t.mu.Lock()
+	c.closed = true
+	c.stopLocked()
+	t.mu.Unlock()
+	t.relay.mu.Lock()
+	delete(t.relay.direct, c)
+	t.relay.mu.Unlock()
+	return c.Conn.Close()
+}
+
+// PeerDown tells that a node has become silent. Direct connections on which an answer is overdue end now,
+// so that their owners dial again. The others end only if the node stays silent.
+func (r *Relay) PeerDown(node raft.NodeID) {
+	r.mu.Lock()
+	var conns []*directConn
+	for c := range r.direct {
+		if c.to == node {
+			conns = append(conns, c)
+		}
+	}
+	r.mu.Unlock()
+	for _, c := range conns {
+		c.doubt()
+	}
+}
+
+func (c *directConn) doubt() {
+	t := c.route
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c.since.IsZero() {
+		c.doubted = true
+		c.watchLocked(idleDoubtTime + t.relay.options.Pings.Lateness())
+		return
+	}
+	c.watchLocked(0)
+}

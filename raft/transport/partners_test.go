@@ -1,0 +1,221 @@
+package transport
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// strangers returns nodes that know each other's addresses, and have no partners.
+func strangers(t *testing.T, n int) (nodes []*testNode, networks []*faultyNet) {
+	for i := range n {
+		network := newFaultyNet(t)
+		node := startNode(t, nodeSpec{id: raft.NodeID(i + 1), change: func(o *Options) { o.Dial = network.dial }})
+		node.SetPartners(nil)
+		node.TellFinder(true)
+		nodes, networks = append(nodes, node), append(networks, network)
+	}
+	meet(t, nodes...)
+	return nodes, networks
+}
+
+// pingsIn returns how many pings a node sends in the next seconds.
+func (n *testNode) pingsIn(seconds time.Duration) uint64 {
+	before := n.Stats().PingsSent
+	time.Sleep(seconds * time.Second)
+	return n.Stats().PingsSent - before
+}
+
+func (f *faultyNet) dials() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.conns)
+}
+
+func TestTheHigherWishSetsThePace(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		nodes, networks := strangers(t, 2)
+		a, b := nodes[0], nodes[1]
+		for _, step := range []struct {
+			what  string
+			do    func()
+			pings uint64 // of each node in three seconds
+		}{
+			{"no wish", func() {}, 0},
+			{"a partner", func() { a.SetPartners([]raft.NodeID{2}) }, 30},
+			{"a partner of a node that watches", func() { b.WatchAll(true) }, 30},
+			{"watched", func() { a.SetPartners(nil) }, 3},
+			{"no longer watched", func() { b.WatchAll(false) }, 0},
+			{"watched again", func() { a.WatchAll(true) }, 3},
+		} {
+			step.do()
+			time.Sleep(time.Second + time.Millisecond)
+			for _, n := range nodes {
+				other := 3 - n.id
+				got := n.pingsIn(3)
+				if got != step.pings || n.Alive(other) != (got > 0) || n.Silent(other) || n.Stats().PeerDowns > 0 {
+					t.Errorf("%s: node %d sends %d pings, want %d; its events: %s", step.what, n.id, got, step.pings, n.eventLine())
+				}
+			}
+		}
+		if dials := networks[0].dials(); dials != 1 {
+			t.Errorf("a node has made %d connections", dials)
+		}
+	})
+}
+
+func TestAMessageOrAQuestionWakesALine(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		nodes, networks := strangers(t, 2)
+		a, b := nodes[0], nodes[1]
+		a.Send(2, []raft.Message{numbered(1)})
+		time.Sleep(50 * ms)
+		if b.got(1) != 1 || !a.Alive(2) || !b.Alive(1) {
+			t.Fatalf("%d messages have arrived; events: %q and %q", b.got(1), a.eventLine(), b.eventLine())
+		}
+		time.Sleep(askLasts + time.Second)
+		if a.pingsIn(2*idleTime/time.Second) > 0 || b.Alive(1) {
+			t.Error("the pings go on")
+		}
+		networks[0].mu.Lock()
+		_, err := networks[0].conns[0].Write(nil)
+		networks[0].mu.Unlock()
+		if err == nil {
+			t.Error("the connection is still open")
+		}
+		defer networks[0].stall()()
+		a.Ask(2)
+		time.Sleep(testSuspect - ms)
+		if a.Silent(2) {
+			t.Error("a node is silent before its time is over")
+		}
+		time.Sleep(60 * ms)
+		if !a.Silent(2) {
+			t.Error("a node that does not answer is not silent")
+		}
+	})
+}
+
+// An earlier version needs all pings, and tells no roster.
+func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		nodes, _ := strangers(t, 3)
+		a := nodes[0]
+		nodes[1].stop()
+		for seq := range uint64(30) {
+			a.pinged(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, wish: paceUntold}, nil)
+			time.Sleep(100 * ms)
+		}
+		if pace := a.peer(2).state().pace; pace != paceQuick || !a.Alive(3) {
+			t.Errorf("the pace with the old node is %d, and the third one is alive: %t", pace, a.Alive(3))
+		}
+	})
+}
+
+// Node 1 watches, nodes 2 and 3 are partners, and node 4 pings nobody.
+func TestTheWatcherTellsWhoServes(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		nodes, networks := strangers(t, 4)
+		nodes[0].WatchAll(true)
+		nodes[1].SetPartners([]raft.NodeID{3})
+		expect := func(within time.Duration, node raft.NodeID, serves, current bool) {
+			t.Helper()
+			time.Sleep(within)
+			if s, c := nodes[3].Serves(node); s != serves || c != current {
+				t.Errorf("after %v, node %d serves: %t, and that is current: %t", within, node, s, c)
+			}
+		}
+		expect(3*time.Second, 3, true, true)
+		heal := networks[2].stall()
+		expect(2*testSuspect+150*ms, 3, false, true)
+		heal()
+		wait.For(t, "it serves again", func() bool { serves, _ := nodes[3].Serves(3); return serves })
+		nodes[1].Leave()
+		expect(150*ms, 2, false, true)
+		nodes[0].stop()
+		expect(100*ms, 3, true, false)
+	})
+}
+
+func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		nodes, networks := strangers(t, 2)
+		a := nodes[0]
+		a.SetPartners([]raft.NodeID{2})
+		awaitUp(t, nodes...)
+		stutter := func(times int) {
+			for range times {
+				heal := networks[0].stall()
+				time.Sleep(900 * ms)
+				heal()
+				time.Sleep(300 * ms)
+			}
+		}
+		stutter(3)
+		downs := a.Stats().PeerDowns
+		stutter(20)
+		if now := a.Stats().PeerDowns; downs == 0 || now > downs || networks[0].dials()+networks[1].dials() > 2 {
+			t.Errorf("it was down %d times at first, and %d in all, with %d connections", downs, now, networks[0].dials())
+		}
+		time.Sleep(time.Minute)
+		if late := a.Lateness(); late != 0 {
+			t.Errorf("a minute later it still gets %v more", late)
+		}
+	})
+}
+
+func TestConnectionsToASilentPeerAreReplacedMoreAndMoreRarely(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		nodes, networks := strangers(t, 2)
+		nodes[0].SetPartners([]raft.NodeID{2})
+		awaitUp(t, nodes...)
+		defer networks[0].stall()()
+		time.Sleep(time.Minute)
+		if dials := networks[0].dials(); dials < 5 || dials > 10 {
+			t.Errorf("%d connections in a minute", dials)
+		}
+	})
+}
+
+func TestALateNodeWaitsLonger(t *testing.T) {
+	w, now := pauseWatch{suspectAfter: testSuspect, last: at(0)}, time.Hour
+	w.mayJudge(at(now))
+	if late := w.strain.lateness(at(now)); late > strainFactor*strainStep {
+		t.Errorf("after a single pause it waits %v longer", late)
+	}
+	for range 5 {
+		now += 500 * ms
+		w.mayJudge(at(now))
+	}
+	if late := w.strain.lateness(at(now)); late < time.Second {
+		t.Errorf("with ticks that take 500 ms it waits only %v longer", late)
+	}
+}
+
+// Data from a holds its pings up for seconds. Neither node may take the other for dead.
+func TestLinkBytesAreASignOfLife(t *testing.T) {
+	a, b := upPair(t)
+	now := 30 * ms
+	for range 50 {
+		now += 100 * ms
+		a.next(at(now), 0)
+		b.readAt = at(now)
+		exchange(b, a, now+ms, ms)
+		if a.expire(at(now+90*ms), testSuspect) || b.expire(at(now+90*ms), testSuspect) {
+			t.Fatalf("after %v a takes b for up: %t, and b takes a for up: %t", now, a.up, b.up)
+		}
+	}
+	for range 6 { // now b's pings are lost, and those of a arrive
+		now += 100 * ms
+		b.next(at(now), 0)
+		b.readAt = at(now)
+		exchange(a, b, now, ms)
+		b.expire(at(now+2*ms), testSuspect)
+	}
+	if b.up {
+		t.Error("the bytes of a deaf peer keep it up")
+	}
+}

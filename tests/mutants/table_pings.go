@@ -1,0 +1,44 @@
+package main
+
+// pingMutants returns bugs in whom nodes ping, and in how long they wait for slow ones.
+func pingMutants() []*mutant {
+	const transport = "./raft/transport"
+	return []*mutant{
+		{
+			name:    "pings-go-one-way",
+			breaks:  "a node pings a peer that wants it",
+			changes: in("raft/transport/pace.go", "next := max(wish, l.theirs)", "next := wish"),
+			killers: by(transport, "TestTheHigherWishSetsThePace"),
+		},
+		{
+			name:    "earlier-version-gets-no-pings",
+			breaks:  "beside an earlier version all nodes ping each other",
+			changes: in("raft/transport/partners.go", " || c.old:", ":"),
+			killers: by(transport, "TestBesideAnEarlierVersionAllArePartners"),
+		},
+		{
+			name:    "watcher-ignores-reports",
+			breaks:  "the watcher pings a node quickly that another finds silent",
+			changes: in("raft/transport/server.go", "if len(p.silent) > 0 {", "if false {"),
+			killers: by(transport, "TestTheWatcherTellsWhoServes"),
+		},
+		{
+			name:    "slow-peer-gets-no-more-time",
+			breaks:  "a peer that was late may be quiet for longer",
+			changes: in("raft/transport/link.go", "return suspectAfter + l.strain.lateness(now)", "return suspectAfter"),
+			killers: by(transport, "TestASlowPeerKeepsItsConnectionAndGetsMoreTime"),
+		},
+		{
+			name:    "late-messages-depose-leaders",
+			breaks:  "election timeouts grow while nodes are late",
+			changes: in("raft/multiraft/ticks.go", "if i < excused {", "if i < 0 {"),
+			killers: by("./tests/virtual", "TestStarvedNodesKeepLeadersAndConnections"),
+		},
+		{
+			name:    "bytes-are-no-sign-of-life",
+			breaks:  "a peer is up while its pings wait behind its data",
+			changes: in("raft/transport/server.go", "if over != nil {", "if false {"),
+			killers: by("./node", "TestASlowCopyFromTheLogEnds"),
+		},
+	}
+}

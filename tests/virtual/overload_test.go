@@ -1,0 +1,55 @@
+package virtual
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// TestStarvedNodesKeepLeadersAndConnections: under load, all nodes again and again get nothing through
+// for longer than an election timeout.
+func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, cluster.Shape{Groups: 2})
+		redis := connTo(c, 0)
+		starve := func(times int) {
+			for i := range times {
+				c.Isolate(0)
+				c.Isolate(1)
+				time.AfterFunc(700*time.Millisecond+rand.N(500*time.Millisecond), c.Heal)
+				pause := time.After(1500 * time.Millisecond)
+				redis.do("SET", fmt.Sprint("key:", i), i) // may fail
+				<-pause
+			}
+		}
+		look := func() (terms map[uint64]int64, dials int) {
+			terms = make(map[uint64]int64)
+			for _, g := range c.Status().Groups {
+				terms[g.Id] = g.Term
+			}
+			for i := range c.Nodes {
+				dials += c.Net.Connections(c.GRPC(i))
+			}
+			return terms, dials
+		}
+		starve(4)
+		c.Settle()
+		for i := range 16 {
+			if _, err := redis.do("SET", fmt.Sprint("key:", i), i); err != nil {
+				t.Fatal(err)
+			}
+		}
+		starve(2)
+		terms, dials := look()
+		starve(12)
+		if nowTerms, nowDials := look(); !maps.Equal(terms, nowTerms) || nowDials > dials {
+			t.Errorf("the terms went from %v to %v, and there were %d new connections", terms, nowTerms, nowDials-dials)
+		}
+	})
+}

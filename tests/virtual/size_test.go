@@ -1,0 +1,145 @@
+//go:build long
+
+package virtual
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// foundInZones makes a cluster in three zones, with a group for each node.
+func foundInZones(c *nodetest.Cluster, nodes int) {
+	for i := range nodes {
+		c.Nodes[c.Add()].Zone = fmt.Sprint("zone", i%3)
+	}
+	c.Found(nodes, cluster.Shape{Shards: 64, Groups: nodes})
+}
+
+func sentByAll(c *nodetest.Cluster) (packets int) {
+	for _, n := range c.Nodes {
+		packets += c.Net.Packets(n.Host)
+	}
+	return packets
+}
+
+// writeEverywhere writes a key of most shards through each node.
+func writeEverywhere(t *testing.T, c *nodetest.Cluster) {
+	for i := range c.Nodes {
+		conn := connTo(c, i)
+		for k := range 64 {
+			if _, err := conn.do("SET", fmt.Sprint("key:", k), 1); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+// TestLongAnIdleNodeSendsTheSameAtAnySize, also if each node has talked to all others before.
+func TestLongAnIdleNodeSendsTheSameAtAnySize(t *testing.T) {
+	perSecond := make(map[int]float64)
+	for _, nodes := range []int{6, 18} {
+		nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+			const seconds = 20
+			foundInZones(c, nodes)
+			writeEverywhere(t, c)
+			time.Sleep(90 * time.Second)
+			before := sentByAll(c)
+			time.Sleep(seconds * time.Second)
+			after := sentByAll(c)
+			perSecond[nodes] = float64(after-before) / seconds / float64(nodes)
+		})
+	}
+	t.Logf("packets a second of a node, by the number of nodes: %.1f", []float64{perSecond[6], perSecond[18]})
+	if ratio := perSecond[18] / perSecond[6]; ratio > 1.5 {
+		t.Errorf("a node among 18 sends %.2f times as much as one among 6", ratio)
+	}
+}
+
+// strangerOf returns a node that shares no group with another one.
+func strangerOf(t *testing.T, c *nodetest.Cluster, node int) int {
+	partners, id := make(map[uint64]bool), c.ID(node)
+	for _, g := range c.Map().Groups {
+		var members []uint64
+		for _, m := range g.Members {
+			members = append(members, m.NodeId)
+		}
+		for _, other := range members {
+			partners[other] = partners[other] || slices.Contains(members, id)
+		}
+	}
+	for i := range c.Nodes {
+		if !partners[c.ID(i)] && i != c.Leader(1) {
+			return i
+		}
+	}
+	t.Fatal("the node shares a group with all others")
+	return 0
+}
+
+// TestLongNodesThatDoNotPingEachOther: a node's clients need a leader with which it shares no group.
+func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const nodes = 12
+		foundInZones(c, nodes)
+		key := "key"
+		for c.LeaderOf(key) == c.Leader(1) {
+			key += "+"
+		}
+		far := c.LeaderOf(key)
+		near := strangerOf(t, c, far)
+		redis, finder := connTo(c, near), &conn{c: c, node: near, finder: true}
+		set := func(when string, limit time.Duration) {
+			t.Helper()
+			began := time.Now()
+			if _, err := redis.do("SET", key, 1); err != nil || time.Since(began) > limit {
+				t.Errorf("%s, a write takes %v: %v", when, time.Since(began), err)
+			}
+		}
+		named := func(want int) func() error {
+			return func() error {
+				shards, err := finder.do("CLUSTER", "SHARDS")
+				if all, _ := shards.([]any); len(all) != want {
+					return fmt.Errorf("the finder port names %d nodes, not %d: %v", len(all), want, err)
+				}
+				return nil
+			}
+		}
+		wait.NoError(t, named(nodes))
+		set("at first", 100*time.Millisecond)
+		time.Sleep(5 * time.Second)
+		c.Cut(near, far)
+		set("after the link has broken", time.Second)
+		c.Heal()
+		time.Sleep(45 * time.Second)
+		wait.NoError(t, named(nodes))
+
+		c.Unplug(far)
+		time.Sleep(1200 * time.Millisecond)
+		if err := named(nodes - 1)(); err != nil {
+			t.Error(err)
+		}
+		c.Heal()
+		c.Settle()
+		time.Sleep(45 * time.Second)
+		set("after its return", 100*time.Millisecond)
+		c.Unplug(c.LeaderOf(key))
+		set("after the loss of the leader", 1500*time.Millisecond)
+		c.Heal()
+		c.Settle()
+		wait.NoError(t, named(nodes))
+
+		if watcher := c.Leader(1); watcher != near {
+			c.Unplug(watcher)
+			time.Sleep(2500 * time.Millisecond)
+			if err := named(nodes - 1)(); err != nil {
+				t.Errorf("without the node that watched: %v", err)
+			}
+		}
+	})
+}
