@@ -41,8 +41,12 @@ type Options struct {
 	// BytesMax bounds the total size of the requests in progress in the same way.
 	// Default 256 MiB.
 	BytesMax int
-	// PreferNode is the node that reads with the options Follower and Stale try first,
-	// such as one in the same zone. Default: all replicas in turn.
+	// PreferZone is the zone that the program runs in, as nodes name it with --zone. Replicas in this
+	// zone answer its reads, so that values do not cross zones. The reads stay linearizable; see
+	// "Zones" in the package documentation. Default: leaders answer.
+	PreferZone string
+	// PreferNode is the node that reads with the options Follower and Stale try first.
+	// Default: the replicas in PreferZone, or else all replicas, in turn.
 	PreferNode raft.NodeID
 	// Logger logs connections that are made or lost. Default: no logging.
 	Logger *slog.Logger
@@ -130,7 +134,10 @@ func New(options Options) (*Client, error) {
 		gate:    newGate(options.CallsMax, options.BytesMax),
 		alarm:   newAlarm(),
 		links:   make(map[string]*link),
-		router:  routing.New(routing.Options{Rand: options.Rand, Births: options.ClusterClock, PreferNode: options.PreferNode, Self: selfOf(options.Dialer)}),
+		router: routing.New(routing.Options{
+			Rand: options.Rand, Births: options.ClusterClock,
+			PreferNode: options.PreferNode, PreferZone: options.PreferZone, Self: selfOf(options.Dialer),
+		}),
 	}}
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	if c.maps == nil {

@@ -23,6 +23,15 @@
 // common tag in braces, such as "cart{7}" and "order{7}", because they are then in one shard.
 // [Client.MultiGet], [Client.Batch] and [Client.Scan] are not atomic.
 //
+// # Zones
+//
+// With [Options].PreferZone, a replica in the program's zone answers its reads, so that values do not
+// cross zones. The reads stay linearizable, because the replica first asks the leader for its commit
+// index. So they are not quicker. If the replica is down or lags, the leader answers.
+//
+// Some reads always go to the leader: those with [Lease], Redis commands on keys of several groups, and
+// transactions that compare keys of several shards. The option has no effect on writes and watches.
+//
 // # Expiry
 //
 // [TTL], [ExpireAt] and [Client.Expire] make a key expire. If the time has already passed, the key expires

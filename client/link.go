@@ -30,7 +30,7 @@ type Dialer interface {
 }
 
 // LocalDialer is the Dialer of a client that runs inside a node. If many linearizable reads are in
-// progress, the client sends them to that node as follower reads, provided that it has a replica.
+// progress, the client sends them to that node, provided that it has a replica.
 // The node answers NOT_LEADER if the leader should answer instead.
 type LocalDialer interface {
 	Dialer

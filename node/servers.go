@@ -76,6 +76,7 @@ func (n *Node) startServers(each clients) error {
 		BytesMax: callBytesMax,
 		Logger:   n.logger,
 
+		PreferZone:   n.options.Zone,
 		Clock:        n.around.clock,
 		ClusterClock: clusterClock.At,
 	})

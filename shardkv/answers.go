@@ -88,12 +88,6 @@ func (s *Server) readFailed(group raft.GroupID, shard shardmap.ShardID, err erro
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}
 }
 
-// askLeader is the answer that makes the node's own client ask the leader. The client knows the address.
-func (s *Server) askLeader(host Host, id raft.GroupID) *flotillav1.Response {
-	leader, _, _ := host.Leader(id)
-	return &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)}
-}
-
 // ownerOf names the group of a shard.
 func (s *Server) ownerOf(shard shardmap.ShardID) string {
 	if id := s.owner(shard); id != 0 {

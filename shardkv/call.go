@@ -22,7 +22,7 @@ type call struct {
 	caller      access.Caller // nil: this node
 	room        func() bool   // whether a large answer can be taken; nil means always
 	changes     bool          // whether the request may have an effect
-	local       bool          // if this replica cannot answer, the caller will ask the leader
+	nearby      bool          // a read that has come to a follower; see nearby.go
 	answered    atomic.Bool
 	waiter      atomic.Pointer[waiter] // if it waits for a transaction, or did
 	batchWaiter *waiter                // of a program: in the table of batches

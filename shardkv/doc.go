@@ -35,6 +35,7 @@
 //	LINEARIZABLE  ReadIndex. Reads of one group that are ready at the same time share a view.
 //	LEASE         the leader's lease, if it has one; otherwise as LINEARIZABLE.
 //	follower      a follower asks the leader for its index, and answers itself.
+//	nearby        likewise, but soon and exactly as the leader would, or not at all; see nearby.go.
 //	STALE         answered at once, if this replica asked the leader within the allowed
 //	              staleness and has applied the index that it got; otherwise as a follower read.
 //

@@ -9,14 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestAReadOfTheOwnClientAtAFollower checks that such a read is answered as the leader would,
-// or sent to the leader.
-func TestAReadOfTheOwnClientAtAFollower(t *testing.T) {
+// TestANearbyRead is answered as the leader would, or sent to the leader. So is one of several shards.
+func TestANearbyRead(t *testing.T) {
 	const other = self + 1
 	for name, c := range map[string]struct {
 		happens func(*bench, string)
 		code    flotillav1.Code
 		value   string
+		healthy bool // the refusal says that the replica works
 	}{
 		"in step":              {happens: func(*bench, string) {}, value: "v"},
 		"without a leader":     {happens: func(b *bench, _ string) { b.host.set(func() { b.host.leader = 0 }) }, code: flotillav1.Code_NOT_LEADER},
@@ -27,7 +27,8 @@ func TestAReadOfTheOwnClientAtAFollower(t *testing.T) {
 				b.host.rig.apply(time.Now().UnixMilli(), plain(0, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte("v"), TTL: 50}))
 				time.Sleep(60 * time.Millisecond) // by the bubble's clock
 			},
-			code: flotillav1.Code_NOT_LEADER,
+			code:    flotillav1.Code_NOT_LEADER,
+			healthy: true,
 		},
 		"a key that expired by the group's time": {
 			happens: func(b *bench, key string) {
@@ -38,18 +39,23 @@ func TestAReadOfTheOwnClientAtAFollower(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			serve(t, func(t *testing.T, b *bench) {
-				key := keyIn(0)
+			inPair(t, func(t *testing.T, w *pair) {
+				b, key := w.participant, keyIn(0)
 				b.do(ask(wirePut(key, "v")))
 				b.host.set(func() { b.host.leader = other })
 				c.happens(b, key)
-				q := ask(wireGet(key))
-				q.Follower = true
-				answers := make(chan *flotillav1.Response, 1)
-				b.server.SubmitLocal([]*flotillav1.Request{q}, func(r *flotillav1.Response) { answers <- r })
-				r := b.want(<-answers, c.code)
-				if r.Code == flotillav1.Code_OK && string(r.Results[0].Value) != c.value {
-					t.Errorf("found %q, want %q", r.Results[0].Value, c.value)
+				for _, q := range []*flotillav1.Request{ask(wireGet(key)), readParts(partOf(0, wireGet(key)))} {
+					q.Group, q.Nearby = uint64(rigGroup), true
+					r := b.want(b.do(q), c.code)
+					if r.LeaderOnly != c.healthy {
+						t.Errorf("answered %v", r)
+					}
+					if len(r.Parts) > 0 {
+						r.Results = r.Parts[0].Results
+					}
+					if r.Code == flotillav1.Code_OK && string(r.Results[0].Value) != c.value {
+						t.Errorf("found %q, want %q", r.Results[0].Value, c.value)
+					}
 				}
 			})
 		})

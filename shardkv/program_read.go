@@ -98,6 +98,8 @@ func (s *Server) answerProgram(view *statestore.View, state machine.GroupRecord,
 		s.answer(r.call, requests.EncodeAnswer(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"), 0))
 	case source.away != nil && shardmap.Shard(source.away, source.shards) == r.shard:
 		s.answer(r.call, requests.EncodeAnswer(machine.NotServed(r.group.id, r.shard, source.record), 0))
+	case (source.away != nil || unlisted) && r.call.nearby:
+		s.answer(r.call, s.leaderOnly(r.group.id))
 	case (source.away != nil || unlisted) && !s.leads(host, r.group.id):
 		s.answer(r.call, s.failure(host, r.group.id, multiraft.ErrNotLeader))
 	case source.away != nil || unlisted:

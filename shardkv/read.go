@@ -40,7 +40,11 @@ type readyRead struct {
 func (s *Server) read(host Host, ready *readyRead, q *flotillav1.Request) {
 	g, c := ready.group, ready.call
 	ready.exact = true
-	options := multiraft.ReadOptions{Lease: q.GetConsistency() == flotillav1.Consistency_LEASE, Follower: q.GetFollower()}
+	options := multiraft.ReadOptions{
+		Lease:    q.GetConsistency() == flotillav1.Consistency_LEASE,
+		Follower: q.GetFollower() || c.nearby,
+		Prompt:   c.nearby,
+	}
 	if q.GetConsistency() == flotillav1.Consistency_STALE {
 		options.Stale = time.Duration(q.GetStalenessMs()) * time.Millisecond
 		options.Follower = true // if the last answer of the leader is too old
@@ -49,11 +53,10 @@ func (s *Server) read(host Host, ready *readyRead, q *flotillav1.Request) {
 	if options.Follower && !s.leads(host, g.id) {
 		ready.exact = false // only a leader can commit the time
 	}
-	options.Prompt = c.local
 	host.ReadIndex(g.id, options, func(index raft.Index, err error) {
 		ready.index = index
 		switch {
-		case err != nil && c.local:
+		case err != nil && c.nearby:
 			s.answer(c, s.askLeader(host, g.id))
 			return
 		case err != nil:
@@ -191,16 +194,26 @@ func (s *Server) answerRead(view *statestore.View, state machine.GroupRecord, ap
 // finishRead answers a read. If a key in the answer has expired by the clock, the group's time
 // is committed first.
 func (s *Server) finishRead(r *readyRead, a *machine.Answer, soonest int64) {
-	switch {
-	case soonest != 0 && r.call.local && soonest <= (*s.host.Load()).GroupClock(r.group.id):
-		s.answer(r.call, s.askLeader(*s.host.Load(), r.group.id)) // the leader will commit the time first
-	case soonest != 0 && r.exact && s.timeFirst(r, soonest):
-	default:
-		w := requests.EncodeAnswer(a, r.call.id)
-		r.meterAnswer(w)
-		r.spread.Restore(w)
-		s.answer(r.call, w)
+	if s.needsTime(r, soonest) {
+		return
 	}
+	w := requests.EncodeAnswer(a, r.call.id)
+	r.meterAnswer(w)
+	r.spread.Restore(w)
+	s.answer(r.call, w)
+}
+
+// needsTime reports whether a read cannot be answered, because soonest has passed by the clock but not by the group's
+// time. It then takes care of the read.
+func (s *Server) needsTime(r *readyRead, soonest int64) bool {
+	switch {
+	case soonest == 0:
+		return false
+	case r.call.nearby && soonest <= (*s.host.Load()).GroupClock(r.group.id):
+		s.answer(r.call, s.leaderOnly(r.group.id)) // the leader will commit the time first
+		return true
+	}
+	return r.exact && s.timeFirst(r, soonest)
 }
 
 // meterAnswer counts the size of an answer, before its results are in the order of the request.
@@ -259,16 +272,6 @@ func (r *readyRead) ownership(view *statestore.View, applied raft.Index, shard s
 	}
 	record, err = machine.ReadShard(view, shard)
 	return record, false, err
-}
-
-// answersLocally reports whether this replica may answer a read of the node's own client. It
-// needs a known leader, to ask for the index, and a shard that is not being imported.
-func (s *Server) answersLocally(host Host, g *group, shard shardmap.ShardID) bool {
-	if leader, _, ok := host.Leader(g.id); !ok || leader.Node == 0 {
-		return false
-	}
-	_, importing := g.machine.movesNow().Importing(shard)
-	return !importing
 }
 
 // readQueue holds reads until a reader takes them, those of one group together. The host's

@@ -35,8 +35,6 @@ func (s *Server) readWaits(view *statestore.View, now int64, applied raft.Index,
 		return false, in.Time, nil
 	case r.stale > 0 && in.Time >= (*s.host.Load()).GroupClock(r.group.id)-r.stale.Milliseconds():
 		return false, now, nil
-	case r.call.local:
-		s.answer(r.call, s.askLeader(*s.host.Load(), r.group.id))
 	default:
 		s.readWhenFree(r, h)
 	}
@@ -66,8 +64,12 @@ func (s *Server) readAgain(r *readyRead) {
 	s.txns.look(r.group, true)
 }
 
-// readWhenFree makes a read wait until a lock has ended.
+// readWhenFree makes a read wait until a lock has ended. A nearby read waits at the leader, where it ends first.
 func (s *Server) readWhenFree(r *readyRead, x *openTxn) {
+	if r.call.nearby {
+		s.answer(r.call, s.leaderOnly(r.group.id))
+		return
+	}
 	host := *s.host.Load()
 	leads := s.leads(host, r.group.id)
 	r.locks++

@@ -61,7 +61,7 @@ func (s *Server) answerParts(view *statestore.View, state machine.GroupRecord, a
 			return
 		}
 	}
-	if soonest == 0 || !r.exact || !s.timeFirst(r, soonest) {
+	if !s.needsTime(r, soonest) {
 		s.answer(r.call, w)
 	}
 }

@@ -102,8 +102,7 @@ func TestWhereToReadInstead(t *testing.T) {
 	})
 }
 
-// TestAFollowerThatFindsALock waits until it has applied the end. It sends the node's own client to the
-// leader.
+// TestAFollowerThatFindsALock waits until it has applied the end. It sends a nearby read to the leader.
 func TestAFollowerThatFindsALock(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wireGet(keyIn(3))))
@@ -113,12 +112,14 @@ func TestAFollowerThatFindsALock(t *testing.T) {
 		read.Follower, several.Follower = true, true
 		one, two := w.later(read), w.later(several)
 		w.waits(one, two)
-		var local *flotillav1.Response
-		w.participant.server.SubmitLocal([]*flotillav1.Request{read}, func(r *flotillav1.Response) { local = r })
-		w.waits(one, two)
-		if local.GetCode() != flotillav1.Code_NOT_LEADER || local.GetLeaderNode() != 5 {
-			t.Errorf("the node's own client is told %v", local)
+		get := wireGet(keyIn(0))
+		for _, q := range []*flotillav1.Request{readOf(0, get), readParts(partOf(0, get))} {
+			q.Nearby = true
+			if r := w.want(w.do(q), flotillav1.Code_NOT_LEADER); r.LeaderNode != 5 || !r.LeaderOnly {
+				t.Errorf("a nearby read is told %v", r)
+			}
 		}
+		w.waits(one, two)
 		number := machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: w.birth}, Seq: prepare.Session.Seq}
 		w.participant.host.commit(machine.EncodeCommand(&machine.Resolve{Number: number, Verdict: machine.VerdictCompared}))
 		for _, answer := range []<-chan *flotillav1.Response{one, two} {

@@ -67,16 +67,9 @@ func (s *Server) Submit(ctx context.Context, requests []*flotillav1.Request, don
 	s.submitAll(access.CallerOf(ctx), requests, done, nil)
 }
 
-// SubmitLocal is Submit for the client of this node. A follower read is answered soon and as
-// the leader would answer it; otherwise the answer is NOT_LEADER, and the client asks the
-// leader.
+// SubmitLocal is Submit for the client of this node, which has all rights.
 func (s *Server) SubmitLocal(requests []*flotillav1.Request, done func(*flotillav1.Response)) {
-	now := s.now()
-	for _, q := range requests {
-		s.submit(q, &call{id: q.GetId(), since: now, times: q.GetTimes(), done: done, local: q.GetFollower() && q.GetConsistency() == flotillav1.Consistency_LINEARIZABLE})
-	}
-	s.startShared()
-	s.lastRequests.RequestsProposed(requests)
+	s.submitAll(nil, requests, done, nil)
 }
 
 // submitAll carries out requests. room, if not nil, reports whether there is room for the answer
@@ -125,8 +118,8 @@ func (s *Server) submit(q *flotillav1.Request, c *call) {
 	c.group, c.changes = g, r.Ask != nil || r.Write != nil || r.Txn.Changes() || r.Program.MayChange()
 	c.grace = min(time.Duration(q.GetGraceMs())*time.Millisecond, timeoutMax)
 	g.meter.count(&r, shards)
-	if c.local && !s.answersLocally(*host, g, r.Shard) {
-		s.answer(c, s.askLeader(*host, g.id))
+	c.nearby = q.GetNearby() && !c.changes && !s.leads(*host, g.id)
+	if c.nearby && s.refuseNearby(*host, g, c, &r, shards) {
 		return
 	}
 	s.wheel.add(c, serverTimeout(q.GetTimeoutMs()))

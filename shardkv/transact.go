@@ -16,7 +16,7 @@ import (
 func (s *Server) transact(host Host, g *group, c *call, r requests.Request, q *flotillav1.Request) {
 	step := r.Txn
 	switch {
-	case !s.leads(host, g.id):
+	case !c.nearby && !s.leads(host, g.id):
 		s.answer(c, s.failure(host, g.id, multiraft.ErrNotLeader))
 		return
 	case g.machine.level.Load() < step.Level():

@@ -15,7 +15,8 @@ type attempt struct {
 	group     raft.GroupID // that serves the shard, as far as known
 	link      *link        // to the node
 	sent      time.Time
-	local     bool        // the node is the one that the router runs on; see localreads.go
+	local     bool        // it is a local read; see localreads.go
+	trial     bool        // it is the first local read at its replica after a pause
 	countedIn *groupRoute // whose load includes this attempt; nil: none
 }
 
@@ -38,14 +39,7 @@ func (r *Router) send(now time.Time, c *Call) {
 		r.failed(now, c, CauseNobody, "")
 		return
 	}
-	to := g.leaderOr(r.usable(now))
-	c.attempt.local = false
-	if c.anyReplica() {
-		to = r.connected(now, g, g.reader(r.options.PreferNode, r.usable(now)))
-	} else if self, ok := r.local(now, c, g); ok {
-		to, c.attempt.local = self, true
-	}
-	l := r.link(to)
+	l := r.link(r.choose(now, c, g))
 	c.attempt.link = l
 	switch {
 	case l.state == linkUp:
@@ -55,6 +49,19 @@ func (r *Router) send(now time.Time, c *Call) {
 	default:
 		r.awaitLink(c, l)
 	}
+}
+
+// choose returns the member that gets the next attempt.
+func (r *Router) choose(now time.Time, c *Call, g *groupRoute) (to Target) {
+	c.attempt.trial = false
+	to, c.attempt.local = r.local(now, c, g)
+	switch {
+	case c.attempt.local:
+		return to
+	case c.anyReplica() && (r.options.PreferNode != 0 || len(g.local.zone) == 0):
+		return r.connected(now, g, g.reader(r.options.PreferNode, r.usable(now)))
+	}
+	return g.leaderOr(r.usable(now))
 }
 
 // connected returns the member that was picked for a read, unless its connection was lost and another
@@ -103,9 +110,10 @@ func (r *Router) emit(now time.Time, c *Call, l *link) {
 	c.state = stateInFlight
 	r.track(c)
 	end := now.Add(r.options.AttemptTimeout<<min(c.history.silences, silencesMax) + limits.ExtraTime(c.Bytes))
+	end, c.history.waited = end.Add(-c.history.waited), 0
 	switch {
 	case c.attempt.local:
-		end = now.Add(localTimeout)
+		end = c.localEnd(now)
 	case c.mayTakeLong():
 		end = c.Deadline
 	}
@@ -131,7 +139,8 @@ func (c *Call) message(wait time.Duration, moment int64) *flotillav1.Request {
 	to.Id = c.attempt.id
 	to.TimeoutMs = uint32(max(wait.Milliseconds(), 1))
 	to.Shard, to.Group = uint64(c.shard), uint64(c.attempt.group)
-	to.Consistency, to.StalenessMs, to.Follower = q.GetConsistency(), q.GetStalenessMs(), q.GetFollower() || c.attempt.local
+	to.Consistency, to.StalenessMs, to.Follower = q.GetConsistency(), q.GetStalenessMs(), q.GetFollower()
+	to.Nearby = c.attempt.local && !c.anyReplica()
 	to.Compares, to.Ops, to.Otherwise, to.Outcome = q.GetCompares(), q.GetOps(), q.GetOtherwise(), q.GetOutcome()
 	to.GraceMs, to.Spread = q.GetGraceMs(), q.GetSpread()
 	to.Txn, to.Times, to.Moment = q.GetTxn(), q.GetTimes(), max(q.GetMoment(), moment)

@@ -50,7 +50,8 @@
 //   - In a lane, the transaction starts when it is first in the queues of all its shards. It keeps
 //     its places until it ends. If its outcome is unknown then, only the home's shards wait for it.
 //   - Reads without compares are repeated until no key has changed between them. They lock keys only
-//     after several failed attempts. Only leaders answer them. Stale reads are independent of each other.
+//     after several failed attempts. Only leaders say whether a key has changed. Stale reads are
+//     independent of each other.
 //   - If the results of all groups together are too large for one answer, the call is refused
 //     before it has an effect.
 //
@@ -68,6 +69,7 @@
 //	attempt.go      one attempt: choose the node, connect, send
 //	retry.go        what follows a failed attempt; rules.go is the table behind it
 //	routes.go       which group serves a shard, and who leads the group
+//	localreads.go   reads at a replica in the same zone or on the same node
 //	lane.go         order among calls; merge.go sends several as one request
 //	spread.go       one request to several shards of a group
 //	sessions.go     numbers of writes; acknowledge.go lets shards forget answers

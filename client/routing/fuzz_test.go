@@ -53,6 +53,9 @@ func (d *dice) shardMap() *shardmap.Map {
 	}
 	for range d.byte() % 5 {
 		m.Nodes = append(m.Nodes, shardmap.Node{ID: raft.NodeID(d.number()), Addr: fmt.Sprint("node", d.byte()%5), State: shardmap.NodeState(d.byte() % 5)})
+		if n := &m.Nodes[len(m.Nodes)-1]; n.State%2 == 1 {
+			n.Zone = "a"
+		}
 	}
 	return m
 }
@@ -117,7 +120,7 @@ func FuzzRouter(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		d := &dice{rest: data}
 		x := &routed{t: t, now: time.UnixMilli(1_700_000_000_000), open: map[*Call]bool{}, out: map[uint64]*flotillav1.Request{}}
-		x.r = New(Options{Rand: d.number, PreferNode: raft.NodeID(d.byte() % 4)})
+		x.r = New(Options{Rand: d.number, PreferNode: raft.NodeID(d.byte() % 4), PreferZone: "a"})
 		lanes := []*Lane{nil, new(Lane), new(Lane)}
 		for len(d.rest) > 0 {
 			switch d.byte() % 12 {

@@ -27,6 +27,7 @@ type link struct {
 	received time.Time // when anything last arrived
 	silence  time.Time // when a request timed out, if nothing has arrived since
 	probed   time.Time // when the last probe was sent; see grace.go
+	missed   bool      // a local read has timed out, and nothing has arrived since
 	ending   bool      // the router has asked for a disconnect
 }
 
@@ -64,7 +65,7 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 		return
 	}
 	l.state = linkUp
-	l.received, l.silence, l.ending = now, time.Time{}, false
+	l.received, l.silence, l.missed, l.ending = now, time.Time{}, false, false
 	waiting := l.waiting
 	l.waiting = nil
 	for _, c := range waiting {
@@ -121,7 +122,7 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 // Heard says that something arrived from a node.
 func (r *Router) Heard(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
-		l.received, l.silence = now, time.Time{}
+		l.received, l.silence, l.missed = now, time.Time{}, false
 	}
 }
 

@@ -1,25 +1,30 @@
 package routing
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// A router that runs on a node can send linearizable reads to the node's own
-// replica of a group. The replica asks the leader for its commit index, once for all
-// reads that wait, and no key or value crosses the network.
+// A local read is answered by a replica near the router instead of the leader. It is linearizable: the replica asks
+// the leader for its commit index, once for all reads that wait. Keys and values do not travel to the leader and back.
+// A read is local in two cases:
 //
-// A single read gains nothing: asking for the index takes as long as the read would, and
-// a follower applies an entry a little later than the leader. So the own replica is asked
-// only if Options.LocalReads of the group's reads are in flight. No write of this router
-// may be in flight either, because the replica would have to apply it first.
+//   - The group has a member in Options.PreferZone, and its leader is in another zone. Then no value crosses zones.
+//     A read that any replica may answer goes to such a member wherever the leader is.
+//   - The router runs on a node with a member, and Options.LocalReads of the group's reads are in flight. A single
+//     read would gain nothing, because asking for the index takes as long as the read. No write of this router may
+//     be in flight either, because the replica would have to apply it first.
 //
-// The node answers NOT_LEADER if its replica lags or cannot answer as the leader would.
-// The read then goes to the leader at once, and all other reads of the group do too for a
-// while. The same happens after localTimeout, in case the replica is stuck. That timeout is
-// long, because every read that it ends is done twice, which hurts under overload.
+// A replica answers NOT_LEADER if it lags, or cannot answer as the leader would. The read then goes to the leader at
+// once. The same happens after any other failure, and after localTimeout. That timeout is long, because every read that
+// it ends is done twice, which hurts under overload.
+//
+// A replica that has failed gets no reads of the group for a pause. Then it gets one, as a trial. If that fails too,
+// the pause doubles. No read waits for a connection to another node, or for a node that has fallen silent.
 const (
 	localReadsDefault = 16
 
@@ -28,12 +33,18 @@ const (
 	localPauseMax = 5 * time.Second
 )
 
-// localReads decides whether the own replica answers a group's reads.
+// localReads is what decides whether a group's reads are local.
 type localReads struct {
-	reads  int           // of the group in flight, wherever they were sent
-	writes int           // of the group in flight
-	pause  time.Duration // after the own replica's last failure; 0: it has answered since
-	until  time.Time     // do not ask the own replica before this
+	reads  int                    // of the group in flight, wherever they were sent
+	writes int                    // of the group in flight
+	zone   []Target               // the members in Options.PreferZone
+	paused map[string]*localPause // by address: members that have failed, and have not passed a trial since
+}
+
+// localPause keeps reads off a member.
+type localPause struct {
+	length time.Duration
+	until  time.Time // no trial before this
 }
 
 func (l *localReads) count(k kind, by int) {
@@ -44,26 +55,99 @@ func (l *localReads) count(k kind, by int) {
 	}
 }
 
-// answered resets the pause after an answer of the own replica. An answer that arrives
-// during the pause does not count: the read was sent before the failure.
-func (l *localReads) answered(now time.Time) {
-	if !now.Before(l.until) {
-		l.pause = 0
+// place notes which members are in the zone, and forgets the pauses of former members.
+func (l *localReads) place(members []Target, inZone func(Target) bool) {
+	l.zone = nil
+	for _, m := range members {
+		if inZone(m) {
+			l.zone = append(l.zone, m)
+		}
+	}
+	maps.DeleteFunc(l.paused, func(addr string, _ *localPause) bool { return !hasAddr(members, addr) })
+}
+
+func hasAddr(members []Target, addr string) bool {
+	return slices.ContainsFunc(members, func(m Target) bool { return m.Addr == addr })
+}
+
+// answered ends a member's pause if it has passed its trial. Other reads were sent before it failed.
+func (l *localReads) answered(a *attempt) {
+	if a.trial {
+		delete(l.paused, a.link.target.Addr)
 	}
 }
 
-// local returns the own node if its replica should answer a call that would otherwise
-// go to the leader.
+// failed begins a member's pause, or doubles it after a trial.
+func (l *localReads) failed(now time.Time, a *attempt) {
+	addr := a.link.target.Addr
+	switch p := l.paused[addr]; {
+	case p == nil:
+		if l.paused == nil {
+			l.paused = make(map[string]*localPause)
+		}
+		l.paused[addr] = &localPause{length: localPauseMin, until: now.Add(localPauseMin)}
+	case a.trial:
+		p.length = min(2*p.length, localPauseMax)
+		p.until = now.Add(p.length)
+	}
+}
+
+// local returns the member that should answer a call as a local read, if there is one.
 func (r *Router) local(now time.Time, c *Call, g *groupRoute) (Target, bool) {
-	if r.options.Self == nil || c.history.leaderOnly || c.kind != kindRead || c.Request.GetConsistency() != flotillav1.Consistency_LINEARIZABLE ||
-		g.local.reads+1 < r.options.LocalReads || g.local.writes > 0 || g.leader.Addr == "" || now.Before(g.local.until) {
+	if c.kind != kindRead || c.history.notLocal || c.history.needsLeader {
 		return Target{}, false
 	}
-	self := r.options.Self()
-	if self == 0 || self == g.leader.Node {
+	if c.anyReplica() {
+		if r.options.PreferNode != 0 || len(g.local.zone) == 0 {
+			return Target{}, false
+		}
+		g.turn++
+		return r.inZone(now, c, g, g.turn)
+	}
+	if c.Request.GetConsistency() != flotillav1.Consistency_LINEARIZABLE || g.leader.Addr == "" {
 		return Target{}, false
 	}
-	return g.memberOn(self, r.usable(now))
+	far := len(g.local.zone) > 0 && !hasAddr(g.local.zone, g.leader.Addr)
+	if r.options.Self != nil && (far || g.local.reads+1 >= r.options.LocalReads && g.local.writes == 0) {
+		self := r.options.Self()
+		if self == 0 || self == g.leader.Node {
+			return Target{}, false
+		}
+		if m, ok := g.memberOn(self, r.usable(now)); ok && g.local.admit(now, &c.attempt, m) {
+			return m, true
+		}
+	}
+	if !far {
+		return Target{}, false
+	}
+	return r.inZone(now, c, g, r.favourite) // always the same, so that reads share its requests for the index
+}
+
+// inZone returns a member in the zone that can answer now. It tries them in order, from the given one.
+func (r *Router) inZone(now time.Time, c *Call, g *groupRoute, first int) (Target, bool) {
+	for i := range g.local.zone {
+		m := g.local.zone[(first+i)%len(g.local.zone)]
+		switch l := r.link(m); {
+		case l.state == linkIdle && !now.Before(l.retryAt):
+			r.connect(l) // for later reads
+		case l.state == linkUp && !l.ending && !l.missed && g.local.admit(now, &c.attempt, m):
+			return m, true
+		}
+	}
+	return Target{}, false
+}
+
+// admit reports whether a member may get an attempt. After a pause it makes the attempt the trial.
+func (l *localReads) admit(now time.Time, a *attempt, m Target) bool {
+	p := l.paused[m.Addr]
+	if p == nil {
+		return true
+	}
+	if now.Before(p.until) {
+		return false
+	}
+	a.trial, p.until = true, now.Add(localTimeout)
+	return true
 }
 
 // memberOn is the group's member on a node.
@@ -76,16 +160,36 @@ func (g *groupRoute) memberOn(node raft.NodeID, usable func(addr string) bool) (
 	return Target{}, false
 }
 
-// localFailed sends a read to the leader if the own replica failed to answer it. It
-// returns false if the leader would fail in the same way.
+// localEnd is when a local attempt times out. The leader gets at least half of the call's time.
+func (c *Call) localEnd(now time.Time) time.Time {
+	return now.Add(min(localTimeout, c.Deadline.Sub(now)/2))
+}
+
+// localFailed sends a local read that has failed to the leader. It returns false if the attempt was
+// not local, or if the leader would fail in the same way.
 func (r *Router) localFailed(now time.Time, c *Call, cause Cause) bool {
-	if !c.attempt.local || flotillav1.Code(cause) == flotillav1.Code_MOVED || flotillav1.Code(cause) == flotillav1.Code_INVALID {
+	a := &c.attempt
+	if !a.local {
 		return false
 	}
-	c.attempt.local, c.history.leaderOnly = false, true
-	if g := r.routes.group(c.attempt.group); g != nil && !now.Before(g.local.until) {
-		g.local.pause = min(max(2*g.local.pause, localPauseMin), localPauseMax)
-		g.local.until = now.Add(g.local.pause)
+	final := flotillav1.Code(cause) == flotillav1.Code_MOVED || flotillav1.Code(cause) == flotillav1.Code_INVALID
+	switch g := r.routes.group(a.group); {
+	case g == nil:
+	case final || cause == causeLeaderOnly:
+		g.local.answered(a)
+	default:
+		g.local.failed(now, a)
+	}
+	a.local = false
+	if final {
+		return false
+	}
+	a.link.missed = a.link.missed || cause == CauseSilent
+	c.history.notLocal = true
+	// The replica may have waited for a leader whose machine is gone. Waiting for it as long again would make a
+	// failover slower. A node need not care, because it closes its connections to silent nodes.
+	if r.options.Self == nil {
+		c.history.waited = min(now.Sub(a.sent), r.options.AttemptTimeout/2)
 	}
 	r.send(now, c)
 	return true

@@ -22,7 +22,7 @@ func (b *bench) load() {
 	b.t.Helper()
 	for range localReadsDefault - 1 {
 		b.submit(get(0))
-		if b.sent(1).Follower {
+		if b.sent(1).Nearby {
 			b.t.Fatal("a read asks the leader as a follower")
 		}
 	}
@@ -33,7 +33,7 @@ func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
 	b.load()
 	b.submit(get(0))
 	local := b.sent(2)
-	if !local.Follower {
+	if !local.Nearby {
 		t.Fatal("the own replica is asked as if it led")
 	}
 	b.answer(local, flotillav1.Code_OK)
@@ -72,7 +72,7 @@ func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
 			if waited := b.now.Sub(began); waited > localTimeout {
 				t.Errorf("went on after %v", waited)
 			}
-			if again := b.sent(1); again.Follower {
+			if again := b.sent(1); again.Nearby {
 				t.Error("the leader is asked as a follower")
 			}
 			b.submit(get(0))

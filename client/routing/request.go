@@ -39,8 +39,9 @@ func runs(q *flotillav1.Request) bool { return len(q.GetOps()) > 0 && q.GetOps()
 // home is the shard under whose number a request with Redis commands runs: one in the group with the highest
 // ID among those of its keys. The leader of that group commits the changes in all groups. If a group with a higher ID
 // has lately run other commands on such keys, it runs these too.
-func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, ok bool) {
-	shards, found, spread := len(r.routes.owners), false, false
+// spread says that the keys are in several groups.
+func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spread, ok bool) {
+	shards, found := len(r.routes.owners), false
 	see := func(key []byte) {
 		s := shardmap.Shard(key, shards)
 		spread = spread || found && r.routes.owner(s) != r.routes.owner(home)
@@ -64,7 +65,7 @@ func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.Shard
 			home = last
 		}
 	}
-	return home, uint64(home) < uint64(shards)
+	return home, spread, uint64(home) < uint64(shards)
 }
 
 // firstKey is the first key of a request with Redis commands, nil if it names none.

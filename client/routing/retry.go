@@ -30,9 +30,11 @@ type history struct {
 	last     Cause  // why the last attempt failed
 	message  string // that came with last
 
-	leaderOnly  bool // the router's own node could not answer
+	notLocal    bool // it must not be a local read, for example because one has failed
 	needsLeader bool // only the leader can run the commands, because they use keys of other groups
 	renewals    int  // new sessions
+
+	waited time.Duration // for a local read that failed; the next attempt gets so much less time
 
 	redirects int // attempts without a wait since the last wait
 	failures  int // waits after failures

@@ -23,6 +23,9 @@ type Options struct {
 	// PreferNode is the node that follower and stale reads try first. 0 means all
 	// nodes in turn.
 	PreferNode raft.NodeID
+	// PreferZone is the zone whose replicas answer reads if they can; see localreads.go. Follower
+	// and stale reads obey PreferNode instead, if that is set. "" means none.
+	PreferZone string
 	// Self returns the node that the router runs on, 0 if that is not known yet. Its
 	// replicas may answer linearizable reads; see localreads.go. nil means that the
 	// router runs on no node.
@@ -86,6 +89,8 @@ type Router struct {
 	lastID   uint64
 	closing  bool
 	out      Output
+
+	favourite int // which of a group's members in the zone this router asks first; routers differ in it
 }
 
 // New returns a router that has no shard map yet.
@@ -101,11 +106,15 @@ func New(options Options) *Router {
 		routes: routes{
 			hints:  make(map[shardmap.ShardID]moveHint),
 			groups: make(map[raft.GroupID]*groupRoute),
+			zone:   options.PreferZone,
 		},
 		links:    make(map[string]*link),
 		inFlight: make(map[uint64]*Call),
 	}
 	r.sessions.options = &r.options
+	if options.PreferZone != "" {
+		r.favourite = int(options.Rand() % (1 << 16))
+	}
 	return r
 }
 
@@ -156,7 +165,7 @@ func (r *Router) admit(now time.Time, c *Call) {
 	var shard shardmap.ShardID
 	var ok bool
 	if runs(c.Request) {
-		shard, ok = r.home(now, c.Request)
+		shard, c.history.notLocal, ok = r.home(now, c.Request) // only a leader reads keys of other groups
 		if !ok {
 			r.refuse(now, c, ReasonInvalid, noShard(uint64(shard), len(r.routes.owners)))
 			return
@@ -212,6 +221,8 @@ func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 		cause = CauseNoSpace
 	case p.GetLocked():
 		cause = CauseLocked
+	case p.GetLeaderOnly() && asked.local:
+		cause = causeLeaderOnly
 	case c.Request.GetSpread() && p.GetCode() == flotillav1.Code_INVALID && p.GetReplayed():
 		c.history.possible = false // the number is closed
 	case c.party != nil && p.GetVerdict() == flotillav1.Txn_ABORTED:
@@ -230,10 +241,10 @@ func (r *Router) Response(now time.Time, p *flotillav1.Response) {
 	}
 	p.Group = uint64(asked.group)
 	switch g := r.routes.group(asked.group); {
-	case g == nil || c.anyReplica():
+	case g == nil:
 	case asked.local:
-		g.local.answered(now)
-	default:
+		g.local.answered(asked)
+	case !c.anyReplica():
 		g.answered(asked.link.target)
 		g.answeredAt = now
 	}
@@ -374,7 +385,9 @@ func (r *Router) Tick(now time.Time) {
 		case c.state == stateStepping:
 			r.keepAlive(now, c.txn)
 		default:
-			c.history.silences++
+			if !c.attempt.local { // that says nothing about the leader
+				c.history.silences++
+			}
 			r.failed(now, c, CauseSilent, c.attempt.link.target.Addr)
 		}
 	}

@@ -22,6 +22,7 @@ type routes struct {
 	owners  []shardmap.Assignment
 	hints   map[shardmap.ShardID]moveHint
 	groups  map[raft.GroupID]*groupRoute // filled on demand; see group
+	zone    string                       // Options.PreferZone
 }
 
 // moveHint is where a shard has moved or is about to move, according to the group that
@@ -101,7 +102,17 @@ func (r *routes) group(id raft.GroupID) *groupRoute {
 		r.groups[id] = route
 	}
 	route.revision, route.members = r.current.Revision, membersOf(r.current, g)
+	route.local.place(route.members, r.inZone)
 	return route
+}
+
+// inZone reports whether a member is in the preferred zone.
+func (r *routes) inZone(m Target) bool {
+	if r.zone == "" {
+		return false
+	}
+	n, _ := r.current.Node(m.Node)
+	return n.Zone == r.zone
 }
 
 func membersOf(m *shardmap.Map, g shardmap.Group) []Target {

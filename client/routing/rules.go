@@ -21,12 +21,14 @@ const (
 	CauseNoSpace Cause = -9  // the group's nodes have no space for new data
 	CauseLocked  Cause = -10 // a transaction has locked a key
 	CauseClosed  Cause = -11 // the groups gave the transaction up, because the client had sent nothing for too long
+
+	causeLeaderOnly Cause = -12 // a replica works, but only the leader can answer this local read
 )
 
 // String describes the cause in errors and logs.
 func (c Cause) String() string {
 	switch c {
-	case causeNone:
+	case causeNone, causeLeaderOnly:
 		return "no answer yet"
 	case CauseLost:
 		return "connection lost"
@@ -103,6 +105,8 @@ func ruleFor(c Cause) rule {
 		return rule{next: stepOtherMember, possible: true}
 	case CauseUnsent, CauseForeign:
 		return rule{next: stepOtherMember}
+	case causeLeaderOnly:
+		return rule{next: stepFollowLeader}
 	case CauseNobody:
 		return rule{next: stepWait, refresh: true}
 	case CauseWindow, CauseLocked, CauseClosed:

@@ -71,6 +71,10 @@ func (s *reading) ask(parts []*part) []*flotillav1.TxnPart {
 	return checks
 }
 
+// fetchesValues reports whether the transaction's steps only read values at present, so that they may be local reads.
+// All other steps are for leaders, also those that only ask whether a leader answers.
+func (t *transaction) fetchesValues() bool { return t.method != methodCommit && !t.reads.checking }
+
 // readAnswered continues a read after an answer.
 func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 	t := c.party.txn

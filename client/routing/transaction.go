@@ -204,7 +204,7 @@ func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 		numbered: kind == kindWrite,
 		internal: true,
 		party:    p,
-		history:  history{last: causeNone, leaderOnly: q.Txn != nil},
+		history:  history{last: causeNone, notLocal: !p.txn.fetchesValues()},
 	}
 	r.timers.set(c, c.Deadline)
 	return c

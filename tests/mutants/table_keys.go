@@ -73,7 +73,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-not-committed-first",
 			breaks:  "if a key has expired by the leader's clock, the leader commits its time before it answers",
-			changes: in("shardkv/read.go", "case soonest != 0 && r.exact && s.timeFirst(r, soonest):", "case soonest != 0 && r.exact && false:"),
+			changes: in("shardkv/read.go", "return r.exact && s.timeFirst(r, soonest)", "return false"),
 			killers: by(shardkv, "TestALeaderCommitsItsTimeFirst"),
 		},
 		{
@@ -121,14 +121,38 @@ func keyMutants() []*mutant {
 		{
 			name:    "local-read-by-the-group's-time-only",
 			breaks:  "only the leader answers for a key that has expired by the clock",
-			changes: in("shardkv/read.go", "case soonest != 0 && r.call.local &&", "case false &&"),
-			killers: by(shardkv, "TestAReadOfTheOwnClientAtAFollower"),
+			changes: in("shardkv/read.go", "case r.call.nearby && soonest <=", "case false && soonest <="),
+			killers: by(shardkv, "TestANearbyRead"),
 		},
 		{
 			name:    "local-read-that-insists",
 			breaks:  "if the local replica does not answer a read, it goes to the leader at once",
-			changes: in("client/routing/localreads.go", "if !c.attempt.local ||", "if c.attempt.local ||"),
+			changes: in("client/routing/localreads.go", "\tif !a.local {", "\tif true {"),
 			killers: by(routing, "TestAnOwnReplicaThatDoesNotHelp"),
+		},
+		{
+			name:    "nearby-read-without-an-index",
+			breaks:  "a follower answers a read only after it has applied the leader's commit index",
+			changes: in("shardkv/read.go", "\toptions := multiraft.ReadOptions{\n", "\tif c.nearby {\n\t\ts.queueRead(ready)\n\t\treturn\n\t}\n\toptions := multiraft.ReadOptions{\n"),
+			killers: by("./tests/sim", "TestSeeds"),
+		},
+		{
+			name:    "follower-vouches-for-its-leader",
+			breaks:  "a transaction that waits for all leaders to answer asks the leaders",
+			changes: in("client/routing/together.go", "t.method != methodCommit && !t.reads.checking", "!t.reads.checking"),
+			killers: by(routing, "TestATransactionAsksLeadersWhetherTheyAnswer"),
+		},
+		{
+			name:    "reads-at-a-silent-node",
+			breaks:  "no read waits for a node in the zone that has fallen silent",
+			changes: in("client/routing/localreads.go", " && !l.missed", ""),
+			killers: by(routing, "TestNoReadWaitsForASilentNodeInTheZone"),
+		},
+		{
+			name:    "all-reads-are-trials",
+			breaks:  "a replica that has failed gets one read, until it has answered that",
+			changes: in("client/routing/localreads.go", "a.trial, p.until = true, now.Add(localTimeout)", "a.trial = true"),
+			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
 		{
 			name:    "owner-of-a-later-state",

@@ -17,8 +17,7 @@ import (
 // client is a client with the real router. Its connections are simulated.
 type client struct {
 	w       *world
-	place   int   // negative; that of the node if it is a node's own client
-	home    *node // the node that it runs on, for local reads; nil if none
+	place   int // negative; that of the node if it is a node's own client
 	options routing.Options
 	skew    time.Duration // how much its wall clock is ahead
 	until   time.Duration // the process is paused until then
@@ -84,10 +83,13 @@ func (w *world) newClient(i int) {
 	c := &client{w: w, place: -(i + 1), skew: w.clocks.clients[i]}
 	c.deliver = c.answered
 	c.options = routing.Options{Rand: rand.New(rand.NewPCG(w.options.Seed, uint64(i))).Uint64, LocalReads: 1, Births: func(time.Time) int64 { return c.wall().UnixMilli() }}
+	near := w.nodes[i%len(w.nodes)]
+	if i%4 != 2 {
+		c.options.PreferZone = near.zone()
+	}
 	if i%2 == 1 {
-		c.home = w.nodes[i%len(w.nodes)]
-		c.options.Self = func() raft.NodeID { return c.home.id }
-	} else {
+		c.options.Self = func() raft.NodeID { return near.id }
+	} else if c.options.PreferZone == "" {
 		c.options.PreferNode = raft.NodeID(1 + i%3)
 	}
 	c.start()
@@ -285,11 +287,13 @@ func (c *client) send(s routing.Send) {
 		}
 		to.forLife(0, func() {
 			w.note("request", to.place, id, s.Request.GetShard(), func() string { return placeName(c.place) + " " + requested(s.Request) })
-			serve := to.serve
-			if to == c.home {
-				serve = to.serveLocal
-			}
-			serve(s.Request, func(r *flotillav1.Response) { c.answer(l, s.To.Addr, r) })
+			nearby := s.Request.GetNearby()
+			to.serve(s.Request, func(r *flotillav1.Response) {
+				if nearby && r.GetCode() == flotillav1.Code_OK {
+					w.counts.Nearby++
+				}
+				c.answer(l, s.To.Addr, r)
+			})
 		})
 	})
 }
@@ -315,17 +319,6 @@ func responded(r *flotillav1.Response) string {
 		text += r.GetVerdict().String()
 	}
 	return text
-}
-
-// serveLocal serves a request of the client on this node.
-func (n *node) serveLocal(q *flotillav1.Request, answer func(*flotillav1.Response)) {
-	life := n.process
-	n.kv.SubmitLocal([]*flotillav1.Request{q}, func(r *flotillav1.Response) {
-		if n.process == life && !n.silent {
-			answer(r)
-		}
-	})
-	n.settle()
 }
 
 // answer sends a response back.

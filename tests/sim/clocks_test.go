@@ -29,7 +29,8 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 				t.Errorf("seed %d: client %d has to wait %v after the clocks are right: %v", seed, -o.client, took, o)
 			}
 		}
-		if r.Counts.Jumps != 1 || writes < 100 {
+		// At level 1 only the writes before the jump count, and the seed decides how early that is.
+		if r.Counts.Jumps != 1 || writes < 100 && w.rollout.level > 1 {
 			t.Errorf("seed %d: %d jumps, %d writes with right clocks: the test tests nothing", seed, r.Counts.Jumps, writes)
 		}
 	}

@@ -99,7 +99,16 @@ func (n *node) initialise() {
 }
 
 func (n *node) registration() shardctrler.Registration {
-	return shardctrler.Registration{RandomID: n.random, Name: n.name, Addr: n.addr}
+	return shardctrler.Registration{RandomID: n.random, Name: n.name, Addr: n.addr, Zone: n.zone()}
+}
+
+// zone is the node's zone. A third of the runs have none, a third have two, and a third have three.
+func (n *node) zone() string {
+	zones := []int{0, 2, 3}[n.w.options.Seed%3]
+	if zones == 0 {
+		return ""
+	}
+	return string(rune('a' + n.place%zones))
 }
 
 // send runs do at another node, if the message arrives and the node is up then.

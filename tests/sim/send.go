@@ -19,6 +19,7 @@ const sendTimeout = 2 * time.Second
 func (n *node) newOwnClient() *client {
 	c := &client{w: n.w, place: n.place, node: n, process: n.process}
 	c.options = routing.Options{Rand: rand.New(rand.NewPCG(uint64(n.place)<<32|n.boot, 0x6f776e)).Uint64}
+	c.options.PreferZone = n.zone()
 	c.deliver = func(d routing.Delivery) {
 		done := d.Call.Owner.(func(*flotillav1.Response, error))
 		if d.Failure != nil {

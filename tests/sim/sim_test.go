@@ -24,8 +24,9 @@ func TestSeeds(t *testing.T) { runSeeds(t, Options{}, "make sim") }
 // TestSmallSeeds does the same with runs that have little else than transactions.
 func TestSmallSeeds(t *testing.T) {
 	total := runSeeds(t, Options{Transactions: true}, "make sim ONLY=transactions")
-	if total.Steps == 0 || total.Aimed == 0 {
-		t.Errorf("%d steps of transactions, %d with a fault: the test tests nothing", total.Steps, total.Aimed)
+	if total.Steps == 0 || total.Aimed == 0 || total.Nearby == 0 {
+		t.Errorf("%d steps of transactions, %d with a fault, %d local reads: the test tests nothing",
+			total.Steps, total.Aimed, total.Nearby)
 	}
 }
 

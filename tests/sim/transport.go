@@ -298,6 +298,7 @@ func (w *world) damaged(r *flotillav1.PullResponse) *flotillav1.PullResponse {
 // serve handles a request. It calls answer unless the process ends first.
 func (n *node) serve(q *flotillav1.Request, answer func(*flotillav1.Response)) {
 	life := n.process
+	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease // which does not know the field
 	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
 		if n.process != life || n.silent {
 			return

@@ -48,6 +48,7 @@ type Counts struct {
 	Installed, Refused, Mismatches      int // nodes that got another release; starts refused because of the files; connections refused because of the releases
 	Finishes, Finished                  int // attempts to raise the feature level, and successful ones
 	Spread                              int // transactions that were sent as spread requests
+	Nearby                              int // local reads that a replica has answered
 	Backups                             int // that were completed
 	Unchecked                           int // keys for which the search for a valid order took too long
 }
@@ -90,6 +91,7 @@ func (c *Counts) Add(o Counts) {
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
 	c.Spread += o.Spread
+	c.Nearby += o.Nearby
 	c.Unchecked += o.Unchecked
 }
 

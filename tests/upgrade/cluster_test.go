@@ -44,6 +44,7 @@ func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster
 	c := &mixedCluster{Cluster: processes.New(t, len(builds)), t: t, builds: make(map[int]build)}
 	c.Adjust = func(i int, line []string) []string { return append([]string{c.builds[i].path}, line[1:]...) }
 	for i, b := range builds {
+		c.Nodes[i].Zone = string(rune('a' + i%3)) // so reads go to followers of either build
 		c.start(i, b)
 	}
 	c.as(builds[0], func() { c.Found(len(builds), shape) })

@@ -92,6 +92,13 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 			c.t.Errorf("after the put of %q, flotilla %s at %s prints %q", greeting, strings.Join(args, " "), c.Nodes[i].Name, out)
 		}
 	}
+	kv := c.ClientIn(c.Nodes[i].Zone)
+	defer kv.Close()
+	for range 20 { // the first ones go to the leader in any case
+		if item, err := kv.Get(c.t.Context(), "greeting"); err != nil || string(item.Value) != greeting {
+			c.t.Errorf("a client near %s reads %q, %v; want %q", c.Nodes[i].Name, item.Value, err, greeting)
+		}
+	}
 }
 
 // comeAndGo adds a node of one build, and drains and removes it with the commands of another.

@@ -38,6 +38,7 @@ type fault struct {
 	elects       bool             // the leader is lost
 	deaf         bool             // the victim's clients hear nothing of it, not even that it is gone
 	delay        time.Duration    // of all links between nodes, also before and after
+	zoned        bool             // each node is in a zone of its own
 }
 
 func leader(s *scene) int   { return s.leader }
@@ -96,6 +97,9 @@ func play(t *testing.T, f fault, key string, test func(*scene)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
+		if f.zoned {
+			addInZones(c, "a", "b", "c")
+		}
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
 		c.LeadersRest = false // after a fault, that would cost half a minute
 		c.Delay(f.delay)

@@ -35,3 +35,12 @@ func TestLongWaitsDuringTransactions(t *testing.T) {
 
 // TestLongWorkers is TestWorkersWaitLikeOthers with further faults.
 func TestLongWorkers(t *testing.T) { workers(t, unpluggedLeader, movedShard) }
+
+// TestLongZoneReadsThroughFaults is TestZoneReadsThroughFaults with further faults.
+func TestLongZoneReadsThroughFaults(t *testing.T) {
+	t.Parallel()
+	zoneReads(t, isolatedFollower, replicaSilentMax)
+	zoneReads(t, killedLeader, killMax)
+	zoneReads(t, isolatedLeader, silentMax)
+	zoneReads(t, movedShard, rollMax)
+}

@@ -65,10 +65,19 @@ func (c *Cluster) Client(nodes ...int) *client.Client {
 // ClientAs is Client with other certificates.
 func (c *Cluster) ClientAs(config *tls.Config, nodes ...int) *client.Client {
 	c.t.Helper()
-	o := client.Options{
-		Timeout: wait.Deadline,
-		Dialer:  &client.GRPCDialer{Credentials: secured(config), Options: []grpc.DialOption{c.DialOption()}},
-	}
+	return c.client(client.Options{}, config, nodes)
+}
+
+// ClientIn is Client for a program in a zone.
+func (c *Cluster) ClientIn(zone string) *client.Client {
+	c.t.Helper()
+	return c.client(client.Options{PreferZone: zone}, c.TLS, nil)
+}
+
+func (c *Cluster) client(o client.Options, config *tls.Config, nodes []int) *client.Client {
+	c.t.Helper()
+	o.Timeout = wait.Deadline
+	o.Dialer = &client.GRPCDialer{Credentials: secured(config), Options: []grpc.DialOption{c.DialOption()}}
 	for _, i := range nodes {
 		o.Servers = append(o.Servers, c.GRPC(i))
 	}

@@ -37,6 +37,7 @@ const piecesPerSecond = 20
 // add sends data.
 func (s *stream) add(data []byte) {
 	s.link.writes++
+	s.link.sent += len(data)
 	size := len(data)
 	if s.link.rate > 0 {
 		size = max(1, s.link.rate/piecesPerSecond)

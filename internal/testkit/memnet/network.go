@@ -51,6 +51,7 @@ type link struct {
 	rate  int       // bytes a second for each stream; 0: no limit
 
 	writes int // see Packets
+	sent   int // see Sent
 }
 
 func (l *link) cut() bool { return !l.cutAt.IsZero() }
@@ -106,6 +107,13 @@ func (n *Network) Delay(from, to string, d time.Duration) {
 // Streams do not slow each other down, as on a link that queues fairly.
 func (n *Network) Limit(from, to string, bytesPerSecond int) {
 	n.change(from, to, func(l *link) { l.rate = bytesPerSecond })
+}
+
+// Sent is how many bytes one host has written to streams to another.
+func (n *Network) Sent(from, to string) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)).sent
 }
 
 // Lose sets the fraction of the packets from one host to another that are lost. Streams lose nothing.

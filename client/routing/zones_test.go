@@ -1,0 +1,214 @@
+package routing
+
+import (
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// zonedMap is testMap with a zone for each node, by a letter.
+func zonedMap(revision uint64, zones string) *shardmap.Map {
+	m := testMap(revision)
+	m.Level = protocol.Level3
+	for i := range m.Nodes {
+		m.Nodes[i].Zone = zones[i : i+1]
+	}
+	return m
+}
+
+// zoneBench is a router in zone c. It is connected to all nodes.
+// It knows that node 1 leads group 2, and node 2 group 3.
+func zoneBench(t *testing.T, zones string) *bench {
+	b := emptyBench(t)
+	b.r = New(Options{Rand: b.r.options.Rand, PreferZone: "c"})
+	b.do(func() { b.r.MapChanged(b.now, zonedMap(10, zones)) })
+	b.reads(0, 1)
+	b.reads(1, 2)
+	b.do(func() { b.r.connect(b.r.link(Target{3, addrOf(3)})) })
+	return b
+}
+
+// reads reads a shard, and checks which node is asked.
+func (b *bench) reads(shard shardmap.ShardID, at raft.NodeID) *flotillav1.Request {
+	b.t.Helper()
+	b.submit(get(shard))
+	return b.served(at)
+}
+
+func (b *bench) served(at raft.NodeID) *flotillav1.Request {
+	b.t.Helper()
+	q := b.sent(at)
+	b.answer(q, flotillav1.Code_OK)
+	b.succeeds()
+	return q
+}
+
+// refuses has node 3 refuse a read of shard 0, which the leader then answers.
+func (b *bench) refuses(more ...func(*flotillav1.Response)) {
+	b.t.Helper()
+	b.submit(get(0))
+	b.answer(b.sent(3), flotillav1.Code_NOT_LEADER, append(more, leaderIs(1))...)
+	if b.served(1).Nearby {
+		b.t.Error("the leader gets a nearby read")
+	}
+}
+
+func TestWhichReadsStayInTheZone(t *testing.T) {
+	run := func(keys ...[]byte) *flotillav1.Request {
+		run := &flotillav1.Run{Args: append([][]byte{[]byte("sunion")}, keys...), Reads: true}
+		for i := range keys {
+			run.Keys = append(run.Keys, uint32(i+1))
+		}
+		return &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}}
+	}
+	lease, stale, follower := get(0), get(0), get(0)
+	lease.Consistency, stale.Consistency = flotillav1.Consistency_LEASE, flotillav1.Consistency_STALE
+	follower.Follower = true
+	for name, c := range map[string]struct {
+		zones  string
+		q      *flotillav1.Request
+		to     raft.NodeID
+		nearby bool
+	}{
+		"a get":                        {"abc", get(0), 3, true},
+		"several shards of a group":    {"abc", gets(0, 2), 3, true},
+		"a command":                    {"abc", run(keyIn(0), keyIn(2)), 3, true},
+		"a stale read":                 {"abc", stale, 3, false},
+		"a follower read":              {"abc", follower, 3, false},
+		"a command on several groups":  {"abc", run(keyIn(0), keyIn(1)), 2, false},
+		"a lease read":                 {"abc", lease, 1, false},
+		"a write":                      {"abc", put(0), 1, false},
+		"the leader is in the zone":    {"cbc", get(0), 1, false},
+		"the zone has no replica":      {"abd", get(0), 1, false},
+		"the cluster has a single one": {"ccc", get(0), 1, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := zoneBench(t, c.zones)
+			b.submit(put(0)) // a write in flight makes no difference
+			b.sent(1)
+			b.submit(c.q)
+			// A follower of 0.3.0 would answer a follower read even if the key has just expired.
+			if q := b.sent(c.to); q.Nearby != c.nearby || q.Follower != c.q.Follower {
+				t.Errorf("sent %v", q)
+			}
+		})
+	}
+}
+
+func TestLeadersCheckWhatTheZoneHasRead(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.submit(gets(0, 3))
+	for _, to := range [][2]raft.NodeID{{3, 3}, {1, 2}} {
+		sends := b.sends
+		b.sends = nil
+		if len(sends) != 2 || sends[0].To.Node != to[0] || sends[1].To.Node != to[1] {
+			t.Fatalf("sent %v, want to the nodes %v", sends, to)
+		}
+		b.answer(sends[0].Request, flotillav1.Code_OK, findsIn(7, 0))
+		b.answer(sends[1].Request, flotillav1.Code_OK, findsIn(7, 3))
+	}
+	b.succeeds()
+}
+
+// TestATransactionAsksLeadersWhetherTheyAnswer: a follower's answer would not count, and it would ask for ever.
+func TestATransactionAsksLeadersWhetherTheyAnswer(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.now = b.now.Add(2 * answerAgeMax)
+	b.submit(puts(0, 3))
+	if q := b.toStep(3, flotillav1.Txn_READ); q.Nearby {
+		t.Errorf("sent %v", q)
+	}
+}
+
+func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.submit(get(0))
+	early := b.sent(3)
+	for pause := localPauseMin; pause < 4*localPauseMax; pause *= 2 {
+		b.refuses()
+		if pause == localPauseMin { // this was sent before the failure
+			b.answer(early, flotillav1.Code_OK)
+			b.succeeds()
+		}
+		b.reads(1, 3) // another group
+		b.now = b.now.Add(min(pause, localPauseMax) - 1)
+		b.reads(0, 1)
+		b.now = b.now.Add(1)
+	}
+	b.submit(get(0))
+	trial := b.sent(3)
+	b.reads(0, 1)
+	b.answer(trial, flotillav1.Code_OK)
+	b.succeeds()
+	b.reads(0, 3)
+}
+
+func TestAReadThatNeedsTheLeaderCausesNoPause(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.refuses(func(p *flotillav1.Response) { p.LeaderOnly = true })
+	b.reads(0, 3)
+}
+
+func TestAnotherReplicaInTheZoneTakesOver(t *testing.T) {
+	b := zoneBench(t, "acc")
+	b.r.favourite = 1
+	b.refuses()
+	b.reads(0, 2)
+	b.now = b.now.Add(localPauseMin)
+	b.reads(0, 3)
+	b.r.options.Self = func() raft.NodeID { return 2 } // the own node comes first
+	b.reads(0, 2)
+}
+
+func TestNoReadWaitsForASilentNodeInTheZone(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.submit(get(0))
+	b.sent(3)
+	began := b.now
+	b.pass()
+	if q := b.served(1); b.now.Sub(began) != localTimeout || q.TimeoutMs != 1000 {
+		t.Errorf("after %v, the leader got %d ms; want half of the attempt's time each", b.now.Sub(began), q.TimeoutMs)
+	}
+	b.now = b.now.Add(time.Minute)
+	b.reads(0, 1)
+	b.reads(1, 2)
+	b.r.Heard(b.now, addrOf(3))
+	b.reads(0, 3)
+}
+
+func TestTheLeaderGetsHalfOfAShortDeadline(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.do(func() { b.r.Submit(b.now, &Call{Request: get(0), Deadline: b.now.Add(200 * time.Millisecond)}) })
+	b.sent(3)
+	b.pass()
+	if q := b.served(1); q.TimeoutMs != 100 {
+		t.Errorf("the leader got %d ms", q.TimeoutMs)
+	}
+}
+
+func TestNoReadWaitsForAConnectionInTheZone(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.do(func() { b.r.LinkDown(b.now, addrOf(3), nil, nil) })
+	b.reads(0, 1)
+	b.now = b.now.Add(reconnectMin)
+	b.reads(0, 1) // and connects
+	b.reads(0, 3)
+}
+
+func TestReadsFollowTheMembersInTheZone(t *testing.T) {
+	b := zoneBench(t, "abc")
+	b.refuses()
+	m := zonedMap(11, "abc")
+	m.Groups[0].Members = m.Groups[0].Members[:2]
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	b.reads(0, 1)
+	if paused := b.r.routes.group(2).local.paused; len(paused) > 0 {
+		t.Errorf("former members are remembered: %v", paused)
+	}
+	b.do(func() { b.r.MapChanged(b.now, zonedMap(12, "acb")) })
+	b.reads(0, 2)
+}

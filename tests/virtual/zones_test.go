@@ -1,0 +1,235 @@
+package virtual
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+const (
+	// zoneDelay is how long a message takes between zones.
+	zoneDelay = 5 * time.Millisecond
+	// zoneReadMax is "two round trips between zones" in docs/operations.md, Reads in the own zone.
+	// Two more are within the zone.
+	zoneReadMax = 4*zoneDelay + 4*memnet.Latency
+	// atOnce is "at once" there: no timeout is part of it, only the round trips of a pipeline of three commands.
+	atOnce = 30 * memnet.Latency
+	// replicaSilentMax is "after a second" there.
+	replicaSilentMax = time.Second + atOnce
+	// zoneReturnMax is "within five seconds" there.
+	zoneReturnMax = 5*time.Second + pace
+)
+
+// large is a value that stands out from all else that nodes send.
+var large = strings.Repeat("v", 32<<10)
+
+func addInZones(c *nodetest.Cluster, zones ...string) {
+	for _, zone := range zones {
+		c.Nodes[c.Add()].Zone = zone
+	}
+}
+
+// staysIn returns an error if a read by a client in a zone fails, or if a large value crosses zones meanwhile.
+func staysIn(c *nodetest.Cluster, zone string, read func() error) error {
+	zones := map[string]string{embedded.ClientHost: zone}
+	for _, n := range c.Nodes {
+		zones[n.Host] = n.Zone
+	}
+	crossed := func() (bytes int) {
+		for from := range zones {
+			for to := range zones {
+				if zones[from] != zones[to] {
+					bytes += c.Net.Sent(from, to)
+				}
+			}
+		}
+		return bytes
+	}
+	before := crossed()
+	if err := read(); err != nil {
+		return err
+	}
+	if bytes := crossed() - before; bytes > len(large)/2 {
+		return fmt.Errorf("%d bytes have crossed zones", bytes)
+	}
+	return nil
+}
+
+// readLarge sends commands in a pipeline. Each reply must have the large value.
+func readLarge(c *conn, commands ...string) error {
+	if err := c.send(strings.Join(commands, "\n")); err != nil {
+		return err
+	}
+	for _, command := range commands {
+		if reply, err := c.receive(readTimeout); err != nil || !strings.Contains(fmt.Sprint(reply), large) {
+			return fmt.Errorf("%s got %.20v, %v", command, reply, err)
+		}
+	}
+	return nil
+}
+
+func getLarge(t *testing.T, kv *client.Client, key string) error {
+	item, err := kv.Get(t.Context(), key)
+	if err == nil && string(item.Value) != large {
+		return fmt.Errorf("%s has %d bytes", key, len(item.Value))
+	}
+	return err
+}
+
+// TestReadsStayInTheirZone counts the bytes between zones. Zone a has two nodes, so one of them reads at the other.
+func TestReadsStayInTheirZone(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		addInZones(c, "a", "b", "c", "a")
+		c.Found(4, cluster.Shape{Shards: shards, Groups: 2})
+		for _, from := range c.Nodes {
+			for _, to := range c.Nodes {
+				if from.Zone != to.Zone {
+					c.Net.Delay(from.Host, to.Host, zoneDelay)
+				}
+			}
+		}
+		s := &scene{Cluster: c, t: t}
+		keys := keyOfEachGroup(c)
+		key, far, near := keys[0], keys[1], neighbourOf(c, keys[0])
+		writer := s.dial(0)
+		for _, key := range []string{key, far, near} {
+			s.must(writer, "SET", key, large)
+		}
+		s.must(writer, "HSET", key+"hash", "field", large)
+		time.Sleep(pace) // all replicas have the values
+
+		var took longest
+		for i, n := range c.Nodes {
+			redis := s.dial(i)
+			for range 2 { // the node finds the leaders, and connects
+				s.must(redis, "MGET", key+"none", far+"none")
+			}
+			for _, commands := range [][]string{
+				{"GET " + key},
+				{"GET " + key, "GET " + near, "GET " + far},
+				{"MGET " + key + " " + near},
+				{"MGET " + key + " " + far},
+				{"HGET " + key + "hash field"},
+				{"HGETALL " + key + "hash"},
+				{`EVAL_RO "return redis.call('get',KEYS[1])" 1 ` + key},
+			} {
+				if err := staysIn(c, n.Zone, func() error { return readLarge(redis, commands...) }); err != nil {
+					t.Errorf("%q at %v: %v", commands, redis, err)
+				}
+			}
+			s.must(redis, "SET", key+"small", i)
+			began := time.Now()
+			if got := s.must(redis, "GET", key+"small"); got != fmt.Sprint(i) {
+				t.Errorf("%v has written %d, and read %v", redis, i, got)
+			}
+			took.note(time.Since(began), "a GET after a SET at %v", redis)
+		}
+		took.atMost(t, zoneReadMax)
+
+		zone := "b"
+		if c.Nodes[c.LeaderOf(key)].Zone == zone {
+			zone = "c"
+		}
+		clients := map[*client.Client]bool{c.ClientIn(zone): true, c.Client(): false, c.ClientIn("none"): false}
+		for kv, stays := range clients {
+			var err error
+			for range 4 { // the first ones find the leader, and connect
+				err = staysIn(c, zone, func() error { return getLarge(t, kv, key) })
+			}
+			if stays != (err == nil) {
+				t.Errorf("a Go client whose reads stay in the zone (%t): %v", stays, err)
+			}
+		}
+	})
+}
+
+// neighbourOf returns a key in another shard of the same group.
+func neighbourOf(c *nodetest.Cluster, key string) string {
+	shard, group := c.Locate(key)
+	for i := 0; ; i++ {
+		if s, g := c.Locate(strconv.Itoa(i)); s != shard && g == group {
+			return strconv.Itoa(i)
+		}
+	}
+}
+
+// TestZoneReadsThroughFaults: reads in a follower's zone see all writes before them, wait no longer than promised,
+// and return to the zone.
+func TestZoneReadsThroughFaults(t *testing.T) {
+	t.Parallel()
+	zoneReads(t, killedFollower, atOnce)
+	zoneReads(t, fault{name: "unplugged-follower", strike: unplug, mend: heal, victim: follower}, replicaSilentMax)
+	zoneReads(t, unpluggedLeader, silentMax)
+}
+
+func zoneReads(t *testing.T, f fault, limit time.Duration) {
+	f.zoned = true
+	t.Run(f.name, func(t *testing.T) {
+		play(t, f, "{key}", func(s *scene) {
+			zone, counter := s.Nodes[s.follower].Zone, s.key+"counter"
+			kv, writer, reads := s.ClientIn(zone), s.Client(), newGauges(s)
+			s.must(s.dial(s.leader), "MSET", s.key, large, counter, 0)
+			s.plan(5 * pace)
+
+			var written atomic.Int64
+			s.every(pace/3, func() {
+				if n, err := writer.Incr(s.t.Context(), counter, 1); err == nil {
+					written.Store(n)
+				}
+			})
+			reads.measure("Get of a Go client", func() error {
+				least := written.Load()
+				item, err := kv.Get(s.t.Context(), counter)
+				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); err == nil && n < least {
+					return fmt.Errorf("read %d after %d was written", n, least)
+				}
+				return err
+			})
+			for _, i := range s.spared() {
+				reads.measure(fmt.Sprint("a pipeline at ", s.Nodes[i].Name), inOrder(s.dial(i), s.key))
+			}
+			s.begin()
+			sleepUntil(s.strikeAt.Add(limit + 2*pace))
+			reads.atMost(s.t, limit)
+			sleepUntil(s.strikeAt.Add(faultLasts))
+			reads.atMost(s.t, atOnce) // no further read waits for the victim
+			s.end()
+			s.finish()
+			wait.Promised(s.t, zoneReturnMax, func() error {
+				return staysIn(s.Cluster, zone, func() error { return getLarge(s.t, kv, s.key) })
+			})
+		})
+	})
+}
+
+// inOrder returns a call that checks that a read in a pipeline sees the write before it, and not the one after it.
+func inOrder(c *conn, tag string) func() error {
+	key, n := tag+c.String(), 0
+	return func() error {
+		n += 2
+		err := c.send("INCR", key, "\nGET", key, "\nINCR", key)
+		var got []string
+		for len(got) < 3 && err == nil {
+			var reply any
+			reply, err = c.receive(readTimeout)
+			got = append(got, fmt.Sprint(reply))
+		}
+		if want := strings.Fields(fmt.Sprint(n-1, n-1, n)); !slices.Equal(got, want) {
+			return errors.Join(err, fmt.Errorf("got %v, want %v", got, want))
+		}
+		return nil
+	}
+}
