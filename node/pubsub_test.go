@@ -67,3 +67,21 @@ func TestPublishAtAnyNode(t *testing.T) {
 		receive("after it")
 	})
 }
+
+// TestAMessageAfterSubscribeArrives: although the publisher's node has just learnt that nobody wants the channel, and
+// hears nothing for a moment.
+func TestAMessageAfterSubscribeArrives(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		time.Sleep(2 * time.Second)
+		publisher := nodes[0].redis()
+		succeed(publisher.SPublish(t.Context(), "news", "nobody").Result())(t)
+		cl.Net.Delay(cl.Nodes[1].Host, cl.Nodes[0].Host, 100*time.Millisecond)
+		s := nodes[1].redis().SSubscribe(t.Context(), "news")
+		defer s.Close()
+		succeed(s.Receive(t.Context()))(t)
+		if n := succeed(publisher.SPublish(t.Context(), "news", "x").Result())(t); n != 1 {
+			t.Errorf("the message has %d receivers", n)
+		}
+	})
+}

@@ -89,6 +89,7 @@ func runSubscribe(j *job, space pubsub.Space) {
 		notified = notified || wantsNotifications(space, string(name))
 	}
 	c.follow()
+	c.server.pubsub.Announce(c.gone)
 	if notified {
 		c.server.feed.wait(c.gone)
 	}

@@ -170,6 +170,24 @@ func nodeMutants() []*mutant {
 			killers: by("./shardctrler", "TestNodesGetChanges"),
 		},
 		{
+			name:    "subscription-does-not-wait-for-publishers",
+			breaks:  "a message reaches a subscription that was confirmed before it",
+			changes: in("internal/redis/pubsub/grants.go", "if g.confirmed >= number ||", "if g.number >= number || g.confirmed > 0 ||"),
+			killers: by("./internal/redis/pubsub", "TestNoMessageAfterASubscriptionIsLost"),
+		},
+		{
+			name:    "lease-on-an-interest-never-ends",
+			breaks:  "a message reaches a subscription that was confirmed before it",
+			changes: in("internal/redis/pubsub/lease.go", "return published.Before(l.until) &&", "return l.interest != nil &&"),
+			killers: by("./internal/redis/pubsub", "TestASubscriptionOutwaitsLeases"),
+		},
+		{
+			name:    "subscribe-is-answered-at-once",
+			breaks:  "a message reaches a subscription that was confirmed before it",
+			changes: in("resp/pubsub.go", "\tc.server.pubsub.Announce(c.gone)\n", ""),
+			killers: by("./node", "TestAMessageAfterSubscribeArrives"),
+		},
+		{
 			name:    "impatience-ends-the-map's-stream",
 			breaks:  "a newer map arrives, however often it is requested",
 			changes: in("shardctrler/mapsource.go", "look, kick = min(look, left), nil", "look = min(look, left)"),

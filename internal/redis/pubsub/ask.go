@@ -21,12 +21,15 @@ const (
 )
 
 // Count returns the number of subscribers of each name at all nodes that answer.
-func (h *Hub) Count(space Space, names [][]byte) []uint64 {
+func (h *Hub) Count(space Space, names [][]byte) []uint64 { return h.count(h.peers(), space, names) }
+
+func (h *Hub) count(peers []*peer, space Space, names [][]byte) []uint64 {
 	counts := make([]uint64, len(names))
 	if len(names) == 0 {
 		return counts
 	}
-	for _, r := range h.ask(&flotillav1.GetSubscriptionsRequest{Space: flotillav1.SubscriptionSpace(space), Names: names}) {
+	q := &flotillav1.GetSubscriptionsRequest{Space: flotillav1.SubscriptionSpace(space), Names: names}
+	for _, r := range h.ask(peers, q) {
 		for i, n := range r.GetSubscribers() {
 			if i < len(counts) {
 				counts[i] += n
@@ -38,9 +41,12 @@ func (h *Hub) Count(space Space, names [][]byte) []uint64 {
 
 // List returns the names that match a pattern and have subscribers at the nodes that answer, in order. Each
 // node lists up to 8 MiB.
-func (h *Hub) List(space Space, pattern []byte) [][]byte {
+func (h *Hub) List(space Space, pattern []byte) [][]byte { return h.list(h.peers(), space, pattern) }
+
+func (h *Hub) list(peers []*peer, space Space, pattern []byte) [][]byte {
 	var names [][]byte
-	for _, r := range h.ask(&flotillav1.GetSubscriptionsRequest{Space: flotillav1.SubscriptionSpace(space), Pattern: pattern}) {
+	q := &flotillav1.GetSubscriptionsRequest{Space: flotillav1.SubscriptionSpace(space), Pattern: pattern}
+	for _, r := range h.ask(peers, q) {
 		names = append(names, r.GetNames()...)
 	}
 	slices.SortFunc(names, bytes.Compare)
@@ -49,16 +55,17 @@ func (h *Hub) List(space Space, pattern []byte) [][]byte {
 
 // Receivers counts the subscriptions that would get each message if it was published now.
 func (h *Hub) Receivers(messages []keyspace.Message) []int {
+	peers := h.interested(messages)
 	var names [Spaces][][]byte
 	for _, m := range messages {
 		names[spaceOf(&m)] = append(names[spaceOf(&m)], m.Channel)
 	}
 	if len(names[Channels]) > 0 {
-		names[Patterns] = h.List(Patterns, []byte("*"))
+		names[Patterns] = h.list(peers, Patterns, []byte("*"))
 	}
 	var counts [Spaces][]uint64
 	for space := range Spaces {
-		counts[space] = h.Count(space, names[space])
+		counts[space] = h.count(peers, space, names[space])
 	}
 	receivers := make([]int, len(messages))
 	for i, m := range messages {
@@ -73,6 +80,19 @@ func (h *Hub) Receivers(messages []keyspace.Message) []int {
 	return receivers
 }
 
+// interested returns the other nodes that may have subscribers for one of the messages.
+func (h *Hub) interested(messages []keyspace.Message) []*peer {
+	now, all := time.Now(), make([]outgoing, len(messages))
+	for i, m := range messages {
+		all[i] = newOutgoing(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(spaceOf(&m)), Channel: m.Channel})
+	}
+	return slices.DeleteFunc(slices.Clone(h.peers()), func(p *peer) bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return !slices.ContainsFunc(all, func(m outgoing) bool { return !p.lease.rulesOut(m, now) })
+	})
+}
+
 func spaceOf(m *keyspace.Message) Space {
 	if m.Shard {
 		return ShardChannels
@@ -80,11 +100,11 @@ func spaceOf(m *keyspace.Message) Space {
 	return Channels
 }
 
-// ask puts a question to all nodes, this one included, except those that are known to be silent.
-func (h *Hub) ask(q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
+// ask puts a question to this node and some others, except those that are known to be silent.
+func (h *Hub) ask(peers []*peer, q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
 	q.ClusterId, _ = h.options.Identity()
 	all := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
-	askOthers(h, flotillav1.PubSubClient.GetSubscriptions, q, func(r *flotillav1.GetSubscriptionsResponse) (enough bool) {
+	askOthers(h, peers, flotillav1.PubSubClient.GetSubscriptions, q, func(r *flotillav1.GetSubscriptionsResponse) bool {
 		all = append(all, r)
 		return false
 	})
@@ -95,19 +115,22 @@ func (h *Hub) ask(q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscr
 func (h *Hub) Script(sha1 string) (source []byte) {
 	q := &flotillav1.GetScriptRequest{Sha1: sha1}
 	q.ClusterId, _ = h.options.Identity()
-	askOthers(h, flotillav1.PubSubClient.GetScript, q, func(r *flotillav1.GetScriptResponse) (enough bool) {
+	askOthers(h, h.peers(), flotillav1.PubSubClient.GetScript, q, func(r *flotillav1.GetScriptResponse) (enough bool) {
 		source = r.GetSource()
 		return len(source) > 0
 	})
 	return source
 }
 
-// askOthers puts a question to the other nodes, except those that are known to be silent. It passes the answers on
+// askOthers puts a question to other nodes, except those that are known to be silent. It passes the answers on
 // until one is enough. That of a node that does not answer is nil.
-func askOthers[Q, R any](h *Hub, ask func(flotillav1.PubSubClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, answered func(*R) (enough bool)) {
+func askOthers[Q, R any](
+	h *Hub, peers []*peer, ask func(flotillav1.PubSubClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q,
+	answered func(*R) (enough bool),
+) {
 	ctx, cancel := context.WithTimeout(h.ctx, askTime)
 	defer cancel()
-	peers := slices.DeleteFunc(slices.Clone(h.peers()), (*peer).isSilent)
+	peers = slices.DeleteFunc(slices.Clone(peers), (*peer).isSilent)
 	answers := make(chan *R, len(peers))
 	for _, p := range peers {
 		go func() {

@@ -1,8 +1,8 @@
 // Package pubsub passes messages from publishers to subscribers at all nodes of a cluster, as PUBLISH and
 // SUBSCRIBE do at a single Redis server.
 //
-// Each node has a [Hub], which knows the subscriptions of the node's own clients. A message goes to all
-// nodes that the shard map names, over one ordered stream for each pair of nodes. Each node answers how many
+// Each node has a [Hub], which knows the subscriptions of the node's own clients. A message goes to the
+// nodes that may have subscribers, over one ordered stream for each pair of nodes. Each node answers how many
 // of its clients have got the message.
 //
 // # Guarantees
@@ -13,6 +13,21 @@
 //     after that, at any node, arrives later.
 //   - All subscribers at one node get messages in the same order. At different nodes, messages of different
 //     publishers may arrive in different orders.
+//
+// # Which nodes get a message
+//
+// The interest of a node is a set of bits, with one for each channel and pattern that has subscribers there. A node
+// that publishes asks the others for theirs, and gets a lease with it:
+//
+//   - For a second from its ask, the publisher leaves out messages that the interest does not want. After that, such
+//     messages wait for the answer to another ask. So a node that publishes nothing sends nothing.
+//   - A subscription counts only when [Hub.Announce] has returned. That tells new bits to the nodes with a lease, and
+//     waits until each has confirmed them or its lease is over. In its first second a process also waits for the
+//     leases of its predecessor.
+//
+// So a message is never left out for a subscription that was confirmed before it, even if a node stands still or a
+// link is cut. This relies on monotonic clocks whose rates differ by less than an eighth. Nodes of release 0.3.0 tell no
+// interest and get all messages. They ask for none, and send all.
 //
 // # If a node does not answer
 //

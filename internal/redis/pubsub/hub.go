@@ -39,6 +39,7 @@ type Hub struct {
 	scripts  func(sha1 string) (source []byte)
 	nodes    nodes
 	senders  senders
+	grants   grants
 	programs programs
 
 	published, delivered, dropped atomic.Uint64
@@ -59,6 +60,7 @@ func New(o Options) *Hub {
 	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.local.makeTopics()
+	h.grants.start(time.Now())
 	h.senders.streams = make(map[uint64]*inbound)
 	return h
 }
@@ -112,8 +114,9 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodes i
 	peers := h.peers()
 	t := &tally{done: done}
 	t.left.Store(int32(len(peers) + 1))
+	e := entry{message: newOutgoing(m), at: time.Now(), tally: t}
 	for _, p := range peers {
-		p.push(m, t)
+		p.push(e)
 	}
 	t.add(h.receive(m))
 	return len(peers) + 1

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -29,6 +28,7 @@ type peer struct {
 	queue  []entry    // in the order of their arrival
 	sent   int        // the first ones, which the stream has taken
 	bytes  int
+	lease  lease
 	alive  time.Time   // when it last answered or, if later, when the queue began
 	silent bool        // it does not answer, so publishers do not wait for it
 	quiet  time.Time   // it is asked nothing before that, because it has not answered a question
@@ -39,7 +39,7 @@ type peer struct {
 
 // entry is a message in a queue.
 type entry struct {
-	message *flotillav1.Publication
+	message outgoing
 	at      time.Time
 	tally   *tally // nil if its publisher does not wait any more
 }
@@ -54,16 +54,24 @@ func newPeer(h *Hub, id raft.NodeID, end context.CancelFunc) *peer {
 	return p
 }
 
-// push adds a message to the queue. If the queue is full, it waits as long as the node answers, and drops the
-// message otherwise. The node's receivers are added to the tally, or 0 if publishers do not wait for the node.
-func (p *peer) push(m *flotillav1.Publication, t *tally) {
-	e := entry{message: m, tally: t}
-	size := e.bytes()
+// push adds a message to the queue, unless the node has no subscriber for it. If the queue is full, it waits
+// as long as the node answers, and drops the message otherwise. The node's receivers are added to the tally, or 0 if
+// publishers do not wait for the node.
+func (p *peer) push(e entry) {
+	t, size := e.tally, e.bytes()
 	p.mu.Lock()
-	for p.full(size) && !p.silent && !p.closed {
+	for !p.lease.rulesOut(e.message, e.at) && p.full(size) && !p.silent && !p.closed {
 		p.room.Wait()
+		e.at = time.Now()
 	}
-	e.at = time.Now()
+	if p.lease.rulesOut(e.message, e.at) {
+		if p.lease.renew(e.at) {
+			p.wake()
+		}
+		p.mu.Unlock()
+		t.add(0)
+		return
+	}
 	if p.full(size) {
 		p.expire(e.at)
 	}
@@ -75,7 +83,7 @@ func (p *peer) push(m *flotillav1.Publication, t *tally) {
 		if !waits {
 			e.tally = nil
 		} else if len(p.queue) == 0 {
-			p.alive = e.at
+			p.alive = time.Now()
 			p.late.Reset(answerTime)
 		}
 		p.queue = append(p.queue, e)
@@ -106,6 +114,25 @@ func (p *peer) expire(now time.Time) {
 		n++
 	}
 	p.drop(p.sent, n)
+}
+
+// leaveOut removes the unsent messages that the lease rules out. It returns their tallies, like fallSilent.
+func (p *peer) leaveOut() (waiting []*tally) {
+	kept := p.queue[:p.sent]
+	for _, e := range p.queue[p.sent:] {
+		if !p.lease.rulesOut(e.message, e.at) {
+			kept = append(kept, e)
+			continue
+		}
+		p.bytes -= e.bytes()
+		if e.tally != nil {
+			waiting = append(waiting, e.tally)
+		}
+	}
+	clear(p.queue[len(kept):])
+	p.queue = kept
+	p.room.Broadcast()
+	return waiting
 }
 
 // drop removes entries whose publishers do not wait, without an answer.

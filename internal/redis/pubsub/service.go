@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -75,23 +76,53 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 	in := new(inbound)
 	s.hub.senders.adopt(e.GetFromNode(), in)
 	defer s.hub.senders.remove(e.GetFromNode(), in)
-	answer := new(flotillav1.PublishReply)
+	g := newGrant()
+	defer func() { s.hub.grants.end(g, time.Now()) }()
+	batches, failed := receiveBatches(stream)
+	answer := &flotillav1.PublishReply{Interest: s.hub.grants.answer(g, first, time.Now())}
 	for {
-		if err := stream.Send(answer); err != nil {
-			return err
+		if answer.Interest != nil || len(answer.Receivers) > 0 || first != nil {
+			if err := stream.Send(answer); err != nil {
+				return err
+			}
 		}
-		batch, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		answer, err = s.hub.receiveAll(in, batch.GetMessages())
-		if err != nil {
+		first = nil
+		select {
+		case batch := <-batches:
+			if answer, err = s.hub.receiveAll(in, batch.GetMessages()); err != nil {
+				return err
+			}
+			answer.Interest = s.hub.grants.answer(g, batch, time.Now())
+		case <-g.wake:
+			answer = &flotillav1.PublishReply{Interest: s.hub.grants.news(g)}
+		case err := <-failed:
+			if errors.Is(err, io.EOF) {
+				return nil
+			}
 			return err
 		}
 	}
+}
+
+// receiveBatches receives in a goroutine of its own, which ends with the stream.
+func receiveBatches(stream flotillav1.PubSub_PublishServer) (<-chan *flotillav1.PublishBatch, <-chan error) {
+	batches, failed := make(chan *flotillav1.PublishBatch), make(chan error, 1)
+	go func() {
+		for {
+			batch, err := stream.Recv()
+			if err != nil {
+				failed <- err
+				return
+			}
+			select {
+			case batches <- batch:
+			case <-stream.Context().Done():
+				failed <- stream.Context().Err()
+				return
+			}
+		}
+	}()
+	return batches, failed
 }
 
 func (h *Hub) receiveAll(in *inbound, messages []*flotillav1.Publication) (*flotillav1.PublishReply, error) {

@@ -23,7 +23,7 @@ const (
 
 var (
 	errNoAddress = errors.New("pubsub: the shard map does not name the node")
-	errTooMany   = errors.New("pubsub: the node has answered messages that were not sent")
+	errReply     = errors.New("pubsub: the node's reply does not fit what was sent")
 )
 
 // run keeps a stream to the node open while there is something to send. While the node is silent, it tries to
@@ -64,12 +64,14 @@ func (p *peer) exchange(ctx context.Context) error {
 	defer cancel()
 	opening := time.AfterFunc(openTime, cancel)
 	defer opening.Stop()
-	stream, err := p.open(ctx)
+	stream, first, err := p.open(ctx)
 	if err != nil {
 		return err
 	}
 	opening.Stop()
-	p.answered(nil)
+	if !p.answered(first) {
+		return errReply
+	}
 	ended := make(chan error, 1)
 	go func() {
 		defer cancel()
@@ -80,20 +82,24 @@ func (p *peer) exchange(ctx context.Context) error {
 	return <-ended
 }
 
-// open returns a stream whose first batch the node has answered.
-func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, error) {
+// open returns a stream, and the answer to its first batch.
+func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flotillav1.PublishReply, error) {
 	conn, err := p.dial()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	stream, err := flotillav1.NewPubSubClient(conn).Publish(ctx, grpc.WaitForReady(true))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	cluster, self := p.hub.options.Identity()
-	stream.Send(&flotillav1.PublishBatch{Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(p.node)}})
-	_, err = stream.Recv() // also has the error of Send
-	return stream, err
+	envelope := &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(p.node)}
+	p.mu.Lock()
+	p.lease = lease{asked: time.Now()}
+	p.mu.Unlock()
+	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true})
+	first, err := stream.Recv() // also has the error of Send
+	return stream, first, err
 }
 
 func (p *peer) dial() (grpc.ClientConnInterface, error) {
@@ -108,8 +114,8 @@ func (p *peer) dial() (grpc.ClientConnInterface, error) {
 // feed sends messages until the stream breaks.
 func (p *peer) feed(ctx context.Context, stream flotillav1.PubSub_PublishClient) {
 	for {
-		messages := p.next()
-		if len(messages) == 0 {
+		batch := p.next()
+		if batch == nil {
 			select {
 			case <-p.work:
 				continue
@@ -117,24 +123,32 @@ func (p *peer) feed(ctx context.Context, stream flotillav1.PubSub_PublishClient)
 				return
 			}
 		}
-		if err := stream.Send(&flotillav1.PublishBatch{Messages: messages}); err != nil {
+		if err := stream.Send(batch); err != nil {
 			return
 		}
 	}
 }
 
-// next returns the messages to send now.
-func (p *peer) next() (batch []*flotillav1.Publication) {
+// next returns the batch to send now, nil if there is none.
+func (p *peer) next() *flotillav1.PublishBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.expire(time.Now())
+	now, batch := time.Now(), new(flotillav1.PublishBatch)
+	p.expire(now)
 	for size := 0; p.sent < len(p.queue); p.sent++ {
 		e := &p.queue[p.sent]
-		size += e.bytes()
-		if len(batch) > 0 && size > batchBytesMax {
+		if !p.lease.lets(e.message) {
+			p.lease.renew(now)
 			break
 		}
-		batch = append(batch, e.message)
+		size += e.bytes()
+		if len(batch.Messages) > 0 && size > batchBytesMax {
+			break
+		}
+		batch.Messages = append(batch.Messages, e.message.Publication)
+	}
+	if !p.lease.fill(batch, now) && len(batch.Messages) == 0 {
+		return nil
 	}
 	return batch
 }
@@ -146,16 +160,17 @@ func (p *peer) listen(stream flotillav1.PubSub_PublishClient) error {
 		if err != nil {
 			return err
 		}
-		if !p.answered(r.GetReceivers()) {
-			return errTooMany
+		if !p.answered(r) {
+			return errReply
 		}
 	}
 }
 
-// answered takes the answer to a batch. It returns false if the node has answered more messages than it got.
-func (p *peer) answered(receivers []uint32) bool {
+// answered takes a reply. It returns false if that cannot be right.
+func (p *peer) answered(r *flotillav1.PublishReply) bool {
+	receivers := r.Receivers
 	p.mu.Lock()
-	if len(receivers) > p.sent {
+	if len(receivers) > p.sent || r.Interest != nil && !p.lease.apply(r.Interest) {
 		p.mu.Unlock()
 		return false
 	}
@@ -165,6 +180,11 @@ func (p *peer) answered(receivers []uint32) bool {
 	}
 	p.sent -= len(receivers)
 	p.remove(0, len(receivers))
+	var unwanted []*tally
+	if r.Interest != nil {
+		unwanted = p.leaveOut()
+		p.wake()
+	}
 	p.alive = time.Now()
 	if p.silent {
 		p.silent, p.old = false, false
@@ -176,6 +196,7 @@ func (p *peer) answered(receivers []uint32) bool {
 			t.add(int(receivers[i]))
 		}
 	}
+	addNone(unwanted)
 	return true
 }
 
@@ -184,7 +205,7 @@ func (p *peer) answered(receivers []uint32) bool {
 func (p *peer) broken(err error) (old bool) {
 	old = status.Code(err) == codes.Unimplemented
 	p.mu.Lock()
-	p.old = old
+	p.old, p.lease = old, lease{}
 	var waiting []*tally
 	if len(p.queue) > 0 {
 		waiting = p.fallSilent()

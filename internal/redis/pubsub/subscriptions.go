@@ -52,7 +52,7 @@ func (s *subscriptions) makeTopics() {
 	}
 }
 
-// Subscribe adds a subscription, which must not exist.
+// Subscribe adds a subscription, which must not exist. Messages from other nodes may miss it until Announce has returned.
 func (h *Hub) Subscribe(space Space, name string, who Subscriber) {
 	s := &h.local
 	s.mu.Lock()
@@ -61,6 +61,7 @@ func (h *Hub) Subscribe(space Space, name string, who Subscriber) {
 	if t == nil {
 		t = &topic{name: []byte(name), subscribers: make(map[Subscriber]struct{}, 1)}
 		s.topics[space][name] = t
+		h.grants.add(bitOf(space, t.name))
 	}
 	t.subscribers[who] = struct{}{}
 }
@@ -77,6 +78,7 @@ func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
 	delete(t.subscribers, who)
 	if len(t.subscribers) == 0 {
 		delete(s.topics[space], name)
+		h.grants.remove(bitOf(space, t.name))
 	}
 }
 

@@ -98,6 +98,12 @@ func (n *testNode) dial(addr string) (grpc.ClientConnInterface, error) {
 	return c, err
 }
 
+// Subscribe returns when the subscription would be confirmed to its client.
+func (n *testNode) Subscribe(space Space, name string, who Subscriber) {
+	n.Hub.Subscribe(space, name, who)
+	n.Announce(nil)
+}
+
 // publish publishes and returns the number of receivers.
 func (n *testNode) publish(space Space, channel, payload string) int {
 	got := make(chan int, 1)

@@ -1,0 +1,103 @@
+package pubsub
+
+import (
+	"math/bits"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+)
+
+// The layout of an interest. It is a part of the protocol between nodes, and so are the hashes below.
+const (
+	channelBitsLog = 16 // the first bits are for channels and shard channels
+	patternBitsLog = 14 // the others are for patterns
+	interestBits   = 1<<channelBitsLog + 1<<patternBitsLog
+	prefixBytesMax = 32 // of a pattern, that decide its bit
+)
+
+// interest says which messages a node may have subscribers for. A channel sets the bit of its name, and a pattern that
+// of its text before the first wildcard. Names may share a bit, so a node may get a message that nobody wants.
+type interest struct {
+	words    [interestBits / 64]uint64
+	patterns int // bits of patterns that are set
+}
+
+// hash is FNV-1a, which yields the hashes of all prefixes of a name in one pass.
+type hash uint64
+
+func newHash(space Space) hash { return hash(14695981039346656037).add(byte(space)) }
+
+func (h hash) add(b byte) hash { return (h ^ hash(b)) * 1099511628211 }
+
+// top mixes the hash, and returns so many of its bits.
+func (h hash) top(n int) uint32 { return uint32((h ^ h>>32) * 0x9e3779b97f4a7c15 >> (64 - n)) }
+
+func (h hash) patternBit() uint32 { return 1<<channelBitsLog + h.top(patternBitsLog) }
+
+// bitOf returns the bit of a channel or pattern.
+func bitOf(space Space, name []byte) uint32 {
+	if space == Patterns {
+		name = glob.Prefix(name)
+		name = name[:min(len(name), prefixBytesMax)]
+	}
+	h := newHash(space)
+	for _, b := range name {
+		h = h.add(b)
+	}
+	if space == Patterns {
+		return h.patternBit()
+	}
+	return h.top(channelBitsLog)
+}
+
+func (i *interest) has(bit uint32) bool { return i.words[bit/64]>>(bit%64)&1 != 0 }
+
+func (i *interest) flip(bit uint32) {
+	i.words[bit/64] ^= 1 << (bit % 64)
+	switch {
+	case bit < 1<<channelBitsLog:
+	case i.has(bit):
+		i.patterns++
+	default:
+		i.patterns--
+	}
+}
+
+// follow makes i equal to another interest, and returns the bits that it has flipped.
+func (i *interest) follow(other *interest) (flipped []uint32) {
+	for w := range i.words {
+		for differ := i.words[w] ^ other.words[w]; differ != 0; differ &= differ - 1 {
+			flipped = append(flipped, uint32(w*64+bits.TrailingZeros64(differ)))
+		}
+	}
+	*i = *other
+	return flipped
+}
+
+// outgoing is a message with the bit of its channel, which is computed once for all nodes.
+type outgoing struct {
+	*flotillav1.Publication
+	bit uint32
+}
+
+func newOutgoing(m *flotillav1.Publication) outgoing {
+	return outgoing{m, bitOf(Space(m.Space), m.Channel)}
+}
+
+// wants reports whether a message must go to the node.
+func (i *interest) wants(m outgoing) bool {
+	if m.Space == flotillav1.SubscriptionSpace_CONTROL || i.has(m.bit) {
+		return true
+	}
+	if m.Space != flotillav1.SubscriptionSpace_CHANNELS || i.patterns == 0 {
+		return false
+	}
+	h := newHash(Patterns)
+	for _, b := range m.Channel[:min(len(m.Channel), prefixBytesMax)] {
+		if i.has(h.patternBit()) {
+			return true
+		}
+		h = h.add(b)
+	}
+	return i.has(h.patternBit())
+}
