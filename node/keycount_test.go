@@ -1,24 +1,33 @@
 package node
 
 import (
+	"fmt"
 	"testing"
-
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"time"
 )
 
-func TestEstimateKeys(t *testing.T) {
-	for _, test := range []struct {
-		keys []int64
-		want int64
-	}{
-		{nil, -1}, {[]int64{-1, -1}, -1}, {[]int64{0, 0}, 0}, {[]int64{3, 5}, 8}, {[]int64{3, -1, 5, -1}, 16},
-	} {
-		var shards []*flotillav1.ShardStatus
-		for _, n := range test.keys {
-			shards = append(shards, &flotillav1.ShardStatus{Keys: n})
+// TestInfoCountsFewKeysExactly: and does not wait for a node that is known to be down.
+func TestInfoCountsFewKeysExactly(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		r := nodes[0].redis()
+		var pairs []any
+		for i := range 100 {
+			pairs = append(pairs, fmt.Sprint("key", i), "x")
 		}
-		if got, _ := estimateKeys(shards); got != test.want {
-			t.Errorf("%v: %d, want %d", test.keys, got, test.want)
+		succeed(r.MSet(t.Context(), pairs...).Result())(t)
+		check := func(want string) {
+			t.Helper()
+			began := time.Now()
+			got := succeed(r.Info(t.Context(), "keyspace").Result())(t)
+			if took := time.Since(began); got != "# Keyspace\r\n"+want || took > 50*time.Millisecond {
+				t.Errorf("after %v: %q, want %q", took, got, want)
+			}
 		}
-	}
+		check("db0:keys=100,expires=0,avg_ttl=0\r\n")
+		succeed(r.Move(t.Context(), "key7", 5).Result())(t)
+		cl.Unplug(2)
+		time.Sleep(3 * keyCountLife)
+		check("db0:keys=99,expires=0,avg_ttl=0\r\ndb5:keys=1,expires=0,avg_ttl=0\r\n")
+	})
 }

@@ -25,6 +25,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if host == nil {
 		return nil, toStatus(c.noCluster())
 	}
+	if counter, ok := c.options.Shards.(KeyCounter); ok && r.OnlyKeys {
+		return reportKeys(id.Node, host, counter), nil
+	}
 	var report *flotillav1.NodeReport
 	if r.GroupsAfter != nil && r.ReplicaOf == 0 && !r.Shards {
 		report = c.reportSince(host, r)

@@ -27,6 +27,7 @@ type group struct {
 	raisingLevel   atomic.Bool // the group's feature level is being raised
 	over           overSessions
 	counts         counts
+	keyCount       keyCount
 	meter          meter
 	leaving        sync.Map // shardmap.ShardID; those whose HandOff is being decided
 	txns           transactions

@@ -19,6 +19,8 @@ type engine interface {
 	// newSnapshot is like newView, but may be kept for long.
 	newSnapshot(lo, hi []byte) (rawView, error)
 	newInstall(lo, hi []byte) rawInstall
+	// estimateBytes is about how much room lo..hi takes in files.
+	estimateBytes(lo, hi []byte) (int64, error)
 	// excise durably removes lo..hi.
 	excise(lo, hi []byte) error
 

@@ -192,6 +192,14 @@ func (e modelEngine) newIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{tree: e.model.read(), lo: lo, hi: hi}, nil
 }
 
+func (e modelEngine) estimateBytes(lo, hi []byte) (n int64, err error) {
+	it := &modelIter{tree: e.model.read(), lo: lo, hi: hi}
+	for ok := it.First(); ok; ok = it.Next() {
+		n += int64(len(it.Key()) + len(it.Value()))
+	}
+	return n, it.Close()
+}
+
 func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{tree: e.model.readDurable(), lo: lo, hi: hi}, nil
 }

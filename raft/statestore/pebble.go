@@ -1,6 +1,7 @@
 package statestore
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -268,6 +269,14 @@ func (e *pebbleEngine) get(key []byte) ([]byte, bool, error) {
 		return value, there, nil
 	}
 	return getCopy(e.db, key)
+}
+
+func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
+	if bytes.Compare(lo, hi) >= 0 {
+		return 0, nil
+	}
+	n, err := e.db.EstimateDiskUsage(lo, hi)
+	return int64(n), err
 }
 
 // getCopy returns a copy of a value in Pebble.

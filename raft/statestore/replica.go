@@ -52,6 +52,13 @@ func (r *Replica) NewIter(lo, hi []byte) *Iter {
 	return newIter(r, lo, hi, r.engine.newIter)
 }
 
+// EstimateBytes returns about how much room the keys in [lo, hi) and their values take on the disk. A nil bound means
+// no bound. It reads only indexes. It does not see what is still in memory, and includes what is deleted but not yet
+// compacted.
+func (r *Replica) EstimateBytes(lo, hi []byte) (int64, error) {
+	return r.engine.estimateBytes(r.bounds(lo, hi))
+}
+
 // View returns the current state. Only one goroutine may use it at a time. It
 // must be closed soon, because it keeps memory and files in use.
 func (r *Replica) View() (*View, error) {

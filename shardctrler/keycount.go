@@ -1,0 +1,84 @@
+package shardctrler
+
+import (
+	"context"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// KeyCounter may be implemented by the value in Options.Shards.
+type KeyCounter interface {
+	// CountKeys returns the numbers of keys in groups that this node leads. They may be estimates.
+	CountKeys(groups []raft.GroupID) []*flotillav1.GroupKeys
+}
+
+// CountKeys returns about how many keys each database has, nil if no leader has told. Few keys are counted exactly.
+// It waits for 500 ms at most.
+func (c *Controller) CountKeys(ctx context.Context) []int64 {
+	m := c.maps.Current()
+	if m == nil {
+		return nil
+	}
+	up := *m
+	up.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
+	// Nodes of release 0.3.0 list their shards instead.
+	return sumKeys(m, answered(c.collect(ctx, &up, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true})))
+}
+
+// reportKeys counts the keys in the groups that this node leads.
+func reportKeys(node raft.NodeID, groups Groups, counter KeyCounter) *flotillav1.NodeReport {
+	var led []raft.GroupID
+	for _, st := range groups.Statuses() {
+		if st.IsLeader && st.Group != raft.ConfigGroup {
+			led = append(led, st.Group)
+		}
+	}
+	return &flotillav1.NodeReport{NodeId: uint64(node), Keys: &flotillav1.KeyCounts{Groups: counter.CountKeys(led)}}
+}
+
+// sumKeys adds up the keys in reports. Shards that none has counted count as the average of the others.
+func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
+	sum := make([]int64, keyname.Databases)
+	add := func(first int, keys []int64) (total int64) {
+		for i, n := range keys[:min(len(keys), len(sum)-first)] {
+			sum[first+i] += n
+			total += n
+		}
+		return total
+	}
+	groups, shards := make(map[raft.GroupID]bool), make(map[uint64]bool) // two nodes may think that they lead a group
+	for _, r := range reports {
+		for _, g := range r.GetKeys().GetGroups() {
+			if id := raft.GroupID(g.Group); !groups[id] {
+				groups[id] = true
+				add(0, g.Databases)
+			}
+		}
+	}
+	for _, r := range reports {
+		for _, s := range r.Shards {
+			owns := s.Shard < uint64(len(m.Shards)) && m.Shards[s.Shard].Group == raft.GroupID(s.Group)
+			if owns && s.Keys >= 0 && !groups[raft.GroupID(s.Group)] && !shards[s.Shard] {
+				shards[s.Shard] = true
+				sum[0] += s.Keys - add(1, s.Others)
+			}
+		}
+	}
+	counted := int64(len(shards))
+	for _, a := range m.Shards {
+		if groups[a.Group] {
+			counted++
+		}
+	}
+	if counted == 0 {
+		return nil
+	}
+	for db := range sum {
+		sum[db] = sum[db] * int64(len(m.Shards)) / counted
+	}
+	return sum
+}

@@ -1,0 +1,80 @@
+package machine
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func (r *rig) countKeys(t *testing.T, budget int) KeyCount {
+	t.Helper()
+	view, err := r.replica.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer view.Close()
+	n, err := CountKeys(r.replica, view, budget)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// TestFewKeysAreCountedExactly: in each database, without pages, and without shards that the group does not serve.
+func TestFewKeysAreCountedExactly(t *testing.T) {
+	r := newRig(t)
+	r.born(t, epoch, 8)
+	r.one(t, epoch, &RaiseLevel{Level: protocol.Highest})
+	r.one(t, epoch, plain(1, put("a", "1"), put(string(keyname.In(3, []byte("a"))), "1"), put("\xff\xff", "1")))
+	r.one(t, epoch, plain(7, put("b", "1")))
+	b := r.replica.NewBatch()
+	defer b.Close()
+	for page := range uint32(100) {
+		b.Set(valueKey(1, r.machine.shards[1].Incarnation, keyname.Page([]byte("a"), 1, page)), []byte("page"))
+	}
+	b.Set(valueKey(1, 0, []byte("of an earlier copy")), []byte("x"))
+	b.Set(valueKey(2, 99, []byte("of a later copy")), []byte("x"))
+	b.Set(valueKey(9, 1, []byte("of another group")), []byte("x"))
+	b.SetApplied(r.index+1, 1, raft.Membership{})
+	if err := b.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := r.countKeys(t, 10), (KeyCount{0: 3, 3: 1}); got != want {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestManyKeysAreEstimated(t *testing.T) {
+	const budget = 4000
+	for name, test := range map[string]struct {
+		shards int
+		keysIn func(shard int) int
+	}{
+		"small shards":  {64, func(shard int) int { return 290 + shard%5*5 }},
+		"large shards":  {4, func(int) int { return 6000 }},
+		"one large tag": {64, func(shard int) int { return map[bool]int{true: 10_000, false: 150}[shard == 0] }},
+	} {
+		r, random, want := newPebbleRig(t), rand.New(rand.NewPCG(1, 2)), int64(0)
+		r.born(t, epoch, test.shards)
+		for shard := range test.shards {
+			var ops []Op
+			for range test.keysIn(shard) {
+				ops = append(ops, put(fmt.Sprint(random.Uint64()), fmt.Sprint(random.Uint64(), random.Uint64())))
+			}
+			r.one(t, epoch, plain(shardmap.ShardID(shard), ops...))
+			want += int64(len(ops))
+		}
+		if err := r.store.Flush(); err != nil {
+			t.Fatal(err)
+		}
+		got := r.countKeys(t, budget)[0]
+		if t.Logf("%s: %d for %d", name, got, want); got == want || got < want*8/10 || got > want*12/10 {
+			t.Errorf("%s: %d keys, want an estimate of %d", name, got, want)
+		}
+	}
+}
