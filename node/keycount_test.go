@@ -16,6 +16,7 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 			pairs = append(pairs, fmt.Sprint("key", i), "x")
 		}
 		succeed(r.MSet(t.Context(), pairs...).Result())(t)
+		time.Sleep(100 * time.Millisecond) // some groups apply the transaction after its answer, and INFO waits for no lock
 		check := func(want string) {
 			t.Helper()
 			began := time.Now()
