@@ -1,6 +1,9 @@
 package node
 
 import (
+	"cmp"
+	"runtime"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -49,6 +52,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		},
 		Warnings: n.warnings,
 		Disk:     n.stores.room.space.Size,
+		Reserve:  disk.Reserve,
+		Cores:    cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)),
 		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.After(after) },
 
 		SlowRequests: n.slowRequests,

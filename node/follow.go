@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -36,6 +37,7 @@ type assignments struct {
 
 	correcting  atomic.Bool                // correctAddress runs
 	startErrors map[raft.ReplicaKey]string // logged by started, which only follow calls
+	copyRate    uint64                     // of the last map; likewise
 }
 
 func newAssignments(n *Node) assignments {
@@ -88,6 +90,10 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (again bool) {
 		return true
 	}
 	n.gossip.SetHighWater(m.Revision)
+	if m.CopyRate != a.copyRate {
+		a.copyRate = m.CopyRate
+		n.setCopyRate(int64(min(m.CopyRate, math.MaxInt64)))
+	}
 	self, listed := m.Node(id.Node)
 	if !listed {
 		return !a.failIfRemoved(ctx, id.Node)

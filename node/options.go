@@ -55,7 +55,9 @@ type Options struct {
 	// OpenFiles is how many files and connections the node may have open. Nodes in one process
 	// share the limit of the process. 0: the whole limit.
 	OpenFiles int
-	Logger    *slog.Logger // nil: no log
+	// Cores is how many cores the node may use. The planner goes by it. 0: GOMAXPROCS.
+	Cores  int
+	Logger *slog.Logger // nil: no log
 
 	// Network has all ports and connections of the node. nil: that of the operating system. Its
 	// listeners need the method SetDeadline of [net.TCPListener].

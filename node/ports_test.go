@@ -100,6 +100,8 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/Register", &v1.RegisterRequest{Addr: unregisteredHost + ":1"}, joiners}, // not nodes; see callAll
 		{"Cluster/Register", &v1.RegisterRequest{Addr: n.Addresses().GRPC}, onlyNodes},
 		{"Founding/MayFound", nil, joiners},
+		{"Settings/GetSettings", nil, watchers},
+		{"Settings/SetSetting", &v1.SetSettingRequest{Name: "balancing", Value: "on"}, operators},
 		{"Upgrades/Upgrade", nil, watchers},
 		{"Upgrades/Upgrade", &v1.UpgradeRequest{Finish: true}, operators},
 		{"Upgrades/PrepareLevel", nil, onlyNodes},

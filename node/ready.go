@@ -26,7 +26,7 @@ func (n *Node) Initialized() bool {
 	return known
 }
 
-// Init creates a cluster with this node as its first member; see flotilla init.
+// Init creates a cluster with this node as its first member; see flotilla init. The number of groups is fixed.
 func (n *Node) Init(ctx context.Context, shards, replicas, groups int) error {
 	_, err := n.ctrl.Init(ctx, &flotillav1.InitRequest{Shards: uint32(shards), Replicas: uint32(replicas), Groups: uint32(groups)})
 	return err

@@ -59,6 +59,7 @@ func (n *Node) startServers(each clients) error {
 	flotillav1.RegisterClusterServer(d.grpc, n.ctrl)
 	flotillav1.RegisterFoundingServer(d.grpc, n.ctrl.Founding())
 	flotillav1.RegisterUpgradesServer(d.grpc, n.ctrl.Upgrades())
+	flotillav1.RegisterSettingsServer(d.grpc, n.ctrl.Settings())
 	flotillav1.RegisterAccessServer(d.grpc, d.guard)
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
 	n.kv.RegisterBackup(d.grpc, n.copies)

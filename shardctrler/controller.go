@@ -44,6 +44,10 @@ type Options struct {
 	// Disk returns the free and the whole size of the disk with the data, in bytes; 0, 0: unknown.
 	// nil: likewise.
 	Disk func() (free, total uint64)
+	// Reserve returns how many bytes of a disk of that size are not for new data. nil: none.
+	Reserve func(total uint64) uint64
+	// Cores is how many the node may use; 0: one.
+	Cores int
 	// Requests returns samples of what clients asked of this node, those that ended later than a
 	// time in unix milliseconds. nil: there are none.
 	Requests func(after int64) []*flotillav1.Requests
@@ -97,8 +101,9 @@ type Controller struct {
 	machine *Machine // of the latest local replica of the config group
 	// unconfirmed is machine while the config group does not say that it is up to date; see confirm.
 	unconfirmed *Machine
-	refusal     string   // why registration is refused, "" if it is not
-	waits       []string // what the reconciler's operations wait for
+	refusal     string         // why registration is refused, "" if it is not
+	waits       []string       // what the reconciler's operations wait for
+	notes       topology.Notes // of the reconciler's last plan
 	hints       map[raft.GroupID]raft.NodeID
 	seen        *flotillav1.ClusterStatus // see LastSeen
 }

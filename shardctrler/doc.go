@@ -41,6 +41,7 @@
 //	flotillav1.RegisterClusterServer(grpcServer, ctrl)
 //	flotillav1.RegisterFoundingServer(grpcServer, ctrl.Founding())
 //	flotillav1.RegisterUpgradesServer(grpcServer, ctrl.Upgrades())
+//	flotillav1.RegisterSettingsServer(grpcServer, ctrl.Settings())
 //	if there is an identity in the log store {
 //		host := multiraft.Open(...); start the recorded replicas
 //		ctrl.Attach(identity, shardctrler.OverMultiraft(host))

@@ -151,6 +151,7 @@ func (n *fakeNode) start() {
 	flotillav1.RegisterFoundingServer(server, ctrl.Founding())
 	if n.release > protocol.Lowest {
 		flotillav1.RegisterUpgradesServer(server, ctrl.Upgrades())
+		flotillav1.RegisterSettingsServer(server, ctrl.Settings())
 	}
 	f.mu.Lock()
 	if f.closed { // since kill looked: otherwise this node would never be stopped

@@ -141,6 +141,12 @@ type BackupTimes interface {
 	BackedUp(group raft.GroupID) int64
 }
 
+// GroupSizes may be implemented by the value in Options.Shards. Without it, the planner takes all shards for equal.
+type GroupSizes interface {
+	// Size estimates what this node's replica of a group takes on the disk; nil: not known. The result is not modified.
+	Size(group raft.GroupID) *flotillav1.GroupSize
+}
+
 // GroupLevels may be implemented by the value in Options.Shards.
 type GroupLevels interface {
 	// GroupLevel returns the feature level of a group's log, as this node's replica has applied it;

@@ -68,6 +68,7 @@ type (
 	AdoptGroup   = topology.AdoptGroup
 	RemakeShard  = topology.RemakeShard
 	RaiseLevel   = topology.RaiseLevel
+	Set          = topology.Set
 )
 
 // Operation is a step that the planner decides on. The other types are its possible bodies,
@@ -91,6 +92,7 @@ type (
 	NoteEffect       = topology.NoteEffect
 	Recover          = topology.Recover
 	Settle           = topology.Settle
+	Rebalance        = topology.Rebalance
 )
 
 // After a recovery, ids and epochs continue this far above the last that are known,
@@ -108,6 +110,9 @@ type (
 	ObservedMember = topology.ObservedMember
 	ShardLoad      = topology.ShardLoad
 	Site           = topology.Site
+	Disk           = topology.Disk
+	GroupSize      = topology.GroupSize
+	ShardSize      = topology.ShardSize
 )
 
 // WhatIf is a change of the cluster, and Foresight is what Foresee expects of it.
@@ -117,6 +122,7 @@ type (
 	ShardChange   = topology.ShardChange
 	ReplicaChange = topology.ReplicaChange
 	LeaderChange  = topology.LeaderChange
+	NodeChange    = topology.NodeChange
 )
 
 // Explanation says why something is where it is.

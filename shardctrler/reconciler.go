@@ -2,6 +2,7 @@ package shardctrler
 
 import (
 	"fmt"
+	"maps"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -24,6 +25,11 @@ type Reconciler struct {
 	over      map[raft.GroupID]time.Time // since when groups have too much load
 	config    shardmap.ConfigNum         // the latest at the last turn
 	lastMoved time.Time                  // when a shard was last moving, or a config was made
+
+	hot        map[raft.GroupID]time.Time // when groups were last hot, for topology.CoolFor
+	capacities capacities
+	steadiness steadiness
+	notes      topology.Notes // of the last plan
 }
 
 // NewReconciler returns a Reconciler that remembers nothing.
@@ -33,6 +39,7 @@ func NewReconciler() *Reconciler {
 		heard:    make(map[raft.NodeID]time.Time),
 		leaders:  make(map[raft.GroupID]leadership),
 		holds:    make(map[raft.GroupID]time.Time),
+		hot:      make(map[raft.GroupID]time.Time),
 	}
 }
 
@@ -86,7 +93,8 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	seen := r.observe(in)
 	out.Commands = append(out.Commands, topology.Observations(in.State, seen)...)
 	if len(out.Commands) == 0 {
-		if planned := topology.Plan(in.State, seen); len(planned) > 0 {
+		var planned []topology.Operation
+		if planned, r.notes = topology.PlanWithNotes(in.State, seen); len(planned) > 0 {
 			out.Commands = append(out.Commands, topology.CommitPlan(in.State, seen, planned))
 		}
 	}
@@ -100,6 +108,10 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 		if _, pending := in.State.Operation(id); !pending && !(isMove && m.Active()) {
 			delete(r.attempts, id)
 		}
+	}
+	maps.DeleteFunc(r.hot, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) >= topology.CoolFor })
+	if len(r.leaders) > len(in.State.Groups) {
+		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ leadership) bool { _, exists := in.State.Group(id); return !exists })
 	}
 	for g, until := range r.holds {
 		if !in.Now.Before(until) {

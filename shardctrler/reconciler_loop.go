@@ -11,6 +11,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Times of the loop around the reconciler.
@@ -32,7 +33,7 @@ func (c *Controller) reconcile(ctx context.Context) {
 		news := c.News()
 		at, leads := c.leads()
 		if !leads || c.stopping.Load() {
-			c.setWaits(nil)
+			c.setWaits(nil, topology.Notes{})
 			sleep(ctx, lookEvery, news)
 			continue
 		}
@@ -51,6 +52,7 @@ type reconcilerLoop struct {
 	next       time.Time       // when the next turn is due if nothing happens
 	busyAt     time.Time       // when something last happened
 	asked      time.Time       // when reports were last asked for
+	awaited    time.Time       // since when the first report of a node is missing; zero: none is
 	raised     time.Time       // when it was last tried to complete an upgrade
 	calls      sync.WaitGroup  // to other nodes
 
@@ -82,6 +84,9 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 		wait := lookEvery
 		if state := l.machine.State(); state.Initialised() {
 			wait = l.reconcile(ctx, state, config)
+		}
+		if since := time.Since(l.awaited); since < observeEvery {
+			wait = min(wait, time.Millisecond+since/4)
 		}
 		sleep(ctx, wait, changed, news, answered)
 	}
@@ -124,7 +129,7 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	}
 	out := l.reconciler.Turn(in)
 	l.state, l.next = state, earliest(out.Next, now.Add(lookEvery+l.calmDelay(now, state)))
-	l.c.setWaits(l.reconciler.Waits(state, now))
+	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes)
 	for _, s := range out.Sends {
 		l.send(ctx, s)
 	}
@@ -214,6 +219,9 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 	if state.MembershipsChanging() {
 		every = observeOften + time.Duration(len(state.Groups))*perGroup/40
 	}
+	if l.awaitsReport(now, state) {
+		every = min(every, now.Sub(l.awaited)/2)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.asking || now.Sub(l.asked) < every {
@@ -229,6 +237,21 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		l.mu.Unlock()
 		l.answered.fire()
 	})
+}
+
+// awaitsReport reports whether a node has just come up, and has not told its disk and cores yet. The planner
+// balances nothing until it has, so it is asked at once, and again with growing pauses.
+func (l *reconcilerLoop) awaitsReport(now time.Time, state *topology.State) bool {
+	unknown := func(n topology.Node) bool {
+		return n.State == shardmap.NodeUp && !l.reconciler.capacities.knows(n.ID)
+	}
+	switch {
+	case !slices.ContainsFunc(state.Nodes, unknown):
+		l.awaited = time.Time{}
+	case l.awaited.IsZero():
+		l.awaited = now
+	}
+	return now.Sub(l.awaited) < observeEvery
 }
 
 // executeAt sends an operation to a node.

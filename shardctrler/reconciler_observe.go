@@ -53,7 +53,8 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	if now := in.State.Config().Num; now != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
 		r.config, r.lastMoved = now, in.Now
 	}
-	o.Quiet = in.Now.Sub(r.lastMoved)
+	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.at(in.Now, in.State)
+	r.capacities.describe(in.State, in.Reports, &o)
 	return o
 }
 
@@ -98,9 +99,14 @@ func (r *Reconciler) measureOver(in TurnInput, o topology.Observed) {
 	}
 	r.over = over
 	for i := range o.Groups {
-		if since, is := over[o.Groups[i].ID]; is {
-			o.Groups[i].Over = in.Now.Sub(since)
+		g := &o.Groups[i]
+		if since, is := over[g.ID]; is {
+			g.Over = in.Now.Sub(since)
 		}
+		if g.Hot() {
+			r.hot[g.ID] = in.Now
+		}
+		_, g.Cooling = r.hot[g.ID]
 	}
 }
 
@@ -128,6 +134,7 @@ func observedGroups(reports []*flotillav1.NodeReport) []topology.ObservedGroup {
 // observedGroup is a group as its leader reported it.
 func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 	o := topology.ObservedGroup{ID: raft.GroupID(g.Id), Leader: raft.NodeID(g.LeaderNode), Term: raft.Term(max(0, g.Term)), Epoch: g.Epoch, Joint: g.Joint}
+	o.Size = observedSize(g.Size)
 	o.Members = make([]topology.ObservedMember, 0, len(g.Replicas))
 	for _, m := range g.Replicas {
 		o.Members = append(o.Members, topology.ObservedMember{Lag: m.MatchLag, Member: shardmap.Member{

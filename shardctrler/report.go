@@ -9,9 +9,9 @@ import (
 )
 
 // Report describes a node and the groups that it leads. The caller fills in whether the
-// node is ready.
+// node is ready, its disk, and its cores if it has more than one.
 func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNodeReportRequest) *flotillav1.NodeReport {
-	report := &flotillav1.NodeReport{NodeId: uint64(node)}
+	report := &flotillav1.NodeReport{NodeId: uint64(node), Cores: 1}
 	for _, st := range groups.Statuses() {
 		report.Replicas++
 		if raft.GroupID(r.ReplicaOf) == st.Group {
@@ -42,6 +42,9 @@ func describe(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
 	led.Level = groupLevel(shards, st.Group)
 	if s, ok := shards.(BackupTimes); ok && st.Group != raft.ConfigGroup {
 		led.BackedUp = s.BackedUp(st.Group)
+	}
+	if s, ok := shards.(GroupSizes); ok && st.Group != raft.ConfigGroup {
+		led.Size = s.Size(st.Group)
 	}
 	return led
 }

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -21,8 +23,9 @@ const (
 	readyRest    = 1000
 	readyRestMax = 10 * time.Second
 	// busyFor is for how long after the last step of a group the node looks for moves and transactions in
-	// it. Those that wait are reported after a second, and from then on it looks until they end.
-	busyFor = 5 * time.Second
+	// it. Those that wait are reported after a second, and from then on it looks until they end. A size follows
+	// within five.
+	busyFor = 6 * time.Second
 	// combEvery is how often all groups are asked for their load. Only stale reads can cause load without a step
 	// of the group.
 	combEvery = 30 * time.Second
@@ -164,6 +167,7 @@ func (v *revisions) refresh(c *Controller, host Host) {
 		}
 	}
 	v.collectWaits(c.options.Shards)
+	v.updateSizes(c.options.Shards)
 }
 
 func (v *revisions) setLed(c *Controller, st *GroupStatus) {
@@ -179,6 +183,21 @@ func (v *revisions) setLed(c *Controller, st *GroupStatus) {
 	g.stepped = v.at
 	if st.Group != raft.ConfigGroup {
 		v.busy[st.Group] = g
+	}
+}
+
+// updateSizes looks at the sizes of the busy groups. An estimate follows a write only after some seconds.
+func (v *revisions) updateSizes(shards Shards) {
+	sizes, known := shards.(GroupSizes)
+	if !known {
+		return
+	}
+	for id, g := range v.busy {
+		if size := sizes.Size(id); size != g.status.Size {
+			status := proto.CloneOf(g.status)
+			status.Size = size
+			v.setStatus(id, g.term, status)
+		}
 	}
 }
 
@@ -227,7 +246,7 @@ func sameStatus(a, b *flotillav1.GroupStatus) bool {
 		return a == b
 	}
 	return a.LeaderNode == b.LeaderNode && a.Term == b.Term && a.Born == b.Born && a.Epoch == b.Epoch && a.Joint == b.Joint &&
-		a.Level == b.Level && a.BackedUp == b.BackedUp && slices.EqualFunc(a.Replicas, b.Replicas, func(a, b *flotillav1.ReplicaStatus) bool {
+		a.Level == b.Level && a.BackedUp == b.BackedUp && a.Size == b.Size && slices.EqualFunc(a.Replicas, b.Replicas, func(a, b *flotillav1.ReplicaStatus) bool {
 		return a.ReplicaId == b.ReplicaId && a.NodeId == b.NodeId && a.Role == b.Role && a.MatchLag == b.MatchLag && a.Suspect == b.Suspect
 	})
 }

@@ -26,7 +26,8 @@ const initWarning = "until three nodes have joined, only this node stores the cl
 // to a cluster or finds one. Of several at the same time, one succeeds; see
 // founding.go. If an Init was interrupted, it can be repeated on the same node.
 func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
-	command := topology.Init{ClusterID: NewClusterID(), Shards: uint64(r.Shards), Replicas: uint64(r.Replicas), Groups: uint64(r.Groups), ReplaceAfter: r.ReplaceAfterMs, First: c.options.Registration}
+	command := topology.Init{ClusterID: NewClusterID(), Shards: uint64(r.Shards), Replicas: uint64(r.Replicas), Groups: uint64(r.Groups), ReplaceAfter: r.ReplaceAfterMs, First: c.options.Registration,
+		AutoGroups: r.AutoGroups}
 	if err := command.Check(); err != nil {
 		return nil, toStatus(err)
 	}
@@ -49,6 +50,9 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	}
 	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", r.Shards, "replicas", r.Replicas, "groups", r.Groups)
 	warning := initWarning
+	if r.AutoGroups && command.Level < protocol.Level4 {
+		warning += "; the number of groups is fixed, because a node has an earlier release"
+	}
 	if len(silent) > 0 {
 		warning += "; no node answered at the addresses to join (" + strings.Join(silent, ", ") + "): if they belong to a cluster, this is a second one"
 	}

@@ -30,7 +30,7 @@ func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		if err != nil {
 			return nil, err
 		}
-		seen := c.assumed(state)
+		seen := c.asked(ctx, state)
 		if r.DryRun {
 			return foreseen(ctx, state, seen, r)
 		}
@@ -41,11 +41,16 @@ func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		if command == nil {
 			return nil, topology.Invalidf("the request names no change")
 		}
+		if err := topology.CheckRoom(state, seen, command); err != nil {
+			return nil, err
+		}
 		answer, err := c.propose(ctx, command)
 		if err != nil {
 			return nil, err
 		}
-		return changed(at.machine.State(), command, answer), nil
+		w := changed(command, answer)
+		w.GroupsFixed = state.Policy.AutoGroups && !at.machine.State().Policy.AutoGroups
+		return w, nil
 	})
 }
 
@@ -89,7 +94,7 @@ func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.Cha
 }
 
 // changed converts the answer of a command.
-func changed(s *topology.State, command topology.Command, answer any) *flotillav1.ChangeClusterResponse {
+func changed(command topology.Command, answer any) *flotillav1.ChangeClusterResponse {
 	w := new(flotillav1.ChangeClusterResponse)
 	switch a := answer.(type) {
 	case topology.Added:
@@ -136,12 +141,15 @@ func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w topo
 }
 
 func foresightToWire(f topology.Foresight, name nodeNamer) *flotillav1.Foresight {
-	w := &flotillav1.Foresight{WaitingFor: f.Waits}
+	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied}
+	for _, n := range f.Nodes {
+		w.Nodes = append(w.Nodes, &flotillav1.NodeChange{NodeId: uint64(n.Node), Name: n.Name, BytesBefore: n.Before, BytesAfter: n.After, DiskTotal: n.Disk})
+	}
 	for _, s := range f.Shards {
-		w.Shards = append(w.Shards, &flotillav1.ShardChange{Shard: uint64(s.Shard), From: uint64(s.From), To: uint64(s.To)})
+		w.Shards = append(w.Shards, &flotillav1.ShardChange{Shard: uint64(s.Shard), From: uint64(s.From), To: uint64(s.To), Bytes: s.Bytes})
 	}
 	for _, r := range f.Replicas {
-		w.Replicas = append(w.Replicas, &flotillav1.ReplicaChange{Group: uint64(r.Group), Before: nodesToWire(r.Before), After: nodesToWire(r.After)})
+		w.Replicas = append(w.Replicas, &flotillav1.ReplicaChange{Group: uint64(r.Group), Before: nodesToWire(r.Before), After: nodesToWire(r.After), Bytes: r.Bytes})
 	}
 	for _, l := range f.Leaders {
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
@@ -198,8 +206,9 @@ func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotilla
 
 // asked describes the cluster by the reports of all nodes.
 func (c *Controller) asked(ctx context.Context, s *topology.State) topology.Observed {
-	o := c.assumed(s)
-	o.Groups = observedGroups(answered(c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))))
+	o, reports := c.assumed(s), answered(c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest)))
+	o.Groups = observedGroups(reports)
+	new(capacities).describe(s, reports, &o)
 	return o
 }
 

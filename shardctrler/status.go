@@ -48,6 +48,12 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.Disk != nil {
 		report.DiskFree, report.DiskTotal = c.options.Disk()
 	}
+	if c.options.Reserve != nil {
+		report.DiskReserve = c.options.Reserve(report.DiskTotal)
+	}
+	report.Cores = uint32(max(1, c.options.Cores))
+	_, notes := c.planned()
+	report.PlannerWarnings, report.PlannerAdvice = notes.Warnings, notes.Advice
 	if c.options.Requests != nil && r.RequestsAfterMs > 0 {
 		report.Requests = c.options.Requests(r.RequestsAfterMs)
 	}
@@ -59,7 +65,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
-		report.GroupReplicas = uint32(machine.State().Policy.Replicas) // it never changes, so any state that has it will do
+		report.GroupReplicas = uint32(machine.State().Policy.Replicas) // only below level 4 is it read, and there it never changes
 	}
 	if c.stopping.Load() {
 		report.Ready, report.WaitingFor = false, []string{"the node is stopping"}
@@ -138,16 +144,23 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 		s.Nodes = append(s.Nodes, nodeStatus(n, reports[i].report))
 		s.Requests = append(s.Requests, reports[i].report.GetRequests()...)
 		s.Slow = append(s.Slow, reports[i].report.GetSlow()...)
-		s.Replicas = max(s.Replicas, reports[i].report.GetGroupReplicas())
 	}
+	s.Replicas = groupReplicas(m, reports)
+	addBytes(s.Nodes, groups)
 	slices.SortStableFunc(s.Requests, func(a, b *flotillav1.Requests) int { return cmp.Compare(a.EndMs, b.EndMs) })
 	slices.SortStableFunc(s.Slow, func(a, b *flotillav1.SlowRequest) int { return cmp.Compare(a.EndMs, b.EndMs) })
 	addAbsences(s.Nodes, reports)
-	s.WaitingFor = append(missing(m, s.Groups), namesInMap(m).inAll(c.operationsWait())...)
+	waits, _ := c.planned()
+	s.WaitingFor = append(missing(m, s.Groups), namesInMap(m).inAll(waits)...)
 	if len(s.WaitingFor) == 0 {
 		s.WaitingFor = fromNodes(m, reports, (*flotillav1.NodeReport).GetWaitingFor)
 	}
 	s.Warnings = fromNodes(m, reports, (*flotillav1.NodeReport).GetWarnings)
+	for _, r := range reports {
+		if leads(r.node, groups, uint64(raft.ConfigGroup)) {
+			s.Warnings, s.Advice = append(s.Warnings, r.report.GetPlannerWarnings()...), r.report.GetPlannerAdvice()
+		}
+	}
 	if r.Shards {
 		s.Shards = shardStatuses(m, reports)
 	}
@@ -171,10 +184,9 @@ func (c *Controller) LastSeen() *flotillav1.ClusterStatus {
 func (c *Controller) setSeen(m *shardmap.Map, reports []report) {
 	var seen *flotillav1.ClusterStatus
 	if m != nil {
-		seen = &flotillav1.ClusterStatus{ClusterId: m.ClusterID, Groups: groupStatuses(m, reports)}
+		seen = &flotillav1.ClusterStatus{ClusterId: m.ClusterID, Groups: groupStatuses(m, reports), Replicas: groupReplicas(m, reports)}
 		for i, n := range m.Nodes {
 			seen.Nodes = append(seen.Nodes, nodeStatus(n, reports[i].report))
-			seen.Replicas = max(seen.Replicas, reports[i].report.GetGroupReplicas())
 		}
 	}
 	c.mu.Lock()
@@ -187,10 +199,37 @@ func reportRequest(r *flotillav1.GetStatusRequest) *flotillav1.GetNodeReportRequ
 	return &flotillav1.GetNodeReportRequest{Shards: r.Shards, HotKeys: r.Loads, RequestsAfterMs: r.RequestsAfterMs, Slow: r.Slow}
 }
 
-func (c *Controller) operationsWait() []string {
+// planned returns what the reconciler here waits for, and the notes of its last plan.
+func (c *Controller) planned() (waits []string, notes topology.Notes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.waits
+	return c.waits, c.notes
+}
+
+// groupReplicas returns how many replicas each group should have; 0: not known.
+func groupReplicas(m *shardmap.Map, reports []report) (n uint32) {
+	if m.GroupReplicas > 0 {
+		return m.GroupReplicas
+	}
+	for _, r := range reports {
+		n = max(n, r.report.GetGroupReplicas())
+	}
+	return n
+}
+
+// addBytes adds how much the nodes store and lead. They ascend by ID.
+func addBytes(nodes []*flotillav1.NodeStatus, groups []*flotillav1.GroupStatus) {
+	for _, g := range groups {
+		for _, r := range g.Replicas {
+			i, found := slices.BinarySearchFunc(nodes, r.NodeId, func(n *flotillav1.NodeStatus, id uint64) int { return cmp.Compare(n.Node.Id, id) })
+			if found && r.Role != "learner" {
+				nodes[i].StoredBytes += g.Size.GetBytes()
+			}
+			if found && r.NodeId == g.LeaderNode {
+				nodes[i].LedBytes += g.Size.GetBytes()
+			}
+		}
+	}
 }
 
 // nodeStatus combines a node with its report. A node that does not answer is shown as
@@ -204,7 +243,7 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 	}
 	return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: int64(len(r.Led)), Replicas: int64(r.Replicas),
 		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)), // the first release does not tell it
-		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal}
+		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
 
 // addAbsences adds since when nodes are down, to those that did not answer.

@@ -219,8 +219,8 @@ func (c *Controller) setRefusal(refusal string) bool {
 	return news
 }
 
-func (c *Controller) setWaits(waits []string) {
+func (c *Controller) setWaits(waits []string, notes topology.Notes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.waits = waits
+	c.waits, c.notes = waits, notes
 }

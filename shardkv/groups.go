@@ -29,6 +29,7 @@ type group struct {
 	counts         counts
 	keyCount       keyCount
 	meter          meter
+	size           measuredSize
 	leaving        sync.Map // shardmap.ShardID; those whose HandOff is being decided
 	txns           transactions
 	reign          atomic.Pointer[reign] // see leadsSince

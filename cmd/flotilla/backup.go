@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
@@ -73,7 +74,7 @@ func (p *pacing) addFlags(c *cobra.Command) {
 }
 
 func (p *pacing) parse() (rate int64, keep time.Duration, err error) {
-	rate, err = parseSize(p.rate)
+	rate, err = bytesize.Parse(p.rate)
 	if err != nil {
 		return 0, 0, usagef("--rate %q: %v", p.rate, err)
 	}
@@ -82,26 +83,6 @@ func (p *pacing) parse() (rate int64, keep time.Duration, err error) {
 		return 0, 0, usagef("--keep %q: want a time such as 12h or 30d", p.keep)
 	}
 	return rate, keep, nil
-}
-
-// parseSize reads a number of bytes, such as 64MiB.
-func parseSize(text string) (int64, error) {
-	units := []struct {
-		name string
-		size float64
-	}{{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"K", 1 << 10}, {"M", 1 << 20}, {"G", 1 << 30}, {"B", 1}, {"", 1}}
-	for _, unit := range units {
-		number, ok := strings.CutSuffix(strings.ToLower(strings.TrimSpace(text)), strings.ToLower(unit.name))
-		if !ok {
-			continue
-		}
-		n, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
-		if err == nil && n >= 0 && n*unit.size < 1<<62 {
-			return int64(n * unit.size), nil
-		}
-		break
-	}
-	return 0, errors.New("want a size such as 64MiB")
 }
 
 // parseDays is time.ParseDuration with days. "" is 0.
@@ -237,7 +218,7 @@ func printBackups(out io.Writer, list backupsJSON) error {
 	}
 	t := newTable(out, columns...)
 	for _, b := range list.Backups {
-		t.row([]any{b.Name, b.Time, sizeText(b.Bytes), sizeText(b.Stored), b.Groups, b.ClusterID}[:len(columns)]...)
+		t.row([]any{b.Name, b.Time, bytesize.Text(b.Bytes), bytesize.Text(b.Stored), b.Groups, b.ClusterID}[:len(columns)]...)
 	}
 	if err := t.flush(); err != nil || len(list.Archived) == 0 {
 		return err

@@ -18,16 +18,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func TestParseSize(t *testing.T) {
-	for text, want := range map[string]int64{"0": 0, "64MiB": 64 << 20, "64mib": 64 << 20, " 1.5 GiB ": 3 << 29, "10M": 10 << 20, "5MB": 5_000_000, "7": 7, "7B": 7,
-		"": -1, "MiB": -1, "-1": -1, "1e30": -1, "ten": -1, "64 MiB/s": -1, "NaN": -1} {
-		got, err := parseSize(text)
-		if want < 0 && err == nil || want >= 0 && (err != nil || got != want) {
-			t.Errorf("%q: %d, %v", text, got, err)
-		}
-	}
-}
-
 func TestParseDays(t *testing.T) {
 	for text, want := range map[string]time.Duration{"": 0, "30d": 720 * time.Hour, "12h": 12 * time.Hour, "d": -1, "-1d": -1, "1.5d": -1, "week": -1} {
 		got, err := parseDays(text)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
@@ -128,7 +129,7 @@ func (b *creation) copyAgain(ctx context.Context, full error) (*backup.Record, e
 	if err != nil || freed == 0 {
 		return nil, errors.Join(full, err)
 	}
-	fmt.Fprintf(b.notes, "there was no room: freed %s of outdated backups, trying again\n", sizeText(freed))
+	fmt.Fprintf(b.notes, "there was no room: freed %s of outdated backups, trying again\n", bytesize.Text(freed))
 	b.unlock() // the lock lets the backup use again what the first attempt has stored
 	b.unlock = func() {}
 	if err := b.lock(ctx); err != nil {
@@ -155,7 +156,7 @@ func saveBackup(ctx context.Context, to *repository.Repository, r *backup.Record
 // announceBackup tells the user and the cluster that a backup is saved.
 func announceBackup(ctx context.Context, out io.Writer, cluster backup.Cluster, r *backup.Record) error {
 	fmt.Fprintf(out, "backup %s: %s of %d groups in %v, of which %s were new\n",
-		r.Name, sizeText(r.Bytes), len(r.Groups), r.Ended.Sub(r.Began).Round(100*time.Millisecond), sizeText(r.Stored))
+		r.Name, bytesize.Text(r.Bytes), len(r.Groups), r.Ended.Sub(r.Began).Round(100*time.Millisecond), bytesize.Text(r.Stored))
 	if err := backup.Complete(ctx, cluster, r); err != nil {
 		return fmt.Errorf("backup %s is complete, but flotilla status may show an earlier one: %w", r.Name, err)
 	}
@@ -165,7 +166,7 @@ func announceBackup(ctx context.Context, out io.Writer, cluster backup.Cluster, 
 func pruneAndSay(ctx context.Context, out io.Writer, at *repository.Repository, keep time.Duration) error {
 	deleted, freed, err := prune(ctx, at, keep)
 	if err == nil && deleted > 0 {
-		fmt.Fprintf(out, "deleted %d old records, which frees %s\n", deleted, sizeText(freed))
+		fmt.Fprintf(out, "deleted %d old records, which frees %s\n", deleted, bytesize.Text(freed))
 	}
 	return err
 }

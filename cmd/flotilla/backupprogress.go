@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -88,15 +89,15 @@ func (p *pace) text(now time.Time, done, expected int64) string {
 	}
 	first := (*p)[0]
 	took, more := now.Sub(first.at), done-first.done
-	text := sizeText(done)
+	text := bytesize.Text(done)
 	if expected >= done && expected > 0 {
-		text += " of about " + sizeText(expected)
+		text += " of about " + bytesize.Text(expected)
 	}
 	if took < time.Second || more <= 0 {
 		return text
 	}
 	rate := float64(more) / took.Seconds()
-	text += fmt.Sprintf(" at %s/s", sizeText(int64(rate)))
+	text += fmt.Sprintf(" at %s/s", bytesize.Text(int64(rate)))
 	if expected > done {
 		text += fmt.Sprintf(", %s left", leftText(time.Duration(float64(expected-done)/rate*float64(time.Second))))
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -266,7 +267,7 @@ func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.C
 	has, err := load(writing.progress)
 	writing.end()
 	if err == nil {
-		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: %d keys, %s in %v\n", name, has.Keys, sizeText(has.Bytes), time.Since(began).Round(100*time.Millisecond))
+		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: %d keys, %s in %v\n", name, has.Keys, bytesize.Text(has.Bytes), time.Since(began).Round(100*time.Millisecond))
 	}
 	return err
 }

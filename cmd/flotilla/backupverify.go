@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
@@ -57,7 +58,7 @@ read once.`,
 				case g.output == "json":
 					return writeJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: has.Keys, Bytes: has.Bytes})
 				}
-				fmt.Fprintf(c.OutOrStdout(), "backup %s is complete: %d keys, %s\n", b.Name, has.Keys, sizeText(has.Bytes))
+				fmt.Fprintf(c.OutOrStdout(), "backup %s is complete: %d keys, %s\n", b.Name, has.Keys, bytesize.Text(has.Bytes))
 				return nil
 			})
 		},

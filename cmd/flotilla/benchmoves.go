@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/load"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -304,6 +305,6 @@ func printMovesResult(out io.Writer, r movesResult) error {
 		return err
 	}
 	_, err := fmt.Fprintf(out, "\n%d moves, %d verified, of %s each; %d increments acknowledged, %d failed, %d lost, %d duplicated\n",
-		r.Moves, r.Verified, sizeText(max(0, r.Bytes)), r.Ops, r.Failed, r.Lost, r.Duplicated)
+		r.Moves, r.Verified, bytesize.Text(max(0, r.Bytes)), r.Ops, r.Failed, r.Lost, r.Duplicated)
 	return err
 }

@@ -23,16 +23,19 @@ const askTimeout = 10 * time.Second
 // ask sends a request to the servers in --server in turn until one answers. A refusal is an
 // answer too.
 func ask[Q, A any](ctx context.Context, g *globals, call func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
-	share := askTimeout / time.Duration(1+strings.Count(g.server, ","))
-	return askService(ctx, g, share, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (A, error) {
+	return askService(ctx, g, g.askShare(), flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (A, error) {
 		return call(cluster, ctx, request)
 	})
 }
 
+// askShare is the time that each server in --server gets.
+func (g *globals) askShare() time.Duration {
+	return askTimeout / time.Duration(1+strings.Count(g.server, ","))
+}
+
 // askAccess is ask for the Access service.
 func askAccess[Q, A any](ctx context.Context, g *globals, call func(flotillav1.AccessClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
-	share := askTimeout / time.Duration(1+strings.Count(g.server, ","))
-	answer, err := askService(ctx, g, share, flotillav1.NewAccessClient, func(ctx context.Context, c flotillav1.AccessClient) (A, error) {
+	answer, err := askService(ctx, g, g.askShare(), flotillav1.NewAccessClient, func(ctx context.Context, c flotillav1.AccessClient) (A, error) {
 		return call(c, ctx, request)
 	})
 	if errors.Is(err, errUnknownCall) {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -140,8 +141,8 @@ func (l *etcdLimits) add(c *cobra.Command, creates bool) {
 		return text
 	}
 	d, f := store.Defaults, c.Flags()
-	f.StringVar(&l.bytes, "max-bytes", "", help("refuse puts above this `SIZE` of keys, values and history", sizeText(d.MaxBytes)))
-	f.StringVar(&l.requestBytes, "max-request-bytes", "", help("refuse writes above this `SIZE`, at most 4MiB", sizeText(d.MaxRequestBytes)))
+	f.StringVar(&l.bytes, "max-bytes", "", help("refuse puts above this `SIZE` of keys, values and history", bytesize.Text(d.MaxBytes)))
+	f.StringVar(&l.requestBytes, "max-request-bytes", "", help("refuse writes above this `SIZE`, at most 4MiB", bytesize.Text(d.MaxRequestBytes)))
 	f.Int64Var(&l.MaxWatches, "max-watches", 0, help("watchers at each node", d.MaxWatches))
 	f.Int64Var(&l.MaxRate, "max-rate", 0, help("calls a second at each node", d.MaxRate))
 	f.DurationVar(&l.ProgressInterval, "progress-interval", 0, help("time between progress notifications of an idle watch", d.ProgressInterval))
@@ -150,8 +151,8 @@ func (l *etcdLimits) add(c *cobra.Command, creates bool) {
 // read checks the flags. Those that are not given are 0.
 func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 	s := l.Settings
-	s.MaxBytes, _ = parseSize(l.bytes) // an error gives 0
-	s.MaxRequestBytes, _ = parseSize(l.requestBytes)
+	s.MaxBytes, _ = bytesize.Parse(l.bytes) // an error gives 0
+	s.MaxRequestBytes, _ = bytesize.Parse(l.requestBytes)
 	for _, f := range []struct {
 		name, want string
 		valid      bool
@@ -334,7 +335,7 @@ func printEtcdTable(out io.Writer, etcds []etcdJSON) error {
 		if e.Importing {
 			revision = "importing"
 		}
-		t.row(e.Name, revision, e.Keys, e.Leases, sizeText(e.Bytes), sizeText(e.MaxBytes), e.Shard, e.Group)
+		t.row(e.Name, revision, e.Keys, e.Leases, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), e.Shard, e.Group)
 	}
 	return t.flush()
 }

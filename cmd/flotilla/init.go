@@ -23,7 +23,7 @@ func newInitCommand(g *globals) *cobra.Command {
 The node in --server becomes node 1. The other nodes find it by gossip and
 join. The data groups are created as soon as --replicas nodes have joined; then
 every node prints "flotilla: ready". To add nodes later, start them with
---join.
+--join. Only --shards is for ever: "flotilla settings" changes the rest.
 
 The command fails and changes nothing if the cluster exists already.
 
@@ -33,7 +33,7 @@ If a node belongs to a cluster already, it only waits until that serves. So it
 can be run at any time, and again. With --timeout it gives up after that time.`,
 		Example: `  flotilla init --server 10.0.0.1:7000
   flotilla init --wait --server 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000
-  flotilla init --server 10.0.0.1:7000 --shards 1024 --groups 8`,
+  flotilla init --server 10.0.0.1:7000 --shards 16384 --replicas 5`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := checkInit(request); err != nil {
@@ -45,6 +45,7 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 			if timeout < 0 || timeout > 0 && !wait {
 				return usagef("--timeout %v: want 0 or more, and --wait with it", timeout)
 			}
+			request.AutoGroups = !c.Flags().Changed("groups")
 			request.ReplaceAfterMs = uint64(replaceAfter.Milliseconds())
 			if wait {
 				ctx := c.Context()
@@ -76,7 +77,7 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 	}
 	command.Flags().Uint32Var(&request.Shards, "shards", shardmap.ShardsDefault, "number of shards, a power of two; cannot be changed later, and limits the number of groups")
 	command.Flags().Uint32Var(&request.Replicas, "replicas", 3, "replicas of each group, an odd number; a group with 3 tolerates 1 failed node, with 5 it tolerates 2")
-	command.Flags().Uint32Var(&request.Groups, "groups", 4, "number of groups that hold the data; can be changed later")
+	command.Flags().Uint32Var(&request.Groups, "groups", 4, "a fixed number of groups that hold the data; without this flag, the cluster begins with 4 and adjusts the number by itself")
 	command.Flags().DurationVar(&replaceAfter, "replace-after", 5*time.Minute, "rebuild the replicas of a node on other nodes after it was down for this long")
 	command.Flags().BoolVar(&wait, "wait", false, "wait for all nodes in --server, create the cluster unless it exists, and return when it serves")
 	command.Flags().DurationVar(&timeout, "timeout", 0, "with --wait, give up after this time (0 means never)")

@@ -20,6 +20,7 @@ type statusJSON struct {
 	Moves       []moveJSON  `json:"moves"`
 	WaitingFor  []string    `json:"waiting_for"`
 	Warnings    []string    `json:"warnings"`
+	Advice      []string    `json:"advice"`
 	Level       uint32      `json:"level"` // 0: not known, because the node asked is of release 0.1.0
 	// Transactions that have waited in a group for another group for a second or more.
 	TxnWaits []txnWaitJSON `json:"txn_waits"`
@@ -53,6 +54,12 @@ type nodeJSON struct {
 	Version    string `json:"version"`  // "": not known
 	Protocol   uint32 `json:"protocol"` // the highest feature level that it supports; 0: not known
 	Level      uint32 `json:"level"`    // the feature level that its files are prepared for; 0: not known
+	// The sizes of the groups that it has replicas of, and of those that it leads. They are estimates.
+	StoredBytes uint64 `json:"stored_bytes"`
+	LedBytes    uint64 `json:"led_bytes"`
+	DiskFree    uint64 `json:"disk_free"`
+	DiskTotal   uint64 `json:"disk_total"` // 0: not known
+	Cores       uint32 `json:"cores"`      // 0: not known
 }
 
 type groupJSON struct {
@@ -61,6 +68,7 @@ type groupJSON struct {
 	Term       int64         `json:"term"`
 	Replicas   []replicaJSON `json:"replicas"`
 	Shards     uint64        `json:"shards"`
+	Bytes      int64         `json:"bytes"` // of one replica, an estimate
 }
 
 type replicaJSON struct {
@@ -134,6 +142,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 		Moves:       report.Each(s.Moves, toMoveJSON),
 		WaitingFor:  report.Each(s.WaitingFor, plainText),
 		Warnings:    report.Each(s.Warnings, plainText),
+		Advice:      report.Each(s.Advice, plainText),
 		Level:       s.Level,
 		TxnWaits: report.Each(s.TxnWaits, func(w *flotillav1.TxnWait) txnWaitJSON {
 			since := time.Now().Add(-report.TxnWaited(w)).UTC().Format(time.RFC3339)
@@ -152,24 +161,34 @@ func toMoveJSON(m *flotillav1.Move) moveJSON {
 
 func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
 	return nodeJSON{
-		ID:         n.Node.GetId(),
-		Name:       n.Node.GetName(),
-		State:      n.Node.GetState(),
-		Zone:       n.Node.GetZone(),
-		Addr:       n.Node.GetAddr(),
-		GossipAddr: n.Node.GetGossipAddr(),
-		RespAddr:   n.Node.GetRespAddr(),
-		HTTPAddr:   n.Node.GetHttpAddr(),
-		Leaders:    n.Leaders,
-		Replicas:   n.Replicas,
-		Version:    n.Version,
-		Protocol:   n.Protocol,
-		Level:      n.Level,
+		ID:          n.Node.GetId(),
+		Name:        n.Node.GetName(),
+		State:       n.Node.GetState(),
+		Zone:        n.Node.GetZone(),
+		Addr:        n.Node.GetAddr(),
+		GossipAddr:  n.Node.GetGossipAddr(),
+		RespAddr:    n.Node.GetRespAddr(),
+		HTTPAddr:    n.Node.GetHttpAddr(),
+		Leaders:     n.Leaders,
+		Replicas:    n.Replicas,
+		Version:     n.Version,
+		Protocol:    n.Protocol,
+		Level:       n.Level,
+		StoredBytes: n.StoredBytes,
+		LedBytes:    n.LedBytes,
+		DiskFree:    n.DiskFree,
+		DiskTotal:   n.DiskTotal,
+		Cores:       n.Cores,
 	}
 }
 
 func toGroupJSON(g *flotillav1.GroupStatus) groupJSON {
+	bytes := int64(-1)
+	if g.Size != nil {
+		bytes = int64(g.Size.Bytes)
+	}
 	return groupJSON{
+		Bytes:      bytes,
 		ID:         g.Id,
 		LeaderNode: g.LeaderNode,
 		Term:       g.Term,

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -137,7 +138,7 @@ func printMoves(out io.Writer, moves []*flotillav1.Move) error {
 // rateText returns a move's rate, or "" if it is not known.
 func rateText(m *flotillav1.Move, now time.Time) string {
 	if r := rate(m, now); r > 0 {
-		return fmt.Sprintf(" at %s/s", sizeText(r))
+		return fmt.Sprintf(" at %s/s", bytesize.Text(r))
 	}
 	return ""
 }
@@ -159,23 +160,11 @@ func progress(m *flotillav1.Move) string {
 	case m.BytesDone < 0 && m.BytesTotal < 0:
 		return "-"
 	case m.BytesTotal < 0:
-		return sizeText(m.BytesDone)
+		return bytesize.Text(m.BytesDone)
 	case m.BytesDone < 0 || m.BytesDone >= m.BytesTotal:
-		return sizeText(m.BytesTotal)
+		return bytesize.Text(m.BytesTotal)
 	}
-	return fmt.Sprintf("%s of %s", sizeText(m.BytesDone), sizeText(m.BytesTotal))
-}
-
-func sizeText(bytes int64) string {
-	switch {
-	case bytes >= 1<<30:
-		return fmt.Sprintf("%.1f GiB", float64(bytes)/(1<<30))
-	case bytes >= 1<<20:
-		return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20))
-	case bytes >= 1<<10:
-		return fmt.Sprintf("%.1f KiB", float64(bytes)/(1<<10))
-	}
-	return fmt.Sprintf("%d B", bytes)
+	return fmt.Sprintf("%s of %s", bytesize.Text(m.BytesDone), bytesize.Text(m.BytesTotal))
 }
 
 // movesLook is how often a command that waits for moves asks for their state.

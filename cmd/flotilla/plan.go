@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -29,7 +30,8 @@ func newPlanCommand(g *globals) *cobra.Command {
 		Use:   "plan",
 		Short: "Show what a change would move, without changing anything",
 		Long: `Show which shards, replicas and leaders would move if nodes joined or failed, a
-node were drained, or groups were added or removed. Nothing is changed.
+node were drained, or groups were added or removed, and how many bytes would be
+copied. Nothing is changed. New nodes are assumed to be like the usual node.
 
 --what-if is required. --add-nodes and --lose can be combined with each other
 and with one of --drain, --add-groups and --remove-group.`,
@@ -125,18 +127,31 @@ type foresightJSON struct {
 	Leaders    []leaderChangeJSON  `json:"leaders"`
 	WaitingFor []string            `json:"waiting_for"`
 	Steps      []string            `json:"steps"`
+	// CopiedBytes counts all moves and new replicas, for each replica that gets them. All sizes are estimates.
+	CopiedBytes uint64           `json:"copied_bytes"`
+	Nodes       []nodeChangeJSON `json:"nodes"`
+}
+
+type nodeChangeJSON struct {
+	Node      uint64 `json:"node"`
+	Name      string `json:"name"`
+	Before    uint64 `json:"bytes_before"`
+	After     uint64 `json:"bytes_after"`
+	DiskTotal uint64 `json:"disk_total"` // 0: not known
 }
 
 type shardChangeJSON struct {
 	Shard uint64 `json:"shard"`
 	From  uint64 `json:"from"`
 	To    uint64 `json:"to"`
+	Bytes uint64 `json:"bytes"`
 }
 
 type replicaChangeJSON struct {
 	Group  uint64   `json:"group"`
 	Before []uint64 `json:"before"`
 	After  []uint64 `json:"after"`
+	Bytes  uint64   `json:"bytes"` // of one replica afterwards
 }
 
 type leaderChangeJSON struct {
@@ -148,13 +163,19 @@ type leaderChangeJSON struct {
 func toForesightJSON(f *flotillav1.Foresight) foresightJSON {
 	id := func(n uint64) uint64 { return n }
 	return foresightJSON{
-		Shards: report.Each(f.Shards, func(s *flotillav1.ShardChange) shardChangeJSON { return shardChangeJSON{s.Shard, s.From, s.To} }),
-		Replicas: report.Each(f.Replicas, func(r *flotillav1.ReplicaChange) replicaChangeJSON {
-			return replicaChangeJSON{r.Group, report.Each(r.Before, id), report.Each(r.After, id)}
+		Shards: report.Each(f.Shards, func(s *flotillav1.ShardChange) shardChangeJSON {
+			return shardChangeJSON{s.Shard, s.From, s.To, s.Bytes}
 		}),
-		Leaders:    report.Each(f.Leaders, func(l *flotillav1.LeaderChange) leaderChangeJSON { return leaderChangeJSON{l.Group, l.From, l.To} }),
-		WaitingFor: report.Each(f.WaitingFor, plainText),
-		Steps:      report.Each(f.Steps, plainText),
+		Replicas: report.Each(f.Replicas, func(r *flotillav1.ReplicaChange) replicaChangeJSON {
+			return replicaChangeJSON{r.Group, report.Each(r.Before, id), report.Each(r.After, id), r.Bytes}
+		}),
+		Leaders:     report.Each(f.Leaders, func(l *flotillav1.LeaderChange) leaderChangeJSON { return leaderChangeJSON{l.Group, l.From, l.To} }),
+		WaitingFor:  report.Each(f.WaitingFor, plainText),
+		Steps:       report.Each(f.Steps, plainText),
+		CopiedBytes: f.CopiedBytes,
+		Nodes: report.Each(f.Nodes, func(n *flotillav1.NodeChange) nodeChangeJSON {
+			return nodeChangeJSON{n.NodeId, n.Name, n.BytesBefore, n.BytesAfter, n.DiskTotal}
+		}),
 	}
 }
 
@@ -169,6 +190,9 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 		}
 	}
 	fmt.Fprintf(out, "%s, %s and %s would move\n", report.Counted(len(f.Shards), "shard"), report.Counted(replicas, "replica"), report.Counted(len(f.Leaders), "leader"))
+	if err := printNodeChanges(out, f); err != nil {
+		return err
+	}
 	if len(f.Shards) > 0 {
 		fmt.Fprintln(out)
 		if err := printShardChanges(out, f.Shards); err != nil {
@@ -208,6 +232,19 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 		fmt.Fprintf(out, "afterwards: %s\n", what)
 	}
 	return nil
+}
+
+// printNodeChanges prints how much would be copied, and what the nodes would store.
+func printNodeChanges(out io.Writer, f *flotillav1.Foresight) error {
+	if f.CopiedBytes == 0 {
+		return nil
+	}
+	fmt.Fprintf(out, "about %s would be copied\n\n", bytesize.Text(f.CopiedBytes))
+	t := newTable(out, "node", "name", "stores now", "stores then", "disk")
+	for _, n := range f.Nodes {
+		t.row(n.NodeId, n.Name, sizeCell(n.BytesBefore), sizeCell(n.BytesAfter), sizeCell(n.DiskTotal))
+	}
+	return t.flush()
 }
 
 func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {

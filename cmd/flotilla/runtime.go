@@ -22,12 +22,14 @@ func isServer(args []string) bool {
 }
 
 // tuneRuntime tunes Go's runtime for a server that syncs its disk all the time. Settings in
-// the environment win.
-func tuneRuntime() {
+// the environment win. It returns how many cores the process may use.
+func tuneRuntime() (cores int) {
+	cores = min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + diskProcs)
 	}
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)
 	}
+	return cores
 }

@@ -117,7 +117,7 @@ key. On a network that you trust, --insecure allows it.`,
 			if err := checkExposure(c.Context(), &options, insecure); err != nil {
 				return err
 			}
-			tuneRuntime()
+			options.Cores = tuneRuntime()
 			if how.stopDelay < 0 {
 				return usagef("--stop-delay %v: want 0 or more", how.stopDelay)
 			}

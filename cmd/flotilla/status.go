@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -100,6 +101,9 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		}
 		fmt.Fprintf(out, "warning: %s\n", what)
 	}
+	for _, what := range s.Advice {
+		fmt.Fprintf(out, "\nadvice: %s\n", what)
+	}
 	if next := nextLevel(s); next > 0 {
 		fmt.Fprintf(out, "\nall nodes support feature level %d: see flotilla upgrade status\n", next)
 	}
@@ -127,17 +131,20 @@ func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, versions bool) er
 	if versions {
 		columns = append(columns, "version", "protocol", "level")
 	}
-	t := newTable(out, columns...)
+	t := newTable(out, append(columns, "stored", "led")...)
 	for _, n := range nodes {
 		zone := cmp.Or(n.Node.GetZone(), "-")
 		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), known(n.Leaders), known(n.Replicas)}
 		if versions {
 			cells = append(cells, cmp.Or(n.Version, "-"), named(uint64(n.Protocol)), named(uint64(n.Level)))
 		}
-		t.row(cells...)
+		t.row(append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))...)
 	}
 	return t.flush()
 }
+
+// sizeCell is a size without a space, so that scripts can split a table at spaces.
+func sizeCell(bytes uint64) string { return strings.ReplaceAll(bytesize.Text(bytes), " ", "") }
 
 func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
 	t := newTable(out, "group", "leader", "term", "shards", "replicas (node:role, lag)")

@@ -30,6 +30,9 @@ func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequ
 		return printForesight(c.OutOrStdout(), answer.Foresight)
 	}
 	fmt.Fprintln(c.OutOrStdout(), say(answer))
+	if answer.GroupsFixed {
+		fmt.Fprintln(c.ErrOrStderr(), `flotilla: the number of groups is now fixed; "flotilla settings set groups auto" hands it back to the cluster`)
+	}
 	return nil
 }
 
@@ -45,7 +48,10 @@ func newAddGroupCommand(g *globals) *cobra.Command {
 shards to them from the other groups. Clients are served during the moves.
 
 The command does not wait for the moves; "flotilla move wait" does. More groups
-spread the load over more cores and disks.`,
+spread the load over more cores and disks.
+
+A cluster whose setting "groups" is auto adds groups by itself. This command and
+"flotilla group remove" change that setting to fixed.`,
 		Example: `  flotilla group add --dry-run
   flotilla group add 2 && flotilla move wait`,
 		Args: checkArgs,
@@ -139,7 +145,7 @@ func newDrainCommand(g *globals) *cobra.Command {
 		Short: "Move all replicas off a node, so that you can stop it",
 		Long: `Move all replicas and leaderships of NODE (id or name) to other nodes. The node
 keeps serving until they have moved, and no request fails. Enough other nodes
-must be up to hold the replicas.
+must be up to hold the replicas, and their disks must have room.
 
 The command does not wait for the replicas to move, unless you use --wait.
 "flotilla node list" shows how many are left. When there are none, stop the node

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -57,7 +58,7 @@ func readUsers(file io.Reader) ([]userChange, error) {
 		return nil, err
 	}
 	if len(content) > userFileBytesMax {
-		return nil, fmt.Errorf("the file has more than %s", sizeText(userFileBytesMax))
+		return nil, fmt.Errorf("the file has more than %s", bytesize.Text(userFileBytesMax))
 	}
 	text, err := textfile.Decode(content)
 	if err != nil {
@@ -78,7 +79,7 @@ func readUsers(file io.Reader) ([]userChange, error) {
 		}
 		changes, lineOf[c.name], size = append(changes, c), i+1, size+len(c.name)+len(stored)
 		if len(changes) > limits.UsersMax || size > limits.UsersBytesMax {
-			return nil, fmt.Errorf("line %d: a cluster has at most %d users, with %s of rules", i+1, limits.UsersMax, sizeText(limits.UsersBytesMax))
+			return nil, fmt.Errorf("line %d: a cluster has at most %d users, with %s of rules", i+1, limits.UsersMax, bytesize.Text(limits.UsersBytesMax))
 		}
 	}
 	return changes, nil

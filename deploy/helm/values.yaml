@@ -14,4 +14,4 @@ spread:
 # Used when the cluster is created, and ignored after that.
 copies: 3                # of all data; at most as many as nodes
 shards: 1024
-groups: 4
+groups: auto             # or a fixed number

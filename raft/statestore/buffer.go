@@ -97,6 +97,24 @@ func (s *buffers) of(key []byte) *buffer {
 	return b
 }
 
+// bytesOf returns the size of a replica's tables. It makes no buffer, because the replica may be gone.
+func (s *buffers) bytesOf(prefix []byte) (n int) {
+	s.mu.RLock()
+	b := s.all[[prefixBytes]byte(prefix)]
+	s.mu.RUnlock()
+	if b == nil {
+		return 0
+	}
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	for _, t := range []*table{b.table, b.older} {
+		if t != nil {
+			n += t.arena.used
+		}
+	}
+	return n
+}
+
 // forget removes the buffer of a replica that is gone. It must have been drained.
 func (s *buffers) forget(prefix []byte) {
 	s.mu.Lock()

@@ -21,6 +21,8 @@ type engine interface {
 	newInstall(lo, hi []byte) rawInstall
 	// estimateBytes is about how much room lo..hi takes in files.
 	estimateBytes(lo, hi []byte) (int64, error)
+	// bufferedBytes is the size of the latest commits to a replica, which are only in memory.
+	bufferedBytes(prefix []byte) int
 	// excise durably removes lo..hi.
 	excise(lo, hi []byte) error
 

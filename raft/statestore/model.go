@@ -204,6 +204,8 @@ func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{tree: e.model.readDurable(), lo: lo, hi: hi}, nil
 }
 
+func (e modelEngine) bufferedBytes([]byte) int { return 0 }
+
 func (e modelEngine) newBatch(r *Replica) rawBatch { return &modelBatch{engine: e, prefix: r.prefix} }
 
 func (e modelEngine) newView([]byte, []byte) (rawView, error) { return modelView{e.model.read()}, nil }

@@ -424,6 +424,8 @@ func (e *pebbleEngine) asyncFlush() error {
 	return nil
 }
 
+func (e *pebbleEngine) bufferedBytes(prefix []byte) int { return e.buffers.bytesOf(prefix) }
+
 func (e *pebbleEngine) level() uint32 { return e.claim.Level() }
 
 func (e *pebbleEngine) prepare(level uint32) error { return e.stop.Prepare(e.claim, level) }

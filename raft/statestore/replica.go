@@ -59,6 +59,10 @@ func (r *Replica) EstimateBytes(lo, hi []byte) (int64, error) {
 	return r.engine.estimateBytes(r.bounds(lo, hi))
 }
 
+// BufferedBytes returns the size of the latest commits, which are only in the write buffer. It includes values that
+// were overwritten since.
+func (r *Replica) BufferedBytes() int64 { return int64(r.engine.bufferedBytes(r.prefix)) }
+
 // View returns the current state. Only one goroutine may use it at a time. It
 // must be closed soon, because it keeps memory and files in use.
 func (r *Replica) View() (*View, error) {

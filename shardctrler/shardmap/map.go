@@ -19,6 +19,9 @@ type Map struct {
 	Nodes    []Node       // ascending by ID
 	Level    uint32       // feature level of the cluster; 0 and 1 are the same
 	Access   Access
+	// Settings of the cluster that nodes need. Both are 0 below feature level 4.
+	GroupReplicas uint32 // that each group but the config group should have
+	CopyRate      uint64 // bytes a second of the copies of each node; 0: the defaults
 }
 
 // Assignment says which group serves a shard.

@@ -20,6 +20,7 @@ const module = "github.com/flotilla-kv/flotilla/"
 var arrows = map[string][]string{
 	"examples/jobs":                {},
 	"api/flotilla/v1":              {},
+	"internal/base/bytesize":       {},
 	"internal/keys/access":         {"internal/base/keyname", "internal/base/limits", "internal/keys/catalog", "internal/keys/glob", "shardctrler/shardmap", "internal/keys/syntax"},
 	"internal/base/assert":         {},
 	"internal/etcd/store":          {"internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply"},
@@ -65,7 +66,7 @@ var arrows = map[string][]string{
 	"raft/transport":               {"internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
 	"raft/multiraft":               {"internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"shardctrler/shardmap":         {"internal/base/keyname", "raft"},
-	"shardctrler":                  {"internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "shardctrler/internal/topology"},
+	"shardctrler":                  {"internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "internal/base/bytesize", "shardctrler/internal/topology"},
 	"shardkv":                      {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/locks", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol"},
 	"client":                       {"internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog"},
 	"client/routing":               {"internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire"},
@@ -81,7 +82,7 @@ var arrows = map[string][]string{
 	"shardkv/internal/moves":         {"api/flotilla/v1", "internal/base/protocol", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/watches":       {"api/flotilla/v1", "internal/base/limits", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine"},
 	"shardkv/internal/wireform":      {"api/flotilla/v1", "shardctrler/shardmap", "shardkv/internal/machine"},
-	"shardctrler/internal/topology":  {"shardctrler/shardmap", "raft", "internal/base/protocol", "internal/base/limits"},
+	"shardctrler/internal/topology":  {"shardctrler/shardmap", "raft", "internal/base/protocol", "internal/base/limits", "internal/base/bytesize"},
 	"resp/internal/parser":           {"internal/base/limits", "internal/keys/syntax"},
 	"resp/internal/parsertest":       {},
 }

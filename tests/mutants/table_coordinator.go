@@ -100,5 +100,29 @@ func coordinatorMutants() []*mutant {
 			changes: in("shardctrler/internal/topology/plan_zones.go", "if from, to, ok := p.betterZone(q); ok {", "if from, to, ok := p.betterZone(q); ok && false {"),
 			killers: by("./tests/virtual", "TestTheConfigGroupIsSpreadOverZones"),
 		},
+		{
+			name:    "copies-ignore-room",
+			breaks:  "no copy fills a disk beyond the limit",
+			changes: in("shardctrler/internal/topology/planner.go", "p.at(node).roomNow() >= p.bytesOf(group)", "true"),
+			killers: by(topology, "TestAZoneIsAway"),
+		},
+		{
+			name:    "groups-do-not-wait",
+			breaks:  "nothing is copied while nodes are still joining",
+			changes: in("shardctrler/internal/topology/plan_regroup.go", "p.regrouping = true", "p.regrouping = false"),
+			killers: by(topology, "TestGroupsWaitForMoreNodes"),
+		},
+		{
+			name:    "estimates-believed",
+			breaks:  "small differences between estimates move no shards",
+			changes: in("shardctrler/internal/topology/sizes.go", "min(ratio, max(1, 2*ratio-2))", "ratio"),
+			killers: by(topology, "TestNoisyEstimatesMoveNothing"),
+		},
+		{
+			name:    "settings-not-stored",
+			breaks:  "a setting survives a restart",
+			changes: in("shardctrler/internal/topology/settings.go", "d.touched[recordKey{kind: recordSettings}] = true", ""),
+			killers: by(topology, "TestSettingsAreStored"),
+		},
 	}
 }

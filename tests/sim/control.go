@@ -411,6 +411,9 @@ func (n *node) askReports(r *leaderTerm) {
 			}
 			report := shardctrler.Report(o.id, shardctrler.OverMultiraft(o.host), o.kv, new(flotillav1.GetNodeReportRequest))
 			report.Ready = true
+			if w.machines != nil && o.control.current != nil {
+				w.machines.describe(o, report)
+			}
 			if o.levels.Highest() > oldRelease {
 				report.Protocol, report.Level = o.levels.Highest(), o.levels.Prepared()
 			}

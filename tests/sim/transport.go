@@ -26,7 +26,7 @@ func (n *node) life(of raft.NodeID) *transport.Liveness {
 	return l
 }
 
-// ping sends a ping to all other nodes, and checks which of them are silent.
+// ping sends a ping to the other nodes, and checks which of them are silent.
 func (n *node) ping() {
 	if n.host == nil {
 		return
@@ -36,10 +36,14 @@ func (n *node) ping() {
 		if o == n || o.id == 0 || o.wiped && n.lives[o.id] == nil {
 			continue
 		}
+		pings := n.w.machines == nil || n.w.machines.pings(n, o)
+		if !pings && !n.Alive(o.id) {
+			continue
+		}
 		l := n.life(o.id)
 		l.Expire(n.clock(), suspectAfter)
 		n.news(o.id, l)
-		if stuck {
+		if stuck || !pings {
 			continue
 		}
 		p, greeting := l.Next(n.clock(), n.wall()), n.greeting()

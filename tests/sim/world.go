@@ -118,17 +118,18 @@ const (
 
 // world is the whole simulation. It runs in one goroutine.
 type world struct {
-	options Options
-	profile profile
-	rollout rollout
-	txns    txnProfile
-	clocks  clockProfile
-	rng     *rand.Rand
-	now     time.Duration
-	events  eventQueue
-	trace   trace
-	counts  Counts
-	lives   int // of clients, so far
+	options  Options
+	profile  profile
+	rollout  rollout
+	txns     txnProfile
+	clocks   clockProfile
+	machines *machines // nil: nodes report what they have, and no disks
+	rng      *rand.Rand
+	now      time.Duration
+	events   eventQueue
+	trace    trace
+	counts   Counts
+	lives    int // of clients, so far
 
 	phase    phase
 	healedAt time.Duration

@@ -30,7 +30,9 @@ spec:
             - --server={{ include "flotilla.servers" . }}
             - --replicas={{ int .Values.copies }}
             - --shards={{ int .Values.shards }}
+            {{- if ne (toString .Values.groups) "auto" }}
             - --groups={{ int .Values.groups }}
+            {{- end }}
       containers:
         - name: finish
           {{- include "flotilla.container" . | nindent 10 }}

@@ -24,7 +24,8 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 
 // Encode returns m as a protobuf message, without the users.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
-	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level}
+	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
+		Replicas: m.GroupReplicas, CopyRate: m.CopyRate}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
 	w.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
@@ -67,6 +68,9 @@ func decode(w *flotillav1.ShardMap) *shardmap.Map {
 		Nodes:     make([]shardmap.Node, len(w.GetNodes())),
 		Level:     w.GetLevel(),
 		Access:    shardmap.Access{Revision: w.GetUsers().GetRevision(), Enforced: w.GetUsers().GetEnforced()},
+
+		GroupReplicas: w.GetReplicas(),
+		CopyRate:      w.GetCopyRate(),
 	}
 	for _, u := range w.GetUsers().GetUsers() {
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})

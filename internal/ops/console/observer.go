@@ -151,7 +151,7 @@ func nodesOf(s *flotillav1.ClusterStatus) map[uint64]Node {
 		about := n.GetNode()
 		nodes[about.GetId()] = Node{Name: about.GetName(), Zone: about.GetZone(), State: about.GetState(), Silent: n.DownSinceMs, Replaced: n.ReplacedAtMs,
 			Addr: about.GetAddr(), Resp: about.GetRespAddr(), HTTP: about.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
-			Disk: Disk{Free: int64(steady(0, n.DiskFree)), Total: int64(n.DiskTotal)}}
+			Disk: Disk{Free: int64(steady(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(steady(0, n.StoredBytes))}
 	}
 	return nodes
 }
@@ -193,7 +193,7 @@ func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, quorum bool) G
 		replicas = append(replicas, Replica{Node: r.NodeId, Role: r.Role, Lag: lag})
 	}
 	slices.SortFunc(replicas, func(a, b Replica) int { return cmp.Compare(a.Node, b.Node) })
-	return Group{Leader: g.LeaderNode, Quorum: quorum, Shards: g.Shards, Replicas: replicas}
+	return Group{Leader: g.LeaderNode, Quorum: quorum, Shards: g.Shards, Bytes: int64(steady(0, g.Size.GetBytes())), Replicas: replicas}
 }
 
 func withoutQuorum(s *flotillav1.ClusterStatus) map[uint64]bool {

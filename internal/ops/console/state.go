@@ -57,6 +57,7 @@ type Node struct {
 	Leaders  int64  `json:"leaders"`            // groups that it leads; -1: unknown
 	Replicas int64  `json:"replicas"`           // -1: unknown
 	Disk     Disk   `json:"disk,omitzero"`      // missing if unknown
+	Stored   int64  `json:"stored,omitempty"`   // bytes of its replicas, with two significant digits
 }
 
 // Disk is the file system with a node's data.
@@ -67,14 +68,15 @@ type Disk struct {
 
 // Group is a Raft group. Group 1 is the config group, which has no shards.
 type Group struct {
-	Leader   uint64    `json:"leader"` // node; 0: none
-	Quorum   bool      `json:"quorum"` // a majority of its replicas is on nodes that answer
-	Shards   uint64    `json:"shards"` // how many it serves
+	Leader   uint64    `json:"leader"`          // node; 0: none
+	Quorum   bool      `json:"quorum"`          // a majority of its replicas is on nodes that answer
+	Shards   uint64    `json:"shards"`          // how many it serves
+	Bytes    int64     `json:"bytes,omitempty"` // of one replica, with two significant digits
 	Replicas []Replica `json:"replicas"`
 }
 
 func (g Group) equal(o Group) bool {
-	return g.Leader == o.Leader && g.Quorum == o.Quorum && g.Shards == o.Shards && slices.Equal(g.Replicas, o.Replicas)
+	return g.Leader == o.Leader && g.Quorum == o.Quorum && g.Shards == o.Shards && g.Bytes == o.Bytes && slices.Equal(g.Replicas, o.Replicas)
 }
 
 // Replica is a member of a group.

@@ -35,7 +35,8 @@ type Life interface {
 	Stop()
 }
 
-// Shape has the arguments of flotilla init. 0 stands for the backend's default.
+// Shape has the arguments of flotilla init. 0 stands for the backend's default. The number of groups
+// is fixed until a test changes that with Set.
 type Shape struct{ Shards, Replicas, Groups int }
 
 // Node is what stays of a node between its starts. A test may change it while the node is down.

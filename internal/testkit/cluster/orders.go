@@ -53,6 +53,17 @@ func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 	return s
 }
 
+// Set is flotilla settings set.
+func (c *Cluster) Set(name, value string) {
+	c.t.Helper()
+	c.atAny(func(i int) error {
+		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+		defer cancel()
+		_, err := flotillav1.NewSettingsClient(c.Conn(i)).SetSetting(ctx, &flotillav1.SetSettingRequest{Name: name, Value: value})
+		return err
+	})
+}
+
 // ID returns the ID that the cluster has given to a node.
 func (c *Cluster) ID(i int) uint64 {
 	c.t.Helper()

@@ -49,12 +49,14 @@ var methods = map[string]need{
 	v1.Cluster_ListEvents_FullMethodName:    needStatus,
 	v1.Cluster_ListMoves_FullMethodName:     needStatus,
 	v1.Cluster_Explain_FullMethodName:       needStatus,
+	v1.Settings_GetSettings_FullMethodName:  needStatus,
 
 	v1.Cluster_Init_FullMethodName:          needChange,
 	v1.Cluster_MoveShard_FullMethodName:     needChange,
 	v1.Cluster_CancelMove_FullMethodName:    needChange,
 	v1.Cluster_ChangeCluster_FullMethodName: needChange,
 	v1.Upgrades_Upgrade_FullMethodName:      needChange,
+	v1.Settings_SetSetting_FullMethodName:   needChange,
 
 	v1.Backup_ReadState_FullMethodName: needBackup,
 	v1.Backup_ReadLog_FullMethodName:   needBackup,

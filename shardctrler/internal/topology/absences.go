@@ -18,13 +18,13 @@ type Absence struct {
 
 // Absences returns the nodes that are down.
 func (s *State) Absences() (absences []Absence) {
-	p := planner{state: s}
+	replaces := !s.tooManyDown()
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeDown {
 			continue
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
-		if !p.tooManyDown() && s.hasSpare(n.ID) {
+		if replaces && s.hasSpare(n.ID) {
 			a.ReplacedAt = a.Since + s.Policy.replaceAfter().Milliseconds()
 		}
 		absences = append(absences, a)
@@ -41,4 +41,21 @@ func (s *State) hasSpare(id raft.NodeID) bool {
 
 func hasMember(g Group, id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
+}
+
+// tooManyDown reports whether more than a third of the nodes are down. Then the cause
+// is probably not the machines, so nothing is replaced. An operator can remove nodes
+// that are lost for good.
+func (s *State) tooManyDown() bool {
+	down, all := 0, 0
+	for _, n := range s.Nodes {
+		switch n.State {
+		case shardmap.NodeRemoved:
+			continue
+		case shardmap.NodeDown:
+			down++
+		}
+		all++
+	}
+	return down > max(1, all/3)
 }

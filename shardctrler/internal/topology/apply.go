@@ -69,6 +69,8 @@ func (d *draft) apply(c Command) any {
 		return d.order(c, func() any { return outcome(d.raiseLevel(c)) })
 	case RecoverGroup:
 		return d.order(c, func() any { return outcome(d.recoverGroup(c)) })
+	case Set:
+		return d.order(c, func() any { return outcome(d.set(c)) })
 	case PutUser:
 		return outcome(d.putUser(c))
 	case DeleteUsers:
@@ -151,6 +153,8 @@ func (d *draft) commitOne(o Operation) error {
 		return d.setPreferred(o, body)
 	case Reassign:
 		return d.reassign(o, body)
+	case Rebalance:
+		return d.commitRebalance(o, body)
 	case NoteEffect:
 		return d.noteEffect(o, body)
 	case Settle:

@@ -39,6 +39,8 @@ const (
 	tagEnforce
 	tagSigned
 	tagNoteRestore
+	// From feature level 4 on.
+	tagSet
 )
 
 // Likewise for the body of an operation.
@@ -55,6 +57,7 @@ const (
 	tagNoteEffect
 	tagRecover
 	tagSettle
+	tagRebalance // from feature level 4 on
 )
 
 // EncodeCommand is what is proposed for v.
@@ -91,6 +94,9 @@ func (c *codec) command(tag byte, v Command) Command {
 			}
 			c.fields(&v.ClusterID, &v.Shards, &v.Replicas, &v.Groups, &v.ReplaceAfter)
 			c.registration(&v.First)
+			if v.Level >= protocol.Level4 {
+				c.fields(&v.AutoGroups)
+			}
 		})
 	case tagRegister, tagRegisterAt:
 		return coded(v, func(v *Register) {
@@ -165,6 +171,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return coded(v, c.signed)
 	case tagNoteRestore:
 		return coded(v, func(v *NoteRestore) { c.reason(&v.Told) })
+	case tagSet:
+		return coded(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
 	}
 	c.failTag("a command", tag)
 	return nil
@@ -238,7 +246,7 @@ func (c *codec) body(tag byte, v Body) Body {
 	case tagReassign:
 		return coded(v, func(v *Reassign) {
 			c.fields(&v.Config)
-			list(c, &v.Shards, func(s *Reassigned) { c.fields(&s.Shard, &s.To) })
+			list(c, &v.Shards, c.reassigned)
 			c.fields(&v.Expected.Group, &v.Expected.Weight)
 		})
 	case tagNoteEffect:
@@ -247,12 +255,21 @@ func (c *codec) body(tag byte, v Body) Body {
 		return coded(v, func(v *Recover) { c.fields(&v.Group, &v.Node, &v.Replica, &v.Epoch, &v.Floor) })
 	case tagSettle:
 		return coded(v, func(v *Settle) { c.fields(&v.Group) })
+	case tagRebalance:
+		return coded(v, func(v *Rebalance) {
+			c.fields(&v.Config)
+			list(c, &v.Add, c.newGroup)
+			c.fields(&v.Remove)
+			list(c, &v.Shards, c.reassigned)
+		})
 	}
 	c.failTag("an operation", tag)
 	return nil
 }
 
 func (c *codec) newGroup(g *NewGroup) { c.fields(&g.Nodes, &g.Preferred) }
+
+func (c *codec) reassigned(r *Reassigned) { c.fields(&r.Shard, &r.To) }
 
 func (c *codec) member(m *shardmap.Member) {
 	c.fields(&m.Replica, &m.Node)

@@ -34,6 +34,7 @@ func everyCommand() []Command {
 			{ID: 6, Body: DestroyGroup{Group: 9}},
 			{ID: 7, Body: SetPreferred{Group: 9, Node: 300}},
 			{ID: 8, Body: Reassign{Config: 4, Shards: []Reassigned{{Shard: 3, To: 2}, {Shard: 700, To: 5}}, Expected: Expectation{Group: 2, Weight: 1 << 40}}},
+			{ID: 12, Body: Rebalance{Config: 4, Add: []NewGroup{{Nodes: []raft.NodeID{1}, Preferred: 1}}, Remove: []raft.GroupID{300}, Shards: []Reassigned{{Shard: 3, To: 2}}}},
 			{ID: 10, Body: Recover{Group: 3, Node: 300, Replica: 4, Epoch: 1 << 40, Floor: 9}},
 			{ID: 11, Body: Settle{Group: 300}},
 			{ID: 9, Decision: 77, Body: NoteEffect{Config: 4, Has: 1 << 33, Others: 5}},
@@ -56,6 +57,8 @@ func everyCommand() []Command {
 		PutUser{Name: "app", Rules: "on\n~*", Before: 300, Told: "on ~*"},
 		DeleteUsers{Names: []string{"a", "b"}},
 		Enforce{On: true},
+		Set{Name: SettingLeaderZone, Number: 300, Text: "b"},
+		Init{ClusterID: "c", Shards: 1024, Replicas: 3, Groups: 4, First: r, Level: 4, AutoGroups: true},
 		NoteRestore{Told: "backup b"},
 		Signed{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
 	}

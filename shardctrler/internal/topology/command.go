@@ -24,6 +24,7 @@ type Init struct {
 	ReplaceAfter uint64 // see Policy
 	First        Registration
 	Level        uint32 // feature level that the cluster begins with; 0: 1
+	AutoGroups   bool   // see Policy; ignored below feature level 4
 }
 
 // Register adds a node and gives it an ID. A node whose random ID is known keeps its

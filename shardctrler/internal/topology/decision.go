@@ -47,6 +47,8 @@ func (d *Decision) size() int {
 			size += 32 * len(b.Members)
 		case Reassign:
 			size += 16 * len(b.Shards)
+		case Rebalance:
+			size += 16*len(b.Shards) + 64*len(b.Add)
 		}
 	}
 	return size

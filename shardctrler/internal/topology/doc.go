@@ -43,6 +43,22 @@
 //   - The config group grows from 1 to 3 and from 3 to 5 voters: learners first, then
 //     one joint step. It shrinks only if an operator drains or removes nodes.
 //
+// # The planner
+//
+// A plan first builds an index of the cluster (layout.go), with the size of each shard (sizes.go) and the room
+// on each disk (disks.go). Then each step decides one thing:
+//
+//	plan_regroup.go   how many groups there are
+//	plan_moves.go     which moves of shards start
+//	plan_replicas.go  which replicas a group lacks, or has too many
+//	plan_zones.go     which replicas move to another zone
+//	plan_spread.go    which replicas move to an emptier disk
+//	plan_leaders.go   which nodes lead
+//	plan_load.go      which shards leave a busy group
+//	plan_bytes.go     which shards leave a large group
+//
+// No step depends on the small differences that a later one makes, so the cluster comes to rest.
+//
 // # Where to add things
 //
 // A new command needs a type in command.go, a tag in codec_command.go and a case in
@@ -79,12 +95,13 @@
 //	19 StallMove    move u, stalled b
 //	20 RaiseLevel   level u, prepared node u*, by t
 //	21 Register     highest level of the node u, then as 2; from level 2 on
-//	22 Init         level u, then as 1; for a cluster that begins with level 2 or higher
+//	22 Init         level u, then as 1; for a cluster that begins with level 2 or higher. From level 4 on, then auto groups b
 //	23 PutUser      name t, rules t, revision before u, told t; this and the following from level 3 on
 //	24 DeleteUsers  name t*
 //	25 Enforce      on b
 //	26 Signed       user t, then the tag and the fields of another command
 //	27 NoteRestore  told t
+//	28 Set          name t, number u, text t; from level 4 on
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
@@ -101,6 +118,7 @@
 //	  10 NoteEffect       config u, has u, others u
 //	  11 Recover          group u, node u, replica u, epoch u, floor u
 //	  12 Settle           group u
+//	  13 Rebalance        config u, (node u*, preferred u)*, removed group u*, (shard u, group u)*; from level 4 on
 //
 // The key of a record is its kind (1 byte) and an id (8 bytes, big-endian). The host
 // stores the applied index in the same batch.
@@ -120,5 +138,6 @@
 //	'f' 0          feature level u; from level 2 on
 //	'a' 0          revision of the users u, enforced b; from level 3 on
 //	'p' user       id u, name t, rules t, revision u; likewise
+//	't' 0          auto groups b, paused b, copy rate u, leader zone t; from level 4 on
 //	'u' group      in doubt: id u, members b, flags b (1 settled, 2 told), missing shard u*, shard to remake u*
 package topology

@@ -199,11 +199,11 @@ func configsKept(shards int) int {
 
 // assigned returns the owners that a new config is made from. At level 1 there are none if the
 // config group was recovered from before its first config, so the new one has none either.
-func (d *draft) assigned() []raft.GroupID {
-	if d.Has(protocol.Level2) {
-		return d.owners()
+func (s *State) assigned() []raft.GroupID {
+	if s.Has(protocol.Level2) {
+		return s.owners()
 	}
-	return d.Config().Owners
+	return s.Config().Owners
 }
 
 // dropQueued cancels the moves that have not begun and whose shard is now assigned to

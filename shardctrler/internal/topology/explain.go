@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -89,7 +90,10 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	} else if at.Group != assigned {
 		x.fact("its move is not planned yet: at most %d moves are planned at a time", movesMax)
 	}
-	p := &planner{state: s, observed: o}
+	p := newPlanner(s, o)
+	if bytes := p.sizes.bytes[shard]; bytes > 0 {
+		x.fact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usual))
+	}
 	own, home := x.load(s, p, shard)
 	has := make(map[raft.GroupID]int)
 	for _, g := range config.Owners {
@@ -118,7 +122,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 			c.con("it has %d shards, and its share is %d", n, quota[g.ID])
 		default:
 			c.pro("it has %d shards, and its share would be %d", n, quota[g.ID])
-			c.con("shards are rebalanced only when groups are added or removed, or when one group has far more load than the others")
+			c.con("shards move only when groups are added or removed, or when loads or sizes differ clearly")
 		}
 		seen, heard := p.group(g.ID)
 		switch {
@@ -184,14 +188,16 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		return nil, Invalidf("there is no group %d; the groups are %s", id, groupsText(s.Groups))
 	}
 	x := &Explanation{Subject: subjectGroup(id)}
-	p := &planner{state: s, observed: o}
-	p.live = p.liveSites()
+	p := newPlanner(s, o)
 	want := int(s.Policy.Replicas)
 	if id == raft.ConfigGroup {
 		x.fact("it is the config group: it has 3 replicas if there are 3 nodes, and 5 if there are 5")
 		want = len(g.Members)
 	}
 	x.fact("its members (replica@node) are %s (membership epoch %d); it should have %d replicas", membersText(g.Members), g.Epoch, want)
+	if use := p.of(id); use.served > 0 {
+		x.fact("its %d shards take about %s on each disk, of %s in the cluster", use.shards, bytesize.Text(use.served), bytesize.Text(p.bytes))
+	}
 	if g.Leaving {
 		x.fact("it is being removed; it still has %d shards", len(s.ShardsOf(id)))
 	}
@@ -223,17 +229,11 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		n, _ := s.node(m.Node)
 		zones[n.Zone]++
 	}
-	load := make(map[raft.NodeID]int)
-	for _, other := range s.replicaGroups() {
-		for _, m := range other.Members {
-			load[m.Node]++
-		}
-	}
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
-		x.Candidates = append(x.Candidates, p.explainNode(g, n, zones, load, picked[n.ID]))
+		x.Candidates = append(x.Candidates, p.explainNode(g, n, zones, picked[n.ID]))
 	}
 	x.events(s)
 	return x, nil
@@ -241,7 +241,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 
 // explainNode lists what speaks for and against a node as the place of a replica of the
 // group. picked: the next plan puts one there.
-func (p *planner) explainNode(g Group, n Node, zones map[string]int, load map[raft.NodeID]int, picked bool) Candidate {
+func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool) Candidate {
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 	c.Chosen = i >= 0
@@ -250,10 +250,10 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, load map[ra
 		c.con("it is being drained")
 	case n.State == shardmap.NodeDown:
 		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.Policy.replaceAfter())
-	case !isSite(p.live, n.ID):
+	case !p.isLive(n.ID):
 		c.con("it does not respond")
 	}
-	if n.State == shardmap.NodeDown && p.tooManyDown() {
+	if n.State == shardmap.NodeDown && p.tooManyDown {
 		c.pro("more than a third of the nodes are down, so nothing is replaced")
 	}
 	switch others := zones[n.Zone]; {
@@ -267,40 +267,28 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, load map[ra
 	default:
 		c.pro("zone %q has no replica of the group", n.Zone)
 	}
-	most := 0
-	for _, m := range g.Members {
-		most = max(most, load[m.Node])
-	}
+	has := p.holdsText(n.ID)
+	const order = "zones with the fewest replicas of the group come first, then nodes with the fewest replicas for the size of their disks"
+	fullest := slices.MaxFunc(g.Members, func(a, b shardmap.Member) int { return p.fuller(a.Node, b.Node) }).Node
 	switch {
 	case c.Chosen:
-		c.pro("it has a replica of the group, and %d replicas in all; replicas move only to nodes with at least two fewer", load[n.ID])
+		c.pro("it has a replica of the group, and %s in all; replicas move only to nodes that are clearly emptier", has)
 		if g.Members[i].Learner {
 			c.pro("the replica is a learner, and votes when it has caught up")
 		}
 	case picked:
-		c.pro("it gets the next replica: zones with the fewest replicas of the group come first, then nodes with the fewest replicas; this node has %d", load[n.ID])
-	case p.lacks(g):
-		c.con("another node gets the next replica: zones with the fewest replicas of the group come first, then nodes with the fewest replicas; this node has %d", load[n.ID])
-	case load[n.ID]+2 <= most:
-		c.pro("it has %d replicas in all, and a node of the group has %d", load[n.ID], most)
+		c.pro("it gets the next replica: %s; this node has %s", order, has)
+	case p.isLive(n.ID) && p.described(n.ID) && !p.hasRoom(n.ID, g.ID):
+		c.con("the group needs %s, and the disk has room for %s until it is %.0f %% full",
+			bytesize.Text(p.bytesOf(g.ID)), bytesize.Text(max(0, p.at(n.ID).room())), 100*fillMax)
+	case p.lacks(g) > 0:
+		c.con("another node gets the next replica: %s; this node has %s", order, has)
+	case evens(p.at(fullest), p.at(n.ID), max(1, p.of(g.ID).replica)):
+		c.pro("it has %s, and a node of the group has %s", has, p.holdsText(fullest))
 	default:
-		c.con("it has %d replicas in all; replicas move only from nodes with at least two more, and the nodes of the group have at most %d", load[n.ID], most)
+		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", has, p.holdsText(fullest))
 	}
 	return c
-}
-
-// lacks reports whether a group has fewer healthy replicas than it should have.
-func (p *planner) lacks(g Group) bool {
-	good, want := 0, int(p.state.Policy.Replicas)
-	for _, m := range g.Members {
-		if p.keeps(m.Node) {
-			good++
-		}
-	}
-	if g.ID == raft.ConfigGroup {
-		want = len(g.Members)
-	}
-	return good < want
 }
 
 // ExplainNode says which replicas and leaderships a node has, and why not more or
@@ -311,8 +299,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		return nil, Invalidf("there is no node %d", id)
 	}
 	x := &Explanation{Subject: subjectNode(id)}
-	p := &planner{state: s, observed: o}
-	p.live = p.liveSites()
+	p := newPlanner(s, o)
 	zone := ""
 	if n.Zone != "" {
 		zone = fmt.Sprintf(" in zone %q", n.Zone)
@@ -332,12 +319,19 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	}
 	x.fact("it has replicas of these groups: %s", listText(has))
 	x.fact("it leads these groups: %s; it is the preferred leader of: %s", listText(leads), listText(shouldLead))
+	if at := p.at(id); at.capacity > 0 {
+		x.fact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
+			bytesize.Text(at.stored), bytesize.Text(max(0, at.room())), 100*fillMax, at.cores)
+	}
+	if s.Policy.Paused {
+		x.fact("balancing is off, so replicas and leaders move only for repairs and orders")
+	}
 	switch heard := p.heard(id); {
 	case n.State == shardmap.NodeDraining && len(has) > 0:
 		x.fact("it is being drained: each replica leaves when one on another node has caught up")
 	case n.State == shardmap.NodeDraining:
 		x.fact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
-	case n.State == shardmap.NodeDown && p.tooManyDown():
+	case n.State == shardmap.NodeDown && p.tooManyDown:
 		x.fact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
 	case n.State == shardmap.NodeDown && heard.Silent < s.Policy.replaceAfter():
 		x.fact("it has been down for %v; its replicas are replaced after %v", heard.Silent.Round(time.Second), s.Policy.replaceAfter())
@@ -348,7 +342,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		c := Candidate{ID: uint64(site.ID), Chosen: site.ID == id}
 		other, _ := s.node(site.ID)
 		c.Name = other.Name
-		c.pro("it has %d replicas, not counting the config group", site.Load)
+		c.pro("it has %s, not counting the config group", p.holdsText(site.ID))
 		x.Candidates = append(x.Candidates, c)
 	}
 	x.events(s)

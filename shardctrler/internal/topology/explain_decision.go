@@ -113,6 +113,9 @@ func orderText(order []byte) string {
 		return fmt.Sprintf("group recover %d --from %d", c.Group, c.Node)
 	case RemakeShard:
 		return fmt.Sprintf("shard remake %d", c.Shard)
+	case Set:
+		policy, _ := Policy{}.with(c)
+		return fmt.Sprintf("settings set %s %s", c.Name, policy.Setting(c.Name))
 	case RaiseLevel:
 		return "upgrade finish"
 	}
@@ -127,7 +130,7 @@ func (x *Explanation) inputs(then scene) {
 			continue
 		}
 		text := fmt.Sprintf("%d %v", n.ID, n.State)
-		if heard := (&planner{observed: then.observed}).heard(n.ID); heard.Silent > 0 {
+		if heard := then.observed.node(n.ID); heard.Silent > 0 {
 			text += fmt.Sprintf(" (silent for %v)", heard.Silent.Round(time.Second))
 		}
 		nodes = append(nodes, text)
@@ -325,6 +328,10 @@ func (x *Explanation) parts(then scene, d *Decision) {
 			for _, moved := range b.Shards[:min(len(b.Shards), explainedParts)] {
 				add(explainReassigned(then.state, then.observed, moved, o.Reason), nil)
 			}
+		case Rebalance:
+			if len(b.Add) > 0 {
+				add(placesOf(then.state, AddGroups{Groups: b.Add}), nil)
+			}
 		case ChangeMembership, TransferLeader, SetPreferred:
 			g := groupOf(b)
 			add(ExplainGroup(then.state, then.observed, g))
@@ -341,7 +348,7 @@ func (x *Explanation) parts(then scene, d *Decision) {
 // explainReassigned says why the balancing of loads chose a group for a shard.
 func explainReassigned(then *State, o Observed, moved Reassigned, reason string) *Explanation {
 	x := &Explanation{Subject: subjectShard(moved.Shard)}
-	p, from := &planner{state: then, observed: o}, then.Shards[moved.Shard].Group
+	p, from := newPlanner(then, o), then.Shards[moved.Shard].Group
 	x.fact("it was assigned from group %d to group %d: %s", from, moved.To, reason)
 	x.load(then, p, moved.Shard)
 	for _, g := range then.replicaGroups() {
@@ -365,10 +372,12 @@ func explainReassigned(then *State, o Observed, moved Reassigned, reason string)
 // placesOf says why new groups were placed on their nodes.
 func placesOf(then *State, order AddGroups) *Explanation {
 	x := &Explanation{Subject: "the nodes of the new groups"}
-	x.fact("replicas go to the nodes with the fewest replicas, and those of a group to different zones if possible")
+	x.fact("replicas go to the nodes with the fewest replicas for the size of their disks, and those of a group to different zones if possible")
 	has := make(map[raft.NodeID]int)
-	for _, g := range order.Groups {
-		x.fact("one group is placed on nodes %v", g.Nodes)
+	for i, g := range order.Groups {
+		if i < explainedOperations {
+			x.fact("one group is placed on nodes %v", g.Nodes)
+		}
 		for _, id := range g.Nodes {
 			has[id]++
 		}

@@ -65,15 +65,15 @@ func (d *draft) checkCreate(c CreateGroups) error {
 	return nil
 }
 
-func (d *draft) checkNewGroup(g NewGroup) error {
-	if uint64(len(g.Nodes)) != d.Policy.Replicas {
-		return Invalidf("a group of %d replicas: the policy is %d", len(g.Nodes), d.Policy.Replicas)
+func (s *State) checkNewGroup(g NewGroup) error {
+	if uint64(len(g.Nodes)) != s.Policy.Replicas {
+		return Invalidf("a group of %d replicas: the policy is %d", len(g.Nodes), s.Policy.Replicas)
 	}
 	if g.Preferred != 0 && !slices.Contains(g.Nodes, g.Preferred) {
 		return Invalidf("node %d cannot lead a group of nodes %v", g.Preferred, g.Nodes)
 	}
 	for i, id := range g.Nodes {
-		n, ok := d.node(id)
+		n, ok := s.node(id)
 		if !ok || n.State != shardmap.NodeUp {
 			return Stalef("node %d is not up any more", id)
 		}
@@ -114,6 +114,7 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 			return Added{}, err
 		}
 	}
+	d.fixGroups()
 	var added Added
 	for _, g := range c.Groups {
 		added.Groups = append(added.Groups, d.createGroup(g, false))
@@ -128,18 +129,17 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	return added, nil
 }
 
-// Join returns the command that adds n groups on the live nodes with the fewest
-// replicas. It is refused if config is not the latest; 0 means any.
+// Join returns the command that adds n groups on the emptiest live nodes.
+// It is refused if config is not the latest; 0 means any.
 func Join(s *State, seen Observed, n int, config shardmap.ConfigNum) (Command, error) {
-	sites := (&planner{state: s, observed: seen}).liveSites()
-	want := int(s.Policy.Replicas)
-	if len(sites) < want {
-		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(sites), want)
+	p := newPlanner(s, seen)
+	if want := int(s.Policy.Replicas); len(p.live) < want {
+		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.live), want)
 	}
 	if n <= 0 || n > groupsAddedMax {
 		return nil, Invalidf("%d groups: want 1 to %d at once", n, groupsAddedMax)
 	}
-	return AddGroups{Groups: placeGroups(sites, n, want), Config: config}, nil
+	return AddGroups{Groups: p.placeGroups(n), Config: config}, nil
 }
 
 func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
@@ -154,6 +154,7 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	case len(d.servingGroups()) == 1:
 		return Left{}, Invalidf("group %d is the last group that takes shards: add another one first with `flotilla group add`", c.Group)
 	}
+	d.fixGroups()
 	g.Leaving = true
 	d.putGroup(g)
 	reason := fmt.Sprintf("an operator removes group %d", c.Group)

@@ -50,15 +50,9 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	if len(r.Shards) == 0 || len(r.Shards) > reassignsMax {
 		return Invalidf("%d shards to be reassigned: it must be 1 to %d", len(r.Shards), reassignsMax)
 	}
-	owners, serving := slices.Clone(d.assigned()), d.servingGroups()
-	for _, s := range r.Shards {
-		if uint64(s.Shard) >= uint64(len(owners)) || !slices.Contains(serving, s.To) {
-			return Stalef("shard %d cannot go to group %d", s.Shard, s.To)
-		}
-		if _, pinned := slices.BinarySearch(config.Pinned, s.Shard); pinned {
-			return Stalef("shard %d is pinned", s.Shard)
-		}
-		owners[s.Shard] = s.To
+	owners, err := d.reassigned(r.Shards, d.servingGroups())
+	if err != nil {
+		return err
 	}
 	d.addConfig(o.Reason, owners, config.Pinned)
 	d.Configs[len(d.Configs)-1].Expected = r.Expected

@@ -2,7 +2,12 @@
 
 package topology
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
 
 // Property tests draw more cases here, because only the quick targets of the Makefile limit them.
 
@@ -18,3 +23,35 @@ func TestLongPlansInAnyHistory(t *testing.T)           { TestPlansInAnyHistory(t
 func TestLongForesee(t *testing.T)                     { TestForesee(t) }
 func TestLongANodeMoreCopiesNothingTwice(t *testing.T) { TestANodeMoreCopiesNothingTwice(t) }
 func TestLongCrashReplayAndSnapshot(t *testing.T)      { TestCrashReplayAndSnapshot(t) }
+
+func TestLongAYearOf200Nodes(t *testing.T) {
+	for seed := range uint64(3) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { liveAYear(t, seed, 200, 16384) })
+	}
+}
+
+func TestLongYearsOfSmallClusters(t *testing.T) {
+	for seed := range uint64(40) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { liveAYear(t, 100+seed, 8+int(seed), 1024) })
+	}
+}
+
+// TestLongClustersOfAnySizeAreEven: each size is reached by growing, by a change of replicas, and by shrinking.
+func TestLongClustersOfAnySizeAreEven(t *testing.T) {
+	for n := 15; n <= 48; n++ {
+		all := machines(n+9, "abc", 2, 100*gb)
+		f := newFleet(t, auto(1024), 10*gb, all[:3])
+		f.join(all[3:n]...)
+		f.settle()
+		f.checkEven(fmt.Sprint(n, " nodes"))
+		for _, replicas := range []uint64{5, 3} {
+			f.must(Set{Name: SettingReplicas, Number: replicas})
+			f.settle()
+			f.checkEven(fmt.Sprint(n, " nodes with ", replicas, " replicas"))
+		}
+		f.join(all[n:]...)
+		f.settle()
+		f.shrinkTo(raft.NodeID(n))
+		f.checkEven(fmt.Sprint("down to ", n, " nodes"))
+	}
+}

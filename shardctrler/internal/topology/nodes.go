@@ -3,8 +3,8 @@ package topology
 import (
 	"fmt"
 	"slices"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -19,6 +19,10 @@ func (d *draft) init(c Init) (Registered, error) {
 	d.ClusterID = c.ClusterID
 	d.Policy = Policy{Replicas: c.Replicas, Groups: c.Groups, ReplaceAfter: c.ReplaceAfter}
 	d.setLevel(c.Level)
+	if c.AutoGroups && d.Has(protocol.Level4) {
+		d.Policy.AutoGroups = true
+		d.touched[recordKey{kind: recordSettings}] = true
+	}
 	d.resetShards(int(c.Shards))
 	d.LastNode, d.LastGroup = 1, raft.ConfigGroup
 	d.putNode(Node{Registration: c.First, ID: d.LastNode, State: shardmap.NodeUp, Since: d.Time})
@@ -273,16 +277,4 @@ func (d *draft) quorumsWithout(n Node) error {
 		}
 	}
 	return nil
-}
-
-// replaceAfter is how long a node must have been silent before its replicas are replaced,
-// unless the policy says otherwise.
-const replaceAfter = 5 * time.Minute
-
-// replaceAfter returns the time of the policy, or the default.
-func (p Policy) replaceAfter() time.Duration {
-	if p.ReplaceAfter == 0 {
-		return replaceAfter
-	}
-	return time.Duration(p.ReplaceAfter) * time.Millisecond
 }

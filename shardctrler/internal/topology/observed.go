@@ -17,6 +17,25 @@ type Observed struct {
 	// Quiet is how long no config was made and no shard moved, as far as is known here.
 	// Loads that were measured earlier no longer apply.
 	Quiet time.Duration
+	// Steady is how long no node has joined, was drained or was removed, as far as is known here.
+	Steady time.Duration
+}
+
+// node returns what is observed of a node. A node that is not observed counts as neither alive nor silent.
+func (o *Observed) node(id raft.NodeID) ObservedNode {
+	i, ok := slices.BinarySearchFunc(o.Nodes, id, func(n ObservedNode, id raft.NodeID) int { return cmp.Compare(n.ID, id) })
+	if !ok {
+		return ObservedNode{ID: id}
+	}
+	return o.Nodes[i]
+}
+
+func (o *Observed) group(id raft.GroupID) (ObservedGroup, bool) {
+	i, ok := slices.BinarySearchFunc(o.Groups, id, func(g ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) })
+	if !ok {
+		return ObservedGroup{}, false
+	}
+	return o.Groups[i], true
 }
 
 // ObservedNode says whether a node responds.
@@ -28,6 +47,9 @@ type ObservedNode struct {
 	// Ready: its last report said that it serves everything it should. A node that
 	// is starting or stopping is not ready.
 	Ready bool
+	// Cores are those that it may use; 0: it has not reported yet.
+	Cores uint64
+	Disk  Disk
 }
 
 // ObservedGroup is a group as its leader reports it.
@@ -48,7 +70,13 @@ type ObservedGroup struct {
 	Measured time.Duration
 	Over     time.Duration
 	Loads    []ShardLoad
+	// Cooling: it was hot less than CoolFor ago.
+	Cooling bool
+	Size    GroupSize
 }
+
+// Hot reports whether the group has long had far more load than the others.
+func (g ObservedGroup) Hot() bool { return g.Over >= loadSettle }
 
 // ObservedMember is a member as its leader sees it.
 type ObservedMember struct {

@@ -15,163 +15,101 @@ type Site struct {
 	Load int // replicas it has
 }
 
-// pickSites chooses n different nodes for a group that already has replicas in the
-// sites taken. It prefers the zone with the fewest replicas of the group, then the node
-// with the lowest load, then the lowest ID. It returns fewer if there are not enough.
-func pickSites(sites, taken []Site, n int) []Site {
-	inZone := make(map[string]int)
-	has := make(map[raft.NodeID]bool)
-	for _, s := range taken {
-		inZone[s.Zone]++
-		has[s.ID] = true
-	}
-	var picked []Site
-	for len(picked) < n {
-		best := -1
-		for i, s := range sites {
-			if has[s.ID] {
-				continue
-			}
-			if best < 0 || cheaper(s, sites[best], inZone) {
-				best = i
-			}
-		}
-		if best < 0 {
+func isAmong(sites []Site, id raft.NodeID) bool {
+	return slices.ContainsFunc(sites, func(s Site) bool { return s.ID == id })
+}
+
+// pickSites chooses n different nodes for a group that already has replicas in the sites taken. It prefers the
+// zone with the fewest replicas of the group, then the node that comes first by compare, then the lowest ID.
+// compare also gets the sites that are chosen so far. It returns fewer if there are not enough.
+func pickSites(sites, taken []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
+	chosen, inZone := slices.Clone(taken), zonesOf(taken)
+	open := slices.Clone(sites)
+	for range n {
+		open = slices.DeleteFunc(open, func(s Site) bool { return isAmong(chosen, s.ID) })
+		if len(open) == 0 {
 			break
 		}
-		s := sites[best]
-		picked = append(picked, s)
-		inZone[s.Zone]++
-		has[s.ID] = true
+		best := slices.MinFunc(open, func(a, b Site) int {
+			if a.Zone != b.Zone && inZone[a.Zone] != inZone[b.Zone] {
+				return cmp.Compare(inZone[a.Zone], inZone[b.Zone])
+			}
+			return cmp.Or(compare(a, b, chosen), cmp.Compare(a.ID, b.ID))
+		})
+		chosen = append(chosen, best)
+		inZone[best.Zone]++
 	}
-	return picked
+	return chosen[len(taken):]
 }
 
-// cheaper reports whether a is a better place for a replica than b.
-func cheaper(a, b Site, inZone map[string]int) bool {
-	return cmp.Or(cmp.Compare(inZone[a.Zone], inZone[b.Zone]), cmp.Compare(a.Load, b.Load), cmp.Compare(a.ID, b.ID)) < 0
+// emptier orders nodes by how full they would be with another replica.
+func (l *layout) emptier(a, b Site) int {
+	first, second := l.at(a.ID), l.at(b.ID)
+	return cmp.Or(falseFirst(first.overfull(), second.overfull()), cmp.Compare(first.fill(1), second.fill(1)))
 }
 
-// placeGroups chooses the nodes of n new groups. It counts each new replica as load, so
-// that the nodes of a zone end within one replica of each other. There must be at least
-// as many sites as replicas.
-func placeGroups(sites []Site, n, replicas int) []NewGroup {
-	sites = slices.Clone(sites)
-	groups := make([]NewGroup, 0, n)
-	for range n {
-		var g NewGroup
-		for _, s := range pickSites(sites, nil, replicas) {
-			g.Nodes = append(g.Nodes, s.ID)
-			i := slices.IndexFunc(sites, func(o Site) bool { return o.ID == s.ID })
-			sites[i].Load++
+// placeGroups chooses the nodes of n new groups, and counts their replicas in the layout. There must be at
+// least as many live nodes as replicas.
+func (p *planner) placeGroups(n int) []NewGroup {
+	partners, e := make(partners), p.newElection()
+	for _, g := range p.state.replicaGroups() {
+		if !g.Leaving {
+			partners.add(p.of(g.ID).nodes)
+			e.led[g.Preferred]++
 		}
-		groups = append(groups, g)
 	}
-	members := make([][]raft.NodeID, len(groups))
-	for i, g := range groups {
-		members[i] = g.Nodes
+	compare := func(a, b Site, chosen []Site) int {
+		if order := p.emptier(a, b); order != 0 {
+			return order
+		}
+		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
-	for i, leader := range preferLeaders(members, make([]raft.NodeID, n)) {
+	groups := make([]NewGroup, n)
+	for i := range groups {
+		for _, s := range pickSites(p.live, nil, int(p.state.Policy.Replicas), compare) {
+			groups[i].Nodes = append(groups[i].Nodes, s.ID)
+			p.at(s.ID).add(1, 1)
+		}
+		partners.add(groups[i].Nodes)
+		e.add(p.inLeaderZone(groups[i].Nodes), 0)
+	}
+	e.fill()
+	e.even()
+	for i, leader := range e.leaders {
 		groups[i].Preferred = leader
 	}
 	return groups
 }
 
-// preferLeaders chooses a leader for each group among its nodes, as evenly as the
-// memberships allow and with few changes. A leader that is not among the nodes of its
-// group is replaced. Then the busiest node passes leaderships on, over other groups if
-// necessary, as long as it can reach a node that leads at least two fewer. If there is
-// no such path, no choice is more even.
-func preferLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeID {
-	e := &election{groups: groups, leaders: slices.Clone(leaders), led: make(map[raft.NodeID]int)}
-	for g, nodes := range groups {
-		for _, n := range nodes {
-			e.led[n] += 0
-		}
-		if slices.Contains(nodes, e.leaders[g]) {
-			e.led[e.leaders[g]]++
-		} else {
-			e.leaders[g] = 0
-		}
-	}
-	for g := range groups {
-		if e.leaders[g] == 0 && len(groups[g]) > 0 {
-			e.leaders[g] = e.idlest(groups[g])
-			e.led[e.leaders[g]]++
-		}
-	}
-	for e.improve() {
-	}
-	return e.leaders
-}
+// partners has for each node those that share a group with it.
+type partners map[raft.NodeID]map[raft.NodeID]bool
 
-// election is the state of preferLeaders.
-type election struct {
-	groups  [][]raft.NodeID
-	leaders []raft.NodeID
-	led     map[raft.NodeID]int
-}
+// partnersWanted is how many partners a node should have. With few, they alone take over its work and rebuild
+// its replicas if it fails. With many, it sends many pings.
+const partnersWanted = 12
 
-// idlest returns the node that leads the fewest groups, and the lowest ID among equals.
-func (e *election) idlest(nodes []raft.NodeID) raft.NodeID {
-	return slices.MinFunc(nodes, func(a, b raft.NodeID) int {
-		return cmp.Or(cmp.Compare(e.led[a], e.led[b]), cmp.Compare(a, b))
-	})
-}
-
-// improve moves one leadership to a node that leads at least two fewer, over the
-// shortest chain of groups. It reports whether there was such a chain.
-func (e *election) improve() bool {
-	nodes := make([]raft.NodeID, 0, len(e.led))
-	for n := range e.led {
-		nodes = append(nodes, n)
-	}
-	slices.SortFunc(nodes, func(a, b raft.NodeID) int {
-		return cmp.Or(cmp.Compare(e.led[b], e.led[a]), cmp.Compare(a, b))
-	})
-	for _, from := range nodes {
-		if e.shift(from) {
-			return true
+func (p partners) add(group []raft.NodeID) {
+	for _, a := range group {
+		if p[a] == nil {
+			p[a] = make(map[raft.NodeID]bool)
 		}
-	}
-	return false
-}
-
-// shift searches breadth-first from one node. Each step goes through a group that the
-// node leads to another node of that group.
-func (e *election) shift(from raft.NodeID) bool {
-	through := map[raft.NodeID]int{from: -1} // the group by which a node was reached
-	for queue := []raft.NodeID{from}; len(queue) > 0; queue = queue[1:] {
-		at := queue[0]
-		if e.led[at]+2 <= e.led[from] {
-			e.pass(from, at, through)
-			return true
-		}
-		for g, leader := range e.leaders {
-			if leader != at {
-				continue
-			}
-			for _, next := range e.groups[g] {
-				if _, seen := through[next]; !seen {
-					through[next] = g
-					queue = append(queue, next)
-				}
+		for _, b := range group {
+			if a != b {
+				p[a][b] = true
 			}
 		}
 	}
-	return false
 }
 
-// pass moves a leadership along the chain that shift has found.
-func (e *election) pass(from, to raft.NodeID, through map[raft.NodeID]int) {
-	e.led[from]--
-	e.led[to]++
-	for at := to; at != from; {
-		g := through[at]
-		before := e.leaders[g]
-		e.leaders[g] = at
-		at = before
+// cost counts the sites that a node should not share another group with: partners while both want more, and
+// strangers after that.
+func (p partners) cost(id raft.NodeID, sites []Site) (cost int) {
+	for _, s := range sites {
+		if wantMore := max(len(p[id]), len(p[s.ID])) < partnersWanted; p[id][s.ID] == wantMore {
+			cost++
+		}
 	}
+	return cost
 }
 
 // balanceShards assigns the shards to groups (ascending, at least one), so that the

@@ -10,22 +10,36 @@ import (
 // reasons. It depends on its arguments only. When everything planned has been committed
 // and carried out, it returns nothing.
 func Plan(s *State, o Observed) []Operation {
+	operations, _ := PlanWithNotes(s, o)
+	return operations
+}
+
+// Notes are what the planner cannot mend by itself, for operators.
+type Notes struct {
+	Warnings []string // what will do harm
+	Advice   []string // what would make the cluster work better
+}
+
+// PlanWithNotes is Plan with the planner's notes.
+func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	if !s.Initialised() {
-		return nil
+		return nil, Notes{}
 	}
-	p := &planner{state: s, observed: o, pending: s.groupsWithPending()}
-	p.live = p.liveSites()
+	p := newPlanner(s, o)
 	p.nodeStates()
 	p.createGroups()
 	p.births()
-	p.replicas()
-	p.preferences()
-	p.leaders()
-	p.moves()
-	p.destroy()
-	p.balanceLoad()
-	p.askDoubted()
-	return p.operations
+	if !p.regroup() { // all that follows depends on the groups
+		p.moves()
+		p.replicas()
+		p.preferences()
+		p.leaders()
+		p.destroy()
+		p.balanceLoad()
+		p.balanceBytes()
+		p.askDoubted()
+	}
+	return p.operations, p.notes
 }
 
 // nodeStates records which nodes went down or came back.

@@ -27,17 +27,13 @@ func (p *planner) createGroups() {
 	if len(s.replicaGroups()) > 0 || len(s.Configs) > 0 {
 		return
 	}
-	sites := slices.Clone(p.live)
-	if uint64(len(sites)) < s.Policy.Replicas {
+	if uint64(len(p.live)) < s.Policy.Replicas {
 		return
 	}
-	for i := range sites {
-		sites[i].Load = 0 // replicas of the config group do not count
-	}
-	groups := placeGroups(sites, int(s.Policy.Groups), int(s.Policy.Replicas))
+	groups := p.placeGroups(int(s.Policy.Groups))
 	p.add(CreateGroups{Groups: groups, Owners: firstOwners(len(s.Shards), len(groups))},
 		"enough nodes are up (%d): create %d groups of %d replicas for %d shards",
-		len(sites), len(groups), s.Policy.Replicas, len(s.Shards))
+		len(p.live), len(groups), s.Policy.Replicas, len(s.Shards))
 }
 
 // firstOwners spreads shards evenly over n groups, which it names by their index.
@@ -83,7 +79,7 @@ func (p *planner) births() {
 // destroy deletes the groups that are being removed and have no shards left.
 func (p *planner) destroy() {
 	for _, g := range p.state.replicaGroups() {
-		if !g.Leaving || len(p.state.ShardsOf(g.ID)) > 0 || p.state.Unsettled(g.ID) && !p.state.accounted() {
+		if !g.Leaving || p.of(g.ID).shards > 0 || p.state.Unsettled(g.ID) && !p.state.accounted() {
 			continue
 		}
 		if !slices.ContainsFunc(p.state.Moves, func(m Move) bool { return m.Active() && (m.From == g.ID || m.To == g.ID) }) {

@@ -1,8 +1,10 @@
 package topology
 
 import (
+	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -33,7 +35,7 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 	if g.Preferred == 0 || seen.Leader == 0 || seen.Leader == g.Preferred || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
 		return false
 	}
-	if !isSite(p.live, g.Preferred) || !p.heard(g.Preferred).Ready {
+	if !p.isLive(g.Preferred) || !p.heard(g.Preferred).Ready {
 		return false
 	}
 	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {
@@ -44,34 +46,84 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 // preferences chooses other preferred leaders if the present ones cannot lead, or to
 // spread leaders more evenly.
 func (p *planner) preferences() {
+	e, hot := p.newElection(), p.hotGroups()
 	var groups []Group
-	var nodes [][]raft.NodeID
-	var leaders []raft.NodeID
 	for _, g := range p.state.replicaGroups() {
-		if !g.Born {
-			continue
-		}
-		var able []raft.NodeID
-		for _, m := range g.Members {
-			if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp {
-				able = append(able, m.Node)
-			}
-		}
-		if len(able) == 0 {
-			continue
-		}
-		leader := g.Preferred
-		if seen, known := p.group(g.ID); known && !slices.Contains(able, leader) {
+		able := p.couldLead(g)
+		leader, stays := g.Preferred, slices.Contains(able, g.Preferred)
+		if seen, known := p.group(g.ID); known && !stays {
 			leader = seen.Leader
 		}
-		groups, nodes, leaders = append(groups, g), append(nodes, able), append(leaders, leader)
-	}
-	set := 0
-	for i, to := range preferLeaders(nodes, leaders) {
-		if g := groups[i]; to != g.Preferred && set < preferencesMax {
-			set++
-			p.prefers[g.ID] = true
-			p.add(SetPreferred{Group: g.ID, Node: to}, "spread leaders evenly over the nodes that are up; node %d was preferred before", g.Preferred)
+		switch {
+		case len(able) == 0 || g.Leaving && stays:
+		case !g.Born || hot[g.ID] > 0 && stays:
+			e.led[g.Preferred] += max(1, hot[g.ID])
+		default:
+			groups = append(groups, g)
+			e.add(able, leader)
 		}
 	}
+	e.fill()
+	if p.balances() {
+		e.even()
+	}
+	for i, to := range e.leaders {
+		if g := groups[i]; to != g.Preferred && len(p.prefers) < preferencesMax {
+			p.prefers[g.ID] = true
+			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.leadersText(), g.Preferred)
+		}
+	}
+}
+
+func (p *planner) leadersText() string {
+	if zone := p.state.Policy.LeaderZone; zone != "" {
+		return fmt.Sprintf("spread leaders evenly over the nodes that are up, in zone %q if possible", zone)
+	}
+	return "spread leaders evenly over the nodes that are up"
+}
+
+func (p *planner) newElection() *election {
+	return newElection(func(id raft.NodeID) float64 { return p.at(id).cores })
+}
+
+// couldLead returns the nodes among which the preferred leader of a group is chosen.
+func (p *planner) couldLead(g Group) (able []raft.NodeID) {
+	for _, m := range g.Members {
+		if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp {
+			able = append(able, m.Node)
+		}
+	}
+	return p.inLeaderZone(able)
+}
+
+// inLeaderZone returns those of the nodes that are in the zone for leaders; all if none is.
+func (p *planner) inLeaderZone(nodes []raft.NodeID) []raft.NodeID {
+	zone := p.state.Policy.LeaderZone
+	if zone == "" {
+		return nodes
+	}
+	if there := slices.DeleteFunc(slices.Clone(nodes), func(id raft.NodeID) bool { return p.at(id).zone != zone }); len(there) > 0 {
+		return there
+	}
+	return nodes
+}
+
+// hotGroups returns the groups that have long had far more load than the others, with how many times the
+// others' mean they have. Their leaders get fewer other groups.
+func (p *planner) hotGroups() map[raft.GroupID]float64 {
+	if !p.state.Has(protocol.Level4) || !slices.ContainsFunc(p.observed.Groups, ObservedGroup.Hot) {
+		return nil
+	}
+	hot, others, sum := make(map[raft.GroupID]float64), 0, 0.0
+	for _, g := range p.observed.Groups {
+		if load := float64(loadAt(p.state, g)); g.Hot() {
+			hot[g.ID] = load
+		} else if g.ID != raft.ConfigGroup {
+			others, sum = others+1, sum+load
+		}
+	}
+	for id := range hot {
+		hot[id] /= max(sum/float64(max(1, others)), loadWorth/loadOver)
+	}
+	return hot
 }

@@ -20,28 +20,33 @@ const (
 	loadOver     = 1.25             // times the mean of the groups: a group with more has too much
 	loadGain     = 0.10             // of what the busiest group has: by so much the most must become less
 	loadLeast    = 0.001            // of the mean: a shard with less is not moved
-	loadAlone    = 0.02             // of the load of a hot shard's group: if its other shards have less together, they stay
+	loadAlone    = 0.2              // of the load of a hot shard's group: if its other shards have less together, they stay
 	reassignsMax = 256              // at once; the rest follows when these have settled
 )
+
+// atRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
+func (p *planner) atRest() bool {
+	s := p.state
+	moves := len(p.routes) > 0 || len(s.MovingShards()) > 0
+	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettle || moves || len(p.operations) > 0 || !p.balances() {
+		return false
+	}
+	return !slices.ContainsFunc(s.replicaGroups(), func(g Group) bool {
+		seen, _ := p.group(g.ID)
+		return !g.Leaving && (!g.Born || seen.Leader == 0 || seen.Measured < loadSettle)
+	})
+}
 
 // balanceLoad moves shards away from groups that have far more load than the others.
 func (p *planner) balanceLoad() {
 	s := p.state
-	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettle || len(s.MovingShards()) > 0 || len(p.operations) > 0 {
+	if !p.atRest() {
 		return
 	}
-	config, groups, owners := s.Config(), s.servingGroups(), s.owners()
-	for shard, at := range s.Shards {
-		if at.Group != owners[shard] {
-			return
-		}
-	}
+	config, groups := s.Config(), s.servingGroups()
 	b := &loadBalance{weights: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placed)}
 	for _, id := range groups {
-		seen, known := p.group(id)
-		if g, _ := s.Group(id); !known || !g.Born || seen.Leader == 0 || seen.Measured < loadSettle {
-			return
-		}
+		seen, _ := p.group(id)
 		for _, l := range ownLoads(s.Shards, id, seen.Loads) {
 			b.weights[id] += l.weight()
 			if _, pinned := slices.BinarySearch(config.Pinned, l.Shard); !pinned {
@@ -63,7 +68,11 @@ func (p *planner) balanceLoad() {
 			config.Num, e.Group, e.Weight, has, others)
 		return
 	}
-	b.lasting = func(id raft.GroupID) bool { seen, _ := p.group(id); return seen.Over >= loadSettle }
+	b.lasting = func(id raft.GroupID) bool { seen, _ := p.group(id); return seen.Hot() }
+	// It may get all shards of another group.
+	b.hasRoom = func(to, from raft.GroupID) bool {
+		return p.mayAssign(p.of(from).nodes, p.of(to).nodes, p.of(from).served)
+	}
 	b.balance(groups)
 	if len(b.moved) > 0 {
 		expected := Expectation{b.reliefs[0].group, b.weights[b.reliefs[0].group]}
@@ -105,6 +114,7 @@ type loadBalance struct {
 	moved   []Reassigned
 	most    int // limit of moved
 	lasting func(raft.GroupID) bool
+	hasRoom func(to, from raft.GroupID) bool
 
 	reliefs []relief // the group with the highest load first
 }
@@ -142,9 +152,10 @@ func (b *loadBalance) balance(groups []raft.GroupID) {
 		if r.before < loadWorth || float64(r.before) <= loadOver*float64(r.mean) {
 			break
 		}
-		if whole := r; b.lasting(r.group) && b.trial(len(b.shards)).relieve(&whole, open) {
+		takers := slices.DeleteFunc(slices.Clone(open), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
+		if whole := r; b.lasting(r.group) && len(takers) > 1 && b.trial(len(b.shards)).relieve(&whole, takers) {
 			tried := b.trial(b.most) // the rest follows when these have settled
-			tried.relieve(&r, open)
+			tried.relieve(&r, takers)
 			r.shards = len(tried.moved) - len(b.moved)
 			b.weights, b.shards, b.moved = tried.weights, tried.shards, tried.moved
 			b.reliefs = append(b.reliefs, r)

@@ -1,15 +1,20 @@
 package topology
 
-import "github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+import (
+	"cmp"
+	"slices"
 
-// moves starts moves of shards that are not in the group that the config assigns them
-// to.
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// moves starts moves of shards that are not in the group that the config assigns them to.
 func (p *planner) moves() {
 	s := p.state
 	if len(s.Configs) == 0 {
 		return
 	}
-	config, owners := s.Config(), s.owners()
 	moving, missing, stalled := s.MovingShards(), s.missing(), s.stalledGroups()
 	under := 0
 	for _, m := range moving {
@@ -17,24 +22,81 @@ func (p *planner) moves() {
 			under++
 		}
 	}
+	var due []dueMove
+	for _, r := range p.routes {
+		to, exists := s.Group(r.to)
+		if r.from == 0 || !exists || s.Unsettled(r.from) || s.Unsettled(r.to) || stalled[r.from] || stalled[r.to] {
+			continue
+		}
+		if !to.Born || p.leavesDrained(to) {
+			p.giving[r.from] = p.giving[r.from] || p.allLive(to)
+			continue
+		}
+		for _, shard := range r.shards {
+			if _, is := moving[shard]; is {
+				p.giving[r.from] = true
+			} else if !missing[shard] {
+				due = append(due, dueMove{shard, r})
+			}
+		}
+	}
 	if under > movesMax/2 {
-		return // so that many moves are one decision, not many
+		under = movesMax // so that many moves are one decision, not many
 	}
-	for i, at := range s.Shards {
-		if under >= movesMax {
-			return
-		}
-		shard, to := shardmap.ShardID(i), owners[i]
-		if at.Group == 0 || at.Group == to || missing[shard] || s.Unsettled(at.Group) || s.Unsettled(to) || stalled[at.Group] || stalled[to] {
+	p.startMoves(due, movesMax-under)
+}
+
+// dueMove is a move that could start if there is room.
+type dueMove struct {
+	shard shardmap.ShardID
+	*route
+}
+
+// startMoves starts a number of moves, as far as the disks have room.
+func (p *planner) startMoves(due []dueMove, most int) {
+	slices.SortFunc(due, func(a, b dueMove) int { return cmp.Compare(a.shard, b.shard) })
+	config := p.state.Config()
+	blocked, blockedBytes := 0, int64(0)
+	for _, m := range due {
+		bytes := p.sizes.bytes[m.shard]
+		if slices.ContainsFunc(m.gainers, func(n *nodeUse) bool { return n.roomNow() < bytes }) {
+			blocked, blockedBytes = blocked+1, blockedBytes+bytes
 			continue
 		}
-		if _, is := moving[shard]; is {
+		p.giving[m.from] = true
+		if most == 0 {
 			continue
 		}
-		if g, ok := s.Group(to); !ok || !g.Born {
-			continue
+		most--
+		for _, n := range m.gainers {
+			n.moving += bytes
 		}
-		p.add(StartMove{Shard: shard, From: at.Group, To: to, Generation: at.Generation}, "config %d: %s", config.Num, config.Reason)
-		under++
+		p.add(StartMove{Shard: m.shard, From: m.from, To: m.to, Generation: p.state.Shards[m.shard].Generation},
+			"config %d: %s", config.Num, config.Reason)
 	}
+	if blocked > 0 {
+		p.warn("%d shards with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
+			blocked, bytesize.Text(blockedBytes), 100*fillMax)
+	}
+}
+
+// leavesDrained reports whether a group has a replica on a drained node, and can move it. Shards wait for
+// that, because they would be copied twice.
+func (p *planner) leavesDrained(g Group) bool {
+	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return p.draining(m.Node) }) {
+		return false
+	}
+	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) ||
+		slices.ContainsFunc(p.live, func(s Site) bool { return !hasMember(g, s.ID) && p.hasRoom(s.ID, g.ID) })
+}
+
+// draining reports whether a node is being drained, and serves.
+func (p *planner) draining(id raft.NodeID) bool {
+	n, _ := p.state.node(id)
+	return n.State == shardmap.NodeDraining
+}
+
+// allLive reports whether all nodes of a group respond.
+func (p *planner) allLive(g Group) bool {
+	return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !p.heard(m.Node).Alive })
 }

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -20,16 +21,6 @@ const (
 	preferencesMax = 64 // that one plan changes
 )
 
-// placing is what a plan knows about the replicas.
-type placing struct {
-	load     map[raft.NodeID]int   // replicas of each node after all pending changes, without the config group's
-	incoming map[raft.NodeID]int   // replicas that each node is receiving
-	changes  int                   // pending membership changes
-	lacking  bool                  // a group has fewer healthy replicas than it should
-	quiet    []quietGroup          // that need no change
-	prefers  map[raft.GroupID]bool // whose preferred leader this plan changes
-}
-
 // quietGroup is a group that needs no change, so one of its replicas may move to a node
 // with fewer.
 type quietGroup struct {
@@ -38,42 +29,21 @@ type quietGroup struct {
 	leader raft.NodeID
 }
 
-// replicas gives each group the replicas that it should have, and then evens out the
-// numbers of replicas of the nodes.
+// replicas gives each group the replicas that it should have, and then evens out the zones and the disks.
 func (p *planner) replicas() {
-	p.placing = placing{load: make(map[raft.NodeID]int), incoming: make(map[raft.NodeID]int), prefers: make(map[raft.GroupID]bool)}
-	ordered := make(map[raft.GroupID][]shardmap.Member)
-	for _, o := range p.state.Operations {
-		if c, ok := o.Body.(ChangeMembership); ok {
-			ordered[c.Group] = c.Members
-			p.changes++
-		}
-	}
-	soon := func(g Group) []shardmap.Member {
-		if members, changes := ordered[g.ID]; changes {
-			return members
-		}
-		return g.Members
-	}
-	for _, g := range p.state.Groups {
-		for _, m := range soon(g) {
-			if g.ID != raft.ConfigGroup {
-				p.load[m.Node]++
-			}
-			if m.Learner {
-				p.incoming[m.Node]++
-			}
-		}
-	}
-	for _, g := range p.state.Groups {
+	for _, g := range p.state.replicaGroups() {
 		if p.pending[g.ID] {
-			p.expect(g, soon(g))
+			p.expect(g)
 		}
 	}
 	for _, g := range p.state.Groups {
 		p.groupReplicas(g)
 	}
-	if !p.lacking {
+	if len(p.roomless) > 0 {
+		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
+			IDsText(p.roomless), 100*fillMax)
+	}
+	if p.balances() {
 		p.rezone()
 		p.spread()
 	}
@@ -81,12 +51,9 @@ func (p *planner) replicas() {
 
 // expect subtracts the replica that will make room for a learner in a pending change,
 // so that no other group gives up a replica on the same node.
-func (p *planner) expect(g Group, members []shardmap.Member) {
-	if g.ID == raft.ConfigGroup {
-		return
-	}
+func (p *planner) expect(g Group) {
 	var in, kept []ObservedMember
-	for _, m := range members {
+	for _, m := range p.of(g.ID).members {
 		if m.Learner {
 			in = append(in, ObservedMember{Member: m})
 		} else if p.keeps(m.Node) {
@@ -95,8 +62,22 @@ func (p *planner) expect(g Group, members []shardmap.Member) {
 	}
 	if len(in) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
 		out, _ := p.outFor(in[0], kept)
-		p.load[out.Node]--
+		p.release(g.ID, out.Node)
 	}
+}
+
+// lacks returns how many more healthy replicas a group should have, counting learners.
+func (p *planner) lacks(g Group) int {
+	want := int(p.state.Policy.Replicas)
+	if g.ID == raft.ConfigGroup {
+		want = len(g.Members)
+	}
+	for _, m := range g.Members {
+		if p.keeps(m.Node) {
+			want--
+		}
+	}
+	return max(0, want)
 }
 
 // keeps reports whether a node keeps the replicas that it has.
@@ -106,26 +87,9 @@ func (p *planner) keeps(id raft.NodeID) bool {
 	case !ok || n.State == shardmap.NodeRemoved || n.Drain:
 		return false
 	case n.State == shardmap.NodeDown:
-		return p.tooManyDown() || p.heard(id).Silent < p.state.Policy.replaceAfter()
+		return p.tooManyDown || p.heard(id).Silent < p.state.Policy.replaceAfter()
 	}
 	return true
-}
-
-// tooManyDown reports whether more than a third of the nodes are down. Then the cause
-// is probably not the machines, so nothing is replaced. An operator can remove nodes
-// that are lost for good.
-func (p *planner) tooManyDown() bool {
-	down, all := 0, 0
-	for _, n := range p.state.Nodes {
-		switch n.State {
-		case shardmap.NodeRemoved:
-			continue
-		case shardmap.NodeDown:
-			down++
-		}
-		all++
-	}
-	return down > max(1, all/3)
 }
 
 // groupReplicas plans the next step of a group, if it needs one.
@@ -136,17 +100,19 @@ func (p *planner) groupReplicas(g Group) {
 	}
 	voters, learners := splitMembers(seen.Members)
 	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keeps(m.Node) })
-	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return m.Stalled || !isSite(p.live, m.Node) || g.gone(m.Replica) })
+	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return m.Stalled || !p.isLive(m.Node) || g.gone(m.Replica) })
 	size := p.wantedSize(g, voters)
 	if len(voters) == 0 || size == 0 {
 		return // no healthy voter is left: an operator has to recover the group
 	}
 	switch need := size - len(kept); {
+	case need > 0 && len(learners) == 0 && p.mayEndFirst(g, voters, size):
 	case need > 0:
-		p.lacking = p.lacking || g.ID != raft.ConfigGroup
 		p.fill(g, seen, voters, kept, usable[:min(len(usable), need)], size)
+	case need < 0 && g.ID != raft.ConfigGroup:
+		p.shrink(g, seen, kept, size)
 	case len(usable) > 0 && g.ID != raft.ConfigGroup:
-		p.swap(g, seen, kept, usable, size)
+		p.swap(g, seen, kept, usable[0])
 	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
 		p.swapConfig(g, seen, kept, usable[0])
 	case len(kept) < len(voters) || len(learners) > 0:
@@ -157,6 +123,40 @@ func (p *planner) groupReplicas(g Group) {
 	case !g.Leaving:
 		p.quiet = append(p.quiet, quietGroup{g, voters, seen.Leader})
 	}
+}
+
+// mayEndFirst reports whether a group lacks replicas only because nodes are drained, and may be removed
+// before these need to leave.
+func (p *planner) mayEndFirst(g Group, voters []ObservedMember, size int) bool {
+	return g.ID != raft.ConfigGroup && !p.hasLost(voters) && len(voters) >= size && (p.regrouping || g.Leaving && p.giving[g.ID])
+}
+
+// hasLost reports whether one of the voters is on a node that is lost.
+func (p *planner) hasLost(voters []ObservedMember) bool {
+	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keeps(m.Node) && !p.draining(m.Node) })
+}
+
+// shrink removes the voters that a group has too many: first those that do not respond, then those in the
+// zone with the most, then those on the fullest nodes. The leader stays if it can.
+func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int) {
+	p.lacking = true
+	if p.changes >= changesMax {
+		return
+	}
+	leader := seen.Leader
+	if _, could := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Node != g.Preferred })); could {
+		leader = g.Preferred
+	}
+	for len(kept) > size {
+		inZone := zonesOf(p.sitesOf(kept))
+		out := slices.MaxFunc(kept, func(a, b ObservedMember) int {
+			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]),
+				falseFirst(a.Node != leader, b.Node != leader), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		})
+		p.release(g.ID, out.Node)
+		kept = without(kept, out)
+	}
+	p.replaceVoters(g, seen, kept, nil, fmt.Sprintf("groups should have %d replicas", size))
 }
 
 // wantedSize returns how many voters a group should have.
@@ -196,16 +196,23 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 // learners on live nodes, no more than it needs.
 func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
-	if missing > 0 {
-		takers := slices.DeleteFunc(p.receivers(), func(s Site) bool {
-			return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool { return m.Node == s.ID })
-		})
-		picked := pickSites(takers, p.sitesOf(append(slices.Clone(kept), usable...)), missing)
+	takers := p.takers(g.ID, seen.Members)
+	// Balancing waits for repairs, but not for those that cannot be done.
+	p.lacking = p.lacking || g.ID != raft.ConfigGroup && len(usable)+len(takers) > 0
+	if missing > 0 && len(takers) == 0 && p.informed && len(p.live) >= len(seen.Members)+missing-(len(voters)-len(kept)) {
+		p.roomless = append(p.roomless, g.ID)
+	}
+	if missing > 0 && p.changes < changesMax {
+		if g.ID == raft.ConfigGroup || p.hasLost(voters) { // it must not wait for the best node
+			takers = slices.DeleteFunc(takers, p.busy)
+		}
+		picked := p.pickNow(takers, p.sitesOf(append(slices.Clone(kept), usable...)), missing)
 		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
 			return // it grows by two voters at once, or not at all
 		}
 		if len(picked) > 0 {
-			p.addLearners(g, voters, usable, picked, "group %d has %d of %d healthy replicas: add learners", g.ID, len(kept), size)
+			p.addLearners(g, voters, usable, picked, "group %d%s has %d of %d healthy replicas: add learners",
+				g.ID, p.sizeText(g.ID), len(kept), size)
 			return
 		}
 	}
@@ -235,46 +242,6 @@ func (p *planner) badness(id raft.NodeID) int {
 	return 2
 }
 
-// swap completes what rezone or spread began: a learner replaces a voter in a zone that
-// has too many, or else the voter on the node with the most replicas. If that no longer
-// improves anything, the learner is removed.
-func (p *planner) swap(g Group, seen ObservedGroup, kept, usable []ObservedMember, size int) {
-	in := usable[:1]
-	out, better := p.outFor(in[0], kept)
-	if out.Node == 0 || p.load[out.Node] < p.load[in[0].Node] && !better || len(kept) > size {
-		p.load[in[0].Node]--
-		p.replaceVoters(g, seen, kept, nil, "the nodes have become even, so the learner is not needed")
-		return
-	}
-	p.load[out.Node]--
-	if !caughtUp(in) {
-		return
-	}
-	still := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Replica == out.Replica })
-	p.replaceVoters(g, seen, still, in, "the learner has caught up")
-}
-
-// outFor returns the voter that a learner replaces: one in a zone that has too many,
-// then on the node with the most replicas; zero if there is none. better reports
-// whether the zones become more even.
-func (p *planner) outFor(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
-	to := p.sitesOf([]ObservedMember{in})[0]
-	may := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool {
-		return !p.maySwap(quietGroup{voters: kept}, p.sitesOf([]ObservedMember{m})[0], to)
-	})
-	inZone := zonesOf(p.sitesOf(kept))
-	evens := func(m ObservedMember) bool {
-		return inZone[p.sitesOf([]ObservedMember{m})[0].Zone] >= inZone[to.Zone]+2
-	}
-	if crowded := slices.DeleteFunc(slices.Clone(may), func(m ObservedMember) bool { return !evens(m) }); len(crowded) > 0 {
-		may = crowded
-	}
-	out = slices.MaxFunc(append(may, ObservedMember{}), func(a, b ObservedMember) int {
-		return cmp.Or(cmp.Compare(p.load[a.Node], p.load[b.Node]), cmp.Compare(a.Node, b.Node))
-	})
-	return out, out.Node != 0 && evens(out)
-}
-
 // addLearners adds learners.
 func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked []Site, format string, args ...any) {
 	if p.changes >= changesMax {
@@ -283,8 +250,7 @@ func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked
 	members := append(membersOf(voters), membersOf(learners)...)
 	for _, s := range picked {
 		members = append(members, shardmap.Member{Node: s.ID, Learner: true})
-		p.incoming[s.ID]++
-		p.load[s.ID]++
+		p.addLearner(g.ID, s.ID)
 	}
 	p.changes++
 	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}, format, args...)
@@ -339,91 +305,32 @@ func (p *planner) countPresent(g Group, voters []ObservedMember) (there int) {
 // successor returns a voter that could lead at once.
 func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
 	for _, m := range voters {
-		if !m.Learner && m.Lag >= 0 && m.Lag <= transferLagMax && isSite(p.live, m.Node) && p.heard(m.Node).Ready {
+		if !m.Learner && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.heard(m.Node).Ready {
 			return m.Node, true
 		}
 	}
 	return 0, false
 }
 
-// receivers returns the nodes that can receive another replica now, with their load.
-func (p *planner) receivers() []Site {
-	var sites []Site
-	for _, s := range p.live {
-		if p.incoming[s.ID] < incomingMax {
-			s.Load = p.load[s.ID]
-			sites = append(sites, s)
-		}
-	}
-	return sites
+// takers returns the nodes that have room for a replica of a group, and are not among its members.
+func (p *planner) takers(id raft.GroupID, members []ObservedMember) []Site {
+	return slices.DeleteFunc(slices.Clone(p.live), func(s Site) bool {
+		return !p.hasRoom(s.ID, id) || slices.ContainsFunc(members, func(m ObservedMember) bool { return m.Node == s.ID })
+	})
 }
+
+// pickNow is pickSites for replicas that are copied. If the best nodes are busy with other copies, it
+// picks fewer: a replica on another node would have to move again.
+func (p *planner) pickNow(takers, taken []Site, n int) []Site {
+	picked := pickSites(takers, taken, n, func(a, b Site, _ []Site) int {
+		return cmp.Or(p.emptier(a, b), falseFirst(p.busy(a), p.busy(b)))
+	})
+	return slices.DeleteFunc(picked, p.busy)
+}
+
+// busy reports whether a node receives as many replicas as it may.
+func (p *planner) busy(s Site) bool { return p.at(s.ID).incoming >= incomingMax }
 
 func caughtUp(learners []ObservedMember) bool {
 	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return m.Lag < 0 || m.Lag > LearnerLagMax })
-}
-
-// spread moves replicas from the nodes with the most to those with the fewest, until
-// the numbers differ by at most one.
-func (p *planner) spread() {
-	for p.changes < changesMax {
-		sites := slices.Clone(p.live)
-		for i := range sites {
-			sites[i].Load = p.load[sites[i].ID]
-		}
-		slices.SortFunc(sites, func(a, b Site) int { return cmp.Or(cmp.Compare(b.Load, a.Load), cmp.Compare(a.ID, b.ID)) })
-		if !p.spreadOnce(sites) {
-			return
-		}
-	}
-}
-
-// spreadOnce plans one such move. sites are ordered, the busiest first.
-func (p *planner) spreadOnce(sites []Site) bool {
-	for _, from := range sites {
-		for i := len(sites) - 1; i >= 0; i-- {
-			to := sites[i]
-			if from.Load-to.Load < 2 {
-				break
-			}
-			if p.incoming[to.ID] >= incomingMax {
-				continue
-			}
-			for j, q := range p.quiet {
-				if p.maySwap(q, from, to) {
-					p.quiet = slices.Delete(p.quiet, j, j+1)
-					p.load[from.ID]--
-					p.addLearners(q.group, q.voters, nil, []Site{to}, "node %d has %d replicas and node %d has %d: move one of group %d", from.ID, from.Load, to.ID, to.Load, q.group.ID)
-					return true
-				}
-			}
-		}
-	}
-	return false
-}
-
-// maySwap reports whether a replica of the group could move between two nodes without
-// making its zones less even.
-func (p *planner) maySwap(q quietGroup, from, to Site) bool {
-	inZone, has := 0, false
-	for _, m := range q.voters {
-		n, _ := p.state.node(m.Node)
-		switch {
-		case m.Node == to.ID:
-			return false
-		case m.Node == from.ID:
-			has = true
-		case n.Zone == to.Zone:
-			inZone++
-		}
-	}
-	if !has {
-		return false
-	}
-	fromZone := 0
-	for _, m := range q.voters {
-		if n, _ := p.state.node(m.Node); m.Node != from.ID && n.Zone == from.Zone {
-			fromZone++
-		}
-	}
-	return inZone <= fromZone
 }

@@ -23,13 +23,33 @@ func drawSites(t *rapid.T, least int) []Site {
 	return sites
 }
 
+// plannerOn returns the planner of a cluster without groups.
+func plannerOn(sites []Site, replicas int) *planner {
+	s := &State{Policy: Policy{Replicas: uint64(replicas)}}
+	for _, site := range sites {
+		s.Nodes = append(s.Nodes, Node{ID: site.ID, Registration: Registration{Zone: site.Zone}})
+	}
+	return newPlanner(s, allUp(s))
+}
+
+// preferLeaders holds an election among equal nodes.
+func preferLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeID {
+	e := newElection(func(raft.NodeID) float64 { return 1 })
+	for i, nodes := range groups {
+		e.add(nodes, leaders[i])
+	}
+	e.fill()
+	e.even()
+	return e.leaders
+}
+
 func TestGroupsArePlacedWell(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		replicas := rapid.IntRange(1, 5).Draw(t, "replicas")
 		sites := drawSites(t, replicas)
 		n := rapid.IntRange(1, 40).Draw(t, "groups")
-		groups := placeGroups(sites, n, replicas)
-		if again := placeGroups(sites, n, replicas); !reflect.DeepEqual(groups, again) {
+		groups := plannerOn(sites, replicas).placeGroups(n)
+		if again := plannerOn(sites, replicas).placeGroups(n); !reflect.DeepEqual(groups, again) {
 			t.Fatal("the same question has two answers")
 		}
 		zone := make(map[raft.NodeID]string)
@@ -202,7 +222,7 @@ func mostKept(groups []raft.GroupID, had map[raft.GroupID]int, shards int) int {
 func TestAGroupGoesToThoseThatAreThere(t *testing.T) {
 	state := &State{Nodes: []Node{{ID: 1}, {ID: 2}, {ID: 3}}}
 	goes := func(g raft.GroupID, lags ...int64) bool {
-		p := &planner{state: state, pending: make(map[raft.GroupID]bool)}
+		p := newPlanner(state, Observed{})
 		var voters []ObservedMember
 		for i, lag := range lags {
 			node := raft.NodeID(i + 1)

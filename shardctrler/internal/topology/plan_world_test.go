@@ -220,10 +220,7 @@ func (w *planWorld) event(n int) {
 	case 6:
 		c = RemoveNode{Node: node()}
 	case 7:
-		sites := (&planner{state: w.state, observed: w.observe()}).liveSites()
-		if want := int(w.state.Policy.Replicas); len(sites) >= want {
-			c = AddGroups{Groups: placeGroups(sites, rapid.IntRange(1, 3).Draw(w.T, "groups"), want)}
-		}
+		c, _ = Join(w.state, w.observe(), rapid.IntRange(1, 3).Draw(w.T, "groups"), 0)
 	case 8:
 		c = RemoveGroup{Group: group()}
 	case 9:
@@ -304,8 +301,7 @@ func (w *planWorld) checkFewest(c Command, before, after Config) {
 // check is what must be so once nothing is left to plan.
 func (w *planWorld) check() {
 	s := w.state
-	p := &planner{state: s, observed: w.observe()}
-	p.live = p.liveSites()
+	p := newPlanner(s, w.observe())
 	for i, at := range s.Shards {
 		if len(s.Configs) > 0 && s.Config().Owners[i] != at.Group {
 			w.Fatalf("shard %d is at group %d, wished at %d", i, at.Group, s.Config().Owners[i])
@@ -323,7 +319,7 @@ func (w *planWorld) check() {
 		}
 		voters, kept := 0, 0
 		for _, m := range g.Members {
-			if m.Learner && len(p.live) > 0 && !p.tooManyDown() {
+			if m.Learner && len(p.live) > 0 && !p.tooManyDown {
 				w.Fatalf("group %d still has a learner: %s", g.ID, membersText(g.Members))
 			}
 			voters++
@@ -363,7 +359,7 @@ func (w *planWorld) check() {
 			w.Fatalf("group %d has %d voters", g.ID, voters)
 		}
 	}
-	if !complete || p.tooManyDown() {
+	if !complete || p.tooManyDown {
 		return
 	}
 	for _, g := range s.Groups {
@@ -505,7 +501,7 @@ func TestForesee(t *testing.T) {
 		var shards []ShardChange
 		for i, at := range before.Shards {
 			if to := w.state.Shards[i]; to.Group != at.Group {
-				shards = append(shards, ShardChange{shardmap.ShardID(i), at.Group, to.Group})
+				shards = append(shards, ShardChange{Shard: shardmap.ShardID(i), From: at.Group, To: to.Group})
 			}
 		}
 		if !reflect.DeepEqual(shards, ahead.Shards) {

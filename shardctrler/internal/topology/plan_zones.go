@@ -2,6 +2,7 @@ package topology
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -12,17 +13,54 @@ import (
 // rezone moves a replica to another zone if that has at least two fewer replicas of the
 // group.
 func (p *planner) rezone() {
-	for i := 0; i < len(p.quiet) && p.changes < changesMax; {
-		q := p.quiet[i]
-		from, to, ok := p.betterZone(q)
-		if !ok {
-			i++
+	if p.lacking || p.regrouping {
+		return
+	}
+	nodes := zonesOf(p.live)
+	for _, q := range p.quiet {
+		if p.changes >= changesMax {
+			return
+		}
+		if p.giving[q.group.ID] || !uneven(zonesOf(p.sitesOf(q.voters)), nodes) {
 			continue
 		}
-		p.quiet = slices.Delete(p.quiet, i, i+1)
-		p.load[from.ID]--
-		p.addForZone(q, from, to)
+		if from, to, ok := p.betterZone(q); ok {
+			p.release(q.group.ID, from.ID)
+			p.addForZone(q, from, to)
+		}
 	}
+}
+
+// uneven reports whether a zone has at least two fewer replicas of a group than another zone.
+func uneven(replicas, nodes map[string]int) bool {
+	most := slices.Max(slices.Collect(maps.Values(replicas)))
+	if most < 2 {
+		return false
+	}
+	for zone := range nodes {
+		if replicas[zone]+2 <= most {
+			return true
+		}
+	}
+	return false
+}
+
+// keepsZones reports whether a replica could move from a node into a zone without making the zones of its
+// group less even.
+func (p *planner) keepsZones(voters []ObservedMember, from raft.NodeID, zone string) bool {
+	here, there := 0, 0
+	for _, m := range voters {
+		if m.Node == from {
+			continue
+		}
+		if p.zoneOf(m) == p.at(from).zone {
+			here++
+		}
+		if p.zoneOf(m) == zone {
+			there++
+		}
+	}
+	return there <= here
 }
 
 func (p *planner) addForZone(q quietGroup, from, to Site) {
@@ -43,7 +81,7 @@ func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedM
 	inZone := zonesOf(p.sitesOf(voters))
 	use := func(m ObservedMember) int {
 		switch {
-		case !isSite(p.live, m.Node):
+		case !p.isLive(m.Node):
 			return 0
 		case m.Node != leader:
 			return 1
@@ -54,8 +92,6 @@ func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedM
 		return cmp.Or(cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]), cmp.Compare(use(b), use(a)), cmp.Compare(a.Node, b.Node))
 	})
 }
-
-func (p *planner) zoneOf(m ObservedMember) string { return p.sitesOf([]ObservedMember{m})[0].Zone }
 
 // evensZones reports whether some zone has at least two more voters than that of a learner.
 func (p *planner) evensZones(in ObservedMember, voters []ObservedMember) bool {
@@ -68,24 +104,23 @@ func (p *planner) swapConfig(g Group, seen ObservedGroup, kept []ObservedMember,
 	if !caughtUp([]ObservedMember{in}) {
 		return
 	}
-	out := p.crowded(kept, seen.Leader)
-	still := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Replica == out.Replica })
+	still := without(kept, p.crowded(kept, seen.Leader))
 	p.replaceVoters(g, seen, still, []ObservedMember{in}, "the learner has caught up")
 }
 
 // betterZone finds the replica of a group that should move to another zone, and the
-// node with the lowest load there.
+// emptiest node there.
 func (p *planner) betterZone(q quietGroup) (from, to Site, ok bool) {
 	sites := p.sitesOf(q.voters)
 	inZone := zonesOf(sites)
-	takers := slices.DeleteFunc(p.receivers(), func(s Site) bool { return isSite(sites, s.ID) })
-	if len(takers) == 0 || len(sites) == 0 {
+	picked := p.pickNow(p.takers(q.group.ID, q.voters), sites, 1)
+	if len(picked) == 0 || len(sites) == 0 {
 		return Site{}, Site{}, false
 	}
 	from = slices.MaxFunc(sites, func(a, b Site) int {
-		return cmp.Or(cmp.Compare(inZone[a.Zone], inZone[b.Zone]), cmp.Compare(p.load[a.ID], p.load[b.ID]), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(inZone[a.Zone], inZone[b.Zone]), p.fuller(a.ID, b.ID), cmp.Compare(a.ID, b.ID))
 	})
-	to = pickSites(takers, sites, 1)[0]
+	to = picked[0]
 	return from, to, inZone[from.Zone] >= inZone[to.Zone]+2
 }
 

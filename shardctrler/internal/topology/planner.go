@@ -5,18 +5,80 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // planner collects the operations of one plan.
 type planner struct {
-	state      *State
-	observed   Observed
-	live       []Site                // nodes that are up and respond
-	pending    map[raft.GroupID]bool // groups with a pending or planned operation
+	state    *State
+	observed Observed
+	layout
+	live []Site // nodes that are up and respond, ascending
+	// informed: all live nodes have reported their disks and cores, or the cluster's level has none.
+	informed    bool
+	tooManyDown bool
+
 	operations []Operation
-	placing
+	notes      Notes
+	progress
+}
+
+// progress is what earlier steps of a plan tell later ones.
+type progress struct {
+	pending    map[raft.GroupID]bool // groups with a pending or planned operation
+	giving     map[raft.GroupID]bool // groups whose shards are leaving, so that a new replica would copy too much
+	prefers    map[raft.GroupID]bool // groups whose preferred leader this plan changes
+	regrouping bool                  // groups will be added or removed in a moment
+	lacking    bool                  // a group is being repaired
+	quiet      []quietGroup          // groups that need no change
+	roomless   []raft.GroupID        // groups that lack a replica because no disk has room
+}
+
+func newPlanner(s *State, o Observed) *planner {
+	o = o.atLevel(s)
+	p := &planner{state: s, observed: o, layout: layoutOf(s, o), informed: true, tooManyDown: s.tooManyDown()}
+	p.progress = progress{pending: s.groupsWithPending(), giving: make(map[raft.GroupID]bool), prefers: make(map[raft.GroupID]bool)}
+	for _, n := range s.Nodes {
+		if n.State == shardmap.NodeUp && p.heard(n.ID).Alive {
+			p.live = append(p.live, Site{ID: n.ID, Zone: n.Zone, Load: p.at(n.ID).count})
+			p.informed = p.informed && p.described(n.ID)
+		}
+	}
+	for _, g := range s.Groups {
+		if _, led := p.group(g.ID); led {
+			continue
+		}
+		for _, m := range p.of(g.ID).members {
+			if m.Learner {
+				p.at(m.Node).incoming-- // without a leader nothing is sent, and other copies must not wait
+			}
+		}
+	}
+	return p
+}
+
+// described reports whether a node has told all that the planner needs to know of it.
+func (p *planner) described(id raft.NodeID) bool {
+	return !p.state.Has(protocol.Level4) || p.heard(id).Cores > 0
+}
+
+// balances reports whether the plan may change what is not broken.
+func (p *planner) balances() bool { return p.informed && !p.state.Policy.Paused }
+
+// hasRoom reports whether a node can take a replica of a group. That of the config group is small, and
+// everything else needs it. A replica comes before shards that have not begun to move.
+func (p *planner) hasRoom(node raft.NodeID, group raft.GroupID) bool {
+	return group == raft.ConfigGroup || p.described(node) && p.at(node).roomNow() >= p.bytesOf(group)
+}
+
+func (p *planner) warn(format string, args ...any) {
+	p.notes.Warnings = append(p.notes.Warnings, fmt.Sprintf(format, args...))
+}
+
+func (p *planner) advise(format string, args ...any) {
+	p.notes.Advice = append(p.notes.Advice, fmt.Sprintf(format, args...))
 }
 
 func (p *planner) add(b Body, format string, args ...any) {
@@ -26,53 +88,26 @@ func (p *planner) add(b Body, format string, args ...any) {
 	p.operations = append(p.operations, Operation{Body: b, Reason: fmt.Sprintf(format, args...)})
 }
 
-// heard returns what is observed of a node. A node that is not observed counts as
-// neither alive nor silent.
-func (p *planner) heard(id raft.NodeID) ObservedNode {
-	i, ok := slices.BinarySearchFunc(p.observed.Nodes, id, func(n ObservedNode, id raft.NodeID) int { return cmp.Compare(n.ID, id) })
-	if !ok {
-		return ObservedNode{ID: id}
-	}
-	return p.observed.Nodes[i]
-}
+// heard returns what is observed of a node.
+func (p *planner) heard(id raft.NodeID) ObservedNode { return p.observed.node(id) }
 
-func (p *planner) group(id raft.GroupID) (ObservedGroup, bool) {
-	i, ok := slices.BinarySearchFunc(p.observed.Groups, id, func(g ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) })
-	if !ok {
-		return ObservedGroup{}, false
-	}
-	return p.observed.Groups[i], true
-}
-
-// liveSites returns the nodes that can take new replicas.
-func (p *planner) liveSites() []Site {
-	load := make(map[raft.NodeID]int)
-	for _, g := range p.state.replicaGroups() {
-		for _, m := range g.Members {
-			load[m.Node]++
-		}
-	}
-	var sites []Site
-	for _, n := range p.state.Nodes {
-		if n.State == shardmap.NodeUp && p.heard(n.ID).Alive {
-			sites = append(sites, Site{ID: n.ID, Zone: n.Zone, Load: load[n.ID]})
-		}
-	}
-	return sites
-}
+func (p *planner) group(id raft.GroupID) (ObservedGroup, bool) { return p.observed.group(id) }
 
 // sitesOf returns the sites of members.
 func (p *planner) sitesOf(members []ObservedMember) []Site {
 	var sites []Site
 	for _, m := range members {
-		n, _ := p.state.node(m.Node)
-		sites = append(sites, Site{ID: m.Node, Zone: n.Zone})
+		sites = append(sites, Site{ID: m.Node, Zone: p.zoneOf(m)})
 	}
 	return sites
 }
 
-func isSite(sites []Site, id raft.NodeID) bool {
-	return slices.ContainsFunc(sites, func(s Site) bool { return s.ID == id })
+func (p *planner) zoneOf(m ObservedMember) string { return p.at(m.Node).zone }
+
+// isLive reports whether a node is up and responds.
+func (p *planner) isLive(id raft.NodeID) bool {
+	_, is := slices.BinarySearchFunc(p.live, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
+	return is
 }
 
 // ConfigReplicasMin is the number of voters with which the config group survives the loss

@@ -158,6 +158,15 @@ func (s *State) ShardsOf(group raft.GroupID) []shardmap.ShardID {
 	return shards
 }
 
+// shardCounts returns how many shards each group serves.
+func (s *State) shardCounts() map[raft.GroupID]int {
+	counts := make(map[raft.GroupID]int, len(s.Groups))
+	for _, a := range s.Shards {
+		counts[a.Group]++
+	}
+	return counts
+}
+
 // Move finds a move.
 func (s *State) Move(id OperationID) (Move, bool) {
 	return find(s.Moves, id)
@@ -279,6 +288,9 @@ func (s *State) Map() *shardmap.Map {
 		Nodes:     make([]shardmap.Node, 0, len(s.Nodes)),
 		Level:     s.Level,
 		Access:    s.access(),
+	}
+	if s.Has(protocol.Level4) {
+		m.GroupReplicas, m.CopyRate = uint32(s.Policy.Replicas), s.Policy.CopyRate
 	}
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: g.Preferred, Epoch: g.Epoch})

@@ -32,6 +32,7 @@ const (
 	recordLevel     recordKind = 'f' // exists from feature level 2 on
 	recordUser      recordKind = 'p' // from level 3 on
 	recordAccess    recordKind = 'a' // likewise
+	recordSettings  recordKind = 't' // from level 4 on
 )
 
 // shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
@@ -144,6 +145,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordAccess:
 		c.fields(&s.Access.Revision, &s.Access.Enforced)
 		return s.Access.Revision != 0
+	case recordSettings:
+		c.settings(&s.Policy)
+		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
 	}
 	c.failNewer("a record of kind %q", k.kind)
 	return false
@@ -197,6 +201,9 @@ func (c *codec) meta(s *State) {
 	c.fields(&s.ClusterID, &s.Policy.Replicas, &s.Policy.Groups, &s.Policy.ReplaceAfter, &s.Time, &s.Applied, &s.Revision)
 	c.fields(&s.LastNode, &s.LastGroup, &s.LastOperation, &s.LastEvent, &s.LastDecision)
 }
+
+// settings are the parts of the policy that the meta record lacks.
+func (c *codec) settings(p *Policy) { c.fields(&p.AutoGroups, &p.Paused, &p.CopyRate, &p.LeaderZone) }
 
 func (c *codec) node(n *Node) {
 	c.fields(&n.ID)

@@ -19,7 +19,7 @@ var releasedSums = map[uint32][]uint64{
 	1: {0xf30a00a8077a8364, 0x6a377b5afc7d1080, 0xb6c5d994ae67d3cc}, // 0.1.0
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
-	4: {0xfd3b629f03933423, 0x4288c6de446a6e17, 0x793223e96ee7a127}, // 0.4.0; they may change until it is released
+	4: {0xe49db65b03cfd481, 0xcdd0fd79aa041341, 0x401b68b130afa54d}, // 0.4.0; they may change until it is released
 }
 
 // TestRecordsOfARelease: nodes of different releases form one config group, so the
@@ -218,6 +218,9 @@ func (h *history) atLevel(c Command) Command {
 		}
 		return raise
 	}
+	if h.state.Has(protocol.Level4) {
+		c = h.withSettings(c)
+	}
 	if h.state.Has(protocol.Level3) {
 		return h.withUsers(c)
 	}
@@ -239,6 +242,28 @@ func (h *history) withUsers(c Command) Command {
 	}
 	if IsOrder(c) && h.below(2) == 0 {
 		return Signed{User: name, Order: c}
+	}
+	return c
+}
+
+// withSettings sometimes replaces a command by one of level 4.
+func (h *history) withSettings(c Command) Command {
+	switch h.below(40) {
+	case 0:
+		return pick(h, []Set{
+			{Name: SettingGroups, Number: 1}, {Name: SettingGroups, Number: 1}, {Name: SettingBalancing, Number: uint64(h.below(2))},
+			{Name: SettingReplicas, Number: uint64(h.below(4))}, {Name: SettingCopyRate, Number: uint64(h.below(3)) << 20},
+			{Name: SettingReplaceAfter, Number: uint64(h.below(3000))}, {Name: SettingLeaderZone, Text: h.registration().Zone}, {Name: "none"},
+		})
+	case 1:
+		b := Rebalance{Config: h.state.Config().Num, Shards: []Reassigned{{Shard: h.shard(), To: h.group()}}}
+		switch h.below(3) {
+		case 0:
+			b.Add, b.Shards[0].To = []NewGroup{h.newGroup()}, h.state.LastGroup+1
+		case 1:
+			b.Remove = []raft.GroupID{h.group()}
+		}
+		return Commit{Operations: []Operation{{Reason: "reason", Body: b}}}
 	}
 	return c
 }

@@ -53,6 +53,10 @@ func (c *codec) scene(s *State, o *Observed) {
 	if more(s.Has(protocol.Level2)) {
 		c.level(&s.Level, protocol.Level2)
 	}
+	if s.Has(protocol.Level4) {
+		c.settings(&s.Policy)
+		c.capacities(o)
+	}
 }
 
 // packers are reused, because each takes a megabyte.
@@ -102,7 +106,7 @@ func decodeScene(b []byte) (scene, error) {
 
 // needed leaves out the loads if none of the operations depends on them.
 func (o Observed) needed(planned []Operation) Observed {
-	if slices.ContainsFunc(planned, func(op Operation) bool { return byLoad(op.Body) }) {
+	if slices.ContainsFunc(planned, func(op Operation) bool { return byLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
 		return o
 	}
 	o.Quiet = 0
@@ -115,7 +119,7 @@ func (o Observed) needed(planned []Operation) Observed {
 
 func byLoad(b Body) bool {
 	switch b.(type) {
-	case Reassign, NoteEffect:
+	case Reassign, NoteEffect, Rebalance:
 		return true
 	}
 	return false
@@ -125,6 +129,35 @@ func (c *codec) observed(o *Observed) {
 	list(c, &o.Nodes, func(n *ObservedNode) { c.fields(&n.ID, &n.Alive, &n.Ready, &n.Silent) })
 	list(c, &o.Groups, c.observedGroup)
 	c.fields(&o.Quiet)
+}
+
+// capacities is what the planner observes from feature level 4 on. It follows observed.
+func (c *codec) capacities(o *Observed) {
+	c.fields(&o.Steady)
+	for i := range o.Nodes {
+		n := &o.Nodes[i]
+		c.fields(&n.Cores, &n.Disk.Free, &n.Disk.Total, &n.Disk.Reserve)
+	}
+	for i := range o.Groups {
+		size := &o.Groups[i].Size
+		c.fields(&o.Groups[i].Cooling, &size.Known, &size.Usual)
+		list(c, &size.Unusual, func(s *ShardSize) { c.fields(&s.Shard, &s.Bytes) })
+	}
+}
+
+// atLevel leaves out what a scene cannot store at the cluster's feature level, so that decisions can be replayed.
+func (o Observed) atLevel(s *State) Observed {
+	if s.Has(protocol.Level4) {
+		return o
+	}
+	o.Steady, o.Nodes, o.Groups = 0, slices.Clone(o.Nodes), slices.Clone(o.Groups)
+	for i := range o.Nodes {
+		o.Nodes[i].Cores, o.Nodes[i].Disk = 0, Disk{}
+	}
+	for i := range o.Groups {
+		o.Groups[i].Cooling, o.Groups[i].Size = false, GroupSize{}
+	}
+	return o
 }
 
 func (c *codec) observedGroup(g *ObservedGroup) {

@@ -72,15 +72,6 @@ type State struct {
 // Initialised reports whether there is a cluster.
 func (s *State) Initialised() bool { return s.ClusterID != "" }
 
-// Policy is how the cluster was initialised.
-type Policy struct {
-	Replicas uint64 // of each group
-	Groups   uint64 // at the start
-	// ReplaceAfter is how long a node must have been silent before its replicas are
-	// replaced, milliseconds; 0: 5 minutes.
-	ReplaceAfter uint64
-}
-
 // Node is a registered node.
 type Node struct {
 	Registration

@@ -79,6 +79,7 @@ func encodedState(s *State) []byte {
 	}
 	add(recordKey{kind: recordLost})
 	add(recordKey{kind: recordLevel})
+	add(recordKey{kind: recordSettings})
 	return b
 }
 

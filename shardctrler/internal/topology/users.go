@@ -60,7 +60,8 @@ var ErrUserChanged = errors.New("the user has just been changed by another call"
 // IsOrder reports whether a command is one that operators give.
 func IsOrder(c Command) bool {
 	switch c.(type) {
-	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, PutUser, DeleteUsers, Enforce, NoteRestore:
+	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
+		PutUser, DeleteUsers, Enforce, NoteRestore:
 		return true
 	}
 	return false

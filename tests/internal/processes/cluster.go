@@ -1,6 +1,7 @@
 package processes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -173,6 +174,7 @@ func (b backend) Init(shape cluster.Shape) {
 	for i := range b.Nodes {
 		b.last[i].WaitLine("flotilla: waiting for init", wait.Deadline)
 	}
+	shape.Groups = cmp.Or(shape.Groups, 4) // without the flag, the number would not be fixed
 	b.Must(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
 }
 

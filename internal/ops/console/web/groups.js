@@ -1,7 +1,7 @@
 // The groups, those in trouble first. There may be 10,000. Then all rows have the same height, and only those in view exist.
 
 import {h, show} from './dom.js';
-import {count} from './format.js';
+import {bytes, count} from './format.js';
 import {all, nodeName, trouble} from './state.js';
 import {sign} from './signs.js';
 
@@ -49,12 +49,12 @@ function rows() {
   const from = whole ? 0 : Math.max(0, Math.floor(body.scrollTop / rowHeight) - spare);
   const to = whole ? listed.length : Math.min(listed.length, from + Math.ceil(body.clientHeight / rowHeight) + 2 * spare);
   show(body, h('table', {class: whole ? 'whole' : '', 'aria-rowcount': listed.length + 1},
-    h('thead', {}, h('tr', {'aria-rowindex': 1}, ['Group', 'State', 'Leader', 'Other replicas', 'Shards'].map(title => h('th', {scope: 'col'}, title)))),
+    h('thead', {}, h('tr', {'aria-rowindex': 1}, ['Group', 'State', 'Leader', 'Other replicas', 'Shards', 'Size'].map(title => h('th', {scope: 'col'}, title)))),
     h('tbody', {}, gap('before', from), listed.slice(from, to).map((group, i) => row(group, from + i + 2)), gap('after', listed.length - to))));
   for (const row of body.querySelectorAll('.gap')) row.firstChild.style.height = `${row.dataset.rows * rowHeight}px`;
 }
 
-const gap = (key, rows) => h('tr', {'data-key': key, class: 'gap', 'data-rows': rows, 'aria-hidden': 'true'}, h('td', {colspan: 5}));
+const gap = (key, rows) => h('tr', {'data-key': key, class: 'gap', 'data-rows': rows, 'aria-hidden': 'true'}, h('td', {colspan: 6}));
 
 function row(group, index) {
   const {level, text} = group.trouble;
@@ -63,7 +63,8 @@ function row(group, index) {
     h('td', {class: 'is'}, sign(level), text),
     h('td', {class: 'name', 'data-title': 'Leader'}, group.leader ? nodeName(state, group.leader) : 'none'),
     h('td', {class: 'replicas name', 'data-title': 'Other replicas'}, group.replicas.filter(replica => replica.node !== group.leader).map(member)),
-    h('td', {class: 'number', 'data-title': 'Shards'}, group.id === 1 ? 'config' : count(group.shards)));
+    h('td', {class: 'number', 'data-title': 'Shards'}, group.id === 1 ? 'config' : count(group.shards)),
+    h('td', {class: 'number', 'data-title': 'Size'}, group.bytes ? bytes(group.bytes) : ''));
 }
 
 const member = replica => h('span', {class: replica.lag < 0 ? 'missing' : ''}, nodeName(state, replica.node), lag(replica), ' ');

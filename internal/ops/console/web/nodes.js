@@ -25,7 +25,7 @@ function row(state, node) {
     h('td', {class: 'is'}, sign(level), text),
     h('td', {'data-title': 'Leads'}, leads(state, node)),
     h('td', {class: 'number', 'data-title': 'Replicas'}, replicas(state, node)),
-    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(node.disk)),
+    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(node.disk), node.stored ? `, ${bytes(node.stored)} of data` : ''),
     h('td', {}, h('button', {type: 'button', class: 'why', 'data-why': `node=${node.id}`, 'aria-label': `Why is ${node.name} as it is?`}, 'why?')));
 }
 

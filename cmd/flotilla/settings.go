@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+func newSettingsCommand(g *globals) *cobra.Command {
+	get := func(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterSettings, error) {
+		return askSettings(ctx, g, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
+	}
+	command := showing(g, &cobra.Command{
+		Use:   "settings",
+		Short: "Show the settings of the cluster, or change one",
+		Long: `Show the settings of the cluster. "flotilla settings set" changes one while the
+cluster serves.`,
+		Example: `  flotilla settings
+  flotilla settings set replicas 5`,
+	}, get, toSettingsJSON, printSettings)
+	command.AddCommand(newSetCommand(g))
+	return command
+}
+
+func newSetCommand(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "set NAME VALUE",
+		Short: "Change a setting of the cluster",
+		Long: `Change a setting of the cluster. The command returns when the change is recorded,
+and does not wait for the copies that follow from it.
+
+  replicas       An odd number up to 7. Groups get or lose replicas. It is
+                 refused if there are too few nodes, or too little room.
+  groups         auto: the cluster adds and removes groups as nodes and data
+                 come and go. fixed: only "flotilla group" does.
+  copy-rate      Bytes a second, such as 50MiB, with which a node sends replicas
+                 and with which it takes in shards. default: 256MiB for
+                 replicas, and 64MiB for each move of a shard.
+  replace-after  How long a node must be down before its replicas are rebuilt on
+                 other nodes, such as 30m.
+  balancing      off: shards, replicas and leaders move only for repairs and for
+                 your orders. Copies that are planned already go on.
+  leader-zone    The zone in which groups are led if they can be, or any.`,
+		Example: `  flotilla settings set groups auto
+  flotilla settings set copy-rate 50MiB`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			r := &flotillav1.SetSettingRequest{Name: strings.ToValidUTF8(args[0], "?"), Value: strings.ToValidUTF8(args[1], "?")}
+			all, err := askSettings(c.Context(), g, flotillav1.SettingsClient.SetSetting, r)
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, plainText(toSettingsJSON(all)[r.Name]))
+			return nil
+		},
+	}
+}
+
+// askSettings is ask for the Settings service.
+func askSettings[Q any](ctx context.Context, g *globals,
+	call func(flotillav1.SettingsClient, context.Context, Q, ...grpc.CallOption) (*flotillav1.ClusterSettings, error), request Q,
+) (*flotillav1.ClusterSettings, error) {
+	answer, err := askService(ctx, g, g.askShare(), flotillav1.NewSettingsClient,
+		func(ctx context.Context, c flotillav1.SettingsClient) (*flotillav1.ClusterSettings, error) {
+			return call(c, ctx, request)
+		})
+	if errors.Is(err, errUnknownCall) {
+		server, _, _ := strings.Cut(err.Error(), ": ")
+		err = fmt.Errorf("%s has no settings: they need release 0.4.0 or later on all nodes, and flotilla upgrade finish", server)
+	}
+	return answer, err
+}
+
+// toSettingsJSON returns the values by name, each as "flotilla settings set" takes it.
+func toSettingsJSON(all *flotillav1.ClusterSettings) map[string]string {
+	values := make(map[string]string, len(all.Settings))
+	for _, s := range all.Settings {
+		values[s.Name] = s.Value
+	}
+	return values
+}
+
+func printSettings(out io.Writer, all *flotillav1.ClusterSettings) error {
+	t := newTable(out, "name", "value", "meaning")
+	for _, s := range all.Settings {
+		t.row(s.Name, s.Value, s.Meaning)
+	}
+	return t.flush()
+}

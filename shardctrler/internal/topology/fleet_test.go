@@ -1,0 +1,264 @@
+package topology
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	mb = 1 << 20
+	gb = 1 << 30
+)
+
+// machine is the hardware of a node.
+type machine struct {
+	zone  string
+	cores uint64
+	disk  uint64
+}
+
+// machines returns n equal machines, in the zones in turn.
+func machines(n int, zones string, cores, disk uint64) (all []machine) {
+	for i := range n {
+		all = append(all, machine{string(zones[i%len(zones)]), cores, disk})
+	}
+	return all
+}
+
+// fleet is a cluster with data, disks and cores, whose groups obey at once. It checks each plan: the state
+// machine accepts it, it can be replayed, and it takes no disk beyond the limit.
+type fleet struct {
+	*foresee
+	t       testing.TB
+	spoil   func(*Observed) // changes what the planner sees
+	notes   Notes           // of the last plan
+	planned int             // operations
+}
+
+func newFleet(t testing.TB, first Init, bytes int64, nodes []machine) *fleet {
+	first.ClusterID, first.Level, first.First = "fleet", protocol.Level4, registrationOf("n1")
+	first.First.Zone = nodes[0].zone
+	f := &fleet{t: t, foresee: newForesee(new(State), Observed{}), spoil: func(*Observed) {}}
+	f.bytes = make([]int64, first.Shards)
+	f.must(first)
+	f.start(nodes[0])
+	f.join(nodes[1:]...)
+	f.settle()
+	f.resize(bytes)
+	f.settle()
+	f.copied = 0
+	return f
+}
+
+func auto(shards uint64) Init  { return Init{Shards: shards, Replicas: 3, Groups: 4, AutoGroups: true} }
+func fixed(groups uint64) Init { return Init{Shards: 1024, Replicas: 3, Groups: groups} }
+
+func (f *fleet) must(c Command) {
+	f.t.Helper()
+	if err := f.order(c); err != nil {
+		f.t.Fatalf("%+v: %v", c, err)
+	}
+}
+
+func (f *fleet) order(c Command) error {
+	if err := CheckRoom(f.state, f.observe(), c); err != nil {
+		return err
+	}
+	return f.apply(c)
+}
+
+func (f *fleet) start(m machine) {
+	f.now.Nodes = append(f.now.Nodes, ObservedNode{ID: f.state.LastNode, Alive: true, Ready: true, Cores: m.cores,
+		Disk: Disk{Free: m.disk, Total: m.disk, Reserve: min(512*mb, m.disk/4)}})
+}
+
+func (f *fleet) join(nodes ...machine) {
+	for _, m := range nodes {
+		r := registrationOf(fmt.Sprint("n", f.state.LastNode+1))
+		r.Zone = m.zone
+		f.must(Register{Registration: r, Highest: protocol.Level4})
+		f.start(m)
+	}
+}
+
+// resize spreads so many bytes evenly over the shards.
+func (f *fleet) resize(bytes int64) {
+	for i := range f.bytes {
+		f.bytes[i] = bytes / int64(len(f.bytes))
+	}
+}
+
+func (f *fleet) data() (bytes int64) {
+	for _, b := range f.bytes {
+		bytes += b
+	}
+	return bytes
+}
+
+// silence makes nodes silent for a time, or alive again with 0.
+func (f *fleet) silence(d time.Duration, which func(Node) bool) {
+	for i := range f.now.Nodes {
+		seen := &f.now.Nodes[i]
+		if n, _ := f.state.node(seen.ID); which(n) {
+			seen.Alive, seen.Ready, seen.Silent = d == 0, d == 0, d
+		}
+	}
+}
+
+func inZone(zone string) func(Node) bool { return func(n Node) bool { return n.Zone == zone } }
+
+// load gives each shard a load, and some more.
+func (f *fleet) load(each uint64, hot map[shardmap.ShardID]uint64) {
+	f.loads = nil
+	for i := range shardmap.ShardID(len(f.bytes)) {
+		f.loads = append(f.loads, ShardLoad{Shard: i, Reads: each + hot[i]})
+	}
+}
+
+func (f *fleet) see() Observed {
+	o := f.observe()
+	over := Overloaded(f.state, o)
+	for i := range o.Groups {
+		if over[o.Groups[i].ID] {
+			o.Groups[i].Over = loadSettle
+		}
+	}
+	f.spoil(&o)
+	return o
+}
+
+// step makes one plan and carries it out. It reports whether there was anything to do.
+func (f *fleet) step() bool {
+	f.t.Helper()
+	o := f.see()
+	var planned []Operation
+	planned, f.notes = PlanWithNotes(f.state, o)
+	if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
+		return false
+	}
+	f.planned += len(planned)
+	commit := Commit{Operations: planned}
+	replays := len(f.state.Nodes) <= 20 // it takes as long as the plan
+	if replays {
+		commit = CommitPlan(f.state, o, planned)
+	}
+	f.index++
+	next, answers, _ := apply(f.state, f.index, 0, []Command{commit})
+	for i, err := range answers[0].(Committed).Refused {
+		if err != nil {
+			f.t.Fatalf("%s (%s) is refused: %v", OperationText(planned[i]), planned[i].Reason, err)
+		}
+	}
+	if replays && len(planned) > 0 {
+		if differs, err := next.Decisions[len(next.Decisions)-1].Replay(); differs != "" || err != nil {
+			f.t.Fatalf("the replay differs: %s, %v", differs, err)
+		}
+	}
+	before := f.storedBytes()
+	f.state = next
+	if err := f.carryOut(); err != nil {
+		f.t.Fatal(err)
+	}
+	for id, bytes := range f.storedBytes() {
+		if disk := f.now.node(id).Disk.Total; bytes > before[id] && float64(bytes) > fillMax*float64(disk)+1 {
+			f.t.Fatalf("node %d is filled from %d to %d of %d bytes", id, before[id], bytes, disk)
+		}
+	}
+	return true
+}
+
+func (f *fleet) settle() {
+	f.t.Helper()
+	for round := 0; f.step(); round++ {
+		if round == 1000 {
+			f.t.Fatalf("it does not come to rest: %+v", f.state.Events[len(f.state.Events)-10:])
+		}
+	}
+}
+
+// copies settles, and returns how many times the data was copied since the last call.
+func (f *fleet) copies() float64 {
+	f.t.Helper()
+	f.settle()
+	copied := f.copied
+	f.copied = 0
+	return float64(copied) / float64(f.data())
+}
+
+// ledBytes returns the size of the groups that each node should lead.
+func (f *fleet) ledBytes() map[raft.NodeID]int64 {
+	groups, led := f.groupBytes(), make(map[raft.NodeID]int64)
+	for _, g := range f.state.replicaGroups() {
+		led[g.Preferred] += groups[g.ID]
+	}
+	return led
+}
+
+// spreadOf returns how far the nodes that are up differ from their mean, as a part of it.
+func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (off float64) {
+	up := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.State != shardmap.NodeUp })
+	mean := 0.0
+	for _, n := range up {
+		mean += float64(bytes[n.ID]) / float64(len(up))
+	}
+	for _, n := range up {
+		off = max(off, math.Abs(float64(bytes[n.ID])/mean-1))
+	}
+	return off
+}
+
+// checkEven: all nodes store and lead the same within 15 %. If three zones differ much in size, the nodes of the
+// smallest cannot: that zone has a copy of everything.
+func (f *fleet) checkEven(when string) {
+	f.t.Helper()
+	stored, led := f.spreadOf(f.storedBytes()), f.spreadOf(f.ledBytes())
+	limit := 0.15
+	live := newPlanner(f.state, f.observe()).live
+	if zones := slices.Collect(maps.Values(zonesOf(live))); len(zones) == 3 {
+		limit = max(limit, float64(len(live))/float64(3*slices.Min(zones))-1+0.09)
+	}
+	if stored > limit || led > 0.15 {
+		f.t.Errorf("%s: with %d groups, stored bytes differ by %.0f %% from the mean, and led bytes by %.0f %%",
+			when, len(f.state.replicaGroups()), 100*stored, 100*led)
+	}
+	f.checkZones(when)
+}
+
+// checkZones: each group has its replicas, and the loss of any zone leaves it a majority.
+func (f *fleet) checkZones(when string) {
+	f.t.Helper()
+	for _, g := range f.state.Groups {
+		zones := make(map[string]int)
+		for _, m := range g.Members {
+			n, _ := f.state.node(m.Node)
+			zones[n.Zone]++
+			if 2*zones[n.Zone] >= len(g.Members) || m.Learner || n.State != shardmap.NodeUp {
+				f.t.Fatalf("%s: group %d has %s, with %d in zone %s", when, g.ID, membersText(g.Members), zones[n.Zone], n.Zone)
+			}
+		}
+		if g.ID != raft.ConfigGroup && len(g.Members) != int(f.state.Policy.Replicas) {
+			f.t.Fatalf("%s: group %d has %s", when, g.ID, membersText(g.Members))
+		}
+	}
+}
+
+// shrinkTo drains and removes the nodes with higher IDs.
+func (f *fleet) shrinkTo(last raft.NodeID) {
+	f.t.Helper()
+	leaving := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.ID <= last || n.State == shardmap.NodeRemoved })
+	for _, n := range leaving {
+		f.must(DrainNode{Node: n.ID})
+	}
+	f.settle()
+	for _, n := range leaving {
+		f.must(RemoveNode{Node: n.ID})
+	}
+}

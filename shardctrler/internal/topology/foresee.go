@@ -1,0 +1,228 @@
+package topology
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// foresee is a simulated cluster, in which all groups obey at once.
+type foresee struct {
+	state   *State
+	index   raft.Index
+	now     Observed
+	members map[raft.GroupID][]shardmap.Member // as the groups' own logs have them
+	leaders map[raft.GroupID]raft.NodeID
+
+	bytes  []int64               // of each shard
+	loads  []ShardLoad           // ascending
+	stored map[raft.NodeID]int64 // when the disks in now were measured
+	copied int64
+}
+
+func newForesee(s *State, o Observed) *foresee {
+	o = o.atLevel(s)
+	f := &foresee{state: s, index: s.Revision, now: Observed{Nodes: slices.Clone(o.Nodes)}, bytes: sizesOf(s, o).bytes,
+		members: make(map[raft.GroupID][]shardmap.Member), leaders: make(map[raft.GroupID]raft.NodeID)}
+	for _, g := range o.Groups {
+		f.leaders[g.ID] = g.Leader
+		f.loads = append(f.loads, ownLoads(s.Shards, g.ID, g.Loads)...)
+	}
+	slices.SortFunc(f.loads, func(a, b ShardLoad) int { return cmp.Compare(a.Shard, b.Shard) })
+	f.stored = f.storedBytes()
+	return f
+}
+
+// assumeUsual gives each node that has not reported the cores and the disk of the usual node.
+func (f *foresee) assumeUsual() {
+	var cores, disks, rooms, reserves []uint64
+	for _, n := range f.now.Nodes {
+		if n.Cores > 0 {
+			cores, disks, reserves = append(cores, n.Cores), append(disks, n.Disk.Total), append(reserves, n.Disk.Reserve)
+			rooms = append(rooms, n.Disk.Free+uint64(f.stored[n.ID]))
+		}
+	}
+	for i := range f.now.Nodes {
+		if n := &f.now.Nodes[i]; n.Cores == 0 {
+			free := max(0, int64(median(rooms))-f.stored[n.ID])
+			n.Cores, n.Disk = max(1, median(cores)), Disk{Free: uint64(free), Total: median(disks), Reserve: median(reserves)}
+		}
+	}
+}
+
+// groupBytes returns the size of each group.
+func (f *foresee) groupBytes() map[raft.GroupID]int64 {
+	groups := make(map[raft.GroupID]int64, len(f.state.Groups))
+	for i, at := range f.state.Shards {
+		groups[at.Group] += f.bytes[i]
+	}
+	return groups
+}
+
+// storedBytes returns what the voters on each node have.
+func (f *foresee) storedBytes() map[raft.NodeID]int64 {
+	groups, stored := f.groupBytes(), make(map[raft.NodeID]int64, len(f.state.Nodes))
+	for _, g := range f.state.Groups {
+		for _, m := range g.Members {
+			if !m.Learner {
+				stored[m.Node] += groups[g.ID]
+			}
+		}
+	}
+	return stored
+}
+
+// sizes returns what the leaders would report.
+func (f *foresee) sizes() map[raft.GroupID]GroupSize {
+	sizes := make(map[raft.GroupID]GroupSize, len(f.state.Groups))
+	shards := make(map[raft.GroupID][]int64, len(f.state.Groups))
+	for i, at := range f.state.Shards {
+		shards[at.Group] = append(shards[at.Group], f.bytes[i])
+	}
+	for id, bytes := range shards {
+		sizes[id] = GroupSize{Known: true, Usual: uint64(median(bytes))}
+	}
+	for i, at := range f.state.Shards {
+		if size := sizes[at.Group]; uint64(f.bytes[i]) != size.Usual {
+			size.Unusual = append(size.Unusual, ShardSize{shardmap.ShardID(i), uint64(f.bytes[i])})
+			sizes[at.Group] = size
+		}
+	}
+	return sizes
+}
+
+func (f *foresee) apply(commands ...Command) error {
+	f.index++
+	next, answers, _ := apply(f.state, f.index, f.state.Time, commands)
+	f.state = next
+	for _, answer := range answers {
+		if err, refused := answer.(error); refused {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *foresee) alive(id raft.NodeID) bool {
+	return f.now.node(id).Alive
+}
+
+// leader returns the node that would lead a group; 0: the group has no majority.
+func (f *foresee) leader(id raft.GroupID) raft.NodeID {
+	voters, up, first := 0, 0, raft.NodeID(0)
+	for _, m := range f.members[id] {
+		if m.Learner {
+			continue
+		}
+		voters++
+		if f.alive(m.Node) {
+			up++
+			if first == 0 || m.Node == f.leaders[id] {
+				first = m.Node
+			}
+		}
+	}
+	if up <= voters/2 {
+		return 0
+	}
+	f.leaders[id] = first
+	return first
+}
+
+// observe returns what the planner would see after it has waited for long. No group counts as overloaded, so
+// no shard moves because of its load.
+func (f *foresee) observe() Observed {
+	o := Observed{Nodes: slices.Clone(f.now.Nodes), Quiet: loadSettle, Steady: joinWait}
+	stored, sizes := f.storedBytes(), f.sizes()
+	for i := range o.Nodes {
+		n := &o.Nodes[i]
+		n.Disk.Free = uint64(max(0, int64(n.Disk.Free)+f.stored[n.ID]-stored[n.ID]))
+	}
+	loads := make(map[raft.GroupID][]ShardLoad)
+	for _, l := range f.loads {
+		at := f.state.Shards[l.Shard].Group
+		loads[at] = append(loads[at], l)
+	}
+	for _, g := range f.state.Groups {
+		if f.members[g.ID] == nil {
+			f.members[g.ID] = slices.Clone(g.Members)
+		}
+		leader := f.leader(g.ID)
+		if leader == 0 {
+			continue
+		}
+		seen := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader, Measured: loadSettle, Loads: loads[g.ID], Size: sizes[g.ID]}
+		for _, m := range f.members[g.ID] {
+			lag := int64(0)
+			if !f.alive(m.Node) {
+				lag = -1
+			}
+			seen.Members = append(seen.Members, ObservedMember{Member: m, Lag: lag})
+		}
+		o.Groups = append(o.Groups, seen)
+	}
+	return o
+}
+
+// carryOut has all groups do everything that is pending at once. Moves do not wait for
+// their turn.
+func (f *foresee) carryOut() error {
+	var done []Command
+	groups := f.groupBytes()
+	for _, o := range slices.Clone(f.state.Operations) {
+		id, _ := o.Group()
+		if g, ok := f.state.Group(id); ok && f.members[id] == nil {
+			f.members[id] = slices.Clone(g.Members)
+		}
+		leads := f.leader(id) != 0
+		switch b := o.Body.(type) {
+		case ChangeMembership:
+			if leads {
+				f.copied += int64(b.Added) * groups[id]
+				f.members[id] = slices.Clone(b.Members)
+				done = append(done, Observe{Group: id, Epoch: b.Epoch + 1, Members: b.Members})
+				continue
+			}
+		case Recover:
+			f.members[id] = []shardmap.Member{{Replica: b.Replica, Node: b.Node}}
+			done = append(done, Observe{Group: id, Epoch: b.Epoch, Members: f.members[id]})
+			continue
+		case TransferLeader:
+			if leads {
+				f.leaders[id] = b.To
+			}
+		}
+		if b, asks := o.Body.(Settle); asks && leads {
+			done = append(done, f.has(o.ID, b.Group))
+			continue
+		}
+		done = append(done, Finish{Operation: o.ID, Done: leads})
+	}
+	for _, m := range f.state.Moves {
+		if !m.Active() {
+			continue
+		}
+		state := MoveCancelled
+		if !m.Cancel {
+			state = MoveDone
+			f.copied += int64(len(f.members[m.To])) * f.bytes[m.Shard]
+		}
+		done = append(done, ReportMove{Move: m.ID, State: state, Bytes: -1})
+	}
+	if len(done) == 0 {
+		return nil
+	}
+	return f.apply(done...)
+}
+
+// has is the report of a group that has the shards in the table.
+func (f *foresee) has(operation OperationID, id raft.GroupID) ReportShards {
+	g, _ := f.state.Group(id)
+	c := ReportShards{Operation: operation, Epoch: g.Epoch}
+	for _, shard := range f.state.ShardsOf(id) {
+		c.Shards = append(c.Shards, Claim{Shard: shard, Generation: f.state.Shards[shard].Generation, Serves: true})
+	}
+	return c
+}

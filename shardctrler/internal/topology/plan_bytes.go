@@ -1,0 +1,223 @@
+package topology
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file decides how large each group is. Groups of a fixed number are equal. If the planner owns the
+// groups, it lets them differ a little, so that the nodes store and lead equally much: whole replicas are too
+// coarse for that.
+
+// Thresholds of balancing by bytes.
+const (
+	deadBand  = 0.10 // nodes and groups that differ from the mean by less are left alone
+	bytesGain = 0.02 // of the mean: by so much one of the others must come nearer
+	// shareOff is how far the share of a group may differ from the mean. It is well below loadOver, so that a
+	// large group does not count as overloaded.
+	shareOff = 0.12
+	loadTake = 1.2 // times the mean: a group takes no shard that would give it more load; see loadOver
+
+	// If the number of groups is fixed, moves of fewer shards and fewer bytes are not worth a surprise.
+	shardsWorth = 8
+	bytesWorth  = 256 << 20
+
+	// CoolFor is how long a group that was hot takes no shards, because the load may return.
+	CoolFor = 2 * time.Minute
+)
+
+// balanceBytes moves shards from groups that are too large to groups that are too small.
+func (p *planner) balanceBytes() {
+	s := p.state
+	if !s.Has(protocol.Level4) || !p.atRest() || p.regrouping || s.MembershipsChanging() {
+		return
+	}
+	groups := s.servingGroups()
+	weights := make([]float64, len(groups))
+	for i, id := range groups {
+		weights[i] = p.of(id).weight
+	}
+	nodes, gauges := p.gauges(groups)
+	before := deviations(gauges, weights)
+	if !slices.ContainsFunc(before, func(off float64) bool { return math.Abs(off) > deadBand }) {
+		return
+	}
+	d := p.newDealer()
+	for i, share := range sharesFor(nodes, len(groups)) {
+		d.hands[i].target = share * d.weight / float64(len(groups))
+	}
+	p.limitLoads(d)
+	moved := d.deal(len(s.Shards))
+	for i, h := range d.hands {
+		weights[i] = h.weight
+	}
+	after, worst := deviations(gauges, weights), -1
+	for i := range gauges {
+		mended := math.Abs(before[i]) > gauges[i].band && math.Abs(before[i])-math.Abs(after[i]) >= bytesGain
+		if mended && (worst < 0 || math.Abs(before[i]) > math.Abs(before[worst])) {
+			worst = i
+		}
+	}
+	if worst >= 0 && p.worthwhile(moved) {
+		p.add(Rebalance{Config: s.Config().Num, Shards: moved}, "%s %.0f %% of its share, and %.0f %% after %s have moved",
+			gauges[worst].subject(), 100*(1+before[worst]), 100*(1+after[worst]), p.shardsText(moved))
+	}
+}
+
+func (p *planner) worthwhile(moved []Reassigned) bool {
+	bytes := int64(0)
+	for _, m := range moved {
+		bytes += p.sizes.bytes[m.Shard]
+	}
+	return p.state.Policy.AutoGroups || len(moved) >= shardsWorth || bytes >= bytesWorth
+}
+
+// limitLoads keeps the dealer from giving a group so much load that balanceLoad would take it away again.
+func (p *planner) limitLoads(d *dealer) {
+	d.loads = make(map[shardmap.ShardID]uint64)
+	over, sum := Overloaded(p.state, p.observed), uint64(0)
+	for _, h := range d.hands {
+		seen, _ := p.group(h.id)
+		for _, l := range ownLoads(p.state.Shards, h.id, seen.Loads) {
+			d.loads[l.Shard] = l.weight()
+			h.load += l.weight()
+		}
+		h.full = seen.Cooling
+		if !over[h.id] {
+			sum += h.load
+		}
+	}
+	mean := float64(sum) / float64(max(1, len(d.hands)-len(over)))
+	d.loadMax = uint64(max(loadTake*mean, loadWorth*loadTake/loadOver))
+}
+
+// gauge is a sum of sizes of groups that should have a certain value: what a node stores, what it leads, or
+// what a group has.
+type gauge struct {
+	format string // for the ID, such as "node %d stores"
+	id     uint64
+	groups []int   // as indexes of the serving groups
+	share  float64 // the value, in groups of the mean size
+	band   float64 // the deviation that is left alone
+}
+
+func (g *gauge) subject() string { return fmt.Sprintf(g.format, g.id) }
+
+// deviation returns by which part the gauge is above its share, given the sizes of groups whose mean is 1.
+func (g *gauge) deviation(sizes []float64) float64 {
+	sum := 0.0
+	for _, i := range g.groups {
+		sum += sizes[i]
+	}
+	return sum/g.share - 1
+}
+
+// deviations returns that of each gauge, given the weights of the groups.
+func deviations(gauges []gauge, weights []float64) []float64 {
+	sizes := slices.Clone(weights)
+	normalise(sizes)
+	all := make([]float64, len(gauges))
+	for i := range gauges {
+		all[i] = gauges[i].deviation(sizes)
+	}
+	return all
+}
+
+// normalise scales values so that their mean is 1.
+func normalise(values []float64) {
+	sum := 0.0
+	for _, v := range values {
+		sum += v
+	}
+	for i := range values {
+		values[i] *= float64(len(values)) / sum
+	}
+}
+
+// gauges returns the gauges of nodes, which decide the shares of the groups, and all gauges.
+func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
+	band := deadBand
+	if p.state.Policy.AutoGroups {
+		band += shareOff
+		// While a node is down, others have its replicas and leaders, perhaps only for minutes.
+		if p.demand().down == 0 {
+			nodes = p.nodeGauges(groups)
+		}
+	}
+	all = slices.Clone(nodes)
+	for i, id := range groups {
+		all = append(all, gauge{format: "group %d has", id: uint64(id), groups: []int{i}, share: 1, band: band})
+	}
+	return nodes, all
+}
+
+func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
+	stores, leads := make(map[raft.NodeID][]int), make(map[raft.NodeID][]int)
+	for i, id := range groups {
+		g, _ := p.state.Group(id)
+		leads[g.Preferred] = append(leads[g.Preferred], i)
+		for _, m := range g.Members {
+			stores[m.Node] = append(stores[m.Node], i)
+		}
+	}
+	return slices.Concat(
+		p.gaugesOf("node %d stores", stores, func(n *nodeUse) float64 { return n.size }),
+		p.gaugesOf("node %d leads", leads, func(n *nodeUse) float64 { return n.cores }))
+}
+
+// gaugesOf returns a gauge for each node that has groups. Their shares are in proportion to part.
+func (p *planner) gaugesOf(format string, has map[raft.NodeID][]int, part func(*nodeUse) float64) (gauges []gauge) {
+	groups, parts := 0, 0.0
+	for _, s := range p.live {
+		if len(has[s.ID]) > 0 {
+			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: has[s.ID], share: part(p.at(s.ID)), band: deadBand})
+			groups, parts = groups+len(has[s.ID]), parts+part(p.at(s.ID))
+		}
+	}
+	for i := range gauges {
+		gauges[i].share *= float64(groups) / parts
+	}
+	return gauges
+}
+
+// Parameters of sharesFor.
+const (
+	shareRounds = 60
+	sharePull   = 0.02 // how much it counts that a group differs from the mean, compared with a node
+	shareSteep  = 0.05 // beyond this, the fourth power of a deviation counts more than its square
+)
+
+// sharesFor returns the sizes of n groups, with a mean of 1, that bring the gauges nearest to their shares. It
+// minimises the squares and fourth powers of the deviations by gradient descent, so the worst gauges count
+// most. The result does not depend on the present sizes, so it does not change when shards move.
+func sharesFor(gauges []gauge, n int) []float64 {
+	shares, slope, curvature := slices.Repeat([]float64{1}, n), make([]float64, n), make([]float64, n)
+	for range shareRounds {
+		for i := range shares {
+			slope[i], curvature[i] = sharePull*(shares[i]-1), sharePull
+		}
+		for _, g := range gauges {
+			off := g.deviation(shares)
+			steep := off * off / (shareSteep * shareSteep)
+			for _, i := range g.groups {
+				slope[i] += off * (1 + steep) / g.share
+				curvature[i] += (1 + 3*steep) * float64(len(g.groups)) / (g.share * g.share) // if all its groups change alike
+			}
+		}
+		for i := range shares {
+			shares[i] -= slope[i] / curvature[i]
+		}
+		normalise(shares)
+		for i := range shares {
+			shares[i] = min(max(shares[i], 1-shareOff), 1+shareOff)
+		}
+	}
+	normalise(shares)
+	return shares
+}

@@ -1,0 +1,453 @@
+package topology
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestGrowingCopiesEachByteAboutOnce: only nodes join or leave, and the planner does the rest.
+func TestGrowingCopiesEachByteAboutOnce(t *testing.T) {
+	all := machines(40, "abc", 2, 100*gb)
+	f := newFleet(t, auto(1024), 10*gb, all[:3])
+	if groups := len(f.state.replicaGroups()); groups != 4 {
+		t.Errorf("three nodes have %d groups", groups)
+	}
+	check := func(from, to int) {
+		t.Helper()
+		when, least := fmt.Sprint(from, " to ", to), 3*(1-float64(min(from, to))/float64(max(from, to)))
+		copies := f.copies()
+		t.Logf("%s nodes: %d groups, %.2f times the least copied", when, len(f.state.replicaGroups()), copies/least)
+		if copies > 1.3*least {
+			t.Errorf("%s: the data was copied %.2f times, and %.2f would do", when, copies, least)
+		}
+		f.checkEven(when)
+	}
+	f.join(all[3:12]...)
+	check(3, 12)
+	f.join(all[12:]...)
+	check(12, 40)
+	f.shrinkTo(3)
+	check(40, 3)
+}
+
+// TestNodesJoinOneByOne: the cluster is even after each, and it does not start anew.
+func TestNodesJoinOneByOne(t *testing.T) {
+	all := machines(30, "abcdefghijklmnopqrstuvwxyz0123", 2, 100*gb)
+	f := newFleet(t, auto(1024), 10*gb, all[:5])
+	for n := 6; n <= 16; n++ {
+		f.join(all[n-1])
+		if copies, least := f.copies(), 3/float64(n); copies > 2.2*least {
+			t.Errorf("node %d: the data was copied %.2f times, and %.2f would do", n, copies, least)
+		}
+		f.checkEven(fmt.Sprint("node ", n))
+	}
+}
+
+// TestGroupsWaitForMoreNodes: while nodes are joining, nothing is copied.
+func TestGroupsWaitForMoreNodes(t *testing.T) {
+	all := machines(12, "abc", 2, 100*gb)
+	f := newFleet(t, auto(256), gb, all[:3])
+	f.spoil = func(o *Observed) { o.Steady = joinWait - 1 }
+	f.join(all[3:]...)
+	if copies := f.copies(); copies != 0 || len(f.state.replicaGroups()) != 4 {
+		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(f.state.replicaGroups()))
+	}
+}
+
+func TestTheNumberOfGroups(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		d         demand
+		has, want int
+	}{
+		{"a new small cluster", demand{nodes: 3, cores: 6}, 4, 4},
+		{"one with many cores", demand{nodes: 3, cores: 48}, 4, 24},
+		{"a fifth node", demand{nodes: 5, cores: 10}, 4, 10},
+		{"a little more data", demand{nodes: 3, cores: 6, bytes: 16 * 14 * gb}, 12, 12},
+		{"a quarter more", demand{nodes: 3, cores: 6, bytes: 16 * 16 * gb}, 12, 15},
+		{"most is deleted", demand{nodes: 3, cores: 6, bytes: gb}, 15, 6},
+		{"one node of 40 leaves", demand{nodes: 39, cores: 78}, 80, 78},
+		{"one with many cores leaves", demand{nodes: 19, cores: 19 * 16}, 160, 160},
+		{"a zone is away", demand{nodes: 26, cores: 52, down: 14}, 80, 80},
+		{"nodes join while one is down", demand{nodes: 26, cores: 52, down: 1}, 12, 52},
+		{"one of 129 nodes restarts", demand{nodes: 128, cores: 256, down: 1}, 129, 129},
+		{"few shards", demand{nodes: 200, cores: 3200}, 4, 200},
+		{"more nodes than shards", demand{nodes: 2000, cores: 4000}, 200, 1024},
+	} {
+		c.d.shards = 1024
+		if got := c.d.groups(c.has, 4); got != c.want {
+			t.Errorf("%s: %d groups become %d, want %d", c.name, c.has, got, c.want)
+		}
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 10_000 {
+		d := demand{nodes: 1 + random.IntN(300), shards: 16 << random.IntN(13), bytes: random.Int64N(1 << (30 + random.IntN(16))), down: random.IntN(4) / 3}
+		d.cores = float64(d.nodes + random.IntN(32*d.nodes))
+		has := 1 + random.IntN(min(d.shards, 4<<random.IntN(12)))
+		want := d.groups(has, 4)
+		if again := d.groups(want, 4); again != want || want < min(d.nodes, d.shards) || want > d.shards {
+			t.Fatalf("%+v: %d groups become %d, and then %d", d, has, want, again)
+		}
+	}
+}
+
+// TestUnequalDisks: data grows until the large disks are nearly full, and no small one fills first.
+func TestUnequalDisks(t *testing.T) {
+	for _, first := range []Init{auto(256), fixed(4)} {
+		f := newFleet(t, first, mb, slices.Concat(machines(3, "abc", 2, 400*mb), machines(3, "abc", 2, 4000*mb)))
+		for bytes := int64(100 * mb); bytes <= 3000*mb; bytes += 100 * mb {
+			f.resize(bytes)
+			f.settle()
+			for id, stored := range f.storedBytes() {
+				if disk := f.now.node(id).Disk; uint64(stored) > disk.Total-disk.Reserve {
+					t.Fatalf("with %d MiB of data, node %d has %d of %d MiB", bytes/mb, id, stored/mb, disk.Total/mb)
+				}
+			}
+		}
+		f.checkZones("at the end")
+	}
+}
+
+// TestADiskThatOthersFill: its replicas leave until it has room, and do not return.
+func TestADiskThatOthersFill(t *testing.T) {
+	f := newFleet(t, auto(256), 100*gb, machines(6, "abc", 8, 100*gb))
+	f.now.Nodes[0].Disk.Free -= 45 * gb
+	f.settle()
+	if free := f.observe().Nodes[0].Disk.Free; free < 15*gb || free > 30*gb {
+		t.Errorf("%d GiB are free", free/gb)
+	}
+	f.checkZones("afterwards")
+}
+
+// TestAFullLaptop: all disks are nearly full, but what is left is plenty for the data.
+func TestAFullLaptop(t *testing.T) {
+	all := machines(6, "abc", 2, 1000*gb)
+	f := newFleet(t, auto(256), 100*mb, all[:3])
+	f.join(all[3:]...)
+	for i := range f.now.Nodes {
+		f.now.Nodes[i].Disk.Free = 20 * gb
+	}
+	f.settle()
+	f.checkEven("afterwards")
+}
+
+func TestADrainWithoutRoomIsRefused(t *testing.T) {
+	f := newFleet(t, auto(256), 100*gb, machines(6, "abc", 2, 100*gb))
+	f.must(Set{Name: SettingBalancing})
+	var stale *StaleError
+	err := errors.Join(f.order(DrainNode{Node: 6}), f.order(DrainNode{Node: 5}), f.order(DrainNode{Node: 4}))
+	if !errors.As(err, &stale) || !strings.Contains(err.Error(), "GiB are missing") {
+		t.Errorf("the drains of three nodes: %v", err)
+	}
+	if err := f.order(Set{Name: SettingReplicas, Number: 5}); err == nil {
+		t.Error("five replicas are accepted")
+	}
+	f.settle()
+	for _, n := range f.state.Nodes {
+		if n.Drain && f.state.replicasAt(n.ID) > 0 {
+			t.Errorf("the drain of node %d was accepted, and does not end: %q", n.ID, f.notes.Warnings)
+		}
+	}
+}
+
+// TestAZoneIsAway: only what fits is rebuilt, the planner says so, and no group is removed.
+func TestAZoneIsAway(t *testing.T) {
+	f := newFleet(t, auto(256), 200*gb, machines(9, "abc", 2, 100*gb))
+	groups := f.state.servingGroups()
+	f.silence(time.Hour, inZone("c"))
+	if copies := f.copies(); copies == 0 || copies > 0.56 {
+		t.Errorf("the data was copied %.2f times", copies)
+	}
+	if len(f.notes.Warnings) != 1 || !strings.Contains(f.notes.Warnings[0], "lack replicas") {
+		t.Errorf("the warnings are %q", f.notes.Warnings)
+	}
+	f.silence(0, inZone("c"))
+	f.settle()
+	f.checkEven("when it is back")
+	if now := f.state.servingGroups(); !slices.Equal(now, groups) || len(f.notes.Warnings) > 0 {
+		t.Errorf("the groups %v became %v; warnings: %q", groups, now, f.notes.Warnings)
+	}
+}
+
+// TestAHotSpell: shards leave the hot one only if that helps, and they come back.
+func TestAHotSpell(t *testing.T) {
+	f := newFleet(t, fixed(4), gb, machines(4, "abcd", 2, 100*gb))
+	f.load(1, map[shardmap.ShardID]uint64{5: 10_000})
+	if copies := f.copies(); copies != 0 {
+		t.Errorf("the data was copied %.2f times, for 2.5 %% of the group's load", copies)
+	}
+	f.load(20, map[shardmap.ShardID]uint64{5: 10_000})
+	if f.settle(); len(f.state.ShardsOf(f.state.Shards[5].Group)) > 100 {
+		t.Errorf("the hot shard has %d neighbours", len(f.state.ShardsOf(f.state.Shards[5].Group))-1)
+	}
+	f.load(1, nil)
+	f.spoil = func(o *Observed) {
+		for i := range o.Groups {
+			o.Groups[i].Cooling = o.Groups[i].ID == f.state.Shards[5].Group
+		}
+	}
+	f.copies()
+	if f.spreadOf(f.ledBytes()) < 0.5 {
+		t.Error("the shards return at once")
+	}
+	f.spoil = func(*Observed) {}
+	f.settle()
+	f.checkEven("when it has cooled")
+}
+
+// TestLeadersFollowLoadAndCores: nodes with more cores lead more, and the leader of a hot group leads fewer.
+func TestLeadersFollowLoadAndCores(t *testing.T) {
+	led := func(f *fleet) []int {
+		counts := make([]int, 3)
+		for _, g := range f.state.replicaGroups() {
+			counts[g.Preferred-1]++
+		}
+		return counts
+	}
+	f := newFleet(t, fixed(12), gb, []machine{{"a", 2, 100 * gb}, {"b", 4, 100 * gb}, {"c", 16, 100 * gb}})
+	if got := led(f); !slices.Equal(got, []int{1, 2, 9}) {
+		t.Errorf("nodes with 2, 4 and 16 cores lead %v", got)
+	}
+	f = newFleet(t, fixed(12), gb, machines(3, "abc", 8, 100*gb))
+	f.load(1, map[shardmap.ShardID]uint64{5: 10_000})
+	f.settle()
+	hot, _ := f.state.Group(f.state.Shards[5].Group)
+	if got := led(f); got[hot.Preferred-1] != 1 {
+		t.Errorf("node %d leads the hot group, and the nodes lead %v", hot.Preferred, got)
+	}
+	f.load(1, nil)
+	if f.settle(); !slices.Equal(led(f), []int{4, 4, 4}) {
+		t.Errorf("afterwards the nodes lead %v", led(f))
+	}
+}
+
+// TestLargeShards: a few tags have half of the data.
+func TestLargeShards(t *testing.T) {
+	f := newFleet(t, auto(1024), 100*gb, machines(9, "abc", 2, 1000*gb))
+	for _, shard := range f.state.ShardsOf(f.state.servingGroups()[0])[:50] {
+		f.bytes[shard] = 2 * gb
+	}
+	f.settle()
+	f.checkEven("afterwards")
+}
+
+// TestNoisyEstimatesMoveNothing: stores report more or less than they have, and free space varies.
+func TestNoisyEstimatesMoveNothing(t *testing.T) {
+	f := newFleet(t, auto(1024), 300*gb, machines(14, "abc", 4, 500*gb))
+	random := rand.New(rand.NewPCG(3, 4))
+	f.spoil = func(o *Observed) {
+		for i := range o.Groups {
+			o.Groups[i].Size.Usual += o.Groups[i].Size.Usual * random.Uint64N(40) / 100
+		}
+		for i := range o.Nodes {
+			o.Nodes[i].Disk.Free -= random.Uint64N(200 * gb)
+		}
+	}
+	for range 50 {
+		if f.step() {
+			t.Fatalf("%+v", f.state.Events[len(f.state.Events)-1])
+		}
+	}
+}
+
+func TestReplicasFromThreeToFiveAndBack(t *testing.T) {
+	f := newFleet(t, auto(1024), 10*gb, machines(16, "abc", 2, 100*gb))
+	f.must(Set{Name: SettingReplicas, Number: 5})
+	if copies := f.copies(); copies > 1.2*2 {
+		t.Errorf("to 5: the data was copied %.2f times", copies)
+	}
+	f.checkEven("with 5")
+	f.must(Set{Name: SettingReplicas, Number: 3})
+	if copies := f.copies(); copies > 0.4 {
+		t.Errorf("to 3: the data was copied %.2f times", copies)
+	}
+	f.checkEven("with 3")
+}
+
+// TestBalancingOff: repairs go on, and nothing else.
+func TestBalancingOff(t *testing.T) {
+	all := machines(9, "abc", 2, 100*gb)
+	f := newFleet(t, auto(256), gb, all[:3])
+	f.must(Set{Name: SettingBalancing})
+	f.join(all[3:]...)
+	if copies := f.copies(); copies != 0 || len(f.state.replicaGroups()) != 4 {
+		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(f.state.replicaGroups()))
+	}
+	f.silence(time.Hour, func(n Node) bool { return n.ID == 3 })
+	if copies := f.copies(); copies != 1 {
+		t.Errorf("for a lost node, the data was copied %.2f times", copies)
+	}
+	f.must(RemoveNode{Node: 3})
+	f.join(all[2])
+	f.must(Set{Name: SettingBalancing, Number: 1})
+	f.settle()
+	f.checkEven("with balancing")
+}
+
+func TestLeaderZone(t *testing.T) {
+	f := newFleet(t, auto(256), gb, machines(9, "abc", 2, 100*gb))
+	zones := func() map[string]int {
+		led := make(map[string]int)
+		for _, g := range f.state.replicaGroups() {
+			n, _ := f.state.node(f.leader(g.ID))
+			led[n.Zone]++
+		}
+		return led
+	}
+	f.must(Set{Name: SettingLeaderZone, Text: "b"})
+	if f.settle(); zones()["b"] != 18 {
+		t.Errorf("the zones lead %v", zones())
+	}
+	f.silence(time.Minute, inZone("b"))
+	if f.settle(); zones()["a"] != 9 || zones()["c"] != 9 {
+		t.Errorf("without zone b they lead %v", zones())
+	}
+	f.silence(0, inZone("b"))
+	f.must(Set{Name: SettingLeaderZone})
+	f.settle()
+	f.checkEven("without the setting")
+}
+
+// TestAFixedNumberOfGroups: the planner only advises, and an order to add a group makes the number fixed.
+func TestAFixedNumberOfGroups(t *testing.T) {
+	f := newFleet(t, fixed(4), gb, machines(12, "abc", 2, 100*gb))
+	if len(f.state.replicaGroups()) != 4 || len(f.notes.Advice) != 1 || !strings.Contains(f.notes.Advice[0], "should have 24") {
+		t.Errorf("there are %d groups, and the advice is %q", len(f.state.replicaGroups()), f.notes.Advice)
+	}
+	f.must(Set{Name: SettingGroups, Number: 1})
+	f.settle()
+	f.checkEven("with auto")
+	add, err := Join(f.state, f.observe(), 1, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.must(add)
+	if f.settle(); f.state.Policy.AutoGroups || len(f.state.replicaGroups()) != 25 || len(f.notes.Advice) > 0 {
+		t.Errorf("there are %d groups with %+v, and the advice is %q", len(f.state.replicaGroups()), f.state.Policy, f.notes.Advice)
+	}
+}
+
+// TestNewGroupsLoseTheirNodes before they are born: they go, and no shard waits for them.
+func TestNewGroupsLoseTheirNodes(t *testing.T) {
+	all := machines(12, "abc", 2, 100*gb)
+	f := newFleet(t, auto(256), gb, all[:9])
+	f.join(all[9:]...)
+	f.step()
+	f.silence(time.Hour, func(n Node) bool { return n.ID > 9 })
+	f.settle()
+	if unborn := slices.ContainsFunc(f.state.Groups, func(g Group) bool { return !g.Born }); unborn || f.state.MovesToPlan() > 0 {
+		t.Errorf("%d shards wait; groups: %+v", f.state.MovesToPlan(), f.state.Groups)
+	}
+}
+
+// TestPartnersAreFewButNotTwo: see partnersWanted.
+func TestPartnersAreFewButNotTwo(t *testing.T) {
+	f := newFleet(t, auto(4096), gb, machines(60, "abc", 16, 100*gb))
+	all := make(partners)
+	for _, g := range f.state.replicaGroups() {
+		all.add(nodesOf(g.Members))
+	}
+	var counts []int
+	for p := range maps.Values(all) {
+		counts = append(counts, len(p))
+	}
+	if slices.Min(counts) < 6 || slices.Max(counts) > 2*partnersWanted {
+		t.Errorf("with %d groups, nodes have %d to %d partners", len(f.state.replicaGroups()), slices.Min(counts), slices.Max(counts))
+	}
+}
+
+func TestAYearOfACluster(t *testing.T) {
+	liveAYear(t, 1, 12, 256)
+}
+
+// liveAYear lets a cluster grow to about a number of nodes with unequal disks, while nodes are lost, zones are
+// away, data grows and shards get hot. After each event it must come to rest, survive any zone, and have no
+// disk beyond the limit while there is room in its zone.
+func liveAYear(t *testing.T, seed uint64, nodes int, shards uint64) {
+	random := rand.New(rand.NewPCG(seed, 5))
+	made := 0
+	draw := func(n int) (all []machine) {
+		for range n {
+			made++
+			all = append(all, machine{string("abc"[made%3]), 2 << random.IntN(3), 500 * gb << random.IntN(4)})
+		}
+		return all
+	}
+	f := newFleet(t, auto(shards), 100*gb, draw(6))
+	up := func() []Site { return newPlanner(f.state, f.observe()).live }
+	for event := range 40 {
+		live, what := up(), ""
+		one := live[random.IntN(len(live))]
+		switch kind := random.IntN(7); {
+		case len(live) < nodes && kind < 3 || zonesOf(live)[one.Zone] < 3:
+			what = "nodes join"
+			f.join(draw(1 + random.IntN(nodes/4))...)
+		case kind == 3:
+			what = "a node is lost"
+			f.silence(time.Hour, func(n Node) bool { return n.ID == one.ID })
+			f.settle()
+			f.must(RemoveNode{Node: one.ID})
+			f.join(machine{one.Zone, 4, f.now.node(one.ID).Disk.Total})
+		case kind == 4:
+			what = "a zone is away"
+			f.silence(time.Duration(1+random.IntN(9))*time.Minute, inZone(one.Zone))
+			f.settle()
+			f.silence(0, func(n Node) bool { return n.State != shardmap.NodeRemoved })
+		case kind == 5:
+			what = "a shard is hot"
+			f.load(random.Uint64N(200), map[shardmap.ShardID]uint64{shardmap.ShardID(random.Uint64N(shards)): random.Uint64N(50_000)})
+			f.settle()
+			f.load(random.Uint64N(200), nil)
+		default:
+			what = "the data changes"
+			room := make(map[string]int64)
+			for _, s := range live {
+				room[s.Zone] += int64(f.now.node(s.ID).Disk.Total)
+			}
+			want := slices.Min(slices.Collect(maps.Values(room))) / 100 * (10 + random.Int64N(55))
+			for f.data() < want*9/10 { // gradually, as it would
+				f.resize(min(want, f.data()*5/4))
+				f.settle()
+			}
+			f.resize(want)
+		}
+		f.settle()
+		when := fmt.Sprintf("event %d, %s", event, what)
+		f.checkZones(when)
+		f.checkDisks(when)
+		if len(f.state.replicaGroups()) < len(up()) {
+			t.Fatalf("%s: %d nodes have %d groups", when, len(up()), len(f.state.replicaGroups()))
+		}
+	}
+	t.Logf("%d nodes, %d groups, %d GiB; %d operations", len(up()), len(f.state.replicaGroups()), f.data()/gb, f.planned)
+}
+
+// checkDisks: no disk is beyond the limit. The data must fit into each zone.
+func (f *fleet) checkDisks(when string) {
+	f.t.Helper()
+	for id, bytes := range f.storedBytes() {
+		if disk := f.now.node(id).Disk.Total; float64(bytes) > fillMax*float64(disk) {
+			f.t.Fatalf("%s: node %d has %d of %d GiB", when, id, bytes/gb, disk/gb)
+		}
+	}
+}
+
+// BenchmarkPlan is one plan for 201 nodes at rest, of which one zone has a fifth fewer.
+func BenchmarkPlan(b *testing.B) {
+	f := newFleet(b, auto(shardmap.ShardsMax), 10_000*gb, slices.Concat(machines(171, "abc", 16, 1000*gb), machines(30, "ab", 16, 1000*gb)))
+	o := f.see()
+	for b.Loop() {
+		if planned := Plan(f.state, o); len(planned) > 0 {
+			b.Fatal(planned)
+		}
+	}
+	b.ReportMetric(float64(len(f.state.replicaGroups())), "groups")
+}

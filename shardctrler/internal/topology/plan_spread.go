@@ -1,0 +1,129 @@
+package topology
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// This file moves replicas from fuller disks to emptier ones.
+
+// spread moves replicas off disks that are too full, and then evens out the others.
+func (p *planner) spread() {
+	onNode := make(map[raft.NodeID][]quietGroup)
+	for _, q := range p.quiet {
+		for _, m := range q.voters {
+			onNode[m.Node] = append(onNode[m.Node], q)
+		}
+	}
+	sites := slices.Clone(p.live)
+	for p.changes < changesMax {
+		slices.SortFunc(sites, func(a, b Site) int { return cmp.Or(p.fuller(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
+		if !slices.ContainsFunc(sites, func(from Site) bool { return p.relieve(from, onNode[from.ID], sites) }) {
+			return
+		}
+	}
+}
+
+// fuller orders nodes by how urgently they need to give up a replica.
+func (l *layout) fuller(a, b raft.NodeID) int {
+	return cmp.Or(falseFirst(l.at(a).overfull(), l.at(b).overfull()), cmp.Compare(l.at(a).fill(0), l.at(b).fill(0)))
+}
+
+// relieve moves the replica of one of the groups away from a node, and reports whether it has. sites are
+// ordered, the fullest first.
+func (p *planner) relieve(from Site, groups []quietGroup, sites []Site) bool {
+	source := p.at(from.ID)
+	urgent := source.overfull()
+	if !urgent && (p.lacking || p.regrouping) {
+		return false
+	}
+	allowed := make(map[string][]quietGroup) // to move into each zone
+	for _, to := range slices.Backward(sites) {
+		target := p.at(to.ID)
+		if !urgent && source.fill(0) <= (1+deadBand)*target.fill(0) {
+			break
+		}
+		if _, known := allowed[to.Zone]; !known {
+			allowed[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(q quietGroup) bool {
+				return p.pending[q.group.ID] || !urgent && p.giving[q.group.ID] || !p.keepsZones(q.voters, from.ID, to.Zone)
+			})
+		}
+		for _, q := range allowed[to.Zone] {
+			id := q.group.ID
+			fits := target.incoming < incomingMax && target.roomForBalance() >= p.bytesOf(id)
+			if fits && !hasMember(q.group, to.ID) && (urgent || evens(source, target, p.of(id).replica)) {
+				why := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdsText(from.ID), to.ID, p.holdsText(to.ID))
+				p.release(id, from.ID)
+				p.addLearners(q.group, q.voters, nil, []Site{to}, "%s: move one of group %d%s", why, id, p.sizeText(id))
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// evens reports whether two nodes become more even if a replica of some weight moves. Equal nodes do if one has
+// at least two replicas more.
+func evens(from, to *nodeUse, weight float64) bool { return to.fill(weight) <= from.fill(-weight/2) }
+
+// holdsText says what a node has.
+func (l *layout) holdsText(id raft.NodeID) string {
+	n := l.at(id)
+	text := fmt.Sprintf("%d replicas", n.count)
+	if n.capacity > 0 {
+		text += fmt.Sprintf(" with %s on %s of disk", bytesize.Text(n.stored), bytesize.Text(n.capacity))
+	}
+	if n.overfull() {
+		text += ", which is too full"
+	}
+	return text
+}
+
+// sizeText gives the size of a group in parentheses, if it is known.
+func (l *layout) sizeText(id raft.GroupID) string {
+	if bytes := l.of(id).served; bytes > 0 {
+		return fmt.Sprintf(" (%s)", bytesize.Text(bytes))
+	}
+	return ""
+}
+
+// swap completes what rezone or spread began: a learner replaces a voter in a zone that
+// has too many, or else the voter on the fullest node. If that no longer
+// improves anything, the learner is removed.
+func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in ObservedMember) {
+	out, better := p.outFor(in, kept)
+	if out.Node == 0 || !better && !p.at(out.Node).overfull() && p.at(out.Node).fill(0) < p.at(in.Node).fill(0) {
+		p.release(g.ID, in.Node)
+		p.replaceVoters(g, seen, kept, nil, "the nodes have become even, so the learner is not needed")
+		return
+	}
+	p.release(g.ID, out.Node)
+	if promoted := []ObservedMember{in}; caughtUp(promoted) {
+		p.replaceVoters(g, seen, without(kept, out), promoted, "the learner has caught up")
+	}
+}
+
+// outFor returns the voter that a learner replaces: one in a zone that has too many,
+// then on the fullest node; zero if there is none. better reports
+// whether the zones become more even.
+func (p *planner) outFor(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
+	zone, inZone := p.zoneOf(in), zonesOf(p.sitesOf(kept))
+	may := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZones(kept, m.Node, zone) })
+	if len(may) == 0 {
+		return ObservedMember{}, false
+	}
+	crowded := func(m ObservedMember) bool { return inZone[p.zoneOf(m)] >= inZone[zone]+2 }
+	out = slices.MaxFunc(may, func(a, b ObservedMember) int {
+		return cmp.Or(falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+	})
+	return out, crowded(out)
+}
+
+// without returns members without one.
+func without(members []ObservedMember, out ObservedMember) []ObservedMember {
+	return slices.DeleteFunc(slices.Clone(members), func(m ObservedMember) bool { return m.Replica == out.Replica })
+}

@@ -1,0 +1,104 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Rebalance assigns shards to other groups to even out sizes, and may add or remove groups for that. It makes
+// one config, and takes effect by being committed. It exists from feature level 4 on.
+type Rebalance struct {
+	Config shardmap.ConfigNum // that it was planned for
+	Add    []NewGroup         // they get the IDs after State.LastGroup
+	Remove []raft.GroupID     // ascending; they are deleted when their shards have left
+	Shards []Reassigned       // ascending
+}
+
+func (b Rebalance) Kind() string {
+	switch {
+	case len(b.Add) > 0:
+		return "add-groups"
+	case len(b.Remove) > 0:
+		return "remove-groups"
+	}
+	return "balance-bytes"
+}
+
+func (Rebalance) tag() byte                     { return tagRebalance }
+func (Rebalance) onGroup() (raft.GroupID, bool) { return 0, false }
+
+func (d *draft) commitRebalance(o Operation, b Rebalance) error {
+	owners, err := d.checkRebalance(b)
+	if err != nil {
+		return err
+	}
+	o = d.withID(o)
+	for _, g := range b.Add {
+		made, _ := d.Group(d.createGroup(g, false))
+		d.addOperationEvent(o, "add-group", subjectGroup(made.ID), "replicas "+membersText(made.Members))
+	}
+	for _, id := range b.Remove {
+		g, _ := d.Group(id)
+		g.Leaving = true
+		d.putGroup(g)
+		d.addOperationEvent(o, "remove-group", subjectGroup(id), "its shards go to others")
+	}
+	d.addConfig(o.Reason, owners, d.Config().Pinned)
+	d.addOperationEvent(o, b.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
+	return nil
+}
+
+// checkRebalance returns the owners of the new config.
+func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
+	switch {
+	case !s.Has(protocol.Level4):
+		return nil, Invalidf("%s needs feature level %d", b.Kind(), protocol.Level4)
+	case b.Config != s.Config().Num || len(s.Config().Owners) == 0:
+		return nil, Stalef("it was planned for config %d, and it is %d", b.Config, s.Config().Num)
+	case len(b.Add)+len(b.Remove) > 0 && !s.Policy.AutoGroups:
+		return nil, Stalef("the number of groups is fixed")
+	case len(s.Groups)+len(b.Add) > groupsMax:
+		return nil, Invalidf("%d more groups are too many", len(b.Add))
+	}
+	serving := s.servingGroups()
+	for _, id := range b.Remove {
+		i, serves := slices.BinarySearch(serving, id)
+		if !serves {
+			return nil, Stalef("group %d cannot be removed", id)
+		}
+		serving = slices.Delete(serving, i, i+1)
+	}
+	for i, g := range b.Add {
+		if err := s.checkNewGroup(g); err != nil {
+			return nil, err
+		}
+		serving = append(serving, s.LastGroup+1+raft.GroupID(i))
+	}
+	owners, err := s.reassigned(b.Shards, serving)
+	for shard, id := range owners {
+		if _, serves := slices.BinarySearch(serving, id); !serves && slices.Contains(b.Remove, id) {
+			return nil, Stalef("shard %d would stay in group %d", shard, id)
+		}
+	}
+	return owners, err
+}
+
+// reassigned returns the owners of the config, with some shards in other groups. These must be among serving,
+// which is ascending.
+func (s *State) reassigned(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
+	owners, pinned := slices.Clone(s.assigned()), s.Config().Pinned
+	for _, r := range shards {
+		if _, serves := slices.BinarySearch(serving, r.To); uint64(r.Shard) >= uint64(len(owners)) || !serves {
+			return nil, Stalef("shard %d cannot go to group %d", r.Shard, r.To)
+		}
+		if _, is := slices.BinarySearch(pinned, r.Shard); is {
+			return nil, Stalef("shard %d is pinned", r.Shard)
+		}
+		owners[r.Shard] = r.To
+	}
+	return owners, nil
+}

@@ -1,0 +1,167 @@
+package topology
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Policy has the settings of the cluster. Init gives them their first values. From feature level 4 on, Set
+// changes them.
+type Policy struct {
+	Replicas uint64 // of each group
+	Groups   uint64 // at the start
+	// ReplaceAfter is how long a node must have been silent before its replicas are
+	// replaced, milliseconds; 0: 5 minutes.
+	ReplaceAfter uint64
+
+	// The following are zero below feature level 4.
+
+	AutoGroups bool   // the planner adds and removes groups
+	Paused     bool   // the planner repairs and obeys orders, but does not balance
+	CopyRate   uint64 // bytes a second of the copies of each node; 0: the defaults
+	LeaderZone string // in which the groups should be led; "": any
+}
+
+// replaceAfter is the default of Policy.ReplaceAfter.
+const replaceAfter = 5 * time.Minute
+
+// replaceAfter returns the time of the policy, or the default.
+func (p Policy) replaceAfter() time.Duration {
+	if p.ReplaceAfter == 0 {
+		return replaceAfter
+	}
+	return time.Duration(p.ReplaceAfter) * time.Millisecond
+}
+
+// The names of the settings. They are stored in commands and events.
+const (
+	SettingReplicas     = "replicas"
+	SettingGroups       = "groups"
+	SettingCopyRate     = "copy-rate"
+	SettingReplaceAfter = "replace-after"
+	SettingBalancing    = "balancing"
+	SettingLeaderZone   = "leader-zone"
+)
+
+// Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
+// change.
+func (p Policy) Setting(name string) string {
+	either := func(first bool, a, b string) string {
+		if first {
+			return a
+		}
+		return b
+	}
+	switch name {
+	case SettingReplicas:
+		return fmt.Sprint(p.Replicas)
+	case SettingGroups:
+		return either(p.AutoGroups, "auto", "fixed")
+	case SettingCopyRate:
+		return either(p.CopyRate == 0, "default", bytesize.Exact(p.CopyRate))
+	case SettingReplaceAfter:
+		return p.replaceAfter().String()
+	case SettingBalancing:
+		return either(p.Paused, "off", "on")
+	case SettingLeaderZone:
+		return either(p.LeaderZone == "", "any", p.LeaderZone)
+	}
+	return ""
+}
+
+// Set changes a setting, on an operator's request. It exists from feature level 4 on. Answer: nil.
+type Set struct {
+	Name string
+	// Number is the value in the unit of Policy. For groups, 1 is auto. For balancing, 1 is on.
+	Number uint64
+	Text   string // the value of leader-zone
+}
+
+func (Set) tag() byte { return tagSet }
+
+// Limits of the settings.
+const (
+	copyRateMin     = 64 << 10 // so that a page of a copy arrives long before the copy counts as stalled
+	copyRateMax     = 1 << 40
+	replaceAfterMin = time.Second
+	replaceAfterMax = 10 * 365 * 24 * time.Hour
+)
+
+// ErrNoSettingsYet refuses Set below feature level 4.
+var ErrNoSettingsYet = Stalef("settings cannot be changed until the upgrade of the cluster is finished: run flotilla upgrade finish")
+
+// with returns the policy with a setting changed.
+func (p Policy) with(c Set) (Policy, error) {
+	switch c.Name {
+	case SettingReplicas:
+		if c.Number%2 == 0 || c.Number >= replicasMax { // a group needs a member more to replace one
+			return p, Invalidf("replicas %d: want an odd number from 1 to %d", c.Number, replicasMax-2)
+		}
+		p.Replicas = c.Number
+	case SettingGroups:
+		p.AutoGroups = c.Number == 1
+	case SettingCopyRate:
+		if c.Number != 0 && (c.Number < copyRateMin || c.Number > copyRateMax) {
+			return p, Invalidf("copy-rate %s: want %s to %s, or default",
+				bytesize.Exact(c.Number), bytesize.Exact(copyRateMin), bytesize.Exact(copyRateMax))
+		}
+		p.CopyRate = c.Number
+	case SettingReplaceAfter:
+		if c.Number < uint64(replaceAfterMin.Milliseconds()) || c.Number > uint64(replaceAfterMax.Milliseconds()) {
+			return p, Invalidf("replace-after: want %v to %v", replaceAfterMin, replaceAfterMax)
+		}
+		p.ReplaceAfter = c.Number
+	case SettingBalancing:
+		p.Paused = c.Number != 1
+	case SettingLeaderZone:
+		p.LeaderZone = c.Text
+	default:
+		return p, Invalidf("there is no setting %.64q", c.Name)
+	}
+	return p, nil
+}
+
+func (d *draft) set(c Set) error {
+	if !d.Has(protocol.Level4) {
+		return ErrNoSettingsYet
+	}
+	next, err := d.Policy.with(c)
+	if err != nil || next == d.Policy {
+		return err
+	}
+	up, inZone := uint64(0), false
+	for _, n := range d.Nodes {
+		if n.State == shardmap.NodeUp {
+			up++
+		}
+		inZone = inZone || n.State != shardmap.NodeRemoved && n.Zone == next.LeaderZone
+	}
+	switch {
+	case next.Replicas > d.Policy.Replicas && up < next.Replicas:
+		return Stalef("%d nodes are up, and a group would need %d: add nodes first", up, next.Replicas)
+	case c.Name == SettingLeaderZone && next.LeaderZone != "" && !inZone:
+		return Stalef("no node is in zone %.64q: see `flotilla node list`", next.LeaderZone)
+	}
+	d.setPolicy(next, c.Name, "an operator")
+	return nil
+}
+
+// setPolicy records that one setting has changed.
+func (d *draft) setPolicy(next Policy, name, by string) {
+	d.addEvent("set", "cluster", fmt.Sprintf("%s changes %s from %s to %s", by, name, d.Policy.Setting(name), next.Setting(name)))
+	d.Policy = next
+	d.touched[recordKey{kind: recordSettings}] = true
+	d.mapChanged()
+}
+
+// fixGroups ends the planner's control of the number of groups, which would undo what an operator orders.
+func (d *draft) fixGroups() {
+	if next := d.Policy; next.AutoGroups {
+		next.AutoGroups = false
+		d.setPolicy(next, SettingGroups, "an order to add or remove groups")
+	}
+}

@@ -1,0 +1,85 @@
+package topology
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestSettingsNeedLevel4(t *testing.T) {
+	r := afterBringUp(t)
+	if err, _ := r.apply(Set{Name: SettingGroups, Number: 1}).(error); !errors.Is(err, ErrNoSettingsYet) {
+		t.Errorf("a setting at level 1: %v", err)
+	}
+	commit := Commit{Operations: []Operation{{Body: Rebalance{Config: 1, Shards: []Reassigned{{Shard: 0, To: 3}}}}}}
+	if r.apply(commit).(Committed).Refused[0] == nil {
+		t.Error("shards are rebalanced at level 1")
+	}
+}
+
+func TestWrongSettingsChangeNothing(t *testing.T) {
+	f := newFleet(t, auto(16), 0, machines(4, "ab", 2, gb))
+	before := f.state.Policy
+	for want, c := range map[string]Set{
+		"odd number":      {Name: SettingReplicas, Number: 2},
+		"from 1 to 7":     {Name: SettingReplicas, Number: 9},
+		"add nodes first": {Name: SettingReplicas, Number: 5},
+		"want 64KiB":      {Name: SettingCopyRate, Number: 1000},
+		"want 1s":         {Name: SettingReplaceAfter, Number: 999},
+		"to 87600h":       {Name: SettingReplaceAfter, Number: 1 << 63},
+		"no node is in":   {Name: SettingLeaderZone, Text: "B"},
+		"no setting":      {Name: "shards"},
+	} {
+		if err := f.order(c); err == nil || !strings.Contains(err.Error(), want) || f.state.Policy != before {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}
+
+// TestSettingsAreStored: also when they return to their defaults.
+func TestSettingsAreStored(t *testing.T) {
+	first := auto(16)
+	first.ClusterID, first.Level, first.First = "c", 4, registrationOf("a")
+	first.First.Zone = "z"
+	s, records := new(State), newMemoryRecords()
+	for i, c := range []Command{first,
+		Set{Name: SettingReplicas, Number: 1}, Set{Name: SettingCopyRate, Number: mb}, Set{Name: SettingBalancing},
+		Set{Name: SettingReplaceAfter, Number: uint64(time.Hour.Milliseconds())}, Set{Name: SettingLeaderZone, Text: "z"},
+		Set{Name: SettingGroups}, Set{Name: SettingCopyRate}, Set{Name: SettingBalancing, Number: 1}, Set{Name: SettingLeaderZone},
+	} {
+		before := s.Policy
+		s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{EncodeCommand(c)}, make([]any, 1))
+		restored, err := Restore(records)
+		if err != nil || restored.Policy != s.Policy || s.Policy == before {
+			t.Fatalf("%+v changes %+v to %+v, and %+v is restored: %v", c, before, s.Policy, restored.Policy, err)
+		}
+		if m := s.Map(); m.Revision != uint64(i+1) || m.CopyRate != s.Policy.CopyRate || uint64(m.GroupReplicas) != s.Policy.Replicas {
+			t.Errorf("after %+v, the map is %+v", c, m)
+		}
+	}
+}
+
+func TestRebalanceRefusals(t *testing.T) {
+	f := newFleet(t, auto(16), 0, machines(3, "abc", 2, gb))
+	f.must(OrderMove{Shard: 0, To: 3})
+	f.settle()
+	config, group := f.state.Config().Num, NewGroup{Nodes: []raft.NodeID{1, 2, 3}}
+	refuses := func(want string, b Rebalance) {
+		t.Helper()
+		next, answers, _ := apply(f.state, f.index+1, 0, []Command{Commit{Operations: []Operation{{Body: b}}}})
+		err := answers[0].(Committed).Refused[0]
+		if err == nil || !strings.Contains(err.Error(), want) || next.Revision != f.state.Revision {
+			t.Errorf("%+v: %v", b, err)
+		}
+	}
+	refuses("planned for config", Rebalance{Config: config - 1, Add: []NewGroup{group}})
+	refuses("is pinned", Rebalance{Config: config, Shards: []Reassigned{{Shard: 0, To: 2}}})
+	refuses("cannot go", Rebalance{Config: config, Add: []NewGroup{group}, Shards: []Reassigned{{Shard: 1, To: f.state.LastGroup + 2}}})
+	refuses("would stay", Rebalance{Config: config, Remove: []raft.GroupID{4}})
+	refuses("cannot be removed", Rebalance{Config: config, Remove: []raft.GroupID{raft.ConfigGroup}})
+	f.must(Set{Name: SettingGroups})
+	refuses("is fixed", Rebalance{Config: config, Add: []NewGroup{group}})
+}

@@ -1,0 +1,100 @@
+package topology
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// GroupSize is what the shards of a group take on a disk, as its leader's store estimates it.
+type GroupSize struct {
+	Known   bool
+	Usual   uint64      // bytes of each shard that is not among Unusual
+	Unusual []ShardSize // ascending
+}
+
+// ShardSize is the size of one shard.
+type ShardSize struct {
+	Shard shardmap.ShardID
+	Bytes uint64
+}
+
+// sizes has the size of each shard, in bytes and as a weight.
+//
+// Bytes decide whether something fits on a disk. Weights decide what is even. A store's estimate varies with
+// flushes and compactions, but the hash spreads most data evenly, also the data that is yet to come. So a shard
+// has the weight 1 unless its size clearly differs from the usual one.
+type sizes struct {
+	bytes []int64 // by shard
+	usual int64
+	noise int64 // of each shard
+}
+
+// noiseBytes is by how much the estimates of all shards together may be wrong, mostly because the stores hold
+// the latest writes in memory.
+const noiseBytes = 256 << 20
+
+// shardBytesMax limits a reported size, so that no sum overflows.
+const shardBytesMax = 1 << 42
+
+func sizesOf(s *State, o Observed) sizes {
+	z := sizes{bytes: make([]int64, len(s.Shards)), noise: noiseBytes / int64(max(1, len(s.Shards)))}
+	usual := make(map[raft.GroupID]int64, len(o.Groups))
+	for _, g := range o.Groups {
+		if g.Size.Known {
+			usual[g.ID] = int64(min(g.Size.Usual, shardBytesMax))
+		}
+	}
+	if len(usual) == 0 {
+		return z
+	}
+	z.usual = medianShard(s, usual)
+	for i, at := range s.Shards {
+		bytes, known := usual[at.Group]
+		if !known {
+			bytes = z.usual
+		}
+		z.bytes[i] = bytes
+	}
+	for _, g := range o.Groups {
+		for _, u := range g.Size.Unusual {
+			if uint64(u.Shard) < uint64(len(s.Shards)) && s.Shards[u.Shard].Group == g.ID {
+				z.bytes[u.Shard] = int64(min(u.Bytes, shardBytesMax))
+			}
+		}
+	}
+	return z
+}
+
+// medianShard returns the median size of the shards, given the usual size in each group.
+func medianShard(s *State, usual map[raft.GroupID]int64) int64 {
+	shards := s.shardCounts()
+	var groups []raft.GroupID
+	all := 0
+	for id := range usual {
+		groups = append(groups, id)
+		all += shards[id]
+	}
+	slices.SortFunc(groups, func(a, b raft.GroupID) int { return cmp.Compare(usual[a], usual[b]) })
+	seen := 0
+	for _, id := range groups {
+		if seen += shards[id]; 2*seen > all {
+			return usual[id]
+		}
+	}
+	return 0
+}
+
+func (z *sizes) weight(shard shardmap.ShardID) float64 {
+	ratio := float64(z.bytes[shard]+z.noise) / float64(z.usual+z.noise)
+	if ratio < 1 {
+		return 1 / ifClear(1/ratio)
+	}
+	return ifClear(ratio)
+}
+
+// ifClear returns 1 for a ratio of up to 1.5, and the ratio itself from 2 on. It has no jump between them, so
+// that a small change of an estimate has a small effect.
+func ifClear(ratio float64) float64 { return min(ratio, max(1, 2*ratio-2)) }

@@ -1,0 +1,105 @@
+package shardctrler
+
+import (
+	"maps"
+	"net"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// capacities remembers what nodes and groups have reported of their cores, disks and sizes, so that a
+// missing report changes no plan. The zero value is ready to use.
+type capacities struct {
+	nodes  map[raft.NodeID]hardware
+	groups map[raft.GroupID]topology.GroupSize
+}
+
+type hardware struct {
+	cores uint64
+	disk  topology.Disk
+}
+
+func (c *capacities) knows(node raft.NodeID) bool {
+	_, known := c.nodes[node]
+	return known
+}
+
+// describe adds the cores, disks and sizes to an observation.
+func (c *capacities) describe(s *topology.State, reports []*flotillav1.NodeReport, o *topology.Observed) {
+	if c.nodes == nil {
+		c.nodes = make(map[raft.NodeID]hardware)
+	}
+	for _, r := range reports {
+		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}}
+	}
+	sharing := nodesOnHosts(s)
+	for i := range o.Nodes {
+		n := &o.Nodes[i]
+		if h := c.nodes[n.ID]; h.cores > 0 {
+			n.Cores, n.Disk = max(1, h.cores/max(1, sharing[n.ID])), h.disk
+		}
+	}
+	sizes := make(map[raft.GroupID]topology.GroupSize, len(o.Groups))
+	for i := range o.Groups {
+		g := &o.Groups[i]
+		if !g.Size.Known {
+			g.Size = c.groups[g.ID]
+		}
+		sizes[g.ID] = g.Size
+	}
+	c.groups = sizes
+}
+
+// nodesOnHosts returns for each node how many have its host, and so share its cores.
+func nodesOnHosts(s *topology.State) map[raft.NodeID]uint64 {
+	hosts := make(map[string][]raft.NodeID)
+	for _, n := range s.Nodes {
+		if host, _, err := net.SplitHostPort(n.Addr); err == nil && n.State != shardmap.NodeRemoved {
+			hosts[host] = append(hosts[host], n.ID)
+		}
+	}
+	sharing := make(map[raft.NodeID]uint64, len(s.Nodes))
+	for nodes := range maps.Values(hosts) {
+		for _, id := range nodes {
+			sharing[id] = uint64(len(nodes))
+		}
+	}
+	return sharing
+}
+
+// observedSize converts the reported size of a group, which may be nil.
+func observedSize(w *flotillav1.GroupSize) topology.GroupSize {
+	size, rest := topology.GroupSize{Known: w.GetShards() > 0}, w.GetBytes()
+	for _, u := range w.GetUnusual() {
+		size.Unusual = append(size.Unusual, topology.ShardSize{Shard: shardmap.ShardID(u.Shard), Bytes: u.Bytes})
+		rest -= min(rest, u.Bytes)
+	}
+	if unusual := uint64(len(size.Unusual)); w.GetShards() > unusual {
+		size.Usual = rest / (w.GetShards() - unusual)
+	}
+	return size
+}
+
+// steadiness measures how long the same nodes have been meant to hold data. The zero value is ready to use.
+type steadiness struct {
+	nodes []raft.NodeID
+	since time.Time
+}
+
+func (m *steadiness) at(now time.Time, s *topology.State) time.Duration {
+	var nodes []raft.NodeID
+	for _, n := range s.Nodes {
+		if n.State != shardmap.NodeRemoved && !n.Drain {
+			nodes = append(nodes, n.ID)
+		}
+	}
+	if m.since.IsZero() || !slices.Equal(nodes, m.nodes) {
+		m.nodes, m.since = nodes, now
+	}
+	return now.Sub(m.since)
+}

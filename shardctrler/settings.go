@@ -1,0 +1,168 @@
+package shardctrler
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// setting describes a setting of the cluster to operators.
+type setting struct {
+	name, meaning, want string
+	// parse reads a value that is trimmed, and reports whether it is well formed. The state machine checks its range.
+	parse func(value string, into *topology.Set) bool
+}
+
+func allSettings() []setting {
+	return []setting{
+		{topology.SettingReplicas, "replicas of each group", "an odd number from 1 to 7", parseReplicas},
+		{topology.SettingGroups, "auto: the cluster adds and removes groups", "auto or fixed", parseEither("auto", "fixed")},
+		{topology.SettingCopyRate, "bytes a second with which a node copies replicas, and shards", "a size such as 64MiB, or default", parseRate},
+		{topology.SettingReplaceAfter, "how long a node is down before its replicas are rebuilt", "a time such as 90s or 1h", parseTime},
+		{topology.SettingBalancing, "off: data moves only for repairs and orders", "on or off", parseEither("on", "off")},
+		{topology.SettingLeaderZone, "the zone in which groups are led", "the name of a zone, or any", parseZone},
+	}
+}
+
+func parseReplicas(value string, into *topology.Set) bool {
+	n, err := strconv.ParseUint(value, 10, 32)
+	into.Number = n
+	return err == nil
+}
+
+func parseEither(one, zero string) func(string, *topology.Set) bool {
+	return func(value string, into *topology.Set) bool {
+		if strings.EqualFold(value, one) {
+			into.Number = 1
+		}
+		return into.Number == 1 || strings.EqualFold(value, zero)
+	}
+}
+
+// parseRate refuses 0, which could mean no copies as well as no limit.
+func parseRate(value string, into *topology.Set) bool {
+	n, err := bytesize.Parse(strings.TrimSuffix(value, "/s"))
+	into.Number = uint64(n)
+	return err == nil && n > 0 || strings.EqualFold(value, "default")
+}
+
+func parseTime(value string, into *topology.Set) bool {
+	d, err := time.ParseDuration(value)
+	into.Number = uint64(max(0, d.Milliseconds()))
+	return err == nil
+}
+
+func parseZone(value string, into *topology.Set) bool {
+	if value != "any" {
+		into.Text = value
+	}
+	return len(value) <= zoneBytesMax
+}
+
+// zoneBytesMax keeps a mistake out of the log. No node has a longer zone.
+const zoneBytesMax = 1024
+
+// parseSetting converts a request to a command.
+func parseSetting(r *flotillav1.SetSettingRequest) (topology.Set, error) {
+	all := allSettings()
+	i := slices.IndexFunc(all, func(s setting) bool { return s.name == r.Name })
+	if i < 0 {
+		var names []string
+		for _, s := range all {
+			names = append(names, s.name)
+		}
+		return topology.Set{}, topology.Invalidf("there is no setting %.64q; the settings are %s", r.Name, strings.Join(names, ", "))
+	}
+	command := topology.Set{Name: r.Name}
+	if !all[i].parse(strings.TrimSpace(r.Value), &command) {
+		return topology.Set{}, topology.Invalidf("%s %.64q: want %s", r.Name, r.Value, all[i].want)
+	}
+	return command, nil
+}
+
+func settingsToWire(p topology.Policy) *flotillav1.ClusterSettings {
+	w := new(flotillav1.ClusterSettings)
+	for _, s := range allSettings() {
+		w.Settings = append(w.Settings, &flotillav1.Setting{Name: s.name, Value: p.Setting(s.name), Meaning: s.meaning})
+	}
+	return w
+}
+
+// settings is the Settings service.
+type settings struct {
+	flotillav1.UnimplementedSettingsServer
+	controller *Controller
+}
+
+// Settings returns the service that shows and changes the settings of the cluster.
+func (c *Controller) Settings() flotillav1.SettingsServer { return settings{controller: c} }
+
+func (s settings) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequest) (*flotillav1.ClusterSettings, error) {
+	answer, err := forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+		state, err := s.controller.current(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return settingsToWire(state.Policy), nil
+	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
+		return flotillav1.NewSettingsClient(conn).GetSettings(ctx, r)
+	})
+	if status.Code(err) == codes.Unimplemented {
+		return nil, toStatus(topology.Stalef("the settings are on a node of an earlier release: upgrade all nodes first"))
+	}
+	return answer, err
+}
+
+func (s settings) SetSetting(ctx context.Context, r *flotillav1.SetSettingRequest) (*flotillav1.ClusterSettings, error) {
+	command, err := parseSetting(r)
+	if err != nil {
+		return nil, toStatus(err)
+	}
+	answer, err := forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+		return s.controller.set(ctx, command)
+	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
+		return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
+	})
+	if status.Code(err) == codes.Unimplemented { // a node of an earlier release leads the config group
+		return nil, toStatus(topology.ErrNoSettingsYet)
+	}
+	return answer, err
+}
+
+// set changes a setting at the leader.
+func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
+	at, leads := c.leads()
+	if !leads {
+		return nil, errElsewhere
+	}
+	state, err := c.current(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !state.Has(protocol.Level4) {
+		return nil, topology.ErrNoSettingsYet // nodes of earlier releases would stop at the command
+	}
+	if command.Name == topology.SettingReplicas {
+		if state, err = c.recordSilent(ctx, state); err != nil {
+			return nil, err
+		}
+		if err := topology.CheckRoom(state, c.asked(ctx, state), command); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := c.propose(ctx, command); err != nil {
+		return nil, err
+	}
+	return settingsToWire(at.machine.State().Policy), nil
+}

@@ -1,0 +1,211 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	gib = 1 << 30
+	// restFor is longer than the planner waits before it balances.
+	restFor = 35 * time.Second
+	// restWithin is the time after a change in which the cluster must come to rest.
+	restWithin = 10 * time.Minute
+)
+
+// growth is a run in which the planner owns the groups, while clients work and all properties are checked.
+type growth struct {
+	*world
+	t    *testing.T
+	disk func() uint64 // of a new node
+}
+
+func newGrowth(t *testing.T, seed uint64, shards int) *growth {
+	w := newWorld(Options{Seed: 3*seed + 2}) // which has three zones
+	w.rollout, w.clocks.ahead = rollout{release: newRelease, level: newRelease}, 0
+	p := &w.profile
+	p.beQuiet()
+	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.window, p.keys = 3, 3, 4, shards, 2, 1, 3
+	p.smallPages, p.concurrent, p.replace, p.opEvery, p.duration = false, 0, 20*time.Second, time.Second, 1000*time.Hour
+	w.machines = &machines{disks: make(map[*node]uint64), partners: make(map[*node]partnersAt), shardBytes: 1 << 20}
+	g := &growth{world: w, t: t, disk: func() uint64 { return 1000 * gib }}
+	w.found()
+	for _, n := range w.nodes {
+		w.machines.disks[n] = g.disk()
+	}
+	g.until("the cluster serves", func() bool { return w.phase == phaseFaulty })
+	g.until("the planner owns the groups", func() bool {
+		g.order(shardctrler.Set{Name: "groups", Number: 1})
+		return g.state().Policy.AutoGroups
+	})
+	t.Cleanup(w.end)
+	return g
+}
+
+// pass lets time pass.
+func (g *growth) pass(d time.Duration) {
+	g.t.Helper()
+	paused := false
+	g.after(d, func() { paused, g.done = !g.done, true })
+	g.live()
+	if g.err != nil {
+		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
+	}
+	g.done = !paused
+}
+
+func (g *growth) until(what string, holds func() bool) {
+	g.t.Helper()
+	for began := g.now; !holds(); g.pass(time.Second) {
+		if g.now-began > restWithin {
+			s := g.state()
+			g.t.Fatalf("seed %d: not after %v: %s; %s; last events: %+v", g.options.Seed, restWithin, what, g.movesWait(), s.Events[max(0, len(s.Events)-10):])
+		}
+	}
+}
+
+// state returns the latest state of the config group.
+func (g *growth) state() *shardctrler.State {
+	latest := new(shardctrler.State)
+	for _, n := range g.upNodes() {
+		if m := n.control.machine; m != nil && m.State().Applied > latest.Applied {
+			latest = m.State()
+		}
+	}
+	return latest
+}
+
+func (g *growth) order(c shardctrler.Command) {
+	for _, n := range g.upNodes() {
+		if n.governs() {
+			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) {})
+			n.settle()
+		}
+	}
+}
+
+// join starts nodes at random times within some seconds.
+func (g *growth) join(nodes int) {
+	for range nodes {
+		n := g.newNode()
+		g.machines.disks[n] = g.disk()
+		g.after(g.upTo(8*time.Second), n.start)
+	}
+	g.pass(8 * time.Second)
+}
+
+// lose ends a node for good, and removes it as an operator would.
+func (g *growth) lose(n *node) {
+	n.crash()
+	n.wiped = true
+	g.until("the node is removed", func() bool {
+		g.order(shardctrler.RemoveNode{Node: n.id})
+		return slices.ContainsFunc(g.state().Nodes, func(o shardctrler.Node) bool { return o.ID == n.id && o.State == shardmap.NodeRemoved })
+	})
+}
+
+// rest waits until the planner has decided nothing for restFor, and checks the cluster then.
+func (g *growth) rest(after string) {
+	g.t.Helper()
+	began, last, since := g.now, shardctrler.DecisionID(0), g.now
+	g.until("the cluster rests after "+after, func() bool {
+		if s := g.state(); s.LastDecision != last || g.movesWait() != "" {
+			last, since = s.LastDecision, g.now
+		}
+		return g.now-since >= restFor
+	})
+	s, fullest, emptiest := g.state(), 0.0, 1.0
+	for _, n := range g.upNodes() {
+		fill := float64(g.machines.stored(n)) / float64(g.machines.disks[n])
+		fullest, emptiest = max(fullest, fill), min(emptiest, fill)
+	}
+	g.t.Logf("%s: at rest after %v with %d nodes, %d groups, and disks that are %.0f to %.0f %% full",
+		after, since-began, len(g.upNodes()), len(s.Groups)-1, 100*emptiest, 100*fullest)
+	if fullest > 0.85 || len(s.Groups)-1 < len(g.upNodes()) {
+		g.t.Error("a disk is too full, or there are too few groups")
+	}
+	for _, group := range s.Groups {
+		zones := make(map[string]int)
+		for _, m := range group.Members {
+			zone := g.find(m.Node).zone()
+			if zones[zone]++; 2*zones[zone] >= len(group.Members) {
+				g.t.Errorf("the loss of zone %s would stop group %d: %+v", zone, group.ID, group.Members)
+			}
+		}
+	}
+}
+
+// withoutZone takes a zone away for some time. All groups must serve meanwhile.
+func (g *growth) withoutZone(zone string, d time.Duration) {
+	g.t.Helper()
+	away := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.zone() != zone })
+	for _, n := range away {
+		n.crash()
+	}
+	g.pass(5 * time.Second)
+	for _, group := range g.state().Groups {
+		if !slices.ContainsFunc(group.Members, func(m shardmap.Member) bool {
+			n := g.find(m.Node)
+			if !n.up() {
+				return false
+			}
+			s, runs := n.host.Status(group.ID)
+			return runs && s.Role == raft.Leader
+		}) {
+			g.t.Errorf("without zone %s, group %d has no leader", zone, group.ID)
+		}
+	}
+	g.pass(d - 5*time.Second)
+	for _, n := range away {
+		n.revive()
+	}
+}
+
+// finish checks the history of the clients and all replicas.
+func (g *growth) finish() {
+	g.t.Helper()
+	g.heal()
+	if g.live(); g.err != nil {
+		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
+	}
+	g.t.Logf("%v of simulated time: %d operations of clients, %d shards moved, %d decisions", g.now, g.counts.Operations, g.counts.Moved, g.state().LastDecision)
+}
+
+// TestGroupsComeAndGoWhileNodesCrash: the planner adds groups and removes them, and leaders of all kinds
+// crash meanwhile.
+func TestGroupsComeAndGoWhileNodesCrash(t *testing.T) { growAndShrink(t, *firstFlag) }
+
+func growAndShrink(t *testing.T, seed uint64) {
+	g := newGrowth(t, seed, 64)
+	reach := func(groups int) {
+		g.until(fmt.Sprint("there are ", groups, " groups"), func() bool { return len(g.state().Config().Groups) >= groups || g.state().MovesToPlan() > 0 })
+		for range 5 {
+			g.pass(g.upTo(time.Second))
+			n := g.anyUp()
+			n.crash()
+			g.pass(g.upTo(time.Second))
+			n.revive()
+		}
+		g.until("the moves have ended", func() bool { return len(g.state().Groups) == groups+1 && g.movesWait() == "" })
+	}
+	g.join(3)
+	reach(12)
+	for _, n := range g.nodes[3:] {
+		g.until("the node is being drained", func() bool {
+			g.order(shardctrler.DrainNode{Node: n.id})
+			return g.state().Nodes[n.id-1].Drain
+		})
+	}
+	g.until("groups leave", func() bool {
+		return slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
+	})
+	reach(6)
+	g.finish()
+}

@@ -1,0 +1,76 @@
+package sim
+
+import (
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// machines is what the nodes report in a run about growth: disks and cores, and sizes and loads that the few
+// keys of a run do not have. Replicas and shards move for real.
+type machines struct {
+	disks      map[*node]uint64
+	shardBytes uint64
+	loads      map[shardmap.ShardID]uint64 // reads a second; the other shards have loadUsual
+	loadUsual  uint64
+
+	partners map[*node]partnersAt
+}
+
+// partnersAt are the nodes that share a group with one, by its map.
+type partnersAt struct {
+	m     *shardmap.Map
+	nodes map[raft.NodeID]bool
+}
+
+// stored returns the size of the replicas that run on a node.
+func (m *machines) stored(n *node) (bytes uint64) {
+	for _, s := range n.host.Statuses() {
+		if s.Key.Group != raft.ConfigGroup {
+			bytes += n.kv.Size(s.Key.Group).GetShards() * m.shardBytes
+		}
+	}
+	return bytes
+}
+
+// describe changes the report of a node.
+func (m *machines) describe(n *node, r *flotillav1.NodeReport) {
+	r.Cores, r.DiskTotal = 2, m.disks[n]
+	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.stored(n))
+	for _, g := range r.Groups {
+		if g.Size != nil {
+			g.Size = &flotillav1.GroupSize{Shards: g.Size.Shards, Bytes: g.Size.Shards * m.shardBytes}
+		}
+	}
+	for _, l := range r.Loads {
+		l.Shards = nil
+		for shard, at := range n.control.current.Shards {
+			if uint64(at.Group) == l.Group {
+				l.Shards = append(l.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: m.loadUsual + m.loads[shardmap.ShardID(shard)]})
+			}
+		}
+	}
+}
+
+// pings reports whether one node pings another: if they share a group, or one leads the config group. In the
+// small clusters of other runs, all do.
+func (m *machines) pings(n, o *node) bool {
+	if n.control.current == nil {
+		return false
+	}
+	known := m.partners[n]
+	if known.m != n.control.current {
+		known = partnersAt{n.control.current, make(map[raft.NodeID]bool)}
+		for _, g := range known.m.Groups {
+			if slices.ContainsFunc(g.Members, func(member shardmap.Member) bool { return member.Node == n.id }) {
+				for _, member := range g.Members {
+					known.nodes[member.Node] = true
+				}
+			}
+		}
+		m.partners[n] = known
+	}
+	return known.nodes[o.id] || n.control.leading != nil || o.up() && o.control.leading != nil
+}

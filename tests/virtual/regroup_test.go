@@ -1,0 +1,203 @@
+package virtual
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// elastic is a cluster in three zones that owns its groups, with data and a client that checks its own writes.
+type elastic struct {
+	*nodetest.Cluster
+	t      *testing.T
+	values map[string][]byte
+	stop   func()
+}
+
+func foundElastic(t *testing.T, c *nodetest.Cluster, shards, keys, valueBytes int) *elastic {
+	e := &elastic{Cluster: c, t: t, values: make(map[string][]byte)}
+	c.Adjust = func(_ int, o *node.Options) { o.Cores = 2 }
+	for range 3 {
+		e.add()
+	}
+	c.Found(3, cluster.Shape{Shards: shards})
+	c.Set("groups", "auto")
+	kv, random := c.Client(0, 1, 2), rand.NewChaCha8([32]byte{})
+	for i := range keys {
+		key, value := fmt.Sprint("key", i), make([]byte, valueBytes)
+		random.Read(value)
+		e.values[key] = value
+		if _, err := kv.Put(t.Context(), key, value); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var client sync.WaitGroup
+	e.stop = func() { cancel(); client.Wait() }
+	t.Cleanup(e.stop)
+	client.Go(func() {
+		for i := 0; ctx.Err() == nil; i++ {
+			key, value := fmt.Sprint("counter", i%100), fmt.Sprint(i)
+			_, putErr := kv.Put(ctx, key, []byte(value))
+			item, getErr := kv.Get(ctx, key)
+			if ctx.Err() == nil && (putErr != nil || getErr != nil || string(item.Value) != value) {
+				t.Errorf("%s was set to %s (%v), and is %q (%v)", key, value, putErr, item.Value, getErr)
+				return
+			}
+			time.Sleep(pace)
+		}
+	})
+	return e
+}
+
+func (e *elastic) add() int {
+	i := e.Add()
+	e.Nodes[i].Zone = string("abc"[i%3])
+	return i
+}
+
+func (e *elastic) growTo(nodes int) {
+	for len(e.Nodes) < nodes {
+		e.Start(e.add())
+	}
+}
+
+func (e *elastic) change(r *flotillav1.ChangeClusterRequest) *flotillav1.ChangeClusterResponse {
+	e.t.Helper()
+	answer, err := e.Operator(0).ChangeCluster(e.t.Context(), r)
+	if err != nil {
+		e.t.Fatalf("%v: %v", r, err)
+	}
+	return answer
+}
+
+// drainTo drains all nodes but the first ones.
+func (e *elastic) drainTo(nodes int) {
+	for i := nodes; i < len(e.Nodes); i++ {
+		e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: e.ID(i)}})
+	}
+}
+
+// awaitEven waits until there are so many groups, and the nodes that are up store and lead as many shards
+// within 15 %.
+func (e *elastic) awaitEven(groups, replicas int) {
+	e.t.Helper()
+	wait.Within(e.t, 10*time.Minute, func() error {
+		time.Sleep(time.Second) // a status costs more than a second of the cluster's life
+		s := e.Status()
+		if len(s.Groups) != groups+1 {
+			return fmt.Errorf("there are %d groups", len(s.Groups)-1)
+		}
+		stored, led := make(map[uint64]float64), make(map[uint64]float64)
+		for _, g := range s.Groups {
+			led[g.LeaderNode] += float64(g.Shards)
+			for _, r := range g.Replicas {
+				stored[r.NodeId] += float64(g.Shards) / float64(replicas)
+			}
+		}
+		up := slices.DeleteFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
+		mean := float64(s.ShardsTotal) / float64(len(up))
+		for _, n := range up {
+			if id := n.Node.Id; math.Abs(stored[id]/mean-1) > 0.15 || math.Abs(led[id]/mean-1) > 0.15 {
+				return fmt.Errorf("node %d stores %.2f and leads %.2f of the mean", id, stored[id]/mean, led[id]/mean)
+			}
+		}
+		return e.Unsettled()
+	})
+}
+
+func (e *elastic) checkValues() {
+	e.t.Helper()
+	e.stop()
+	kv := e.Client(0, 1, 2)
+	for key, want := range e.values {
+		if item, err := kv.Get(e.t.Context(), key); err != nil || string(item.Value) != string(want) {
+			e.t.Fatalf("%s has %d bytes: %v", key, len(item.Value), err)
+		}
+	}
+}
+
+// TestJoiningNodesGetGroups: nobody gives an order, no request fails, and what was foreseen comes true.
+func TestJoiningNodesGetGroups(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		e := foundElastic(t, c, 64, 200, 5_000)
+		wait.For(t, "the status has the sizes", func() bool { return c.Status().Nodes[0].StoredBytes >= 200*5_000 })
+		ahead := e.change(&flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"a", "b", "c"}}).Foresight
+		if n := ahead.Nodes; len(n) != 6 || ahead.CopiedBytes < 3*n[5].BytesAfter || 3*n[5].BytesAfter < n[0].BytesBefore {
+			t.Errorf("%d bytes would be copied, and the nodes would store %v", ahead.CopiedBytes, n)
+		}
+		e.growTo(6)
+		e.awaitEven(12, 3)
+		e.checkValues()
+		if answer := e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !answer.GroupsFixed {
+			t.Errorf("after an order to add a group: %v", answer)
+		}
+	})
+}
+
+// TestSettingsAtAnyNode: they hold through a restart of all nodes, and nonsense gets a reason.
+func TestSettingsAtAnyNode(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Nodes[c.Add()].Zone = "east"
+		c.Found(3, cluster.Shape{Groups: 2})
+		set := func(at int, name, value string) error {
+			_, err := flotillav1.NewSettingsClient(c.Conn(at)).SetSetting(t.Context(), &flotillav1.SetSettingRequest{Name: name, Value: value})
+			return err
+		}
+		for i, wrong := range [][3]string{
+			{"shards", "16", "the settings are replicas, groups"}, {"replicas", "three", "want an odd number"}, {"replicas", "5", "add nodes first"},
+			{"groups", "8", "want auto or fixed"}, {"copy-rate", "0", "want a size"}, {"replace-after", "-1h", "want 1s to"},
+			{"balancing", "", "want on or off"}, {"leader-zone", "west", "no node is in zone"},
+		} {
+			if err := set(i%3, wrong[0], wrong[1]); err == nil || !strings.Contains(err.Error(), wrong[2]) {
+				t.Errorf("%s %q: %v", wrong[0], wrong[1], err)
+			}
+		}
+		wait.For(t, "the status advises more groups", func() bool {
+			s, err := c.StatusAt(2)
+			return err == nil && len(s.Advice) == 1 && strings.Contains(s.Advice[0], "settings set groups auto")
+		})
+		for i, s := range [][2]string{{"copy-rate", "1.5 mib/s"}, {"replace-after", "90m"}, {"balancing", "OFF"}, {"leader-zone", "east"}} {
+			if err := set(i%3, s[0], s[1]); err != nil {
+				t.Fatal(err)
+			}
+		}
+		ledInEast := func(replicas int) bool {
+			return !slices.ContainsFunc(c.Status().Groups[1:], func(g *flotillav1.GroupStatus) bool {
+				return len(g.Replicas) != replicas || g.LeaderNode != c.ID(0)
+			})
+		}
+		wait.For(t, "the groups are led in zone east", func() bool { return ledInEast(3) })
+		c.Set("replicas", "1")
+		wait.For(t, "the groups have one replica, in zone east", func() bool { return ledInEast(1) })
+		for i := range 3 {
+			c.Kill(i)
+		}
+		for i := range 3 {
+			c.Start(i)
+		}
+		c.Settle()
+		all, err := flotillav1.NewSettingsClient(c.Conn(1)).GetSettings(t.Context(), new(flotillav1.GetSettingsRequest))
+		var values []string
+		for _, s := range all.GetSettings() {
+			values = append(values, s.Value)
+		}
+		if got, want := strings.Join(values, " "), "1 fixed 1536KiB 1h30m0s off east"; got != want || err != nil {
+			t.Errorf("the settings are %q, want %q: %v", got, want, err)
+		}
+	})
+}
