@@ -41,7 +41,7 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
@@ -183,6 +183,10 @@ load: build $(GATE) ## DURATION of full load with flat memory, and the long test
 	$(TEST) -count=1 -timeout 1h -tags long ./node -run '^TestLongTenNodes$$' -v -scale-bytes 1000000000
 	$(TEST) -count=1 -timeout 1h ./tests/sim -run '^(TestEachStepOfAMove|TestAnOperatorsHour)$$' -all-steps -orders 1h
 	$(TEST) -count=1 -timeout 2h ./shardctrler -run '^TestPlansInAnyHistory$$' -rapid.checks=$(or $(HISTORIES),100000)
+
+scale: build $(GATE) ## 40 nodes, 200 simulated ones, a group of 16 GiB and 30 million keys; needs 40 GiB of disk: make scale ONLY=RealSizeKeys
+	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^Test($(or $(ONLY),FromThreeToManyNodes|RealSize))' -soak 1m -real-size
+	$(if $(ONLY),,$(LONG) -timeout 3h ./tests/sim -v -run '^TestLongALargeCluster$$' -nodes 200)
 
 jobs: test-build ## Sidekiq, Celery, BullMQ and Laravel do 100,000 jobs each, while nodes are killed: make jobs JOBS=2000 BATCH=1000 LIBRARY=BullMQ
 	$(LONG) -timeout 24h ./tests/process -v -run '^TestJobs$$/$(LIBRARY)' -jobs $(or $(JOBS),100000) -job-batch $(or $(BATCH),1)

@@ -1,0 +1,170 @@
+//go:build process && long
+
+package process
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+var realSize = flag.Bool("real-size", false, "run the tests that need 40 GiB of disk and the whole machine")
+
+func needRealSize(t *testing.T) {
+	if !*realSize {
+		t.Skip("SKIPPED: make scale runs it")
+	}
+}
+
+// fillRandom fills a value with bytes that depend on a number, and cannot be compressed.
+func fillRandom(value []byte, i int) {
+	var seed [32]byte
+	copy(seed[:], strconv.Itoa(i))
+	rand.NewChaCha8(seed).Read(value)
+}
+
+// TestRealSizeGroupIsCopied: 16 GiB go to a second node under steady writes, at the first attempt.
+func TestRealSizeGroupIsCopied(t *testing.T) {
+	needRealSize(t)
+	const valueBytes, values, writers = 128 << 10, 128 << 10, 8
+	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
+	kv, began := c.Client(), time.Now()
+	each := func(step int, do func(i int, value []byte) error) {
+		var all sync.WaitGroup
+		for w := range writers {
+			all.Go(func() {
+				value := make([]byte, valueBytes)
+				for i := w * step; i < values && !t.Failed(); i += writers * step {
+					fillRandom(value, i)
+					if err := do(i, value); err != nil {
+						t.Errorf("value %d: %v", i, err)
+					}
+				}
+			})
+		}
+		all.Wait()
+	}
+	each(1, func(i int, value []byte) error {
+		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
+		defer cancel()
+		_, err := kv.Put(ctx, fmt.Sprint("large:", i), value)
+		return err
+	})
+	t.Logf("written in %v\n%s", time.Since(began).Round(time.Second), c.Must("node", "list"))
+	c.Start(c.Add())
+	c.WaitReady(1)
+	began = time.Now()
+	p99 := p99During(t, c.RESP(0), func() {
+		if _, stderr, code := c.Begin("node", "drain", "n1", "--wait").Wait(time.Hour); code != 0 {
+			t.Fatal(stderr)
+		}
+	})
+	t.Logf("copied in %v, with a p99 of %v; memory: %d and %d MiB", time.Since(began).Round(time.Second), p99,
+		rssOf(t, c.Process(0))>>20, rssOf(t, c.Process(1))>>20)
+	if replicas := c.Map().Groups[1].Members; len(replicas) != 1 || replicas[0].ReplicaId != 2 {
+		t.Errorf("the copy needed more than one attempt: %v", replicas)
+	}
+	c.Stop(0)
+	each(16, func(i int, value []byte) error {
+		item, err := kv.Get(t.Context(), fmt.Sprint("large:", i))
+		if err == nil && string(item.Value) != string(value) {
+			return fmt.Errorf("it differs")
+		}
+		return err
+	})
+}
+
+// TestRealSizeKeys: 30 million small keys need no more memory than 10 million, and delay neither a start nor INFO.
+func TestRealSizeKeys(t *testing.T) {
+	needRealSize(t)
+	const third = 10_000_000
+	c := processes.Found(t, 1, cluster.Shape{Replicas: 1})
+	var memory []int64
+	for part := range 3 {
+		began := time.Now()
+		fillCollections(t, c, third, func(i int) []string { return []string{"SET", rowKey(part*third + i), "0123456789"} })
+		memory = append(memory, rssOf(t, c.Process(0)))
+		t.Logf("%d keys after %v more: %d MiB of memory", (part+1)*third, time.Since(began).Round(time.Second), memory[part]>>20)
+	}
+	if memory[2] > memory[0]*3/2 {
+		t.Error("the memory grows with the keys")
+	}
+	c.Kill(0)
+	began := time.Now()
+	c.Start(0)
+	c.WaitReady(0)
+	t.Logf("ready %v after kill -9", time.Since(began).Round(10*time.Millisecond))
+	redis := c.Redis(0)
+	began = time.Now()
+	info, err := redis.Info(t.Context(), "keyspace").Result()
+	_, line, _ := strings.Cut(info, "db0:")
+	t.Logf("INFO took %v: %s", time.Since(began).Round(time.Millisecond), line)
+	keys := 0
+	if fmt.Sscanf(line, "keys=%d", &keys); err != nil || keys < 3*third*9/10 || keys > 3*third*11/10 {
+		t.Errorf("INFO: %q, %v", info, err)
+	}
+}
+
+// TestRealSizeCosts measures the CPU of all nodes while they are idle, and for a write and a read. Each node has
+// its own clients, at the same rate in each cluster.
+func TestRealSizeCosts(t *testing.T) {
+	needRealSize(t)
+	const each, lasts = 100, 15 * time.Second // requests a second at a node; two cores carry that at 24 nodes
+	c := foundInZones(t, nil)
+	cpu := func(during func()) time.Duration {
+		before := cpuOfNodes(t, processesOf(c))
+		during()
+		return cpuOfNodes(t, processesOf(c)) - before
+	}
+	for _, nodes := range []int{3, 12, 24, 40} {
+		addInZones(c, nodes)
+		c.StartAll()
+		wait.Within(t, restWithin, func() error {
+			if pause(t.Context(), time.Second); len(c.Map().Groups)-1 < nodes {
+				return fmt.Errorf("there are too few groups")
+			}
+			return c.Unsettled()
+		})
+		pause(t.Context(), 10*time.Second) // groups fall asleep
+		idle := cpu(func() { pause(t.Context(), lasts) })
+		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(lasts))
+		if nodes > 24 {
+			break
+		}
+		for _, command := range [][]any{{"SET", "key", rows{}.value(0)}, {"GET", "key"}} {
+			used := cpu(func() { paceAtEachNode(t, c, command, each, lasts) })
+			requests := time.Duration(nodes * each * int(lasts.Seconds()))
+			t.Logf("%d nodes: %v for a %s, %v without what idle nodes use", nodes, used/requests, command[0], (used-idle)/requests)
+		}
+	}
+}
+
+// paceAtEachNode sends a command with random keys to each node, at a rate.
+func paceAtEachNode(t *testing.T, c *processes.Cluster, command []any, perSecond int, lasts time.Duration) {
+	var all sync.WaitGroup
+	for i := range c.Nodes {
+		redis, began := c.Redis(i), time.Now().Add(rand.N(time.Second/time.Duration(perSecond)))
+		all.Go(func() {
+			for n := range perSecond * int(lasts.Seconds()) {
+				pause(t.Context(), time.Until(began.Add(time.Duration(n)*time.Second/time.Duration(perSecond))))
+				all.Go(func() {
+					args := append([]any{command[0], rowKey(rand.IntN(1000))}, command[2:]...)
+					if err := redis.Do(t.Context(), args...).Err(); err != nil && err.Error() != "redis: nil" {
+						t.Errorf("%s: %v", command[0], err)
+					}
+				})
+			}
+		})
+	}
+	all.Wait()
+}
