@@ -103,6 +103,7 @@ type Controller struct {
 	unconfirmed *Machine
 	refusal     string         // why registration is refused, "" if it is not
 	waits       []string       // what the reconciler's operations wait for
+	awaited     []raft.NodeID  // see setAwaited
 	notes       topology.Notes // of the reconciler's last plan
 	hints       map[raft.GroupID]raft.NodeID
 	seen        *flotillav1.ClusterStatus // see LastSeen

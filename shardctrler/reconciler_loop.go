@@ -68,6 +68,7 @@ type reconcilerLoop struct {
 func (l *reconcilerLoop) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer l.c.setSeen(nil, nil)
+	defer l.c.setAwaited(nil)
 	defer l.calls.Wait()
 	defer cancel()
 	if err := l.catchUp(ctx); err != nil {
@@ -220,7 +221,7 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		every = observeOften + time.Duration(len(state.Groups))*perGroup/40
 	}
 	if l.awaitsReport(now, state) {
-		every = min(every, now.Sub(l.awaited)/2)
+		every = min(every, time.Millisecond+now.Sub(l.awaited)/2)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -242,16 +243,54 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 // awaitsReport reports whether a node has just come up, and has not told its disk and cores yet. The planner
 // balances nothing until it has, so it is asked at once, and again with growing pauses.
 func (l *reconcilerLoop) awaitsReport(now time.Time, state *topology.State) bool {
-	unknown := func(n topology.Node) bool {
-		return n.State == shardmap.NodeUp && !l.reconciler.capacities.knows(n.ID)
+	var unknown []raft.NodeID
+	for _, n := range state.Nodes {
+		if n.State == shardmap.NodeUp && !l.reconciler.capacities.knows(n.ID) {
+			unknown = append(unknown, n.ID)
+		}
 	}
 	switch {
-	case !slices.ContainsFunc(state.Nodes, unknown):
+	case len(unknown) == 0:
 		l.awaited = time.Time{}
 	case l.awaited.IsZero():
 		l.awaited = now
 	}
-	return now.Sub(l.awaited) < observeEvery
+	if now.Sub(l.awaited) >= observeEvery {
+		unknown = nil
+	}
+	l.c.setAwaited(unknown)
+	return len(unknown) > 0
+}
+
+// setAwaited records the nodes whose first reports the planner waits for.
+func (c *Controller) setAwaited(nodes []raft.NodeID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.awaited = nodes
+}
+
+// awaitedReports says whose first reports the planner waits for, so that a status does not show a cluster at rest
+// just before a new node gets its replicas. It leaves out nodes with replicas that do not respond: they are a
+// problem of their own.
+func (c *Controller) awaitedReports() (waits []string) {
+	c.mu.Lock()
+	nodes := c.awaited
+	c.mu.Unlock()
+	for _, id := range nodes {
+		if c.options.Alive(id) || !hasReplicas(c.maps.Current(), id) {
+			waits = append(waits, fmt.Sprintf("the first report of node %d", id))
+		}
+	}
+	return waits
+}
+
+func hasReplicas(m *shardmap.Map, node raft.NodeID) bool {
+	if m != nil {
+		for range m.Replicas(node) {
+			return true
+		}
+	}
+	return false
 }
 
 // executeAt sends an operation to a node.

@@ -52,6 +52,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		report.DiskReserve = c.options.Reserve(report.DiskTotal)
 	}
 	report.Cores = uint32(max(1, c.options.Cores))
+	report.WaitingFor = slices.Concat(report.WaitingFor, c.awaitedReports())
 	_, notes := c.planned()
 	report.PlannerWarnings, report.PlannerAdvice = notes.Warnings, notes.Advice
 	if c.options.Requests != nil && r.RequestsAfterMs > 0 {
