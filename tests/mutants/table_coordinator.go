@@ -104,25 +104,25 @@ func coordinatorMutants() []*mutant {
 			name:    "copies-ignore-room",
 			breaks:  "no copy fills a disk beyond the limit",
 			changes: in("shardctrler/internal/topology/planner.go", "p.at(node).roomNow() >= p.bytesOf(group)", "true"),
-			killers: by(topology, "TestAZoneIsAway"),
+			killers: by("./shardctrler/internal/topology", "TestAZoneIsAway"),
 		},
 		{
 			name:    "groups-do-not-wait",
 			breaks:  "nothing is copied while nodes are still joining",
 			changes: in("shardctrler/internal/topology/plan_regroup.go", "p.regrouping = true", "p.regrouping = false"),
-			killers: by(topology, "TestGroupsWaitForMoreNodes"),
+			killers: by("./shardctrler/internal/topology", "TestGroupsWaitForMoreNodes"),
 		},
 		{
 			name:    "estimates-believed",
 			breaks:  "small differences between estimates move no shards",
 			changes: in("shardctrler/internal/topology/sizes.go", "min(ratio, max(1, 2*ratio-2))", "ratio"),
-			killers: by(topology, "TestNoisyEstimatesMoveNothing"),
+			killers: by("./shardctrler/internal/topology", "TestNoisyEstimatesMoveNothing"),
 		},
 		{
 			name:    "settings-not-stored",
 			breaks:  "a setting survives a restart",
 			changes: in("shardctrler/internal/topology/settings.go", "d.touched[recordKey{kind: recordSettings}] = true", ""),
-			killers: by(topology, "TestSettingsAreStored"),
+			killers: by("./shardctrler/internal/topology", "TestSettingsAreStored"),
 		},
 	}
 }

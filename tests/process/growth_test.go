@@ -99,17 +99,17 @@ func awaitRest(t *testing.T, c *processes.Cluster, after string) {
 	})
 }
 
-// counters is a light load whose results are checked. Each worker increments a key of its own, and reads it.
-type counters struct {
+// checkedLoad is a light load whose results are checked. Each worker increments a key of its own, and reads it.
+type checkedLoad struct {
 	requests, failures atomic.Int64
 	firstFailure       atomic.Pointer[error]
 }
 
-func countAt(t *testing.T, c *processes.Cluster) *counters {
+func countAt(t *testing.T, c *processes.Cluster) *checkedLoad {
 	ctx, stop := context.WithCancel(t.Context())
 	var workers sync.WaitGroup
 	t.Cleanup(func() { stop(); workers.Wait() })
-	l, kv := new(counters), c.Client(0, 1, 2)
+	l, kv := new(checkedLoad), c.Client(0, 1, 2)
 	for w := range 8 {
 		workers.Go(func() {
 			least, most := make(map[string]int64), make(map[string]int64)
@@ -131,7 +131,7 @@ func countAt(t *testing.T, c *processes.Cluster) *counters {
 }
 
 // count reports whether a request has succeeded.
-func (l *counters) count(ctx context.Context, err error) bool {
+func (l *checkedLoad) count(ctx context.Context, err error) bool {
 	l.requests.Add(1)
 	if err != nil && ctx.Err() == nil {
 		l.failures.Add(1)
@@ -141,7 +141,7 @@ func (l *counters) count(ctx context.Context, err error) bool {
 }
 
 // check looks at the requests since its last call.
-func (l *counters) check(t *testing.T, during string, mayFail bool) {
+func (l *checkedLoad) check(t *testing.T, during string, mayFail bool) {
 	t.Helper()
 	requests, failures, first := l.requests.Swap(0), l.failures.Swap(0), l.firstFailure.Swap(nil)
 	t.Logf("%s: %d of %d requests failed", during, failures, requests)
