@@ -97,7 +97,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "config-group-ignores-zones",
 			breaks:  "the config group is spread over the zones",
-			changes: in("shardctrler/internal/topology/plan_zones.go", "if from, to, ok := p.betterZone(q); ok {", "if from, to, ok := p.betterZone(q); ok && false {"),
+			changes: in("shardctrler/internal/topology/plan_zones.go", "ok {\n\t\tp.addForZone(q, from, to)", "ok && false {\n\t\tp.addForZone(q, from, to)"),
 			killers: by("./tests/virtual", "TestTheConfigGroupIsSpreadOverZones"),
 		},
 		{

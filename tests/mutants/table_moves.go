@@ -289,7 +289,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "replaced-in-a-large-failure",
 			breaks:  "if many nodes are down at once, no replicas are replaced",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "return down > max(1, all/3)", "return down > all"),
+			changes: in("shardctrler/internal/topology/absences.go", "return down > max(1, all/3)", "return down > all"),
 			killers: by(topology, "TestNothingIsReplacedInALargeFailure"),
 		},
 	}

@@ -174,22 +174,22 @@ func TestFromThreeToManyNodes(t *testing.T) {
 		data.check(t, c.RESP(0))
 		c.StartAll()
 	})
-	step("5 replicas", false, func() { c.Must("settings", "set", "replicas", "5") })
-	step("3 replicas", false, func() { c.Must("settings", "set", "replicas", "3") })
+	step("5 replicas", false, func() { c.Must("settings", "set", "replicas", "5", "--server", c.GRPC(0)) })
+	step("3 replicas", false, func() { c.Must("settings", "set", "replicas", "3", "--server", c.GRPC(0)) })
 	step("all killed and restarted", true, func() {
 		c.KillAll()
 		c.StartAll()
 	})
 	step(fmt.Sprint(nodes, " to 3 nodes"), false, func() {
 		for _, n := range c.Nodes[3:] {
-			c.Must("node", "drain", n.Name)
+			c.Must("node", "drain", n.Name, "--server", c.GRPC(0))
 		}
 		for i := 3; i < nodes; i++ {
-			if _, stderr, code := c.Begin("node", "drain", c.Nodes[i].Name, "--wait").Wait(restWithin); code != 0 {
+			if _, stderr, code := c.Begin("node", "drain", c.Nodes[i].Name, "--wait", "--server", c.GRPC(0)).Wait(restWithin); code != 0 {
 				t.Fatal(stderr)
 			}
 			c.Stop(i)
-			c.Must("node", "remove", c.Nodes[i].Name)
+			c.Must("node", "remove", c.Nodes[i].Name, "--server", c.GRPC(0)) // a share of the time of many servers would be too short
 		}
 	})
 	data.check(t, c.RESP(1))
