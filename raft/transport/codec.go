@@ -345,7 +345,10 @@ func encodePing(first *flotillav1.Envelope, p ping) *flotillav1.LivenessPing {
 		EchoBoot: p.echoBoot, EchoSeq: p.echoSeq, EchoDelayUs: p.echoDelay.Microseconds(),
 		RttUs:   -1,
 		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finder,
-		Pace: uint32(p.wish), Receiving: p.receiving, Watches: p.watches, Silent: convertIDs[uint64](p.silent),
+		Pace: uint32(p.wish), Receiving: p.receiving, Watches: p.watches,
+	}
+	if p.silent != nil {
+		out.Silent = convertIDs[uint64](*p.silent)
 	}
 	if p.roster != nil {
 		out.Roster = &flotillav1.LivenessRoster{Serving: convertIDs[uint64](p.roster.serving)}
@@ -364,7 +367,9 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
 		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finder: p.GetFinder(),
 		wish: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), watches: p.GetWatches(),
-		silent: convertIDs[raft.NodeID](p.GetSilent()),
+	}
+	if silent := p.GetSilent(); len(silent) > 0 {
+		out.silent = new(convertIDs[raft.NodeID](silent))
 	}
 	if r := p.GetRoster(); r != nil {
 		out.roster = &roster{serving: convertIDs[raft.NodeID](r.GetServing())}

@@ -21,8 +21,10 @@ type ping struct {
 	wish      pace          // how often the sender wants pings
 	receiving bool          // bytes from the receiver have arrived since the sender's last ping
 	watches   bool          // see Transport.WatchAll
-	silent    []raft.NodeID // for a receiver that watches: peers that do not answer the sender
-	roster    *roster       // from a sender that watches; nil: the same as before in this stream
+	// silent is for a receiver that watches: peers that do not answer the sender; nil: none. It is a pointer because
+	// Ping must stay comparable.
+	silent *[]raft.NodeID
+	roster *roster // from a sender that watches; nil: the same as before in this stream
 }
 
 // sentMax is how many of our last pings we remember, with the time at which each was sent. An echo

@@ -146,7 +146,7 @@ func (c *circle) annotate(p *ping, to peerState, sent *roster) *roster {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if to.watches {
-		p.silent = c.silent
+		p.silent = new(c.silent)
 	}
 	if p.watches = c.watches; c.watches && c.roster != sent {
 		p.roster = c.roster

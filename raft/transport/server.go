@@ -251,8 +251,8 @@ func (t *Transport) pinged(hello envelope, p ping, over *socket) {
 	if from.heard(now, p, timing.SuspectAfter) {
 		t.announce()
 	}
-	if len(p.silent) > 0 {
-		t.checkSilent(p.silent)
+	if p.silent != nil {
+		t.checkSilent(*p.silent)
 	}
 	from.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
 	if l := from.currentLine(); l != nil {
