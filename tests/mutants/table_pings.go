@@ -19,7 +19,7 @@ func pingMutants() []*mutant {
 		{
 			name:    "watcher-ignores-reports",
 			breaks:  "the watcher pings a node quickly that another finds silent",
-			changes: in("raft/transport/server.go", "if len(p.silent) > 0 {", "if false {"),
+			changes: in("raft/transport/server.go", "if p.silent != nil {", "if false {"),
 			killers: by(transport, "TestTheWatcherTellsWhoServes"),
 		},
 		{
