@@ -954,7 +954,7 @@ func (x *Request) GetFurther() *FurtherShards {
 // in order, and may stop before any of them. Response.further_done says how far it came.
 type FurtherShards struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shards        []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"` // ascending
+	Shards        []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"` // ascending, and above Request.shard
 	Keys          uint32                 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`            // it stops when the response has so many keys; 0: the server's limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1361,11 +1361,14 @@ func (x *TxnNumber) GetSeq() uint64 {
 
 // Session numbers a client's writes to one shard (RIFL).
 type Session struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClientId      uint64                 `protobuf:"fixed64,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"` // random
-	BirthMs       int64                  `protobuf:"varint,2,opt,name=birth_ms,json=birthMs,proto3" json:"birth_ms,omitempty"`     // unix milliseconds; part of the client's id
-	Seq           uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`                            // of this write, from 1, per shard
-	Lowest        uint64                 `protobuf:"varint,4,opt,name=lowest,proto3" json:"lowest,omitempty"`                      // the lowest number of this shard still waited for
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ClientId uint64                 `protobuf:"fixed64,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"` // random
+	BirthMs  int64                  `protobuf:"varint,2,opt,name=birth_ms,json=birthMs,proto3" json:"birth_ms,omitempty"`     // unix milliseconds; part of the client's id
+	Seq      uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`                            // of this write; at least 1, and ascending in each shard
+	Lowest   uint64                 `protobuf:"varint,4,opt,name=lowest,proto3" json:"lowest,omitempty"`                      // the lowest number of this shard still waited for
+	// A number that the session never gives, and below which it waits for none in any shard, now or later. A group can then
+	// keep this in place of a record in each shard. 0 if the client does not say. Releases up to 0.3.0 ignore it.
+	Watermark     uint64 `protobuf:"varint,5,opt,name=watermark,proto3" json:"watermark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1424,6 +1427,13 @@ func (x *Session) GetSeq() uint64 {
 func (x *Session) GetLowest() uint64 {
 	if x != nil {
 		return x.Lowest
+	}
+	return 0
+}
+
+func (x *Session) GetWatermark() uint64 {
+	if x != nil {
+		return x.Watermark
 	}
 	return 0
 }
@@ -3624,12 +3634,13 @@ const file_flotilla_v1_kv_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x1b\n" +
 	"\tclient_id\x18\x02 \x01(\x06R\bclientId\x12\x19\n" +
 	"\bbirth_ms\x18\x03 \x01(\x03R\abirthMs\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq\"k\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq\"\x89\x01\n" +
 	"\aSession\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x06R\bclientId\x12\x19\n" +
 	"\bbirth_ms\x18\x02 \x01(\x03R\abirthMs\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x16\n" +
-	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\"\xc7\x01\n" +
+	"\x06lowest\x18\x04 \x01(\x04R\x06lowest\x12\x1c\n" +
+	"\twatermark\x18\x05 \x01(\x04R\twatermark\"\xc7\x01\n" +
 	"\aCompare\x123\n" +
 	"\x06target\x18\x01 \x01(\x0e2\x1b.flotilla.v1.Compare.TargetR\x06target\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +

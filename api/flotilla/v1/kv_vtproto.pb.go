@@ -760,6 +760,11 @@ func (m *Session) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Watermark != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Watermark))
+		i--
+		dAtA[i] = 0x28
+	}
 	if m.Lowest != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Lowest))
 		i--
@@ -3035,6 +3040,9 @@ func (m *Session) SizeVT() (n int) {
 	}
 	if m.Lowest != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Lowest))
+	}
+	if m.Watermark != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Watermark))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -5720,6 +5728,25 @@ func (m *Session) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Lowest |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Watermark", wireType)
+			}
+			m.Watermark = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Watermark |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -12505,6 +12532,25 @@ func (m *Session) UnmarshalVTUnsafe(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Lowest |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Watermark", wireType)
+			}
+			m.Watermark = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Watermark |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
