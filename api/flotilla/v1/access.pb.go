@@ -21,8 +21,11 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Release 0.3.0 ignores both fields. With either, the answer has only the revision.
 type GetUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Latest        bool                   `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`                                    // ask the config group, linearizably
+	AwaitRevision uint64                 `protobuf:"varint,2,opt,name=await_revision,json=awaitRevision,proto3" json:"await_revision,omitempty"` // answer when the node has these users and has stored them, or after two seconds
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -57,6 +60,20 @@ func (*GetUsersRequest) Descriptor() ([]byte, []int) {
 	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
+func (x *GetUsersRequest) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
+func (x *GetUsersRequest) GetAwaitRevision() uint64 {
+	if x != nil {
+		return x.AwaitRevision
+	}
+	return 0
+}
+
 type ChangeAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Change:
@@ -66,6 +83,7 @@ type ChangeAccessRequest struct {
 	//	*ChangeAccessRequest_Enforce
 	//	*ChangeAccessRequest_Restore
 	Change        isChangeAccessRequest_Change `protobuf_oneof:"change"`
+	Confirm       bool                         `protobuf:"varint,5,opt,name=confirm,proto3" json:"confirm,omitempty"` // wait up to a second until the change counts at all nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -141,6 +159,13 @@ func (x *ChangeAccessRequest) GetRestore() *RestoreNote {
 		}
 	}
 	return nil
+}
+
+func (x *ChangeAccessRequest) GetConfirm() bool {
+	if x != nil {
+		return x.Confirm
+	}
+	return false
 }
 
 type isChangeAccessRequest_Change interface {
@@ -322,11 +347,12 @@ func (x *DeleteUsers) GetNames() [][]byte {
 }
 
 type ChangeAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"` // of the first shard map that has the change
-	Deleted       uint32                 `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`   // users that existed
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Revision         uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`                                        // of the first shard map that has the change
+	Deleted          uint32                 `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`                                          // users that existed
+	UnconfirmedNodes []string               `protobuf:"bytes,3,rep,name=unconfirmed_nodes,json=unconfirmedNodes,proto3" json:"unconfirmed_nodes,omitempty"` // with confirm: names of the nodes that may still have the old rules
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ChangeAccessResponse) Reset() {
@@ -371,6 +397,13 @@ func (x *ChangeAccessResponse) GetDeleted() uint32 {
 		return x.Deleted
 	}
 	return 0
+}
+
+func (x *ChangeAccessResponse) GetUnconfirmedNodes() []string {
+	if x != nil {
+		return x.UnconfirmedNodes
+	}
+	return nil
 }
 
 type GetAccessRecordRequest struct {
@@ -442,6 +475,8 @@ type AccessRecord struct {
 	ClientsSinceMs int64                  `protobuf:"varint,5,opt,name=clients_since_ms,json=clientsSinceMs,proto3" json:"clients_since_ms,omitempty"` // Unix time since which all nodes that answered have recorded their clients
 	SilentNodes    []string               `protobuf:"bytes,6,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`             // names of the nodes that did not answer
 	Warnings       []string               `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`                                      // what stays open, even if rights are enforced
+	UsersRevision  uint64                 `protobuf:"varint,8,opt,name=users_revision,json=usersRevision,proto3" json:"users_revision,omitempty"`      // with local: of the users that the node has; 0: not known
+	OutdatedNodes  []string               `protobuf:"bytes,9,rep,name=outdated_nodes,json=outdatedNodes,proto3" json:"outdated_nodes,omitempty"`       // names of the nodes that answered, and have older users than another one
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -521,6 +556,20 @@ func (x *AccessRecord) GetSilentNodes() []string {
 func (x *AccessRecord) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *AccessRecord) GetUsersRevision() uint64 {
+	if x != nil {
+		return x.UsersRevision
+	}
+	return 0
+}
+
+func (x *AccessRecord) GetOutdatedNodes() []string {
+	if x != nil {
+		return x.OutdatedNodes
 	}
 	return nil
 }
@@ -715,13 +764,16 @@ var File_flotilla_v1_access_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/cluster.proto\"\x11\n" +
-	"\x0fGetUsersRequest\"\xe3\x01\n" +
+	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/cluster.proto\"P\n" +
+	"\x0fGetUsersRequest\x12\x16\n" +
+	"\x06latest\x18\x01 \x01(\bR\x06latest\x12%\n" +
+	"\x0eawait_revision\x18\x02 \x01(\x04R\rawaitRevision\"\xfd\x01\n" +
 	"\x13ChangeAccessRequest\x121\n" +
 	"\bset_user\x18\x01 \x01(\v2\x14.flotilla.v1.SetUserH\x00R\asetUser\x12=\n" +
 	"\fdelete_users\x18\x02 \x01(\v2\x18.flotilla.v1.DeleteUsersH\x00R\vdeleteUsers\x12\x1a\n" +
 	"\aenforce\x18\x03 \x01(\bH\x00R\aenforce\x124\n" +
-	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestoreB\b\n" +
+	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestore\x12\x18\n" +
+	"\aconfirm\x18\x05 \x01(\bR\aconfirmB\b\n" +
 	"\x06change\"C\n" +
 	"\vRestoreNote\x12\x16\n" +
 	"\x06backup\x18\x01 \x01(\tR\x06backup\x12\x1c\n" +
@@ -730,14 +782,15 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x03(\fR\x05rules\"#\n" +
 	"\vDeleteUsers\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\fR\x05names\"L\n" +
+	"\x05names\x18\x01 \x03(\fR\x05names\"y\n" +
 	"\x14ChangeAccessResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\rR\adeleted\"`\n" +
+	"\adeleted\x18\x02 \x01(\rR\adeleted\x12+\n" +
+	"\x11unconfirmed_nodes\x18\x03 \x03(\tR\x10unconfirmedNodes\"`\n" +
 	"\x16GetAccessRecordRequest\x12\x18\n" +
 	"\aclients\x18\x01 \x01(\bR\aclients\x12\x16\n" +
 	"\x06forget\x18\x02 \x01(\bR\x06forget\x12\x14\n" +
-	"\x05local\x18\x03 \x01(\bR\x05local\"\x8a\x02\n" +
+	"\x05local\x18\x03 \x01(\bR\x05local\"\xd8\x02\n" +
 	"\fAccessRecord\x12\x1a\n" +
 	"\benforced\x18\x01 \x01(\bR\benforced\x12\x10\n" +
 	"\x03tls\x18\x02 \x01(\bR\x03tls\x120\n" +
@@ -745,7 +798,9 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\aclients\x18\x04 \x03(\v2\x17.flotilla.v1.SeenClientR\aclients\x12(\n" +
 	"\x10clients_since_ms\x18\x05 \x01(\x03R\x0eclientsSinceMs\x12!\n" +
 	"\fsilent_nodes\x18\x06 \x03(\tR\vsilentNodes\x12\x1a\n" +
-	"\bwarnings\x18\a \x03(\tR\bwarnings\"\xc2\x01\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\x12%\n" +
+	"\x0eusers_revision\x18\b \x01(\x04R\rusersRevision\x12%\n" +
+	"\x0eoutdated_nodes\x18\t \x03(\tR\routdatedNodes\"\xc2\x01\n" +
 	"\aRefusal\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +

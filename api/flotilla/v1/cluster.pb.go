@@ -464,21 +464,23 @@ func (x *WatchMapRequest) GetChangesSince() uint64 {
 }
 
 type ShardMap struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	ConfigNum     uint64                 `protobuf:"varint,3,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
-	Shards        []*Assignment          `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"` // indexed by shard
-	Groups        []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
-	Nodes         []*Node                `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Level         uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of the cluster; 0: 1
-	Users         *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`                         // only for nodes; absent: they were never changed
-	Replicas      uint32                 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`                  // that each group but the config group should have; 0 below feature level 4
-	CopyRate      uint64                 `protobuf:"varint,10,opt,name=copy_rate,json=copyRate,proto3" json:"copy_rate,omitempty"` // bytes a second of the copies of each node; 0: the defaults
-	Digest        uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`                    // names this map; only if changes_since was set
-	Change        *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`                      // absent: the map is whole
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId       string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Revision        uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	ConfigNum       uint64                 `protobuf:"varint,3,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
+	Shards          []*Assignment          `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"` // indexed by shard
+	Groups          []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
+	Nodes           []*Node                `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Level           uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`                                               // feature level of the cluster; 0: 1
+	Users           *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`                                                // only for nodes; absent: they were never changed
+	Replicas        uint32                 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`                                         // that each group but the config group should have; 0 below feature level 4
+	CopyRate        uint64                 `protobuf:"varint,10,opt,name=copy_rate,json=copyRate,proto3" json:"copy_rate,omitempty"`                        // bytes a second of the copies of each node; 0: the defaults
+	RightsTimeoutMs uint64                 `protobuf:"varint,11,opt,name=rights_timeout_ms,json=rightsTimeoutMs,proto3" json:"rights_timeout_ms,omitempty"` // the setting rights-timeout; 0: off
+	MasterName      string                 `protobuf:"bytes,12,opt,name=master_name,json=masterName,proto3" json:"master_name,omitempty"`                   // the setting master-name; empty: the default
+	Digest          uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`                                           // names this map; only if changes_since was set
+	Change          *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`                                             // absent: the map is whole
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ShardMap) Reset() {
@@ -579,6 +581,20 @@ func (x *ShardMap) GetCopyRate() uint64 {
 		return x.CopyRate
 	}
 	return 0
+}
+
+func (x *ShardMap) GetRightsTimeoutMs() uint64 {
+	if x != nil {
+		return x.RightsTimeoutMs
+	}
+	return 0
+}
+
+func (x *ShardMap) GetMasterName() string {
+	if x != nil {
+		return x.MasterName
+	}
+	return ""
 }
 
 func (x *ShardMap) GetDigest() uint64 {
@@ -5837,7 +5853,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06origin\x18\x02 \x01(\bR\x06origin\x12\x14\n" +
 	"\x05users\x18\x03 \x01(\bR\x05users\x12(\n" +
 	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
-	"\x0e_changes_since\"\xab\x03\n" +
+	"\x0e_changes_since\"\xf8\x03\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -5851,7 +5867,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05users\x18\b \x01(\v2\x12.flotilla.v1.UsersR\x05users\x12\x1a\n" +
 	"\breplicas\x18\t \x01(\rR\breplicas\x12\x1b\n" +
 	"\tcopy_rate\x18\n" +
-	" \x01(\x04R\bcopyRate\x12\x16\n" +
+	" \x01(\x04R\bcopyRate\x12*\n" +
+	"\x11rights_timeout_ms\x18\v \x01(\x04R\x0frightsTimeoutMs\x12\x1f\n" +
+	"\vmaster_name\x18\f \x01(\tR\n" +
+	"masterName\x12\x16\n" +
 	"\x06digest\x18\x0e \x01(\x06R\x06digest\x12.\n" +
 	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +

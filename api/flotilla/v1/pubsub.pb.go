@@ -537,6 +537,163 @@ func (x *GetScriptResponse) GetSource() []byte {
 	return nil
 }
 
+type GetCursorRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCursorRequest) Reset() {
+	*x = GetCursorRequest{}
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCursorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCursorRequest) ProtoMessage() {}
+
+func (x *GetCursorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCursorRequest.ProtoReflect.Descriptor instead.
+func (*GetCursorRequest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetCursorRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *GetCursorRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+type GetCursorResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cursor        *Cursor                `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"` // absent if the node does not have it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCursorResponse) Reset() {
+	*x = GetCursorResponse{}
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCursorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCursorResponse) ProtoMessage() {}
+
+func (x *GetCursorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCursorResponse.ProtoReflect.Descriptor instead.
+func (*GetCursorResponse) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetCursorResponse) GetCursor() *Cursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+// Cursor says where a SCAN goes on.
+type Cursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shards        []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"` // all of the scan, in the order in which it reads them
+	Next          uint32                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`            // the place of the current one
+	Start         []byte                 `protobuf:"bytes,3,opt,name=start,proto3" json:"start,omitempty"`           // the name of the next key in it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cursor) Reset() {
+	*x = Cursor{}
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cursor) ProtoMessage() {}
+
+func (x *Cursor) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_pubsub_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
+func (*Cursor) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_pubsub_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Cursor) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Cursor) GetNext() uint32 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *Cursor) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
 var File_flotilla_v1_pubsub_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_pubsub_proto_rawDesc = "" +
@@ -572,7 +729,17 @@ const file_flotilla_v1_pubsub_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04sha1\x18\x02 \x01(\tR\x04sha1\"+\n" +
 	"\x11GetScriptResponse\x12\x16\n" +
-	"\x06source\x18\x01 \x01(\fR\x06source*P\n" +
+	"\x06source\x18\x01 \x01(\fR\x06source\"A\n" +
+	"\x10GetCursorRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\"@\n" +
+	"\x11GetCursorResponse\x12+\n" +
+	"\x06cursor\x18\x01 \x01(\v2\x13.flotilla.v1.CursorR\x06cursor\"J\n" +
+	"\x06Cursor\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\rR\x04next\x12\x14\n" +
+	"\x05start\x18\x03 \x01(\fR\x05start*P\n" +
 	"\x11SubscriptionSpace\x12\f\n" +
 	"\bCHANNELS\x10\x00\x12\f\n" +
 	"\bPATTERNS\x10\x01\x12\x12\n" +
@@ -581,7 +748,9 @@ const file_flotilla_v1_pubsub_proto_rawDesc = "" +
 	"\x06PubSub\x12C\n" +
 	"\aPublish\x12\x19.flotilla.v1.PublishBatch\x1a\x19.flotilla.v1.PublishReply(\x010\x01\x12_\n" +
 	"\x10GetSubscriptions\x12$.flotilla.v1.GetSubscriptionsRequest\x1a%.flotilla.v1.GetSubscriptionsResponse\x12J\n" +
-	"\tGetScript\x12\x1d.flotilla.v1.GetScriptRequest\x1a\x1e.flotilla.v1.GetScriptResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
+	"\tGetScript\x12\x1d.flotilla.v1.GetScriptRequest\x1a\x1e.flotilla.v1.GetScriptResponse2U\n" +
+	"\aCursors\x12J\n" +
+	"\tGetCursor\x12\x1d.flotilla.v1.GetCursorRequest\x1a\x1e.flotilla.v1.GetCursorResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
 var (
 	file_flotilla_v1_pubsub_proto_rawDescOnce sync.Once
@@ -596,7 +765,7 @@ func file_flotilla_v1_pubsub_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_pubsub_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_pubsub_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_flotilla_v1_pubsub_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_flotilla_v1_pubsub_proto_goTypes = []any{
 	(SubscriptionSpace)(0),           // 0: flotilla.v1.SubscriptionSpace
 	(*PublishBatch)(nil),             // 1: flotilla.v1.PublishBatch
@@ -607,25 +776,31 @@ var file_flotilla_v1_pubsub_proto_goTypes = []any{
 	(*GetSubscriptionsResponse)(nil), // 6: flotilla.v1.GetSubscriptionsResponse
 	(*GetScriptRequest)(nil),         // 7: flotilla.v1.GetScriptRequest
 	(*GetScriptResponse)(nil),        // 8: flotilla.v1.GetScriptResponse
-	(*Envelope)(nil),                 // 9: flotilla.v1.Envelope
+	(*GetCursorRequest)(nil),         // 9: flotilla.v1.GetCursorRequest
+	(*GetCursorResponse)(nil),        // 10: flotilla.v1.GetCursorResponse
+	(*Cursor)(nil),                   // 11: flotilla.v1.Cursor
+	(*Envelope)(nil),                 // 12: flotilla.v1.Envelope
 }
 var file_flotilla_v1_pubsub_proto_depIdxs = []int32{
-	9, // 0: flotilla.v1.PublishBatch.envelope:type_name -> flotilla.v1.Envelope
-	2, // 1: flotilla.v1.PublishBatch.messages:type_name -> flotilla.v1.Publication
-	0, // 2: flotilla.v1.Publication.space:type_name -> flotilla.v1.SubscriptionSpace
-	4, // 3: flotilla.v1.PublishReply.interest:type_name -> flotilla.v1.Interest
-	0, // 4: flotilla.v1.GetSubscriptionsRequest.space:type_name -> flotilla.v1.SubscriptionSpace
-	1, // 5: flotilla.v1.PubSub.Publish:input_type -> flotilla.v1.PublishBatch
-	5, // 6: flotilla.v1.PubSub.GetSubscriptions:input_type -> flotilla.v1.GetSubscriptionsRequest
-	7, // 7: flotilla.v1.PubSub.GetScript:input_type -> flotilla.v1.GetScriptRequest
-	3, // 8: flotilla.v1.PubSub.Publish:output_type -> flotilla.v1.PublishReply
-	6, // 9: flotilla.v1.PubSub.GetSubscriptions:output_type -> flotilla.v1.GetSubscriptionsResponse
-	8, // 10: flotilla.v1.PubSub.GetScript:output_type -> flotilla.v1.GetScriptResponse
-	8, // [8:11] is the sub-list for method output_type
-	5, // [5:8] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	12, // 0: flotilla.v1.PublishBatch.envelope:type_name -> flotilla.v1.Envelope
+	2,  // 1: flotilla.v1.PublishBatch.messages:type_name -> flotilla.v1.Publication
+	0,  // 2: flotilla.v1.Publication.space:type_name -> flotilla.v1.SubscriptionSpace
+	4,  // 3: flotilla.v1.PublishReply.interest:type_name -> flotilla.v1.Interest
+	0,  // 4: flotilla.v1.GetSubscriptionsRequest.space:type_name -> flotilla.v1.SubscriptionSpace
+	11, // 5: flotilla.v1.GetCursorResponse.cursor:type_name -> flotilla.v1.Cursor
+	1,  // 6: flotilla.v1.PubSub.Publish:input_type -> flotilla.v1.PublishBatch
+	5,  // 7: flotilla.v1.PubSub.GetSubscriptions:input_type -> flotilla.v1.GetSubscriptionsRequest
+	7,  // 8: flotilla.v1.PubSub.GetScript:input_type -> flotilla.v1.GetScriptRequest
+	9,  // 9: flotilla.v1.Cursors.GetCursor:input_type -> flotilla.v1.GetCursorRequest
+	3,  // 10: flotilla.v1.PubSub.Publish:output_type -> flotilla.v1.PublishReply
+	6,  // 11: flotilla.v1.PubSub.GetSubscriptions:output_type -> flotilla.v1.GetSubscriptionsResponse
+	8,  // 12: flotilla.v1.PubSub.GetScript:output_type -> flotilla.v1.GetScriptResponse
+	10, // 13: flotilla.v1.Cursors.GetCursor:output_type -> flotilla.v1.GetCursorResponse
+	10, // [10:14] is the sub-list for method output_type
+	6,  // [6:10] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_pubsub_proto_init() }
@@ -640,9 +815,9 @@ func file_flotilla_v1_pubsub_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_pubsub_proto_rawDesc), len(file_flotilla_v1_pubsub_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   11,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_flotilla_v1_pubsub_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_pubsub_proto_depIdxs,

@@ -202,3 +202,111 @@ var PubSub_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "flotilla/v1/pubsub.proto",
 }
+
+const (
+	Cursors_GetCursor_FullMethodName = "/flotilla.v1.Cursors/GetCursor"
+)
+
+// CursorsClient is the client API for Cursors service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Cursors lets a Redis client go on with a SCAN at another node. Releases up to 0.3.0 do not have this service.
+type CursorsClient interface {
+	// GetCursor returns a cursor that the node has given to a client.
+	GetCursor(ctx context.Context, in *GetCursorRequest, opts ...grpc.CallOption) (*GetCursorResponse, error)
+}
+
+type cursorsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewCursorsClient(cc grpc.ClientConnInterface) CursorsClient {
+	return &cursorsClient{cc}
+}
+
+func (c *cursorsClient) GetCursor(ctx context.Context, in *GetCursorRequest, opts ...grpc.CallOption) (*GetCursorResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetCursorResponse)
+	err := c.cc.Invoke(ctx, Cursors_GetCursor_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// CursorsServer is the server API for Cursors service.
+// All implementations must embed UnimplementedCursorsServer
+// for forward compatibility.
+//
+// Cursors lets a Redis client go on with a SCAN at another node. Releases up to 0.3.0 do not have this service.
+type CursorsServer interface {
+	// GetCursor returns a cursor that the node has given to a client.
+	GetCursor(context.Context, *GetCursorRequest) (*GetCursorResponse, error)
+	mustEmbedUnimplementedCursorsServer()
+}
+
+// UnimplementedCursorsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedCursorsServer struct{}
+
+func (UnimplementedCursorsServer) GetCursor(context.Context, *GetCursorRequest) (*GetCursorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCursor not implemented")
+}
+func (UnimplementedCursorsServer) mustEmbedUnimplementedCursorsServer() {}
+func (UnimplementedCursorsServer) testEmbeddedByValue()                 {}
+
+// UnsafeCursorsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to CursorsServer will
+// result in compilation errors.
+type UnsafeCursorsServer interface {
+	mustEmbedUnimplementedCursorsServer()
+}
+
+func RegisterCursorsServer(s grpc.ServiceRegistrar, srv CursorsServer) {
+	// If the following call panics, it indicates UnimplementedCursorsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Cursors_ServiceDesc, srv)
+}
+
+func _Cursors_GetCursor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetCursorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CursorsServer).GetCursor(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cursors_GetCursor_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CursorsServer).GetCursor(ctx, req.(*GetCursorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Cursors_ServiceDesc is the grpc.ServiceDesc for Cursors service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Cursors_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "flotilla.v1.Cursors",
+	HandlerType: (*CursorsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "GetCursor",
+			Handler:    _Cursors_GetCursor_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "flotilla/v1/pubsub.proto",
+}
