@@ -494,11 +494,14 @@ func (x *ReadLogRequest) GetTerm() uint64 {
 }
 
 type ReadLogResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Entries       []*LogEntry            `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`  // without gaps
-	Applied       uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"` // index of the last entry that the replica has applied
-	Moment        int64                  `protobuf:"varint,3,opt,name=moment,proto3" json:"moment,omitempty"`   // of the group, when that was applied
-	Gone          bool                   `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`       // the replica does not have the entry after the given one any more
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Entries []*LogEntry            `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`  // without gaps
+	Applied uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"` // index of the last entry that the replica has applied
+	Moment  int64                  `protobuf:"varint,3,opt,name=moment,proto3" json:"moment,omitempty"`   // of the group, when that was applied
+	Gone    bool                   `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`       // the replica does not have the entry after the given one any more
+	// The replica has a shard or a copy of one, so this is not the end of the log of a group that is removed.
+	// Releases up to 0.3.0 do not say so.
+	HasShards     bool `protobuf:"varint,5,opt,name=has_shards,json=hasShards,proto3" json:"has_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -557,6 +560,13 @@ func (x *ReadLogResponse) GetMoment() int64 {
 func (x *ReadLogResponse) GetGone() bool {
 	if x != nil {
 		return x.Gone
+	}
+	return false
+}
+
+func (x *ReadLogResponse) GetHasShards() bool {
+	if x != nil {
+		return x.HasShards
 	}
 	return false
 }
@@ -1457,12 +1467,14 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x1b\n" +
 	"\tbytes_max\x18\x04 \x01(\rR\bbytesMax\x12\x12\n" +
-	"\x04term\x18\x05 \x01(\x04R\x04term\"\x88\x01\n" +
+	"\x04term\x18\x05 \x01(\x04R\x04term\"\xa7\x01\n" +
 	"\x0fReadLogResponse\x12/\n" +
 	"\aentries\x18\x01 \x03(\v2\x15.flotilla.v1.LogEntryR\aentries\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x16\n" +
 	"\x06moment\x18\x03 \x01(\x03R\x06moment\x12\x12\n" +
-	"\x04gone\x18\x04 \x01(\bR\x04gone\"\\\n" +
+	"\x04gone\x18\x04 \x01(\bR\x04gone\x12\x1d\n" +
+	"\n" +
+	"has_shards\x18\x05 \x01(\bR\thasShards\"\\\n" +
 	"\bLogEntry\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x12\n" +
