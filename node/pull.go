@@ -11,11 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pullTimeout limits one request from the target of a shard move to its source. A page can have a recorded answer of
-// 132 MiB, which may take longer. So the limit doubles each time that it is reached, until the source answers.
+// pullTimeout limits one request from the target of a shard move to its source. A page can have a recorded
+// answer of 132 MiB, and the link may be slow. So a request gets four times as long as the last one took, if
+// that is more. The route notices a source that is dead.
 const (
 	pullTimeout    = 3 * time.Second
-	pullTimeoutMax = 96 * time.Second
+	pullTimeoutMax = time.Hour
 )
 
 var errUnknownNode = errors.New("the shard map has no such node")
@@ -26,7 +27,7 @@ type puller struct {
 
 	mu      sync.Mutex                   // guards what follows
 	leaders map[raft.GroupID]raft.NodeID // the last node that has answered as the leader
-	slow    map[uint64]time.Duration     // by move: the limit of its next request, if the last one has reached its limit
+	slow    map[uint64]time.Duration     // by move: the limit of its next request, if the last one took long
 }
 
 func newPuller(n *Node) *puller {
@@ -41,9 +42,10 @@ func (p *puller) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespo
 		limit := p.takeLimit(q.GetMigration())
 		ctx, cancel := context.WithTimeout(n.life.ctx, limit)
 		defer cancel()
+		began := time.Now()
 		r := p.ask(ctx, q)
-		if ctx.Err() != nil {
-			p.setLimit(q.GetMigration(), min(2*limit, pullTimeoutMax))
+		if next := 4 * time.Since(began); next > pullTimeout {
+			p.setLimit(q.GetMigration(), min(next, pullTimeoutMax))
 		}
 		done(r)
 	})

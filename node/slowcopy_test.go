@@ -61,3 +61,25 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 		}
 	})
 }
+
+// Each page of the shard takes longer than a request may at first, and clients write all the time.
+func TestAShardMovesOverASlowLink(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		cl.foundAs(2, cluster.Shape{Groups: 2, Replicas: 1})
+		const values, rate = 9, 50_000
+		key, kv := cl.fillShard(values), cl.Client()
+		shard, from := cl.Locate(key)
+		source := cl.Leader(from)
+		cl.Net.Limit(cl.Nodes[source].Host, cl.Nodes[1-source].Host, rate)
+		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - from}
+		succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
+		for range 2 * values * 100_000 / rate {
+			time.Sleep(time.Second)
+			succeed(kv.Incr(t.Context(), key+"counter", 1))(t)
+			if uint64(cl.Node(0).ctrl.Maps().Current().Shards[shard].Group) != from {
+				return
+			}
+		}
+		t.Error("the shard has not moved in twice the time that its bytes take")
+	})
+}

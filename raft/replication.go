@@ -26,6 +26,7 @@ type leadership struct {
 	fallingAsleep bool // will fall asleep once the followers have
 
 	neededFrom Index // result of NeededFrom at the last Ready
+	keepFrom   Index // see KeepFrom
 }
 
 // becomeLeader starts the term with a no-op entry (section 8). Committing it also
@@ -168,7 +169,19 @@ func (r *Raft) NeededFrom() Index {
 			needed = min(needed, next)
 		}
 	}
+	if keep := r.leading.keepFrom; keep != 0 {
+		needed = min(needed, keep)
+	}
 	return needed
+}
+
+// KeepFrom tells a leader the first entry that a member needs after a snapshot that it is getting.
+// NeededFrom includes it, so the snapshot is not in vain if another replica leads by then. 0 and an index
+// beyond the log keep nothing.
+func (r *Raft) KeepFrom(first Index) {
+	if r.leading != nil {
+		r.leading.keepFrom = first
+	}
 }
 
 func (r *Raft) replicateTo(p *progress) {

@@ -8,14 +8,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// learnerPatience is how long a learner may make no progress until it is given up. A copy that
-// makes progress may take any time.
-const learnerPatience = time.Minute
+const (
+	// learnerPatience is how long a learner may make no progress until it is given up. After a long copy it
+	// is a tenth of that time, up to learnerPatienceMax. A copy that makes progress may take any time.
+	learnerPatience    = time.Minute
+	learnerPatienceMax = 10 * time.Minute
+	// restartsMax is how often a snapshot may begin again, for example because its sender has restarted.
+	// Later attempts make progress only when they get further than the last of these.
+	restartsMax = 3
+)
 
 // learning is the progress of a learner.
 type learning struct {
 	lag      int64     // at the last progress; -1: unknown
-	received int64     // the most bytes that one attempt of its snapshot has brought
+	received int64     // the most bytes that the attempt of its snapshot has brought
+	restarts int       // of its snapshot
+	began    time.Time // when it was first seen
 	at       time.Time // of the last progress
 }
 
@@ -25,11 +33,21 @@ type copying struct {
 	queued   bool
 }
 
-// advances reports whether the learner has made progress, or waits for other copies. An attempt that
-// gets no further than an earlier one makes none, so a copy that fails again and again is given up.
-func (l learning) advances(lag int64, c copying) bool {
+// after returns the progress after a report. Waiting for other copies counts as progress too.
+func (l learning) after(now time.Time, lag int64, c copying) learning {
+	if c.received > 0 && c.received < l.received && l.restarts < restartsMax {
+		l.received = 0
+		l.restarts++
+	}
 	closer := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
-	return closer || c.queued || c.received > l.received
+	if closer || c.queued || c.received > l.received {
+		l.lag, l.received, l.at = lag, max(l.received, c.received), now
+	}
+	return l
+}
+
+func (l learning) stalled(now time.Time) bool {
+	return now.Sub(l.at) >= min(max(learnerPatience, l.at.Sub(l.began)/10), learnerPatienceMax)
 }
 
 // markStalled marks the learners that have made no progress for a long time.
@@ -43,11 +61,11 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			}
 			key := raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
 			l, known := r.learners[key]
-			if c := copies[key]; !known || l.advances(m.Lag, c) {
-				l = learning{lag: m.Lag, received: max(l.received, c.received), at: now}
+			if !known {
+				l = learning{lag: m.Lag, began: now, at: now}
 			}
-			seen[key] = l
-			g.Members[i].Stalled = now.Sub(l.at) >= learnerPatience
+			seen[key] = l.after(now, m.Lag, copies[key])
+			g.Members[i].Stalled = seen[key].stalled(now)
 		}
 	}
 	r.learners = seen

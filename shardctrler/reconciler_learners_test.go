@@ -20,7 +20,13 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 		"a copy of hours":       {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: s / 50} }, never},
 		"it waits for its turn": {func(s int64) (int64, *progress) { return 1000 + s, &progress{Queued: true} }, never},
 		"a copy that stops":     {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: min(s, 100)} }, 160},
-		"attempts that fail":    {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: s % 10} }, 69},
+		"attempts that fail":    {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: s % 10} }, 99},
+		"a long copy that begins again": {func(s int64) (int64, *progress) {
+			return 1000 + s, &progress{ReceivedBytes: s % 4000}
+		}, never},
+		"a long copy that stops": {func(s int64) (int64, *progress) {
+			return 1000 + s, &progress{ReceivedBytes: min(s, 3000)}
+		}, 3300},
 		"the log after a copy, longer than that before it": {func(s int64) (int64, *progress) {
 			if s < 500 {
 				return 1000 + 100*s, &progress{ReceivedBytes: s}

@@ -238,7 +238,8 @@ const (
 	paceEvery   = 200 * time.Millisecond // how often the target's pace is measured
 	paceMax     = 2 * time.Second        // the longest wait between two requests: a slow target may need that for a value of 4 MiB
 	paceMin     = 20 * time.Microsecond  // shorter waits are left out
-	paceForgets = time.Second            // after the target's last question
+	paceForgets = time.Second            // after the target's last question, at least; see pace.patience
+	paceKept    = 30 * time.Second       // the longest time between two questions that is measured
 	paceAhead   = 500 * time.Millisecond // how long a request may wait; beyond this it is answered BUSY
 	paceRelease = 2 * time.Millisecond
 	paceAtLeast = 8 // pages that the target must be behind
@@ -257,6 +258,7 @@ type pace struct {
 	measured time.Time     // when counting touches began
 	touches  int           // that the target has copied since then
 	asked    time.Time     // when the target last asked
+	gap      time.Duration // between its last two questions
 	interval time.Duration // between two requests; 0 if they need not wait
 	last     time.Time     // until when the last of them waits
 }
@@ -290,6 +292,9 @@ func (t *transactions) measurePace(now time.Time, shard shardmap.ShardID, move m
 
 // measure counts a page that the target has copied.
 func (p *pace) measure(now time.Time, touches int, all bool) {
+	if !p.asked.IsZero() {
+		p.gap = min(now.Sub(p.asked), paceKept)
+	}
 	p.asked = now
 	if all {
 		p.behind = time.Time{}
@@ -311,9 +316,13 @@ func (p *pace) measure(now time.Time, touches int, all bool) {
 	}
 }
 
+// patience is how long requests are slowed down after the target's last question. On a slow link a page takes
+// longer than paceForgets.
+func (p *pace) patience() time.Duration { return max(paceForgets, 2*p.gap) }
+
 // slows reports whether a request has to wait.
 func (p *pace) slows(now time.Time) bool {
-	if now.Sub(p.asked) > paceForgets {
+	if now.Sub(p.asked) > p.patience() {
 		p.interval = 0
 	}
 	return p.interval > 0 || p.IsWaitedFor()
@@ -330,10 +339,8 @@ func (p *pace) nextStart(now time.Time) time.Time {
 // forgetPaces removes shards whose target does not ask any more and that have no waiting requests.
 func (t *transactions) forgetPaces(now time.Time) {
 	t.paces = slices.DeleteFunc(t.paces, func(p *pace) bool {
-		if p.IsWaitedFor() || now.Sub(p.asked) <= paceForgets {
-			return false
-		}
-		return true
+		behind := !p.behind.IsZero() && now.Sub(p.asked) <= paceKept
+		return !p.slows(now) && !behind && now.Sub(p.asked) > p.patience()
 	})
 	t.updateSlows()
 }

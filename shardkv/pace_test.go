@@ -130,3 +130,23 @@ func TestPace(t *testing.T) {
 		t.Error("it is not forgotten")
 	}
 }
+
+// On a slow link each page takes seconds. Requests must be slowed down all the time, or the move never ends.
+func TestASlowTargetSlowsRequestsDown(t *testing.T) {
+	x, now := new(transactions), time.Unix(1_000, 0)
+	for range 2 * paceAtLeast {
+		x.measurePace(now, 3, 7, 100, false)
+		now = now.Add(5 * time.Second)
+		x.forgetPaces(now)
+	}
+	if p := x.paceOf(3); p == nil || !p.slows(now) {
+		t.Error("requests do not wait")
+	}
+	x.forgetPaces(now.Add(6 * time.Second))
+	if x.slows.Load() {
+		t.Error("they wait for a target that asks for nothing")
+	}
+	if x.forgetPaces(now.Add(paceKept)); len(x.paces) > 0 {
+		t.Error("it is not forgotten")
+	}
+}

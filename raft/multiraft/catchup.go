@@ -9,7 +9,8 @@ import (
 )
 
 // catchUpPatience is how long the log is kept for a follower that has received a snapshot, but does
-// not get closer to the end of the log.
+// not get closer to the end of the log, or is down. If the snapshot took longer, the log is kept that
+// long, because the next one would too.
 const catchUpPatience = 10 * time.Second
 
 // refusalPatience is how long the whole log is kept, within LogKeepBytes, after sending a snapshot has
@@ -23,15 +24,17 @@ const refusalPatience = 2 * time.Second
 // written, and so on for ever.
 type catchUp struct {
 	to    raft.Member
-	index raft.Index // of the snapshot
-	lag   raft.Index // the smallest lag so far
-	since time.Time  // when the lag was last reduced
+	index raft.Index    // of the snapshot
+	lag   raft.Index    // the smallest lag so far
+	since time.Time     // when the lag was last reduced
+	took  time.Duration // the snapshot
 }
 
 // keepLogFor keeps the log for a member that has received a snapshot at index.
-func (r *replica) keepLogFor(to raft.Member, index raft.Index) {
+func (r *replica) keepLogFor(to raft.Member, index raft.Index, took time.Duration) {
 	r.catchUps = slices.DeleteFunc(r.catchUps, func(c catchUp) bool { return c.to.Replica == to.Replica })
-	r.catchUps = append(r.catchUps, catchUp{to: to, index: index, lag: math.MaxUint64, since: r.worker.h.now()})
+	c := catchUp{to: to, index: index, lag: math.MaxUint64, since: r.worker.h.now(), took: took}
+	r.catchUps = append(r.catchUps, c)
 }
 
 // has returns the last entry that the member has. It returns false if it is no longer a member, or
@@ -45,10 +48,20 @@ func (c *catchUp) has(core *raft.Status) (raft.Index, bool) {
 	return 0, false
 }
 
-// update records the member's lag, and reports whether to keep the log for it.
-func (c *catchUp) update(lag raft.Index, now time.Time) bool {
+// update records the member's lag, and reports whether to keep the log for it. A disk that is nearly
+// full has no room for more than catchUpPatience.
+func (c *catchUp) update(lag raft.Index, now time.Time, diskFull bool) bool {
 	if lag < c.lag {
 		c.lag, c.since = lag, now
 	}
-	return lag > 0 && now.Sub(c.since) < catchUpPatience
+	waited := now.Sub(c.since)
+	return lag > 0 && (waited < catchUpPatience || waited < c.took && !diskFull)
+}
+
+// pinNow lets the followers learn of a new snapshot before they next cut their logs.
+func (r *replica) pinNow() {
+	if r.phase == running {
+		core := r.core.Status()
+		r.pinned(&core)
+	}
 }

@@ -110,7 +110,8 @@
 // are deleted too, from the largest log first.
 //
 // While a leader streams a snapshot, it keeps the log after the snapshot's mark. It continues to do
-// so as long as the follower, once it has the snapshot, gets closer to the end of the log.
+// so as long as the follower, once it has the snapshot, gets closer to the end of the log. It waits
+// for that as long as the snapshot took. The other followers keep that log too, within LogKeepBytes.
 // While a follower refuses snapshots, the leader keeps all of its log, within LogKeepBytes: the
 // follower may be receiving a snapshot from the previous leader.
 //

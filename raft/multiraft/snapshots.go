@@ -22,7 +22,8 @@ type send struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
-	failed    bool // the last attempt, and not because the receiver was busy
+	began     time.Time // the last attempt
+	failed    bool      // the last attempt, and not because the receiver was busy
 }
 
 // sends streams snapshots to followers, at most max at a time. It has at most one send for each
@@ -131,6 +132,7 @@ func (s *sends) sendNext() bool {
 		s.forgetMark(next)
 		return true
 	}
+	next.began = s.h.now()
 	index, err := s.stream(next)
 	switch {
 	case err == nil:
@@ -175,6 +177,7 @@ func (s *sends) stream(next send) (raft.Index, error) {
 	s.mu.Lock()
 	s.setMark(next.r.key, next.to.Replica, snapshot.Mark.Index)
 	s.mu.Unlock()
+	next.r.worker.inbox.call(next.r.pinNow)
 	header := transport.SnapshotHeader{
 		Group: next.r.key.Group, From: next.r.key.Replica, To: next.to.Replica,
 		Term: next.r.published.Load().Term, Mark: snapshot.Mark,
@@ -199,7 +202,7 @@ func (s *sends) reportResult(done send, index raft.Index, ok bool) {
 		if r.phase == running {
 			r.core.SnapshotDone(done.to.Replica, index, ok)
 			if ok {
-				r.keepLogFor(done.to, index)
+				r.keepLogFor(done.to, index, s.h.now().Sub(done.began))
 			} else {
 				r.keepAllUntil = s.h.now().Add(refusalPatience)
 			}

@@ -243,9 +243,11 @@ func (t *trimmer) cut(cuts []cut) {
 }
 
 // pinned returns the first entry that a member needs after a snapshot, whether the snapshot is
-// being sent or has arrived. If there is none, it returns last+1.
+// being sent or has arrived. If there is none, it returns last+1. It also tells the core, and so the
+// followers.
 func (r *replica) pinned(core *raft.Status) raft.Index {
-	first := core.Last + 1
+	const none = ^raft.Index(0)
+	first := none
 	if mark := r.worker.h.sends.lowestMark(r.key); mark != 0 {
 		first = mark + 1
 	}
@@ -253,12 +255,15 @@ func (r *replica) pinned(core *raft.Status) raft.Index {
 	kept := r.catchUps[:0]
 	for _, c := range r.catchUps {
 		has, ok := c.has(core)
-		if !ok || !r.worker.h.alive(c.to.Node) || !c.update(core.Last-has, now) {
+		if !ok || !c.update(core.Last-has, now, r.worker.h.trimmer.full.Load()) {
 			continue
 		}
 		kept = append(kept, c)
 		first = min(first, has+1)
 	}
 	r.catchUps = kept
-	return first
+	if r.phase == running {
+		r.core.KeepFrom(first)
+	}
+	return min(first, core.Last+1)
 }

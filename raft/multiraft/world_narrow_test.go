@@ -215,3 +215,38 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 		t.Errorf("the new leader still keeps %d bytes of log", kept)
 	}
 }
+
+// After a snapshot of half a minute, the follower is away for longer than catchUpPatience.
+func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
+	w := behindANarrowLine(t)
+	w.line.snapshots = 128 << 10
+	w.run(25 * time.Second)
+	w.line.messages = 10 << 10
+	w.loaded(15*time.Second, "the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
+	w.crash(3)
+	w.run(catchUpPatience + 5*time.Second)
+	w.line.messages, w.line.free, w.wires = 1<<20, w.now, nil
+	w.up(3)
+	w.run(10 * time.Second)
+	if w.applied(3, 2) != w.applied(1, 2) || w.nodes[1].host.Stats().SnapshotsSent != 1 {
+		t.Errorf("it has applied %d entries of %d", w.applied(3, 2), w.applied(1, 2))
+	}
+}
+
+// The leader changes late during a snapshot. The new one still has what was written since it began.
+func TestFollowersKeepTheLogAfterASnapshot(t *testing.T) {
+	w := behindANarrowLine(t)
+	w.line.snapshots = 512 << 10
+	limits := &w.nodes[2].host.opts.Limits
+	limits.LogKeepBytes, limits.FollowerKeepBytes = 64<<20, 1
+	end := w.now.Add(6 * time.Second)
+	w.loaded(7*time.Second, "six seconds are over", func() bool { return w.now.After(end) })
+	w.run(100 * time.Millisecond)
+	if err := w.nodes[1].host.Transfer(2, 2); err != nil {
+		t.Fatal(err)
+	}
+	w.run(30 * time.Second)
+	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 || w.applied(3, 2) != w.applied(2, 2) {
+		t.Errorf("after %d snapshots it has applied %d entries of %d", n, w.applied(3, 2), w.applied(2, 2))
+	}
+}

@@ -108,10 +108,10 @@
 //
 // Chunks are numbered without gaps, and each has an xxhash64 of its data. The sender keeps the
 // chunks that are not acknowledged yet, at most SnapshotWindow. After a broken stream it can
-// therefore continue where the receiver stopped, if that happens within SnapshotGrace. Meanwhile
-// the receiver's handler waits in its call of next. If the sender or the receiver restarts, the
-// transfer fails, and Raft begins another. A damaged or unexpected chunk ends the transfer on both
-// sides.
+// therefore continue where the receiver stopped, if that happens within SnapshotGrace, which grows
+// with the age of the transfer. Meanwhile the receiver's handler waits in its call of next. If the
+// sender or the receiver restarts, the transfer fails, and Raft begins another. A damaged or
+// unexpected chunk ends the transfer on both sides.
 //
 // # In memory
 //

@@ -91,6 +91,7 @@ type Timing struct {
 	RefusedPause   time.Duration // before the next attempt at a peer that refuses us. Default 1 s
 	TwinAfter      time.Duration // see Options.OnTwin. Default 1 s
 	// SnapshotGrace is the time in which a new stream may continue a broken snapshot. Default 10 s.
+	// A snapshot that has taken long gets a tenth of its age instead, up to ten minutes.
 	SnapshotGrace time.Duration
 }
 
@@ -178,6 +179,15 @@ func (t Timing) withDefaults() Timing {
 	t.TwinAfter = cmp.Or(t.TwinAfter, time.Second)
 	t.SnapshotGrace = cmp.Or(t.SnapshotGrace, 10*time.Second)
 	return t
+}
+
+// snapshotGraceMax limits how long a broken snapshot keeps its place at both nodes.
+const snapshotGraceMax = 10 * time.Minute
+
+// graceAfter is how long a snapshot may be broken that began so long ago. The more is lost with it, the
+// longer it is worth waiting.
+func (t Timing) graceAfter(age time.Duration) time.Duration {
+	return max(t.SnapshotGrace, min(age/10, snapshotGraceMax))
 }
 
 func (t Timing) check() error {

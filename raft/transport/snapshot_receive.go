@@ -82,6 +82,7 @@ type transferKey struct {
 type transfer struct {
 	key    transferKey
 	header SnapshotHeader
+	began  time.Time
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	chunks chan *pooledChunk // from the stream to the handler
@@ -196,7 +197,8 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, b
 	if !r.t.enter() {
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is stopping"}
 	}
-	tr := &transfer{key: key, header: header, chunks: make(chan *pooledChunk), done: make(chan struct{})}
+	tr := &transfer{key: key, header: header, began: r.t.opts.Clock()}
+	tr.chunks, tr.done = make(chan *pooledChunk), make(chan struct{})
 	tr.ctx, tr.cancel = context.WithCancelCause(r.t.ctx)
 	r.transfers[key] = tr
 	r.active++
@@ -243,7 +245,8 @@ func (r *snapshotReceiver) detach(tr *transfer, c *carrier) {
 	if tr.carrier == c {
 		tr.carrier = nil
 		if !tr.isDone() {
-			tr.expiry = time.AfterFunc(r.t.opts.Timing.SnapshotGrace, func() {
+			grace := r.t.opts.Timing.graceAfter(r.t.opts.Clock().Sub(tr.began))
+			tr.expiry = time.AfterFunc(grace, func() {
 				tr.cancel(fmt.Errorf("%w: the sender did not resume it in time", ErrSnapshotBroken))
 			})
 		}
@@ -329,8 +332,15 @@ func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer
 	if err := stream.Send(snapshotReply{next: tr.wanted}.encode()); err != nil {
 		return err
 	}
+	// On a slow link a chunk may take longer than the sender's keepalive, which waits behind it.
+	repeat := time.NewTicker(keepaliveTime / 2)
+	defer repeat.Stop()
 	for {
 		select {
+		case <-repeat.C:
+			if err := stream.Send(snapshotReply{next: tr.wanted}.encode()); err != nil {
+				return err
+			}
 		case in, ok := <-chunks:
 			if !ok {
 				return status.Error(codes.Canceled, "the stream broke")

@@ -103,8 +103,8 @@ type sending struct {
 var errStreamBroken = errors.New("stream broken")
 
 func (s *sending) run(ctx context.Context) error {
-	grace := s.t.opts.Timing.SnapshotGrace
-	deadline := s.t.opts.Clock().Add(grace)
+	timing, began := s.t.opts.Timing, s.t.opts.Clock()
+	deadline := began.Add(timing.SnapshotGrace)
 	for pause := backoffBase; ; pause = min(backoffMax, time.Duration(float64(pause)*backoffMultiplier)) {
 		before := s.acked
 		err := s.stream(ctx)
@@ -118,7 +118,7 @@ func (s *sending) run(ctx context.Context) error {
 		}
 		now := s.t.opts.Clock()
 		if s.acked > before {
-			deadline, pause = now.Add(grace), backoffBase
+			deadline, pause = now.Add(timing.graceAfter(now.Sub(began))), backoffBase
 		}
 		if now.After(deadline) {
 			return fmt.Errorf("%w: %w", ErrSnapshotBroken, err)

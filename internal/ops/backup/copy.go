@@ -31,12 +31,13 @@ type copier struct {
 	clusterID string
 	to        *repository.Repository
 
-	resume  []logEnd      // the log after one of them is enough; the first that works
-	archive bool          // when the group is removed, what was copied of it counts
-	rest    time.Duration // see logPause
-	wake    chan struct{} // ends the rest; capacity 1
-	pace    *pace
-	marks   replicas // for marks. The copier itself reads on at nodes that the latest map does not have any more
+	resume   []logEnd      // the log after one of them is enough; the first that works
+	archive  bool          // when the group is removed, what was copied of it counts
+	rest     time.Duration // see logPause
+	wake     chan struct{} // ends the rest; capacity 1
+	pace     *pace
+	slowness slowness // of calls for the log
+	marks    replicas // for marks. The copier itself reads on at nodes that the latest map does not have any more
 
 	now    sync.Mutex // guards what follows
 	copied Group      // since the last call of takeSealed
@@ -154,10 +155,23 @@ func (c *copier) begins(after uint64, whole bool) {
 }
 
 func (c *copier) readLog(ctx context.Context, from flotillav1.BackupClient, after, term uint64) (*flotillav1.ReadLogResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	return from.ReadLog(ctx, &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: after, Term: term})
+	q := &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: after, Term: term}
+	if c.slowness > 0 { // smaller pages also keep the time short for which nodes have to hold the log
+		q.BytesMax = max(logPageBytes>>c.slowness, logPageBytesMin)
+	}
+	var r *flotillav1.ReadLogResponse
+	err := c.slowness.call(ctx, callTimeout, func(ctx context.Context) (err error) {
+		r, err = from.ReadLog(ctx, q)
+		return err
+	})
+	return r, err
 }
+
+// Sizes of the log that a copier asks for at once, after calls have taken too long.
+const (
+	logPageBytes    uint32 = 1 << 20 // before
+	logPageBytesMin uint32 = 16 << 10
+)
 
 // copyState copies the state of a replica that has applied the entries through begin.
 func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, begin uint64) error {

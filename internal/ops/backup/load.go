@@ -369,16 +369,18 @@ func sumOf(d *flotillav1.CopyDigest) rebuild.Sum {
 
 // askOwner asks the leader of the group that serves a shard. If the shard has moved, it looks for it again.
 func (l *loader) askOwner(ctx context.Context, shard shardmap.ShardID, do func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error)) error {
+	var slow slowness // the digest of a large shard takes long
 	for began := time.Now(); ; {
 		l.mu.Lock()
 		id := l.m.Shards[shard].Group
 		l.mu.Unlock()
 		moved := false
 		err := l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
-			ctx, cancel := context.WithTimeout(ctx, uncompared)
-			defer cancel()
-			code, err := do(ctx, uint64(id), leader)
-			moved = code == flotillav1.Code_MOVED
+			err := slow.call(ctx, uncompared, func(ctx context.Context) error {
+				code, err := do(ctx, uint64(id), leader)
+				moved = code == flotillav1.Code_MOVED
+				return err
+			})
 			if moved {
 				return nil
 			}

@@ -1,0 +1,45 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+// slowLog is a node with a long log, behind a link that carries so many bytes a second.
+type slowLog struct {
+	flotillav1.BackupClient
+	rate time.Duration
+}
+
+func (l slowLog) ReadLog(ctx context.Context, q *flotillav1.ReadLogRequest, _ ...grpc.CallOption) (*flotillav1.ReadLogResponse, error) {
+	bytes := time.Duration(cmp.Or(q.BytesMax, logPageBytes))
+	return new(flotillav1.ReadLogResponse), tick.Sleep(ctx, bytes*time.Second/l.rate)
+}
+
+func TestTheLogIsReadOverASlowLink(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := newCopier(twoNodes(), "", 2, nil)
+		read := func(rate time.Duration) error {
+			return c.ask(t.Context(), func(flotillav1.BackupClient) error {
+				_, err := c.readLog(t.Context(), slowLog{rate: rate}, 1, 1)
+				return err
+			})
+		}
+		for _, rate := range []time.Duration{20_000, 20_000, 1 << 30, 1 << 30} {
+			if err := read(rate); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if c.slowness != 0 {
+			t.Errorf("on a quick link the slowness is still %d", c.slowness)
+		}
+	})
+}

@@ -1,0 +1,85 @@
+package transport
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"net"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const hostA, hostB = "10.0.0.1", "10.0.0.2"
+
+// onSlowLink runs a test with two nodes. The first sends 20 kB a second.
+func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a, b *testNode)) {
+	bubble.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		network.Limit(hostA, hostB, 20_000)
+		start := func(id raft.NodeID, ip string) *testNode {
+			host := network.Host(ip)
+			dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
+			tr, err := New(Options{Dial: dial, Logger: slog.New(slog.DiscardHandler)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			n := &testNode{Transport: tr, recorder: newRecorder(), id: id, addr: ip + ":7000"}
+			n.server, n.served = grpc.NewServer(ServerOptions()...), make(chan struct{})
+			l, err := host.Listen(t.Context(), "tcp", n.addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			tr.Register(n.server)
+			if err := tr.Start(Identity{ClusterID: testCluster, Self: id, Boot: 1}, n.recorder); err != nil {
+				t.Fatal(err)
+			}
+			go func() {
+				defer close(n.served)
+				n.server.Serve(tr.Listener(l))
+			}()
+			t.Cleanup(n.stop)
+			return n
+		}
+		a, b := start(1, hostA), start(2, hostB)
+		meet(t, a, b)
+		awaitUp(t, a, b)
+		test(t, network, a, b)
+	})
+}
+
+func TestAMessageMayTakeLongerThanAllTimeouts(t *testing.T) {
+	onSlowLink(t, func(t *testing.T, _ *memnet.Network, a, b *testNode) {
+		a.Send(2, []raft.Message{heavy(1, 800_000)})
+		time.Sleep(45 * time.Second)
+		if b.got(1) != 1 || a.eventLine() != "up 2/1" || b.eventLine() != "up 1/1" {
+			t.Errorf("%d messages have arrived; events: %q and %q", b.got(1), a.eventLine(), b.eventLine())
+		}
+	})
+}
+
+// Each chunk takes 25 s. After four minutes the link fails for longer than keepalives and SnapshotGrace.
+func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
+	onSlowLink(t, func(t *testing.T, network *memnet.Network, a, b *testNode) {
+		a.SetPartners(nil) // pings would only slow the test down
+		b.SetPartners(nil)
+		results := b.installs()
+		next, whole := pieces(12, 500_000)
+		time.AfterFunc(4*time.Minute, func() {
+			network.Cut(hostA, hostB)
+			network.Cut(hostB, hostA)
+			time.AfterFunc(33*time.Second, network.HealAll)
+		})
+		if err := a.SendSnapshot(t.Context(), 2, testHeader(), next); err != nil {
+			t.Fatal(err)
+		}
+		if got := await(t, results); !bytes.Equal(got.data, whole) || b.Stats().SnapshotsResumed != 1 {
+			t.Errorf("%d of %d bytes have arrived, after %d breaks", len(got.data), len(whole), b.Stats().SnapshotsResumed)
+		}
+	})
+}
