@@ -83,6 +83,7 @@ type Gossip struct {
 
 	mu        sync.Mutex        // guards what follows
 	seen      map[string]Member // the other members, by memberlist's name
+	listed    []Member          // the result of Members; nil: seen has changed
 	meta      Meta
 	encoded   []byte
 	highWater uint64
@@ -222,9 +223,11 @@ func (g *Gossip) Addr() string { return g.addr }
 // latest start.
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
-	members := slices.Collect(maps.Values(g.seen))
-	g.mu.Unlock()
-	return latestLives(members)
+	defer g.mu.Unlock()
+	if g.listed == nil {
+		g.listed = latestLives(slices.Collect(maps.Values(g.seen)))
+	}
+	return slices.Clone(g.listed)
 }
 
 // see records a member. memberlist calls it under the lock that guards its nodes. The nodes
@@ -237,6 +240,7 @@ func (g *Gossip) see(node *memberlist.Node) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.seen[node.Name] = Member{Meta: meta, GossipAddr: node.Address()}
+	g.listed = nil
 }
 
 // lose removes a member.
@@ -244,6 +248,7 @@ func (g *Gossip) lose(name string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.seen, name)
+	g.listed = nil
 }
 
 // latestLives keeps one member for each node id and for each address.

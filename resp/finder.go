@@ -47,6 +47,8 @@ type finder struct {
 	m       *shardmap.Map
 	listed  []listedNode // of m
 	history map[raft.NodeID]presence
+	// allSteady says that every node took clients at the last look.
+	allSteady bool
 }
 
 // presence is what was seen of a node.
@@ -76,6 +78,8 @@ func (f *finder) update(now time.Time) {
 	defer f.mu.Unlock()
 	if m := f.backend.Map(); m != f.m {
 		f.m, f.listed = m, listNodes(m)
+	} else if f.allSteady && f.allServe() {
+		return // the usual case, which must be cheap among hundreds of nodes
 	}
 	all, before, id := slices.Clone(f.listed), f.roster.Load(), f.peers.Self()
 	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == id })
@@ -93,6 +97,12 @@ func (f *finder) update(now time.Time) {
 	if before != nil {
 		f.switchMasters(before, next)
 	}
+}
+
+// allServe reports whether every listed node serves, and this one hears some of them.
+func (f *finder) allServe() bool {
+	fails := func(n listedNode) bool { return !f.peers.Serves(n.id) }
+	return !slices.ContainsFunc(f.listed, fails) && (len(f.listed) <= 2 || !f.peers.Alone())
 }
 
 // since is listedNode.since of a node. r may be nil.
@@ -143,7 +153,7 @@ func (f *finder) choose(all []listedNode, self int, now time.Time) []int {
 			others = append(others, i)
 		}
 	}
-	f.history = history
+	f.history, f.allSteady = history, len(steady) == len(all)
 	for _, some := range [][]int{steady, serving, others} {
 		if len(some) > 0 {
 			return some

@@ -45,6 +45,7 @@ type MapSource struct {
 	cluster string     // "" until known; maps of others are refused
 	current *shardmap.Map
 	history mapcodec.History // ends with current
+	exceed  uint64           // the highest revision that Refresh was given
 }
 
 // view is what the map source needs from its node.
@@ -102,6 +103,9 @@ func (s *MapSource) Refresh(after uint64) {
 	if m := s.Current(); m != nil && m.Revision > after {
 		return
 	}
+	s.mu.Lock()
+	s.exceed = max(s.exceed, after)
+	s.mu.Unlock()
 	for _, c := range []chan struct{}{s.kick, s.wanted} {
 		select {
 		case c <- struct{}{}:
@@ -110,13 +114,20 @@ func (s *MapSource) Refresh(after uint64) {
 	}
 }
 
+// isBehind reports whether a map that Refresh has asked for is still missing.
+func (s *MapSource) isBehind() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current == nil || s.current.Revision <= s.exceed
+}
+
 // setCluster sets the cluster. Maps of other clusters are ignored.
 func (s *MapSource) setCluster(cluster string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cluster = cluster
 	if s.current != nil && s.current.ClusterID != cluster {
-		s.current, s.history = nil, mapcodec.History{}
+		s.current, s.history, s.exceed = nil, mapcodec.History{}, 0
 	}
 }
 
@@ -321,7 +332,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan s
 			case <-news:
 			case <-timer.C:
 			case <-kick:
-				if s.Current() == known {
+				if s.Current() == known && s.isBehind() { // gossip often tells of a map just before the stream brings it
 					timer.Stop()
 					return
 				}

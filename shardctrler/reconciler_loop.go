@@ -23,7 +23,6 @@ const (
 	calmAfter      = 10 * time.Second       // after so long without events, turns are rarer
 	perGroup       = 6 * time.Millisecond   // added then for each group, because a turn over thousands takes long
 	catchUpCheck   = 20 * time.Millisecond  // while the config group's own membership is being changed
-	sendTimeout    = 2 * time.Second
 	proposeTimeout = 5 * time.Second
 )
 
@@ -204,7 +203,7 @@ func (l *reconcilerLoop) propose(ctx context.Context, commands []topology.Comman
 // send makes one attempt in a goroutine. The reconciler has at most sendsMax at once.
 func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 	l.calls.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, sendTimeout)
+		ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 		defer cancel()
 		result := s.Result(l.c.executeAt(ctx, s.To, s.Request))
 		l.mu.Lock()

@@ -61,6 +61,7 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 		return nil // the operation has ended
 	}
 	a.running, a.last = false, result.Detail
+	a.adjustTimeout(in)
 	m, isMove := in.State.Move(result.Operation)
 	o, _ := in.State.Operation(result.Operation)
 	if !result.Accepted || isMove && result.Move == nil {

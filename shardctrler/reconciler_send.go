@@ -18,13 +18,24 @@ const sendsMax = 128
 type Send struct {
 	To      raft.NodeID
 	Request *flotillav1.ExecuteRequest
+	Timeout time.Duration
 }
+
+// The time for an attempt doubles whenever it was too short, because a node that is short of CPU would otherwise
+// begin the same work again and again.
+const (
+	sendTimeout      = 2 * time.Second
+	sendDoublingsMax = 3
+)
 
 // attempt is what is remembered of sending an operation or a move.
 type attempt struct {
 	began     time.Time // by this node's clock
 	running   bool
-	failures  int // in a row
+	sent      time.Time   // the last attempt
+	to        raft.NodeID // of the last attempt
+	doublings int         // of sendTimeout
+	failures  int         // in a row
 	notBefore time.Time
 	target    raft.NodeID // where to send next; 0: see nextNode
 	tried     int         // how many members nextNode has tried
@@ -44,7 +55,6 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 		a := r.attempt(in.Now, o.ID)
 		if running < sendsMax && a.isDue(in.Now) {
 			running++
-			a.running = true
 			to := raft.NodeID(0)
 			if b, recovers := o.Body.(topology.Recover); recovers {
 				to = b.Node // the group has no leader
@@ -52,7 +62,7 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 				group, _ := o.Group()
 				to = a.nextNode(in.State, seen, group)
 			}
-			out.Sends = append(out.Sends, Send{to, operationRequest(in.State, o)})
+			out.Sends = append(out.Sends, a.begin(in.Now, to, operationRequest(in.State, o)))
 		}
 	}
 	moves := in.State.MovesUnderWay()
@@ -61,8 +71,7 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 		a := r.attempt(in.Now, m.ID)
 		if running < sendLimit(m) && a.isDue(in.Now) {
 			running++
-			a.running = true
-			out.Sends = append(out.Sends, Send{a.nextNode(in.State, seen, m.To), importRequest(in.State, m)})
+			out.Sends = append(out.Sends, a.begin(in.Now, a.nextNode(in.State, seen, m.To), importRequest(in.State, m)))
 		}
 		if a.isStalled(in.Now, m) != m.Stalled {
 			out.Commands = append(out.Commands, topology.StallMove{Move: m.ID, Stalled: !m.Stalled})
@@ -91,6 +100,22 @@ func (r *Reconciler) attempt(now time.Time, id topology.OperationID) *attempt {
 		r.attempts[id] = a
 	}
 	return a
+}
+
+func (a *attempt) begin(now time.Time, to raft.NodeID, r *flotillav1.ExecuteRequest) Send {
+	a.running, a.sent, a.to = true, now, to
+	return Send{To: to, Request: r, Timeout: sendTimeout << a.doublings}
+}
+
+// adjustTimeout follows the end of an attempt. A node that does not respond at all gets no more time: the next
+// attempt must soon go to its successor.
+func (a *attempt) adjustTimeout(in TurnInput) {
+	switch took := in.Now.Sub(a.sent); {
+	case a.to != in.Self && !in.Alive(a.to) || took < sendTimeout/2:
+		a.doublings = 0
+	case took > sendTimeout<<a.doublings*9/10:
+		a.doublings = min(a.doublings+1, sendDoublingsMax)
+	}
 }
 
 func (a *attempt) isDue(now time.Time) bool { return !a.running && !a.notBefore.After(now) }

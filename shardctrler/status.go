@@ -16,8 +16,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// statusTimeout is how long to wait for the reports of all nodes. Then the missing ones do not count.
-const statusTimeout = 500 * time.Millisecond
+// Times for which the report of a node is waited for. Then it does not count.
+const (
+	statusTimeout = 500 * time.Millisecond
+	// busyTimeout applies while the node answers pings. Otherwise the busiest nodes would look dead to operators,
+	// and the planner would not see the groups that most need relief.
+	busyTimeout = 4 * time.Second
+)
 
 // GetNodeReport reports this node and the groups that it leads.
 func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeReportRequest) (*flotillav1.NodeReport, error) {
@@ -91,23 +96,36 @@ func answered(all []report) []*flotillav1.NodeReport {
 	return came
 }
 
-// collect asks all nodes of the map for their reports at once, and waits for statusTimeout at most.
+// collect asks all nodes of the map for their reports at once.
 func (c *Controller) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.GetNodeReportRequest) []report {
 	return c.collectEach(ctx, m, func(raft.NodeID) *flotillav1.GetNodeReportRequest { return r })
 }
 
 // collectEach is collect with a request for each node.
 func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request func(raft.NodeID) *flotillav1.GetNodeReportRequest) []report {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
 	reports := make([]report, len(m.Nodes))
 	var asked sync.WaitGroup
 	for i, n := range m.Nodes {
 		reports[i].node = n.ID
-		asked.Go(func() { reports[i].report = c.askReport(ctx, n.ID, request(n.ID)) })
+		asked.Go(func() {
+			ctx, cancel := c.reportContext(ctx, n.ID)
+			defer cancel()
+			reports[i].report = c.askReport(ctx, n.ID, request(n.ID))
+		})
 	}
-	asked.Wait() // every call ends with ctx
+	asked.Wait()
 	return reports
+}
+
+// reportContext ends after statusTimeout, or after busyTimeout if the node is heard then.
+func (c *Controller) reportContext(ctx context.Context, node raft.NodeID) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
+	timer := time.AfterFunc(statusTimeout, func() {
+		if c.options.Heard == nil || node != c.self() && !c.options.Heard(node) {
+			cancel()
+		}
+	})
+	return ctx, func() { timer.Stop(); cancel() }
 }
 
 func (c *Controller) askReport(ctx context.Context, node raft.NodeID, r *flotillav1.GetNodeReportRequest) *flotillav1.NodeReport {
@@ -127,8 +145,7 @@ func (c *Controller) askReport(ctx context.Context, node raft.NodeID, r *flotill
 	return nil
 }
 
-// GetStatus collects the reports of all nodes for 500 ms and answers with those that
-// arrived.
+// GetStatus collects the reports of all nodes, and answers with those that arrive in time.
 func (c *Controller) GetStatus(ctx context.Context, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
 	m, err := c.currentMap()
 	if err != nil {

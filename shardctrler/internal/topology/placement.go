@@ -86,7 +86,7 @@ type partners map[raft.NodeID]map[raft.NodeID]bool
 
 // partnersWanted is how many partners a node should have. With few, they alone take over its work and rebuild
 // its replicas if it fails. With many, it sends many pings.
-const partnersWanted = 12
+const partnersWanted = 6
 
 func (p partners) add(group []raft.NodeID) {
 	for _, a := range group {

@@ -359,7 +359,7 @@ func TestPartnersAreFewButNotTwo(t *testing.T) {
 	for p := range maps.Values(all) {
 		counts = append(counts, len(p))
 	}
-	if slices.Min(counts) < 6 || slices.Max(counts) > 2*partnersWanted {
+	if slices.Min(counts) < 4 || slices.Max(counts) > 2*partnersWanted {
 		t.Errorf("with %d groups, nodes have %d to %d partners", len(f.state.replicaGroups()), slices.Min(counts), slices.Max(counts))
 	}
 }

@@ -4,9 +4,11 @@ package processes
 import (
 	"bufio"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -81,13 +83,31 @@ func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Pr
 func (p *Process) read(from io.Reader) {
 	scanner := bufio.NewScanner(from)
 	scanner.Buffer(nil, 1<<20)
+	kept := p.keptLog()
+	defer kept.Close()
 	for scanner.Scan() {
+		if kept != nil {
+			fmt.Fprintln(kept, scanner.Text())
+		}
 		p.mu.Lock()
 		p.lines = append(p.lines, scanner.Text())
 		close(p.grown)
 		p.grown = make(chan struct{})
 		p.mu.Unlock()
 	}
+}
+
+// keptLog opens the file that gets all output, if FLOTILLA_LOGS names a directory for it. Otherwise it returns nil.
+func (p *Process) keptLog() *os.File {
+	dir := os.Getenv("FLOTILLA_LOGS")
+	if dir == "" {
+		return nil
+	}
+	f, err := os.OpenFile(filepath.Join(dir, p.Name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		p.t.Error(err)
+	}
+	return f
 }
 
 // Tail returns the last n lines that the process printed.
