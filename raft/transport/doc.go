@@ -91,7 +91,8 @@
 // A node that is short of CPU looks like a dead one, and treating it so makes more work for all. So a
 // node remembers by how much its own timer and each peer's confirmations were late, and waits three
 // times that much longer. One delay adds at most 0.3 s, each further one doubles that, up to 4.5 s,
-// and it halves every five seconds. Lateness tells other parts of the node.
+// and it halves every five seconds. If different peers are late one after another, that counts for all.
+// Lateness tells other parts of the node.
 //
 // # Snapshots
 //

@@ -219,3 +219,26 @@ func TestLinkBytesAreASignOfLife(t *testing.T) {
 		t.Error("the bytes of a deaf peer keep it up")
 	}
 }
+
+func TestPeersThatAreLateInTurnGiveAllMoreTime(t *testing.T) {
+	for name, c := range map[string]struct {
+		peers []raft.NodeID
+		apart time.Duration
+		want  time.Duration
+	}{
+		"one peer":   {[]raft.NodeID{2, 2, 2}, time.Second, 0},
+		"together":   {[]raft.NodeID{2, 3, 4}, time.Millisecond, 0},
+		"far apart":  {[]raft.NodeID{2, 3, 4}, time.Minute, 0},
+		"two":        {[]raft.NodeID{2, 3}, time.Second, 300 * time.Millisecond},
+		"many times": {[]raft.NodeID{2, 3, 2, 4, 3, 2}, time.Second, 3 * time.Second},
+	} {
+		w := pauseWatch{suspectAfter: 500 * time.Millisecond, last: time.Unix(1e9, 0)}
+		for _, peer := range c.peers {
+			w.last = w.last.Add(c.apart)
+			w.peerLate(peer, delay{w.last, time.Second})
+		}
+		if got := w.strain.lateness(w.last); got != c.want {
+			t.Errorf("%s: all get %v more, want %v", name, got, c.want)
+		}
+	}
+}

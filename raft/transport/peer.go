@@ -205,6 +205,7 @@ type verdict struct {
 	down     bool          // it was up before
 	since    time.Time     // since when it is silent
 	lateness time.Duration // of its pings
+	delay    delay         // the last one of its pings
 }
 
 // judge decides the pace and, if mayExpire is set, whether the peer is silent.
@@ -223,7 +224,7 @@ func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) 
 	} else if p.silentAt.IsZero() {
 		p.silentAt = now
 	}
-	return verdict{p.stateLocked(), up && !l.up, p.silentAt, l.strain.lateness(now)}
+	return verdict{p.stateLocked(), up && !l.up, p.silentAt, l.strain.lateness(now), l.strain.last}
 }
 
 func (p *peer) up() bool {

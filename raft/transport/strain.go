@@ -21,10 +21,20 @@ const (
 type strain struct {
 	peak time.Duration
 	at   time.Time
+	last delay
+}
+
+// delay says when something was late, and by how much.
+type delay struct {
+	at time.Time
+	by time.Duration
 }
 
 // note records a delay. It ignores one that is not positive.
 func (s *strain) note(now time.Time, late time.Duration) {
+	if late > 0 {
+		s.last = delay{now, late}
+	}
 	if level := s.level(now); late > level {
 		s.peak, s.at = min(late, 2*level+strainStep, strainMax), now
 	}

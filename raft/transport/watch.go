@@ -24,7 +24,7 @@ func (t *Transport) watchPeers() {
 		}
 		now := t.opts.Clock()
 		mayJudge := own.mayJudge(now)
-		t.passOn(t.judgePeers(now, own.strain.lateness(now), mayJudge))
+		t.passOn(t.judgePeers(now, &own, mayJudge))
 	}
 }
 
@@ -36,6 +36,8 @@ type pauseWatch struct {
 	last         time.Time
 	notBefore    time.Time
 	strain       strain
+	latePeer     raft.NodeID // the last one that peerLate has counted
+	latePeerAt   time.Time
 }
 
 func (w *pauseWatch) mayJudge(now time.Time) bool {
@@ -48,6 +50,18 @@ func (w *pauseWatch) mayJudge(now time.Time) bool {
 	return !now.Before(w.notBefore)
 }
 
+// peerLate records that a peer was late at some time. If one peer after another is, the cause is not theirs
+// alone, and all get more time. Peers that are late together count once: this node's link may have paused.
+func (w *pauseWatch) peerLate(peer raft.NodeID, d delay) {
+	if peer == w.latePeer || d.at.Sub(w.latePeerAt) < w.suspectAfter {
+		return
+	}
+	if d.at.Sub(w.latePeerAt) < 2*strainHalfLife {
+		w.strain.note(w.last, d.by)
+	}
+	w.latePeer, w.latePeerAt = peer, d.at
+}
+
 // survey is what one look at all peers has found.
 type survey struct {
 	old      bool          // a peer has an earlier version
@@ -57,8 +71,8 @@ type survey struct {
 }
 
 // judgePeers marks quiet peers as silent, and closes connections that have been useless for long.
-// lateness is that of this process.
-func (t *Transport) judgePeers(now time.Time, lateness time.Duration, mayJudge bool) survey {
+func (t *Transport) judgePeers(now time.Time, own *pauseWatch, mayJudge bool) survey {
+	lateness := own.strain.lateness(now)
 	s := survey{lateness: lateness}
 	suspectAfter := t.opts.Timing.SuspectAfter + lateness
 	for _, p := range *t.peers.Load() {
@@ -66,6 +80,7 @@ func (t *Transport) judgePeers(now time.Time, lateness time.Duration, mayJudge b
 		if v.down {
 			t.announce()
 		}
+		own.peerLate(p.id, v.delay)
 		s.old, s.lateness = s.old || v.old, max(s.lateness, v.lateness)
 		if v.watches && v.roster != nil {
 			s.roster = v.roster
