@@ -359,3 +359,13 @@ func TestAnOlderStreamEnds(t *testing.T) {
 		}
 	})
 }
+
+// A publisher that waits for a slow node would wait for ever if its message were dropped.
+func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
+	p := newPeer(new(Hub), 2, func() {})
+	message, long := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*keepTime)
+	p.queue = []entry{{message: message, at: long}, {message: message, at: long, tally: new(tally)}}
+	if p.expire(time.Now()); len(p.queue) != 1 || p.queue[0].tally == nil {
+		t.Errorf("the queue is %+v", p.queue)
+	}
+}

@@ -107,10 +107,10 @@ func (p *peer) wake() {
 	}
 }
 
-// expire drops messages that have waited for too long.
+// expire drops messages that have waited for too long, unless their publishers wait with them.
 func (p *peer) expire(now time.Time) {
 	n := p.sent
-	for n < len(p.queue) && now.Sub(p.queue[n].at) > keepTime {
+	for n < len(p.queue) && p.queue[n].tally == nil && now.Sub(p.queue[n].at) > keepTime {
 		n++
 	}
 	p.drop(p.sent, n)
