@@ -78,6 +78,8 @@ type GroupStatus struct {
 	Suspect               bool // its log was cut
 	// Lag is how many entries each member lags. Only the leader knows it.
 	Lag map[raft.ReplicaID]int64
+	// UnderWay is how many of these entries were sent already. Members without any may be missing.
+	UnderWay map[raft.ReplicaID]int64
 	// Cut are the members whose logs have lost entries and that do not count yet. Only the leader knows them.
 	Cut []raft.ReplicaID
 }

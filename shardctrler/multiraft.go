@@ -141,6 +141,12 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 		if m.MatchKnown {
 			st.Lag[m.Replica] = max(0, int64(s.Last)-int64(m.Match))
 		}
+		if m.UnderWay > 0 {
+			if st.UnderWay == nil {
+				st.UnderWay = make(map[raft.ReplicaID]int64, len(s.Members))
+			}
+			st.UnderWay[m.Replica] = int64(m.UnderWay)
+		}
 		if m.Suspect {
 			st.Cut = append(st.Cut, m.Replica)
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -52,5 +53,15 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 		if stalls != c.stalls {
 			t.Errorf("%s: stalled after %d s, want %d", name, stalls, c.stalls)
 		}
+	}
+}
+
+func TestEntriesUnderWayAreNoLag(t *testing.T) {
+	self, far := raft.Member{Replica: 1, Node: 1}, raft.Member{Replica: 2, Node: 2}
+	st := GroupStatus{Group: 2, Leader: self, Membership: raft.Membership{Voters: []raft.Member{self}, Learners: []raft.Member{far}},
+		Lag: map[raft.ReplicaID]int64{2: 500}, UnderWay: map[raft.ReplicaID]int64{2: 480}}
+	report := groupReport(st, true)
+	if shown, planned := report.Replicas[1].MatchLag, observedGroup(report).Members[1].Lag; shown != 500 || planned != 20 {
+		t.Errorf("a status shows a lag of %d, and the planner sees %d", shown, planned)
 	}
 }

@@ -137,7 +137,11 @@ func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 	o.Size = observedSize(g.Size)
 	o.Members = make([]topology.ObservedMember, 0, len(g.Replicas))
 	for _, m := range g.Replicas {
-		o.Members = append(o.Members, topology.ObservedMember{Lag: m.MatchLag, Member: shardmap.Member{
+		lag := m.MatchLag
+		if lag > 0 { // a distant member of a busy group always has a round trip of entries under way
+			lag -= min(max(0, m.UnderWay), lag)
+		}
+		o.Members = append(o.Members, topology.ObservedMember{Lag: lag, Member: shardmap.Member{
 			Replica: raft.ReplicaID(m.ReplicaId), Node: raft.NodeID(m.NodeId), Learner: m.Role == "learner"}})
 	}
 	return o

@@ -63,7 +63,8 @@ func groupReport(st GroupStatus, born bool) *flotillav1.GroupStatus {
 		Born: born, Epoch: st.Membership.Epoch, Joint: st.changing()}
 	for _, m := range observedMembers(st) {
 		g.Replicas = append(g.Replicas, &flotillav1.ReplicaStatus{ReplicaId: uint64(m.Replica), NodeId: uint64(m.Node),
-			Role: roleOf(m, st.Leader.Replica), MatchLag: m.Lag, Suspect: slices.Contains(st.Cut, m.Replica)})
+			Role: roleOf(m, st.Leader.Replica), MatchLag: m.Lag, UnderWay: st.UnderWay[m.Replica],
+			Suspect: slices.Contains(st.Cut, m.Replica)})
 	}
 	return g
 }

@@ -177,6 +177,7 @@ func (v *revisions) setLed(c *Controller, st *GroupStatus) {
 		if r.MatchLag > 0 {
 			r.MatchLag -= r.MatchLag % lagStep
 		}
+		r.UnderWay = 0 // only the planner needs it
 	}
 	v.setStatus(st.Group, st.Term, status)
 	g := v.groups[st.Group]

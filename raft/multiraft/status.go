@@ -48,6 +48,8 @@ type MemberStatus struct {
 	Alive      bool
 	MatchKnown bool
 	Match      raft.Index
+	// UnderWay is how many entries after Match were sent and wait for their answer; 0 if the node is down.
+	UnderWay raft.Index
 	// Suspect means that the member's log has lost entries, so it does not count until the leader has caught it up. Only
 	// the leader knows it of others.
 	Suspect bool
@@ -125,6 +127,9 @@ func (r *replica) status() GroupStatus {
 		for _, p := range core.Progress {
 			if p.Member.Replica == m.Replica {
 				member.Match, member.MatchKnown, member.Suspect = p.Match, true, p.Suspect
+				if p.State == raft.Replicate && member.Alive {
+					member.UnderWay = p.Next - 1 - p.Match
+				}
 			}
 		}
 		s.Members = append(s.Members, member)

@@ -1803,6 +1803,7 @@ type ReplicaStatus struct {
 	Role          string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`                          // leader, follower, learner
 	MatchLag      int64                  `protobuf:"varint,4,opt,name=match_lag,json=matchLag,proto3" json:"match_lag,omitempty"` // entries behind the leader; -1: unknown
 	Suspect       bool                   `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`                   // its log was cut: it does not count until the leader has caught it up
+	UnderWay      int64                  `protobuf:"varint,6,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"` // entries of match_lag that the leader has sent already
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1870,6 +1871,13 @@ func (x *ReplicaStatus) GetSuspect() bool {
 		return x.Suspect
 	}
 	return false
+}
+
+func (x *ReplicaStatus) GetUnderWay() int64 {
+	if x != nil {
+		return x.UnderWay
+	}
+	return 0
 }
 
 type ShardStatus struct {
@@ -5986,14 +5994,15 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\aunusual\x18\x03 \x03(\v2\x16.flotilla.v1.ShardSizeR\aunusual\"7\n" +
 	"\tShardSize\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x92\x01\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\xaf\x01\n" +
 	"\rReplicaStatus\x12\x1d\n" +
 	"\n" +
 	"replica_id\x18\x01 \x01(\x04R\treplicaId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x1b\n" +
 	"\tmatch_lag\x18\x04 \x01(\x03R\bmatchLag\x12\x18\n" +
-	"\asuspect\x18\x05 \x01(\bR\asuspect\"\xb1\x01\n" +
+	"\asuspect\x18\x05 \x01(\bR\asuspect\x12\x1b\n" +
+	"\tunder_way\x18\x06 \x01(\x03R\bunderWay\"\xb1\x01\n" +
 	"\vShardStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x1e\n" +
