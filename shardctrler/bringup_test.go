@@ -172,7 +172,7 @@ func TestBringUpGrowsToFive(t *testing.T) {
 			f.add(name, fmt.Sprint("z", i))
 		}
 		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
-		f.add("d", "z1")
+		f.add("d", "z0")
 		waitFor(t, "four nodes", time.Second, func() bool { return f.settled(4, 2, 64, 3) == nil })
 		time.Sleep(3 * time.Second)
 		if err := f.settled(4, 2, 64, 3); err != nil {

@@ -63,8 +63,8 @@ func checkStatus(ctx context.Context, g *globals) (found statusCheckJSON, err er
 			found.Warnings = append(found.Warnings, "waiting for "+what)
 		}
 	}
-	if text := report.SurvivalOf(s).ZoneWarning(s); text != "" {
-		found.Warnings = append(found.Warnings, plainText(text))
+	if v := report.SurvivalOf(s); v.ZoneWarning(s) != "" && !v.ZonesFail(s) {
+		found.Warnings = append(found.Warnings, plainText(v.ZoneWarning(s)))
 	}
 	found.OK = len(found.Problems) == 0
 	return found, nil

@@ -3,7 +3,6 @@ package virtual
 import (
 	"maps"
 	"slices"
-	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -30,13 +29,13 @@ func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 		c.Start(add("c"))
 		c.LeadersRest = false
 		warning := func() string { s := c.Status(); return report.SurvivalOf(s).ZoneWarning(s) }
-		wait.For(t, "the config group has five members", func() bool { return len(c.Map().Groups[0].Members) == 5 })
+		wait.For(t, "three voters are in three zones", func() bool { return warning() == "" })
 		c.Settle()
-		if got := warning(); !strings.HasPrefix(got, "the loss of zone a would stop a group") {
-			t.Errorf("with three of five voters in one zone, the warning is %q", got)
+		if members := c.Map().Groups[0].Members; len(members) != 3 {
+			t.Errorf("three of five voters would be in one zone, but the config group has the members %v", members)
 		}
 		c.Start(add("b"))
-		wait.For(t, "the warning ends", func() bool { return warning() == "" })
+		wait.For(t, "five voters", func() bool { return len(c.Map().Groups[0].Members) == 5 && warning() == "" })
 		c.Settle()
 		m, voters := c.Map(), make(map[string]int)
 		for _, member := range m.Groups[0].Members {

@@ -55,8 +55,12 @@ func Problems(s *flotillav1.ClusterStatus) []string {
 			all = append(all, fmt.Sprintf("group %d has %s", group.Id, strings.Join(wrong, " and ")))
 		}
 	}
-	for _, short := range SurvivalOf(s).Problems() {
+	survival := SurvivalOf(s)
+	for _, short := range survival.Problems() {
 		all = append(all, short.Text)
+	}
+	if survival.ZonesFail(s) {
+		all = append(all, survival.ZoneWarning(s))
 	}
 	for _, w := range s.TxnWaits {
 		if IsTxnProblem(w) {

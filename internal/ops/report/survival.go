@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -24,7 +26,8 @@ type Survival struct {
 	Zones int
 	Weak  []string
 
-	unzoned bool // a node has no zone
+	unzoned  bool // a node has no zone
+	mendable bool // there are nodes to spread one of the groups better that a zone would stop
 }
 
 // ShortGroup survives fewer failures than it was set up for, or has fewer copies and no node for the others.
@@ -59,7 +62,11 @@ func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
 			v.Planned = planned
 		}
 		if n.failures >= 0 && len(c.zones) > 1 {
-			c.weakZones(g, n, weak)
+			stoppers := c.weakZones(g, n)
+			for _, zone := range stoppers {
+				weak[zone] = true
+			}
+			v.mendable = v.mendable || len(stoppers) > 0 && zones.Fit(n.voters, c.upIn)
 		}
 		if n.copies >= n.wanted {
 			continue
@@ -82,11 +89,13 @@ type counting struct {
 	status *flotillav1.ClusterStatus
 	nodes  map[uint64]*flotillav1.Node
 	zones  map[string]bool
-	up     int // nodes that keep their replicas, and may get more
+	up     int            // nodes that keep their replicas, and may get more
+	upIn   map[string]int // these, by zone
 }
 
 func newCounting(s *flotillav1.ClusterStatus) *counting {
 	c := &counting{status: s, nodes: make(map[uint64]*flotillav1.Node, len(s.GetNodes())), zones: make(map[string]bool)}
+	c.upIn = make(map[string]int)
 	for _, n := range s.GetNodes() {
 		c.nodes[n.Node.GetId()] = n.Node
 		if n.Node.GetState() != "removed" {
@@ -94,6 +103,7 @@ func newCounting(s *flotillav1.ClusterStatus) *counting {
 		}
 		if n.Node.GetState() == "up" {
 			c.up++
+			c.upIn[n.Node.GetZone()]++
 		}
 	}
 	return c
@@ -170,8 +180,8 @@ func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
 	return "wait until other nodes have the copies"
 }
 
-// weakZones adds the zones whose failure would stop a group.
-func (c *counting) weakZones(g *flotillav1.GroupStatus, n counted, weak map[string]bool) {
+// weakZones returns the zones whose failure would stop a group.
+func (c *counting) weakZones(g *flotillav1.GroupStatus, n counted) (weak []string) {
 	for _, r := range g.Replicas {
 		zone, there := c.nodes[r.NodeId].GetZone(), 0
 		for _, other := range g.Replicas {
@@ -180,9 +190,10 @@ func (c *counting) weakZones(g *flotillav1.GroupStatus, n counted, weak map[stri
 			}
 		}
 		if there > n.failures {
-			weak[zone] = true
+			weak = append(weak, zone)
 		}
 	}
+	return weak
 }
 
 // Text says in one line what the cluster survives, and which groups have fewer copies than they should. It returns "" if
@@ -241,12 +252,17 @@ const zonesMin = 3
 
 // ZoneWarning names the zones whose loss would stop a group, although the cluster has enough zones and
 // replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
-// It must not fail status --check: upgrades wait for that, and a cluster may lack the nodes to mend it.
 func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
 	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.Weak) == 0 || v.Failures < v.Planned || v.unzoned {
 		return ""
 	}
-	return fmt.Sprintf("the loss of zone %s would stop a group: wait until its replicas have moved, or add nodes to the other zones", strings.Join(v.Weak, " or "))
+	return fmt.Sprintf("the loss of zone %s would stop a group: wait until its replicas have moved, or add nodes or disk space to the other zones", strings.Join(v.Weak, " or "))
+}
+
+// ZonesFail reports whether the ZoneWarning is a problem. It is not if the cluster cannot mend it, because
+// restarts and upgrades wait until there are no problems. Below level 4 a planner of 0.3.0 may lead.
+func (v Survival) ZonesFail(s *flotillav1.ClusterStatus) bool {
+	return v.mendable && s.GetLevel() >= protocol.Level4 && v.ZoneWarning(s) != ""
 }
 
 // Shortage says which groups have how many copies too few.

@@ -95,3 +95,20 @@ func TestSurvival(t *testing.T) {
 		}
 	}
 }
+
+func TestAWeakZoneIsAProblemIfItCanBeMended(t *testing.T) {
+	s := clusterOf(5, "up a", "up a", "up a", "up b", "up c")
+	s.Level = 4
+	check := func(when string, want bool) {
+		t.Helper()
+		warning := SurvivalOf(s).ZoneWarning(s)
+		if got := slices.Contains(Problems(s), warning); got != want || warning == "" {
+			t.Errorf("%s: %q is a problem: %t", when, warning, got)
+		}
+	}
+	check("without a spare node", false)
+	s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 6, State: "up", Zone: "b"}})
+	check("with a spare node", true)
+	s.Level = 3
+	check("during an upgrade", false)
+}

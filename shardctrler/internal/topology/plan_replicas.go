@@ -43,8 +43,10 @@ func (p *planner) replicas() {
 		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
 			IDsText(p.roomless), 100*fillMax)
 	}
+	if p.informed {
+		p.rezone() // a repair, so also while balancing is off
+	}
 	if p.balances() {
-		p.rezone()
 		p.spread()
 	}
 }
@@ -164,7 +166,7 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	if g.ID != raft.ConfigGroup {
 		return int(p.state.Policy.Replicas)
 	}
-	if size := nextConfigSize(len(voters), len(p.live)); size > 0 {
+	if size := nextConfigSize(len(voters), len(p.live)); size > 0 && !p.weakensZones(len(voters), size) {
 		return size
 	}
 	// The config group shrinks only if an operator drains or removes nodes and no others

@@ -282,9 +282,10 @@ func TestBalancingOff(t *testing.T) {
 		t.Errorf("the data was copied %.2f times, and there are %d groups", copies, len(f.state.replicaGroups()))
 	}
 	f.silence(time.Hour, func(n Node) bool { return n.ID == 3 })
-	if copies := f.copies(); copies != 1 {
+	if copies := f.copies(); copies < 1 || copies > 1.3 { // a repair that found its zone busy is moved there later
 		t.Errorf("for a lost node, the data was copied %.2f times", copies)
 	}
+	f.checkZones("after the repair")
 	f.must(RemoveNode{Node: 3})
 	f.join(all[2])
 	f.must(Set{Name: SettingBalancing, Number: 1})
@@ -450,4 +451,12 @@ func BenchmarkPlan(b *testing.B) {
 		}
 	}
 	b.ReportMetric(float64(len(f.state.replicaGroups())), "groups")
+}
+
+func TestZonesAreMendedWhileBalancingIsOff(t *testing.T) {
+	f := newFleet(t, fixed(4), gb, machines(3, "a", 2, 100*gb))
+	f.must(Set{Name: SettingBalancing})
+	f.join(machines(2, "bc", 2, 100*gb)...)
+	f.settle()
+	f.checkZones("with balancing off")
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -73,6 +74,13 @@ func (p *planner) rezoneConfig(q quietGroup) {
 	if from, to, ok := p.betterZone(q); ok {
 		p.addForZone(q, from, to)
 	}
+}
+
+// weakensZones reports whether a group could survive the loss of any zone with the voters that it has, but not
+// with more.
+func (p *planner) weakensZones(voters, more int) bool {
+	nodes := zonesOf(p.live)
+	return zones.Fit(voters, nodes) && !zones.Fit(more, nodes)
 }
 
 // crowded returns the voter that a learner of the config group replaces: one in the zone

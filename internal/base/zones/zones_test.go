@@ -1,0 +1,22 @@
+package zones
+
+import "testing"
+
+func TestFit(t *testing.T) {
+	for _, c := range []struct {
+		voters int
+		nodes  string // a letter is a node in that zone
+		want   bool
+	}{
+		{1, "abc", false}, {3, "abc", true}, {3, "aabb", false}, {4, "aabbcc", false}, {4, "abcd", true},
+		{5, "aaabc", false}, {5, "aabbc", true}, {5, "abcd", false},
+	} {
+		nodes := make(map[string]int)
+		for _, zone := range c.nodes {
+			nodes[string(zone)]++
+		}
+		if got := Fit(c.voters, nodes); got != c.want {
+			t.Errorf("%d voters on %s: %t", c.voters, c.nodes, got)
+		}
+	}
+}
