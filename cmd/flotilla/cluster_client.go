@@ -28,9 +28,9 @@ func ask[Q, A any](ctx context.Context, g *globals, call func(flotillav1.Cluster
 	})
 }
 
-// askShare is the time that each server in --server gets.
+// askShare is the time that each server in --server gets. It is at least a third, because some orders take seconds.
 func (g *globals) askShare() time.Duration {
-	return askTimeout / time.Duration(1+strings.Count(g.server, ","))
+	return askTimeout / time.Duration(min(1+strings.Count(g.server, ","), 3))
 }
 
 // askAccess is ask for the Access service.

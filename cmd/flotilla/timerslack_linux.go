@@ -15,6 +15,9 @@ const (
 	serverTimerSlack = 2 * time.Millisecond  // well below every timeout and tick of ours
 )
 
+// Only the first thread knows which signal the process gets when its parent dies, so it must be the one to exec.
+func init() { runtime.LockOSThread() }
+
 // relaxTimers makes Go's monitor thread sleep longer. While any goroutine is in a system
 // call, the monitor wakes every 20 us. In a server that syncs its log all the time these
 // thread switches are a third of all CPU time.
@@ -23,8 +26,7 @@ const (
 // itself once, with the same PID. It must not have read or opened anything before, nor listen
 // for signals. A slack that was set from outside stays.
 func relaxTimers() {
-	runtime.LockOSThread() // exec keeps the slack of the calling thread
-	defer runtime.UnlockOSThread()
+	defer runtime.UnlockOSThread() // exec keeps the slack of the calling thread
 	if slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err != nil || time.Duration(slack) != linuxTimerSlack {
 		return
 	}

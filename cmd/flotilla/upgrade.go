@@ -93,7 +93,7 @@ func askUpgrade(ctx context.Context, g *globals, finish bool) (*flotillav1.Upgra
 	question := func(ctx context.Context, upgrades flotillav1.UpgradesClient) (*flotillav1.UpgradeStatus, error) {
 		return upgrades.Upgrade(ctx, &flotillav1.UpgradeRequest{Finish: finish})
 	}
-	s, err := askService(ctx, g, askTimeout/time.Duration(1+strings.Count(g.server, ",")), flotillav1.NewUpgradesClient, question)
+	s, err := askService(ctx, g, g.askShare(), flotillav1.NewUpgradesClient, question)
 	if !errors.Is(err, errUnknownCall) {
 		return s, err
 	}
