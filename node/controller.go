@@ -39,7 +39,10 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Silent: n.gossip.Silent,
 		Dial:   n.conns.get,
 		Alive:  func(id raft.NodeID) bool { return n.transport.Alive(id) || n.reach.Reaches(id) },
-		Heard:  n.transport.Alive,
+		Heard: func(id raft.NodeID) bool {
+			serves, current := n.transport.Serves(id)
+			return n.transport.Alive(id) || serves && current
+		},
 		Ready: func() (bool, []string) {
 			waiting := n.WaitingFor()
 			if host := n.host.Load(); host != nil && host.SlowDisk() {

@@ -46,6 +46,8 @@ func (n *Node) WaitingFor() []string { return n.waiting(func(raft.GroupID) bool 
 // down or have lost log entries. A node that reaches no other one may be cut off itself, so it lists them.
 func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 	status := sync.OnceValue(func() *flotillav1.ClusterStatus {
+		ctx, cancel := context.WithTimeout(ctx, time.Second) // probes are impatient
+		defer cancel()
 		s, _ := n.ctrl.GetStatus(ctx, &flotillav1.GetStatusRequest{}) // after an error every group counts
 		return s
 	})

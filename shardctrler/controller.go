@@ -35,7 +35,7 @@ type Options struct {
 	Dial   Dialer
 	// Alive reports whether a node responds. Only the leader of the config group calls it.
 	Alive func(raft.NodeID) bool
-	// Heard reports whether a node answers pings now. Then its report is waited for longer. nil: none does.
+	// Heard reports whether a node answers pings, here or at another node. Then its report is waited for longer. nil: none does.
 	Heard func(raft.NodeID) bool
 	// Ready reports whether the node serves everything it should, and otherwise what it
 	// waits for. It is called for each node report.

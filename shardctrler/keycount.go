@@ -23,6 +23,8 @@ func (c *Controller) CountKeys(ctx context.Context) []int64 {
 	if m == nil {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
 	up := *m
 	up.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
 	// Nodes of release 0.3.0 list their shards instead.

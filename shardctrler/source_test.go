@@ -105,11 +105,11 @@ func TestTheMapIsSavedSparingly(t *testing.T) {
 	}
 }
 
-// tap is the view of a node without the config group. It counts the shards in the maps that it receives.
+// tap is the view of a node without the config group. It counts its streams, and the shards in their maps.
 type tap struct {
 	view
 	grpc.ClientConnInterface
-	shards *atomic.Int64
+	shards, streams *atomic.Int64
 }
 
 func (tap) local() (*Machine, bool) { return nil, false }
@@ -122,6 +122,7 @@ func (t tap) dial(addr string) (_ grpc.ClientConnInterface, err error) {
 func (t tap) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
+	t.streams.Add(1)
 	stream, err := t.ClientConnInterface.NewStream(ctx, desc, method, options...)
 	return tappedStream{stream, t.shards}, err
 }
@@ -148,8 +149,8 @@ func TestNodesGetChanges(t *testing.T) {
 		mustInit(t, a, initRequest(64, 3, 2))
 		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
 		first := a.controller().maps.version()
-		var shards atomic.Int64
-		s := newMapSource(tap{view: b.controller(), shards: &shards}, slog.New(slog.DiscardHandler))
+		var shards, streams atomic.Int64
+		s := newMapSource(tap{view: b.controller(), shards: &shards, streams: &streams}, slog.New(slog.DiscardHandler))
 		s.setCluster(first.Map.ClusterID)
 		s.offer(first.Map)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -157,9 +158,14 @@ func TestNodesGetChanges(t *testing.T) {
 		defer running.Wait()
 		defer cancel()
 		running.Go(func() { s.run(ctx) })
+		time.Sleep(time.Millisecond)
+		s.Refresh(s.Current().Revision) // as if gossip had told of the next map
 		f.add("d", "")
 		waitSettled(t, f, 5*time.Second, 4, 2, 64, 3)
 		time.Sleep(time.Second)
+		if streams.Load() != 1 {
+			t.Errorf("the node has opened %d streams, although the first brought what it wanted", streams.Load())
+		}
 		if got, want := s.version(), a.controller().maps.version(); got.Digest != want.Digest || shards.Load() != 0 {
 			t.Errorf("after %d shards the node has %+v, want %+v", shards.Load(), got.Map, want.Map)
 		}

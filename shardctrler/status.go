@@ -108,7 +108,7 @@ func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request f
 	for i, n := range m.Nodes {
 		reports[i].node = n.ID
 		asked.Go(func() {
-			ctx, cancel := c.reportContext(ctx, n.ID)
+			ctx, cancel := reportContext(ctx, func() bool { return c.hears(n.ID) })
 			defer cancel()
 			reports[i].report = c.askReport(ctx, n.ID, request(n.ID))
 		})
@@ -117,14 +117,27 @@ func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request f
 	return reports
 }
 
-// reportContext ends after statusTimeout, or after busyTimeout if the node is heard then.
-func (c *Controller) reportContext(ctx context.Context, node raft.NodeID) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
-	timer := time.AfterFunc(statusTimeout, func() {
-		if c.options.Heard == nil || node != c.self() && !c.options.Heard(node) {
+func (c *Controller) hears(node raft.NodeID) bool {
+	return c.options.Heard != nil && (node == c.self() || c.options.Heard(node))
+}
+
+// reportContext ends after statusTimeout. While the node is heard, it goes on until busyTimeout, or for
+// half of the caller's time: the caller needs an answer, even if that is incomplete.
+func reportContext(ctx context.Context, heard func() bool) (context.Context, context.CancelFunc) {
+	limit := busyTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, max(statusTimeout, time.Until(deadline)/2))
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	var look func()
+	look = func() {
+		if ctx.Err() == nil && heard() {
+			time.AfterFunc(statusTimeout, look)
+		} else {
 			cancel()
 		}
-	})
+	}
+	timer := time.AfterFunc(statusTimeout, look)
 	return ctx, func() { timer.Stop(); cancel() }
 }
 

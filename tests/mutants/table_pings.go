@@ -23,6 +23,24 @@ func pingMutants() []*mutant {
 			killers: by(transport, "TestTheWatcherTellsWhoServes"),
 		},
 		{
+			name:    "one-late-peer-slows-all",
+			breaks:  "only different peers that are late give all more time",
+			changes: in("raft/transport/watch.go", "peer == w.latePeer || ", ""),
+			killers: by(transport, "TestPeersThatAreLateInTurnGiveAllMoreTime"),
+		},
+		{
+			name:    "busy-node-looks-dead",
+			breaks:  "the report of a node is waited for while the node is heard",
+			changes: in("shardctrler/status.go", "ctx.Err() == nil && heard()", "ctx.Err() != nil && heard()"),
+			killers: by("./shardctrler", "TestAReportIsAwaitedWhileItsNodeIsHeard"),
+		},
+		{
+			name:    "gossip-ends-the-stream-of-maps",
+			breaks:  "a stream that has brought the map that was wanted goes on",
+			changes: in("shardctrler/mapsource.go", "s.Current() == known && s.isBehind()", "s.Current() == known"),
+			killers: by("./shardctrler", "TestNodesGetChanges"),
+		},
+		{
 			name:    "slow-peer-gets-no-more-time",
 			breaks:  "a peer that was late may be quiet for longer",
 			changes: in("raft/transport/link.go", "return suspectAfter + l.strain.lateness(now)", "return suspectAfter"),

@@ -152,7 +152,7 @@ func (l *checkedLoad) check(t *testing.T, during string, mayFail bool) {
 
 // TestFromThreeToManyNodes takes a cluster to 40 nodes and back, or to 6 without -soak.
 func TestFromThreeToManyNodes(t *testing.T) {
-	nodes, data := sized(40, 6), rows{count: sized(200_000, 20_000), seed: 1}
+	nodes, data := sized(40, 6), rows{count: sized(200_000, 20_000), seed: 1, starved: true}
 	c := foundInZones(t, nil)
 	data.load(t, c.RESP(0))
 	load := countAt(t, c)
@@ -189,7 +189,7 @@ func TestFromThreeToManyNodes(t *testing.T) {
 				t.Fatal(stderr)
 			}
 			c.Stop(i)
-			c.Must("node", "remove", c.Nodes[i].Name, "--server", c.GRPC(0)) // a share of the time of many servers would be too short
+			c.Must("node", "remove", c.Nodes[i].Name)
 		}
 	})
 	data.check(t, c.RESP(1))

@@ -125,8 +125,9 @@ func (d *door) pipelined(n int, command func(i int) []string, take func(i int, r
 // rows are keys whose values follow from their number and the seed, and do not
 // compress.
 type rows struct {
-	count int
-	seed  uint64
+	count   int
+	seed    uint64
+	starved bool // the nodes are short of CPU also with -soak
 }
 
 const rowBytes = 256
@@ -164,7 +165,7 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 				switch {
 				case good(first+i, reply):
 					return nil
-				case !strings.HasPrefix(reply, "-") || *soak > 0:
+				case !strings.HasPrefix(reply, "-") || *soak > 0 && !r.starved:
 					return fmt.Errorf("%s %s: %.200q", command(first + i)[0], rowKey(first+i), reply)
 				}
 				mu.Lock()

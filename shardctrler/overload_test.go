@@ -1,0 +1,54 @@
+package shardctrler
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestAReportIsAwaitedWhileItsNodeIsHeard(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		for heardFor, want := range map[time.Duration]time.Duration{
+			0: statusTimeout, 1200 * time.Millisecond: 3 * statusTimeout, time.Hour: busyTimeout,
+		} {
+			began := time.Now()
+			ctx, cancel := reportContext(t.Context(), func() bool { return time.Since(began) < heardFor })
+			<-ctx.Done()
+			cancel()
+			if took := time.Since(began); took != want {
+				t.Errorf("a node that is heard for %v gets %v, want %v", heardFor, took, want)
+			}
+		}
+		caller, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		ctx, cancel := reportContext(caller, func() bool { return true })
+		defer cancel()
+		began := time.Now()
+		if <-ctx.Done(); time.Since(began) != 1500*time.Millisecond {
+			t.Errorf("it takes %v of the caller's 3 s", time.Since(began))
+		}
+	})
+}
+
+func TestAttemptsAtASlowNodeGetMoreTime(t *testing.T) {
+	var a attempt
+	now := time.Unix(1_000, 0)
+	try := func(what string, takes time.Duration, alive bool, want time.Duration) {
+		t.Helper()
+		now = now.Add(min(takes, a.begin(now, 2, nil).Timeout))
+		a.adjustTimeout(TurnInput{Now: now, Self: 1, Alive: func(raft.NodeID) bool { return alive }})
+		if got := a.begin(now, 2, nil).Timeout; got != want {
+			t.Errorf("after %s the next attempt gets %v, want %v", what, got, want)
+		}
+	}
+	try("a timeout", time.Hour, true, 4*time.Second)
+	try("a slow answer", 3*time.Second, true, 4*time.Second)
+	try("a second timeout", time.Hour, true, 8*time.Second)
+	try("a third", time.Hour, true, 16*time.Second)
+	try("a fourth", time.Hour, true, 16*time.Second)
+	try("a quick answer", time.Millisecond, true, 2*time.Second)
+	try("a timeout at a dead node", time.Hour, false, 2*time.Second)
+}
