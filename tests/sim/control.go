@@ -146,6 +146,11 @@ func (n *node) register() {
 		return
 	}
 	o := w.anyUp()
+	if w.machines != nil { // among so many nodes, chance would rarely find the leader
+		if i := slices.IndexFunc(w.nodes, func(o *node) bool { return o.up() && o.governs() }); i >= 0 {
+			o = w.nodes[i]
+		}
+	}
 	if o == n || o.id == 0 {
 		return
 	}

@@ -99,6 +99,9 @@ func (g *growth) join(nodes int) {
 		g.after(g.upTo(8*time.Second), n.start)
 	}
 	g.pass(8 * time.Second)
+	g.until("all nodes are registered", func() bool {
+		return !slices.ContainsFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
+	})
 }
 
 // lose ends a node for good, and removes it as an operator would.
