@@ -1,12 +1,18 @@
 package shardkv
 
-import "sync"
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+)
 
 // background runs functions that read the store for long, one after another. A move has at most two of
-// them at a time, and a Settle order has one. Each returns soon after the server's context has ended.
+// them at a time, a Settle order has one, and so has the size of a group. Each returns soon after the
+// server's context has ended.
 type background struct {
 	running sync.WaitGroup
-	one     sync.Mutex // held by the function that runs
+	one     sync.Mutex   // held by the function that runs
+	queued  atomic.Int64 // by runAndWait
 
 	mu     sync.Mutex // guards closed
 	closed bool
@@ -26,6 +32,22 @@ func (b *background) run(f func()) {
 	b.mu.Unlock()
 	if closed {
 		f()
+	}
+}
+
+// runAndWait is run, but waits some time for the function, unless that is behind another one.
+func (b *background) runAndWait(most time.Duration, f func()) {
+	first, done := b.queued.Add(1) == 1, make(chan struct{})
+	b.run(func() {
+		f()
+		b.queued.Add(-1)
+		close(done)
+	})
+	if first {
+		select {
+		case <-done:
+		case <-time.After(most):
+		}
 	}
 }
 

@@ -49,6 +49,7 @@ type Server struct {
 	noCopies     atomic.Int64 // unix ns; see copyOf
 	lastRequests moves.HandOffs
 	background   background
+	estimates    background // of sizes
 	watches      openWatches
 	backups      *backups // nil without RegisterBackup
 	timings      timings
@@ -93,6 +94,7 @@ func NewServer(options Options) *Server {
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	if options.Manual {
 		s.background.close()
+		s.estimates.close()
 		return s
 	}
 	s.running.Go(func() { s.wheel.run(s.ctx) })
@@ -153,6 +155,7 @@ func (s *Server) Close() {
 	s.runners.close()
 	s.running.Wait()
 	s.background.close()
+	s.estimates.close()
 	s.watches.close()
 	s.backups.close()
 	for _, r := range s.reads.close() {

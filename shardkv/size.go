@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -14,6 +15,8 @@ import (
 // Limits of what the size of a group costs to measure and to report.
 const (
 	sizeEvery = 5 * time.Second
+	sizePause = 20                    // times as long as an estimate took until the next one
+	sizeWait  = 20 * time.Millisecond // then a report has the previous estimate
 	// sizeStep: the shards are measured again when the whole has changed by this fraction (1/32), and by
 	// sizeStepBytes.
 	sizeStep      = 32
@@ -23,13 +26,37 @@ const (
 	unusualMax   = 256
 )
 
-// measuredSize is the last estimate of a group's size.
+// measuredSize is the last estimate of a group's size. An estimate takes time for each shard and each file that
+// has a part of it, which is seconds while compactions are behind. So it is made in the background.
 type measuredSize struct {
-	mu    sync.Mutex // guards what follows; held while the store is asked, which delays only other reports
-	at    time.Time  // when the whole was last looked at
-	whole int64      // when the shards were last measured
-	moves *movesView // likewise
-	size  *flotillav1.GroupSize
+	size atomic.Pointer[flotillav1.GroupSize]
+
+	mu        sync.Mutex // guards what follows
+	began     time.Time  // the last estimate
+	took      time.Duration
+	measuring bool
+
+	// When the shards were last measured. Only the estimate under way uses these.
+	whole int64
+	moves *movesView
+}
+
+// begin reports whether an estimate is due, and notes that it begins.
+func (m *measuredSize) begin(now time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	since := now.Sub(m.began)
+	if m.measuring || m.size.Load() != nil && since >= 0 && since < max(sizeEvery, sizePause*m.took) {
+		return false
+	}
+	m.began, m.measuring = now, true
+	return true
+}
+
+func (m *measuredSize) end(now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.took, m.measuring = now.Sub(m.began), false
 }
 
 // Size estimates what the replica of a group takes on the disk; nil if that is not known. The result must not
@@ -39,24 +66,26 @@ func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 	if g == nil || !g.machine.Born() {
 		return nil
 	}
-	m, now := &g.size, s.now()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if since := now.Sub(m.at); m.size == nil || since < 0 || since >= sizeEvery {
-		m.at = now
-		if err := g.measureSize(); err != nil {
-			s.logger.Warn("cannot estimate the size of a group", "group", id, "error", err)
-		}
+	if g.size.begin(s.now()) {
+		s.estimates.runAndWait(sizeWait, func() {
+			if s.ctx.Err() != nil {
+				return
+			}
+			if err := g.measureSize(); err != nil {
+				s.logger.Warn("cannot estimate the size of a group", "group", id, "error", err)
+			}
+			g.size.end(s.now())
+		})
 	}
-	return m.size
+	return g.size.size.Load()
 }
 
-// measureSize updates g.size, whose lock the caller holds.
+// measureSize updates g.size.
 func (g *group) measureSize() error {
 	m, moves := &g.size, g.machine.moves.Load()
 	whole, err := g.replica.EstimateBytes(nil, nil)
 	whole += g.replica.BufferedBytes()
-	if err != nil || m.size != nil && moves == m.moves && distance(whole, m.whole) <= max(m.whole/sizeStep, sizeStepBytes) {
+	if err != nil || moves == m.moves && distance(whole, m.whole) <= max(m.whole/sizeStep, sizeStepBytes) {
 		return err
 	}
 	view, err := g.replica.View()
@@ -69,7 +98,8 @@ func (g *group) measureSize() error {
 		return err
 	}
 	m.whole, m.moves = whole, moves
-	m.size = &flotillav1.GroupSize{Bytes: uint64(max(0, whole-others)), Shards: uint64(len(served)), Unusual: unusualShards(served)}
+	bytes := uint64(max(0, whole-others))
+	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(served)})
 	return nil
 }
 

@@ -10,9 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// countedKeysMax limits the keys that are counted for one listing of a group. Further shards
-// are reported with their last count, or with -1.
-const countedKeysMax = 200_000
+// Limits of one listing of a group. Further shards are reported with their last count, or with -1.
+const (
+	countedKeysMax  = 200_000                                // see machine.ReadCost
+	countedBytesMax = countedKeysMax * machine.ReadCostBytes // a larger shard has only an estimate of its bytes
+	estimateCost    = 1_000                                  // keys that can be read in the time of an estimate
+)
 
 // counts remembers the size of each shard, and how many writes the shard had had then. A
 // listing counts only shards that have changed.
@@ -26,8 +29,9 @@ type counts struct {
 
 // count is the size of a shard after so many writes.
 type count struct {
-	writes uint64
-	size   machine.Size
+	writes    uint64
+	size      machine.Size
+	estimated bool // only the bytes are known
 }
 
 // ShardStatuses lists the shards of a group with their sizes, including expired keys that are
@@ -52,19 +56,24 @@ func (s *Server) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 		return nil
 	}
 	var all []*flotillav1.ShardStatus
-	budget := countedKeysMax
+	whole, _ := g.replica.EstimateBytes(nil, nil) // if the store fails, so does counting
+	budget, large := countedKeysMax, whole > countedBytesMax
 	err = machine.EachShard(view, func(shard shardmap.ShardID, record machine.ShardRecord) {
 		record.Writes = g.counts.writes[shard]
 		known, counted := g.counts.byShard[shard]
 		if (!counted || known.writes != record.Writes) && budget > 0 {
-			if now, err := countShard(view, shard, record, &budget); err == nil {
-				known, counted = now, true
-				g.counts.byShard[shard] = now
+			c := machine.Copy{Shard: shard, Incarnation: record.Incarnation}
+			if now, err := g.countShard(view, c, large, &budget); err == nil {
+				now.writes = record.Writes
+				known, counted, g.counts.byShard[shard] = now, true, now
 			}
 		}
 		line := &flotillav1.ShardStatus{Shard: uint64(shard), Group: uint64(id), Generation: record.Generation, State: record.State.String(), Keys: -1, Bytes: -1}
 		if counted {
-			line.Keys, line.Bytes = 0, known.size.Bytes
+			line.Bytes = known.size.Bytes
+		}
+		if counted && !known.estimated {
+			line.Keys = 0
 			for db, keys := range known.size.Keys {
 				line.Keys += keys
 				if db > 0 && keys > 0 {
@@ -94,9 +103,16 @@ func (c *counts) readWrites(view *statestore.View) error {
 	return err
 }
 
-// countShard counts what a shard has, and subtracts it from the budget.
-func countShard(view *statestore.View, shard shardmap.ShardID, record machine.ShardRecord, budget *int) (count, error) {
-	size, err := machine.Measure(view, shard, record.Incarnation)
-	*budget -= int(size.Records)
-	return count{writes: record.Writes, size: size}, err
+// countShard counts what a shard has, and subtracts that from the budget. large means that the shard may be too
+// large for this.
+func (g *group) countShard(view *statestore.View, c machine.Copy, large bool, budget *int) (count, error) {
+	if large {
+		*budget -= estimateCost
+		if bytes, err := machine.EstimateCopy(g.replica, c); err != nil || bytes > countedBytesMax {
+			return count{size: machine.Size{Bytes: bytes}, estimated: true}, err
+		}
+	}
+	size, err := machine.Measure(view, c.Shard, c.Incarnation)
+	*budget -= machine.ReadCost(int(size.Records), int(size.Bytes))
+	return count{size: size}, err
 }

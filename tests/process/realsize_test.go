@@ -60,7 +60,8 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 		_, err := kv.Put(ctx, fmt.Sprint("large:", i), value)
 		return err
 	})
-	t.Logf("written in %v\n%s", time.Since(began).Round(time.Second), c.Must("node", "list"))
+	t.Logf("written in %v", time.Since(began).Round(time.Second))
+	askOperatorsQuestions(t, c)
 	c.Start(c.Add())
 	c.WaitReady(1)
 	began = time.Now()
@@ -82,6 +83,20 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 		}
 		return err
 	})
+}
+
+// askOperatorsQuestions: what an operator asks about a large cluster is answered in time.
+func askOperatorsQuestions(t *testing.T, c *processes.Cluster) {
+	for _, command := range [][]string{{"node", "list"}, {"shard", "list"}, {"status"}} {
+		began := time.Now()
+		if _, stderr, code := c.Begin(command...).Wait(wait.Deadline); code != 0 {
+			t.Errorf("%s: %s", command, stderr)
+		}
+		t.Logf("%s took %v", command, time.Since(began).Round(time.Millisecond))
+	}
+	began := time.Now()
+	info, err := c.Redis(0).Info(t.Context(), "keyspace").Result()
+	t.Logf("INFO took %v: %q, %v", time.Since(began).Round(time.Millisecond), info, err)
 }
 
 // TestRealSizeKeys: 30 million small keys need no more memory than 10 million, and delay neither a start nor INFO.
@@ -113,6 +128,7 @@ func TestRealSizeKeys(t *testing.T) {
 	if fmt.Sscanf(line, "keys=%d", &keys); err != nil || keys < 3*third*9/10 || keys > 3*third*11/10 {
 		t.Errorf("INFO: %q, %v", info, err)
 	}
+	askOperatorsQuestions(t, c)
 }
 
 // TestRealSizeCosts measures the CPU of all nodes while they are idle, and for a write and a read. Each node has

@@ -21,7 +21,7 @@ func (c *KeyCount) add(other *KeyCount, factor float64) {
 }
 
 // CountKeys returns how many keys the served shards have, including expired ones that are not removed yet. It reads
-// little more than budget keys, and no values. With up to half as many keys in the group, the result is exact.
+// little more than budget keys; see [ReadCost]. With up to half as many in the group, the result is exact.
 //
 // Otherwise the first shards stand for all, because a hash spreads the keys. Of one shard it reads half of the budget
 // at most, and estimates the rest by its size in the store.
@@ -66,14 +66,16 @@ func (c *keyCounter) shard(of Copy, most int) error {
 		c.keys.SeekGE(c.space)
 	}
 	var found KeyCount
-	for end := c.read + most; c.keys.Valid() && bytes.HasPrefix(c.keys.Key(), c.space); c.read++ {
+	for end := c.read + most; c.keys.Valid() && bytes.HasPrefix(c.keys.Key(), c.space); {
 		name := c.keys.Key()[spaceBytes:]
 		if db, _ := keyname.Split(name); keyname.Hidden(name) {
+			c.read++
 			c.skipHidden(of, name)
 		} else if c.read >= end {
 			return c.addLarge(of, &found, c.keys.Key())
 		} else {
 			found[db]++
+			c.read += ReadCost(1, len(c.keys.Value()))
 			c.keys.Next()
 		}
 	}

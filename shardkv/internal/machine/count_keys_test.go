@@ -78,3 +78,14 @@ func TestManyKeysAreEstimated(t *testing.T) {
 		}
 	}
 }
+
+// TestLargeValuesUseUpTheBudget: the store reads them with their keys. So the second shard is not read.
+func TestLargeValuesUseUpTheBudget(t *testing.T) {
+	r, large := newRig(t), string(make([]byte, 20*ReadCostBytes))
+	r.born(t, epoch, 2)
+	r.one(t, epoch, plain(0, put("a", large)))
+	r.one(t, epoch, plain(1, put("b", "1"), put("c", "1")))
+	if got := r.countKeys(t, 20); got[0] != 2 {
+		t.Errorf("got %v, want twice the first shard", got)
+	}
+}

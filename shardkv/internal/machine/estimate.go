@@ -32,10 +32,21 @@ func EstimateShards(replica *statestore.Replica, view *statestore.View) (served 
 	for _, c := range copies {
 		bytes := all / int64(len(copies))
 		if all >= shardsMeasuredFrom && err == nil {
-			space := appendSpace(nil, kindValue, c.Shard, c.Incarnation)
-			bytes, err = replica.EstimateBytes(space, successor(space))
+			bytes, err = EstimateCopy(replica, c)
 		}
 		served, others = append(served, ShardBytes{c.Shard, bytes}), others-bytes
 	}
 	return served, max(0, others), err
 }
+
+// EstimateCopy returns what the keys and values of a shard's copy take in the store's files.
+func EstimateCopy(replica *statestore.Replica, c Copy) (int64, error) {
+	space := appendSpace(nil, kindValue, c.Shard, c.Incarnation)
+	return replica.EstimateBytes(space, successor(space))
+}
+
+// ReadCostBytes take about as long to read as one small key.
+const ReadCostBytes = 1 << 10
+
+// ReadCost is how many small keys can be read in the time that keys with so many bytes take.
+func ReadCost(keys, bytes int) int { return keys + bytes/ReadCostBytes }
