@@ -14,12 +14,13 @@
 //
 // # Consistency
 //
-// Reads are linearizable: they see every write that was acknowledged before. The options [Lease],
+// Reads are linearizable: they see every write that was acknowledged before. The options
 // [Follower] and [Stale] change who may answer, and [Stale] also how fresh the answer must be.
 //
 // A write takes effect at most once, even if the client has to send it several times.
 //
-// A [Txn] changes or reads any keys in one atomic step. It costs least if its keys have a
+// A [Txn] changes or reads any keys in one step. If one of its operations fails, the others take
+// effect all the same, unless you ask for [Txn.AllOrNothing]. It costs least if its keys have a
 // common tag in braces, such as "cart{7}" and "order{7}", because they are then in one shard.
 // [Client.MultiGet], [Client.Batch] and [Client.Scan] are not atomic.
 //

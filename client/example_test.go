@@ -246,6 +246,27 @@ func ExampleClient_Txn() {
 	// Output: true
 }
 
+// Without AllOrNothing, the first account would lose the 30.
+func ExampleTxn_AllOrNothing() {
+	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+	ctx := context.Background()
+
+	if _, err := c.Batch(ctx, client.PutOp("from", []byte("100")), client.PutOp("to", []byte("20.50"))); err != nil {
+		log.Fatal(err)
+	}
+	_, err = c.Txn().Then(client.IncrOp("from", -30), client.IncrOp("to", 30)).AllOrNothing().Commit(ctx)
+	fmt.Println(err)
+	from, err := c.Get(ctx, "from")
+	fmt.Println(string(from.Value), err)
+	// Output:
+	// txn: operation 1 on "to": value is not an integer
+	// 100 <nil>
+}
+
 // Transfer money between two accounts. The keys may be in different shards. No client sees the money in
 // both accounts or in neither.
 func ExampleClient_Txn_transfer() {

@@ -389,7 +389,7 @@ func (h *fakeShard) clear(c *flotillav1.Clear) *flotillav1.Result {
 	for _, kv := range r.GetPairs() {
 		delete(h.items, string(kv.GetKey()))
 	}
-	return &flotillav1.Result{Count: r.GetCount()}
+	return &flotillav1.Result{} // groups do not count what they clear
 }
 
 func (h *fakeShard) found(key []byte) *flotillav1.Result {

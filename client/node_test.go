@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -142,6 +144,128 @@ func inTwoGroups(t *testing.T, c *client.Client, prefix string) (a, b string) {
 		key := fmt.Sprint(prefix, i)
 		if _, other := m.Owner([]byte(key)); other.Group != home.Group {
 			return prefix, key
+		}
+	}
+}
+
+// TestAllOrNothingOnANode runs random transactions on two sets of keys that have the same content: with AllOrNothing,
+// and without. So the client's forecast must agree with the state machine.
+func TestAllOrNothingOnANode(t *testing.T) {
+	c, ctx, rng := connect(t), t.Context(), rand.New(rand.NewPCG(1, 2))
+	a, b := inTwoGroups(t, c, "node:whole")
+	whole, plain := c.Database(1), c.Database(2)
+	keys, values := []string{a, b}, []string{"", "1", "01", "20.50", "9223372036854775807"}
+	content := func(c *client.Client) string {
+		r, err := c.Txn().Then(client.GetOp(a), client.GetOp(b)).Commit(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return outcomes(r)
+	}
+	for range size.Of(t, 100, 3000) {
+		key := func() string { return keys[rng.IntN(2)] }
+		value := func() []byte { return []byte(values[rng.IntN(len(values))]) }
+		ops := func() (ops []client.Op) {
+			for range rng.IntN(4) {
+				all := []client.Op{
+					client.GetOp(key()), client.IncrOp(key(), 1),
+					client.AppendOp(key(), value()), client.PutOp(key(), value()),
+					client.PutOp(key(), value(), client.IfAbsent()), client.PutOp(key(), value(), client.IfPresent()),
+					client.PutOp(key(), value(), client.IfValue(value())),
+					client.PutOp(key(), value(), client.IfVersion(0)),
+					client.PutOp(key(), value(), client.Previous()), client.DeleteOp(key()),
+					client.DeleteOp(key(), client.DeletePrevious()),
+					client.DeleteOp(key(), client.DeleteVersion(1<<50)),
+				}
+				ops = append(ops, all[rng.IntN(len(all))])
+			}
+			return ops
+		}
+		start := []client.Op{client.CommandOp("DEL", a, b), client.CommandOp("SET", key(), value()),
+			client.CommandOp("HSET", key(), "f", 1)}
+		start = start[:1+rng.IntN(3)]
+		condition := []client.Compare{client.Exists(key()), client.Absent(key()),
+			client.ValueIs(key(), value())}[rng.IntN(3)]
+		then, otherwise := ops(), ops()
+		for _, c := range []*client.Client{whole, plain} {
+			if _, err := c.Txn().Then(start...).Commit(ctx); err != nil {
+				t.Fatal(err)
+			}
+		}
+		before := content(whole)
+		want, err := plain.Txn().If(condition).Then(then...).Else(otherwise...).Commit(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := whole.Txn().If(condition).Then(then...).Else(otherwise...).AllOrNothing().Commit(ctx)
+		var failed, foreseen *client.OpError
+		if errors.As(want.Err(), &failed) {
+			if !errors.As(err, &foreseen) || foreseen.Index != failed.Index ||
+				reason(foreseen.Err) != reason(failed.Err) || content(whole) != before {
+				t.Fatalf("%v, want %v; %s has become %s", err, failed, before, content(whole))
+			}
+		} else if err != nil || outcomes(got) != outcomes(want) || content(whole) != content(plain) {
+			t.Fatalf("on %s: %s, %v; want %s", before, outcomes(got), err, outcomes(want))
+		}
+	}
+}
+
+// outcomes describes the results of a transaction, without their versions.
+func outcomes(r client.TxnResult) string {
+	text := fmt.Sprint(r.Succeeded)
+	for _, result := range r.Results {
+		text += fmt.Sprintf(" [%q %d %v]", result.Item.Value, result.Number, reason(result.Err))
+	}
+	return text
+}
+
+func reason(err error) error {
+	if errors.Is(err, client.ErrConditionFailed) {
+		return client.ErrConditionFailed
+	}
+	return err
+}
+
+// TestAllOrNothingWhileOthersWrite: another client makes the second account a text now and then.
+func TestAllOrNothingWhileOthersWrite(t *testing.T) {
+	c, ctx := connect(t), t.Context()
+	from, to := inTwoGroups(t, c, "node:account")
+	if _, err := c.Batch(ctx, client.DeleteOp(from), client.DeleteOp(to)); err != nil {
+		t.Fatal(err)
+	}
+	var other sync.WaitGroup
+	other.Go(func() {
+		for i := range 60 {
+			if _, err := c.Put(ctx, to, []byte([]string{"text", "0"}[i%2])); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	paid := int64(0)
+	for range 30 {
+		r, err := c.Txn().Then(client.IncrOp(from, -1), client.IncrOp(to, 1)).AllOrNothing().Commit(ctx)
+		if err == nil {
+			paid++
+		}
+		if r.Err() != nil || err != nil && !errors.Is(err, client.ErrNotAnInteger) {
+			t.Error(r.Err(), err)
+		}
+	}
+	other.Wait()
+	if left, err := c.Incr(ctx, from, 0); err != nil || left != -paid {
+		t.Errorf("%d transfers have left %d, %v", paid, left, err)
+	}
+}
+
+func TestClearCountsOnANode(t *testing.T) {
+	c := connect(t)
+	_, err := c.Batch(t.Context(), client.PutOp("node:cleared:a", nil), client.PutOp("node:cleared:b", nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []uint64{2, 0} {
+		if n, err := c.Clear(t.Context(), client.Prefix("node:cleared:")); err != nil || n != want {
+			t.Errorf("%d keys, %v; want %d", n, err, want)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -23,11 +24,19 @@ func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, erro
 	return n, nil
 }
 
-// Clear deletes the keys that a Scan with the same options would return, and returns approximately
-// how many there were. It is atomic within a shard, but not over several shards. Limit, KeysOnly
-// and ReadOptions have no effect.
+// Clear deletes the keys that a Scan with the same options would return. It is atomic within a shard,
+// but not over several shards. Limit and KeysOnly have no effect.
+//
+// It returns how many keys there were just before. The number is 0 if the user may not read them, or if
+// counting them takes more than half of the call's time.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
-	n, err := c.sweep(ctx, options, func(s *scanSpec, shard shardmap.ShardID, start []byte) *flotillav1.Request {
+	ctx, cancel := c.bounded(ctx)
+	defer cancel()
+	end, _ := ctx.Deadline()
+	counting, stop := context.WithTimeout(ctx, time.Until(end)/2)
+	n, _ := c.Count(counting, options...) // a shard deletes a range without looking at its keys
+	stop()
+	_, err := c.sweep(ctx, options, func(s *scanSpec, shard shardmap.ShardID, start []byte) *flotillav1.Request {
 		if c.database == 0 && len(start) == 0 && c.Map().Level >= protocol.Level2 {
 			start = []byte{0} // before all keys: a clear without any limit is for all databases
 		}
@@ -36,7 +45,7 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 		return q
 	})
 	if err != nil {
-		return n, fmt.Errorf("clear: %w", err)
+		return 0, fmt.Errorf("clear: %w", err)
 	}
 	return n, nil
 }

@@ -23,7 +23,7 @@ type Op struct {
 func GetOp(key string) Op { return Op{key: key, wire: getOp([]byte(key))} }
 
 // PutOp writes a key. If a condition in its options is not met, only this operation fails, and
-// the others take effect. To make all depend on a condition, use Txn.If.
+// the others take effect. To make all depend on a condition, use Txn.If or Txn.AllOrNothing.
 func PutOp(key string, value []byte, options ...PutOption) Op {
 	return Op{key: key, wire: putOp(key, value, options)}
 }
@@ -40,7 +40,8 @@ func DeleteOp(key string, options ...DeleteOption) Op {
 // AppendOp adds value to the end of the key's value.
 func AppendOp(key string, value []byte) Op { return Op{key: key, wire: appendOp(key, value)} }
 
-// IncrOp adds by to the decimal 64-bit integer in a key.
+// IncrOp adds by to the decimal 64-bit integer in a key. If the key has something else, only this
+// operation fails, and the others take effect; see Txn.AllOrNothing.
 func IncrOp(key string, by int64) Op { return Op{key: key, wire: incrOp(key, by)} }
 
 // OpResult is the result of an operation.
@@ -83,9 +84,13 @@ func ValueIs(key string, value []byte) Compare {
 	return Compare{&flotillav1.Compare{Target: flotillav1.Compare_VALUE, Key: []byte(key), Value: value}}
 }
 
-// Txn is an atomic transaction. If all conditions given to If are true, the operations given to
-// Then run in order, otherwise those given to Else. Make it with Client.Txn. It must not be used
-// concurrently.
+// Txn is a transaction. If all conditions given to If are true, the operations given to Then run in
+// order, otherwise those given to Else. They run in one step, so no client sees only some of them. Make
+// it with Client.Txn. It must not be used concurrently.
+//
+// An operation that fails does not undo the others, as in MULTI of Redis. If an IncrOp takes 30 from one
+// key, and a second one finds "20.50" in another key, the 30 are gone, and Commit returns no error. Look
+// at [TxnResult.Err], or prevent it with [Txn.AllOrNothing].
 //
 // Any keys can be used together. If one replica group serves them all, a transaction costs one log
 // write, as a Put does. Otherwise it takes three steps, each with a log write: lock the keys (prepare),
@@ -105,6 +110,7 @@ type Txn struct {
 	then      []Op
 	otherwise []Op
 	blind     bool
+	whole     bool // see AllOrNothing
 }
 
 // Txn returns an empty transaction. Nothing happens before Txn.Commit.
@@ -141,7 +147,7 @@ func (t *Txn) SkipVersions() *Txn {
 
 // TxnResult is the result of a transaction.
 type TxnResult struct {
-	// Succeeded says whether all conditions were true.
+	// Succeeded says whether all conditions were true. Operations may have failed nevertheless; see Err.
 	Succeeded bool
 	// Results are those of the operations of Then, or of Else if Succeeded is false.
 	Results []OpResult
@@ -151,15 +157,28 @@ type TxnResult struct {
 }
 
 // Commit runs the transaction. An error means that it did not run, unless the error matches
-// ErrUnknownOutcome. A false condition is not an error.
+// ErrUnknownOutcome. A false condition is not an error. Nor is an operation that fails, unless
+// AllOrNothing was called: see TxnResult.Err.
 func (t *Txn) Commit(ctx context.Context) (TxnResult, error) {
-	request, err := t.request()
+	commit := t.commit
+	if t.whole {
+		commit = t.commitWhole
+	}
+	result, err := commit(ctx)
 	if err != nil {
 		return TxnResult{}, fmt.Errorf("txn: %w", err)
 	}
+	return result, nil
+}
+
+func (t *Txn) commit(ctx context.Context) (TxnResult, error) {
+	request, err := t.request()
+	if err != nil {
+		return TxnResult{}, err
+	}
 	p, err := t.client.await(ctx, &pending{call: routing.Call{Request: request, Blind: t.blind}})
 	if err != nil {
-		return TxnResult{}, fmt.Errorf("txn: %w", err)
+		return TxnResult{}, err
 	}
 	ran := t.then
 	if !p.GetCompared() {
@@ -167,7 +186,7 @@ func (t *Txn) Commit(ctx context.Context) (TxnResult, error) {
 	}
 	results, err := opResults(ran, p.GetResults())
 	if err != nil {
-		return TxnResult{}, fmt.Errorf("txn: %w", err)
+		return TxnResult{}, err
 	}
 	return TxnResult{Succeeded: p.GetCompared(), Results: results, Shards: t.shards()}, nil
 }

@@ -110,7 +110,11 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 		delete(s.items, string(o.Delete.GetKey()))
 		return was
 	case *flotillav1.Op_Incr:
-		n, _ := strconv.ParseInt(string(found(s.items, o.Incr.GetKey()).GetValue()), 10, 64)
+		was := found(s.items, o.Incr.GetKey())
+		n, err := strconv.ParseInt(string(was.GetValue()), 10, 64)
+		if err != nil && was.GetExisted() {
+			return &flotillav1.Result{Status: flotillav1.Result_NOT_AN_INTEGER}
+		}
 		r := s.write(o.Incr.GetKey(), strconv.AppendInt(nil, n+o.Incr.GetBy(), 10))
 		r.Number = n + o.Incr.GetBy()
 		return r

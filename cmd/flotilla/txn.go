@@ -18,13 +18,18 @@ import (
 func newTxnCommand(g *globals) *cobra.Command {
 	d := &dataFlags{globals: g}
 	var conditions, otherwise []string
-	command := d.add(&cobra.Command{
+	var whole bool
+	var command *cobra.Command
+	command = d.add(&cobra.Command{
 		Use:   "txn OP...",
 		Short: "Run several operations as one transaction",
-		Long: `Run the operations in one atomic step, in order, if all conditions in --if
-hold. Otherwise run the operations in --else, and exit with 1. One line is
-printed for each result. If one operation fails, such as incr on a text, the
-others still take effect.
+		Long: `Run the operations in one step, in order, if all conditions in --if hold.
+Otherwise run the operations in --else, and exit with 1. One line is printed
+for each result.
+
+If one operation fails, such as incr on a text, the others still take effect,
+and the exit code is 0. With --all-or-nothing, none takes effect then, and the
+exit code is 1.
 
 Any keys can be used together. Keys with the same {tag} are in the same shard,
 which makes a transaction quicker.
@@ -34,7 +39,7 @@ An operation is one argument, so put quotes around it:
 A condition is one of:
   "KEY exists"   "KEY absent"   "KEY = VALUE"   "KEY version N"
 VALUE extends to the end of the argument and may contain spaces.`,
-		Example: `  flotilla txn 'incr account:ann -30' 'incr account:bob 30'
+		Example: `  flotilla txn --all-or-nothing 'incr account:ann -30' 'incr account:bob 30'
   flotilla txn 'get account:ann' 'get account:bob'
   flotilla txn --if '{cart}apples = 3' 'put {cart}apples 2' 'incr {cart}sold'`,
 		Args: cobra.ArbitraryArgs,
@@ -43,7 +48,14 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		if err != nil {
 			return usageError{err}
 		}
+		if whole {
+			t.AllOrNothing()
+		}
 		result, err := t.Commit(ctx)
+		if failed := (*client.OpError)(nil); errors.As(err, &failed) {
+			return fmt.Errorf("nothing was changed, because an operation on %s would fail: %w",
+				report.ShownKey(failed.Key), failed.Err)
+		}
 		if err != nil {
 			return err
 		}
@@ -56,6 +68,10 @@ VALUE extends to the end of the argument and may contain spaces.`,
 				return err
 			}
 		}
+		if result.Err() != nil && len(ops) > 1 {
+			fmt.Fprintln(command.ErrOrStderr(),
+				"warning: an operation has failed, and the others were not undone; see --all-or-nothing")
+		}
 		if !result.Succeeded {
 			return errors.New("a condition did not hold: the operations were not run")
 		}
@@ -63,6 +79,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 	})
 	command.Flags().StringArrayVar(&conditions, "if", nil, "run the operations only if this `CONDITION` holds; can be repeated")
 	command.Flags().StringArrayVar(&otherwise, "else", nil, "run this `OP` instead if a condition does not hold; can be repeated")
+	command.Flags().BoolVar(&whole, "all-or-nothing", false, "change nothing if an operation would fail")
 	return command
 }
 
