@@ -183,9 +183,10 @@ func (b *backups) ReadLog(_ context.Context, q *flotillav1.ReadLogRequest) (*flo
 		return nil, err
 	}
 	bytes := cmp.Or(min(int(q.GetBytesMax()), logBytesMax), logBytesDefault)
-	r := &flotillav1.ReadLogResponse{Moment: g.machine.moment.Load()}
+	r := &flotillav1.ReadLogResponse{Moment: g.machine.moment.Load(), HasShards: g.machine.owned.any()}
 	entries, applied, err := copies.Applied(g.id, raft.Index(q.GetAfter()), raft.Term(q.GetTerm()), bytes)
 	r.Applied = uint64(applied)
+	r.HasShards = r.HasShards || g.machine.owned.any() // before and after, because it may apply entries meanwhile
 	if errors.Is(err, multiraft.ErrCompacted) {
 		r.Gone = true
 		return r, nil

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -93,6 +96,29 @@ func TestAnAnswerTellsTheMomentOfItsEntry(t *testing.T) {
 					t.Errorf("the answer with moment %d tells %d, want %d", told, r.Moment, want)
 				}
 			}}, &flotillav1.Response{Moment: told})
+		}
+	})
+}
+
+// noEntries is a host whose replicas have applied nothing new.
+type noEntries struct{ Copies }
+
+func (noEntries) Applied(raft.GroupID, raft.Index, raft.Term, int) ([]raft.Entry, raft.Index, error) {
+	return nil, 0, nil
+}
+
+func TestTheLogTellsWhetherAGroupHasShards(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		for _, shards := range [][]shardmap.ShardID{nil, {0}} {
+			b := newBench(t, rigGroup, nil)
+			defer b.server.Close()
+			b.level.Store(2)
+			b.born(shards...)
+			node := &backups{server: b.server, copies: func() Copies { return noEntries{} }}
+			r, err := node.ReadLog(t.Context(), &flotillav1.ReadLogRequest{ClusterId: "cluster", Group: uint64(b.id)})
+			if err != nil || r.HasShards != (shards != nil) {
+				t.Errorf("with the shards %v: %v, %v", shards, r, err)
+			}
 		}
 	})
 }

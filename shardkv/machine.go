@@ -276,6 +276,18 @@ func (o *ownedShards) serves(shard shardmap.ShardID) bool {
 	return known && s.state.Serves()
 }
 
+// any reports whether the group has a shard, or a copy of one that moves.
+func (o *ownedShards) any() bool {
+	o.mu.RLock()
+	defer o.mu.RUnlock()
+	for _, s := range o.shards {
+		if s.state != machine.ShardAbsent {
+			return true
+		}
+	}
+	return false
+}
+
 // groupTime is the group's time at the last committed index.
 func (o *ownedShards) groupTime() int64 {
 	o.mu.RLock()

@@ -237,6 +237,7 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 	var (
 		asked  time.Time // for the last news
 		all    bool      // they had everything until then
+		empty  bool      // the group had no shards then; otherwise the replica lags, or more has followed
 		looked uint64    // what was wanted then
 	)
 	for {
@@ -256,7 +257,7 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 		}
 		began := time.Now()
 		news, err := c.news(ctx, after, term, wants)
-		if errors.Is(err, errGroupGone) && c.archive && all && after >= wants && began.Sub(asked) < keptFor {
+		if errors.Is(err, errGroupGone) && c.archive && all && empty && after >= wants && began.Sub(asked) < keptFor {
 			return c.conclude(to, after, term)
 		}
 		if err != nil {
@@ -270,7 +271,7 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 			}
 			after, term = e.GetIndex(), e.GetTerm()
 		}
-		all = after >= news.GetApplied()
+		all, empty = after >= news.GetApplied(), !news.GetHasShards()
 		if all {
 			select {
 			case <-time.After(c.rest):

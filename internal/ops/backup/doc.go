@@ -19,7 +19,8 @@
 //   - The nodes keep the log after the last record for half an hour, as far as their disks have room (KeepLog). So an archive that fails or is
 //     killed continues from its last record, and nothing is missing. It handles every failure in this way, whether in the repository or in the cluster.
 //   - A new group is found within about a second. Its log is copied from its first entry on, so it needs no state.
-//   - When a group has been removed, its nodes keep it until the archive has the end of its log.
+//   - When a group has been removed, its nodes keep it until the archive has the end of its log. Only a log after
+//     which the group has no shards counts as ended: the replica that was asked last may have been cut off.
 //   - If a part of a log is missing nevertheless, Spans has a gap until the next record with a state of that group.
 //
 // # Restore

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Names of records are made of the time of their cuts. Those that need others begin with logPrefix.
@@ -52,6 +53,9 @@ func Records(ctx context.Context, from *repository.Repository) ([]*Record, error
 			}
 			if r.Version > recordVersion {
 				return fmt.Errorf("backup %s was made by flotilla %s, and this is an older version: use that one", name, r.Release)
+			}
+			if r.Shards < 0 || r.Shards > shardmap.ShardsMax { // a restore allocates memory for each
+				return fmt.Errorf("backup %s has %d shards: %w", name, r.Shards, repository.ErrDamaged)
 			}
 			return nil
 		})
