@@ -138,6 +138,9 @@ func readable(err error) error {
 		text = strings.TrimSuffix(cause, `"`)
 	}
 	text = strings.TrimPrefix(text, "transport: ")
+	if strings.Contains(text, "http2: frame too large") { // it has taken a line of text for the length of a frame
+		text = "this is not a gRPC port, but perhaps the Redis or HTTP port: give the address of the node's --listen"
+	}
 	return &explained{strings.TrimPrefix(text, "Error while dialing: "), []error{err}}
 }
 

@@ -3,6 +3,8 @@ package client
 import (
 	"context"
 	"errors"
+	"io"
+	"strings"
 	"testing"
 	"time"
 
@@ -93,5 +95,26 @@ func TestAMapOverASlowLink(t *testing.T) {
 		})
 		cancel()
 		<-ended
+	})
+}
+
+func TestAClientAtTheRedisPort(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		port := loopback.Listen(t, loopback.Any)
+		go func() {
+			for conn, err := port.Accept(); err == nil; conn, err = port.Accept() {
+				io.WriteString(conn, "-ERR unknown command 'PRI'\r\n")
+				io.Copy(io.Discard, conn)
+				conn.Close()
+			}
+		}()
+		c, err := New(Options{Servers: []string{port.Addr().String()}, Dialer: newFakeCluster(t, 1).dialer()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if _, err := c.Get(within(t, time.Second), "k"); err == nil || !strings.Contains(err.Error(), "Redis") {
+			t.Errorf("the error is %v", err)
+		}
 	})
 }

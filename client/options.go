@@ -19,9 +19,8 @@ type readOption func(*flotillav1.Request)
 
 func (o readOption) applyRead(q *flotillav1.Request) { o(q) }
 
-// Lease lets the leader answer without asking its followers, which is quicker. The read is
-// linearizable as long as all clocks run at nearly the same speed. If the cluster does not
-// use leases, the option has no effect.
+// Lease has no effect on released nodes: the read is linearizable, and costs the same. Only builds for
+// tests let the leader answer by a lease, without asking its followers.
 func Lease() ReadOption {
 	return readOption(func(q *flotillav1.Request) { q.Consistency = flotillav1.Consistency_LEASE })
 }

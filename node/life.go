@@ -16,10 +16,14 @@ type life struct {
 	stopping atomic.Bool // the node no longer serves
 	failing  sync.Once   // only the first fatal error is reported
 	failed   chan error  // delivers it; see Node.Failed
+
+	closing  sync.Once     // Stop closes the parts once
+	closed   chan struct{} // closed when that is done
+	closeErr error         // of that; valid after closed
 }
 
 // makeContext makes the node's context.
 func (l *life) makeContext() {
 	l.ctx, l.end = context.WithCancel(context.Background())
-	l.failed = make(chan error, 1)
+	l.failed, l.closed = make(chan error, 1), make(chan struct{})
 }

@@ -201,15 +201,19 @@ func (n *Node) HandOver(ctx context.Context) {
 // longer is useless.
 const handOverMax = 5 * time.Second
 
-// Stop ends the node: it answers the requests in progress, flushes and closes. It may
-// be called once.
+// Stop ends the node: it answers the requests in progress, flushes and closes. Further
+// calls wait for the first one, and return the same result.
 func (n *Node) Stop(ctx context.Context) error {
 	n.beginStop()
-	closed := make(chan error, 1)
-	go func() { closed <- n.closeAll(ctx) }()
+	n.life.closing.Do(func() {
+		go func() {
+			defer close(n.life.closed)
+			n.life.closeErr = n.closeAll(ctx)
+		}()
+	})
 	select {
-	case err := <-closed:
-		return err
+	case <-n.life.closed:
+		return n.life.closeErr
 	case <-ctx.Done():
 		return fmt.Errorf("the node did not stop in time: %w", ctx.Err())
 	}

@@ -190,6 +190,22 @@ func TestPortsWithoutAnAddress(t *testing.T) {
 	}
 }
 
+func TestCallsThatProgramsMakeInPassing(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add() // it waits for init
+		brief, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := n.WaitReady(brief, nil); err == nil {
+			t.Error("a node without a cluster is ready")
+		}
+		for range 2 {
+			if err := n.Node.Stop(t.Context()); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
 func TestStartRefuses(t *testing.T) {
 	good := Options{Name: "n", DataDir: t.TempDir(), Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", RespListen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0"}
 	for what, change := range map[string]func(*Options){

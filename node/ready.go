@@ -243,14 +243,14 @@ func (r *replays) done(s multiraft.GroupStatus) bool {
 }
 
 // WaitReady returns nil when the node is ready, or the error of ctx. It calls report with what the
-// node waits for, each time that changes.
+// node waits for, each time that changes. report may be nil.
 func (n *Node) WaitReady(ctx context.Context, report func(waiting string)) error {
 	last, at := "", raft.GroupID(0)
 	return until(ctx, func() bool {
 		for {
 			for group, what := range n.waits(at) {
 				at = group // do not check the earlier groups again each time
-				if what != last {
+				if what != last && report != nil {
 					last = what
 					report(last)
 				}

@@ -64,7 +64,8 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 	flags.IntVar(&o.Keys, "keys", 8, "number of keys that the clients share")
 	flags.DurationVar(&o.Duration, "duration", 10*time.Second, "time to record operations")
 	flags.DurationVar(&o.OpTimeout, "timeout", 5*time.Second, "give up an operation after this time; its outcome is then unknown")
-	flags.BoolVar(&o.lease, "lease", false, "let leaders answer some reads by their lease")
+	flags.BoolVar(&o.lease, "lease", false,
+		"no effect on released nodes; in builds for tests, let leaders answer some reads by their lease")
 	flags.BoolVar(&o.follower, "follower", false, "let followers answer some reads")
 	flags.DurationVar(&o.searchMax, "search", time.Minute, "give up the search for a verdict after this time")
 	flags.StringVar(&o.page, "html", "", "if the check fails, draw the operations into this HTML `FILE`")

@@ -115,7 +115,7 @@ A pipe or file gets exactly the bytes of the value. A terminal gets an
 additional newline, and quotes around a value that is not plain text.
 
 The read is linearizable: it sees every write that was acknowledged before.
-Only --lease and --stale give weaker guarantees.`,
+Only --stale gives a weaker guarantee.`,
 		Example: `  flotilla get greeting
   flotilla get greeting -o json`,
 		Args: checkArgs,
@@ -146,7 +146,7 @@ Only --lease and --stale give weaker guarantees.`,
 		}
 		return writeValue(out, item.Value)
 	})
-	command.Flags().BoolVar(&lease, "lease", false, "let the leader answer without asking the other replicas; correct only while clocks run at about the same speed")
+	command.Flags().BoolVar(&lease, "lease", false, "no effect: released nodes have no leases")
 	command.Flags().BoolVar(&follower, "follower", false, "let any replica answer; still linearizable")
 	command.Flags().DurationVar(&stale, "stale", 0, "accept a value that is at most this old, from any replica (0 means never)")
 	command.MarkFlagsMutuallyExclusive("lease", "follower", "stale")

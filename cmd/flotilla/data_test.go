@@ -73,6 +73,30 @@ func TestTxnPrintsResults(t *testing.T) {
 	}
 }
 
+func TestTxnWithAnOperationThatFails(t *testing.T) {
+	s := newKVStub(t)
+	tool(t, "txn", "--server", s.addr, "put a 100", "put b 20.50")
+	code, out, notes := tool(t, "txn", "--server", s.addr, "--all-or-nothing", "incr a -30", "incr b 30")
+	if code != 1 || out != "" || !strings.Contains(notes, "nothing was changed") {
+		t.Errorf("all or nothing: exit %d, %s%s", code, out, notes)
+	}
+	code, out, notes = tool(t, "txn", "--server", s.addr, "incr a -30", "incr b 30")
+	if code != exitOK || !strings.HasPrefix(out, "a 70\n") || !strings.Contains(notes, "--all-or-nothing") {
+		t.Errorf("exit %d, %s%s", code, out, notes)
+	}
+}
+
+func TestHelpPromisesNoLeases(t *testing.T) {
+	for _, command := range []string{"get", "check"} {
+		_, out, _ := tool(t, command, "--help")
+		for line := range strings.Lines(out) {
+			if strings.Contains(line, "--lease") && !strings.Contains(line, "no effect") {
+				t.Errorf("%s: %s", command, line)
+			}
+		}
+	}
+}
+
 // A wrong version must not make the write unconditional.
 func TestPutRefusesNegativeVersion(t *testing.T) {
 	s := newKVStub(t)

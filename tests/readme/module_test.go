@@ -64,7 +64,8 @@ func TestOutsideTheCheckout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o.run("go", "get", "-t", module+"/client@"+commit)
+	o.run("go", "get", gotPackage(t, root)+"@"+commit)
+	o.run("go", "build", module+"/client")
 	o.run("go", "mod", "tidy")
 	o.env = append(o.env, fmt.Sprintf("FLOTILLA_SERVER=127.0.0.1:%d", port))
 	runExamples := func(of string) {
@@ -85,6 +86,18 @@ func TestOutsideTheCheckout(t *testing.T) {
 		t.Errorf("the module comes from %s, want the checkout", got)
 	}
 	runExamples("a checkout")
+}
+
+// gotPackage returns what docs/install.md gives to go get.
+func gotPackage(t *testing.T, root string) string {
+	t.Helper()
+	page, err := os.ReadFile(filepath.Join(root, "docs/install.md"))
+	_, rest, says := strings.Cut(string(page), "`go get ")
+	if err != nil || !says {
+		t.Fatalf("docs/install.md has no go get: %v", err)
+	}
+	name, _, _ := strings.Cut(rest, "`")
+	return name
 }
 
 // replaceCommands returns what docs/install.md says about using a checkout.

@@ -80,7 +80,8 @@ func (c *Console) file(w http.ResponseWriter, r *http.Request) {
 	c.files.ServeHTTP(w, r)
 }
 
-// Page writes the page, whatever the path of the request is.
+// Page writes the page, whatever the path of the request is. Its links are relative, so that a proxy can serve it
+// below a path.
 func (c *Console) Page(w http.ResponseWriter, r *http.Request) {
 	protect(w)
 	servePage(w, r)

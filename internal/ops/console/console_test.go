@@ -6,6 +6,9 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -208,6 +211,18 @@ func TestCloseEndsStreams(t *testing.T) {
 	answer.Body.Close()
 	if answer.StatusCode != http.StatusServiceUnavailable {
 		t.Errorf("a stopping node answers %s", answer.Status)
+	}
+}
+
+// A proxy may serve the page below a path, of which the node knows nothing.
+func TestNoLinkBeginsAtTheRoot(t *testing.T) {
+	absolute := regexp.MustCompile("(href=|src=|from |\\w\\()[\"'`]/\\w|url\\(/")
+	names, _ := filepath.Glob("web/*.*")
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		if link := absolute.Find(text); err != nil || link != nil {
+			t.Errorf("%s has %s, %v", name, link, err)
+		}
 	}
 }
 

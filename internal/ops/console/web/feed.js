@@ -13,7 +13,7 @@ export function follow(changed, lost) {
 
   function open() {
     stop();
-    stream = new EventSource('/console/live');
+    stream = new EventSource('console/live');
     stream.addEventListener('state', event => {
       state = update(undefined, JSON.parse(event.data));
       news(state);

@@ -41,7 +41,7 @@ function close() {
 
 async function ask(subject) {
   try {
-    const response = await fetch(`/console/why?${subject}`);
+    const response = await fetch(`console/why?${subject}`);
     if (response.ok) return await response.json();
     return {error: (await response.text()).slice(0, 500) || response.statusText};
   } catch {
