@@ -84,6 +84,10 @@ func (b *batchStream) read(ctx context.Context) error {
 		if err := b.server.checkCluster(batch.GetClusterId()); err != nil {
 			return err
 		}
+		if n := len(batch.GetRequests()); n > streamRequestsMax {
+			return grpcstatus.Errorf(codes.InvalidArgument, "a message has %d requests: the limit is %d",
+				n, streamRequestsMax)
+		}
 		if err := b.admit(ctx, len(batch.GetRequests())); err != nil {
 			return err
 		}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
@@ -37,7 +37,7 @@ func (p *place) addFlags(c *cobra.Command) {
 
 func (p *place) options() (o repository.Options, err error) {
 	if p.keyFile != "" {
-		o.Key, err = os.ReadFile(p.keyFile)
+		o.Key, err = textfile.Read(p.keyFile)
 		if err != nil {
 			return o, fmt.Errorf("--key-file: %w", err)
 		}

@@ -69,7 +69,7 @@ func readConfig(file string) ([]setting, error) {
 	if info.Size() > configBytesMax {
 		return nil, fmt.Errorf("--config %s has %d bytes: it is not a configuration file", file, info.Size())
 	}
-	content, err := os.ReadFile(file)
+	content, err := textfile.Read(file)
 	if err != nil {
 		return nil, fmt.Errorf("--config: %w", err)
 	}

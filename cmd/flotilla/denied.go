@@ -4,7 +4,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
-	"os"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -43,7 +42,7 @@ func (g *globals) userName() string {
 	if !g.tls.Given() {
 		return access.Default
 	}
-	content, _ := os.ReadFile(g.tls.Cert) // connecting reports the errors
+	content, _ := textfile.Read(g.tls.Cert) // connecting reports the errors
 	text, _ := textfile.Decode(content)
 	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {

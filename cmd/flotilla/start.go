@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"strconv"
 	"strings"
 
@@ -184,7 +183,7 @@ func readKey(file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
 	}
-	content, err := os.ReadFile(file)
+	content, err := textfile.Read(file)
 	if err != nil {
 		return nil, fmt.Errorf("--gossip-key-file: %w", err)
 	}
@@ -203,7 +202,7 @@ func readKey(file string) ([]byte, error) {
 // readPassword reads the password in a file. Clients may give either form of it, because some read the same file. It
 // warns about what the author may have overlooked.
 func readPassword(logger *slog.Logger, flag, file string) (textfile.Secret, error) {
-	content, err := os.ReadFile(file)
+	content, err := textfile.Read(file)
 	if err != nil {
 		return textfile.Secret{}, fmt.Errorf("%s: %w", flag, err)
 	}

@@ -77,3 +77,9 @@ func TestForms(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 }
+
+func TestReadEnds(t *testing.T) {
+	if content, err := Read("/dev/zero"); err == nil {
+		t.Errorf("it has read %d bytes", len(content))
+	}
+}

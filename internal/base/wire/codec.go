@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/encoding"
 	_ "google.golang.org/grpc/encoding/proto" // the standard codec
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
@@ -16,9 +17,14 @@ import (
 // A decoded message shares the memory that it was received in, which saves several allocations
 // for each request of a batch. Answers of the KV service are copied, because callers may keep a
 // value for a long time.
-type codec struct{ standard encoding.CodecV2 }
+type codec struct {
+	standard encoding.CodecV2
+	guard    *guard // of a server, otherwise nil
+}
 
 func newCodec() codec { return codec{standard: encoding.GetCodecV2("proto")} }
+
+func newServerCodec() codec { return codec{standard: encoding.GetCodecV2("proto"), guard: new(guard)} }
 
 // Name is the name of the standard codec, so that both can talk to each other.
 func (codec) Name() string { return "proto" }
@@ -103,11 +109,16 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	case *flotillav1.Response:
 		return unmarshalCopying(data, m)
 	case fastUnmarshaler:
-		m.Reset()
-		return m.UnmarshalVTUnsafe(data.Materialize())
-	default:
-		return c.standard.Unmarshal(data, v)
+		return c.guard.decode(data, v, func(b []byte) error {
+			m.Reset()
+			return m.UnmarshalVTUnsafe(b)
+		})
+	case proto.Message:
+		if c.guard.looksAt(data) {
+			return c.guard.decode(data, v, func(b []byte) error { return proto.Unmarshal(b, m) })
+		}
 	}
+	return c.standard.Unmarshal(data, v)
 }
 
 func unmarshalCopying(data mem.BufferSlice, m interface {

@@ -46,6 +46,6 @@ func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.StaticStreamWindowSize(streamWindowBytes),
 		grpc.StaticConnWindowSize(connWindowBytes),
-		grpc.ForceServerCodecV2(newCodec()),
+		grpc.ForceServerCodecV2(newServerCodec()),
 	}
 }

@@ -1,0 +1,25 @@
+package textfile
+
+import (
+	"fmt"
+	"io"
+	"os"
+)
+
+// bytesMax is far more than any file has that is meant for [Read].
+const bytesMax = 64 << 20
+
+// Read is os.ReadFile for a file that an operator has named. If that is a device or a disk image by mistake, it returns
+// an error before the memory is used up.
+func Read(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	content, err := io.ReadAll(io.LimitReader(file, bytesMax+1))
+	if len(content) > bytesMax {
+		return nil, fmt.Errorf("%s has more than %d MiB: is it the right file?", path, bytesMax>>20)
+	}
+	return content, err
+}

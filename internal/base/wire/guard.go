@@ -1,0 +1,88 @@
+package wire
+
+import (
+	"fmt"
+	"sync"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// An empty message takes two bytes on the wire, and up to some hundred in memory. So a limit on the size of what a
+// server receives does not protect it. It estimates what the parts of a large message will take before it decodes them.
+const (
+	guardedBytesMin = 256 << 10 // a smaller message is decoded without a look
+	heavyBytes      = 16 << 20  // messages whose parts take more are decoded one at a time
+	partsBytesMax   = 512 << 20 // beyond this a message is refused; there is room for the largest transaction of a node
+	nestingMax      = 32
+)
+
+// guard protects the memory of a server from messages with very many parts.
+type guard struct {
+	heavy sync.Mutex // is held while a heavy message is decoded
+}
+
+// looksAt reports whether the guard checks a message. g may be nil.
+func (g *guard) looksAt(data mem.BufferSlice) bool { return g != nil && data.Len() >= guardedBytesMin }
+
+// decode calls unmarshal with a copy of data, unless the parts of the message would take too much memory.
+func (g *guard) decode(data mem.BufferSlice, into any, unmarshal func([]byte) error) error {
+	b := data.Materialize()
+	m, is := into.(proto.Message)
+	if !is || !g.looksAt(data) {
+		return unmarshal(b)
+	}
+	left := partsBytesMax
+	weigh(b, m.ProtoReflect().Descriptor(), nestingMax, &left)
+	if left < 0 {
+		return fmt.Errorf("the message has too many parts: they would take more than %d MiB", partsBytesMax>>20)
+	}
+	if partsBytesMax-left > heavyBytes {
+		g.heavy.Lock()
+		defer g.heavy.Unlock()
+	}
+	return unmarshal(b)
+}
+
+// weigh subtracts from left what the parts of a message take in memory. It ends where the message is malformed,
+// because decoding does so too.
+func weigh(b []byte, message protoreflect.MessageDescriptor, levels int, left *int) {
+	if levels == 0 {
+		*left = -1
+	}
+	fields := message.Fields()
+	for len(b) > 0 && *left >= 0 {
+		number, kind, head := protowire.ConsumeTag(b)
+		if head < 0 {
+			return
+		}
+		size := protowire.ConsumeFieldValue(number, kind, b[head:])
+		if size < 0 {
+			return
+		}
+		switch f := fields.ByNumber(number); {
+		case f == nil:
+		case f.Message() != nil && kind == protowire.BytesType:
+			part, _ := protowire.ConsumeBytes(b[head:])
+			*left -= structBytes(f.Message())
+			weigh(part, f.Message(), levels-1, left)
+		case !f.IsList():
+		case f.Kind() == protoreflect.BytesKind || f.Kind() == protoreflect.StringKind:
+			*left -= 24
+		default:
+			*left -= 8 * size // numbers of one byte each
+		}
+		b = b[head+size:]
+	}
+}
+
+// structBytes is about the size of a decoded message without its parts.
+func structBytes(message protoreflect.MessageDescriptor) int {
+	n := message.Fields().Len()
+	for i := range message.Oneofs().Len() {
+		n -= message.Oneofs().Get(i).Fields().Len() - 1
+	}
+	return 56 + 12*n
+}

@@ -1,0 +1,42 @@
+package wire
+
+import (
+	"bytes"
+	"testing"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+)
+
+func TestAServerRefusesTooManyParts(t *testing.T) {
+	times := func(n int, m proto.Message) mem.BufferSlice {
+		b, err := proto.Marshal(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return mem.BufferSlice{mem.SliceBuffer(bytes.Repeat(b, n))}
+	}
+	empty := &flotillav1.BatchRequest{Requests: []*flotillav1.Request{{}}}
+	got := new(flotillav1.BatchRequest)
+	if err := newServerCodec().Unmarshal(times(3_000_000, empty), got); err == nil || len(got.Requests) > 0 {
+		t.Errorf("%d empty requests are decoded: %v", len(got.Requests), err)
+	}
+	if err := newServerCodec().Unmarshal(times(150_000, empty), got); err != nil || len(got.Requests) != 150_000 {
+		t.Errorf("%d requests are decoded: %v", len(got.Requests), err)
+	}
+}
+
+// A program compares and writes each of its keys, and has room for twice as many as a request.
+func TestTheLargestTransactionPassesTheGuard(t *testing.T) {
+	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
+	part := &flotillav1.TxnPart{Compares: []*flotillav1.Compare{{}}, Ops: []*flotillav1.Op{put}}
+	b, _ := part.MarshalVT()
+	left := partsBytesMax
+	weigh(b, part.ProtoReflect().Descriptor(), nestingMax, &left)
+	if each := partsBytesMax - left; each*(2*limits.RequestOpsMax+1<<17) > partsBytesMax {
+		t.Errorf("a key takes %d bytes", each)
+	}
+}
