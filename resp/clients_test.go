@@ -91,7 +91,7 @@ func goRedisStrings(t *testing.T, c *redis.Client) {
 	if got := must[string](t)(c.Get(ctx, "big").Result()); got != big {
 		t.Errorf("a value of 4 MiB came back with %d bytes", len(got))
 	}
-	if err := c.Append(ctx, "big", "x").Err(); err == nil || !strings.Contains(err.Error(), "exceeds maximum") {
+	if err := c.Append(ctx, "big", "x").Err(); err == nil || err.Error() != errTooLarge {
 		t.Errorf("APPEND past 4 MiB: %v", err)
 	}
 }

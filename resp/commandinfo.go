@@ -18,12 +18,12 @@ func commandCommand() *command {
 		own("command|list", "Names of the commands", 0, runCommandList),
 		own("command|getkeys", "Keys in a command", 0, runCommandGetKeys),
 		own("command|help", "Describe COMMAND's subcommands", 0, help(
-			"(no subcommand)", "    Return details about all commands.",
-			"COUNT", "    Return the total number of commands.",
-			"LIST", "    Return a list of all commands.",
-			"INFO [<command-name> ...]", "    Return details about multiple commands.",
-			"DOCS [<command-name> ...]", "    Return documentation details about multiple commands.",
-			"GETKEYS <full-command>", "    Return the keys from a full command.")),
+			"(no subcommand)", "    Describe every command.",
+			"COUNT", "    Count the commands.",
+			"LIST", "    Name them.",
+			"INFO [<name> ...]", "    Tell their arity, flags and key positions.",
+			"DOCS [<name> ...]", "    Tell what they do.",
+			"GETKEYS <command> [<argument> ...]", "    Pick out the keys of a call.")),
 	)
 }
 
@@ -31,7 +31,20 @@ func runCommand(j *job) { j.infoOf(nil) }
 
 func runCommandCount(j *job) { j.reply(reply.Int(int64(len(j.c.commands.all)))) }
 
-func runCommandInfo(j *job) { j.infoOf(j.args[2:]) }
+func runCommandInfo(j *job) {
+	if j.hasFewNames() {
+		j.infoOf(j.args[2:])
+	}
+}
+
+// describedMax limits the names of COMMAND INFO and COMMAND DOCS. It is twice the number of all commands, and each name
+// takes kilobytes in the reply.
+const describedMax = 1024
+
+func (j *job) hasFewNames() bool {
+	return len(j.args)-2 <= describedMax ||
+		j.failed(unsupported+"ask for at most "+itoa(describedMax)+" commands at once")
+}
 
 // infoOf describes the named commands, or all if there are no names.
 func (j *job) infoOf(names [][]byte) {
@@ -112,6 +125,9 @@ func wordsReply(words string) reply.Reply {
 }
 
 func runCommandDocs(j *job) {
+	if !j.hasFewNames() {
+		return
+	}
 	table := j.c.commands
 	var elems []reply.Reply
 	if len(j.args) == 2 {

@@ -73,9 +73,9 @@ func configCommand() *command {
 		own("config|resetstat", "Set INFO's counters to 0", 0, runConfigResetStat),
 		own("config|rewrite", "Refused: there is no file", 0, always(reply.Error("ERR The server is running without a config file"))),
 		own("config|help", "Describe CONFIG's subcommands", 0, help(
-			"GET <pattern>", "    Return parameters matching the glob-like <pattern> and their values.",
+			"GET <pattern>", "    List the settings whose names match.",
 			"SET <directive> <value>", "    Set a parameter of this node until it restarts.",
-			"RESETSTAT", "    Reset statistics reported by the INFO command.")),
+			"RESETSTAT", "    Begin the counts of INFO anew.")),
 	)
 }
 

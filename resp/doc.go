@@ -16,6 +16,7 @@
 //	          all files not named here   What does that function do?
 //	          steps.go                   How does it ask the cluster several times?
 //	          job.go                     How does it name its keys, its operations and its reply?
+//	          large.go                   When may a large command run?
 //	session   review.go                  Who may log in? What if the rights of a client change?
 //	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
@@ -117,6 +118,8 @@
 // At a limit the server executes no further commands of the connection, and reads at most 16 MiB
 // ahead. If the client reads no replies for 15 seconds, its further commands are refused with an
 // error each. If it neither reads nor sends for a minute, it is disconnected.
+//
+// Commands with megabytes of arguments, or tens of thousands of them, take turns; see large.go.
 //
 // # Differences from Redis
 //

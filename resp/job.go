@@ -292,6 +292,7 @@ type execute struct {
 	request *request
 	shards  []shardmap.ShardID // of its keys so far
 	bytes   int
+	reports int                 // bytes of the long replies that this node has made itself
 	watches bool                // the request has conditions
 	scripts map[string]struct{} // SHA1 of those whose source it has; see runEval
 
@@ -337,8 +338,8 @@ func always(r reply.Reply) func(*job) { return func(j *job) { j.reply(r) } }
 func help(lines ...string) func(*job) {
 	return func(j *job) {
 		name, _, _ := strings.Cut(j.cmd.Name, "|")
-		elems := []reply.Reply{reply.Status(strings.ToUpper(name) + " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")}
-		for _, l := range append(lines, "HELP", "    Prints this help.") {
+		elems := []reply.Reply{reply.Status(strings.ToUpper(name) + " <subcommand> [<argument> ...]")}
+		for _, l := range append(lines, "HELP", "    Show this list.") {
 			elems = append(elems, reply.Status(l))
 		}
 		j.reply(reply.Array(elems...))

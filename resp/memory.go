@@ -1,6 +1,10 @@
 package resp
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
+)
 
 // heldBytesMax is the default of Options.HeldBytesMax.
 const heldBytesMax = 512 << 20
@@ -20,6 +24,9 @@ type pool struct {
 	max      int
 	held     atomic.Int64
 	commands atomic.Int64 // the part of held for large commands that cannot run yet
+	surplus  atomic.Int64 // the part of held for values that were much larger than expected
+
+	turns *semaphore.Weighted // of large commands; see large.go
 }
 
 // largeCommandBytes is the size from which on commands are refused if there is no memory for them: one that has not
@@ -50,10 +57,12 @@ func (p *pool) share() int {
 
 // memory counts what a connection holds for commands and replies.
 type memory struct {
-	pool   *pool
-	held   int  // bytes
-	guess  int  // estimated size of the next value
-	closed bool // the pool no longer counts held
+	pool    *pool
+	held    int  // bytes
+	surplus int  // see pool
+	turns   int  // weight of the large commands that run
+	guess   int  // estimated size of the next value
+	closed  bool // the pool no longer counts held
 }
 
 // hold counts bytes for the connection and in the pool.
@@ -64,10 +73,34 @@ func (m *memory) hold(bytes int) {
 	}
 }
 
+// holdSurplus says that some of the bytes that the connection holds were not expected.
+func (m *memory) holdSurplus(bytes int) {
+	m.surplus += bytes
+	if !m.closed {
+		m.pool.surplus.Add(int64(bytes))
+	}
+}
+
+// isFlooded reports whether the connection must take no further value that is larger than expected. The surplus of the
+// reply to which it belongs does not count, so a single command always gets its reply.
+func (m *memory) isFlooded(own int) bool {
+	return m.surplus-own > m.pool.max/16 && int(m.pool.surplus.Load()) > m.pool.max/2
+}
+
+// endTurn lets other large commands run instead of some of this connection.
+func (m *memory) endTurn(weight int) {
+	if weight > 0 && !m.closed {
+		m.turns -= weight
+		m.pool.turns.Release(int64(weight))
+	}
+}
+
 // close returns the connection's bytes to the pool.
 func (m *memory) close() {
+	m.endTurn(m.turns)
 	m.closed = true
 	m.pool.held.Add(-int64(m.held))
+	m.pool.surplus.Add(-int64(m.surplus))
 }
 
 // estimate adjusts the estimated size of the next value to one that was read.

@@ -6,12 +6,19 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // watchedMax is how many keys a transaction may watch.
 const watchedMax = 4 << 10
+
+// Commands such as COMMAND and INFO are short, and their replies are long. A transaction keeps all of them.
+const (
+	reportBytesMin  = 256 // a shorter reply does not count
+	reportsBytesMax = 8 << 20
+)
 
 func transactionCommands() []*command {
 	return []*command{
@@ -139,6 +146,8 @@ func runExec(j *job) {
 		e.shards, _ = j.anyShard()
 	}
 	switch {
+	case e.reports > reportsBytesMax:
+		j.fail(unsupported + "the replies of commands about the server are too large for one transaction")
 	case len(e.shards) == 0:
 		j.c.session.database = j.selected
 	case !j.mayCross(e.shards), !j.fitsRequest(len(e.request.req.Ops)+len(keys), e.bytes):
@@ -163,7 +172,7 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 	}
 	for _, q := range queued {
 		switch at, _ := q.cmd.KeysOf(q.args); {
-		case q.cmd.is(atLeaderInMulti) || q.once != nil:
+		case q.cmd.is(atLeaderInMulti) || q.once != nil || q.cmd.Name == "set" && catalog.SetCompares(q.args):
 			return true
 		case q.cmd.Name == "select":
 			if n, fault := databaseOf(q.args[1]); fault == "" {
@@ -208,6 +217,12 @@ func (j *job) collect(queued []queued, keys []watched) *execute {
 			continue
 		}
 		j.start(led)
+		if r := &elems[i]; !q.cmd.Runs && r.Kind != reply.KindBulk && r.Bytes() > reportBytesMin {
+			e.reports += r.Bytes()
+		}
+		if e.reports > reportsBytesMax {
+			break
+		}
 	}
 	j.exec = nil
 	j.cmd, j.args, j.dst = cmd, args, dst

@@ -22,12 +22,11 @@ func pubsubCommands() []*command {
 			own("pubsub|shardchannels", "Shard channels with subscribers", 0, listChannels(pubsub.ShardChannels)),
 			own("pubsub|shardnumsub", "Numbers of subscribers to shard channels", 0, countSubscribers(pubsub.ShardChannels)),
 			own("pubsub|help", "Describe PUBSUB's subcommands", 0, help(
-				"CHANNELS [<pattern>]", "    Return the currently active channels matching a <pattern> (default: '*').",
-				"NUMPAT", "    Return number of subscriptions to patterns.",
-				"NUMSUB [<channel> ...]", "    Return the number of subscribers for the specified channels, excluding",
-				"    pattern subscriptions(default: no channels).",
-				"SHARDCHANNELS [<pattern>]", "    Return the currently active shard level channels matching a <pattern> (default: '*').",
-				"SHARDNUMSUB [<shardchannel> ...]", "    Return the number of subscribers for the specified shard level channel(s)")),
+				"CHANNELS [<pattern>]", "    List the channels that have subscribers.",
+				"NUMPAT", "    Count the patterns that have some.",
+				"NUMSUB [<channel> ...]", "    Count each channel's subscribers, without those of patterns.",
+				"SHARDCHANNELS [<pattern>]", "    Like CHANNELS, for SSUBSCRIBE.",
+				"SHARDNUMSUB [<channel> ...]", "    Like NUMSUB, for SSUBSCRIBE.")),
 		),
 	}
 }
@@ -143,11 +142,12 @@ func listChannels(space pubsub.Space) func(*job) {
 func countSubscribers(space pubsub.Space) func(*job) {
 	return func(j *job) {
 		names := j.args[2:]
-		r := reply.Array()
+		var list reply.Builder
 		for i, n := range j.c.server.pubsub.Count(space, names) {
-			r.Elems = append(r.Elems, reply.Bulk(names[i]), reply.Int(int64(n)))
+			list.Add(reply.Bulk(names[i]))
+			list.Add(reply.Int(int64(n)))
 		}
-		j.reply(r)
+		j.reply(list.Reply(reply.KindArray))
 	}
 }
 

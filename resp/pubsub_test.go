@@ -117,7 +117,6 @@ var pubsubScripts = []struct{ name, script string }{
 		a pubsub shardchannels x y
 		a pubsub numpat x
 		a pubsub numsub
-		a pubsub help
 		a unsubscribe`},
 }
 

@@ -220,6 +220,10 @@ func (c *conn) dispatch(j *job) {
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
 			return
 		}
+		if !j.waitForTurn() {
+			c.refuse(j, errUsedUp)
+			return
+		}
 		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) { // the users have changed while the command waited
 			c.follow()
 			if fault := j.admit(); fault != "" {

@@ -1,6 +1,8 @@
 package resp
 
 import (
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -1002,6 +1004,32 @@ func TestGlobAsRedis(t *testing.T) {
 	}
 }
 
+// keyNotes matches the notes of key specifications, which are for people.
+var keyNotes = regexp.MustCompile(`notes\r\n\$\d+\r\n[^\r]*`)
+
+// TestTextsForPeopleAreOurOwn: errors are those of Redis, because programs look at them. Help, summaries and notes
+// are not.
+func TestTextsForPeopleAreOurOwn(t *testing.T) {
+	s, _ := startModel(t, 1, nil)
+	real, ours := dial(t, startRedis(t)), dial(t, s.Addr().String())
+	calls := [][]string{{"COMMAND"}, {"COMMAND", "DOCS"}}
+	for _, c := range s.commands.all {
+		if slices.ContainsFunc(c.subs, func(sub *command) bool { return sub.Name == c.Name+"|help" }) {
+			calls = append(calls, []string{c.Name, "HELP"})
+		}
+	}
+	for _, args := range calls {
+		theirs := real.do(args...)
+		for line := range strings.SplitSeq(ours.do(args...), "\r\n") {
+			sentence := strings.Trim(line, "+ .")
+			if strings.Count(sentence, " ") >= 3 && !strings.ContainsAny(sentence, "[|") &&
+				strings.Contains(theirs, sentence) {
+				t.Errorf("%s: Redis says %q too", args, sentence)
+			}
+		}
+	}
+}
+
 // TestCommandInfoAsRedis compares what COMMAND INFO says with Redis' own.
 func TestCommandInfoAsRedis(t *testing.T) {
 	redis := startRedis(t)
@@ -1017,6 +1045,7 @@ func TestCommandInfoAsRedis(t *testing.T) {
 		}
 		for _, name := range names {
 			want, got := real.do("COMMAND", "INFO", name), ours.do("COMMAND", "INFO", name)
+			want, got = keyNotes.ReplaceAllString(want, "notes"), keyNotes.ReplaceAllString(got, "notes")
 			if !strings.HasPrefix(want, "*1\r\n$-1") && got != want {
 				t.Errorf("%s:\n ours: %q\nRedis: %q", name, got, want)
 			}

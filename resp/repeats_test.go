@@ -129,10 +129,8 @@ func errorLines(t *testing.T, patterns ...string) map[string]string {
 // swallowed are errors that redis-server does not have in this form and that begin with ERR nevertheless: a program loses nothing if
 // it does not notice them.
 var swallowed = []string{
-	errCursor,  // phpredis returns false for any error of SCAN
-	errGivenUp, // nobody reads it
-	errDebug,   // Redis puts the names into the text
-	"ERR SCRIPT DEBUG is not supported",
+	errCursor,                   // phpredis returns false for any error of SCAN
+	errDebug,                    // Redis puts the names into the text
 	"ERR Unrecognized option '", // Redis 7.2 says so for CLIENT SETINFO
 	"ERR this port speaks TLS, and the client does not (redis-cli --tls)\r\n",
 }
@@ -149,6 +147,10 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 		t.Fatal(err)
 	}
 	program = bytes.ToLower(program)
+	recorded, err := os.ReadFile("../internal/redis/commands/testdata/conditions.txt") // replies of Redis 8
+	if err != nil {
+		t.Fatal(err)
+	}
 	sources := []string{"*.go", "internal/*/*.go", "../internal/redis/*/*.go"}
 	for _, pkg := range []string{"catalog", "keyspace", "reply", "syntax"} {
 		sources = append(sources, "../internal/keys/"+pkg+"/*.go")
@@ -158,7 +160,7 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 		if param := strings.IndexAny(words, "'%\"-0123456789"); param >= 0 {
 			words = words[:param]
 		}
-		newer := filepath.Base(name) == "hashexpiry.go" // package commands compares these with replies of Redis 8
+		newer := bytes.Contains(recorded, []byte(text)) || filepath.Base(name) == "hashexpiry.go"
 		if isERR && !newer && !slices.Contains(swallowed, text) && !bytes.Contains(program, []byte(strings.ToLower(words))) {
 			t.Errorf("%s: Redis does not have the error %q", name, text)
 		}

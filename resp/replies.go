@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	slotBytes     = 352 // memory of a slot
+	slotBytes     = 368 // memory of a slot
 	freeKept      = 64  // slots and queues kept for reuse
 	writeSlotsMax = 256 // replies that the writer takes at once
 
@@ -15,6 +15,11 @@ const (
 	// have taken the values out. Its group has limited it before it took effect.
 	replyBytesMax    = 64 << 20
 	errReplyTooLarge = unsupported + "the reply would be larger than 64 MiB; ask for fewer keys at a time"
+
+	// Commands run on the strength of an estimate of their replies. If the values are much larger, and clients do not
+	// take them in time, further ones are dropped.
+	surplusMin = 16 << 10 // less above the estimate does not count
+	errSurplus = noSpace + "the node has no memory for more large replies: ask for fewer large values at once"
 
 	packBytesMin = 8 << 20  // pack each time the connection holds this much more
 	packedBytes  = 64 << 10 // size of a packed slot
@@ -73,6 +78,8 @@ func (r *replies) partDone(s *slot) {
 		return
 	}
 	r.open--
+	r.endTurn(s.turn)
+	s.turn = 0
 	if s.fault != "" && s.applied {
 		s.fault = partly(s.fault)
 	}
@@ -80,9 +87,17 @@ func (r *replies) partDone(s *slot) {
 
 // valueRead counts a value that has arrived, instead of its estimated size guessed, and adjusts the estimate.
 func (r *replies) valueRead(s *slot, n, guessed int) {
+	r.estimate(n)
+	if more := n - guessed; more >= surplusMin {
+		if !s.applied && r.isFlooded(s.surplus) {
+			s.fault, s.reply = errSurplus, reply.Reply{}
+			return
+		}
+		s.surplus += more
+		r.holdSurplus(more)
+	}
 	s.weight += n - guessed
 	r.hold(n - guessed)
-	r.estimate(n)
 	several := s.values > 0
 	s.values += n
 	if several && !s.applied && s.values > replyBytesMax && s.fault == "" {
@@ -145,6 +160,9 @@ func (r *replies) recycle(slots []*slot) {
 // drop stops counting a slot, and keeps it for reuse if there are not many.
 func (r *replies) drop(s *slot) {
 	r.hold(-s.weight)
+	if s.surplus > 0 {
+		r.holdSurplus(-s.surplus)
+	}
 	if s.frames != nil {
 		r.inbox.release(s.frames)
 	}

@@ -37,11 +37,14 @@ func (s shape) hasValue() bool {
 // Errors with the same text as in Redis.
 const (
 	errNotInteger = "ERR value is not an integer or out of range"
+	errWrongType  = "WRONGTYPE Operation against a key holding the wrong kind of value"
 	errOverflow   = "ERR increment or decrement would overflow"
-	errTooLarge   = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
+)
 
+// Errors of limits that Redis lacks.
+const (
+	errTooLarge         = unsupported + "the string would be too long"
 	errPreviousTooLarge = unsupported + "a command that changes a key cannot reply more than 11 MiB; read the value with GET first"
-	errWrongType        = "WRONGTYPE Operation against a key holding the wrong kind of value"
 )
 
 // statusText is the error line for a result that is an error for every shape, "" for other results.
@@ -195,11 +198,14 @@ func (s shape) expiry(absent bool, at, now int64) int64 {
 	left := max(at-now, 0)
 	switch s {
 	case shapeTTL:
-		return (left + 500) / 1000
+		return roundedSeconds(left)
 	case shapePTTL:
 		return left
 	case shapeExpireAt:
-		return (at + 500) / 1000
+		return roundedSeconds(at)
 	}
 	return at
 }
+
+// roundedSeconds does not overflow near the largest number.
+func roundedSeconds(ms int64) int64 { return ms/1000 + ms%1000/500 }

@@ -53,10 +53,10 @@ func scriptCommand() *command {
 		own("script|kill", "Refused: scripts end by themselves", 0, always(reply.Error("NOTBUSY No scripts in execution right now."))),
 		own("script|debug", "Refused: there is no debugger", 0, runScriptDebug),
 		own("script|help", "Describe SCRIPT's subcommands", 0, help(
-			"EXISTS <sha1> [<sha1> ...]", "    Return information about the existence of the scripts in the script cache.",
-			"FLUSH [ASYNC|SYNC]", "    Flush the Lua scripts cache.",
-			"KILL", "    Kill the currently executing Lua script.",
-			"LOAD <script>", "    Load a script into the scripts cache without executing it.")),
+			"EXISTS <sha1> [<sha1> ...]", "    Tell for each script whether a node has it.",
+			"FLUSH [ASYNC|SYNC]", "    Forget the scripts.",
+			"KILL", "    Has no effect: a script ends by itself at its limits.",
+			"LOAD <script>", "    Compile a script and keep it for EVALSHA.")),
 	)
 }
 
@@ -123,15 +123,19 @@ func runScriptLoad(j *job) {
 const scriptsAtOnce = 64
 
 func runScriptExists(j *job) {
-	elems := make([]reply.Reply, len(j.args)-2)
-	for from := 0; from < len(elems); from += scriptsAtOnce {
+	var list reply.Builder
+	for names := range slices.Chunk(j.args[2:], scriptsAtOnce) {
 		var looking sync.WaitGroup
-		for i := from; i < min(from+scriptsAtOnce, len(elems)); i++ {
-			looking.Go(func() { elems[i] = reply.Bool(j.c.server.findScript(j.args[2+i]) != nil) })
+		found := make([]bool, len(names))
+		for i, name := range names {
+			looking.Go(func() { found[i] = j.c.server.findScript(name) != nil })
 		}
 		looking.Wait()
+		for _, there := range found {
+			list.Add(reply.Bool(there))
+		}
 	}
-	j.reply(reply.Array(elems...))
+	j.reply(list.Reply(reply.KindArray))
 }
 
 func runScriptFlush(j *job) {
@@ -148,5 +152,5 @@ func runScriptDebug(j *job) {
 		j.reply(reply.OK())
 		return
 	}
-	j.fail("ERR SCRIPT DEBUG is not supported")
+	j.fail(unsupported + "there is no debugger for scripts")
 }

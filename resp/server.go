@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -140,6 +142,7 @@ func New(o Options) (*Server, error) {
 		pool:     pool{max: o.HeldBytesMax},
 		shutdown: shutdown{quietTime: quietTimeDefault, finishTime: finishTimeDefault, closed: make(chan struct{})},
 	}
+	s.pool.turns = semaphore.NewWeighted(int64(s.pool.turnsMax()))
 	s.stats.slowFrom.Store(requests.SlowTime.Microseconds())
 	s.blocked = newWaitQueues(&s.cluster, &s.options)
 	s.trackers = newTrackers()

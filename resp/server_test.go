@@ -326,3 +326,24 @@ func TestMemoryForLargeCommands(t *testing.T) {
 	one.expect(":1\r\n", "EXISTS", "{k}1")
 	wait.For(t, "all is given back", func() bool { return s.pool.commands.Load() == 0 })
 }
+
+// TestSetWithAComparison runs at the leader, unlike other calls of SET.
+func TestSetWithAComparison(t *testing.T) {
+	s, _ := startModel(t, 8, nil)
+	c := dial(t, s.Addr().String())
+	c.expect("+OK\r\n", "SET", "k", "a", "IFNE", "a")
+	c.expect("$-1\r\n", "SET", "k", "b", "IFEQ", "x")
+	c.do("MULTI")
+	c.do("GET", "k")
+	c.do("SET", "k", "b", "IFEQ", "a")
+	c.do("GET", "k")
+	c.expect("*3\r\n$1\r\na\r\n+OK\r\n$1\r\nb\r\n", "EXEC")
+	c.expect(":1\r\n", "MSETEX", "2", "k", "c", "other", "d", "EX", "100")
+}
+
+func TestTheLatestExpiry(t *testing.T) {
+	s, _ := startModel(t, 1, nil)
+	c := dial(t, s.Addr().String())
+	c.expect("+OK\r\n", "SET", "k", "v", "PXAT", "9223372036854775807")
+	c.expect(":9223372036854776\r\n", "EXPIRETIME", "k")
+}

@@ -44,11 +44,11 @@ func serverCommands() []*command {
 			own("latency|reset", "Forget events", 0, always(reply.Int(0))),
 			own("latency|doctor", "Advice", 0, always(reply.Verbatim("No latency events are recorded. See SLOWLOG GET and INFO commandstats.\n"))),
 			own("latency|help", "Describe LATENCY's subcommands", 0, help(
-				"DOCTOR", "    Return a human readable latency analysis report.",
-				"HISTORY <event>", "    Return time-latency samples for the <event> class.",
-				"LATEST", "    Return the latest latency samples for all events.",
-				"RESET [<event> ...]", "    Reset latency data of one or more <event> classes.",
-				"HISTOGRAM [COMMAND ...]", "    Return a cumulative distribution of latencies in the format of a histogram for the specified command names.")),
+				"DOCTOR", "    Say where to look instead.",
+				"HISTORY <event>", "    Empty: no events are recorded.",
+				"LATEST", "    Likewise.",
+				"RESET [<event> ...]", "    Accepted and without effect.",
+				"HISTOGRAM [<command> ...]", "    Empty: see INFO commandstats.")),
 		),
 		own("memory", "Describe the use of memory", 0, nil,
 			own("memory|usage", "Size of a key and its value", 0, runMemoryUsage),
@@ -56,9 +56,9 @@ func serverCommands() []*command {
 			own("memory|doctor", "Advice", 0, always(reply.Verbatim("Memory is fine. The dataset is on disk.\n"))),
 			own("memory|purge", "Accepted and without effect", 0, always(reply.OK())),
 			own("memory|help", "Describe MEMORY's subcommands", 0, help(
-				"DOCTOR", "    Return memory problems reports.",
+				"DOCTOR", "    Say that the data is on disk.",
 				"PURGE", "    Accepted and without effect.",
-				"STATS", "    Return information about the memory usage of the server.",
+				"STATS", "    Tell how much memory this node uses.",
 				"USAGE <key> [SAMPLES <count>]", "    Return the bytes that <key> and its value take.")),
 		),
 	}

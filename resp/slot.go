@@ -15,6 +15,8 @@ type slot struct {
 	missing int    // parts without an answer, plus one until the reader has pushed all parts
 	weight  int    // bytes counted for the connection
 	values  int    // bytes of values in reply
+	surplus int    // of these, how many were not expected
+	turn    int    // its weight, if the command is large; see large.go
 	packed  []byte // encoded replies to many commands, or confirmations of subscriptions
 	refused int    // how many commands get this reply
 	resp3   bool

@@ -32,7 +32,7 @@ func clusterCommands() []*command {
 				"NODES", "    Return the same as text.",
 				"INFO", "    Count slots and nodes.",
 				"MYID", "    Return the ID of this node.",
-				"KEYSLOT <key>", "    Return the hash slot for <key>.",
+				"KEYSLOT <key>", "    Tell in which slot a key lies.",
 				"REPLICAS <node-id>", "    Return an empty list: every node takes writes.")),
 		),
 	}

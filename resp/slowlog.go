@@ -37,10 +37,9 @@ func slowLogCommand() *command {
 		own("slowlog|len", "Number of slow commands that are kept", 0, runSlowLogLen),
 		own("slowlog|reset", "Forget them", 0, runSlowLogReset),
 		own("slowlog|help", "Describe SLOWLOG's subcommands", 0, help(
-			"GET [<count>]", "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
-			"    Entries are made of:", "    id, timestamp, time in microseconds, arguments array, client IP and port,", "    client name",
-			"LEN", "    Return the length of the slowlog.",
-			"RESET", "    Reset the slowlog.")),
+			"GET [<count>]", "    List this node's latest slow commands: 10 by default, all with -1.",
+			"LEN", "    Count them.",
+			"RESET", "    Forget them.")),
 	)
 }
 

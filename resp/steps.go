@@ -20,7 +20,7 @@ func (j *job) waitForAnswers() bool {
 	return j.c.pipe.waitForAnswers() || j.failed(errGivenUp)
 }
 
-const errGivenUp = "ERR the connection is being closed"
+const errGivenUp = notApplied + "the connection is being closed"
 
 // runRequests runs requests at the same time. If some fail, the reply is the first error.
 func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Response, bool) {

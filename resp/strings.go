@@ -2,6 +2,7 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
@@ -175,6 +176,10 @@ func (o *setOptions) expiry(j *job) (expiry, bool) {
 }
 
 func runSet(j *job) {
+	if catalog.SetCompares(j.args) {
+		runAtLeader(j)
+		return
+	}
 	key, value := j.key(1), j.arg(2)
 	var o setOptions
 	if len(j.args) > 3 && !o.parse(j, j.args[3:]) {

@@ -10,6 +10,7 @@ type transaction struct {
 	pool     *pool // counts bytes
 	queued   []queued
 	bytes    int
+	args     int  // of all queued commands
 	database int  // that is selected after the queued commands
 	broken   bool // a command could not be queued, so EXEC must fail
 }
@@ -47,7 +48,7 @@ func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string)
 		t.fail()
 		return errUsedUp
 	}
-	t.bytes += size
+	t.bytes, t.args = t.bytes+size, t.args+len(args)
 	t.queued = append(t.queued, queued{cmd, cloneArgs(args), o})
 	return ""
 }
@@ -62,5 +63,5 @@ func (t *transaction) fail() {
 
 func (t *transaction) drop() {
 	t.pool.keepCommand(-t.bytes, false)
-	t.queued, t.bytes = nil, 0
+	t.queued, t.bytes, t.args = nil, 0, 0
 }

@@ -153,6 +153,7 @@ type fetch struct {
 	later  [][][]byte // the keys of requests that were not sent yet
 	left   int        // requests without an answer, including those
 	bytes  int
+	short  bool // of memory
 	failed *flotillav1.Response
 }
 
@@ -178,7 +179,7 @@ func (f *fetch) answered(keys [][]byte, a *flotillav1.Response, err error) {
 	f.mu.Lock()
 	f.left--
 	f.take(keys, a, err)
-	if f.failed != nil {
+	if f.failed != nil || f.short {
 		f.left -= len(f.later)
 		f.later = nil
 	}
@@ -187,6 +188,11 @@ func (f *fetch) answered(keys [][]byte, a *flotillav1.Response, err error) {
 	switch {
 	case left > 0:
 		f.ask()
+	case why == nil && f.short:
+		for _, p := range programs {
+			p.Large = true
+		}
+		f.server.endBatch(f.batch, programs)
 	case why == nil:
 		f.server.startBatch(f.batch)
 	case why.Code == flotillav1.Code_INVALID && len(programs) > 1: // one may have asked for too much
@@ -202,7 +208,7 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 		err = errors.New("the answer does not fit the request")
 	}
 	switch {
-	case f.failed != nil:
+	case f.failed != nil || f.short:
 		return
 	case err != nil && hopeless(err) && len(keys) > 1: // together their values are too large for an answer
 		f.later = append(f.later, keys[:len(keys)/2], keys[len(keys)/2:])
@@ -222,6 +228,7 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 			f.bytes += len(result.Value)
 		}
 	}
+	f.short = f.batch.Memory.Grant(f.bytes) < f.bytes
 	if f.bytes > limits.RequestWorkBytesMax {
 		f.failed = invalid("the commands read more than %d MiB of values: ask for less at once", limits.RequestWorkBytesMax>>20)
 	}

@@ -121,6 +121,7 @@ func (w *waiter) joinBatch() (first bool) {
 
 // endBatch releases the keys of a batch. The programs in again wait for their keys once more.
 func (s *Server) endBatch(b *batch, again []*program) {
+	b.Memory.Release()
 	t := &b.group.txns
 	t.mu.Lock()
 	closed := t.closed
@@ -181,6 +182,9 @@ func (b *batch) lock(key []byte) bool {
 func (s *Server) runBatch(b *batch) {
 	host := *s.host.Load()
 	b.seal()
+	if b.Memory.Of = s.memory; b.IsLarge() {
+		b.Memory.WaitForTurn(s.ctx)
+	}
 	if b.Crosses() && b.Fetched == nil && s.fetch(b) {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
@@ -79,21 +80,28 @@ func (x *viewSource) Load(name []byte) (keyspace.Stored, bool, error) {
 func (s *Server) answerProgram(view *statestore.View, state machine.GroupRecord, applied raft.Index, r *readyRead) {
 	host, p := *s.host.Load(), r.program
 	source := &viewSource{view: view, read: r, applied: applied, time: state.Time, shards: s.options.Shards(), pages: pagesTogether}
-	if r.long || s.options.Manual {
+	if r.apart || s.options.Manual {
 		source.pages = math.MaxInt
 	}
-	env := s.interpreter.Env(source, max(state.Time, host.GroupClock(r.group.id)))
+	memory := r.turn
+	if r.turn = nil; memory == nil {
+		memory = &batches.Claim{Of: s.memory}
+	}
+	defer memory.Release()
+	env := s.interpreter.Env(source, max(state.Time, host.GroupClock(r.group.id)), memory)
 	env.Level = r.group.machine.level.Load()
 	source.space = env.Space
 	r.call.begun.Store(true)
 	counts := s.interpreter.Run(p, env)
+	if short := !counts && env.Space.Short(); short || source.pages < 0 {
+		s.answerApart(r, short)
+		return
+	}
 	r.call.begun.Store(false) // from here on it only waits, for a lock or for other groups
 	_, unlisted := env.Space.Unlisted()
 	switch {
 	case env.Space.Err() != nil:
 		s.answer(r.call, s.readFailed(r.group.id, r.shard, env.Space.Err()))
-	case source.pages < 0:
-		s.answerLong(r)
 	case !state.Born:
 		s.answer(r.call, requests.EncodeAnswer(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"), 0))
 	case source.away != nil && shardmap.Shard(source.away, source.shards) == r.shard:

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -27,7 +28,8 @@ func TestAProgramHasItsOwnMemory(t *testing.T) {
 			for _, arg := range run.Args {
 				clear(arg)
 			}
-			if got, _ := b.server.interpreter.Command(b.server.interpreter.Env(nil, 1), &r.Program.Commands[0]); got.Text != "answer 4" {
+			env := b.server.interpreter.Env(nil, 1, new(batches.Claim))
+			if got, _ := b.server.interpreter.Command(env, &r.Program.Commands[0]); got.Text != "answer 4" {
 				t.Errorf("the script replied %q", got.Text)
 			}
 			if string(r.Program.Keys[0]) != keyIn(0) {

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -25,8 +26,8 @@ type readyRead struct {
 	spread  requests.Spread     // of request, if that has keys in several shards
 	parts   []requests.PartRead // if set, request is empty
 	program *program            // likewise
-	apart   bool                // it is answered by a goroutine of its own
-	long    bool                // it may read as many pages as it needs
+	apart   bool                // it is answered by a goroutine of its own, and may read as many pages as it needs
+	turn    *batches.Claim      // for the next run of its program, if it has waited for memory
 	index   raft.Index          // the read sees at least the entries through here
 	// exact reads must notice keys that have expired by the clock but not yet by the group's
 	// time.
@@ -129,15 +130,17 @@ func (s *Server) answerSlow(batch []*readyRead) (others []*readyRead) {
 	return others
 }
 
-// longReadsMax is how many reads of very many pages run at a time. Each may take 256 MiB of memory.
-const longReadsMax = 2
-
-// answerLong answers a read of very many pages, apart from others.
-func (s *Server) answerLong(r *readyRead) {
-	r.apart, r.long = true, true
+// answerApart answers a program that needs very many pages, apart from other reads. If it has lacked memory, it waits
+// for the turn first.
+func (s *Server) answerApart(r *readyRead, short bool) {
+	r.apart = true
 	if !s.runners.run(func() {
-		s.longReads <- struct{}{}
-		defer func() { <-s.longReads }()
+		if short {
+			turn := &batches.Claim{Of: s.memory}
+			turn.WaitForTurn(s.ctx)
+			defer turn.Release()
+			r.turn = turn
+		}
 		s.answerViewed([]*readyRead{r})
 	}) {
 		s.answer(r.call, stopping())

@@ -44,7 +44,7 @@ type Server struct {
 	runners      batchRunners
 	shared       sharedBatches
 	interpreter  *batches.Interpreter
-	longReads    chan struct{} // has an element for each read of many pages
+	memory       *batches.Memory // nil for a manual server, which runs one program at a time
 	recent       batches.Recent
 	noCopies     atomic.Int64 // unix ns; see copyOf
 	lastRequests moves.HandOffs
@@ -89,7 +89,6 @@ func NewServer(options Options) *Server {
 	s.interpreter.Now = s.now
 	s.interpreter.Scripts = cmp.Or(options.Scripts, s.interpreter.Scripts)
 	s.interpreter.Users = cmp.Or(options.Users, s.interpreter.Users)
-	s.longReads = make(chan struct{}, longReadsMax)
 	s.history.Store(machine.HistoryNodeBytes)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	if options.Manual {
@@ -97,6 +96,7 @@ func NewServer(options Options) *Server {
 		s.estimates.close()
 		return s
 	}
+	s.memory = batches.NewMemory()
 	s.running.Go(func() { s.wheel.run(s.ctx) })
 	s.running.Go(func() { s.keepTime(s.ctx) })
 	s.running.Go(func() { s.driveMoves(s.ctx) })

@@ -27,6 +27,9 @@
 //
 // "Refused" is an answer INVALID without any effect. The limits for users are in docs/sizing.md.
 //
+// What a Redis command builds in memory is limited in package keyspace. How many large ones run at a time is in
+// shardkv/internal/batches, and how many parts a gRPC message may have in package wire.
+//
 // # Requests, commands and entries
 //
 // Limits named Request are for what a client asks at once. Each group carries out its part of a write with one

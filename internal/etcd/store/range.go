@@ -19,11 +19,8 @@ const keyWork = 64
 // spend counts work, and reports whether the operation may go on. Pages count only when they are read first, but a transaction can ask
 // for the same ones thousands of times. If the limit is reached, the leader refuses the whole operation.
 func (e *etcd) spend(bytes int) bool {
-	if e.space.Work(keyWork + bytes); !e.space.TooMuch() {
-		return true
-	}
-	e.space.Work(1 << 30) // a large value raises the limit, which must not make a result count that was cut short
-	return false
+	e.space.Work(keyWork + bytes)
+	return !e.space.TooMuch() && !e.space.Short()
 }
 
 // each visits the keys of a range as they were at a revision, until visit returns false.

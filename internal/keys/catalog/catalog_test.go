@@ -64,6 +64,7 @@ var validCalls = map[string]string{
 	"georadius a 0 0 1 m COUNT 1 STORE b":       "a:R b:W",
 	"georadiusbymember a store 1 m STOREDIST b": "a:R b:W",
 	"lmpop 2 a b LEFT":                          "a:RW b:RW",
+	"msetex 2 a 1 b 2 EX 1":                     "a:W b:W",
 	"sintercard 2 a b LIMIT 1":                  "a:R b:R",
 	"sort a BY store LIMIT 0 1":                 "a:R",
 	"sort a STORE b STORE c":                    "a:R c:W",
@@ -80,6 +81,7 @@ var validCalls = map[string]string{
 	"zunionstore a 2 b c AGGREGATE MIN":         "a:W b:R c:R",
 
 	"set a get":                "a:W",
+	"set a v IFEQ w":           "a:RW",
 	"set a v GET":              "a:RW",
 	"bitfield a GET u8 0":      "a:R",
 	"bitfield a INCRBY u8 0 1": "a:RW",

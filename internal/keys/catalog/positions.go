@@ -59,6 +59,8 @@ func keyFinder(name string) func(args [][]byte) ([]int, bool) {
 		return countedKeys(2)
 	case "zunionstore", "zinterstore", "zdiffstore":
 		return countedKeys(2, 1)
+	case "msetex":
+		return pairedKeys
 	case "sort":
 		return sortKeys
 	case "georadius", "georadiusbymember":
@@ -86,6 +88,21 @@ func countedKeys(i int, before ...int) func(args [][]byte) ([]int, bool) {
 		}
 		return keys, true
 	}
+}
+
+// pairedKeys finds the keys of MSETEX, each of which has its value behind it.
+func pairedKeys(args [][]byte) (keys []int, ok bool) {
+	if len(args) < 2 {
+		return nil, false
+	}
+	n, ok := syntax.ParseInt(args[1])
+	if !ok || n < 1 || n > int64(len(args)-2)/2 {
+		return nil, false
+	}
+	for k := range int(n) {
+		keys = append(keys, 2+2*k)
+	}
+	return keys, true
 }
 
 // sortKeys finds the key and that of STORE. The keys that BY and GET read depend on the elements.

@@ -121,7 +121,7 @@ func (s *Spec) span(args [][]byte, begin int) (first, last, step int, wellFormed
 		count := args[begin+s.find[0]]
 		n, ok := syntax.ParseInt(count)
 		first = begin + s.find[1]
-		return first, first + max(0, min(atoi(count), len(args))) - 1, s.find[2], ok && n >= 0
+		return first, first + (max(0, min(atoi(count), len(args)))-1)*s.find[2], s.find[2], ok && n >= 0
 	case s.find[0] >= 0:
 		return begin, begin + s.find[0], s.find[1], true
 	case s.find[2] == 0:
@@ -160,7 +160,7 @@ func specialKeys(name string) special {
 func (s special) appendKeys(keys []Key, args [][]byte) []Key {
 	switch s {
 	case specialSet:
-		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return is(arg, "get") }) {
+		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return is(arg, "get") }) || SetCompares(args) {
 			return append(keys, Key{1, Read | Write})
 		}
 		return append(keys, Key{1, Write})
@@ -174,6 +174,12 @@ func (s special) appendKeys(keys []Key, args [][]byte) []Key {
 		keys = append(keys, Key{at, Write})
 	}
 	return keys
+}
+
+// SetCompares reports whether a call of SET may have IFEQ or IFNE. Its reply then tells of the value, so unlike in
+// Redis it needs the right to read the key.
+func SetCompares(args [][]byte) bool {
+	return slices.ContainsFunc(args[3:], func(arg []byte) bool { return is(arg, "ifeq") || is(arg, "ifne") })
 }
 
 // sortDestination returns the place of the key after the last STORE, 0 if there is none. Like Redis, it mistakes a destination with the

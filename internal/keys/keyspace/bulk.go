@@ -70,9 +70,13 @@ func (z *ZSet) Fill(names [][]byte, scores []float64) {
 		size += scoreBytes + itemBytes(name)
 		plain = plain && !largestring.Has(scoreBytes+len(name))
 	}
+	space := z.key.space
+	if space.Stopped() {
+		return
+	}
 	if size <= packedMax || !plain {
-		for i, name := range names {
-			z.Put(name, scores[i])
+		for i := 0; i < len(names) && !space.Stopped(); i++ {
+			z.Put(names[i], scores[i])
 		}
 		return
 	}

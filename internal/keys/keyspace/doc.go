@@ -8,6 +8,7 @@
 //  2. If [Space.Missing] names keys, the source did not have them yet. The results do not count. Call
 //     [Space.Undo], load the keys, and run the program again. If [Space.Stopped] is true, they do not count
 //     either, and it would be the same the next time.
+//     Only [Space.Short] passes: other spaces have the memory of its [Budget].
 //     [Space.Unlisted] is the same for the names of all keys.
 //  3. [Space.Take] returns the changes of the program, [Space.Undo] drops them. Further programs see
 //     what those before them have left.

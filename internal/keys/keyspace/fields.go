@@ -102,6 +102,9 @@ func (t *tree) sample(rng *rand.Rand, n int, visit func(element)) {
 
 // draw returns n random elements, in their order. There must be more.
 func (t *tree) draw(rng *rand.Rand, n int) []element {
+	if !t.pages.owner.space.MayBuild(n * elementBytes) {
+		return nil
+	}
 	ranks, drawn := make([]int, 0, max(n, 0)), make([]element, 0, max(n, 0))
 	sample(rng, n, t.count, func(i int) { ranks = append(ranks, i) })
 	slices.Sort(ranks)

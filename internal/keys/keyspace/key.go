@@ -83,9 +83,6 @@ func (k *Key) collection() paged {
 	return k.Stream()
 }
 
-// missingWork is what it costs to ask for a key that is missing, compared with reading a byte.
-const missingWork = 4 << 10
-
 // load reads the key from the source, unless it was read or overwritten before.
 func (k *Key) load() {
 	if k.loaded {
@@ -94,6 +91,10 @@ func (k *Key) load() {
 	}
 	if k.missing {
 		k.space.work += missingWork // so that no program asks for ever
+		return
+	}
+	if k.space.Exhausted() {
+		k.missing, k.space.unread = true, append(k.space.unread, k)
 		return
 	}
 	stored, known, err := k.space.source.Load(k.name)

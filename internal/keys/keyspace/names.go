@@ -58,7 +58,7 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 		if k.isThere() {
 			keys = append(keys, k)
 		}
-		if s.work-missingWork*len(s.missing) > s.workMax() { // its results do not count; see TooMuch
+		if s.Exhausted() {
 			return nil
 		}
 	}

@@ -40,6 +40,9 @@ func (s *parts) join() []byte {
 	space := s.pages.owner.space
 	space.work += s.size
 	space.Handles(s.size)
+	if space.Exhausted() {
+		return nil
+	}
 	value := make([]byte, 0, s.size)
 	for _, number := range s.numbers {
 		k := s.pages.key(number)

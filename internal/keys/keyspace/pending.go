@@ -62,7 +62,7 @@ func (g *Group) Each(of *Consumer, from EntryID, visit func(Pending) bool) {
 				return false
 			}
 		}
-		return left > 0 && !g.stream.key.space.TooMuch()
+		return left > 0 && !g.stream.key.space.Stopped()
 	})
 }
 

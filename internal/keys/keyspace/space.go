@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // Kind is the type of a key's value. The numbers are stored.
@@ -56,10 +55,12 @@ type Space struct {
 	order   []*Key          // by first use
 	changed []*Key          // by the current program
 	missing []*Key          // by the current program
-	work    int
-	largest int // see Largest
-	pages   int // that the source had
+	unread  []*Key          // by the current program, because it was exhausted
+	pages   int             // that the source had
 	err     error
+
+	cost
+	allowance
 
 	largeStrings bool            // see AllowLargeStrings
 	newTexts     map[uint64]bool // IDs of large strings that programs have made: the source has no pages of them
@@ -108,25 +109,8 @@ func (s *Space) Torn() bool { return s.torn }
 
 // Stopped reports whether the program should stop, because its results do not count.
 func (s *Space) Stopped() bool {
-	return s.err != nil || s.torn || s.TooMuch() || s.unlisted != nil || s.denied != nil
+	return s.err != nil || s.torn || s.TooMuch() || s.Short() || s.unlisted != nil || s.denied != nil
 }
-
-// TooMuch reports whether the program has worked on too many bytes of values. Its results do not count then.
-func (s *Space) TooMuch() bool { return s.work > s.workMax() }
-
-// workMax is 256 MiB, and more for the largest value: each time that a command takes, stores or replies it, it counts again.
-func (s *Space) workMax() int { return limits.RequestWorkBytesMax + 8*s.largest }
-
-// Handles notes that the program handles a single value of a size.
-func (s *Space) Handles(bytes int) { s.largest = max(s.largest, min(bytes, limits.ElementBytesMax)) }
-
-// Largest is the size of the largest single value that the program has handled. Limits of its memory leave room for some
-// copies of it, so that whatever was stored can be taken out again.
-func (s *Space) Largest() int { return s.largest }
-
-// Work counts bytes that a command handles besides values that it reads and writes, such as its arguments, or
-// members that it visits again and again.
-func (s *Space) Work(bytes int) { s.work += bytes }
 
 // Select chooses the database of the keys that are named from now on. At first it is 0.
 func (s *Space) Select(db int) { s.db = db }
@@ -147,6 +131,7 @@ func (s *Space) Stored(name []byte) *Key {
 		k = &Key{space: s, name: name}
 		s.keys[string(name)] = k
 		s.order = append(s.order, k)
+		s.built += keyBytes
 	}
 	return k
 }
@@ -244,6 +229,10 @@ func (s *Space) reset() {
 	for _, k := range s.missing {
 		k.missing = false
 	}
-	s.changed, s.published, s.missing, s.unlisted, s.torn, s.work = s.changed[:0], nil, nil, nil, false, 0
-	s.uncounted, s.largest, s.denied = nil, 0, nil
+	for _, k := range s.unread {
+		k.missing = false
+	}
+	s.settle()
+	s.changed, s.published, s.missing, s.unread, s.unlisted, s.torn = s.changed[:0], nil, nil, nil, nil, false
+	s.uncounted, s.denied = nil, nil
 }

@@ -292,7 +292,7 @@ func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) 
 	if s.large != nil {
 		s.entries().visit(from, to, backwards, func(e Entry) bool {
 			s.key.space.Work(len(e.body) + entryWork)
-			return visit(e) && !s.key.space.TooMuch()
+			return visit(e) && !s.key.space.Stopped()
 		})
 		return
 	}
@@ -314,7 +314,7 @@ func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) 
 				continue
 			}
 			s.key.space.Work(len(e.body) + entryWork)
-			if !visit(e) || s.key.space.TooMuch() {
+			if !visit(e) || s.key.space.Stopped() {
 				return
 			}
 		}

@@ -55,6 +55,7 @@ func (t *text) bytes() []byte {
 	if t.all != nil {
 		return t.all
 	}
+	t.key.space.built += t.head.Bytes // zeros have no pages, so nothing else counts them
 	b := t.read(0, t.head.Bytes)
 	if len(t.key.space.missing) == 0 && !t.key.space.Stopped() { // otherwise pages may be missing
 		t.all = b
@@ -71,7 +72,11 @@ func (t *text) part(from, to int) []byte {
 	return t.read(from, to)
 }
 
+// read returns nothing instead of a long part, if the program is exhausted.
 func (t *text) read(from, to int) []byte {
+	if to-from > t.head.PageBytes+8 && t.key.space.Exhausted() {
+		return []byte{}
+	}
 	b := make([]byte, to-from)
 	rest := b
 	for s := range t.head.Spans(from, to) {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"math/bits"
 )
 
 // Encoding of a reply, in the log and between nodes:
@@ -47,12 +48,41 @@ func (r *Reply) Append(to []byte) []byte {
 		}
 		return to
 	}
+	if r.Data != nil {
+		return append(binary.AppendUvarint(to, uint64(r.N)), r.Data...)
+	}
 	to = binary.AppendUvarint(to, uint64(len(r.Elems)))
 	for i := range r.Elems {
 		to = r.Elems[i].Append(to)
 	}
 	return to
 }
+
+// EncodedBytes is how many bytes Append appends.
+func (r *Reply) EncodedBytes() int {
+	switch r.Kind {
+	case KindStatus, KindError, KindText, KindVerbatim, KindBigNumber, KindDecimal:
+		return 1 + numberBytes(uint64(len(r.Text))) + len(r.Text)
+	case KindBulk:
+		return 1 + numberBytes(uint64(len(r.Data))) + len(r.Data)
+	case KindInt, KindBool:
+		return 1 + numberBytes(uint64(r.N<<1^r.N>>63))
+	case KindDouble:
+		return 9
+	case KindNull, KindNullArray:
+		return 1
+	}
+	n := 1 + numberBytes(uint64(r.N)+uint64(len(r.List)+len(r.Elems))) + len(r.Data) // it has one of the three
+	for _, b := range r.List {
+		n += numberBytes(uint64(len(b))+1) + len(b)
+	}
+	for i := range r.Elems {
+		n += r.Elems[i].EncodedBytes()
+	}
+	return n
+}
+
+func numberBytes(n uint64) int { return (bits.Len64(n|1) + 6) / 7 }
 
 func appendBytes[T string | []byte](to []byte, b T) []byte {
 	return append(binary.AppendUvarint(to, uint64(len(b))), b...)
@@ -68,61 +98,99 @@ func Decode(b []byte) (Reply, error) {
 }
 
 func decode(b []byte, depth int) (r Reply, rest []byte, err error) {
-	if len(b) == 0 || Kind(b[0]) >= kinds || depth > depthMax {
-		return r, nil, ErrMalformed
-	}
-	r.Kind, b = Kind(b[0]), b[1:]
-	switch r.Kind {
-	case KindNull, KindNullArray:
-		return r, b, nil
-	case KindInt, KindBool:
-		n, size := binary.Varint(b)
-		if size <= 0 {
-			return r, nil, ErrMalformed
-		}
-		r.N = n
-		return r, b[size:], nil
-	case KindDouble:
-		if len(b) < 8 {
-			return r, nil, ErrMalformed
-		}
-		r.Float = math.Float64frombits(binary.BigEndian.Uint64(b))
-		return r, b[8:], nil
-	}
-	n, size := binary.Uvarint(b)
-	if size <= 0 || n > uint64(len(b)-size) { // each element takes at least one byte
-		return r, nil, ErrMalformed
-	}
-	b = b[size:]
-	switch r.Kind {
-	case KindStatus, KindError, KindText, KindVerbatim, KindBigNumber, KindDecimal:
-		r.Text = string(b[:n])
-		return r, b[n:], nil
-	case KindBulk:
-		r.Data = b[:n:n]
-		return r, b[n:], nil
-	case KindBulks, KindBulkMap, KindBulkSet:
+	r, n, b, err := decodeHead(b, depth)
+	switch {
+	case err != nil:
+	case r.Kind.hasList():
 		r.List = make([][]byte, n)
-		for i := range r.List {
-			length, size := binary.Uvarint(b)
-			if size <= 0 || length > uint64(len(b)-size)+1 {
-				return r, nil, ErrMalformed
-			}
-			b = b[size:]
-			if length > 0 {
-				r.List[i], b = b[:length-1:length-1], b[length-1:]
-			}
+		for i := 0; i < n && err == nil; i++ {
+			r.List[i], b, err = decodeItem(b)
 		}
-		return r, b, nil
+	case r.Kind.hasElems():
+		r.Elems, b, err = decodeElements(b, n, depth)
 	}
-	r.Elems = make([]Reply, 0, min(n, 1024))
+	return r, b, err
+}
+
+func decodeElements(b []byte, n, depth int) (elems []Reply, rest []byte, err error) {
+	elems = make([]Reply, 0, min(n, 1024))
 	for range n {
 		var e Reply
 		e, b, err = decode(b, depth+1)
 		if err != nil {
-			return r, nil, err
+			return nil, nil, err
 		}
-		r.Elems = append(r.Elems, e)
+		elems = append(elems, e)
 	}
-	return r, b, nil
+	return elems, b, nil
+}
+
+// skip returns what follows an encoded reply.
+func skip(b []byte, depth int) (rest []byte, err error) {
+	r, n, b, err := decodeHead(b, depth)
+	for ; n > 0 && err == nil; n-- {
+		if r.Kind.hasList() {
+			_, b, err = decodeItem(b)
+		} else {
+			b, err = skip(b, depth+1)
+		}
+	}
+	return b, err
+}
+
+func (k Kind) hasList() bool { return k == KindBulks || k == KindBulkMap || k == KindBulkSet }
+
+func (k Kind) hasElems() bool {
+	return k == KindArray || k == KindMap || k == KindSet || k == KindPairs || k == KindPairMap
+}
+
+// decodeHead reads a reply without its elements, of which n follow.
+func decodeHead(b []byte, depth int) (r Reply, n int, rest []byte, err error) {
+	if len(b) == 0 || Kind(b[0]) >= kinds || depth > depthMax {
+		return r, 0, nil, ErrMalformed
+	}
+	r.Kind, b = Kind(b[0]), b[1:]
+	switch r.Kind {
+	case KindNull, KindNullArray:
+		return r, 0, b, nil
+	case KindInt, KindBool:
+		number, size := binary.Varint(b)
+		if size <= 0 {
+			return r, 0, nil, ErrMalformed
+		}
+		r.N = number
+		return r, 0, b[size:], nil
+	case KindDouble:
+		if len(b) < 8 {
+			return r, 0, nil, ErrMalformed
+		}
+		r.Float = math.Float64frombits(binary.BigEndian.Uint64(b))
+		return r, 0, b[8:], nil
+	}
+	length, size := binary.Uvarint(b)
+	if size <= 0 || length > uint64(len(b)-size) { // each element takes at least one byte
+		return r, 0, nil, ErrMalformed
+	}
+	n, b = int(length), b[size:]
+	switch r.Kind {
+	case KindStatus, KindError, KindText, KindVerbatim, KindBigNumber, KindDecimal:
+		r.Text = string(b[:n])
+		return r, 0, b[n:], nil
+	case KindBulk:
+		r.Data = b[:n:n]
+		return r, 0, b[n:], nil
+	}
+	return r, n, b, nil
+}
+
+// decodeItem reads an element of a List.
+func decodeItem(b []byte) (item, rest []byte, err error) {
+	length, size := binary.Uvarint(b)
+	if size <= 0 || length > uint64(len(b)-size)+1 {
+		return nil, nil, ErrMalformed
+	}
+	if b = b[size:]; length == 0 {
+		return nil, b, nil
+	}
+	return b[: length-1 : length-1], b[length-1:], nil
 }

@@ -36,10 +36,12 @@ const (
 	kinds
 )
 
-// KindEncoded says that Data is an encoded reply. It is decoded when it is written.
+// KindEncoded says that Data is an encoded reply. It is written without being decoded as a whole.
 const KindEncoded Kind = 255
 
 // Reply is a reply or a part of one. It does not depend on the version of the protocol.
+//
+// An aggregate that a [Builder] has packed has no Elems, but N encoded elements in Data.
 type Reply struct {
 	Kind  Kind
 	N     int64
@@ -134,6 +136,9 @@ func (r *Reply) IsNull() bool { return r.Kind == KindNull || r.Kind == KindNullA
 // Bytes is the approximate size of the reply in memory and on the wire.
 func (r *Reply) Bytes() int {
 	n := 16 + len(r.Text) + len(r.Data)
+	if r.Data != nil {
+		n += 14 * int(r.N) // of a packed aggregate
+	}
 	for _, b := range r.List {
 		n += 16 + len(b)
 	}

@@ -2,9 +2,11 @@ package reply
 
 import (
 	"bytes"
+	"io"
 	"math"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -130,5 +132,40 @@ func TestAppendDouble(t *testing.T) {
 		if got := string(AppendDouble(nil, f)); got != want {
 			t.Errorf("%v is %s, want %s", f, got, want)
 		}
+	}
+}
+
+func TestABuilderMakesTheSameReply(t *testing.T) {
+	for _, kind := range []Kind{KindArray, KindMap, KindSet, KindPairs, KindPairMap} {
+		for _, n := range []int{0, 2, looseMax, looseMax + 2} {
+			var b Builder
+			want := Reply{Kind: kind}
+			for i := range n {
+				b.Add(examples[i%len(examples)].reply)
+				want.Elems = append(want.Elems, examples[i%len(examples)].reply)
+			}
+			got := b.Reply(kind)
+			encoded := want.Append(nil)
+			if !bytes.Equal(got.Append(nil), encoded) || got.EncodedBytes() != len(encoded) ||
+				want.EncodedBytes() != len(encoded) {
+				t.Errorf("%d elements of kind %d are encoded differently", n, kind)
+			}
+			for _, r := range []Reply{got, Encoded(encoded), {Kind: kind, Elems: got.Elements()}} {
+				if written(r, false) != written(want, false) || written(r, true) != written(want, true) {
+					t.Errorf("%d elements of kind %d are written differently", n, kind)
+				}
+			}
+		}
+	}
+}
+
+func TestAnEncodedReplyIsWrittenWithoutMemory(t *testing.T) {
+	long := Array(slices.Repeat([]Reply{Array(Int(1), Bulks([][]byte{nil}))}, 1000)...)
+	r, w := Encoded(long.Append(nil)), Writer{Out: io.Discard}
+	if n := testing.AllocsPerRun(10, func() { w.Reply(&r, false); w.Flush() }); n > 0 {
+		t.Errorf("%v allocations", n)
+	}
+	if got := written(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+Internal) {
+		t.Errorf("a damaged reply is written as %.40q", got)
 	}
 }

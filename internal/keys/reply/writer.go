@@ -53,12 +53,11 @@ func (w *Writer) Reply(r *Reply, resp3 bool) {
 		w.null("$-1\r\n", resp3)
 	case KindNullArray:
 		w.null("*-1\r\n", resp3)
-	case KindBulks:
-		w.bulks('*', len(r.List), r.List, resp3)
-	case KindBulkMap:
-		w.bulkMap(r.List, resp3)
-	case KindBulkSet:
-		w.bulkSet(r.List, resp3)
+	case KindBulks, KindBulkMap, KindBulkSet:
+		w.header(r.Kind, len(r.List), resp3)
+		for _, b := range r.List {
+			w.item(b, resp3)
+		}
 	case KindDouble:
 		w.double(r.Float, resp3)
 	case KindBool:
@@ -72,6 +71,10 @@ func (w *Writer) Reply(r *Reply, resp3 bool) {
 	default:
 		w.aggregate(r, resp3)
 	}
+	w.flushIfFull()
+}
+
+func (w *Writer) flushIfFull() {
 	if len(w.Buf) >= WriteBytesMax {
 		w.Flush()
 	}
@@ -140,12 +143,45 @@ func (w *Writer) double(f float64, resp3 bool) {
 	w.Buf = append(AppendDouble(append(w.Buf, ','), f), '\r', '\n')
 }
 
+// encoded writes an encoded reply piece by piece. Decoded, it could take a hundred times its size.
 func (w *Writer) encoded(b []byte, resp3 bool) {
-	r, err := Decode(b)
-	if err != nil {
-		r = Error(Internal + ": " + err.Error())
+	if rest, err := skip(b, 0); err != nil || len(rest) > 0 {
+		w.line('-', Internal+": "+ErrMalformed.Error())
+		return
 	}
-	w.Reply(&r, resp3)
+	w.next(b, resp3)
+}
+
+// next writes the first reply in b, which is well-formed, and returns what follows it.
+func (w *Writer) next(b []byte, resp3 bool) (rest []byte) {
+	r, n, b, _ := decodeHead(b, 0)
+	switch {
+	case r.Kind.hasElems():
+		return w.packed(r.Kind, n, b, resp3)
+	case r.Kind.hasList():
+		w.header(r.Kind, n, resp3)
+		for range n {
+			var item []byte
+			item, b, _ = decodeItem(b)
+			w.item(item, resp3)
+		}
+	default:
+		w.Reply(&r, resp3)
+	}
+	return b
+}
+
+// packed writes an aggregate of the first n replies in b.
+func (w *Writer) packed(kind Kind, n int, b []byte, resp3 bool) (rest []byte) {
+	pairs := w.header(kind, n, resp3)
+	for i := range n {
+		if pairs && i%2 == 0 {
+			w.number('*', 2)
+		}
+		b = w.next(b, resp3)
+		w.flushIfFull()
+	}
+	return b
 }
 
 func (w *Writer) bool(n int64, resp3 bool) {
@@ -168,47 +204,37 @@ func (w *Writer) digits(mark byte, digits string, resp3 bool) {
 	w.text("", digits)
 }
 
-func (w *Writer) bulkMap(list [][]byte, resp3 bool) {
-	if resp3 {
-		w.bulks('%', len(list)/2, list, resp3)
-		return
+// item writes an element of a List.
+func (w *Writer) item(b []byte, resp3 bool) {
+	if b == nil {
+		w.null("$-1\r\n", resp3)
+	} else {
+		w.bulk(b)
 	}
-	w.bulks('*', len(list), list, resp3)
+	w.flushIfFull()
 }
 
-func (w *Writer) bulkSet(list [][]byte, resp3 bool) {
+// header begins a reply of n elements. pairs says that every two of them are an array of their own.
+func (w *Writer) header(kind Kind, n int, resp3 bool) (pairs bool) {
 	mark := byte('*')
-	if resp3 {
-		mark = '~'
-	}
-	w.bulks(mark, len(list), list, resp3)
-}
-
-func (w *Writer) bulks(mark byte, n int, list [][]byte, resp3 bool) {
-	w.number(mark, int64(n))
-	for _, b := range list {
-		if b == nil {
-			w.null("$-1\r\n", resp3)
-		} else {
-			w.bulk(b)
-		}
-		if len(w.Buf) >= WriteBytesMax {
-			w.Flush()
-		}
-	}
-}
-
-func (w *Writer) aggregate(r *Reply, resp3 bool) {
-	mark, n, pairs := byte('*'), len(r.Elems), false
 	switch {
-	case resp3 && (r.Kind == KindMap || r.Kind == KindPairMap):
+	case resp3 && (kind == KindMap || kind == KindPairMap || kind == KindBulkMap):
 		mark, n = '%', n/2
-	case resp3 && r.Kind == KindSet:
+	case resp3 && (kind == KindSet || kind == KindBulkSet):
 		mark = '~'
-	case resp3 && r.Kind == KindPairs, r.Kind == KindPairMap:
+	case resp3 && kind == KindPairs, kind == KindPairMap:
 		n, pairs = n/2, true
 	}
 	w.number(mark, int64(n))
+	return pairs
+}
+
+func (w *Writer) aggregate(r *Reply, resp3 bool) {
+	if r.Data != nil {
+		w.packed(r.Kind, int(r.N), r.Data, resp3)
+		return
+	}
+	pairs := w.header(r.Kind, len(r.Elems), resp3)
 	for i := range r.Elems {
 		if pairs && i%2 == 0 {
 			w.number('*', 2)

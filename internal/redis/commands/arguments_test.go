@@ -12,7 +12,7 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 	words := strings.Fields(`0 1 -1 2 17 -300 99999999999 9223372036854775807 -9223372036854775808 1.5 -inf u8 i64 #9 1-1 5-* * $ > ~ = - + ( (1 [a none
 		a b ab and not bit nx xx get ex px keepttl persist replace db count match by asc alpha store limit withscores rev byscore bylex weights aggregate
 		left right before rank maxlen minid mkstream entriesread group streams block idle force justid full fromlonlat frommember byradius bybox
-		m idx len overflow sat set incrby string hash list zset stream`)
+		m ifeq ifne ids keepref delref acked idx len overflow sat set incrby string hash list zset stream`)
 	keys := strings.Fields("a b ab string hash list zset stream none")
 	all, here, rng := leaderCommands(), newLocal(), rand.New(rand.NewPCG(1, 2))
 	for n := range 50000 {

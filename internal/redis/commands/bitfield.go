@@ -50,16 +50,18 @@ func runBitField(c *Call) {
 		k.Overwrite(size-1, []byte{0})
 	}
 	w := bitWindow{key: k}
-	results := make([]reply.Reply, len(ops))
-	for i, op := range ops {
-		n, does := op.run(w.show(&op))
-		results[i] = reply.Int(n)
-		if !does {
-			results[i] = reply.Null()
+	results := c.replies()
+	for _, op := range ops {
+		result := reply.Null()
+		if n, does := op.run(w.show(&op)); does {
+			result = reply.Int(n)
+		}
+		if !results.add(result) {
+			break
 		}
 	}
 	w.store()
-	c.answer(reply.Array(results...))
+	c.answer(results.array())
 }
 
 // bitWindow is a part of a string on which operations work one after another: as much as an operation needs if the string has
@@ -158,7 +160,7 @@ func (c *Call) bitFieldPlace(i int, op *bitFieldOp) {
 		offset, unit = offset[1:], op.bits
 	}
 	op.at = c.bitOffset(offset) * unit
-	if op.at >= 8*readBytesMax || op.kind != bitFieldGet && op.at+op.bits > 8*c.key(1).BytesMax() {
+	if op.at >= 8*readBytesMax {
 		c.fail(errBitOffset)
 	}
 }

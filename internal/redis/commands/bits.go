@@ -53,11 +53,8 @@ func runGetBit(c *Call) {
 
 func runSetBit(c *Call) {
 	at, set := c.bitOffset(c.arg(2)), c.toInt(c.arg(3), errNotBit)
-	switch {
-	case set&^1 != 0:
+	if set&^1 != 0 {
 		c.fail(errNotBit)
-	case at >= 8*c.key(1).BytesMax():
-		c.fail(errBitOffset)
 	}
 	k := c.text(1)
 	if c.failed() {
@@ -247,7 +244,7 @@ func runBitOp(c *Call) {
 		return
 	}
 	c.Space.Work(size * len(values)) // the same key may come again and again
-	if !c.Space.TooMuch() {
+	if !c.Space.Stopped() {
 		c.write(c.key(2), combineBits(values, size, flip, op), 0)
 	}
 }

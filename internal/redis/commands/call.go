@@ -37,7 +37,6 @@ const (
 	errNotFloat    = "ERR value is not a valid float"
 	errWrongType   = "WRONGTYPE Operation against a key holding the wrong kind of value"
 	errOverflow    = "ERR increment or decrement would overflow"
-	errTooLarge    = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 	errNoSuchKey   = catalog.ErrNoSuchKey
 	errOutOfRange  = "ERR value is out of range"
 	errNotPositive = "ERR value is out of range, must be positive"

@@ -78,6 +78,8 @@ func Run(env *Env, args [][]byte) reply.Reply {
 	call := Call{Env: env, command: c, args: args}
 	functions[c.ID](&call)
 	env.Space.Work(call.reply.Bytes()) // transactions and scripts keep all replies
-	env.Space.Handles(len(call.reply.Data))
+	if call.reply.Kind == reply.KindBulk {
+		env.Space.Handles(len(call.reply.Data))
+	}
 	return call.reply
 }

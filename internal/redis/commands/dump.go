@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"math"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -22,12 +23,14 @@ func runDump(c *Call) {
 	if k.Kind() == keyspace.KindEtcd {
 		c.fail(reply.Unsupported + "DUMP has no format for a virtual etcd: use etcdctl snapshot save")
 	} else if k.Exists() {
-		c.answer(reply.Bulk(rdb.Encode(valueOf(k))))
+		if v := valueOf(c.Space, k); !c.Space.Stopped() {
+			c.answer(reply.Bulk(rdb.Encode(v)))
+		}
 	}
 }
 
 // valueOf returns the value of a key that exists.
-func valueOf(k *keyspace.Key) rdb.Value {
+func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	v := rdb.Value{Kind: k.Kind()}
 	add := func(item []byte) bool { v.Items = append(v.Items, item); return true }
 	switch v.Kind {
@@ -51,7 +54,7 @@ func valueOf(k *keyspace.Key) rdb.Value {
 			return add(member)
 		})
 	case keyspace.KindStream:
-		v.Stream = streamOf(k.Stream())
+		v.Stream = streamOf(space, k.Stream())
 	}
 	return v
 }
@@ -71,13 +74,13 @@ func runRestore(c *Call) {
 	case expires < 0:
 		c.fail("ERR Invalid TTL value, must be >= 0")
 	case expires > 0 && !o.at:
-		expires += c.Space.Now()
+		expires = min(expires, math.MaxInt64-c.Space.Now()) + c.Space.Now()
 	}
 	most := restoreBytesMax
 	if rdb.IsString(c.arg(3)) {
 		most = max(most, k.BytesMax())
 	}
-	v, fault := rdb.Decode(c.arg(3), most)
+	v, fault := rdb.Decode(c.arg(3), rdb.Limits{Bytes: most, MayBuild: c.Space.MayBuild})
 	if fault != "" {
 		c.fail(fault)
 	}
@@ -88,7 +91,7 @@ func runRestore(c *Call) {
 		return
 	}
 	k.Delete()
-	setValue(k, v)
+	c.setValue(k, v)
 	k.Expire(expires)
 	c.answer(reply.OK())
 }
@@ -123,43 +126,41 @@ func (o *restoreOptions) parse(c *Call) {
 }
 
 // setValue gives a key that does not exist a value.
-func setValue(k *keyspace.Key, v rdb.Value) {
+func (c *Call) setValue(k *keyspace.Key, v rdb.Value) {
 	switch v.Kind {
 	case keyspace.String:
 		k.SetBytes(v.Items[0], 0)
 	case keyspace.KindList:
 		l := k.List()
-		for _, item := range v.Items {
-			l.Insert(l.Len(), item)
+		for i := 0; i < len(v.Items) && !c.Space.Stopped(); i++ {
+			l.Insert(l.Len(), v.Items[i])
 		}
 	case keyspace.KindSet:
 		s := k.Set()
-		for _, member := range v.Items {
-			s.Add(member)
+		for i := 0; i < len(v.Items) && !c.Space.Stopped(); i++ {
+			s.Add(v.Items[i])
 		}
 	case keyspace.KindHash:
 		h := k.Hash()
-		for i := 0; i < len(v.Items); i += 2 {
+		for i := 0; i < len(v.Items) && !c.Space.Stopped(); i += 2 {
 			h.Put(v.Items[i], v.Items[i+1])
 		}
-		for i, at := range v.Expiries {
-			h.Expire(v.Items[2*i], at)
+		for i := 0; i < len(v.Expiries) && !c.Space.Stopped(); i++ {
+			h.Expire(v.Items[2*i], v.Expiries[i])
 		}
 	case keyspace.KindZSet:
-		z := k.ZSet()
-		for i, member := range v.Items {
-			z.Put(member, v.Scores[i])
-		}
+		k.ZSet().Fill(v.Items, v.Scores)
 	case keyspace.KindStream:
 		setStream(k.Stream(), v.Stream)
 	}
 }
 
-func streamOf(s *keyspace.Stream) *rdb.Stream {
+func streamOf(space *keyspace.Space, s *keyspace.Stream) *rdb.Stream {
 	v := &rdb.Stream{StreamCounters: s.StreamCounters}
 	s.Each(keyspace.EntryID{}, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
-		v.Entries = append(v.Entries, rdb.Entry{ID: e.ID, Fields: e.Fields()})
-		return true
+		fields := e.Fields()
+		v.Entries = append(v.Entries, rdb.Entry{ID: e.ID, Fields: fields})
+		return space.MayBuild(argBytes * cap(fields))
 	})
 	for _, g := range s.Groups() {
 		v.Groups = append(v.Groups, g.Value())

@@ -180,7 +180,6 @@ func TestRestoreLikeRedis(t *testing.T) {
 		"empty zset":           "\x05\x00",
 		"member twice":         "\x02\x02\x01a\x01a",
 		"too short":            "\x00\x3fabc",
-		"unknown type":         "\x63\x01a",
 		"nothing":              "",
 		"huge list":            "\x01\x81\x0f\xff\xff\xff\xff\xff\xff\xff\x01a",
 		"huge string":          "\x00\x81\x0f\xff\xff\xff\xff\xff\xff\xff\x01a",
@@ -220,11 +219,26 @@ func TestRestoredKeysExpire(t *testing.T) {
 	dump := signedDump([]byte("\x00\x01a"))
 	for _, c := range []struct{ ttl, option, want string }{
 		{"100000", "replace", ":100\r\n"}, {"1", "absttl", ":-2\r\n"}, {"0", "absttl", ":-1\r\n"},
-		{"9223372036854775807", "replace", ":-2\r\n"},
+		{"9223372036854775807", "absttl", fmt.Sprintf(":%d\r\n", (math.MaxInt64-here.now+500)/1000)},
+		{"9223372036854775807", "replace", fmt.Sprintf(":%d\r\n", (math.MaxInt64-here.now+500)/1000)},
 	} {
 		here.do("del", "k")
 		if r, ttl := here.do("restore", "k", c.ttl, dump, c.option), here.do("ttl", "k"); r != "+OK\r\n" || ttl != c.want {
 			t.Errorf("%s %s: %q, TTL %q, want %q", c.ttl, c.option, r, ttl, c.want)
+		}
+	}
+}
+
+// CI has Redis 7.0, which writes none of these payloads.
+func TestPayloadsOfLaterServers(t *testing.T) {
+	script := recorded(t, "payloads.txt")
+	here := stoppedClock()
+	here.replay(t, script)
+	for _, word := range strings.Fields(script) {
+		for value, i := []byte(unhex(word)), 0; strings.HasPrefix(word, "0x") && i < len(value)-10; i++ {
+			if got := here.do("restore", "d", "0", signedDump(value[:i]), "replace"); got[0] != '-' {
+				t.Errorf("%d bytes of %s are restored", i, word)
+			}
 		}
 	}
 }

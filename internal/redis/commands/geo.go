@@ -105,14 +105,13 @@ func runGeoHash(c *Call) {
 
 // eachPosition answers something about the position of each member, or null if the member does not exist.
 func (c *Call) eachPosition(null reply.Reply, about func(position) reply.Reply) {
-	z, replies := c.zset(1), make([]reply.Reply, len(c.args)-2)
-	for i := range replies {
-		replies[i] = null
-		if score, there := z.Score(c.arg(2 + i)); there {
-			replies[i] = about(positionOf(score))
+	z := c.zset(1)
+	c.answerEach(c.args[2:], func(member []byte) reply.Reply {
+		if score, there := z.Score(member); there {
+			return about(positionOf(score))
 		}
-	}
-	c.answer(reply.Array(replies...))
+		return null
+	})
 }
 
 func coordinates(p position) reply.Reply {

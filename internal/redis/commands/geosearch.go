@@ -31,6 +31,9 @@ type geoFound struct {
 	score, distance float64
 }
 
+// geoStoredBytes is the memory that it takes to store a member that was found.
+const geoStoredBytes = 128
+
 func runGeoSearch(c *Call) {
 	s := geoSearch{source: 1, unit: 1}
 	if c.command.Name == "geosearchstore" {
@@ -47,7 +50,11 @@ func runGeoSearch(c *Call) {
 		found = s.find(z)
 	}
 	if s.store == 0 {
-		c.answer(s.reply(found))
+		c.answer(s.reply(c.replies(), found))
+		return
+	}
+	if !c.Space.MayBuild(len(found) * geoStoredBytes) {
+		c.answerInt(0)
 		return
 	}
 	members, seen := new(zmembers), make(map[string]bool)
@@ -225,9 +232,8 @@ func (s *geoSearch) find(z *keyspace.ZSet) (found []geoFound) {
 	return found
 }
 
-func (s *geoSearch) reply(found []geoFound) reply.Reply {
-	replies := make([]reply.Reply, len(found))
-	for i, f := range found {
+func (s *geoSearch) reply(to *replies, found []geoFound) reply.Reply {
+	for _, f := range found {
 		about := []reply.Reply{reply.Bulk(f.member)}
 		if s.withDist {
 			about = append(about, reply.Text(fourDigits(f.distance/s.unit)))
@@ -238,10 +244,13 @@ func (s *geoSearch) reply(found []geoFound) reply.Reply {
 		if s.withCoord {
 			about = append(about, coordinates(positionOf(f.score)))
 		}
-		replies[i] = about[0]
+		r := about[0]
 		if len(about) > 1 {
-			replies[i] = reply.Array(about...)
+			r = reply.Array(about...)
+		}
+		if !to.add(r) {
+			break
 		}
 	}
-	return reply.Array(replies...)
+	return to.array()
 }

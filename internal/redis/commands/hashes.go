@@ -136,25 +136,26 @@ func runHRandField(c *Call) {
 	}
 	n, withValues := c.randomCount("withvalues")
 	h := c.hash(1)
-	found := []reply.Reply{}
+	found := c.replies()
 	add := func(name, value []byte) {
-		found = append(found, reply.Bulk(name))
+		found.add(reply.Bulk(name))
 		if withValues {
-			found = append(found, reply.Bulk(value))
+			found.add(reply.Bulk(value))
 		}
 	}
 	if n >= 0 {
 		h.Sample(c.Random, n, add)
 	}
-	for ; n < 0 && h.Len() > 0 && !c.Space.Stopped(); n++ { // fields may come again
+	c.repeat(n, h.Len(), func() (bytes int) {
 		h.Sample(c.Random, 1, func(name, value []byte) {
 			add(name, value)
-			c.Space.Work(repeatBytes + len(name) + len(value))
+			bytes = len(name) + len(value)
 		})
-	}
-	c.answer(reply.Array(found...))
+		return bytes
+	})
+	c.answer(found.array())
 	if withValues {
-		c.answer(reply.Pairs(found...))
+		c.answer(found.Reply(reply.KindPairs))
 	}
 }
 

@@ -142,14 +142,12 @@ func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i 
 
 // answerFields replies a number for each field, fieldAbsent for those that do not exist.
 func (c *Call) answerFields(h *keyspace.Hash, names [][]byte, number func(name []byte) int64) {
-	numbers := make([]reply.Reply, len(names))
-	for i, name := range names {
-		numbers[i] = reply.Int(fieldAbsent)
+	c.answerEach(names, func(name []byte) reply.Reply {
 		if _, there := h.Get(name); there {
-			numbers[i] = reply.Int(number(name))
+			return reply.Int(number(name))
 		}
-	}
-	c.answer(reply.Array(numbers...))
+		return reply.Int(fieldAbsent)
+	})
 }
 
 // answerValues replies the value of each field, and then changes the field if it exists.

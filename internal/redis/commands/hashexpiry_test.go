@@ -53,8 +53,8 @@ func unhex(word string) string {
 	return word
 }
 
-func recordedHashExpiry(t *testing.T) string {
-	script, err := os.ReadFile("testdata/hashexpiry.txt")
+func recorded(t *testing.T, name string) string {
+	script, err := os.ReadFile("testdata/" + name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,14 +63,14 @@ func recordedHashExpiry(t *testing.T) string {
 
 // CI has Redis 7.0, which lacks these commands.
 func TestHashExpiryAsRecorded(t *testing.T) {
-	stoppedClock().replay(t, recordedHashExpiry(t))
+	stoppedClock().replay(t, recorded(t, "hashexpiry.txt"))
 	inPages(t)
-	stoppedClock().replay(t, recordedHashExpiry(t))
+	stoppedClock().replay(t, recorded(t, "hashexpiry.txt"))
 }
 
 func TestDamagedDumpsOfFieldsThatExpire(t *testing.T) {
 	here := stoppedClock()
-	for _, word := range strings.Fields(recordedHashExpiry(t)) {
+	for _, word := range strings.Fields(recorded(t, "hashexpiry.txt")) {
 		if !strings.HasPrefix(word, "0x") {
 			continue
 		}

@@ -9,11 +9,11 @@ import (
 
 // answerHelp replies what the HELP subcommand of a command does: text, with the lines that all have.
 func (c *Call) answerHelp(text string) {
-	lines := []reply.Reply{reply.Status(c.container() + " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")}
+	lines := []reply.Reply{reply.Status(c.container() + " <subcommand> [<argument> ...]")}
 	for line := range strings.SplitSeq(text, "\n") {
 		lines = append(lines, reply.Status(line))
 	}
-	c.answer(reply.Array(append(lines, reply.Status("HELP"), reply.Status("    Prints this help."))...))
+	c.answer(reply.Array(append(lines, reply.Status("HELP"), reply.Status("    Show this list."))...))
 }
 
 // container is the name of the command that has this subcommand, in upper case.

@@ -157,7 +157,6 @@ func TestTTLRounds(t *testing.T) {
 func TestObjectLikeRedis(t *testing.T) {
 	likeRedis(t, `
 		object
-		object help
 		object help me
 		object other
 		object encoding

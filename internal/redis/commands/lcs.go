@@ -25,6 +25,10 @@ func runLCS(c *Call) {
 		return
 	}
 	c.Space.Work(len(a) * len(b) / 8)
+	if !c.Space.MayBuild(4 * len(b)) {
+		c.answerInt(0)
+		return
+	}
 	table := newLCSTable(a, b)
 	switch {
 	case o.indexes:

@@ -50,7 +50,7 @@ func pop(l *keyspace.List, from end, n int) [][]byte {
 	if n == 0 {
 		return [][]byte{}
 	}
-	items := make([][]byte, 0, n)
+	items := make([][]byte, 0, roomFor(n))
 	first, start := 0, 0
 	if from == tail {
 		first, start = l.Len()-n, l.Len()-1

@@ -20,25 +20,25 @@ func runLPos(c *Call) {
 	if rank < 0 {
 		from, rank = l.Len()-1, -rank
 	}
-	var found []reply.Reply
+	found := c.replies()
 	looked, matches := int64(0), int64(0)
 	l.Each(from, options.rank < 0, func(i int, item []byte) bool {
 		if bytes.Equal(item, c.arg(2)) {
 			matches++
 			if matches >= rank {
-				found = append(found, reply.Int(int64(i)))
+				found.add(reply.Int(int64(i)))
 			}
 		}
 		looked++
-		return looked != options.looks && (options.count == 0 || int64(len(found)) < options.count)
+		return looked != options.looks && found.lacks(options.count)
 	})
 	switch {
 	case options.counted:
-		c.answer(reply.Array(found...))
-	case len(found) == 0:
+		c.answer(found.array())
+	case found.Len() == 0:
 		c.answer(reply.Null())
 	default:
-		c.answer(found[0])
+		c.answer(found.array().Elems[0])
 	}
 }
 

@@ -20,17 +20,13 @@ func objectFamily() family {
 
 func runObjectHelp(c *Call) {
 	c.answerHelp(`ENCODING <key>
-    Return the kind of internal representation used in order to store the value
-    associated with a <key>.
+    Name the form in which Redis would hold the value.
 FREQ <key>
-    Return the access frequency index of the <key>. The returned integer is
-    proportional to the logarithm of the recent access frequency of the key.
+    Fails: uses of keys are not counted.
 IDLETIME <key>
-    Return the idle time of the <key>, that is the approximated number of
-    seconds elapsed since the last access to the key.
+    Always 0: uses of keys are not noted.
 REFCOUNT <key>
-    Return the number of references of the value associated with the specified
-    <key>.`)
+    Tell how often Redis would refer to the value.`)
 }
 
 func runObjectFreq(c *Call) {

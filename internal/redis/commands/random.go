@@ -6,7 +6,7 @@ import "math"
 const repeatBytes = 256
 
 // randomCount parses the count of HRANDFIELD or ZRANDMEMBER, and the option behind it. A negative count means
-// that elements may be repeated. The reply must not grow beyond what Space.Stopped allows.
+// that elements may be repeated.
 func (c *Call) randomCount(option string) (n int, with bool) {
 	count := c.intIn(2, -math.MaxInt64, math.MaxInt64)
 	switch {
@@ -16,4 +16,16 @@ func (c *Call) randomCount(option string) (n int, with bool) {
 		c.fail(errOutOfRange)
 	}
 	return int(count), len(c.args) == 4
+}
+
+// repeat calls draw as often as a negative count says, which returns the size of what it has drawn from a collection of
+// some length. A count that is too large is refused before anything is drawn.
+func (c *Call) repeat(count, length int, draw func() (bytes int)) {
+	if count >= 0 || length == 0 {
+		return
+	}
+	c.Space.Work(min(-count, math.MaxInt32) * repeatBytes)
+	for ; count < 0 && !c.Space.Stopped(); count++ {
+		c.Space.Work(draw())
+	}
 }

@@ -36,8 +36,8 @@ func runCombineStore(by combine) func(*Call) {
 		members := by(c.sets(2, len(c.args)))
 		c.key(1).Delete()
 		stored := c.set(1)
-		for _, m := range members {
-			stored.Add(m)
+		for i := 0; i < len(members) && !c.Space.Stopped(); i++ {
+			stored.Add(members[i])
 		}
 		c.answerInt(len(members))
 	}

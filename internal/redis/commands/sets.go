@@ -53,11 +53,8 @@ func (c *Call) count(do func(arg []byte) bool) (n int) {
 func runSIsMember(c *Call) { c.answerBool(c.set(1).Has(c.arg(2))) }
 
 func runSMIsMember(c *Call) {
-	s, found := c.set(1), []reply.Reply(nil)
-	for _, member := range c.args[2:] {
-		found = append(found, reply.Bool(s.Has(member)))
-	}
-	c.answer(reply.Array(found...))
+	s := c.set(1)
+	c.answerEach(c.args[2:], func(member []byte) reply.Reply { return reply.Bool(s.Has(member)) })
 }
 
 func runSCard(c *Call)    { c.answerInt(c.set(1).Len()) }
@@ -104,11 +101,11 @@ func runSRandMember(c *Call) {
 		return
 	}
 	all, picked := membersOf(s), [][]byte(nil)
-	for ; n < 0 && len(all) > 0 && !c.Space.Stopped(); n++ {
+	c.repeat(n, len(all), func() (bytes int) {
 		member := all[c.Random.IntN(len(all))]
 		picked = append(picked, member)
-		c.Space.Work(repeatBytes + len(member))
-	}
+		return len(member)
+	})
 	c.answer(reply.Bulks(picked))
 }
 

@@ -68,14 +68,14 @@ func (c *Call) parseGroupRead(r *groupRead, key int, o *syntax.StreamRead) {
 // deliver gives the next entries of the stream to a consumer.
 func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
 	s, g := r.stream, r.group
-	var entries []reply.Reply
+	entries := c.replies()
 	var ids []keyspace.EntryID
 	last, read := g.LastID, g.Read
 	from, _ := last.Next()
 	s.Each(from, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
-		entries, ids = append(entries, replyEntry(e)), append(ids, e.ID)
+		ids = append(ids, e.ID)
 		last, read = e.ID, readAfter(s, e.ID, read)
-		return o.Count <= 0 || int64(len(entries)) < o.Count
+		return entries.add(replyEntry(e)) && entries.lacks(o.Count)
 	})
 	g.Move(last, read)
 	if !o.NoAck {
@@ -83,7 +83,7 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 			g.Claim(id, consumer, c.Space.Now(), 1)
 		}
 	}
-	return reply.Array(entries...)
+	return entries.array()
 }
 
 // readAgain replies what is pending for a consumer.
@@ -95,17 +95,17 @@ func (c *Call) readAgain(r *groupRead, consumer *keyspace.Consumer, o *syntax.St
 		pending = append(pending, p)
 		return int64(len(pending)) != o.Count
 	})
-	entries := make([]reply.Reply, len(pending))
-	for i, p := range pending {
+	entries := c.replies()
+	for _, p := range pending {
 		e, there := r.stream.Get(p.ID)
 		if !there {
-			entries[i] = reply.Array(reply.Text(p.ID.String()), reply.NullArray())
+			entries.add(reply.Array(reply.Text(p.ID.String()), reply.NullArray()))
 			continue
 		}
 		r.group.Claim(p.ID, consumer, c.Space.Now(), p.Deliveries+1)
-		entries[i] = replyEntry(e)
+		entries.add(replyEntry(e))
 	}
-	return reply.Array(entries...)
+	return entries.array()
 }
 
 // unknownRead says that it is not known how many entries a group has read.
@@ -156,20 +156,16 @@ func groupFamily() family {
 }
 
 func runXGroupHelp(c *Call) {
-	c.answerHelp(`CREATE <key> <groupname> <id|$> [option]
-    Create a new consumer group. Options are:
-    * MKSTREAM
-      Create the empty stream if it does not exist.
-    * ENTRIESREAD entries_read
-      Set the group's entries_read counter (internal use).
-CREATECONSUMER <key> <groupname> <consumer>
-    Create a new consumer in the specified group.
-DELCONSUMER <key> <groupname> <consumer>
-    Remove the specified consumer.
-DESTROY <key> <groupname>
-    Remove the specified group.
-SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]
-    Set the current group ID and entries_read counter.`)
+	c.answerHelp(`CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]
+    Add a group that reads on behind an ID. MKSTREAM also makes the stream.
+CREATECONSUMER <key> <group> <consumer>
+    Add a consumer to a group.
+DELCONSUMER <key> <group> <consumer>
+    Delete a consumer. Its entries are no longer pending.
+DESTROY <key> <group>
+    Delete a group.
+SETID <key> <group> <id|$> [ENTRIESREAD <count>]
+    Make a group read on behind an ID. <count> is how many entries lie before.`)
 }
 
 // groupOptions are the options of XGROUP CREATE and SETID.

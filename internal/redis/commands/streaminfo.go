@@ -17,12 +17,12 @@ func infoFamily() family {
 }
 
 func runXInfoHelp(c *Call) {
-	c.answerHelp(`CONSUMERS <key> <groupname>
-    Show consumers of <groupname>.
+	c.answerHelp(`CONSUMERS <key> <group>
+    List a group's consumers, each with its pending entries and idle time.
 GROUPS <key>
-    Show the stream consumer groups.
-STREAM <key> [FULL [COUNT <count>]
-    Show information about the stream.`)
+    List the groups, each with how far it has read.
+STREAM <key> [FULL [COUNT <count>]]
+    Describe a stream. FULL adds entries and groups, up to <count> of each list.`)
 }
 
 // existingStream returns the stream that argument 2 names, which must exist.
@@ -85,35 +85,35 @@ func runXInfoFull(c *Call) {
 	}
 	s, groups := c.existingStream(), []reply.Reply(nil)
 	for _, g := range s.Groups() {
-		groups = append(groups, describeGroup(s, g, count))
+		groups = append(groups, c.describeGroup(s, g, count))
 	}
 	c.answer(reply.Map(append(describeStream(s),
-		reply.Text("entries"), entriesBetween(s, keyspace.EntryID{}, keyspace.MaxEntryID, false, count),
+		reply.Text("entries"), c.entriesBetween(s, keyspace.EntryID{}, keyspace.MaxEntryID, false, count),
 		reply.Text("groups"), reply.Array(groups...),
 	)...))
 }
 
 // describeGroup is a group. At most count pending entries are shown, and as many of each consumer; all if
 // count is 0.
-func describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64) reply.Reply {
-	var pending []reply.Reply
-	pendingOf := make(map[*keyspace.Consumer][]reply.Reply)
+func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64) reply.Reply {
+	pending, pendingOf := c.replies(), make(map[*keyspace.Consumer]*replies)
 	if count == 0 {
 		count = math.MaxInt64
 	}
 	left := int64(0) // the first ones of each consumer, among which are the first ones of all
 	for _, m := range g.Consumers {
 		left += min(int64(m.Pending), count)
+		pendingOf[m] = c.replies()
 	}
 	g.Each(nil, keyspace.EntryID{}, func(p keyspace.Pending) bool {
 		own := pendingOf[p.Consumer]
-		if int64(len(own)) == count {
+		if own == nil || !own.lacks(count) {
 			return true
 		}
 		id, delivered, deliveries := reply.Text(p.ID.String()), reply.Int(p.Delivered), reply.Int(int64(p.Deliveries))
-		pendingOf[p.Consumer] = append(own, reply.Array(id, delivered, deliveries))
-		if int64(len(pending)) < count {
-			pending = append(pending, reply.Array(id, reply.Bulk(p.Consumer.Name), delivered, deliveries))
+		own.add(reply.Array(id, delivered, deliveries))
+		if pending.lacks(count) {
+			pending.add(reply.Array(id, reply.Bulk(p.Consumer.Name), delivered, deliveries))
 		}
 		left--
 		return left > 0
@@ -124,7 +124,7 @@ func describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64) reply.Rep
 			reply.Text("name"), reply.Bulk(m.Name),
 			reply.Text("seen-time"), reply.Int(m.Seen),
 			reply.Text("pel-count"), reply.Int(int64(m.Pending)),
-			reply.Text("pending"), reply.Array(pendingOf[m]...),
+			reply.Text("pending"), pendingOf[m].array(),
 		))
 	}
 	return reply.Map(
@@ -133,7 +133,7 @@ func describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64) reply.Rep
 		reply.Text("entries-read"), replyRead(g.Read),
 		reply.Text("lag"), replyLag(s, g),
 		reply.Text("pel-count"), reply.Int(int64(g.Pending())),
-		reply.Text("pending"), reply.Array(pending...),
+		reply.Text("pending"), pending.array(),
 		reply.Text("consumers"), reply.Array(consumers...),
 	)
 }

@@ -77,7 +77,7 @@ func pendingSummary(g *keyspace.Group) reply.Reply {
 }
 
 func (c *Call) pendingEntries(g *keyspace.Group, r *pendingRange) reply.Reply {
-	var entries []reply.Reply
+	entries := c.replies()
 	var of *keyspace.Consumer
 	if r.consumer != nil {
 		of = g.Consumer(r.consumer)
@@ -86,17 +86,17 @@ func (c *Call) pendingEntries(g *keyspace.Group, r *pendingRange) reply.Reply {
 		}
 	}
 	g.Each(of, r.from, func(p keyspace.Pending) bool {
-		if p.ID.Compare(r.to) > 0 || int64(len(entries)) >= r.count {
+		if p.ID.Compare(r.to) > 0 || int64(entries.Len()) >= r.count {
 			return false
 		}
 		idle := c.Space.Now() - p.Delivered
 		if r.idle == 0 || idle >= r.idle {
-			entries = append(entries, reply.Array(reply.Text(p.ID.String()), reply.Bulk(p.Consumer.Name),
+			entries.add(reply.Array(reply.Text(p.ID.String()), reply.Bulk(p.Consumer.Name),
 				reply.Int(max(idle, 0)), reply.Int(int64(p.Deliveries))))
 		}
 		return true
 	})
-	return reply.Array(entries...)
+	return entries.array()
 }
 
 // claimOptions are the options of XCLAIM.
@@ -128,7 +128,7 @@ func runXClaim(c *Call) {
 		}
 	}
 	g.Remove(gone)
-	var claimed []reply.Reply
+	claimed := c.replies()
 	for _, id := range there {
 		p, pending := g.Find(id)
 		switch {
@@ -138,9 +138,9 @@ func runXClaim(c *Call) {
 			p.Deliveries = 1
 		}
 		g.Claim(id, g.AddConsumer(c.arg(3)), o.delivered, o.deliveries(&p))
-		claimed = append(claimed, claimedEntry(s, id, o.justID))
+		claimed.add(claimedEntry(s, id, o.justID))
 	}
-	c.answer(reply.Array(claimed...))
+	c.answer(claimed.array())
 }
 
 // deliveries is how often a claimed entry was delivered.
@@ -250,16 +250,16 @@ func runXAutoClaim(c *Call) {
 		return
 	}
 	idle, gone, next := o.find(s, g, c.Space.Now())
-	var claimed []reply.Reply
+	claimed := c.replies()
 	for _, p := range idle {
 		if !o.justID {
 			p.Deliveries++
 		}
 		g.Claim(p.ID, g.AddConsumer(c.arg(3)), c.Space.Now(), p.Deliveries)
-		claimed = append(claimed, claimedEntry(s, p.ID, o.justID))
+		claimed.add(claimedEntry(s, p.ID, o.justID))
 	}
 	g.Remove(gone)
-	c.answer(reply.Array(reply.Text(next.String()), reply.Array(claimed...), replyIDs(gone)))
+	c.answer(reply.Array(reply.Text(next.String()), claimed.array(), c.replyIDs(gone)))
 }
 
 // find returns the pending entries to claim, those that the stream no longer has, and where the next command goes on.
@@ -282,10 +282,10 @@ func (o *autoClaimOptions) find(s *keyspace.Stream, g *keyspace.Group, now int64
 	return idle, gone, next
 }
 
-func replyIDs(ids []keyspace.EntryID) reply.Reply {
-	list := make([]reply.Reply, len(ids))
-	for i, id := range ids {
-		list[i] = reply.Text(id.String())
+func (c *Call) replyIDs(ids []keyspace.EntryID) reply.Reply {
+	list := c.replies()
+	for _, id := range ids {
+		list.add(reply.Text(id.String()))
 	}
-	return reply.Array(list...)
+	return list.array()
 }

@@ -22,18 +22,17 @@ func (c *Call) streamRange(first, final int, backwards bool) {
 	if s := c.stream(1); count == 0 && c.key(1).Exists() {
 		c.answer(reply.NullArray())
 	} else {
-		c.answer(entriesBetween(s, from, to, backwards, count))
+		c.answer(c.entriesBetween(s, from, to, backwards, count))
 	}
 }
 
 // entriesBetween is the reply with at most count entries, all if count is not positive.
-func entriesBetween(s *keyspace.Stream, from, to keyspace.EntryID, backwards bool, count int64) reply.Reply {
-	var entries []reply.Reply
+func (c *Call) entriesBetween(s *keyspace.Stream, from, to keyspace.EntryID, backwards bool, count int64) reply.Reply {
+	entries := c.replies()
 	s.Each(from, to, backwards, func(e keyspace.Entry) bool {
-		entries = append(entries, replyEntry(e))
-		return count <= 0 || int64(len(entries)) < count
+		return entries.add(replyEntry(e)) && entries.lacks(count)
 	})
-	return reply.Array(entries...)
+	return entries.array()
 }
 
 // BlocksStreams returns the error of a script that reads streams with BLOCK, "" if this is no such call.
@@ -76,7 +75,8 @@ func runXRead(c *Call) {
 	for i, key := range o.Keys() {
 		if s := c.stream(key); s.TopID().Compare(after[i]) > 0 {
 			from, _ := after[i].Next()
-			streams = append(streams, reply.Bulk(c.arg(key)), entriesBetween(s, from, keyspace.MaxEntryID, false, o.Count))
+			entries := c.entriesBetween(s, from, keyspace.MaxEntryID, false, o.Count)
+			streams = append(streams, reply.Bulk(c.arg(key)), entries)
 		}
 	}
 	c.answerStreams(streams)

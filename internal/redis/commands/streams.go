@@ -16,6 +16,8 @@ func streamFamily() family {
 		"xrange":     runXRange,
 		"xrevrange":  runXRevRange,
 		"xdel":       runXDel,
+		"xdelex":     runXDelEx,
+		"xackdel":    runXAckDel,
 		"xtrim":      runXTrim,
 		"xsetid":     runXSetID,
 		"xack":       runXAck,

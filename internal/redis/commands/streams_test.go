@@ -306,7 +306,6 @@ func TestXReadLikeRedis(t *testing.T) {
 
 func TestStreamGroupsLikeRedis(t *testing.T) {
 	streamsLikeRedis(t, `
-		xgroup help
 		xgroup foo
 		xgroup
 		xgroup create s g
@@ -401,7 +400,6 @@ func TestStreamGroupsLikeRedis(t *testing.T) {
 		xinfo stream s full count
 		xinfo stream s full foo 1
 		xinfo stream s full count 1 1
-		xinfo help
 		xinfo foo
 		xinfo`)
 }
@@ -601,4 +599,11 @@ func (g streamWords) command() []string {
 		"xinfo consumers "+k+" "+grp,
 	)
 	return strings.Fields(line)
+}
+
+// CI has Redis 7.0, which lacks SET IFEQ, MSETEX, XDELEX, XACKDEL, and their options of XTRIM.
+func TestConditionsAsRecorded(t *testing.T) {
+	stoppedClock().replay(t, recorded(t, "conditions.txt"))
+	inPages(t)
+	stoppedClock().replay(t, recorded(t, "conditions.txt"))
 }

@@ -14,6 +14,7 @@ type trimming struct {
 	minID keyspace.EntryID // older entries go
 	whole bool             // only whole blocks go
 	limit int64            // how many entries may go, 0 for any number
+	refs  references
 }
 
 type trimKind uint8
@@ -36,7 +37,47 @@ func (t *trimming) run(s *keyspace.Stream) int {
 	case trimID:
 		excess = s.Before(t.minID)
 	}
-	return s.Trim(excess, t.whole, int(min(t.limit, math.MaxInt32)))
+	limit := int(min(t.limit, math.MaxInt32))
+	if t.refs == keepReferences || t.refs == unsaid || len(s.Groups()) == 0 {
+		return s.Trim(excess, t.whole, limit)
+	}
+	if limit > 0 {
+		excess = min(excess, limit)
+	}
+	ids := t.oldest(s, excess)
+	if t.refs == deleteReferences {
+		forget(s, ids)
+		return s.Trim(len(ids), false, 0)
+	}
+	counters := s.StreamCounters
+	for _, id := range ids {
+		s.Delete(id)
+	}
+	if len(ids) > 0 {
+		s.SetCounters(counters) // trimming does not count as deleting
+	}
+	return len(ids)
+}
+
+// oldest returns the IDs of up to n entries that may go.
+func (t *trimming) oldest(s *keyspace.Stream, n int) (ids []keyspace.EntryID) {
+	if n <= 0 {
+		return nil
+	}
+	last := keyspace.MaxEntryID
+	if t.refs == onlyAcknowledged {
+		last = deliveredToAll(s)
+	}
+	s.Each(keyspace.EntryID{}, last, false, func(e keyspace.Entry) bool {
+		if t.kind == trimID && e.ID.Compare(t.minID) >= 0 {
+			return false
+		}
+		if t.refs != onlyAcknowledged || !isNeeded(s, e.ID) {
+			ids = append(ids, e.ID)
+		}
+		return len(ids) < n
+	})
+	return ids
 }
 
 // addOptions are the options of XADD.
@@ -107,7 +148,10 @@ func (c *Call) trimOptions() (t trimming) {
 // those of trimming.
 func (c *Call) trimOption(i int, t *trimming, limited *bool) (used int) {
 	last := len(c.args) - 1
-	switch {
+	switch refs := c.references(i); {
+	case refs != unsaid && t.refs == unsaid:
+		t.refs = refs
+		return 1
 	case i == last:
 		return 0
 	case c.is(i, "limit"):

@@ -1,6 +1,9 @@
 package commands
 
 import (
+	"fmt"
+	"math"
+
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
@@ -15,6 +18,7 @@ func stringFamily() family {
 		"mget":        runMGet,
 		"mset":        runMSet,
 		"msetnx":      runMSetNX,
+		"msetex":      runMSetEx,
 		"setnx":       runSetNX,
 		"setex":       runSetEx,
 		"psetex":      runSetEx,
@@ -55,7 +59,7 @@ func (c *Call) write(k *keyspace.Key, value []byte, expires int64) {
 // checkSize fails if a key cannot have a string of that size.
 func (c *Call) checkSize(k *keyspace.Key, size int) {
 	if size > k.BytesMax() {
-		c.fail(errTooLarge)
+		c.fail(fmt.Sprintf("%sthe string would have more than %d MiB", reply.Unsupported, k.BytesMax()>>20))
 	}
 }
 
@@ -85,7 +89,7 @@ func runStrlen(c *Call) { c.answerInt(c.text(1).Size()) }
 
 // runSet does not look at the key unless an option needs it. Then the write has no condition.
 func runSet(c *Call) {
-	o := c.valueOptions(3)
+	o := c.valueOptions(3, setOptions)
 	expires := int64(0)
 	if o.time != 0 {
 		expires = c.expiry(o.time, o.timing)
@@ -96,8 +100,11 @@ func runSet(c *Call) {
 		k = c.text(1)
 		c.answerValue(k.Bytes())
 	}
+	if o.compare != 0 {
+		k = c.text(1)
+	}
 	switch {
-	case o.absent && k.Exists(), o.present && !k.Exists():
+	case !o.allow(k), o.compare != 0 && hasValue(k, c.arg(o.compare)) == o.differs:
 		if !o.get {
 			c.answer(reply.Null())
 		}
@@ -108,9 +115,15 @@ func runSet(c *Call) {
 	c.write(k, c.arg(2), expires)
 }
 
-// valueOptions are the options of SET and GETEX.
+func hasValue(k *keyspace.Key, value []byte) bool {
+	return k.Exists() && k.Size() == len(value) && string(k.Bytes()) == string(value)
+}
+
+// valueOptions are the options of SET, MSETEX and GETEX.
 type valueOptions struct {
 	absent, present bool // NX, XX
+	compare         int  // the argument of IFEQ or IFNE; 0 if there is none
+	differs         bool // IFNE
 	get             bool
 	keepExpiry      bool
 	persist         bool
@@ -118,20 +131,39 @@ type valueOptions struct {
 	time            int // the argument with the expiry; 0 if there is none
 }
 
-// valueOptions parses the options from argument i on: those of SET behind a value, otherwise those of GETEX.
-func (c *Call) valueOptions(i int) (o valueOptions) {
-	set := i == 3
+// allow reports whether NX and XX let a key be written.
+func (o *valueOptions) allow(k *keyspace.Key) bool {
+	return !(o.absent && k.Exists()) && !(o.present && !k.Exists())
+}
+
+// optionsOf says which command's options are parsed.
+type optionsOf uint8
+
+const (
+	getExOptions optionsOf = iota
+	setOptions
+	mSetExOptions
+)
+
+// valueOptions parses the options from argument i on.
+func (c *Call) valueOptions(i int, of optionsOf) (o valueOptions) {
+	set := of != getExOptions
 	for ; i < len(c.args); i++ {
 		t, timed := timingOf(c.arg(i))
 		switch {
 		case timed && i+1 < len(c.args) && !o.keepExpiry && !o.persist && (o.time == 0 || o.timing == t):
 			i++
 			o.timing, o.time = t, i
-		case set && c.is(i, "nx") && !o.present:
+		case set && c.is(i, "nx") && !o.present && o.compare == 0:
 			o.absent = true
-		case set && c.is(i, "xx") && !o.absent:
+		case set && c.is(i, "xx") && !o.absent && o.compare == 0:
 			o.present = true
-		case set && c.is(i, "get"):
+		case of == setOptions && (c.is(i, "ifeq") || c.is(i, "ifne")) && i+1 < len(c.args) && !o.absent && !o.present &&
+			(o.compare == 0 || o.differs == c.is(i, "ifne")):
+			o.differs = c.is(i, "ifne")
+			i++
+			o.compare = i
+		case of == setOptions && c.is(i, "get"):
 			o.get = true
 		case set && c.is(i, "keepttl") && o.time == 0:
 			o.keepExpiry = true
@@ -175,7 +207,7 @@ func runGetDel(c *Call) {
 }
 
 func runGetEx(c *Call) {
-	o := c.valueOptions(2)
+	o := c.valueOptions(2, getExOptions)
 	k := c.text(1)
 	expires := k.Expires()
 	switch {
@@ -208,6 +240,36 @@ func runMSetNX(c *Call) {
 	c.answerInt(1)
 }
 
+func runMSetEx(c *Call) {
+	const errNumber = "ERR invalid numkeys value"
+	n := c.toInt(c.arg(1), errNumber)
+	switch {
+	case n < 1 || n > math.MaxInt32:
+		c.fail(errNumber)
+		return
+	case 2*n > int64(len(c.args)-2):
+		c.fail("ERR wrong number of key-value pairs")
+		return
+	}
+	end := 2 + 2*int(n)
+	o, expires, allowed := c.valueOptions(end, mSetExOptions), int64(0), true
+	if o.time != 0 {
+		expires = c.expiry(o.time, o.timing)
+	}
+	for i := 2; i < end; i += 2 {
+		c.checkSize(c.key(i), len(c.arg(i+1)))
+		allowed = allowed && o.allow(c.key(i))
+	}
+	c.answerBool(allowed)
+	for i := 2; i < end && allowed; i += 2 {
+		k := c.key(i)
+		if o.keepExpiry {
+			expires = k.Expires()
+		}
+		c.write(k, c.arg(i+1), expires)
+	}
+}
+
 // checkPairs checks the keys and values of MSET.
 func (c *Call) checkPairs() {
 	if len(c.args)%2 == 0 {
@@ -237,8 +299,12 @@ func runSetRange(c *Call) {
 		return
 	}
 	k := c.text(1)
-	if len(part) > 0 {
-		c.overwrite(k, int(min(offset, readBytesMax)), part)
+	switch {
+	case len(part) == 0:
+	case offset > int64(readBytesMax-len(part)):
+		c.fail("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+	default:
+		c.overwrite(k, int(offset), part)
 	}
 	c.answerInt(k.Size())
 }

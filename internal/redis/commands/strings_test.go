@@ -349,7 +349,8 @@ func fields(line string) [][]byte {
 	return args
 }
 
-// Redis refuses strings that are too long in the same way if its limit is the same.
+// Redis refuses the same strings if its limit is the same. With its usual limit it takes them, so our error must be one
+// that no client swallows.
 func TestStringsOfManyBytesLikeRedis(t *testing.T) {
 	t.Run("short", func(t *testing.T) { testLongStrings(t, limits.ValueBytesMax) })
 	t.Run("large", func(t *testing.T) { testLongStrings(t, limits.StringBytesMax) })
@@ -360,6 +361,7 @@ func testLongStrings(t *testing.T, most int) {
 	here := newLocal()
 	here.shortStrings = most == limits.ValueBytesMax
 	full := strings.Repeat("x", most)
+	tooLong := "-" + reply.Unsupported + "the string would have more than " + strconv.Itoa(most>>20) + " MiB\r\n"
 	end, last, bits, lastBit := strconv.Itoa(most), strconv.Itoa(most-1), strconv.Itoa(8*most), strconv.Itoa(8*most-1)
 	for _, args := range [][]string{
 		{"set", "k", full},
@@ -374,7 +376,11 @@ func testLongStrings(t *testing.T, most int) {
 		{"bitcount", "k"},
 		{"getrange", "k", "-2", "-1"},
 	} {
-		if want, got := redis.Do(t, args...), here.do(args...); got != want {
+		want := redis.Do(t, args...)
+		if want[0] == '-' {
+			want = tooLong
+		}
+		if got := here.do(args...); got != want {
 			t.Errorf("%.60q\n got %.60q\nwant %.60q", args, got, want)
 		}
 	}
@@ -386,7 +392,7 @@ func testLongStrings(t *testing.T, most int) {
 		{"mset", "a", "1", "k", full + "x"},
 		{"append", "new", full + "x"},
 	} {
-		if got, want := here.do(args...), redistest.Written(reply.Error(errTooLarge), false); got != want {
+		if got, want := here.do(args...), tooLong; got != want {
 			t.Errorf("%.60q\n got %.60q\nwant %q", args, got, want)
 		}
 	}

@@ -47,13 +47,15 @@ func runZAlgebra(c *Call) {
 		members = zinter(c.Space, inputs, o)
 	}
 	switch {
+	case c.Space.Stopped():
+		c.answerInt(0)
 	case name == "zintercard":
 		c.answerInt(len(members.names))
 	case store:
 		c.store(1, members)
 	default:
 		members.sort()
-		c.answer(members.reply(o.withScores))
+		c.answerMembers(members, o.withScores)
 	}
 }
 

@@ -17,28 +17,29 @@ func (m *zmembers) add(name []byte, score float64) {
 	m.names, m.scores = append(m.names, name), append(m.scores, score)
 }
 
-func (m *zmembers) reply(withScores bool) reply.Reply {
-	if !withScores {
-		return reply.Bulks(m.names)
+func (c *Call) answerMembers(m *zmembers, withScores bool) {
+	if withScores {
+		c.answer(c.flat(m).Reply(reply.KindPairs))
+	} else {
+		c.answer(reply.Bulks(m.names))
 	}
-	return reply.Pairs(m.flat()...)
 }
 
-func (m *zmembers) flat() []reply.Reply {
-	flat := make([]reply.Reply, 0, 2*len(m.names))
-	for i, name := range m.names {
-		flat = append(flat, reply.Bulk(name), reply.Double(m.scores[i]))
+// flat is a list of names and scores in turn, behind some other elements.
+func (c *Call) flat(m *zmembers, before ...reply.Reply) *replies {
+	flat := c.replies()
+	flat.add(before...)
+	for i := 0; i < len(m.names) && flat.add(reply.Bulk(m.names[i]), reply.Double(m.scores[i])); i++ {
 	}
 	return flat
 }
 
 // nested is a list of pairs also in RESP 2.
-func (m *zmembers) nested() reply.Reply {
-	pairs := make([]reply.Reply, len(m.names))
-	for i, name := range m.names {
-		pairs[i] = reply.Array(reply.Bulk(name), reply.Double(m.scores[i]))
+func (c *Call) nested(m *zmembers) reply.Reply {
+	pairs := c.replies()
+	for i := 0; i < len(m.names) && pairs.add(reply.Array(reply.Bulk(m.names[i]), reply.Double(m.scores[i]))); i++ {
 	}
-	return reply.Array(pairs...)
+	return pairs.array()
 }
 
 // store replaces the key that argument i names by a sorted set of these members, and answers how many there

@@ -47,10 +47,10 @@ func runZPop(c *Call) {
 	}
 	members := popEnd(c.zset(1), n, c.command.Name == "zpopmax")
 	if counted {
-		c.answer(members.reply(true))
+		c.answerMembers(members, true)
 		return
 	}
-	c.answer(reply.Array(members.flat()...))
+	c.answer(c.flat(members).array())
 }
 
 // runBZPop is BZPOPMIN and BZPOPMAX.
@@ -58,8 +58,7 @@ func runBZPop(c *Call) {
 	keys, _, _ := c.command.Blocks(c.args)
 	c.answer(reply.NullArray())
 	if z, key, any := firstFilled(c, keys, (*Call).zset); any {
-		member := popEnd(z, 1, c.command.Name == "bzpopmax").flat()
-		c.answer(reply.Array(append([]reply.Reply{reply.Bulk(key)}, member...)...))
+		c.answer(c.flat(popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
 	}
 }
 
@@ -76,6 +75,6 @@ func runZMPop(c *Call) {
 	}
 	c.answer(reply.NullArray())
 	if z, key, any := firstFilled(c, p.Keys, (*Call).zset); any {
-		c.answer(reply.Array(reply.Bulk(key), popEnd(z, p.Count, p.Last).nested()))
+		c.answer(reply.Array(reply.Bulk(key), c.nested(popEnd(z, p.Count, p.Last))))
 	}
 }

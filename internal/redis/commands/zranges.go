@@ -35,7 +35,7 @@ type zrangeOptions struct {
 
 func runZRange(c *Call) {
 	o := c.zrangeOptions(4)
-	c.answer(c.zrangeMembers(1, o).reply(o.withScores))
+	c.answerMembers(c.zrangeMembers(1, o), o.withScores)
 }
 
 func runZRangeStore(c *Call) { c.store(1, c.zrangeMembers(2, c.zrangeOptions(5))) }

@@ -136,11 +136,8 @@ func runZCard(c *Call)  { c.answerInt(c.zset(1).Len()) }
 func runZScore(c *Call) { c.answer(scoreOf(c.zset(1), c.arg(2))) }
 
 func runZMScore(c *Call) {
-	z, scores := c.zset(1), make([]reply.Reply, len(c.args)-2)
-	for i := range scores {
-		scores[i] = scoreOf(z, c.arg(2+i))
-	}
-	c.answer(reply.Array(scores...))
+	z := c.zset(1)
+	c.answerEach(c.args[2:], func(member []byte) reply.Reply { return scoreOf(z, member) })
 }
 
 func scoreOf(z *keyspace.ZSet, member []byte) reply.Reply {
@@ -175,12 +172,12 @@ func runZRandMember(c *Call) {
 	if n >= 0 {
 		z.Sample(c.Random, n, found.add)
 	}
-	for ; n < 0 && z.Len() > 0 && !c.Space.Stopped(); n++ {
+	c.repeat(n, z.Len(), func() (bytes int) {
 		member, score := z.At(c.Random.IntN(z.Len()))
 		found.add(member, score)
-		c.Space.Work(repeatBytes + len(member))
-	}
-	c.answer(found.reply(withScores))
+		return len(member)
+	})
+	c.answerMembers(&found, withScores)
 }
 
 func runZScan(c *Call) {

@@ -2,6 +2,7 @@ package rdb
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math"
 	"strconv"
 
@@ -16,15 +17,26 @@ const (
 	errTooLarge = reply.Unsupported + "the value in the payload is too large"
 )
 
-// Decode returns the value in a payload. It may share memory with the payload. If that is damaged, or if
-// decompressing it yields more than bytesMax, fault is the error that RESTORE replies.
-func Decode(payload []byte, bytesMax int) (v Value, fault string) {
+// Limits limit what a payload may become.
+type Limits struct {
+	Bytes int // of all strings that are compressed
+	// MayBuild is asked before memory is allocated that the payload does not have already. It may be nil.
+	MayBuild func(bytes int) bool
+}
+
+// Decode returns the value in a payload. It may share memory with the payload. If that is damaged, or the value is
+// beyond the limits, fault is the error that RESTORE replies.
+//
+// It takes payloads of all versions. A type never changes its format, because later servers must still read it.
+func Decode(payload []byte, limits Limits) (v Value, fault string) {
 	end := len(payload) - footerBytes
-	if end < 0 || binary.LittleEndian.Uint16(payload[end:]) > newestVersion(payload[0]) ||
-		binary.LittleEndian.Uint64(payload[end+2:]) != checksum(payload[:end+2]) {
+	if end < 0 || binary.LittleEndian.Uint64(payload[end+2:]) != checksum(payload[:end+2]) {
 		return v, errChecksum
 	}
-	d := decoder{rest: payload[:end], bytesLeft: bytesMax}
+	if end > 0 && !sameType(payload[0], binary.LittleEndian.Uint16(payload[end:])) {
+		return v, unknownType(payload[0])
+	}
+	d := decoder{rest: payload[:end], left: limits}
 	v = d.value()
 	if d.fault == "" && v.Stream == nil && (len(v.Items) == 0 || repeats(v)) {
 		d.fail(errFormat)
@@ -35,14 +47,39 @@ func Decode(payload []byte, bytesMax int) (v Value, fault string) {
 	return v, d.fault
 }
 
+func unknownType(number byte) string {
+	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.Unsupported, number)
+}
+
 // IsString reports whether a payload has a string.
 func IsString(payload []byte) bool { return len(payload) > 0 && payload[0] == typeString }
 
 // decoder reads a payload. After an error nothing is left to read, and all results are empty.
 type decoder struct {
-	rest      []byte
-	bytesLeft int // how much decompressed strings may still have
-	fault     string
+	rest  []byte
+	left  Limits
+	fault string
+}
+
+// itemBytes is the memory of an element besides its bytes.
+const itemBytes = 32
+
+// mayBuild fails if there is no memory for so many bytes.
+func (d *decoder) mayBuild(bytes int) bool {
+	if d.left.MayBuild != nil && !d.left.MayBuild(bytes) {
+		d.fail(errTooLarge)
+	}
+	return d.fault == ""
+}
+
+// expand is mayBuild for bytes that the payload has only in a shorter form.
+func (d *decoder) expand(bytes uint64) bool {
+	if bytes > uint64(d.left.Bytes) {
+		d.fail(errTooLarge)
+		return false
+	}
+	d.left.Bytes -= int(bytes)
+	return d.mayBuild(int(bytes))
 }
 
 func (d *decoder) fail(fault string) {
@@ -53,7 +90,8 @@ func (d *decoder) fail(fault string) {
 }
 
 func (d *decoder) value() Value {
-	switch d.byte() {
+	number := d.byte()
+	switch number {
 	case typeString:
 		return Value{Kind: keyspace.String, Items: [][]byte{d.string()}}
 	case typeList:
@@ -76,6 +114,8 @@ func (d *decoder) value() Value {
 		return Value{Kind: keyspace.KindList, Items: d.packed(ziplist)}
 	case typeSetIntset:
 		return Value{Kind: keyspace.KindSet, Items: d.packed(intset)}
+	case typeSetListpack:
+		return Value{Kind: keyspace.KindSet, Items: d.packed(listpack)}
 	case typeHashZiplist:
 		return d.pairs(Value{Kind: keyspace.KindHash, Items: d.packed(ziplist)})
 	case typeHashListpack:
@@ -88,12 +128,10 @@ func (d *decoder) value() Value {
 		return d.quicklist(func() [][]byte { return d.packed(ziplist) })
 	case typeListOfListpacks:
 		return d.quicklist(d.node)
-	case typeStream:
-		return Value{Kind: keyspace.KindStream, Stream: d.stream(false)}
-	case typeStream2:
-		return Value{Kind: keyspace.KindStream, Stream: d.stream(true)}
+	case typeStream, typeStream2, typeStream3, typeStream4, typeStream5:
+		return Value{Kind: keyspace.KindStream, Stream: d.stream(number)}
 	}
-	d.fail(errFormat)
+	d.fail(unknownType(number))
 	return Value{}
 }
 
@@ -153,6 +191,7 @@ func (d *decoder) length() (n uint64, isSpecial bool) {
 }
 
 func (d *decoder) string() []byte {
+	d.mayBuild(itemBytes)
 	n, isSpecial := d.length()
 	switch {
 	case !isSpecial:
@@ -165,14 +204,17 @@ func (d *decoder) string() []byte {
 	}
 	packed, _ := d.length()
 	size, _ := d.length()
-	s, fault := decompress(d.take(packed), d.bytesLeft)
-	if fault == "" && uint64(len(s)) != size {
-		fault = errFormat
+	in := d.take(packed)
+	if size > uint64(len(in))*lzfGrowthMax {
+		d.fail(errFormat)
 	}
-	if fault != "" {
-		d.fail(fault)
+	if d.fault != "" || !d.expand(size) {
+		return nil
 	}
-	d.bytesLeft -= len(s)
+	s, ok := decompress(in, int(size))
+	if !ok {
+		d.fail(errFormat)
+	}
 	return s
 }
 
@@ -270,20 +312,23 @@ func (d *decoder) node() [][]byte {
 }
 
 // packed reads a string that contains elements.
-func (d *decoder) packed(unpack func([]byte) ([][]byte, bool)) [][]byte {
-	items, ok := unpack(d.string())
-	if !ok {
+func (d *decoder) packed(unpack func(b []byte, add func(item []byte) bool) bool) (items [][]byte) {
+	if !unpack(d.string(), func(item []byte) bool { items = append(items, item); return d.mayBuild(itemBytes) }) {
 		d.fail(errFormat)
+		return nil
 	}
 	return items
 }
 
+// lzfGrowthMax is how many bytes one compressed byte can stand for.
+const lzfGrowthMax = 88
+
 // decompress decompresses a string with LZF. A byte below 32 stands before so many literal bytes and one more.
 // Otherwise its upper 3 bits are a length, and its lower 5 bits with the next byte say how far back the same
 // bytes stand.
-func decompress(in []byte, bytesMax int) (out []byte, fault string) {
+func decompress(in []byte, size int) (out []byte, ok bool) {
 	d := decoder{rest: in}
-	out = []byte{} // a nil element of a reply is a null
+	out = make([]byte, 0, size)
 	for len(d.rest) > 0 {
 		control := int(d.byte())
 		if control < 32 {
@@ -302,9 +347,9 @@ func decompress(in []byte, bytesMax int) (out []byte, fault string) {
 				out = append(out, out[from+i])
 			}
 		}
-		if len(out) > bytesMax {
-			return nil, errTooLarge
+		if len(out) > size {
+			return nil, false
 		}
 	}
-	return out, d.fault
+	return out, d.fault == "" && len(out) == size
 }

@@ -9,7 +9,7 @@
 // [Encode] writes the plain types: a string, or a number of elements and the elements. Every Redis reads them.
 // [Decode] also reads the compact types in which Redis stores small collections: a listpack, a ziplist (before
 // 7.0) or an intset in a string. Streams have a type of their own, see [Stream]. So have hashes with fields that expire, which
-// need Redis 7.4; see timed.go.
+// need Redis 7.4; see timed.go. Other types, such as those of modules, are refused with their number.
 //
 // A length has 6, 14, 32 or 64 bits, as its first two bits say. A string stands behind its length, or is an
 // integer, or is compressed with LZF.

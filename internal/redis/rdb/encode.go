@@ -44,6 +44,10 @@ const (
 	typeZSetListpack    = 17
 	typeListOfListpacks = 18
 	typeStream2         = 19
+	typeSetListpack     = 20
+	typeStream3         = 21 // Redis 7.2, Valkey
+	typeStream4         = 26 // Redis 8.6
+	typeStream5         = 27 // Redis 8.8
 )
 
 var types = map[keyspace.Kind]byte{
@@ -76,7 +80,11 @@ func Encode(v Value) []byte {
 	if v.hasExpiries() {
 		return withFooter(encodeTimed(v), versionTimed)
 	}
-	b := []byte{types[v.Kind]}
+	size := 16 + footerBytes + 8*len(v.Scores)
+	for _, item := range v.Items {
+		size += 5 + len(item)
+	}
+	b := append(make([]byte, 0, size), types[v.Kind])
 	switch v.Kind {
 	case keyspace.String:
 	case keyspace.KindStream:

@@ -2,26 +2,29 @@ package rdb
 
 import "encoding/binary"
 
-// Redis stores small collections in one piece of memory, and dumps it as a string. These functions return the
-// elements, or false if the string is damaged. Integers are little-endian.
+// Redis stores small collections in one piece of memory, and dumps it as a string. These functions pass the
+// elements to add. They return false if it does, or if the string is damaged.
+// Integers are little-endian.
 
 // intset reads a set of integers:
 //
 //	width     4   of an element: 2, 4 or 8
 //	elements  4   their number
 //	element ...
-func intset(b []byte) (items [][]byte, ok bool) {
+func intset(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 8 {
-		return nil, false
+		return false
 	}
 	width, n := uint64(binary.LittleEndian.Uint32(b)), uint64(binary.LittleEndian.Uint32(b[4:]))
 	if width != 2 && width != 4 && width != 8 || uint64(len(b)-8) != n*width {
-		return nil, false
+		return false
 	}
 	for b = b[8:]; len(b) > 0; b = b[width:] {
-		items = append(items, decimal(b[:width]))
+		if !add(decimal(b[:width])) {
+			return false
+		}
 	}
-	return items, true
+	return true
 }
 
 // listpack reads:
@@ -30,18 +33,21 @@ func intset(b []byte) (items [][]byte, ok bool) {
 //	elements  2   their number, 65535 if there are more
 //	element ...   encoding, content, and the size of both in a form to be read backwards
 //	end       1   255
-func listpack(b []byte) (items [][]byte, ok bool) {
+func listpack(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 7 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
-		return nil, false
+		return false
 	}
 	count := binary.LittleEndian.Uint16(b[4:])
 	d := decoder{rest: b[6 : len(b)-1]}
-	for len(d.rest) > 0 {
+	n := 0
+	for ; len(d.rest) > 0; n++ {
 		before := len(d.rest)
-		items = append(items, d.listpackItem())
+		if !add(d.listpackItem()) {
+			return false
+		}
 		d.take(backwardsBytes(before - len(d.rest)))
 	}
-	return items, d.fault == "" && (count == 65535 || int(count) == len(items))
+	return d.fault == "" && (count == 65535 || int(count) == n)
 }
 
 // backwardsBytes is how many bytes a listpack needs for the size of an element: 7 bits each.
@@ -89,19 +95,22 @@ func (d *decoder) listpackItem() []byte {
 //	elements  2   their number, 65535 if there are more
 //	element ...   the size of the element before (1 byte, or 254 and 4 bytes), encoding, content
 //	end       1   255
-func ziplist(b []byte) (items [][]byte, ok bool) {
+func ziplist(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 11 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
-		return nil, false
+		return false
 	}
 	count := binary.LittleEndian.Uint16(b[8:])
 	d := decoder{rest: b[10 : len(b)-1]}
-	for len(d.rest) > 0 {
+	n := 0
+	for ; len(d.rest) > 0; n++ {
 		if d.byte() == 254 {
 			d.take(4)
 		}
-		items = append(items, d.ziplistItem())
+		if !add(d.ziplistItem()) {
+			return false
+		}
 	}
-	return items, d.fault == "" && (count == 65535 || int(count) == len(items))
+	return d.fault == "" && (count == 65535 || int(count) == n)
 }
 
 func (d *decoder) ziplistItem() []byte {

@@ -27,11 +27,11 @@ func FuzzDecode(f *testing.F) {
 	stream := Encode(Value{Kind: keyspace.KindStream, Stream: smallStream()})
 	f.Add(stream[:len(stream)-footerBytes])
 	f.Fuzz(func(t *testing.T, value []byte) {
-		v, fault := Decode(signedValue(value), 1<<20)
+		v, fault := Decode(signedValue(value), Limits{Bytes: 1 << 20})
 		if fault != "" {
 			return
 		}
-		again, fault := Decode(Encode(v), 1<<20)
+		again, fault := Decode(Encode(v), Limits{Bytes: 1 << 20})
 		if fault != "" || !reflect.DeepEqual(v, again) {
 			t.Errorf("%q: %+v is %+v after Encode %s", value, v, again, fault)
 		}

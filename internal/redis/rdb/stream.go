@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Stream is the value of a stream. In a payload it is:
@@ -22,6 +23,13 @@ import (
 // A pending entry is its ID (16 bytes), the time of the last delivery (8 bytes, little-endian), and the number
 // of deliveries. A consumer is its name, when it was seen (8 bytes), and the IDs of its pending entries (16 bytes
 // each). Before all lists stands their length. Numbers are written like lengths.
+//
+// Later types have more, which is read and dropped:
+//
+//	typeStream3    of each consumer: when it last got an entry (8 bytes), behind when it was seen
+//	typeStream4    at the end, what XADD IDMP remembers: two settings; producers, each with a name and a list of a
+//	               string and an ID; two counters
+//	typeStream5    behind the consumers of a group: the IDs (16 bytes) that XNACK has left pending without a consumer
 //
 // The listpack of a node has the number of its entries, of deleted entries among them, and of common fields;
 // these fields; and 0. Then of each entry: flags; its time and its number minus those of the node's ID; the
@@ -118,26 +126,42 @@ func packEntries(entries []Entry) []byte {
 	return p.b
 }
 
-// stream reads a stream. more says that it has what typeStream has not.
-func (d *decoder) stream(more bool) *Stream {
-	s := &Stream{Uncounted: !more}
+const errNoConsumer = reply.Unsupported + "the stream has pending entries without a consumer: claim or acknowledge them"
+
+// stream reads a stream of one of the types.
+func (d *decoder) stream(of byte) *Stream {
+	s := &Stream{Uncounted: of == typeStream}
 	d.each(func() {
 		id := decoder{rest: d.string()}
 		d.entries(id.rawID(), d.packed(listpack), s)
 	})
 	n := d.number()
 	s.LastID, s.Added = d.id(), n
-	if more {
+	if of >= typeStream2 {
 		d.id() // the first one, which is known
 		s.DeletedID, s.Added = d.id(), d.number()
 	}
-	d.each(func() { s.Groups = append(s.Groups, d.group(more)) })
+	d.each(func() { s.Groups = append(s.Groups, d.group(of)) })
+	if of >= typeStream4 {
+		d.skipProducers()
+	}
 	if n != uint64(len(s.Entries)) || !ascending(s.Groups, func(a, b *keyspace.GroupValue) int { return bytes.Compare(a.Name, b.Name) }) ||
 		!ascending(s.Entries, func(a, b Entry) int { return a.ID.Compare(b.ID) }) ||
 		n > 0 && (s.Entries[0].ID == keyspace.EntryID{} || s.Entries[n-1].ID.Compare(s.LastID) > 0) {
 		d.fail(errFormat)
 	}
 	return s
+}
+
+func (d *decoder) skipProducers() {
+	d.number()
+	d.number()
+	d.each(func() {
+		d.string()
+		d.each(func() { d.string(); d.id() })
+	})
+	d.number()
+	d.number()
 }
 
 // ascending reports whether a list is sorted, and has nothing twice.
@@ -171,9 +195,9 @@ func (d *decoder) number() uint64 {
 	return n
 }
 
-func (d *decoder) group(more bool) *keyspace.GroupValue {
+func (d *decoder) group(of byte) *keyspace.GroupValue {
 	g := &keyspace.GroupValue{Name: d.string(), LastID: d.id(), Read: -1}
-	if more {
+	if of >= typeStream2 {
 		g.Read = int64(d.number())
 	}
 	d.each(func() {
@@ -182,7 +206,10 @@ func (d *decoder) group(more bool) *keyspace.GroupValue {
 	if g.Read < -1 || !ascending(g.Pending, func(a, b keyspace.Pending) int { return a.ID.Compare(b.ID) }) {
 		d.fail(errFormat)
 	}
-	d.each(func() { g.Consumers = append(g.Consumers, d.consumer(g)) })
+	d.each(func() { g.Consumers = append(g.Consumers, d.consumer(g, of)) })
+	if of >= typeStream5 && d.number() > 0 {
+		d.fail(errNoConsumer)
+	}
 	if !ascending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
 		slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
 		d.fail(errFormat)
@@ -190,8 +217,11 @@ func (d *decoder) group(more bool) *keyspace.GroupValue {
 	return g
 }
 
-func (d *decoder) consumer(g *keyspace.GroupValue) *keyspace.Consumer {
+func (d *decoder) consumer(g *keyspace.GroupValue, of byte) *keyspace.Consumer {
 	c := &keyspace.Consumer{Name: d.string(), Seen: signed(d.take(8))}
+	if of >= typeStream3 {
+		d.take(8)
+	}
 	d.each(func() {
 		i, there := slices.BinarySearchFunc(g.Pending, d.rawID(), func(p keyspace.Pending, id keyspace.EntryID) int { return p.ID.Compare(id) })
 		if !there || g.Pending[i].Consumer != nil {
@@ -220,15 +250,14 @@ func (d *decoder) entries(node keyspace.EntryID, elements [][]byte, s *Stream) {
 		} else {
 			for _, name := range common {
 				fields = append(append(fields, name), e.next())
-				d.bytesLeft -= len(name)
+				d.expand(uint64(len(name)))
 			}
 		}
 		e.int() // how many elements these were
 		if len(fields) == 0 {
 			d.fail(errFormat)
 		}
-		if d.bytesLeft < 0 {
-			d.fail(errTooLarge)
+		if !d.mayBuild(len(fields) * itemBytes) {
 			return
 		}
 		if flags&deletedEntry == 0 {

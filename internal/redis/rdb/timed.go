@@ -16,22 +16,19 @@ const (
 	typeHashTimedListpack = 25 // earliest expiry (8 bytes), and a listpack with name, value and expiry (0 for never) of each field
 )
 
-// Versions of the format with these types.
+// Versions of the format.
 const (
 	versionTimed  = 12 // Redis 7.4
-	versionRedis8 = 14 // Redis 8.8
-	versionValkey = 80 // Valkey 9
+	versionValkey = 80 // Valkey 9; those of Redis are lower
 )
 
-// newestVersion is the newest version in which a type is known to be the same.
-func newestVersion(of byte) uint16 {
-	switch of {
-	case typeHashTimed, typeHashTimedListpack:
-		return versionRedis8
-	case typeHashTimedValkey:
-		return versionValkey
+// sameType reports whether a number means the same in a version as here. From 22 on, Redis and Valkey give them out
+// on their own.
+func sameType(number byte, of uint16) bool {
+	if of >= versionValkey {
+		return number <= typeHashTimedValkey
 	}
-	return version
+	return number != typeHashTimedValkey || of < versionTimed // candidates for Redis 7.4 had another such type
 }
 
 // expiryMax is the latest expiry in a payload.

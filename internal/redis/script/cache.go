@@ -13,6 +13,8 @@ const CacheBytes = 64 << 20
 // first those that were only run, because programs may rely on scripts that they have loaded. It may be used
 // concurrently.
 type Cache struct {
+	compiling sync.Mutex // is held while a long source is compiled, which takes a hundred times its size
+
 	mu       sync.Mutex // guards what follows
 	scripts  map[string]*cached
 	run      list.List // of *Script, the one used last in front
@@ -46,12 +48,23 @@ func (c *Cache) Load(source []byte) (s *Script, fault string) { return c.get(sou
 func (c *Cache) get(source []byte, in *list.List) (s *Script, fault string) {
 	s = c.Find(SHA1(source))
 	if s == nil {
-		s, fault = Compile(string(source))
+		s, fault = c.compile(source)
 	}
 	if fault == "" {
 		c.add(s, in)
 	}
 	return s, fault
+}
+
+// longSourceBytes is the size from which on sources are compiled one at a time.
+const longSourceBytes = 64 << 10
+
+func (c *Cache) compile(source []byte) (s *Script, fault string) {
+	if len(source) >= longSourceBytes {
+		c.compiling.Lock()
+		defer c.compiling.Unlock()
+	}
+	return Compile(string(source[:min(len(source), sourceBytesMax+1)]))
 }
 
 // Find returns the script with a SHA1 in hex, nil if it is not there.

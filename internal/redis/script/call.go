@@ -116,9 +116,7 @@ func (c call) writable(i int) *lua.LTable {
 
 // put sets a key of a table, which must not be nil or no number.
 func (c call) put(t *lua.LTable, key, value lua.LValue) {
-	if fault := c.in.chargeEntry(t, key); fault != "" {
-		c.fail(fault)
-	}
+	c.in.chargeEntry(t, key)
 	c.work(1)
 	t.RawSet(key, value)
 }
@@ -142,10 +140,10 @@ func (c call) resultInt(n int) int { return c.results(lua.LNumber(n)) }
 func (c call) allocate(bytes int) { c.in.allocate(c.LState, bytes) }
 func (c call) work(steps int)     { c.in.work(c.LState, steps) }
 
-// checkLength fails if a string would be too long.
+// checkLength ends the script if a string would be too long.
 func (c call) checkLength(bytes int) {
 	if bytes > c.in.stringMax() || bytes < 0 {
-		c.fail("resulting string too large")
+		c.in.stop(c.LState, errLongString)
 	}
 }
 

@@ -116,6 +116,12 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 		where = in.whereFailed()
 		return e
 	})
+	var r reply.Reply
+	var fault string
+	if in.ended == "" && err == nil {
+		r, fault = in.toReply(l.Get(-1))
+		l.SetTop(0)
+	}
 	switch {
 	case in.ended != "":
 		return reply.Error(reply.Unsupported + in.ended + ", so it was ended and has no effect. script: " + s.SHA)
@@ -124,10 +130,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 			where = " script: " + s.SHA + ", on @" + where + "."
 		}
 		return reply.Error(errorText(err) + where)
-	}
-	r, fault := in.toReply(l.Get(-1))
-	l.SetTop(0)
-	if fault != "" {
+	case fault != "":
 		return reply.Error("ERR " + fault)
 	}
 	in.clean = len(in.threads) == 1

@@ -8,20 +8,20 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// Limits of a script. Beyond the first three it is ended, and nothing of it stays. The others are ordinary
-// errors.
+// Limits of a script. Beyond the first five it is ended, and nothing of it stays. Lua has the others too, so they are
+// ordinary errors.
 const (
 	runTimeMax     = 30 * time.Second
 	stepsMax       = 200_000_000
 	memoryBytesMax = 64 << 20 // what a script holds
-
 	stringBytesMax = 16 << 20
 	arrayMax       = 1 << 20 // elements of a table from 1 on; larger indexes are kept like names
-	unpackMax      = 7999    // values that a function returns
-	callsMax       = 4000    // nested calls
-	coroutinesMax  = 190     // nested coroutines; as in Lua
-	protectedMax   = 190     // nested pcalls; as in Lua. An error takes long to leave many
-	registersMax   = 256 << 10
+
+	unpackMax     = 7999 // values that a function returns
+	callsMax      = 4000 // nested calls
+	coroutinesMax = 190  // nested coroutines; as in Lua
+	protectedMax  = 190  // nested pcalls; as in Lua. An error takes long to leave many
+	registersMax  = 256 << 10
 
 	reviewSteps = 4096     // how often time and memory are looked at
 	growthMax   = 32 << 20 // bytes allocated between two measurements of memory
@@ -42,6 +42,7 @@ func init() {
 type limits struct {
 	steps  int // until the next review
 	left   int // steps that it may still run
+	held   int // bytes when memory was measured
 	growth int // bytes allocated since memory was measured, at most
 	end    time.Time
 
@@ -88,6 +89,9 @@ func (in *interpreter) grow(bytes int) {
 	if in.growth > growthMax {
 		in.measure()
 	}
+	if in.env.Space.Holds(in.held + in.growth); in.env.Space.Short() && in.ended == "" {
+		in.ended = errVoid
+	}
 }
 
 // review is called every few thousand steps.
@@ -105,6 +109,8 @@ func (in *interpreter) review() {
 		in.ended = errVoid
 	}
 }
+
+const errLongString = "a string would be too long"
 
 // errVoid ends a script that need not go on. It is never shown.
 const errVoid = "the script has no result"
@@ -144,7 +150,7 @@ func (in *interpreter) measure() {
 	}
 	m.add(in.globals)
 	m.run()
-	in.growth = 0
+	in.held, in.growth = m.bytes, 0
 	in.steps -= len(m.seen)
 	if m.bytes > in.memoryMax() && in.ended == "" {
 		in.ended = "not enough memory"

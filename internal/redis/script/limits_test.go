@@ -197,3 +197,20 @@ func BenchmarkScript(b *testing.B) {
 		here.run(func(env *commands.Env) (reply.Reply, bool) { return s.Run(env, keys, args, Options{}) })
 	}
 }
+
+// Redis runs these scripts, so their errors must not look like its own, which some clients swallow.
+func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
+	for _, s := range lines(`
+		return ('x'):rep(2e7)
+		local s = ('x'):rep(9e6) return s .. s
+		local t = {} t[2^20 - 1] = 1 t[2^20] = 1
+		return loadstring((' '):rep(2e6))
+		local s = ('x'):rep(1e6) local t = {} for i = 1, 40 do t[i] = s end return t
+		local s = {ok = ('x'):rep(1e6)} local t = {} for i = 1, 40 do t[i] = s end return t`) {
+		here := newDatabase()
+		r := here.eval(Options{}, "redis.call('set', 'k', 'v') "+s, nil, nil)
+		if !strings.HasPrefix(r.Text, reply.Unsupported) || len(here.stored) > 0 {
+			t.Errorf("%s: the reply is %.100q, and %d keys are stored", s, r.Text, len(here.stored))
+		}
+	}
+}

@@ -325,33 +325,33 @@ func (c call) tagged(name string, v lua.LValue) *lua.LTable {
 }
 
 func (c call) aggregateToLua(r *reply.Reply) lua.LValue {
-	resp3 := c.in.resp3
+	resp3, elems := c.in.resp3, r.Elements()
 	if resp3 && (r.Kind == reply.KindMap || r.Kind == reply.KindPairMap) {
 		t := c.NewTable()
-		for i := 0; i+1 < len(r.Elems); i += 2 {
-			t.RawSet(c.toLua(&r.Elems[i]), c.toLua(&r.Elems[i+1]))
+		for i := 0; i+1 < len(elems); i += 2 {
+			t.RawSet(c.toLua(&elems[i]), c.toLua(&elems[i+1]))
 		}
 		return c.tagged("map", t)
 	}
 	if resp3 && r.Kind == reply.KindSet {
 		t := c.NewTable()
-		for i := range r.Elems {
-			t.RawSet(c.toLua(&r.Elems[i]), lua.LTrue)
+		for i := range elems {
+			t.RawSet(c.toLua(&elems[i]), lua.LTrue)
 		}
 		return c.tagged("set", t)
 	}
-	t := c.CreateTable(len(r.Elems), 0)
+	t := c.CreateTable(len(elems), 0)
 	if r.Kind == reply.KindPairMap || resp3 && r.Kind == reply.KindPairs {
-		for i := 0; i+1 < len(r.Elems); i += 2 {
+		for i := 0; i+1 < len(elems); i += 2 {
 			pair := c.CreateTable(2, 0)
-			pair.RawSetInt(1, c.toLua(&r.Elems[i]))
-			pair.RawSetInt(2, c.toLua(&r.Elems[i+1]))
+			pair.RawSetInt(1, c.toLua(&elems[i]))
+			pair.RawSetInt(2, c.toLua(&elems[i+1]))
 			t.RawSetInt(i/2+1, pair)
 		}
-		return c.listTable(t, len(r.Elems))
+		return c.listTable(t, len(elems))
 	}
-	for i := range r.Elems {
-		t.RawSetInt(i+1, c.toLua(&r.Elems[i]))
+	for i := range elems {
+		t.RawSetInt(i+1, c.toLua(&elems[i]))
 	}
-	return c.listTable(t, len(r.Elems))
+	return c.listTable(t, len(elems))
 }

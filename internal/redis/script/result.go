@@ -13,6 +13,8 @@ const (
 	replyBytesMax = 32 << 20
 )
 
+const errLargeReply = "the reply of the script is too large"
+
 // result converts what a script returns to a reply.
 type result struct {
 	in    *interpreter
@@ -59,7 +61,7 @@ func (c *result) convert(v lua.LValue, depth int) reply.Reply {
 func (c *result) charge(bytes int) {
 	c.bytes += bytes
 	if c.bytes > c.in.replyMax() {
-		c.fault = "the reply of the script is too large"
+		c.fault, c.in.ended = errLargeReply, errLargeReply
 	}
 }
 
@@ -82,21 +84,25 @@ func (c *result) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
 		return r, false
 	}
 	if s, ok := t.RawGetString("err").(lua.LString); ok {
+		c.charge(len(s))
 		return reply.Error(string(s)), true
 	}
 	if s, ok := t.RawGetString("ok").(lua.LString); ok {
+		c.charge(len(s))
 		return reply.Status(string(s)), true
 	}
 	if n, ok := t.RawGetString("double").(lua.LNumber); ok {
 		return reply.Double(float64(n)), true
 	}
 	if s, ok := t.RawGetString("big_number").(lua.LString); ok {
+		c.charge(len(s))
 		digits := strings.NewReplacer("\r", " ", "\n", " ").Replace(string(s))
 		return reply.Reply{Kind: reply.KindBigNumber, Text: digits}, true
 	}
 	if v, ok := t.RawGetString("verbatim_string").(*lua.LTable); ok {
 		_, formatted := v.RawGetString("format").(lua.LString)
 		if s, ok := v.RawGetString("string").(lua.LString); ok && formatted {
+			c.charge(len(s))
 			return reply.Verbatim(string(s)), true
 		}
 	}

@@ -1,6 +1,7 @@
 package script
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -183,24 +184,24 @@ func (w *watch) assign(f *frame, code uint32) {
 	default:
 		key := w.value(f, partB(code))
 		w.read(key)
-		w.fault = w.in.chargeEntry(t, key)
+		w.in.chargeEntry(t, key)
 	}
 }
 
-// chargeEntry charges what a new key of a table needs. It returns an error if the array is too long.
-func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) (fault string) {
+// chargeEntry charges what a new key of a table needs. It ends the script if the array is too long.
+func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	n, ok := key.(lua.LNumber)
 	if !ok || n < 1 || n > arrayMax || n != lua.LNumber(int(n)) {
 		in.grow(entryBytes)
-		return ""
+		return
 	}
 	array := field[[]lua.LValue](t, tableArrayAt)
 	gap := int(n) - 1 - len(*array)
 	if n == arrayMax {
 		if gap == 0 { // the length of a table would be wrong from here on
-			return "table overflow"
+			in.ended = cmp.Or(in.ended, "a table would have too many elements")
 		}
-		return "" // this index is no longer kept in the array
+		return // this index is no longer kept in the array
 	}
 	in.grow(40 * max(gap+1, 0))
 	if gap > 0 { // the interpreter would fill the gap slowly
@@ -210,7 +211,6 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) (fault string)
 			*array = append(*array, lua.LNil)
 		}
 	}
-	return ""
 }
 
 func (w *watch) arithmetic(f *frame, code uint32) {
@@ -251,7 +251,7 @@ func (w *watch) concat(f *frame, code uint32) {
 		}
 	}
 	if bytes > w.in.stringMax() {
-		w.fault = "string length overflow"
+		w.in.ended = cmp.Or(w.in.ended, errLongString)
 		return
 	}
 	w.in.grow(bytes)

@@ -1,6 +1,8 @@
 package batches
 
 import (
+	"slices"
+
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
@@ -9,8 +11,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A batch with more than changesFull takes no further program.
-const changesFull = 6 << 20
+// A batch with more changes or more memory than this takes no further program.
+const (
+	changesFull = 6 << 20
+	memoryFull  = shareBytesMax / 2
+)
 
 // changesMax limits what a program or a batch writes together with its replies. They become one command in the log
 // of the group.
@@ -26,7 +31,13 @@ const (
 type Batch struct {
 	Programs   []*Program
 	LeadsSince int64 // see commands.Env
+	Memory     Claim // its owner releases it when the batch has ended
 	Across           // if a program uses keys of other groups
+}
+
+// IsLarge reports whether the batch must wait for the turn before it runs.
+func (b *Batch) IsLarge() bool {
+	return slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.Large })
 }
 
 // Keys are what a batch has to know of keys, and of the group that runs it.
@@ -88,7 +99,7 @@ const (
 // program. If it returns false, the program's time is up, and it is skipped.
 func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) bool) (r Result) {
 	source := &source{batch: b, keys: keys, busy: make(map[string]struct{})}
-	env := x.Env(source, now)
+	env := x.Env(source, now, &b.Memory)
 	env.Level, env.LeadsSince = keys.Level(), b.LeadsSince
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
@@ -96,7 +107,7 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 	defer func() { b.Mixed = b.Mixed || source.here }()
 	size := 0
 	for i, p := range b.Programs {
-		if size > changesFull {
+		if size > changesFull || env.Space.Memory() > memoryFull {
 			r.leave(b.Programs[i:])
 			break
 		}
@@ -104,7 +115,14 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 			continue
 		}
 		source.program = p
-		if !x.Run(p, env) {
+		counts := x.Run(p, env)
+		if !counts && env.Space.Short() {
+			p.Large = true
+			env.Space.Undo()
+			r.leave(b.Programs[i:])
+			break
+		}
+		if !counts {
 			r.Unfinished, r.LacksKeys = append(r.Unfinished, source.missing(p, env.Space)), true
 			env.Space.Undo()
 			r.Entry = b.entry(env.Space, r.Done, keys)
@@ -149,7 +167,11 @@ func (r *Result) lookAhead(x *Interpreter, env *commands.Env, source *source, pr
 	}
 	x.Run(programs[0], env)
 	env.Space.Take()
-	for _, p := range programs[1:] {
+	for i, p := range programs[1:] {
+		if env.Space.Short() || env.Space.Memory() > memoryFull {
+			r.leave(programs[1+i:])
+			return
+		}
 		u := Unfinished{Program: p}
 		if !x.Run(p, env) {
 			u = source.missing(p, env.Space)

@@ -166,7 +166,7 @@ func TestScriptsAtOnce(t *testing.T) {
 		for range ScriptsAtOnce + 8 {
 			go func() {
 				args := [][]byte{[]byte("eval"), []byte("redis.call('GET', KEYS[1]) return 7"), []byte("1"), []byte("k")}
-				if r, _ := interpreter.Command(interpreter.Env(source, 1), &Command{Args: args}); r.N == 7 {
+				if r, _ := interpreter.Command(interpreter.Env(source, 1, new(Claim)), &Command{Args: args}); r.N == 7 {
 					done.Add(1)
 				}
 			}()

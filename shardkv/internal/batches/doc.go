@@ -29,5 +29,5 @@
 // # What happens if a program does not get to its end
 //
 // The other programs of the batch are committed. [Unfinished] says why the program did not, and what has to
-// happen before it runs again.
+// happen before it runs again. One that has lacked [Memory] runs again when it has the turn.
 package batches

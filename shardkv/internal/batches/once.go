@@ -49,10 +49,9 @@ func (x *Interpreter) commandOrOnce(env *commands.Env, c *Command) (r reply.Repl
 	if undo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {
 		return r, undo
 	}
-	body := r.Append(slices.Clone(digest))
-	if len(body)-len(digest) > limits.OnceReplyBytesMax {
+	if r.EncodedBytes() > limits.OnceReplyBytesMax {
 		return reply.Error(fmt.Sprintf("ONCE keeps replies of up to %d KiB", limits.OnceReplyBytesMax>>10)), true
 	}
-	receipt.Keep(body, env.Space.Now()+c.Once.KeepMs)
+	receipt.Keep(r.Append(slices.Clone(digest)), env.Space.Now()+c.Once.KeepMs)
 	return r, false
 }

@@ -42,6 +42,7 @@ type Program struct {
 
 	Crosses bool                // it uses keys of other groups
 	Alone   bool                // it must not share a batch
+	Large   bool                // it has lacked memory, so its batch must wait for the turn; see Memory
 	Tries   int                 // how often it has failed because others have written its keys
 	Listed  map[string][][]byte // names of keys, by their prefix
 	Counted map[string]int      // receivers of messages, by their channel; see channelOf
@@ -234,21 +235,32 @@ func (x *Interpreter) KeepScripts(p *Program) {
 }
 
 // Env is where programs run that read from a source. now is the time at which they begin, in unix ms.
-func (x *Interpreter) Env(source keyspace.Source, now int64) *commands.Env {
+func (x *Interpreter) Env(source keyspace.Source, now int64, memory *Claim) *commands.Env {
 	env := &commands.Env{Space: keyspace.New(source, now), Random: rand.New(rand.NewPCG(x.Random(), x.Random()))}
 	env.Space.DrawIDs(env.Random.Uint64)
+	env.Space.Limit(memory)
 	began := x.Now()
 	env.Time = func() int64 { return x.times.Next(now*1000 + x.Now().Sub(began).Microseconds()) }
 	return env
 }
 
+// tooMuch refuses a program that is beyond the limits of its space.
+var tooMuch = fmt.Sprintf(
+	"the commands read and write more than %d MiB of values, or millions of elements: ask for less at once",
+	limits.RequestWorkBytesMax>>20)
+
 // Run runs a program, and keeps its answer and changes. It returns false if the results do not count, because
-// keys are missing or the source has failed. The caller ends the program with Keep, Take or Undo of the space.
+// keys or memory are missing, or the source has failed. The caller ends the program with Keep, Take or Undo of the
+// space.
 func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 	defer func() {
 		e := recover()
 		if e != nil && missesSomething(env.Space) {
 			counts = false // it has met what cannot be
+			return
+		}
+		if e != nil && env.Space.TooMuch() { // likewise, because it could read no further
+			p.changes, p.Answer, counts = nil, machine.Refuse(machine.CodeInvalid, tooMuch), true
 			return
 		}
 		if e != nil { // it has changed nothing but memory
@@ -270,21 +282,24 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 		if env.Space.Published() > before && !p.Commands[i].isScript() {
 			p.published = append(p.published, published{i, before})
 		}
-		encoded := r.Append(nil)
-		p.Answer.Results = append(p.Answer.Results, machine.Result{Value: encoded})
-		size += len(encoded)
+		n := r.EncodedBytes() // it may have one large value a million times
+		size += n
 		switch {
 		case undo: // a limit has ended the command, and nothing of the program must stay
 			why = strings.TrimPrefix(r.Text, reply.Unsupported) // the client adds it again
 		case p.Reads && size > limits.RequestResultBytesMax, !p.Reads && size > limits.OfReplies(env.Level):
 			why = "the replies are too large: ask for less at once"
+		case env.Space.Exhausted():
+			why = tooMuch
+		default:
+			p.Answer.Results = append(p.Answer.Results, machine.Result{Value: r.Append(make([]byte, 0, n))})
 		}
 	}
 	if missesSomething(env.Space) {
 		return false
 	}
 	if env.Space.TooMuch() {
-		why = fmt.Sprintf("the commands read and write more than %d MiB of values: ask for less at once", limits.RequestWorkBytesMax>>20)
+		why = tooMuch
 	}
 	for _, r := range refused {
 		x.Users.Log.Add(r.Refusal, r.Context, "user="+r.User)
@@ -305,7 +320,7 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 // missesSomething reports whether the results of a program do not count, because not all that it needs was there.
 func missesSomething(space *keyspace.Space) bool {
 	_, unlisted := space.Unlisted()
-	return unlisted || space.Err() != nil || space.Torn() || space.Guesses()
+	return unlisted || space.Err() != nil || space.Torn() || space.Guesses() || space.Short()
 }
 
 // RunsScript reports whether a command has a script as its first argument. c is nil if there is no such command.

@@ -96,6 +96,7 @@ func newWorld(t *testing.T) *world {
 // PATTERN makes up names of keys, and a/b is one of both words.
 const templates = `get $s;set $k v;set $s v get;set $k v nx/xx/keepttl;getset $s v;getdel $s;getex $s;getex $s ex 100;getex $n persist;mget $s $k
 mset $k v $k v;msetnx $0 v $0 v;setnx $k v;setex $k 100 v;psetex $k 9000 v;append $s v;strlen $s;setrange $s 1 v;getrange $s 0 40;substr $s 0 40
+msetex 2 $k v $k v ex 100;set $s v ifeq/ifne v;xdelex $x delref/acked ids 1 1-1;xackdel $x g ids 1 1-1
 lcs $n $n;incr $n;decr $n;incrby $n 0/1;decrby $n 0/1;incrbyfloat $n 0/1.5
 setbit $s 3 0/1;getbit $s 3;bitcount $s 0 40;bitpos $s 1;bitop and/or/xor $k $n $n;bitop not $k $n;bitfield $s get u8 0;bitfield $s set/incrby u8 0 1
 bitfield_ro $s get u8 0;pfadd $p x;pfcount $p;pfcount $p $p;pfmerge $p $p;pfdebug encoding/decode/todense $p

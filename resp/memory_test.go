@@ -1,0 +1,92 @@
+package resp
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestLargeRepliesThatNobodyReads: the commands of a pipeline are accepted before the size of their values is known.
+func TestLargeRepliesThatNobodyReads(t *testing.T) {
+	loopback.Virtual(t, testLargeRepliesThatNobodyReads)
+}
+
+func testLargeRepliesThatNobodyReads(t *testing.T) {
+	const most, n = 16 << 20, 20
+	s, _ := startModel(t, 1, func(o *Options) { o.HeldBytesMax = most })
+	other, value := dial(t, s.Addr().String()), strings.Repeat("v", 2<<20)
+	other.expect("+OK\r\n", "SET", "k", value)
+	c := dial(t, s.Addr().String())
+	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("SET", "done", "1"))
+	wait.For(t, "all commands have run", func() bool { return other.do("EXISTS", "done") == ":1\r\n" })
+	if held := s.pool.held.Load(); held > most*3/2 {
+		t.Errorf("the node holds %d MiB", held>>20)
+	}
+	for i := range n {
+		if got := c.reply(); len(got) < len(value) && (i == 0 || got != "-"+errSurplus+"\r\n") {
+			t.Errorf("reply %d is %q", i, got)
+		}
+	}
+	if got := c.reply(); got != "+OK\r\n" {
+		t.Errorf("the write got %q", got)
+	}
+	if got := c.do("GET", "k"); len(got) < len(value) {
+		t.Errorf("afterwards: %q", got)
+	}
+}
+
+func TestRepliesAboutTheServerAreLimited(t *testing.T) {
+	s, _ := startModel(t, 1, nil)
+	c := dial(t, s.Addr().String())
+	refused := func(args ...string) {
+		t.Helper()
+		if got := c.do(args...); !strings.HasPrefix(got, "-"+unsupported) {
+			t.Errorf("%.2q: %.100q", args[:min(2, len(args))], got)
+		}
+	}
+	refused(strings.Fields("COMMAND INFO" + strings.Repeat(" get", describedMax+1))...)
+	refused(strings.Fields("COMMAND DOCS" + strings.Repeat(" get", describedMax+1))...)
+	c.do("MULTI")
+	c.do("SET", "k", "v")
+	for range 100 {
+		c.do("COMMAND")
+	}
+	refused("EXEC")
+	c.expect(":0\r\n", "EXISTS", "k")
+}
+
+// TestLargeCommandsTakeTurns: the cluster does not answer a large command. Small ones go on, and other large ones wait.
+func TestLargeCommandsTakeTurns(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 1, func(o *Options) { o.HeldBytesMax = 32 << 20 })
+		hold := make(chan struct{})
+		m.hold = hold
+		submitted := func() int {
+			time.Sleep(100 * time.Millisecond)
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			return m.requests
+		}
+		large := append([]string{"SADD", "s"}, slices.Repeat([]string{"m"}, turnBytesMin/argWeight)...)
+		first, second, third := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
+		first.sendAll(array(large...))
+		submitted()
+		second.sendAll(array("MULTI") + array(large...) + array("EXEC"))
+		third.sendAll(array("SET", "k", "v"))
+		if n := submitted(); n != 2 {
+			t.Errorf("%d requests are under way, want the first large one and the small one", n)
+		}
+		close(hold)
+		got := first.reply() + second.reply() + second.reply() + second.reply()
+		if got != ":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:0\r\n" {
+			t.Errorf("the replies are %q", got)
+		}
+		if !s.pool.turns.TryAcquire(int64(s.pool.turnsMax())) {
+			t.Error("a turn was not given back")
+		}
+	})
+}

@@ -1,0 +1,103 @@
+package batches
+
+import (
+	"bytes"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+)
+
+// records are keys of any kind, on which programs run one after another.
+type records map[string]keyspace.Stored
+
+func (x records) Load(name []byte) (keyspace.Stored, bool, error) { return x[string(name)], true, nil }
+
+// run runs commands as one program. work is what it has done before.
+func (x records) run(t *testing.T, work int, lines ...string) *Program {
+	t.Helper()
+	p := new(Program)
+	for _, line := range lines {
+		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(line))})
+	}
+	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
+	env := interpreter.Env(x, 1, new(Claim))
+	env.Level = protocol.Highest
+	env.Space.AllowLargeStrings()
+	env.Space.Work(work)
+	if !interpreter.Run(p, env) {
+		t.Fatalf("%.50q has no result", lines)
+	}
+	for _, c := range p.changes {
+		x[string(c.Key)] = keyspace.Stored{Version: 1, Kind: c.Kind, Body: c.Body}
+	}
+	return p
+}
+
+// TestWhatWasCutShortIsRefused: a large value raises the limit of work. If a command has stopped at the lower limit,
+// its part of the result must not count.
+func TestWhatWasCutShortIsRefused(t *testing.T) {
+	x, value := make(records), strings.Repeat("v", 2000)
+	for i := range 200 {
+		x.run(t, 0, "rpush l "+value, fmt.Sprint("hset h ", i, " ", value), fmt.Sprint("sadd s ", i, value),
+			fmt.Sprint("zadd z 1 ", i, value), "xadd x * f "+value, "append t "+value)
+	}
+	const nearly = limits.RequestWorkBytesMax - 150_000
+	for _, line := range []string{
+		"dump l", "dump h", "dump s", "dump z", "dump x", "dump t", "get t", "bitcount t",
+		"lrange l 0 -1", "lpop l 200",
+		"hgetall h", "sunionstore to s", "zunionstore to 1 z", "xrange x - +", "copy l to",
+		"rename x to", "sort l alpha store to",
+	} {
+		if p := x.run(t, nearly, line, "set large "+strings.Repeat("v", 1<<20)); !p.Refused() {
+			t.Errorf("%s has replied %d bytes and changed %d keys",
+				line, len(p.Answer.Results[0].Value), len(p.changes))
+		}
+	}
+}
+
+func TestNothingLargeIsBuiltInVain(t *testing.T) {
+	x := make(records)
+	x.run(t, 0, "hset h a 1", "sadd s a", "zadd z 1 a", "hset fat f "+strings.Repeat("v", 100_000))
+	for _, line := range []string{
+		"hrandfield h -100000000 withvalues", "srandmember s -9223372036854775807",
+		"zrandmember z -100000000 withscores",
+		"hmget fat" + strings.Repeat(" f", 2000),
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		p := x.run(t, 0, line)
+		runtime.ReadMemStats(&after)
+		if took := after.TotalAlloc - before.TotalAlloc; !p.Refused() || took > 4<<20 {
+			t.Errorf("%.40s: refused: %v, after %d MiB", line, p.Refused(), took>>20)
+		}
+	}
+}
+
+func TestClaimsShareTheMemory(t *testing.T) {
+	m := NewMemory()
+	gets := func(c *Claim, need int) bool { return c.Grant(need) >= need }
+	large, a, b, c := &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}
+	switch {
+	case !gets(large, shareBytesMax) || !gets(large, 1<<30):
+		t.Fatal("the first claim does not get the turn")
+	case !gets(a, shareBytesMax) || !gets(b, shareBytesMax):
+		t.Fatal("the claim with the turn has kept its share of the pool")
+	case gets(a, 2*shareBytesMax) || gets(c, 2*freeBytes):
+		t.Fatal("there is more than the pool and the turn")
+	case !gets(c, freeBytes):
+		t.Fatal("a small program gets nothing")
+	}
+	for _, claim := range []*Claim{large, a, b, c, large} {
+		claim.Release()
+	}
+	if m.pooled.Load() != 0 || len(m.turn) != 0 {
+		t.Errorf("%d bytes and %d turns are lost", m.pooled.Load(), len(m.turn))
+	}
+}
