@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -39,6 +40,40 @@ func (n *Node) newGuard() *guard.Guard {
 		}, func() float64 { return float64(n.users.Log.Counts()[reason]) }))
 	}
 	return g
+}
+
+// heldListener accepts no connection while the node, which has just started, asks for the latest users. Clients wait in
+// the backlog meanwhile.
+type heldListener struct {
+	net.Listener
+	held, stopped <-chan struct{}
+}
+
+func (n *Node) held(l net.Listener) net.Listener {
+	return heldListener{l, n.users.Held(), n.life.ctx.Done()}
+}
+
+// Accept implements net.Listener.
+func (l heldListener) Accept() (net.Conn, error) {
+	select {
+	case <-l.held:
+	case <-l.stopped:
+		if !isClosed(l.held) {
+			return nil, net.ErrClosed
+		}
+	}
+	return l.Listener.Accept()
+}
+
+func (n *Node) holdsClients() bool { return !isClosed(n.users.Held()) }
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
 }
 
 // heardAddresses returns the addresses that the nodes of a map tell in gossip. Without a key anybody could tell them, so then there are none.

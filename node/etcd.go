@@ -22,7 +22,7 @@ func (n *Node) serveEtcd(clients int) error {
 		return nil
 	}
 	o := door.Options{
-		Listener:  &gate{Listener: n.listeners.etcd, what: "etcd", max: clients, logger: n.logger},
+		Listener:  &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, logger: n.logger},
 		Client:    n.servers.client,
 		Users:     n.users,
 		Passwords: access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),

@@ -30,7 +30,7 @@ func (n *Node) serveFinder(ctx context.Context) {
 	n.transport.TellFinder(err == nil)
 	n.servers.finderKnown.Store(true)
 	if err == nil {
-		err = n.servers.resp.ServeFinder(n.security.respListener(listener, n.options.RespPassword), peers)
+		err = n.servers.resp.ServeFinder(n.security.respListener(n.held(listener), n.options.RespPassword), peers)
 		n.transport.TellFinder(false)
 	}
 	if err != nil && ctx.Err() == nil {

@@ -66,6 +66,7 @@ func Start(options Options) (*Node, error) {
 	}
 	n := &Node{options: options, logger: options.Logger, users: access.NewUsers(), replays: newReplays()}
 	n.assigned, n.partners = newAssignments(n), make(chan struct{}, 1)
+	n.users.Hold()
 	n.life.makeContext()
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())

@@ -125,6 +125,10 @@ func (n *Node) waits(from raft.GroupID) iter.Seq2[raft.GroupID, string] {
 			yield(0, "the first groups: more nodes must join")
 			return
 		}
+		if n.holdsClients() {
+			yield(0, "the latest users")
+			return
+		}
 		if !n.servers.finderKnown.Load() {
 			yield(0, "the finder port")
 			return

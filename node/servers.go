@@ -86,7 +86,7 @@ func (n *Node) startServers(each clients) error {
 	}
 	d.own.Store(d.client)
 	d.resp, err = resp.New(resp.Options{
-		Listener:         n.security.respListener(n.listeners.resp, n.options.RespPassword),
+		Listener:         n.security.respListener(n.held(n.listeners.resp), n.options.RespPassword),
 		Backend:          &backend{node: n},
 		Users:            n.users,
 		Access:           d.guard,

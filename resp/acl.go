@@ -91,7 +91,12 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	defer edit(false)
 	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), access.OnBehalfOf(l.name())), s.options.RequestTimeout)
 	defer cancel()
+	r.Confirm = true
 	answer, err := s.options.Access.ChangeAccess(ctx, r)
+	if names := answer.GetUnconfirmedNodes(); len(names) > 0 { // the reply has no room for them
+		s.options.Logger.Warn("resp: some nodes have not confirmed a change of users, and may use the old rules",
+			"nodes", strings.Join(names, ", "))
+	}
 	s.reviewAll()
 	j.c.quits = j.c.quits || s.users.Table().User(l.name()) == nil
 	switch why := status.Convert(err); {
@@ -154,7 +159,7 @@ func wordsOf(words []string) (elems []reply.Reply) {
 }
 
 func runGetUser(j *job) {
-	u := j.c.server.users.Table().User(string(j.arg(2)))
+	u := j.c.server.users.Table().Stored(string(j.arg(2)))
 	if u == nil {
 		j.reply(reply.Null())
 		return

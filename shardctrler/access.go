@@ -2,11 +2,9 @@ package shardctrler
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"regexp"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -23,43 +21,42 @@ var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the
 
 // ChangeAccess changes the users; see the Access service.
 func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) { return c.changeAccess(ctx, r) },
-		func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ChangeAccessResponse, error) {
+	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
+		return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
+			return c.changeAccess(ctx, r)
+		}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ChangeAccessResponse, error) {
 			return flotillav1.NewAccessClient(conn).ChangeAccess(ctx, r)
 		})
+	})
 	if status.Code(err) == codes.Unimplemented { // a node of an earlier release leads the config group
 		return nil, toStatus(errNoUsersYet)
 	}
 	if err == nil && hopsOf(ctx) == 0 {
-		c.awaitMap(ctx, answer.Revision)
+		c.awaitUsers(ctx, answer.Revision, c.usersInForce)
 	}
 	return answer, err
 }
 
 // changeAccess makes a change at the leader.
 func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	at, leads := c.leads()
-	if !leads {
-		return nil, errElsewhere
+	outcome, s, err := c.decide(ctx, order{subject: accessSubject(r),
+		command: func(s *topology.State) (topology.Command, error) { return accessCommand(s, r) }})
+	if err != nil {
+		return nil, err
 	}
-	for {
-		s, err := c.current(ctx)
-		if err != nil {
-			return nil, err
-		}
-		command, err := accessCommand(s, r)
-		if err != nil {
-			return nil, err
-		}
-		var answer any
-		if command != nil {
-			answer, err = c.propose(ctx, command)
-		}
-		if !errors.Is(err, topology.ErrUserChanged) {
-			deleted, _ := answer.(int)
-			return &flotillav1.ChangeAccessResponse{Revision: at.machine.State().Access.Revision, Deleted: uint32(deleted)}, err
-		}
+	return &flotillav1.ChangeAccessResponse{Revision: s.Access.Revision, Deleted: uint32(outcome.Deleted)}, nil
+}
+
+func accessSubject(r *flotillav1.ChangeAccessRequest) string {
+	switch deleted := r.GetDeleteUsers().GetNames(); {
+	case r.GetSetUser() != nil:
+		return subjectOf(subjectUsers, "user", string(r.GetSetUser().Name))
+	case len(deleted) == 1:
+		return subjectOf(subjectUsers, "user", string(deleted[0]))
+	case r.GetRestore() != nil:
+		return subjectRestore
 	}
+	return subjectUsers
 }
 
 // accessCommand converts a request to a command; nil if it changes nothing.
@@ -121,28 +118,6 @@ var storedPassword = regexp.MustCompile(`(?m)^#.*$`)
 // told returns stored rules as events show them. More users may read events than hashes of passwords.
 func told(rules string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(storedPassword.ReplaceAllString(rules, "(password)"), "\n", " "), "?")
-}
-
-// Limits of awaitMap.
-const (
-	mapPatience = 100 * time.Millisecond // before it asks for the map
-	mapWaitMax  = 2 * time.Second
-)
-
-// awaitMap waits until this node's map has a revision, but not for long.
-func (c *Controller) awaitMap(ctx context.Context, revision uint64) {
-	ctx, cancel := context.WithTimeout(ctx, mapWaitMax)
-	defer cancel()
-	for began := time.Now(); ctx.Err() == nil && c.ctx.Err() == nil; {
-		changed := c.maps.Changed()
-		if m := c.maps.Current(); m != nil && m.Revision >= revision {
-			return
-		}
-		if time.Since(began) >= mapPatience {
-			c.maps.Refresh(revision - 1)
-		}
-		sleep(ctx, mapPatience, changed)
-	}
 }
 
 // signed adds the caller to an order, from the level on that can record it.

@@ -84,6 +84,7 @@ type Controller struct {
 	options   Options
 	logger    *slog.Logger
 	maps      *MapSource
+	saver     mapSaver
 	changed   signal            // fires when peers, leaders or the identity have changed
 	founding  chan struct{}     // has an element while a goroutine may change the identity
 	candidacy lockedCandidacy   // to make a cluster
@@ -125,6 +126,7 @@ func New(options Options) *Controller {
 		proposals: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
 	c.candidacy.self = options.Registration.RandomID
 	c.ctx, c.stop = context.WithCancel(context.Background())
+	c.saver.save, c.saver.logger = options.SaveMap, options.Logger
 	c.maps = newMapSource(c, options.Logger)
 	c.maps.users = cmp.Or(options.Users, c.maps.users)
 	if last, err := DecodeMap(options.LastMap); err == nil {
@@ -151,14 +153,13 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start begins to register, to follow the map and to reconcile.
 func (c *Controller) Start() {
-	for _, run := range []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.reconcile} {
+	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.followUsers, c.reconcile}
+	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}
 }
 
-func (c *Controller) saveMaps(ctx context.Context) {
-	(&mapSaver{save: c.options.SaveMap, logger: c.logger}).run(ctx, c.maps)
-}
+func (c *Controller) saveMaps(ctx context.Context) { c.saver.run(ctx, c.maps) }
 
 // BeginStop must be called before the node hands over its leaderships. From then on the
 // node no longer reconciles, and reports that it is stopping, so that it gets no

@@ -20,6 +20,10 @@
 // So the config group may lose its leader at any point; the next one continues.
 // [Reconciler.Turn] is one turn of it as a function, so that a simulator can run it.
 //
+// # Orders
+//
+// An operator's order takes effect once. A new kind of order must pass send and decide; see orders.go.
+//
 // # What it refuses
 //
 //   - A second Init, and an Init on a node that belongs to a cluster or finds one. If

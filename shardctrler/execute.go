@@ -167,21 +167,19 @@ func (c *Controller) orderTransfer(ctx context.Context, r *flotillav1.ExecuteReq
 	if !ok {
 		return nil, toStatus(topology.Invalidf("a request without an operation ID can only transfer leadership"))
 	}
-	return forward(ctx, c, flotillav1.ClusterClient.Execute, r, func(ctx context.Context) (*flotillav1.ExecuteResponse, error) {
-		at, leads := c.leads()
-		if !leads {
-			return nil, errElsewhere
+	prefer := topology.Prefer{Group: raft.GroupID(r.Group), Node: raft.NodeID(op.TransferLeader.GetToNode())}
+	local := func(ctx context.Context) (*flotillav1.ExecuteResponse, error) {
+		command := func(s *topology.State) (topology.Command, error) {
+			_, err := c.recordSilent(ctx, s)
+			return prefer, err
 		}
-		_, err := c.recordSilent(ctx, at.machine.State())
-		if err != nil {
-			return nil, err
-		}
-		_, err = c.propose(ctx, topology.Prefer{Group: raft.GroupID(r.Group), Node: raft.NodeID(op.TransferLeader.GetToNode())})
+		_, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "leader", r.Group), command: command})
 		if err != nil {
 			return nil, err
 		}
 		return &flotillav1.ExecuteResponse{Accepted: true, Message: "recorded"}, nil
-	})
+	}
+	return forwardOrder(ctx, c, flotillav1.ClusterClient.Execute, r, local)
 }
 
 // plainMembers drops what the leader has observed.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/orders"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -50,15 +51,27 @@ func hopsOf(ctx context.Context) int {
 
 // oneMoreHop returns the context for forwarding a call.
 func oneMoreHop(ctx context.Context) context.Context {
-	return metadata.NewOutgoingContext(ctx, metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1), access.NameHeader, access.CallerOf(ctx).Name()))
+	md := metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1), access.NameHeader, access.CallerOf(ctx).Name())
+	return orders.PassOn(metadata.NewOutgoingContext(ctx, md))
+}
+
+// withCallTimeout gives a call a deadline if it has none.
+func withCallTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, callTimeout)
 }
 
 // errElsewhere is returned by the local part of a call if another node has to answer it.
 var errElsewhere = errors.New("another node has to do this")
 
+// clusterMethod is a method of the Cluster service.
+type clusterMethod[Q, A any] = func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error)
+
 // forward answers a call of the Cluster service here if local can, and otherwise passes it on to a node that can. local
 // returns errElsewhere if it cannot.
-func forward[Q, A any](ctx context.Context, c *Controller, method func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error),
+func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, local func(context.Context) (A, error)) (A, error) {
 	return forwardTo(ctx, c, local, func(ctx context.Context, conn grpc.ClientConnInterface) (A, error) {
 		return method(flotillav1.NewClusterClient(conn), ctx, r)
@@ -66,7 +79,7 @@ func forward[Q, A any](ctx context.Context, c *Controller, method func(flotillav
 }
 
 // readState is forward for a call that only reads the latest state.
-func readState[Q, A any](ctx context.Context, c *Controller, method func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error),
+func readState[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, answer func(*topology.State) (A, error)) (A, error) {
 	return forward(ctx, c, method, r, func(ctx context.Context) (A, error) {
 		s, err := c.current(ctx)
@@ -80,11 +93,8 @@ func readState[Q, A any](ctx context.Context, c *Controller, method func(flotill
 
 // forwardTo is forward for any call.
 func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Context) (A, error), remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
-	if _, ok := ctx.Deadline(); !ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-	}
+	ctx, cancel := withCallTimeout(ctx)
+	defer cancel()
 	var none A
 	backoff, patience := forwardBackoffMin, forwardTimeout
 	for {

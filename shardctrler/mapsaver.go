@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -21,8 +22,11 @@ type mapSaver struct {
 	save   func([]byte) error
 	logger *slog.Logger
 
-	saved *shardmap.Map
-	next  time.Time // before that, only urgent changes are saved
+	users atomic.Uint64 // the revision of those in the last map that was saved, or could not be
+	saved signal        // fires after that
+
+	last *shardmap.Map
+	next time.Time // before that, only urgent changes are saved
 }
 
 // run saves the maps of a source until ctx ends, and then the last one.
@@ -36,25 +40,28 @@ func (s *mapSaver) run(ctx context.Context, source *MapSource) {
 
 // consider saves m if that is due. It returns when to call it again, if the map does not change.
 func (s *mapSaver) consider(now time.Time, m *shardmap.Map, self raft.NodeID) (wait time.Duration) {
-	if s.save == nil || m == nil || m == s.saved {
+	if m == nil || m == s.last {
 		return time.Hour
 	}
-	if now.Before(s.next) && !urgent(s.saved, m, self) {
+	if now.Before(s.next) && !urgent(s.last, m, self) {
 		return s.next.Sub(now)
 	}
 	b, err := EncodeMap(m)
-	if err == nil {
+	if err == nil && s.save != nil {
 		err = s.save(b)
 	}
 	if err != nil {
 		s.logger.Warn("cannot save the shard map for the next start", "error", err)
 	}
-	s.saved, s.next = m, now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
+	s.last, s.next = m, now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
+	s.users.Store(m.Access.Revision)
+	s.saved.fire()
 	return time.Hour
 }
 
 // urgent reports whether a node that starts with the old map would miss something that it needs before it has a
-// newer one: the users, the addresses of nodes, or the members of the config group and of its own groups.
+// newer one: the users, the settings for clients, the addresses of nodes, or the members of the config group and of its
+// own groups.
 func urgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	sameNode := func(a, b shardmap.Node) bool {
 		a.State = b.State
@@ -62,6 +69,7 @@ func urgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	}
 	sameMembers := func(a, b shardmap.Group) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
 	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level ||
+		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName ||
 		!slices.EqualFunc(old.Nodes, m.Nodes, sameNode) ||
 		!slices.EqualFunc(neededGroups(old, self), neededGroups(m, self), sameMembers)
 }

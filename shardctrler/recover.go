@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -28,22 +30,33 @@ func carryOutRecover(groups Groups, st GroupStatus, r *flotillav1.Recover) *flot
 	return &flotillav1.ExecuteResponse{Accepted: true, Message: "begun"}
 }
 
-// recoverGroup recovers a group, or only says from what it would be recovered.
-func (c *Controller) recoverGroup(ctx context.Context, s *topology.State, r *flotillav1.RecoverGroup, dry bool) (*flotillav1.ChangeClusterResponse, error) {
-	reports := answered(c.collect(ctx, s.Map(), &flotillav1.GetNodeReportRequest{ReplicaOf: r.GetGroup()}))
-	found, command, err := recovery(s, reports, r)
-	if err != nil {
-		return nil, err
+// recoverGroup recovers a group at the leader, or only says from what it would be recovered.
+func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGroup, dry bool) (
+	*flotillav1.ChangeClusterResponse, error) {
+	w := new(flotillav1.ChangeClusterResponse)
+	choose := func(s *topology.State) (_ topology.Command, err error) {
+		reports := answered(c.collect(ctx, s.Map(), &flotillav1.GetNodeReportRequest{ReplicaOf: r.GetGroup()}))
+		var command topology.RecoverGroup
+		if w.Recovery, command, err = recovery(s, reports, r); err == nil {
+			err = s.CheckRecover(command)
+		}
+		return command, err
 	}
 	if dry {
-		err = s.CheckRecover(command) // the refusal that it would get
-	} else {
-		_, err = c.propose(ctx, command)
+		s, err := c.ledState(ctx)
+		if err == nil {
+			_, err = choose(s)
+		}
+		return w, err
 	}
+	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: choose, note: func() []byte {
+		note, _ := proto.Marshal(w) // it has only numbers
+		return note
+	}})
 	if err != nil {
 		return nil, err
 	}
-	return &flotillav1.ChangeClusterResponse{Recovery: found}, nil
+	return w, proto.Unmarshal(outcome.Note, w)
 }
 
 // recovery chooses the replica to recover a group from, among those that nodes have

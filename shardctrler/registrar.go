@@ -129,7 +129,9 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	answer, err := flotillav1.NewClusterClient(conn).Register(ctx, request)
+	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
+		return flotillav1.NewClusterClient(conn).Register(ctx, request)
+	})
 	if err != nil {
 		return err
 	}

@@ -109,9 +109,10 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 	if err := command.Check(); err != nil {
 		return nil, toStatus(err)
 	}
-	return forward(ctx, c, flotillav1.ClusterClient.Register, r, func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
+	local := func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
 		return c.registerHere(ctx, command, protocol.Told(r.Protocol, r.OldestProtocol).Current)
-	})
+	}
+	return forwardOrder(ctx, c, flotillav1.ClusterClient.Register, r, local)
 }
 
 // checkProtocol refuses a node with an incompatible release. It logs each refusal once.
@@ -141,7 +142,12 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if s.Has(protocol.Level2) {
 		command.Highest = highest
 	}
-	if n, known, err := s.CheckRegister(command); err == nil && known && n.Registration == command.Registration {
+	if n, known, err := s.CheckRegister(command); err == nil && known {
+		if n.Registration != command.Registration { // a late copy must not bring back the addresses of an earlier start
+			if _, s, err = c.decide(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
+				return nil, err
+			}
+		}
 		return registerResponse(s, n.ID), nil
 	}
 	answer, err := c.propose(ctx, command)

@@ -10,28 +10,27 @@ import (
 
 // MoveShard records an operator's order to move a shard.
 func (c *Controller) MoveShard(ctx context.Context, r *flotillav1.MoveShardRequest) (*flotillav1.MoveShardResponse, error) {
-	return forward(ctx, c, flotillav1.ClusterClient.MoveShard, r, func(ctx context.Context) (*flotillav1.MoveShardResponse, error) {
-		answer, err := c.propose(ctx, orderFromWire(r))
+	local := func(ctx context.Context) (*flotillav1.MoveShardResponse, error) {
+		outcome, _, err := c.decide(ctx, plainOrder(subjectOf(subjectLayout, "shard", r.Shard), orderFromWire(r)))
 		if err != nil {
 			return nil, err
 		}
-		ordered, ok := answer.(topology.Ordered)
-		if !ok {
-			return nil, fmt.Errorf("unexpected answer %T to a move", answer)
-		}
-		return &flotillav1.MoveShardResponse{MoveId: uint64(ordered.Move), ConfigNum: uint64(ordered.Config)}, nil
-	})
+		return &flotillav1.MoveShardResponse{MoveId: uint64(outcome.Move), ConfigNum: uint64(outcome.Config)}, nil
+	}
+	return forwardOrder(ctx, c, flotillav1.ClusterClient.MoveShard, r, local)
 }
 
 // CancelMove cancels a move before its hand-off. It answers when it is decided whether
 // it was in time.
 func (c *Controller) CancelMove(ctx context.Context, r *flotillav1.CancelMoveRequest) (*flotillav1.CancelMoveResponse, error) {
-	return forward(ctx, c, flotillav1.ClusterClient.CancelMove, r, func(ctx context.Context) (*flotillav1.CancelMoveResponse, error) {
-		if _, err := c.propose(ctx, topology.CancelMove{Move: topology.OperationID(r.MoveId)}); err != nil {
+	local := func(ctx context.Context) (*flotillav1.CancelMoveResponse, error) {
+		move := topology.OperationID(r.MoveId)
+		if _, _, err := c.decide(ctx, plainOrder(subjectLayout, topology.CancelMove{Move: move})); err != nil {
 			return nil, err
 		}
-		return c.awaitCancel(ctx, topology.OperationID(r.MoveId))
-	})
+		return c.awaitCancel(ctx, move)
+	}
+	return forwardOrder(ctx, c, flotillav1.ClusterClient.CancelMove, r, local)
 }
 
 // awaitCancel waits until a move is cancelled, or until it is too late.

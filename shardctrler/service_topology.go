@@ -14,44 +14,61 @@ import (
 // ChangeCluster changes groups and nodes on an operator's order. With DryRun it only
 // says what would happen.
 func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
-	return forward(ctx, c, flotillav1.ClusterClient.ChangeCluster, r, func(ctx context.Context) (*flotillav1.ChangeClusterResponse, error) {
-		at, leads := c.leads()
-		if !leads {
-			return nil, errElsewhere
+	local := func(ctx context.Context) (*flotillav1.ChangeClusterResponse, error) {
+		switch _, recovers := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); {
+		case recovers: // which is careful with nodes that have just failed
+			return c.recoverGroup(ctx, r.GetRecoverGroup(), r.DryRun)
+		case r.DryRun:
+			return c.foreseeChange(ctx, r)
 		}
-		state, err := c.current(ctx)
+		return c.changeCluster(ctx, r)
+	}
+	return forwardOrder(ctx, c, flotillav1.ClusterClient.ChangeCluster, r, local)
+}
+
+// foreseeChange makes a dry run at the leader.
+func (c *Controller) foreseeChange(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
+	*flotillav1.ChangeClusterResponse, error) {
+	s, err := c.ledState(ctx)
+	if err == nil {
+		s, err = c.recordSilent(ctx, s)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return foreseen(ctx, s, c.asked(ctx, s), r)
+}
+
+// changeCluster makes a change at the leader.
+func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
+	*flotillav1.ChangeClusterResponse, error) {
+	choose := func(s *topology.State) (topology.Command, error) {
+		s, err := c.recordSilent(ctx, s)
 		if err != nil {
 			return nil, err
 		}
-		if change, recovers := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); recovers {
-			return c.recoverGroup(ctx, state, change.RecoverGroup, r.DryRun) // which is careful with nodes that have just failed
-		}
-		state, err = c.recordSilent(ctx, state)
-		if err != nil {
-			return nil, err
-		}
-		seen := c.asked(ctx, state)
-		if r.DryRun {
-			return foreseen(ctx, state, seen, r)
-		}
-		command, err := changeFromWire(state, seen, r)
+		seen := c.asked(ctx, s)
+		command, err := changeFromWire(s, seen, r)
 		if err != nil {
 			return nil, err
 		}
 		if command == nil {
 			return nil, topology.Invalidf("the request names no change")
 		}
-		if err := topology.CheckRoom(state, seen, command); err != nil {
-			return nil, err
-		}
-		answer, err := c.propose(ctx, command)
-		if err != nil {
-			return nil, err
-		}
-		w := changed(command, answer)
-		w.GroupsFixed = state.Policy.AutoGroups && !at.machine.State().Policy.AutoGroups
-		return w, nil
-	})
+		return command, topology.CheckRoom(s, seen, command)
+	}
+	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: choose})
+	if err != nil {
+		return nil, err
+	}
+	w := &flotillav1.ChangeClusterResponse{ConfigNum: uint64(outcome.Config), GroupsFixed: outcome.GroupsFixed}
+	for _, g := range outcome.Groups {
+		w.Groups = append(w.Groups, uint64(g))
+	}
+	if removed := r.GetRemoveGroup(); removed != 0 {
+		w.Groups = []uint64{removed}
+	}
+	return w, nil
 }
 
 // assumed describes the cluster without asking other nodes: which nodes respond. It
@@ -91,24 +108,6 @@ func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.Cha
 		return orderFromWire(change.MoveShard), nil
 	}
 	return nil, nil
-}
-
-// changed converts the answer of a command.
-func changed(command topology.Command, answer any) *flotillav1.ChangeClusterResponse {
-	w := new(flotillav1.ChangeClusterResponse)
-	switch a := answer.(type) {
-	case topology.Added:
-		w.ConfigNum = uint64(a.Config)
-		for _, g := range a.Groups {
-			w.Groups = append(w.Groups, uint64(g))
-		}
-	case topology.Ordered:
-		w.ConfigNum = uint64(a.Config)
-	case topology.Left:
-		w.ConfigNum = uint64(a.Config)
-		w.Groups = []uint64{uint64(command.(topology.RemoveGroup).Group)}
-	}
-	return w
 }
 
 const addedNodesMax = 64 // in one dry run

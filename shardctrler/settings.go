@@ -2,6 +2,7 @@ package shardctrler
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // setting describes a setting of the cluster to operators.
@@ -32,6 +34,10 @@ func allSettings() []setting {
 		{topology.SettingReplaceAfter, "how long a node is down before its replicas are rebuilt", "a time such as 90s or 1h", parseTime},
 		{topology.SettingBalancing, "off: data moves only for repairs and orders", "on or off", parseEither("on", "off")},
 		{topology.SettingLeaderZone, "the zone in which groups are led", "the name of a zone, or any", parseZone},
+		{topology.SettingRightsTimeout, "how long a node serves restricted users without the config group",
+			"a time such as 30s or 1h, or off", parseTimeOrOff},
+		{topology.SettingMasterName, "the name for which Sentinel clients ask",
+			"up to 255 letters, digits and characters of -_.:", parseMasterName},
 	}
 }
 
@@ -61,6 +67,20 @@ func parseTime(value string, into *topology.Set) bool {
 	d, err := time.ParseDuration(value)
 	into.Number = uint64(max(0, d.Milliseconds()))
 	return err == nil
+}
+
+func parseTimeOrOff(value string, into *topology.Set) bool {
+	return strings.EqualFold(value, "off") || parseTime(value, into) && into.Number > 0
+}
+
+// masterName has no blanks, because those separate the words of a Sentinel's messages.
+var masterName = regexp.MustCompile(`^[-_.:0-9A-Za-z]{1,255}$`)
+
+func parseMasterName(value string, into *topology.Set) bool {
+	if value != shardmap.DefaultMasterName {
+		into.Text = value
+	}
+	return masterName.MatchString(value)
 }
 
 func parseZone(value string, into *topology.Set) bool {
@@ -129,10 +149,12 @@ func (s settings) SetSetting(ctx context.Context, r *flotillav1.SetSettingReques
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	answer, err := forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
-		return s.controller.set(ctx, command)
-	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
-		return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
+	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+		return forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+			return s.controller.set(ctx, command)
+		}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
+			return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
+		})
 	})
 	if status.Code(err) == codes.Unimplemented { // a node of an earlier release leads the config group
 		return nil, toStatus(topology.ErrNoSettingsYet)
@@ -142,27 +164,22 @@ func (s settings) SetSetting(ctx context.Context, r *flotillav1.SetSettingReques
 
 // set changes a setting at the leader.
 func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
-	at, leads := c.leads()
-	if !leads {
-		return nil, errElsewhere
+	check := func(s *topology.State) (topology.Command, error) {
+		if !s.Has(protocol.Level4) {
+			return nil, topology.ErrNoSettingsYet // nodes of earlier releases would stop at the command
+		}
+		if command.Name != topology.SettingReplicas {
+			return command, nil
+		}
+		s, err := c.recordSilent(ctx, s)
+		if err != nil {
+			return nil, err
+		}
+		return command, topology.CheckRoom(s, c.asked(ctx, s), command)
 	}
-	state, err := c.current(ctx)
+	_, after, err := c.decide(ctx, order{subject: subjectLayout, command: check})
 	if err != nil {
 		return nil, err
 	}
-	if !state.Has(protocol.Level4) {
-		return nil, topology.ErrNoSettingsYet // nodes of earlier releases would stop at the command
-	}
-	if command.Name == topology.SettingReplicas {
-		if state, err = c.recordSilent(ctx, state); err != nil {
-			return nil, err
-		}
-		if err := topology.CheckRoom(state, c.asked(ctx, state), command); err != nil {
-			return nil, err
-		}
-	}
-	if _, err := c.propose(ctx, command); err != nil {
-		return nil, err
-	}
-	return settingsToWire(at.machine.State().Policy), nil
+	return settingsToWire(after.Policy), nil
 }

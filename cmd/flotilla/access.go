@@ -35,13 +35,14 @@ certificate without a user may still do everything.`,
 }
 
 type accessJSON struct {
-	Enforced     bool          `json:"enforced"`
-	TLS          bool          `json:"tls"`
-	ClientsSince string        `json:"clients_since"`
-	Clients      []clientJSON  `json:"clients"`
-	SilentNodes  []string      `json:"silent_nodes"`
-	Warnings     []string      `json:"warnings"`
-	Refusals     []refusalJSON `json:"refusals"` // the latest first
+	Enforced      bool          `json:"enforced"`
+	TLS           bool          `json:"tls"`
+	ClientsSince  string        `json:"clients_since"`
+	Clients       []clientJSON  `json:"clients"`
+	SilentNodes   []string      `json:"silent_nodes"`
+	OutdatedNodes []string      `json:"outdated_nodes"`
+	Warnings      []string      `json:"warnings"`
+	Refusals      []refusalJSON `json:"refusals"` // the latest first
 }
 
 type clientJSON struct {
@@ -74,6 +75,7 @@ func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) 
 	return accessJSON{
 		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: text(time.UnixMilli(r.ClientsSinceMs)),
 		SilentNodes: report.Each(r.SilentNodes, plainText), Warnings: report.Each(r.Warnings, plainText),
+		OutdatedNodes: report.Each(r.OutdatedNodes, plainText),
 		Clients: report.Each(r.Clients, func(c *flotillav1.SeenClient) clientJSON {
 			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.Each(c.Needs, plainText), Last: text(time.UnixMilli(c.LastMs)), Problem: c.Problem}
 		}),
@@ -133,11 +135,15 @@ func printClients(out io.Writer, a accessJSON) error {
 			return err
 		}
 	}
-	if len(a.SilentNodes)+len(a.Warnings) > 0 {
+	if len(a.SilentNodes)+len(a.OutdatedNodes)+len(a.Warnings) > 0 {
 		fmt.Fprintln(out)
 	}
 	for _, name := range a.SilentNodes {
-		fmt.Fprintf(out, "warning: node %s did not answer, so its clients and refusals are missing\n", report.Shown(name))
+		fmt.Fprintf(out, "warning: node %s did not answer, so its clients and refusals are missing, "+
+			"and it may have old users\n", report.Shown(name))
+	}
+	for _, name := range a.OutdatedNodes {
+		fmt.Fprintf(out, "warning: node %s does not have the last change of the users yet\n", report.Shown(name))
 	}
 	for _, warning := range a.Warnings {
 		fmt.Fprintf(out, "warning: %s\n", report.Shown(warning))
@@ -170,10 +176,13 @@ changes nothing if there is one, or if a node does not answer.`,
 					return err
 				}
 			}
-			if _, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_Enforce{Enforce: !off}}); err != nil {
+			change := &flotillav1.ChangeAccessRequest_Enforce{Enforce: !off}
+			answer, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: change, Confirm: true})
+			if err != nil {
 				return err
 			}
-			_, err := fmt.Fprintln(out, done)
+			defer warnUnconfirmed(c.ErrOrStderr(), answer.UnconfirmedNodes)
+			_, err = fmt.Fprintln(out, done)
 			return err
 		},
 	}

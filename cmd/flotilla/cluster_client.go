@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/orders"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -52,8 +53,11 @@ func askService[T, C any](ctx context.Context, g *globals, share time.Duration, 
 	var answer, none T
 	var refusal, last error // last: from a server that was reached but could not answer
 	answered := false
+	stamp := orders.New() // if the question is an order, it takes effect once, whichever servers get it
 	missing, err := g.eachServer(asking, func(server string, conn *grpc.ClientConn) bool {
-		a, err := askOne(asking, conn, share, service, question)
+		a, err := askOne(asking, conn, share, service, func(ctx context.Context, c C) (T, error) {
+			return orders.Send(ctx, stamp, func(ctx context.Context) (T, error) { return question(ctx, c) })
+		})
 		switch {
 		case err == nil:
 			answer, answered = a, true

@@ -258,9 +258,10 @@ func openEtcds(ctx context.Context, g *globals, notes io.Writer, user string, et
 	}
 	change := userChange{user, append([]string{"on", "+flotilla|etcd"}, report.Each(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
 	s := &userSetter{g: g, notes: notes}
-	if err := s.send(ctx, change); err != nil {
+	if err := s.send(ctx, change, true); err != nil {
 		return fmt.Errorf("the user %q is not set, use flotilla user set: %w", user, err)
 	}
+	warnUnconfirmed(notes, s.unconfirmed)
 	s.warn(ctx, []userChange{change})
 	return nil
 }

@@ -47,7 +47,12 @@ and does not wait for the copies that follow from it.
                  other nodes, such as 30m.
   balancing      off: shards, replicas and leaders move only for repairs and for
                  your orders. Copies that are planned already go on.
-  leader-zone    The zone in which groups are led if they can be, or any.`,
+  leader-zone    The zone in which groups are led if they can be, or any.
+  rights-timeout A node that has not reached the config group for so long, such
+                 as 1m, refuses all users who may not do everything. off: it
+                 serves them by the rules that it knows.
+  master-name    The name for which Sentinel clients ask. Clients that use the
+                 old one no longer find a node.`,
 		Example: `  flotilla settings set groups auto
   flotilla settings set copy-rate 50MiB`,
 		Args: checkArgs,

@@ -99,7 +99,8 @@ the list does not count as a change.`,
 }
 
 type deletedJSON struct {
-	Deleted int `json:"deleted"`
+	Deleted          int      `json:"deleted"`
+	UnconfirmedNodes []string `json:"unconfirmed_nodes,omitempty"`
 }
 
 func newUserDeleteCommand(g *globals) *cobra.Command {
@@ -122,13 +123,14 @@ everything. To lock one out before that, run "flotilla user set NAME off".`,
 
 func deleteUsers(ctx context.Context, g *globals, out, notes io.Writer, names []string) error {
 	answer, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
-		DeleteUsers: &flotillav1.DeleteUsers{Names: report.Each(names, bytesOf)}}})
+		DeleteUsers: &flotillav1.DeleteUsers{Names: report.Each(names, bytesOf)}}, Confirm: true})
 	if err != nil {
 		return err
 	}
+	defer warnUnconfirmed(notes, answer.UnconfirmedNodes)
 	deleted := int(answer.Deleted)
 	if g.output == "json" {
-		err = writeJSON(out, deletedJSON{deleted})
+		err = writeJSON(out, deletedJSON{deleted, answer.UnconfirmedNodes})
 	} else if deleted > 0 {
 		_, err = fmt.Fprintf(out, "deleted %s\n", report.Counted(deleted, "user"))
 	}
@@ -155,4 +157,13 @@ func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessReq
 		err = errors.New(strings.Trim(report.Shown(err.Error()), `"`))
 	}
 	return answer, err
+}
+
+// warnUnconfirmed names the nodes that may not have a change of the users.
+func warnUnconfirmed(notes io.Writer, nodes []string) {
+	if len(nodes) > 0 {
+		fmt.Fprintf(notes, "flotilla: warning: no confirmation from %s: a node that runs but cannot reach "+
+			"the config group keeps the old rules; see flotilla access status\n",
+			listed(report.Each(nodes, report.Shown), "and"))
+	}
 }

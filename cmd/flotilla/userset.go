@@ -91,11 +91,13 @@ type userSetter struct {
 	file, passwordFile string
 	generate           bool
 	out, notes         io.Writer
+	unconfirmed        []string // nodes that may not have the changes
 }
 
 type usersSetJSON struct {
-	Users    []string `json:"users"`
-	Password string   `json:"password"` // of --generate-password
+	Users            []string `json:"users"`
+	Password         string   `json:"password"` // of --generate-password
+	UnconfirmedNodes []string `json:"unconfirmed_nodes,omitempty"`
 }
 
 func (s *userSetter) setOne(ctx context.Context, c userChange) error {
@@ -109,7 +111,7 @@ func (s *userSetter) setOne(ctx context.Context, c userChange) error {
 	if len(c.rules) == 0 { // the shell may have taken them for a redirection or a comment
 		return usagef("missing RULE...; usage: flotilla user set NAME RULE...")
 	}
-	if err := s.send(ctx, c); err != nil {
+	if err := s.send(ctx, c, true); err != nil {
 		return err
 	}
 	defer s.warn(ctx, []userChange{c})
@@ -145,7 +147,7 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 		changes = slices.Concat(changes[:i], changes[i+1:], changes[i:i+1])
 	}
 	for i, c := range changes {
-		if err := s.send(ctx, c); err != nil && i == 0 {
+		if err := s.send(ctx, c, i == len(changes)-1); err != nil && i == 0 {
 			return err
 		} else if err != nil {
 			return fmt.Errorf("only %d of %d users are set, and the command can be run again: user %q: %w", i, len(changes), c.name, err)
@@ -167,13 +169,18 @@ func (s *userSetter) readFile(stdin io.Reader) ([]userChange, error) {
 	return readUsers(f)
 }
 
-func (s *userSetter) send(ctx context.Context, c userChange) error {
-	_, err := changeAccess(ctx, s.g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{
-		SetUser: &flotillav1.SetUser{Name: []byte(c.name), Rules: report.Each(c.rules, bytesOf)}}})
+// send makes a change. The confirmations of the last one count for all.
+func (s *userSetter) send(ctx context.Context, c userChange, last bool) error {
+	set := &flotillav1.SetUser{Name: []byte(c.name), Rules: report.Each(c.rules, bytesOf)}
+	answer, err := changeAccess(ctx, s.g,
+		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: last})
+	s.unconfirmed = answer.GetUnconfirmedNodes()
 	return err
 }
 
 func (s *userSetter) print(done usersSetJSON, text string) error {
+	defer warnUnconfirmed(s.notes, s.unconfirmed)
+	done.UnconfirmedNodes = s.unconfirmed
 	if s.g.output == "json" {
 		return writeJSON(s.out, done)
 	}

@@ -3,6 +3,7 @@ package shardmap
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -19,10 +20,16 @@ type Map struct {
 	Nodes    []Node       // ascending by ID
 	Level    uint32       // feature level of the cluster; 0 and 1 are the same
 	Access   Access
-	// Settings of the cluster that nodes need. Both are 0 below feature level 4.
+	// Settings of the cluster that nodes need. All are zero below feature level 4.
 	GroupReplicas uint32 // that each group but the config group should have
 	CopyRate      uint64 // bytes a second of the copies of each node; 0: the defaults
+	// RightsTimeout is how long a node serves restricted users without the config group; 0: for ever.
+	RightsTimeout time.Duration
+	MasterName    string // for which Sentinel clients ask; "": DefaultMasterName
 }
+
+// DefaultMasterName is the default of the setting master-name.
+const DefaultMasterName = "mymaster"
 
 // Assignment says which group serves a shard.
 type Assignment struct {

@@ -67,7 +67,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-standing-outlives-map",
 			breaks:  "a removed node loses its rights on open streams",
-			changes: in("node/internal/guard/caller.go", "s != nil && s.of == m {", "s != nil {"),
+			changes: in("node/internal/guard/caller.go", "s != nil && s.of == m && s.users == t {", "s != nil {"),
 			killers: by(guard, "TestStreamsAreCheckedAgain"),
 		},
 		{

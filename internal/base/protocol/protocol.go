@@ -22,7 +22,7 @@ const (
 	//   - users, and their names in events
 	Level3 = 3
 	// Level4 brings
-	//   - settings of the cluster
+	//   - settings of the cluster, and receipts of orders
 	//   - a planner that knows bytes and owns the number of groups
 	Level4 = 4
 )

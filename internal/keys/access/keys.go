@@ -45,7 +45,7 @@ func (u *User) PermitCommand(e *catalog.Entry) *Refusal {
 	if slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.commands.allowed.has(e) }) {
 		return nil
 	}
-	return &Refusal{User: u.Name, Reason: ReasonCommand, Object: e.Name}
+	return &Refusal{User: u.Name, Reason: ReasonCommand, Object: e.Name, suspended: u.suspended}
 }
 
 // PermitKey is Permit for an operation on a stored name. It counts as a command; nil means any.
@@ -85,7 +85,7 @@ func (u *User) permitAs(as *catalog.Entry, use catalog.Use, db int, name []byte,
 			return nil
 		}
 	}
-	r := &Refusal{User: u.Name, Reason: reason, Object: clip(name), use: use}
+	r := &Refusal{User: u.Name, Reason: reason, Object: clip(name), use: use, suspended: u.suspended}
 	switch reason {
 	case ReasonCommand:
 		r.Object = as.Name

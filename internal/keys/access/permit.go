@@ -72,7 +72,7 @@ type fault struct {
 }
 
 func (f fault) refusal(u *User, c *Call) *Refusal {
-	r := &Refusal{User: u.Name, Reason: f.reason, Object: c.Command.Name, use: f.use}
+	r := &Refusal{User: u.Name, Reason: f.reason, Object: c.Command.Name, use: f.use, suspended: u.suspended}
 	switch {
 	case f.reason == ReasonDatabase && f.db >= 0:
 		r.Object = strconv.Itoa(f.db)

@@ -31,12 +31,13 @@ type Refusal struct {
 	Reason Reason
 	Object string // the command, the number of the database, or the beginning of the key or channel
 
-	use      catalog.Use // of the key
-	every    bool        // all keys or databases are needed
-	prefix   bool        // Object stands for all keys that begin with it
-	pattern  bool        // Object is a pattern of channels
-	option   string      // of SORT, that needs all keys
-	forNodes bool        // no rule allows it
+	use       catalog.Use // of the key
+	every     bool        // all keys or databases are needed
+	prefix    bool        // Object stands for all keys that begin with it
+	pattern   bool        // Object is a pattern of channels
+	option    string      // of SORT, that needs all keys
+	forNodes  bool        // no rule allows it
+	suspended bool        // the rules of the user do not count now
 }
 
 // ForNodes refuses a user something that only nodes may do.
@@ -60,6 +61,8 @@ func (r *Refusal) ofPrefix() *Refusal {
 // Reply is the error for a Redis client, as Redis and Valkey word it.
 func (r *Refusal) Reply() string {
 	switch {
+	case r.suspended:
+		return r.Error()
 	case r.option != "":
 		return "ERR " + r.option + " option of SORT denied due to insufficient ACL permissions."
 	case r.Reason == ReasonCommand:
@@ -104,6 +107,9 @@ func (r *Refusal) Explain() string {
 	switch {
 	case r.Reason == ReasonAuth:
 		return fmt.Sprintf("user %q does not exist, or is off", r.User)
+	case r.suspended:
+		return fmt.Sprintf("user %q is refused for now, because this node has not reached the config group "+
+			"within the setting rights-timeout", r.User)
 	case r.forNodes:
 		return fmt.Sprintf("%s is only for nodes, and %q is none", r.Object, r.User)
 	}

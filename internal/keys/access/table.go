@@ -19,23 +19,33 @@ type Table struct {
 	// Provisional says that the node has no shard map yet, so that it does not know the users.
 	Provisional bool
 
-	byName   map[string]*User
-	stored   map[string]string // the rules that each was made from
-	replaced chan struct{}
+	byName map[string]*User
+	stored map[string]string // the rules that each was made from
+	// suspended takes the place of the restricted users of byName. It is nil unless Users.Suspend says otherwise.
+	suspended map[string]*User
+	replaced  chan struct{}
 }
 
-// User returns a user, nil if there is none with that name.
-func (t *Table) User(name string) *User { return t.byName[name] }
+// User returns a user with the rights that it has at this node now, nil if there is none with that name.
+func (t *Table) User(name string) *User {
+	if u := t.suspended[name]; u != nil {
+		return u
+	}
+	return t.byName[name]
+}
+
+// Stored is User with the rules that the user was given, even if they are suspended.
+func (t *Table) Stored(name string) *User { return t.byName[name] }
 
 // UserOrNobody returns a user, one without rights if there is none with that name.
 func (t *Table) UserOrNobody(name string) *User {
-	if u := t.byName[name]; u != nil {
+	if u := t.User(name); u != nil {
 		return u
 	}
 	return Nobody(name)
 }
 
-// Users returns all users in the order of their names.
+// Users returns all stored users in the order of their names.
 func (t *Table) Users() []*User {
 	return slices.SortedFunc(maps.Values(t.byName), func(a, b *User) int { return strings.Compare(a.Name, b.Name) })
 }
@@ -72,11 +82,16 @@ type Users struct {
 	table  atomic.Pointer[Table]
 	from   atomic.Pointer[shardmap.Map]
 	follow sync.Mutex // held while they change
+
+	held    chan struct{} // see Hold
+	endHold func()
 }
 
 // NewUsers returns users of which there is only Default.
 func NewUsers() *Users {
 	all := new(Users)
+	all.Hold()
+	all.EndHold()
 	t := newTable(shardmap.Access{}, new(Table))
 	t.Provisional = true
 	all.table.Store(t)
@@ -95,11 +110,51 @@ func (all *Users) Follow(m *shardmap.Map) {
 	defer all.follow.Unlock()
 	before, last := all.Table(), all.Map()
 	if last == nil || last.ClusterID != m.ClusterID || before.Revision != m.Access.Revision {
-		all.table.Store(newTable(m.Access, before))
-		close(before.replaced)
+		all.replace(newTable(m.Access, before), before.suspended != nil)
 	}
 	all.from.Store(m)
 }
+
+// Suspend takes all rights from the restricted users, or gives them back. They can still log in. It reports whether
+// that is a change.
+func (all *Users) Suspend(suspend bool) bool {
+	all.follow.Lock()
+	defer all.follow.Unlock()
+	t := *all.Table()
+	if suspend == (t.suspended != nil) {
+		return false
+	}
+	t.replaced, t.suspended = make(chan struct{}), nil
+	all.replace(&t, suspend)
+	return true
+}
+
+func (all *Users) replace(t *Table, suspend bool) {
+	if suspend {
+		t.suspended = make(map[string]*User)
+		for name, u := range t.byName {
+			if !u.unrestricted {
+				without := *u
+				without.Selectors, without.suspended = []Selector{newSelector()}, true
+				t.suspended[name] = &without
+			}
+		}
+	}
+	close(all.table.Swap(t).replaced)
+}
+
+// Hold says that the node's clients must wait until EndHold, because the users may be outdated. It must be called
+// before any other goroutine has all.
+func (all *Users) Hold() {
+	held := make(chan struct{})
+	all.held, all.endHold = held, sync.OnceFunc(func() { close(held) })
+}
+
+// EndHold lets the clients in. It may be called again.
+func (all *Users) EndHold() { all.endHold() }
+
+// Held returns a channel that is closed when clients may be served.
+func (all *Users) Held() <-chan struct{} { return all.held }
 
 func newTable(a shardmap.Access, before *Table) *Table {
 	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), stored: make(map[string]string, len(a.Users)+1),

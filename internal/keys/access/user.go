@@ -61,6 +61,7 @@ type User struct {
 
 	payload      string // a flag of Redis that has no effect here
 	unrestricted bool
+	suspended    bool // see Users.Suspend
 }
 
 // Nobody returns a user without rights.

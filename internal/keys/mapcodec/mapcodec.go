@@ -3,7 +3,9 @@ package mapcodec
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -25,7 +27,8 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 // Encode returns m as a protobuf message, without the users.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
-		Replicas: m.GroupReplicas, CopyRate: m.CopyRate}
+		Replicas: m.GroupReplicas, CopyRate: m.CopyRate,
+		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
 	w.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
@@ -57,6 +60,9 @@ func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 	return decode(w), nil
 }
 
+// millisecondsMax is the most that a time.Duration holds.
+const millisecondsMax = math.MaxInt64 / uint64(time.Millisecond)
+
 // decode returns what w has, be it a whole map or a change.
 func decode(w *flotillav1.ShardMap) *shardmap.Map {
 	m := &shardmap.Map{
@@ -71,6 +77,8 @@ func decode(w *flotillav1.ShardMap) *shardmap.Map {
 
 		GroupReplicas: w.GetReplicas(),
 		CopyRate:      w.GetCopyRate(),
+		RightsTimeout: time.Duration(min(w.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
+		MasterName:    w.GetMasterName(),
 	}
 	for _, u := range w.GetUsers().GetUsers() {
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})

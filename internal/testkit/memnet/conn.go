@@ -59,7 +59,7 @@ func (s *stream) arrival(bytes int) time.Time {
 }
 
 // arrived reports whether the link has delivered what was due at a time.
-func (s *stream) arrived(at time.Time) bool { return passed(at) && !s.link.holds(at) }
+func (s *stream) arrived(at time.Time) bool { return passed(s.link.due(at)) && !s.link.holds(at) }
 
 // next returns when the reader should look again; zero: when it is woken.
 func (s *stream) next() time.Time {
@@ -70,7 +70,7 @@ func (s *stream) next() time.Time {
 	if s.link.holds(at) {
 		return time.Time{}
 	}
-	return at
+	return s.link.due(at)
 }
 
 func (s *stream) take(p []byte) (n int) {

@@ -49,6 +49,8 @@ type link struct {
 	loss  float64   // of packets
 	cutAt time.Time // zero while it works
 	rate  int       // bytes a second for each stream; 0: no limit
+	// What was due between these times arrives later by their distance; see Replay.
+	replayFrom, replayTo time.Time
 
 	writes int // see Packets
 	sent   int // see Sent
@@ -58,6 +60,14 @@ func (l *link) cut() bool { return !l.cutAt.IsZero() }
 
 // holds reports whether the link holds back what would arrive at a time.
 func (l *link) holds(at time.Time) bool { return l.cut() && at.After(l.cutAt) }
+
+// due returns when data arrives that would otherwise arrive at a time.
+func (l *link) due(at time.Time) time.Time {
+	if at.After(l.replayFrom) && !at.After(l.replayTo) {
+		return at.Add(l.replayTo.Sub(l.replayFrom))
+	}
+	return at
+}
 
 func (l *link) loses() bool { return l.cut() || l.loss > 0 && rand.Float64() < l.loss }
 
@@ -87,6 +97,16 @@ func (n *Network) Cut(from, to string) {
 
 // Heal ends a Cut.
 func (n *Network) Heal(from, to string) { n.change(from, to, func(l *link) { l.cutAt = time.Time{} }) }
+
+// Replay ends a Cut, and delivers what it has held back at the pace at which it was sent. So a receiver has time to
+// act on a request before it learns that the sender has given up.
+func (n *Network) Replay(from, to string) {
+	n.change(from, to, func(l *link) {
+		if l.cut() {
+			l.replayFrom, l.replayTo, l.cutAt = l.cutAt, time.Now(), time.Time{}
+		}
+	})
+}
 
 // HealAll ends all cuts.
 func (n *Network) HealAll() {

@@ -30,9 +30,10 @@ type caller struct {
 
 // standing is what a caller is, as of a shard map.
 type standing struct {
-	of   *shardmap.Map
-	node bool
-	user *access.User // nil for a node, and for a certificate that may do everything
+	of    *shardmap.Map
+	users *access.Table
+	node  bool
+	user  *access.User // nil for a node, and for a certificate that may do everything
 	// stranger says that the certificate is neither that of a node nor that of a user.
 	stranger bool
 }
@@ -56,14 +57,15 @@ func (c *caller) userName() string {
 	return c.certificate.Subject.CommonName
 }
 
-// standing returns what the caller is now. It is the same value until the shard map changes.
+// standing returns what the caller is now. It is the same value until the shard map or the users change.
 func (c *caller) standing() *standing {
 	users := c.guard.options.Users
 	m := users.Map() // before the table, which is then at least as new
-	if s := c.last.Load(); s != nil && s.of == m {
+	t := users.Table()
+	if s := c.last.Load(); s != nil && s.of == m && s.users == t {
 		return s
 	}
-	s, t := &standing{of: m, node: c.isNode(m)}, users.Table()
+	s := &standing{of: m, users: t, node: c.isNode(m)}
 	u := t.User(c.userName())
 	if c.certificate != nil && u != nil && u.Revision == 0 {
 		u = nil // the name default gives nothing that an operator has not given it

@@ -6,6 +6,7 @@
 //	clients.go   who has called in the last days, and who of them would be refused?
 //	restores.go  who restores a backup?
 //	service.go   the Access service
+//	confirm.go   which nodes have the latest users?
 //	page.go      the same for the web page
 //
 // # Callers
@@ -20,6 +21,8 @@
 // Without TLS nothing can be proved. A caller that says that it is a node counts as one, and all others are the user default.
 //
 // A node without a shard map does not know the users. It refuses the calls that it would pass on to the config group.
+//
+// A node that starts keeps clients waiting until it has the latest users, for two seconds at most.
 //
 // A method that the table does not have is refused, also for nodes. Requests on keys are checked by package shardkv.
 package guard

@@ -36,6 +36,7 @@ type Cluster interface {
 	// GetMap fails unless Options.Users has followed a map.
 	GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error)
 	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
+	UsersRevision(context.Context, *flotillav1.GetUsersRequest) (*flotillav1.Users, error)
 	// Conns returns a connection to each address of another node.
 	Conns(raft.NodeID) []grpc.ClientConnInterface
 }
@@ -64,6 +65,9 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		}
 	}
 	c := g.newCaller(ctx, info.FullMethod)
+	if err := c.awaitUsers(ctx); err != nil {
+		return nil, err
+	}
 	if err := c.admit(request); err != nil {
 		return nil, err
 	}
@@ -79,6 +83,9 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 
 func (g *Guard) stream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	c := g.newCaller(stream.Context(), info.FullMethod)
+	if err := c.awaitUsers(stream.Context()); err != nil {
+		return err
+	}
 	s := &guardedStream{ServerStream: stream, caller: c, ctx: access.WithCaller(stream.Context(), c), single: !info.IsClientStream}
 	if err := s.check(); err != nil {
 		return err
@@ -94,6 +101,19 @@ func (g *Guard) knowsUsers(ctx context.Context) error {
 	}
 	_, err := g.options.Cluster.GetMap(ctx, new(flotillav1.GetMapRequest)) // says why there is none
 	return err
+}
+
+// awaitUsers makes a client wait while the node, which has just started, asks for the latest users.
+func (c *caller) awaitUsers(ctx context.Context) error {
+	if n := methods[c.method]; n == needNothing || n == needJoining || n == needNode || c.standing().node {
+		return nil
+	}
+	select {
+	case <-c.guard.options.Users.Held():
+		return nil
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	}
 }
 
 // admit checks a call, and records it.

@@ -63,6 +63,10 @@ func (w *world) GetMap(context.Context, *v1.GetMapRequest) (*v1.ShardMap, error)
 	return new(v1.ShardMap), nil
 }
 
+func (w *world) UsersRevision(context.Context, *v1.GetUsersRequest) (*v1.Users, error) {
+	return new(v1.Users), nil
+}
+
 func (w *world) ChangeAccess(context.Context, *v1.ChangeAccessRequest) (*v1.ChangeAccessResponse, error) {
 	w.changes++
 	return new(v1.ChangeAccessResponse), nil

@@ -30,6 +30,11 @@ func VisitorOf(r *http.Request) Visitor {
 // node has no password, it passes on all until rights are enforced. A request ends when it would no longer pass.
 func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case <-g.options.Users.Held():
+		case <-r.Context().Done():
+			return
+		}
 		t := g.options.Users.Table()
 		visitor, refusal := visitorOf(t, passwords, r)
 		if refusal != nil {

@@ -21,7 +21,10 @@ import (
 const recordTimeout = 500 * time.Millisecond
 
 // GetUsers implements the Access service.
-func (g *Guard) GetUsers(context.Context, *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
+func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
+	if r.GetLatest() || r.GetAwaitRevision() != 0 {
+		return g.options.Cluster.UsersRevision(ctx, r)
+	}
 	t := g.options.Users.Table()
 	if t.Provisional {
 		return nil, status.Error(codes.Unavailable, "this node has no shard map yet")
@@ -45,7 +48,11 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 	case r.GetEnforce() && c != nil && c.standing().stranger:
 		return nil, status.Errorf(codes.FailedPrecondition, "that would lock you out, because there is no user %q for your certificate: create it first", c.userName())
 	}
-	return g.options.Cluster.ChangeAccess(ctx, r)
+	answer, err := g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: r.GetChange()})
+	if err == nil && r.GetConfirm() && answer.GetRevision() != 0 {
+		answer.UnconfirmedNodes = g.unconfirmed(ctx, answer.Revision)
+	}
+	return answer, err
 }
 
 // GetAccessRecord implements the Access service.
@@ -67,7 +74,7 @@ func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessReco
 }
 
 func (g *Guard) ownRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.AccessRecord {
-	w, log := new(flotillav1.AccessRecord), &g.options.Users.Log
+	w, log := &flotillav1.AccessRecord{UsersRevision: g.options.Users.Table().Revision}, &g.options.Users.Log
 	if r.Forget {
 		log.Forget()
 	}
@@ -131,6 +138,7 @@ func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *
 		all.Refusals, all.Clients = append(all.Refusals, record.Refusals...), append(all.Clients, record.Clients...)
 		all.ClientsSinceMs, all.Warnings = max(all.ClientsSinceMs, record.ClientsSinceMs), union(all.Warnings, record.Warnings)
 	}
+	all.OutdatedNodes = outdated(append(others, shardmap.Node{Name: g.options.Name}), append(records, all))
 }
 
 func union(a, b []string) []string {

@@ -83,6 +83,8 @@ func (d *draft) apply(c Command) any {
 		return nil
 	case Signed:
 		return d.signed(c)
+	case Once:
+		return d.once(c)
 	}
 	return Invalidf("unknown command %T", c)
 }

@@ -41,6 +41,7 @@ const (
 	tagNoteRestore
 	// From feature level 4 on.
 	tagSet
+	tagOnce
 )
 
 // Likewise for the body of an operation.
@@ -173,6 +174,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return coded(v, func(v *NoteRestore) { c.reason(&v.Told) })
 	case tagSet:
 		return coded(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
+	case tagOnce:
+		return coded(v, c.once)
 	}
 	c.failTag("a command", tag)
 	return nil
@@ -185,11 +188,25 @@ func (c *codec) signed(v *Signed) {
 	}
 	c.text(&v.User)
 	c.byte(&tag)
-	if tag == tagSigned {
+	if tag == tagSigned || tag == tagOnce {
 		c.fail("an order that is signed twice")
 		return
 	}
 	v.Order = c.command(tag, v.Order)
+}
+
+func (c *codec) once(v *Once) {
+	var tag byte
+	if v.Order != nil {
+		tag = v.Order.tag()
+	}
+	c.fields(&v.ID, &v.After, &v.Subject, &v.Note)
+	c.byte(&tag)
+	if tag == tagOnce {
+		c.fail("an order that is stamped twice")
+	} else if tag != 0 {
+		v.Order = c.command(tag, v.Order)
+	}
 }
 
 // coded writes the fields of v, or reads them into a new T if v is nil.

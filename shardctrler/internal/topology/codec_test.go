@@ -61,6 +61,8 @@ func everyCommand() []Command {
 		Init{ClusterID: "c", Shards: 1024, Replicas: 3, Groups: 4, First: r, Level: 4, AutoGroups: true},
 		NoteRestore{Told: "backup b"},
 		Signed{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
+		Once{ID: 1 << 63, After: 300, Subject: "s", Note: []byte{1}, Order: Signed{User: "ops", Order: Enforce{}}},
+		Once{ID: 5, After: 300, Note: []byte{1}},
 	}
 }
 

@@ -30,6 +30,7 @@
 //   - An operation has an ID in the log before anything is sent. IDs only grow. An
 //     operation names the membership epoch or the shard generation that it was
 //     planned for, and is refused if that has passed. So everything can be repeated.
+//   - From feature level 4 on, an operator's order takes effect once: see receipts.go.
 //   - A group has at most one pending operation, and a shard at most one move that has
 //     not ended.
 //   - Each decision is stored with its inputs, so that it can be explained and replayed.
@@ -102,6 +103,7 @@
 //	26 Signed       user t, then the tag and the fields of another command
 //	27 NoteRestore  told t
 //	28 Set          name t, number u, text t; from level 4 on
+//	29 Once         id u, after u, subject t, note t, then 0 or the tag and the fields of another command; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
@@ -138,6 +140,8 @@
 //	'f' 0          feature level u; from level 2 on
 //	'a' 0          revision of the users u, enforced b; from level 3 on
 //	'p' user       id u, name t, rules t, revision u; likewise
-//	't' 0          auto groups b, paused b, copy rate u, leader zone t; from level 4 on
+//	't' 0          auto groups b, paused b, copy rate u, leader zone t, rights timeout u, master name t;
+//	               from level 4 on
+//	'r' receipt    number u, id u, subject t, config u, move u, group u*, deleted u, groups fixed b, note t; likewise
 //	'u' group      in doubt: id u, members b, flags b (1 settled, 2 told), missing shard u*, shard to remake u*
 package topology

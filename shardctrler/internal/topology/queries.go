@@ -291,6 +291,7 @@ func (s *State) Map() *shardmap.Map {
 	}
 	if s.Has(protocol.Level4) {
 		m.GroupReplicas, m.CopyRate = uint32(s.Policy.Replicas), s.Policy.CopyRate
+		m.RightsTimeout, m.MasterName = s.Policy.rightsTimeout(), s.Policy.MasterName
 	}
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: g.Preferred, Epoch: g.Epoch})

@@ -33,6 +33,7 @@ const (
 	recordUser      recordKind = 'p' // from level 3 on
 	recordAccess    recordKind = 'a' // likewise
 	recordSettings  recordKind = 't' // from level 4 on
+	recordReceipt   recordKind = 'r' // likewise
 )
 
 // shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
@@ -69,6 +70,7 @@ func (m Move) key() recordKey      { return recordKey{recordMove, uint64(m.ID)} 
 func (e Event) key() recordKey     { return recordKey{recordEvent, uint64(e.ID)} }
 func (d Decision) key() recordKey  { return recordKey{recordDecision, uint64(d.ID)} }
 func (u User) key() recordKey      { return recordKey{recordUser, u.ID} }
+func (r Receipt) key() recordKey   { return recordKey{recordReceipt, r.Number} }
 func (u Doubt) key() recordKey     { return recordKey{recordDoubt, uint64(u.Group)} }
 
 // search returns the place of an element in the ascending s.
@@ -145,6 +147,8 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordAccess:
 		c.fields(&s.Access.Revision, &s.Access.Enforced)
 		return s.Access.Revision != 0
+	case recordReceipt:
+		return element(c, &s.Receipts, k, c.receipt)
 	case recordSettings:
 		c.settings(&s.Policy)
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
@@ -203,7 +207,14 @@ func (c *codec) meta(s *State) {
 }
 
 // settings are the parts of the policy that the meta record lacks.
-func (c *codec) settings(p *Policy) { c.fields(&p.AutoGroups, &p.Paused, &p.CopyRate, &p.LeaderZone) }
+func (c *codec) settings(p *Policy) {
+	c.fields(&p.AutoGroups, &p.Paused, &p.CopyRate, &p.LeaderZone, &p.RightsTimeout, &p.MasterName)
+}
+
+func (c *codec) receipt(r *Receipt) {
+	o := &r.Outcome
+	c.fields(&r.Number, &r.ID, &r.Subject, &o.Config, &o.Move, &o.Groups, &o.Deleted, &o.GroupsFixed, &o.Note)
+}
 
 func (c *codec) node(n *Node) {
 	c.fields(&n.ID)

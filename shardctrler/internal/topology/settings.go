@@ -24,6 +24,9 @@ type Policy struct {
 	Paused     bool   // the planner repairs and obeys orders, but does not balance
 	CopyRate   uint64 // bytes a second of the copies of each node; 0: the defaults
 	LeaderZone string // in which the groups should be led; "": any
+	// RightsTimeout is how long a node serves restricted users without the config group, milliseconds; 0: for ever.
+	RightsTimeout uint64
+	MasterName    string // for which Sentinel clients ask; "": shardmap.DefaultMasterName
 }
 
 // replaceAfter is the default of Policy.ReplaceAfter.
@@ -37,14 +40,20 @@ func (p Policy) replaceAfter() time.Duration {
 	return time.Duration(p.ReplaceAfter) * time.Millisecond
 }
 
+func (p Policy) rightsTimeout() time.Duration {
+	return time.Duration(p.RightsTimeout) * time.Millisecond
+}
+
 // The names of the settings. They are stored in commands and events.
 const (
-	SettingReplicas     = "replicas"
-	SettingGroups       = "groups"
-	SettingCopyRate     = "copy-rate"
-	SettingReplaceAfter = "replace-after"
-	SettingBalancing    = "balancing"
-	SettingLeaderZone   = "leader-zone"
+	SettingReplicas      = "replicas"
+	SettingGroups        = "groups"
+	SettingCopyRate      = "copy-rate"
+	SettingReplaceAfter  = "replace-after"
+	SettingBalancing     = "balancing"
+	SettingLeaderZone    = "leader-zone"
+	SettingRightsTimeout = "rights-timeout"
+	SettingMasterName    = "master-name"
 )
 
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
@@ -69,6 +78,10 @@ func (p Policy) Setting(name string) string {
 		return either(p.Paused, "off", "on")
 	case SettingLeaderZone:
 		return either(p.LeaderZone == "", "any", p.LeaderZone)
+	case SettingRightsTimeout:
+		return either(p.RightsTimeout == 0, "off", p.rightsTimeout().String())
+	case SettingMasterName:
+		return either(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
 	}
 	return ""
 }
@@ -78,17 +91,19 @@ type Set struct {
 	Name string
 	// Number is the value in the unit of Policy. For groups, 1 is auto. For balancing, 1 is on.
 	Number uint64
-	Text   string // the value of leader-zone
+	Text   string // the value of leader-zone and master-name
 }
 
 func (Set) tag() byte { return tagSet }
 
 // Limits of the settings.
 const (
-	copyRateMin     = 64 << 10 // so that a page of a copy arrives long before the copy counts as stalled
-	copyRateMax     = 1 << 40
-	replaceAfterMin = time.Second
-	replaceAfterMax = 10 * 365 * 24 * time.Hour
+	copyRateMin      = 64 << 10 // so that a page of a copy arrives long before the copy counts as stalled
+	copyRateMax      = 1 << 40
+	replaceAfterMin  = time.Second
+	replaceAfterMax  = 10 * 365 * 24 * time.Hour
+	rightsTimeoutMin = 5 * time.Second // longer than an election
+	rightsTimeoutMax = replaceAfterMax
 )
 
 // ErrNoSettingsYet refuses Set below feature level 4.
@@ -119,6 +134,14 @@ func (p Policy) with(c Set) (Policy, error) {
 		p.Paused = c.Number != 1
 	case SettingLeaderZone:
 		p.LeaderZone = c.Text
+	case SettingRightsTimeout:
+		least, most := uint64(rightsTimeoutMin.Milliseconds()), uint64(rightsTimeoutMax.Milliseconds())
+		if c.Number != 0 && (c.Number < least || c.Number > most) {
+			return p, Invalidf("rights-timeout: want %v to %v, or off", rightsTimeoutMin, rightsTimeoutMax)
+		}
+		p.RightsTimeout = c.Number
+	case SettingMasterName:
+		p.MasterName = c.Text
 	default:
 		return p, Invalidf("there is no setting %.64q", c.Name)
 	}

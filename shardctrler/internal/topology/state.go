@@ -61,6 +61,7 @@ type State struct {
 	Lost       Lost
 	Users      []User // ascending by ID
 	Access     Access
+	Receipts   []Receipt // of the latest orders, ascending by number, without gaps
 
 	LastNode      raft.NodeID // the highest ID ever given; likewise below
 	LastGroup     raft.GroupID

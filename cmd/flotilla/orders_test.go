@@ -1,0 +1,64 @@
+package main
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/orders"
+)
+
+// losingCluster loses its answer to the first attempt that has a number.
+type losingCluster struct {
+	flotillav1.UnimplementedAccessServer
+	mu     sync.Mutex // guards stamps
+	stamps []orders.Stamp
+}
+
+func (c *losingCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (
+	*flotillav1.ChangeAccessResponse, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	stamp, _ := orders.Of(ctx)
+	switch c.stamps = append(c.stamps, stamp); {
+	case len(c.stamps) == 1:
+		return nil, orders.Overtaken(7)
+	case len(c.stamps) == 2 || !r.Confirm:
+		return nil, status.Error(codes.Unavailable, "the answer is lost")
+	}
+	return &flotillav1.ChangeAccessResponse{Deleted: 1, UnconfirmedNodes: []string{"n4", "n5"}}, nil
+}
+
+// TestAnOrderKeepsItsStampAtTheNextServer, and the command names the nodes that have not confirmed it.
+func TestAnOrderKeepsItsStampAtTheNextServer(t *testing.T) {
+	for _, line := range []string{"user set app off", "user delete app", "access enforce --off"} {
+		c, server := new(losingCluster), grpc.NewServer()
+		flotillav1.RegisterAccessServer(server, c)
+		var addrs []string
+		for range 2 {
+			listener, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			addrs = append(addrs, listener.Addr().String())
+			go server.Serve(listener)
+		}
+		code, _, notes := tool(t, append(strings.Fields(line), "--server", strings.Join(addrs, ","))...)
+		server.Stop()
+		if code != exitOK || !strings.Contains(notes, "no confirmation from n4 and n5") {
+			t.Fatalf("%s: exit %d: %s", line, code, notes)
+		}
+		numbered := orders.Stamp{ID: c.stamps[0].ID, Numbered: true, After: 7}
+		if !slices.Equal(c.stamps, []orders.Stamp{{ID: numbered.ID}, numbered, numbered}) || numbered.ID == 0 {
+			t.Errorf("%s: the attempts have %+v", line, c.stamps)
+		}
+	}
+}

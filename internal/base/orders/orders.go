@@ -1,0 +1,93 @@
+package orders
+
+import (
+	"context"
+	"math/rand/v2"
+	"strconv"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// header has the ID of a stamp in decimal digits, and as a second value its number if it has one.
+const header = "flotilla-order"
+
+// Stamp is what all attempts of one order carry.
+type Stamp struct {
+	ID       uint64 // not 0
+	Numbered bool
+	After    uint64 // if Numbered, the number of the latest order that the sender has heard of
+}
+
+// New returns the stamp of a new order.
+func New() *Stamp { return &Stamp{ID: rand.Uint64() | 1} }
+
+type stampKey struct{}
+
+// Send calls attempt until the result is anything but Overtaken. After a failure it may be called again, also with
+// another node as the receiver.
+func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A, error)) (A, error) {
+	for {
+		answer, err := attempt(PassOn(context.WithValue(ctx, stampKey{}, *s)))
+		latest, overtaken := numberIn(err)
+		if !overtaken {
+			return answer, err
+		}
+		if ctx.Err() != nil {
+			return answer, status.FromContextError(ctx.Err()).Err()
+		}
+		s.Numbered, s.After = true, latest
+	}
+}
+
+// Of returns the stamp of an attempt or of an incoming call, if it has one.
+func Of(ctx context.Context) (s Stamp, stamped bool) {
+	if s, stamped = ctx.Value(stampKey{}).(Stamp); stamped {
+		return s, true
+	}
+	values := metadata.ValueFromIncomingContext(ctx, header)
+	if len(values) == 0 {
+		return s, false
+	}
+	id, err := strconv.ParseUint(values[0], 10, 64)
+	if s.ID, s.Numbered = id, len(values) > 1; s.Numbered && err == nil {
+		s.After, err = strconv.ParseUint(values[1], 10, 64)
+	}
+	return s, err == nil && id != 0
+}
+
+// PassOn adds the stamp of ctx, if it has one, to the calls that are made with the result.
+func PassOn(ctx context.Context) context.Context {
+	s, stamped := Of(ctx)
+	if !stamped {
+		return ctx
+	}
+	pairs := []string{header, strconv.FormatUint(s.ID, 10)}
+	if s.Numbered {
+		pairs = append(pairs, header, strconv.FormatUint(s.After, 10))
+	}
+	return metadata.AppendToOutgoingContext(ctx, pairs...)
+}
+
+// Overtaken returns the answer that makes the sender try again with the number of the latest order.
+func Overtaken(latest uint64) error {
+	s, err := status.New(codes.Aborted, "the order must be sent again with a newer number").
+		WithDetails(wrapperspb.UInt64(latest))
+	if err != nil {
+		return err
+	}
+	return s.Err()
+}
+
+func numberIn(err error) (latest uint64, overtaken bool) {
+	if s := status.Convert(err); s.Code() == codes.Aborted {
+		for _, detail := range s.Details() {
+			if number, is := detail.(*wrapperspb.UInt64Value); is {
+				return number.Value, true
+			}
+		}
+	}
+	return 0, false
+}

@@ -1,0 +1,62 @@
+package guard
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestOnlyClientsWaitForTheUsers: a node that starts needs the calls of other nodes to get them.
+func TestOnlyClientsWaitForTheUsers(t *testing.T) {
+	w := withUsers(t, true)
+	w.options.Users.Hold()
+	impatient := func(ctx context.Context) context.Context {
+		ctx, cancel := context.WithCancel(ctx)
+		cancel()
+		return ctx
+	}
+	if err := w.call(impatient(from(user("app"))), v1.KV_Do_FullMethodName, nil); status.Code(err) != codes.Canceled {
+		t.Errorf("a client gets %v", err)
+	}
+	if got := w.rights(impatient(from(server("n1.test")))); got != everything {
+		t.Errorf("a node may %q", got)
+	}
+	w.options.Users.EndHold()
+	if got := w.rights(from(user("viewer"))); got != "status" {
+		t.Errorf("afterwards a client may %q", got)
+	}
+}
+
+// TestSuspendedUsers have no rights, also in calls that are under way, and if the users change meanwhile.
+func TestSuspendedUsers(t *testing.T) {
+	w := withUsers(t, true)
+	open := w.newCaller(from(user("viewer")), v1.Cluster_GetStatus_FullMethodName)
+	for _, step := range []struct {
+		do      func()
+		allowed bool
+	}{
+		{func() {}, true},
+		{func() { w.options.Users.Suspend(true) }, false},
+		{w.publish, false},
+		{func() { w.options.Users.Suspend(false) }, true},
+	} {
+		step.do()
+		if err := open.admit(nil); (err == nil) != step.allowed || w.rights(from(user("admin"))) != "status" {
+			t.Errorf("a restricted user gets %v, and an unrestricted one may %q", err, w.rights(from(user("admin"))))
+		}
+	}
+}
+
+func TestOutdatedNodes(t *testing.T) {
+	nodes := []shardmap.Node{{Name: "old"}, {Name: "silent"}, {Name: "earlier release"}, {Name: "new"}}
+	got := outdated(nodes, []*v1.AccessRecord{{UsersRevision: 5}, nil, {}, {UsersRevision: 9}})
+	if !slices.Equal(got, []string{"old"}) {
+		t.Errorf("outdated are %q", got)
+	}
+}

@@ -1,0 +1,50 @@
+package topology
+
+import (
+	"errors"
+	"reflect"
+	"testing"
+)
+
+// TestOrdersTakeEffectOnce: also copies that have passed the leader's own check, because they were proposed together.
+func TestOrdersTakeEffectOnce(t *testing.T) {
+	r := afterBringUp(t)
+	give := func(commands ...Command) (answers []any) {
+		r.state, answers, _ = apply(r.state, r.state.Applied+1, r.state.Time, commands)
+		return answers
+	}
+	overtaken := func(answer any, latest uint64) bool {
+		return reflect.DeepEqual(answer, &OvertakenError{Latest: latest})
+	}
+
+	give(PutUser{Name: "a"}, PutUser{Name: "b"})
+	deletion := Once{ID: 7, Subject: "user a", Note: []byte("note"), Order: DeleteUsers{Names: []string{"a"}}}
+	got := give(deletion, deletion, Once{ID: 8, Subject: "user b"},
+		Once{ID: 9, Subject: "user a"}, Once{ID: 10, Subject: "user"})
+	want := Outcome{Deleted: 1, Note: []byte("note")}
+	if !reflect.DeepEqual(got[:3], []any{want, want, Outcome{}}) || !overtaken(got[3], 2) || !overtaken(got[4], 2) {
+		t.Errorf("the answers are %+v", got)
+	}
+
+	refused := Once{ID: 11, After: 2, Order: RemoveNode{Node: 99}}
+	got = give(refused, refused)
+	if _, is := got[0].(error); !is || overtaken(got[0], 3) || !overtaken(got[1], 3) {
+		t.Errorf("a refused order and its copy get %+v", got)
+	}
+
+	restored := new(State)
+	value, _ := r.state.record(r.state.Receipts[0].key())
+	err := restored.load(r.state.Receipts[0].key().encode(), value)
+	if err != nil || restored.Receipts[0].ID != 7 || restored.Receipts[0].Outcome.Deleted != 1 {
+		t.Errorf("the record has %+v: %v", restored.Receipts, err)
+	}
+
+	for r.state.LastReceipt() <= receiptsMax {
+		give(Once{ID: 100 + r.state.LastReceipt(), After: r.state.LastReceipt(), Subject: "other"})
+	}
+	for _, answer := range give(deletion, Once{ID: 12, After: 1 << 40}) {
+		if err, _ := answer.(error); !errors.Is(err, ErrOrderForgotten) || len(r.state.Receipts) != receiptsMax {
+			t.Errorf("with %d receipts, an order from outside them gets %v", len(r.state.Receipts), answer)
+		}
+	}
+}

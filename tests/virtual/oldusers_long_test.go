@@ -1,0 +1,139 @@
+//go:build long
+
+package virtual
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// TestLongUsersAtNodesThatAreCutOff: two of five nodes have the majority of a data group, but not the config group.
+func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(5, cluster.Shape{Shards: 4, Groups: 1})
+		s := &scene{Cluster: c, t: t, key: "k"}
+		var island, others []int
+		configLeader, members := c.Leader(uint64(raft.ConfigGroup)), c.Map().Groups[1].Members
+		for i := range c.Nodes {
+			member := slices.ContainsFunc(members, func(m *v1.GroupMember) bool { return m.NodeId == c.ID(i) })
+			if member && i != configLeader && len(island) < 2 {
+				island = append(island, i)
+			} else {
+				others = append(others, i)
+			}
+		}
+		cut := func() {
+			for _, a := range island {
+				for _, b := range others {
+					c.Cut(a, b)
+				}
+			}
+		}
+		revoke := func(name string) (unconfirmed []string) {
+			r := setUserRequest(name, "off")
+			r.Confirm = true
+			answer, err := v1.NewAccessClient(c.Conn(others[0])).ChangeAccess(t.Context(), r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return slices.Sorted(slices.Values(answer.UnconfirmedNodes))
+		}
+		admin, at := s.dial(island[0]), island[0]
+		for _, name := range []string{"first", "second", "keeper"} {
+			s.addUser(admin, name)
+		}
+
+		if unconfirmed := revoke("first"); len(unconfirmed) > 0 {
+			t.Errorf("%v have not confirmed, although all nodes are there", unconfirmed)
+		}
+		for i := range c.Nodes {
+			s.expect(connTo(c, i), "first", "after the confirmation", s.logInAndRead(i, "first", s.key), "WRONGPASS")
+		}
+		cut()
+		want := []string{c.Nodes[island[0]].Name, c.Nodes[island[1]].Name}
+		if got := revoke("second"); !slices.Equal(got, want) {
+			t.Errorf("%v have not confirmed, want %v", got, want)
+		}
+		time.Sleep(3 * failoverMax)
+		s.expect(admin, "keeper", "without rights-timeout", s.logInAndRead(at, "keeper", s.key), "served")
+		c.Heal()
+		wait.NoError(t, c.Unsettled)
+
+		const timeout = 5 * time.Second
+		c.Set("rights-timeout", timeout.String())
+		open := connTo(c, at)
+		s.must(open, "AUTH keeper secret")
+		for end := time.Now().Add(2 * timeout); time.Now().Before(end); time.Sleep(pace) {
+			s.expect(open, "keeper", "while the config group answers", s.read(open), "served")
+		}
+		cut()
+		time.Sleep(timeout)
+		if err := s.read(open); err == nil || !strings.Contains(err.Error(), "rights-timeout") {
+			t.Errorf("after rights-timeout a restricted user gets %v", err)
+		}
+		s.expect(admin, "default", "after rights-timeout", s.read(admin), "served")
+		rules := fmt.Sprint(s.must(admin, "ACL GETUSER keeper"), s.must(admin, "ACL LIST"))
+		if strings.Count(rules, "+get") != 4 {
+			t.Errorf("the rules are shown as %s", rules)
+		}
+		c.Heal()
+		wait.Promised(t, 3*failoverMax, func() error { return s.read(open) })
+	})
+}
+
+// TestLongLateMessagesBringNoUserBack: links hold back maps in which a user is on, and answers that say that a node has
+// the latest users. They deliver them after the user was revoked.
+func TestLongLateMessagesBringNoUserBack(t *testing.T) {
+	const timeout = 5 * time.Second
+	play(t, fault{}, "k", func(s *scene) {
+		s.aimAt(uint64(raft.ConfigGroup))
+		admin, at := s.dial(s.leader), (s.leader+1)%nodes
+		s.Set("rights-timeout", timeout.String())
+		s.must(admin, "ACL SETUSER app off >secret +ping")
+		s.Delay(slowLink)
+		deliver := func(within time.Duration) {
+			for _, n := range s.Nodes {
+				s.Net.Replay(n.Host, s.Nodes[at].Host)
+				s.Net.Replay(s.Nodes[at].Host, n.Host)
+			}
+			for end := time.Now().Add(within); time.Now().Before(end); time.Sleep(slowLink) {
+				c := connTo(s.Cluster, at)
+				if _, err := c.do("AUTH app secret"); err == nil {
+					_, err = c.do("PING")
+					if err == nil {
+						s.t.Fatalf("the revoked user is served %v after the link is back", within-time.Until(end))
+					}
+				}
+				c.close()
+			}
+			s.Heal()
+		}
+
+		s.Cut(at, s.leader)
+		s.must(admin, "ACL SETUSER app on")
+		s.must(admin, "ACL SETUSER app off")
+		time.Sleep(failoverMax)
+		deliver(failoverMax)
+
+		s.must(admin, "ACL SETUSER app on")
+		for _, n := range s.Nodes { // its questions still arrive
+			if n != s.Nodes[at] {
+				s.Net.Cut(n.Host, s.Nodes[at].Host)
+			}
+		}
+		time.Sleep(timeout / 2)
+		s.must(admin, "ACL SETUSER app off")
+		time.Sleep(timeout / 2)
+		deliver(timeout)
+	})
+}

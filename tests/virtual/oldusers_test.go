@@ -1,0 +1,53 @@
+package virtual
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// usersWaitMax is how long a node that starts waits for the users: docs/security.md, If a node is cut off.
+const usersWaitMax = 2 * time.Second
+
+// TestANodeThatStartsAsksForTheUsers: it does not serve a user that was revoked while it was down. Without the config
+// group it serves after a short wait, unless rights-timeout is on.
+func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
+	play(t, fault{}, "k", func(s *scene) {
+		s.aimAt(uint64(raft.ConfigGroup))
+		admin, at := s.dial(s.leader), (s.leader+1)%nodes
+		logIn := func(name string) (c *conn, err error) {
+			c = connTo(s.Cluster, at)
+			_, err = c.do("AUTH", name, "secret")
+			return c, err
+		}
+		s.must(admin, "ACL SETUSER keeper on >secret +ping")
+		s.addUser(admin, "app")
+		s.Kill(at)
+		s.must(admin, "ACL SETUSER app off")
+		s.Delay(slowLink)
+		s.Start(at)
+		c, err := logIn("app")
+		s.expect(c, "app", "at the start", err, "WRONGPASS")
+		s.Delay(0)
+
+		for _, want := range []string{"served", "NOPERM"} {
+			s.Kill(at)
+			s.Isolate(at)
+			s.Start(at)
+			began := time.Now()
+			if c, err = logIn("keeper"); err == nil {
+				_, err = c.do("PING")
+			}
+			s.expect(c, "keeper", "at a start without the config group", err, want)
+			if took := time.Since(began); took > usersWaitMax+pace {
+				s.t.Errorf("the node has kept a client waiting for %v", took)
+			}
+			s.Heal()
+			wait.NoError(s.t, s.Unsettled)
+			s.Set("rights-timeout", "1h")
+			time.Sleep(changeMax)
+		}
+	})
+}

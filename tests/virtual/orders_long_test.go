@@ -1,0 +1,53 @@
+//go:build long
+
+package virtual
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// TestLongOrdersOnABrokenLink breaks the link to the config group's leader under each kind of order, so that the node
+// sends it again through a third one. After a later order, the link delivers what it has held back.
+func TestLongOrdersOnABrokenLink(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		for _, kind := range ordersScene(c) {
+			for attempt := range 2 { // the link breaks under the first one, or under that with the number
+				leader := c.Leader(uint64(raft.ConfigGroup))
+				from := (leader + 1) % len(c.Nodes)
+				c.Net.Delay(c.Nodes[from].Host, c.Nodes[leader].Host, slowLink)
+				if _, err := setUser("probe", "off")(t.Context(), c.Conn(from)); err != nil { // opens the connection
+					t.Fatal(err)
+				}
+				time.AfterFunc(slowLink/2+time.Duration(attempt)*slowLink, func() { c.Cut(from, leader) })
+				ctx, cancel := context.WithTimeout(t.Context(), recoveryMax)
+				_, err := kind.first(ctx, c.Conn(from))
+				cancel()
+				if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+					t.Fatalf("%s: %v", kind.name, err)
+				}
+				if _, err := kind.then(t.Context(), c.Conn(leader)); err != nil {
+					t.Fatalf("after %q: %v", kind.name, err)
+				}
+				before := ordered(t, c)
+				c.Net.Replay(c.Nodes[from].Host, c.Nodes[leader].Host)
+				c.Heal()
+				time.Sleep(2 * failoverMax)
+				if after := ordered(t, c); len(after) != len(before) {
+					t.Errorf("%s: the broken link has caused %q", kind.name, after[len(before):])
+				}
+				c.Delay(0)
+				wait.NoError(t, c.Unsettled)
+			}
+		}
+	})
+}

@@ -1,0 +1,202 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// order is a call that changes the config group.
+type order func(context.Context, *grpc.ClientConn) (proto.Message, error)
+
+func orderOf[C any, Q, A proto.Message](service func(grpc.ClientConnInterface) C,
+	method func(C, context.Context, Q, ...grpc.CallOption) (A, error), request Q) order {
+	return func(ctx context.Context, conn *grpc.ClientConn) (proto.Message, error) {
+		return method(service(conn), ctx, request)
+	}
+}
+
+func changeAccess(r *v1.ChangeAccessRequest) order {
+	return orderOf(v1.NewAccessClient, v1.AccessClient.ChangeAccess, r)
+}
+
+func setUserRequest(name, rule string) *v1.ChangeAccessRequest {
+	set := &v1.SetUser{Name: []byte(name), Rules: [][]byte{[]byte(rule)}}
+	return &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_SetUser{SetUser: set}}
+}
+
+func setUser(name, rule string) order { return changeAccess(setUserRequest(name, rule)) }
+
+func setSetting(name, value string) order {
+	return orderOf(v1.NewSettingsClient, v1.SettingsClient.SetSetting, &v1.SetSettingRequest{Name: name, Value: value})
+}
+
+func changeCluster(r *v1.ChangeClusterRequest) order {
+	return orderOf(v1.NewClusterClient, v1.ClusterClient.ChangeCluster, r)
+}
+
+func moveShard(shard, to uint64) order {
+	return orderOf(v1.NewClusterClient, v1.ClusterClient.MoveShard, &v1.MoveShardRequest{Shard: shard, ToGroup: to})
+}
+
+func transferLeader(group, to uint64) order {
+	transfer := &v1.ExecuteRequest_TransferLeader{TransferLeader: &v1.TransferLeader{ToNode: to}}
+	return orderOf(v1.NewClusterClient, v1.ClusterClient.Execute, &v1.ExecuteRequest{Group: group, Operation: transfer})
+}
+
+// orderKind is an order, and a later one that a late copy of it would undo.
+type orderKind struct {
+	name        string
+	first, then order
+	refused     bool // the first one does not fit the cluster of ordersScene
+}
+
+// ordersScene founds a cluster in which one node is idle, and returns all kinds of orders.
+func ordersScene(c *nodetest.Cluster) []orderKind {
+	c.Found(4, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+	c.Set("balancing", "off")
+	m := c.Map()
+	own, other, idle := m.Shards[0].Group, 5-m.Shards[0].Group, uint64(0)
+	for _, n := range m.Nodes {
+		if !slices.ContainsFunc(m.Groups[0].Members, func(r *v1.GroupMember) bool { return r.NodeId == n.Id }) {
+			idle = n.Id
+		}
+	}
+	leader := c.ID(c.Leader(own))
+	type change = v1.ChangeClusterRequest
+	drain := changeCluster(&change{Change: &v1.ChangeClusterRequest_DrainNode{DrainNode: idle}})
+	undrain := changeCluster(&change{Change: &v1.ChangeClusterRequest_UndrainNode{UndrainNode: idle}})
+	addGroup := changeCluster(&change{Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
+	removeNode := changeCluster(&change{Change: &v1.ChangeClusterRequest_RemoveNode{RemoveNode: 99}})
+	remake := changeCluster(&change{Change: &v1.ChangeClusterRequest_RemakeShard{RemakeShard: 1}})
+	removeGroup := changeCluster(&change{Change: &v1.ChangeClusterRequest_RemoveGroup{RemoveGroup: 4}})
+	names := &v1.DeleteUsers{Names: [][]byte{[]byte("app")}}
+	deleteUser := changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: names}})
+	relax := changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Enforce{}})
+	recovery := &v1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &v1.RecoverGroup{Group: own}}
+	cancelMove := orderOf(v1.NewClusterClient, v1.ClusterClient.CancelMove, &v1.CancelMoveRequest{MoveId: 1 << 40})
+	some := setSetting("replace-after", "1h")
+	return []orderKind{
+		{"set a user", setUser("app", "on"), setUser("app", "off"), false},
+		{"set a user as it is", setUser("app", "off"), setUser("app", "on"), false},
+		{"delete a user", deleteUser, setUser("app", "on"), false},
+		{"stop enforcing", relax, setUser("other", "on"), false},
+		{"change a setting", setSetting("copy-rate", "1MiB"), setSetting("copy-rate", "2MiB"), false},
+		{"transfer a leader", transferLeader(own, leader), transferLeader(own, leader), false},
+		{"move a shard", moveShard(0, other), moveShard(0, 0), false},
+		{"drain a node", drain, undrain, false},
+		{"drain it again", drain, some, false},
+		{"end a drain", undrain, some, false},
+		{"cancel a move", cancelMove, some, true},
+		{"remove a node", removeNode, some, true},
+		{"recover a group", changeCluster(&change{Change: recovery}), some, true},
+		{"remake a shard", remake, some, true},
+		{"add a group", addGroup, some, false},
+		{"remove a group", removeGroup, some, false},
+	}
+}
+
+// ordered returns the events that orders have caused.
+func ordered(t *testing.T, c *nodetest.Cluster) (events []string) {
+	t.Helper()
+	all, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).ListEvents(t.Context(), new(v1.ListEventsRequest))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range all.Events {
+		if e.User != "" {
+			events = append(events, fmt.Sprintf("%s %s: %s", e.Kind, e.Subject, e.Reason))
+		}
+	}
+	return events
+}
+
+// TestLateCopiesOfOrders: a copy of each attempt of each kind of order arrives after a later order, at all nodes. It
+// changes nothing. If the order had succeeded, the copy gets the same answer.
+func TestLateCopiesOfOrders(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		for _, kind := range ordersScene(c) {
+			var attempts []context.Context
+			answer, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
+				attempts = append(attempts, ctx)
+				return kind.first(ctx, c.Conn(len(attempts)%len(c.Nodes)))
+			})
+			if (err != nil) != kind.refused {
+				t.Fatalf("%s: %v", kind.name, err)
+			}
+			if _, err := kind.then(t.Context(), c.Conn(0)); err != nil {
+				t.Fatalf("after %q: %v", kind.name, err)
+			}
+			before := ordered(t, c)
+			for n, ctx := range attempts {
+				for i := range c.Nodes {
+					again, err := kind.first(ctx, c.Conn(i))
+					if answered := n > 0 && !kind.refused; answered && (err != nil || !sameOutcome(answer, again)) ||
+						!answered && status.Code(err) != codes.Aborted {
+						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, again, err, answer)
+					}
+				}
+			}
+			if after := ordered(t, c); len(after) != len(before) {
+				t.Errorf("%s: late copies have caused %q", kind.name, after[len(before):])
+			}
+		}
+	})
+}
+
+// sameOutcome compares two answers, without the parts that tell of the present state.
+func sameOutcome(a, b proto.Message) bool {
+	switch a := a.(type) {
+	case *v1.ClusterSettings:
+		return true
+	case *v1.ChangeAccessResponse:
+		return a.Deleted == b.(*v1.ChangeAccessResponse).Deleted
+	}
+	return proto.Equal(a, b)
+}
+
+// TestAnAbandonedOrderDoesNotUndoALaterOne: its sender has given up, so no copy has taken effect when the later order
+// does. Orders on other subjects do not stand in its way.
+func TestAnAbandonedOrderDoesNotUndoALaterOne(t *testing.T) {
+	play(t, fault{}, "k", func(s *scene) {
+		hold := func(o order) (deliver func() error) {
+			var held context.Context
+			orders.Send(s.ctx, orders.New(), func(ctx context.Context) (proto.Message, error) {
+				if stamp, _ := orders.Of(ctx); stamp.Numbered {
+					held = ctx
+					return nil, context.DeadlineExceeded
+				}
+				return o(ctx, s.Conn(0))
+			})
+			if held == nil {
+				s.t.Fatal("the order has taken effect without a number")
+			}
+			return func() error { _, err := o(held, s.Conn(1)); return err }
+		}
+		admin := s.dial(2)
+		s.must(admin, "ACL SETUSER app off")
+		app, other := hold(setUser("app", "on")), hold(setUser("apple", "on"))
+		setting := hold(setSetting("replace-after", "1h"))
+		s.must(admin, "ACL SETUSER app off") // which changes nothing
+		if err := app(); status.Code(err) != codes.Aborted {
+			s.t.Errorf("the late order gets %v", err)
+		}
+		if err := errors.Join(other(), setting()); err != nil {
+			s.t.Errorf("the orders on other subjects get %v", err)
+		}
+	})
+}
