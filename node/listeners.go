@@ -4,15 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/resp"
 )
 
 // Port is one of the ports at which a node listens.
@@ -121,6 +124,11 @@ func listen(o Options) (*listeners, error) {
 		o.Logger.Info("resolved the host name to listen at", "listen", l.ports[0].Listen, "opens", l.ports[0].Opens)
 	}
 	l.setAddresses(o.Name)
+	if host, port, _ := o.respAdvertised(); port != "" { // Options.check has seen the error
+		l.addresses.RESP = net.JoinHostPort(host, port)
+	} else if host != "" {
+		l.addresses.RESP = withPortOf(host, l.addresses.RESP)
+	}
 	l.turnAway()
 	return l, nil
 }
@@ -228,6 +236,29 @@ func (o *Options) advertised() string {
 		return ""
 	}
 	return o.Advertise
+}
+
+// respAdvertised returns the parts of RespAdvertise. Those that it lacks are "".
+func (o *Options) respAdvertised() (host, port string, err error) {
+	if o.RespAdvertise == "" {
+		return "", "", nil
+	}
+	number := uint64(1)
+	if host, port, err = net.SplitHostPort(o.RespAdvertise); err == nil {
+		number, _ = strconv.ParseUint(port, 10, 16)
+	} else {
+		host = o.RespAdvertise
+	}
+	addr, notIP := netip.ParseAddr(host)
+	wrongName := notIP != nil && strings.ContainsFunc(host, func(c rune) bool {
+		return c <= ' ' || c > '~' || strings.ContainsRune("[]/:,@", c)
+	})
+	if host == "" || wrongName || addr.IsUnspecified() || len(host) > hostBytesMax ||
+		number == 0 || number > math.MaxUint16-resp.FinderOffset {
+		return "", "", fmt.Errorf("the advertised Redis address %.64q: want HOST[:PORT], with a port from 1 to %d",
+			o.RespAdvertise, math.MaxUint16-resp.FinderOffset)
+	}
+	return host, port, nil
 }
 
 // Addresses are the addresses at which others reach a node.

@@ -53,3 +53,15 @@ func TestStartingNodeTurnsCallersAway(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestRespAdvertise(t *testing.T) {
+	for addr, valid := range map[string]bool{
+		"": true, "a.test": true, "a.test:65533": true, "::1": true, "[::1]:1": true,
+		":1": false, "a:": false, "a:0": false, "a:65534": false, "a:x": false,
+		"0.0.0.0:1": false, "a b": false, "[::1]": false,
+	} {
+		if err := (&Options{Name: "n", DataDir: "d", RespAdvertise: addr}).check(); (err == nil) != valid {
+			t.Errorf("%q: %v", addr, err)
+		}
+	}
+}

@@ -31,6 +31,10 @@ type Options struct {
 	// address of Listen or, if Listen stands for all addresses, the address that this machine has
 	// towards the nodes in Join.
 	Advertise string
+	// RespAdvertise is the host, or host and port, at which Redis clients reach this node. The finder port tells it to
+	// them, and must be 2 above it for them too. If it is empty, they get the host of Advertise and the
+	// port of RespListen.
+	RespAdvertise string
 	// Join has gossip addresses of other nodes. The node retries those that do not answer for ever,
 	// and resolves names each time.
 	Join []string
@@ -96,6 +100,9 @@ func (o *Options) check() error {
 	}
 	if strings.ContainsAny(o.Advertise, "[]/ \t") {
 		return fmt.Errorf("the advertised host %q must be a host name or an IP address, without brackets", o.Advertise)
+	}
+	if _, _, err := o.respAdvertised(); err != nil {
+		return err
 	}
 	for _, c := range o.Name {
 		if c <= ' ' || c == 0x7f || c == ',' {

@@ -92,6 +92,9 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 	}
 	c.job.c = c
 	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow}
+	if at.finder != nil {
+		c.mailbox.roster = &at.finder.roster
+	}
 	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
 		c.mailbox.seeker = from.AddrPort().Addr().Unmap()
 	}

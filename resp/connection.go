@@ -12,6 +12,9 @@ import (
 // redisVersion is the version of Redis that the server behaves like. Clients decide by it which commands they send.
 const redisVersion = "7.0.15"
 
+// helloVersion is the version that HELLO names. Jedis and redis-py refuse client-side caching below it.
+const helloVersion = "7.4.0"
+
 // connectionCommands are the commands about the connection itself.
 func connectionCommands() []*command {
 	return []*command{
@@ -147,7 +150,7 @@ func runHello(j *job) {
 	j.c.speak(version == 3)
 	j.reply(reply.Map(
 		reply.Text("server"), reply.Text("redis"),
-		reply.Text("version"), reply.Text(redisVersion),
+		reply.Text("version"), reply.Text(helloVersion),
 		reply.Text("proto"), reply.Int(version),
 		reply.Text("id"), reply.Int(int64(j.c.id)),
 		reply.Text("mode"), reply.Text(j.c.mode()),

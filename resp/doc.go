@@ -23,12 +23,13 @@
 //	          finder.go                  Which nodes take clients? Who hears if that changes?
 //	          monitor.go                 Who sees the commands of all clients?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
-//	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
 //	          feed.go                    Which keys of the cluster change?
 //	          trackers.go                Which clients cache them?
 //	          notifications.go           Which subscribers hear of them?
+//	          sentinelchannels.go        Who may speak and listen on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
+//	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	          pipe.go                    How do reader, writer and cluster work at the same time?
 //	order     order.go, patience.go      Which operations travel in one request? When, and for how long?
 //	          news.go                    Which commands wait until earlier ones have taken effect?

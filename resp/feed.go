@@ -136,7 +136,7 @@ func (f *feed) run(ctx context.Context, begun func()) {
 				return
 			}
 			f.logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
-			f.trackers.forgetSoon()
+			f.trackers.forgetSoon(false)
 		}
 		if tick.Sleep(ctx, feedPause) != nil {
 			return
@@ -152,7 +152,7 @@ func (f *feed) follow(ctx context.Context, begun func()) error {
 			f.notifier.changed(&c)
 			return
 		}
-		f.trackers.forgetSoon()
+		f.trackers.forgetSoon(c.Kind == KeysCleared)
 		if _, before := followed[c.Shard]; before || c.Kind != NamesResumed {
 			return
 		}

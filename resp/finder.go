@@ -33,9 +33,6 @@ const (
 	returnAfter  = 10 * time.Second      // for which a node that was lost must serve before it gets its clients back
 )
 
-// masterName is the only master that Sentinel clients can ask for.
-const masterName = "mymaster"
-
 // finder keeps the roster of the finder port up to date.
 type finder struct {
 	peers   Peers
@@ -89,10 +86,12 @@ func (f *finder) update(now time.Time) {
 	for _, i := range f.choose(all, self, now) {
 		all[i].since = cmp.Or(before.since(all[i].id), now)
 	}
-	if before != nil && slices.Equal(before.all, all) {
+	name := cmp.Or(f.m.MasterName, shardmap.DefaultMasterName)
+	if before != nil && before.masterName == name && slices.Equal(before.all, all) {
 		return
 	}
 	next := newRoster(all, self)
+	next.masterName = name
 	f.roster.Store(next)
 	if before != nil {
 		f.switchMasters(before, next)
@@ -171,14 +170,14 @@ func (f *finder) switchMasters(before, now *roster) {
 		if !now.since(old.id).IsZero() {
 			return ""
 		}
-		return fmt.Sprintf("master %s %s %d", masterName, old.host, old.port)
+		return fmt.Sprintf("master %s %s %d", now.masterName, old.host, old.port)
 	})
 	f.publish("+switch-master", func(client netip.Addr) string {
 		old, next := before.master(client), now.master(client)
 		if old.host == next.host && old.port == next.port {
 			return ""
 		}
-		return fmt.Sprintf("%s %s %d %s %d", masterName, old.host, old.port, next.host, next.port)
+		return fmt.Sprintf("%s %s %d %s %d", now.masterName, old.host, old.port, next.host, next.port)
 	})
 }
 

@@ -37,6 +37,11 @@ func (c *threeNodes) Alone() bool                { return c.silent[2].Load() && 
 func startFinder(t *testing.T) (nodes *threeNodes, redis, finder string) {
 	nodes = &threeNodes{model: newModel(16, 4)}
 	t.Cleanup(nodes.close)
+	redis, finder = serveFinder(t, nodes, nil)
+	return nodes, redis, finder
+}
+
+func serveFinder(t *testing.T, nodes *threeNodes, adjust func(*Options)) (redis, finder string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -47,9 +52,9 @@ func startFinder(t *testing.T) (nodes *threeNodes, redis, finder string) {
 			t.Error(err)
 		}
 	})
-	s := start(t, nodes, nil)
+	s := start(t, nodes, adjust)
 	go func() { served <- s.ServeFinder(listener, nodes) }()
-	return nodes, s.Addr().String(), listener.Addr().String()
+	return s.Addr().String(), listener.Addr().String()
 }
 
 func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
@@ -59,6 +64,7 @@ func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
 		{"info", "redis_mode:standalone", "redis_mode:cluster"},
 		{"info cluster", "cluster_enabled:0", "cluster_enabled:1"},
 		{"hello", "standalone", "cluster"},
+		{"hello", bulkOf("7.4.0"), bulkOf("7.4.0")},
 		{"config get databases", bulkOf("16"), bulkOf("1")},
 		{"cluster slots", "-ERR This instance has cluster support disabled", ":0\r\n:5461\r\n*4\r\n" + bulkOf("n1") + ":7004"},
 		{"cluster nodes", "-ERR", " n1:7004@0 myself,master - 0 0 1 connected 0-5461\n"},
@@ -85,18 +91,21 @@ func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
 func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
 	_, redisAddr, finderAddr := startFinder(t)
 	redis, finder := dial(t, redisAddr), dial(t, finderAddr)
-	share := 0
+	share, inSlots := 0, 0
 	for i := range 100 {
 		key := fmt.Sprint("key", i)
 		redis.expect("+OK\r\n", "set", key, "v")
 		if shardmap.Shard([]byte(key), 16) < 16/3 {
 			share++
 		}
+		if slotOf([]byte(key)) <= slots/3 {
+			inSlots++
+		}
 	}
 	finder.expect(fmt.Sprintf(":%d\r\n", share), "dbsize")
 	for _, command := range []string{"keys *", "scan 0 count 1000"} {
-		if got := strings.Count(finder.do(strings.Fields(command)...), "key"); got != share {
-			t.Errorf("%s has %d keys, want %d", command, got, share)
+		if got := strings.Count(finder.do(strings.Fields(command)...), "key"); got != inSlots {
+			t.Errorf("%s has %d keys, want %d", command, got, inSlots)
 		}
 	}
 	finder.expect("+OK\r\n", "flushall")

@@ -19,7 +19,9 @@ import (
 type infoSection struct {
 	name  string
 	lines func(*Server) []string
-	extra bool // only if it is asked for
+	// atFinder takes the place of lines at the finder port, if it is set.
+	atFinder func(*Server, *roster) []string
+	extra    bool // only if it is asked for
 }
 
 func infoSections() []infoSection {
@@ -35,7 +37,7 @@ func infoSections() []infoSection {
 		{name: "Commandstats", lines: commandStatsLines, extra: true},
 		{name: "Errorstats", lines: errorStatsLines},
 		{name: "Cluster", lines: clusterLines},
-		{name: "Keyspace", lines: keyspaceLines},
+		{name: "Keyspace", lines: func(s *Server) []string { return keyspaceLines(s, nil) }, atFinder: keyspaceLines},
 	}
 }
 
@@ -52,7 +54,7 @@ func runInfo(j *job) {
 			b.WriteString("\r\n")
 		}
 		b.WriteString("# " + section.name + "\r\n")
-		for _, line := range section.lines(j.c.server) {
+		for _, line := range section.linesFor(j.c) {
 			if j.c.finder != nil {
 				line = cmp.Or(finderLines[line], line)
 			}
@@ -60,6 +62,13 @@ func runInfo(j *job) {
 		}
 	}
 	j.reply(reply.Verbatim(b.String()))
+}
+
+func (section *infoSection) linesFor(c *conn) []string {
+	if c.finder != nil && section.atFinder != nil {
+		return section.atFinder(c.server, c.roster())
+	}
+	return section.lines(c.server)
 }
 
 // asksFor reports whether the arguments of INFO select a section. No arguments select all but the extra ones.
@@ -197,7 +206,8 @@ func replicationLines(s *Server) []string {
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
 
-func keyspaceLines(s *Server) []string {
+// keyspaceLines counts the keys of the cluster, or with a roster this node's share of them.
+func keyspaceLines(s *Server, r *roster) []string {
 	info := s.options.Backend.Info()
 	keys := [keyname.Databases]int64{info.Keys}
 	for db := 1; db < len(keys); db++ {
@@ -206,6 +216,10 @@ func keyspaceLines(s *Server) []string {
 	}
 	var lines []string
 	for db, n := range keys {
+		if r != nil {
+			from, to := r.share(int(n))
+			n = int64(to - from)
+		}
 		if n > 0 {
 			lines = append(lines, fmt.Sprintf("db%d:keys=%d,expires=0,avg_ttl=0", db, n))
 		}

@@ -2,6 +2,7 @@ package resp
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -176,7 +177,7 @@ func runScan(j *job) {
 		ok := s.step(j, width, o.count-found, func(page [][]byte) bool {
 			found += len(page)
 			for _, key := range page {
-				if o.matches(key) {
+				if o.matches(key) && j.c.mailbox.tellsOf(key) {
 					keys = append(keys, key)
 				}
 			}
@@ -228,13 +229,14 @@ func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 	return some, ok
 }
 
-// share returns the shards of which a command on all keys tells. Clients of the finder port ask all nodes and add up the replies, but each
-// node deletes all keys. If it returns false, the reply is an error.
+// share returns the shards that a command on all keys reads. Clients of the finder port add up the replies of all
+// nodes. So there DBSIZE counts only some shards, and lists are filtered by slot. If it returns false, the reply is an
+// error.
 func (j *job) share() (from, to int, ok bool) {
 	switch shards := j.shards(); {
 	case shards == 0:
 		return 0, 0, j.failed(errNoShards)
-	case j.c.finder == nil || !j.cmd.Reads():
+	case j.c.finder == nil || !j.is("dbsize"):
 		return 0, shards, true
 	default:
 		from, to = j.c.roster().share(shards)
@@ -267,7 +269,7 @@ func runKeys(j *job) {
 	}, func(page *flotillav1.Result) bool {
 		held := 0
 		for _, key := range j.keysOf(page) {
-			if glob.Match(pattern, key) {
+			if glob.Match(pattern, key) && j.c.mailbox.tellsOf(key) {
 				keys = append(keys, key)
 				held += len(key) + keyBytes
 				size += len(key) + len("$100\r\n\r\n")
@@ -292,7 +294,7 @@ func runRandomKey(j *job) {
 	first := s.at.shard
 	begin, found := first+shardmap.ShardID(rand.IntN(max(s.at.end-int(first), 1))), [][]byte(nil)
 	collect := func(page [][]byte) bool {
-		found = append(found, page...)
+		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.c.mailbox.tellsOf(key) })
 		return len(found) > 0
 	}
 	for _, s.at.shard = range []shardmap.ShardID{begin, first} { // from there to the end, then all

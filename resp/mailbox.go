@@ -9,8 +9,9 @@ import (
 type mailbox struct {
 	pipe   *pipe
 	login  *login
-	giveUp func()     // disconnects the client, because it reads its messages too slowly
-	seeker netip.Addr // of a client of the finder port; otherwise invalid
+	giveUp func()                  // disconnects the client, because it reads its messages too slowly
+	roster *atomic.Pointer[roster] // of the finder port; nil at the Redis port
+	seeker netip.Addr              // of a client of the finder port; otherwise invalid
 
 	resp3      atomic.Bool // how to encode messages
 	subscribed atomic.Bool
@@ -22,6 +23,16 @@ func (m *mailbox) put(f *frame) {
 	if !m.pipe.deliver(f) {
 		go m.giveUp() // closing the connection may take long
 	}
+}
+
+// tellsOf reports whether a key belongs into the client's lists and notifications. Cluster clients collect those from
+// all nodes, or ask the one that has the key's slot. The Redis port tells of all keys.
+func (m *mailbox) tellsOf(key []byte) bool {
+	if m.roster == nil {
+		return true
+	}
+	r := m.roster.Load()
+	return r.owner(slotOf(key)) == r.self
 }
 
 // appendPush begins a message or a confirmation with n elements.

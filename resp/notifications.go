@@ -60,7 +60,8 @@ func (n *notifier) changed(c *Change) {
 		if strings.Contains(classes, class) && strings.Contains(classes, kind) {
 			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(who pubsub.Subscriber, name []byte) bool {
 				s, is := who.(*subscriber)
-				return is && bytes.HasPrefix(name, []byte(notificationPrefix)) && s.login.sees(c.Database, []byte(c.Key))
+				return is && bytes.HasPrefix(name, []byte(notificationPrefix)) &&
+					s.login.sees(c.Database, []byte(c.Key)) && s.tellsOf([]byte(c.Key))
 			})
 		}
 	}

@@ -135,7 +135,7 @@ func listChannels(space pubsub.Space) func(*job) {
 		if len(j.args) == 3 {
 			pattern = j.arg(2)
 		}
-		j.reply(reply.Bulks(j.c.server.pubsub.List(space, pattern)))
+		j.reply(reply.Bulks(j.subscribedNames(space, pattern)))
 	}
 }
 
@@ -143,7 +143,7 @@ func countSubscribers(space pubsub.Space) func(*job) {
 	return func(j *job) {
 		names := j.args[2:]
 		var list reply.Builder
-		for i, n := range j.c.server.pubsub.Count(space, names) {
+		for i, n := range j.subscribers(space, names) {
 			list.Add(reply.Bulk(names[i]))
 			list.Add(reply.Int(int64(n)))
 		}
@@ -152,5 +152,22 @@ func countSubscribers(space pubsub.Space) func(*job) {
 }
 
 func runNumPat(j *job) {
-	j.reply(reply.Int(int64(len(j.c.server.pubsub.List(pubsub.Patterns, []byte("*"))))))
+	j.reply(reply.Int(int64(len(j.subscribedNames(pubsub.Patterns, []byte("*"))))))
+}
+
+// subscribedNames lists the channels or patterns of the cluster. At the finder port it lists only those of this node,
+// because cluster clients add up the replies of all nodes.
+func (j *job) subscribedNames(space pubsub.Space, pattern []byte) [][]byte {
+	if j.c.finder != nil {
+		return j.c.server.pubsub.ListHere(space, pattern)
+	}
+	return j.c.server.pubsub.List(space, pattern)
+}
+
+// subscribers counts those of each name, at the same nodes as subscribedNames.
+func (j *job) subscribers(space pubsub.Space, names [][]byte) []uint64 {
+	if j.c.finder != nil {
+		return j.c.server.pubsub.CountHere(space, names)
+	}
+	return j.c.server.pubsub.Count(space, names)
 }

@@ -119,13 +119,12 @@ func (s *Server) reviewAll() {
 
 // permitted reports whether a user may make all the subscriptions. s may be nil.
 func (s *subscriber) permitted(u *access.User) bool {
-	commands := [pubsub.Spaces]string{pubsub.Channels: "subscribe", pubsub.Patterns: "psubscribe", pubsub.ShardChannels: "ssubscribe"}
-	for space, command := range commands {
+	for space := range pubsub.Spaces {
 		if s == nil || len(s.names[space]) == 0 {
 			continue
 		}
-		for _, name := range s.all(pubsub.Space(space)) {
-			if _, r := u.PermitArgs(0, [][]byte{[]byte(command), name}); r != nil {
+		for _, name := range s.all(space) {
+			if !s.maySubscribe(u, space, name) {
 				return false
 			}
 		}
@@ -140,9 +139,10 @@ func (c *conn) permit(cmd *command, args [][]byte, db int) *access.Refusal {
 		return nil
 	}
 	r := u.Permit(access.Call{Command: cmd.entry, Args: args, Database: db})
-	if r != nil {
-		c.record(r)
+	if r == nil || c.mailbox.listensToSentinel(u, cmd.Name, args) {
+		return nil
 	}
+	c.record(r)
 	return r
 }
 

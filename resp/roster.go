@@ -37,6 +37,8 @@ type roster struct {
 	all    []listedNode // in the order of their IDs
 	active []int        // those of all that take clients; never empty
 	self   int          // this node in all
+
+	masterName string // the only one that Sentinel clients can ask for
 }
 
 func newRoster(all []listedNode, self int) *roster {
@@ -62,13 +64,13 @@ func (r *roster) master(client netip.Addr) *listedNode {
 	return best
 }
 
-// share is the shards of which this node tells clients that ask all nodes for their keys.
-func (r *roster) share(shards int) (from, to int) {
+// share is the part of some things, such as shards, that this node counts for clients that add up the replies of all.
+func (r *roster) share(things int) (from, to int) {
 	i := slices.Index(r.active, r.self)
 	if i < 0 {
 		return 0, 0
 	}
-	return i * shards / len(r.active), (i + 1) * shards / len(r.active)
+	return i * things / len(r.active), (i + 1) * things / len(r.active)
 }
 
 // Slots have nothing to do with shards, so they are only spread evenly. With n nodes, each is the home of one nth of them, and

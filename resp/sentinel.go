@@ -20,18 +20,18 @@ func sentinelCommand() *command {
 		})),
 		own("sentinel|myid", "ID of this node", 0, runMyID),
 		own("sentinel|help", "Describe SENTINEL's subcommands", 0, help(
-			"GET-MASTER-ADDR-BY-NAME "+masterName, "    Return the host and port of the node for this client.",
-			"MASTER "+masterName, "    Describe that node.",
+			"GET-MASTER-ADDR-BY-NAME <name>", "    Return the host and port of the node for this client.",
+			"MASTER <name>", "    Describe that node.",
 			"MASTERS", "    Return a list with that node.",
-			"REPLICAS "+masterName, "    Return an empty list: every node takes writes.",
-			"SENTINELS "+masterName, "    Describe the other nodes.",
-			"CKQUORUM "+masterName, "    Count the nodes that serve.",
+			"REPLICAS <name>", "    Return an empty list: every node takes writes.",
+			"SENTINELS <name>", "    Describe the other nodes.",
+			"CKQUORUM <name>", "    Count the nodes that serve.",
 			"MYID", "    Return the ID of this node.")),
 	)
 }
 
 func runSentinelAddr(j *job) {
-	if string(j.arg(2)) != masterName {
+	if string(j.arg(2)) != j.c.roster().masterName {
 		j.reply(reply.NullArray())
 		return
 	}
@@ -42,7 +42,7 @@ func runSentinelAddr(j *job) {
 // ofMaster returns what a subcommand does that has the name of a master.
 func ofMaster(answer func(*job) reply.Reply) func(*job) {
 	return func(j *job) {
-		if string(j.arg(2)) != masterName {
+		if string(j.arg(2)) != j.c.roster().masterName {
 			j.fail("ERR No such master with that name")
 			return
 		}
@@ -53,8 +53,9 @@ func ofMaster(answer func(*job) reply.Reply) func(*job) {
 func (j *job) describeMaster() reply.Reply {
 	r := j.c.roster()
 	m := r.master(j.c.mailbox.seeker)
-	return texts("name", masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID, "flags", "master", "role-reported", "master",
-		"config-epoch", "0", "num-slaves", "0", "num-other-sentinels", strconv.Itoa(len(j.describeSentinels().Elems)), "quorum", "1")
+	return texts("name", r.masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID,
+		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
+		"num-other-sentinels", strconv.Itoa(len(j.describeSentinels().Elems)), "quorum", "1")
 }
 
 func (j *job) describeSentinels() reply.Reply {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -31,6 +32,10 @@ const (
 
 	handshakeTimeoutDefault = 5 * time.Second
 )
+
+// firstClientMax bounds the random ID with which a server begins to number its clients. Behind a load balancer an ID
+// may come to another node, where it must not name a client. IDs stay below 2^53, which JavaScript can count to.
+const firstClientMax = 1e14
 
 // Options configure a Server. Listener and Backend are required.
 type Options struct {
@@ -149,7 +154,7 @@ func New(o Options) (*Server, error) {
 	s.feed = &feed{names: o.Names, cluster: &s.cluster, trackers: s.trackers, notifier: &notifier{hub: s.pubsub}, logger: o.Logger}
 	s.pubsub.Handle(topicNotifications, s.feed.notifier.choose)
 	s.shareScripts()
-	s.conns.byID = make(map[uint64]*conn)
+	s.conns.byID, s.conns.last = make(map[uint64]*conn), rand.Uint64N(firstClientMax)
 	s.buffers.New = func() any { return new([]byte) }
 	return s, nil
 }

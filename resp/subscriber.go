@@ -108,7 +108,10 @@ func (s *subscriber) refuses(names [][]byte) (fault string) {
 type encodings [2]*frame
 
 // Deliver implements pubsub.Subscriber.
-func (s *subscriber) Deliver(m *pubsub.Message) {
+func (s *subscriber) Deliver(m *pubsub.Message) bool {
+	if !s.hears(m) {
+		return false
+	}
 	all, _ := m.Encoded.(*encodings)
 	if all == nil {
 		all = new(encodings)
@@ -122,6 +125,7 @@ func (s *subscriber) Deliver(m *pubsub.Message) {
 		all[i] = &frame{bytes: encodeMessage(m, resp3)}
 	}
 	s.put(all[i])
+	return true
 }
 
 func encodeMessage(m *pubsub.Message, resp3 bool) []byte {

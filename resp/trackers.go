@@ -13,13 +13,19 @@ import (
 //   - What a client is told follows the replies to the reads that were noted before; see pipe.announce. Otherwise it could overtake
 //     an old value, which the client would then keep for ever.
 //
-// Telling a client too much only costs it a read. So if changes may be missing, all clients are told to forget everything.
+// Telling a client too much only costs it a read. So if changes may be missing, each client is told of all its keys.
+// Lettuce fails on the short form for that, an invalidation without keys, so it is used only if names will not do.
 
 // Limits of the keys that a node notes. At the limit it invalidates others, as Redis does.
 const (
 	trackedBytesMax = 128 << 20
 	trackedKeyBytes = 96 // memory of a key, without its name and its readers
 	readerBytes     = 16
+
+	// A client that has to forget more names than this gets the short form. They fit into its inbox.
+	forgottenBytesMax = inboxBytesSoft / 2
+	nameBytes         = 16      // of a name in a message, without its text
+	namesAtOnce       = 1 << 10 // in one message
 )
 
 // tracker is a client with CLIENT TRACKING ON.
@@ -51,6 +57,7 @@ type trackers struct {
 	bytes    int                 // of readers
 	byPrefix map[string][]*tracker
 	forget   *time.Timer // nil unless clients are going to be told to forget everything
+	cleared  bool        // then they get the short form, as after FLUSHDB in Redis
 }
 
 func newTrackers() *trackers {
@@ -180,12 +187,13 @@ func (all *trackers) tell(ids []uint64, key string) {
 }
 
 // forgetSoon tells all clients to forget all keys, after forgetAfter at the latest.
-func (all *trackers) forgetSoon() {
+func (all *trackers) forgetSoon(cleared bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if all.forget == nil && len(all.byID) > 0 {
 		all.forget = time.AfterFunc(forgetAfter, all.forgetIfDue)
 	}
+	all.cleared = all.cleared || cleared && all.forget != nil
 }
 
 // forgetIfDue does now what forgetSoon has asked for.
@@ -196,14 +204,33 @@ func (all *trackers) forgetIfDue() {
 		return
 	}
 	all.forget.Stop()
-	all.forget, all.readers, all.bytes = nil, make(map[string][]uint64), 0
-	for _, t := range all.byID {
-		t.tell(nil)
+	names, sizes := make(map[uint64][][]byte), make(map[uint64]int)
+	for key, ids := range all.readers {
+		name := []byte(key)
+		for _, id := range ids {
+			if sizes[id] += len(key) + nameBytes; sizes[id] <= forgottenBytesMax {
+				names[id] = append(names[id], name)
+			}
+		}
+		all.setReaders(key, slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool {
+			return all.byID[id] == nil || !all.byID[id].mayBeOvertaken()
+		}))
 	}
+	for id, t := range all.byID {
+		if all.cleared || t.bcast || sizes[id] > forgottenBytesMax { // the keys of bcast are not noted
+			t.tell()
+			continue
+		}
+		for some := range slices.Chunk(names[id], namesAtOnce) {
+			t.tell(some...)
+		}
+	}
+	all.forget, all.cleared = nil, false
 }
 
-// tell sends the invalidation of a key, or of all keys if it is nil. In RESP 2, only a subscribed connection can get it.
-func (t *tracker) tell(key []byte) {
+// tell sends the invalidation of some keys, or without any that of all. In RESP 2, only a subscribed connection can
+// get it.
+func (t *tracker) tell(keys ...[]byte) {
 	var b []byte
 	resp3 := t.to.resp3.Load()
 	switch {
@@ -220,10 +247,13 @@ func (t *tracker) tell(key []byte) {
 	default:
 		return
 	}
-	if key == nil {
+	if len(keys) == 0 {
 		b = appendNull(b, resp3)
 	} else {
-		b = appendBulk(append(b, "*1\r\n"...), key)
+		b = appendPush(b, false, int64(len(keys))) // an array
+	}
+	for _, key := range keys {
+		b = appendBulk(b, key)
 	}
 	t.to.put(&frame{bytes: b})
 }

@@ -104,7 +104,7 @@ func (j *job) trackingOptions() (o trackingOptions, fault string) {
 				return o, errNotInteger
 			}
 			to := j.c.server.conns.find(uint64(id))
-			if to == nil {
+			if u := j.c.mailbox.login.restricted(); to == nil || u != nil && to.mailbox.login.name() != u.Name {
 				return o, "ERR The client ID you want redirect to does not exist"
 			}
 			o.redirect, o.to = to.id, to.mailbox

@@ -157,15 +157,41 @@ func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 	c.wasTold("k")
 }
 
+// TestClientsForgetEverythingIfChangesMayBeMissing: they get the names, as far as the node knows them and they fit.
 func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
+	const all = invalidate + "_\r\n"
 	s, _, names := startNames(t)
-	c := tracking(t, s)
-	for _, kind := range []ChangeKind{KeysCleared, NamesInterrupted, NamesResumed} {
-		names.tell(kind, "")
-		if got := c.reply(); got != invalidate+"_\r\n" {
-			t.Errorf("after change %d: %q", kind, got)
+	c, idle, bcast, large := tracking(t, s), tracking(t, s), tracking(t, s, "bcast"), tracking(t, s)
+	long := strings.Repeat("k", 16<<10)
+	for _, kind := range []ChangeKind{NamesInterrupted, NamesResumed, KeysCleared} {
+		c.do("get", "k")
+		for i := range forgottenBytesMax / len(long) {
+			large.do("get", fmt.Sprint(long, i))
 		}
+		names.tell(kind, "")
+		want := map[*rawClient]string{c: invalidate + array("k"), bcast: all, large: all}
+		if kind == KeysCleared {
+			want[c], want[idle] = all, all
+		}
+		for client, message := range want {
+			if got := client.reply(); got != message {
+				t.Errorf("after change %d: %.100q, want %q", kind, got, message)
+			}
+		}
+		idle.wasTold()
 	}
+}
+
+// TestRedirectNeedsAClientOfTheSameNodeAndUser: behind a load balancer, an ID may be that of a client elsewhere.
+func TestRedirectNeedsAClientOfTheSameNodeAndUser(t *testing.T) {
+	idOf := func(c *rawClient) string { return strings.Trim(c.do("client", "id"), ":\r\n") }
+	w, other := startUsers(t, ""), startUsers(t, "")
+	const unknown = "-ERR The client ID you want redirect to does not exist"
+	w.admin.do("ping")
+	w.admin.gets(unknown, "client tracking on redirect "+idOf(other.admin))
+	tenant := w.login("tenant", "+@all ~t*")
+	tenant.gets(unknown, "client tracking on redirect "+idOf(w.admin))
+	tenant.gets("+OK", "client tracking on redirect "+idOf(w.login("tenant", "+@all ~t*")))
 }
 
 func TestRedirectedInvalidations(t *testing.T) {

@@ -50,8 +50,9 @@ clients is closed unless --etcd-listen is given; see flotilla etcd.
 Addresses: other nodes and clients connect to the host in --listen. If that is
 0.0.0.0 or empty, they get the address from which this machine reaches the
 --join addresses. Use --advertise to give them another host, for example behind
-port forwarding. If a name in --listen has several addresses, the node listens
-on one, the first IPv4 address.
+port forwarding, and --resp-advertise if only Redis clients need another host or
+port. If a name in --listen has several addresses, the node listens on one, the
+first IPv4 address.
 
 TLS: with --tls-ca, --tls-cert and --tls-key, the gRPC, Redis, HTTP and etcd
 ports accept only TLS 1.3. The certificate must be signed by a CA in --tls-ca,
@@ -133,6 +134,8 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&options.HTTPListen, "http-listen", "", "`HOST:PORT` for the web page, metrics and health checks (default: port of --listen + 3)")
 	flags.StringVar(&options.EtcdListen, "etcd-listen", "", "`HOST:PORT` for etcd clients (default: closed)")
 	flags.StringVar(&options.Advertise, "advertise", "", "`HOST` that others use to connect to this node (default: host of --listen)")
+	flags.StringVar(&options.RespAdvertise, "resp-advertise", "",
+		"`HOST[:PORT]` for Redis clients behind NAT, with the finder port 2 above it (default: as --advertise)")
 	flags.StringSliceVar(&options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one answers")
 	flags.StringVar(&options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
 	flags.StringVar(&keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")

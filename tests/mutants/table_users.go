@@ -87,5 +87,36 @@ func userMutants() []*mutant {
 			changes: in("internal/keys/access/table.go", "return p.Among(g)", "return true"),
 			killers: by("./resp", "TestThePasswordOfDefault"),
 		},
+		{
+			name:    "order-unnumbered",
+			breaks:  "an order takes effect once",
+			changes: in("shardctrler/orders.go", "if !s.Has(protocol.Level4) {", "if s.Has(protocol.Level1) {"),
+			killers: by("./tests/virtual", "TestLateCopiesOfOrders"),
+		},
+		{
+			name:   "order-overtaken",
+			breaks: "a late order does not undo a later one",
+			changes: in("shardctrler/internal/topology/receipts.go",
+				"err = &OvertakenError{Latest: latest}", "err = nil"),
+			killers: by("./tests/virtual", "TestAnAbandonedOrderDoesNotUndoALaterOne"),
+		},
+		{
+			name:    "start-with-old-users",
+			breaks:  "a node that starts asks for the users first",
+			changes: in("node/node.go", "n.users.Hold()", ""),
+			killers: by("./tests/virtual", "TestANodeThatStartsAsksForTheUsers"),
+		},
+		{
+			name:    "rights-never-time-out",
+			breaks:  "after rights-timeout restricted users are refused",
+			changes: in("shardctrler/users.go", "c.suspendUsers(expired)", "c.suspendUsers(false)"),
+			killers: by("./tests/virtual", "TestANodeThatStartsAsksForTheUsers"),
+		},
+		{
+			name:    "clients-speak-for-sentinel",
+			breaks:  "only nodes speak on Sentinel's channels",
+			changes: in("resp/subscriber.go", "if !s.hears(m) {", "if false {"),
+			killers: by("./resp", "TestOnlyNodesSpeakOnSentinelsChannels"),
+		},
 	}
 }

@@ -23,6 +23,9 @@ const (
 // Count returns the number of subscribers of each name at all nodes that answer.
 func (h *Hub) Count(space Space, names [][]byte) []uint64 { return h.count(h.peers(), space, names) }
 
+// CountHere is Count for this node alone.
+func (h *Hub) CountHere(space Space, names [][]byte) []uint64 { return h.count(nil, space, names) }
+
 func (h *Hub) count(peers []*peer, space Space, names [][]byte) []uint64 {
 	counts := make([]uint64, len(names))
 	if len(names) == 0 {
@@ -42,6 +45,9 @@ func (h *Hub) count(peers []*peer, space Space, names [][]byte) []uint64 {
 // List returns the names that match a pattern and have subscribers at the nodes that answer, in order. Each
 // node lists up to 8 MiB.
 func (h *Hub) List(space Space, pattern []byte) [][]byte { return h.list(h.peers(), space, pattern) }
+
+// ListHere is List for this node alone.
+func (h *Hub) ListHere(space Space, pattern []byte) [][]byte { return h.list(nil, space, pattern) }
 
 func (h *Hub) list(peers []*peer, space Space, pattern []byte) [][]byte {
 	var names [][]byte

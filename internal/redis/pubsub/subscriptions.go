@@ -19,8 +19,8 @@ const (
 
 // Subscriber gets messages. It must be comparable.
 type Subscriber interface {
-	// Deliver takes a message. It must not block or use the hub.
-	Deliver(m *Message)
+	// Deliver takes a message, or returns false. It must not block or use the hub.
+	Deliver(m *Message) (taken bool)
 }
 
 // Message is a message to subscribers. All subscribers of a channel get the same one, one after another.
@@ -28,6 +28,7 @@ type Message struct {
 	Space            Space
 	Pattern          []byte // only in Patterns: the one that matches
 	Channel, Payload []byte
+	Own              bool // the node itself sends it, with PublishHere
 
 	// Encoded is for subscribers. The first may keep something here that the others can use.
 	Encoded any
@@ -82,17 +83,18 @@ func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
 	}
 }
 
-// deliver passes a message to its subscribers, and returns their number. to may be nil.
+// deliver passes a message to its subscribers, and returns their number. to is nil for a message of a client.
 func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter) (receivers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t := s.topics[space][string(channel)]; t != nil {
-		receivers += t.deliver(&Message{Space: space, Channel: channel, Payload: payload}, to)
+		receivers += t.deliver(&Message{Space: space, Channel: channel, Payload: payload, Own: to != nil}, to)
 	}
 	if space == Channels {
 		for _, t := range s.topics[Patterns] {
 			if glob.Match(t.name, channel) {
-				receivers += t.deliver(&Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload}, to)
+				m := &Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload, Own: to != nil}
+				receivers += t.deliver(m, to)
 			}
 		}
 	}
@@ -101,8 +103,7 @@ func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter)
 
 func (t *topic) deliver(m *Message, to Filter) (receivers int) {
 	for who := range t.subscribers {
-		if to == nil || to(who, t.name) {
-			who.Deliver(m)
+		if (to == nil || to(who, t.name)) && who.Deliver(m) {
 			receivers++
 		}
 	}

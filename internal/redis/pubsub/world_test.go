@@ -117,10 +117,11 @@ type mailbox struct {
 	got []string
 }
 
-func (b *mailbox) Deliver(m *Message) {
+func (b *mailbox) Deliver(m *Message) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.got = append(b.got, fmt.Sprintf("%s%s=%s", m.Pattern, m.Channel, m.Payload))
+	return true
 }
 
 func (b *mailbox) take() []string {

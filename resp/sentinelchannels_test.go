@@ -1,0 +1,92 @@
+package resp
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+)
+
+// TestOnlyNodesSpeakOnSentinelsChannels, and the rule +sentinel lets a user hear them, but nothing else.
+func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
+	nodes, kept := &threeNodes{model: newModel(16, 4)}, &keptUsers{users: access.NewUsers()}
+	t.Cleanup(nodes.close)
+	nodes.level = protocol.Level3
+	redisAddr, finderAddr := serveFinder(t, nodes, func(o *Options) { o.Users = kept.users })
+	login := func(addr, name, rules string) *rawClient {
+		if err := kept.change(name, strings.Fields("on >secret "+rules)...); err != nil {
+			t.Fatal(err)
+		}
+		c := dial(t, addr)
+		c.gets("+OK", "auth "+name+" secret")
+		return c
+	}
+	const rules = "+sentinel +ping"
+	byName, byPattern, admin := login(finderAddr, "app", rules), login(finderAddr, "app", rules), dial(t, finderAddr)
+	byName.gets("*3", "unsubscribe +switch-master")
+	byName.gets("-NOPERM", "subscribe +switch-master news")
+	byName.gets("-NOPERM", "ssubscribe +switch-master")
+	byName.gets("*3", "subscribe +switch-master")
+	byPattern.gets("-NOPERM", "psubscribe news*")
+	byPattern.gets("*3", "psubscribe *")
+	admin.gets("*3", "subscribe +switch-master")
+	login(redisAddr, "app", rules).gets("-NOPERM", "psubscribe *")
+	login(finderAddr, "other", "+@pubsub").gets("-NOPERM", "subscribe +switch-master")
+	plain := dial(t, redisAddr)
+	plain.gets("*3", "subscribe +switch-master")
+
+	tenant := login(finderAddr, "tenant", "+@all ~* &+* &news") // which also reviews all connections
+	tenant.expect(":1\r\n", "publish", "+switch-master", "mymaster n1 7002 elsewhere 6379")
+	tenant.do("eval", "return redis.call('publish', '+switch-master', 'mymaster n1 7002 elsewhere 6379')", "0")
+	tenant.expect(":0\r\n", "publish", "news", "secret")
+	if got := plain.reply(); !strings.Contains(got, "elsewhere") {
+		t.Errorf("a subscriber at the Redis port got %q", got)
+	}
+	for _, c := range []*rawClient{byName, byPattern, admin} {
+		c.expect(array("pong", ""), "ping")
+	}
+
+	host := strings.Fields(dial(t, finderAddr).do("sentinel", "get-master-addr-by-name", "mymaster"))[2]
+	nodes.silent[host[1]-'0'].Store(true)
+	for _, c := range []*rawClient{byName, byPattern, admin} {
+		if got := c.reply(); !strings.Contains(got, "mymaster "+host+" 7002") {
+			t.Errorf("after the loss of %s a subscriber got %q", host, got)
+		}
+	}
+}
+
+// TestTheRecipesKeepUsersApart: no program of docs/security.md reaches the keys, channels or scripts of another.
+func TestTheRecipesKeepUsersApart(t *testing.T) {
+	manual, err := os.ReadFile("../docs/security.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	find := func(pattern string) string {
+		match := regexp.MustCompile(pattern).FindSubmatch(manual)
+		if match == nil {
+			t.Fatalf("the manual has no %s", pattern)
+		}
+		return string(match[1])
+	}
+	sentinel := find("Sentinel clients also need `([^`]*)`")
+	w := startUsers(t, "")
+	for name, foreign := range map[string][]string{
+		"app": {"select 3", "move app:1 3", "copy app:1 app:2 db 3", "get acme:1",
+			"publish acme:1 x", "subscribe acme:1"},
+		"acme":      {"select 0", "get app:1", "flushdb", "scan 0", "publish app:1 x", "subscribe app:1"},
+		"dashboard": {"select 3", "set app:1 x", "subscribe app:1", "subscribe acme:1"},
+	} {
+		c := w.login(name, find("flotilla user set "+name+" '([^']*)'")+" "+sentinel)
+		for _, command := range append(foreign, "flushall", "swapdb 0 3", "psubscribe *", "pubsub channels",
+			"script flush", "script kill", "publish +switch-master x", "client list", "client kill id 1",
+			"monitor", "config set hz 1") {
+			if got := c.do(strings.Fields(command)...); !strings.HasPrefix(got, "-NOPERM") {
+				t.Errorf("%s: %s gets %.50q", name, command, got)
+				c = w.login(name, find("flotilla user set "+name+" '([^']*)'")+" "+sentinel)
+			}
+		}
+	}
+}

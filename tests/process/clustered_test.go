@@ -1,0 +1,75 @@
+//go:build process && long
+
+package process
+
+import (
+	"fmt"
+	"net"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// TestClusterClientsAddUp runs Socket.IO and other cluster clients at the finder ports, and on a Redis Cluster, which
+// shows that the program itself is right.
+func TestClusterClientsAddUp(t *testing.T) {
+	program := javaScript("Socket.IO and cluster clients in JavaScript", "clustered.js", "socket.io")
+	program.needed(t)
+	t.Run("Redis", func(t *testing.T) { program.try(t, startRedisCluster(t)) })
+	t.Run("Flotilla", func(t *testing.T) { program.try(t, startFinders(t)) })
+}
+
+// TestRueidisHearsTheSentinel with the rule +sentinel.
+func TestRueidisHearsTheSentinel(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "listener")
+	out, err := exec.Command("go", "-C", "libraries/golang", "build", "-o", program, "./listener").CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	if out, err := run(t, []string{program}, startFinders(t)); err != nil {
+		t.Errorf("%v: %s", err, out)
+	}
+}
+
+// startFinders returns the finder ports of three nodes.
+func startFinders(t *testing.T) []string {
+	c := processes.Found(t, 3, cluster.Shape{})
+	finders := []string{c.Finder(0), c.Finder(1), c.Finder(2)}
+	for _, addr := range finders {
+		finder := redis.NewClient(&redis.Options{Addr: addr})
+		defer finder.Close()
+		wait.For(t, "all nodes take clients", func() bool { return len(finder.ClusterShards(t.Context()).Val()) == 3 })
+	}
+	return finders
+}
+
+// startRedisCluster returns the addresses of three masters.
+func startRedisCluster(t *testing.T) (addrs []string) {
+	const masters, slots = 3, 16384
+	var all []*redistest.Server
+	bus := porttest.Block(t)
+	for i := range masters {
+		s := redistest.Start(t, "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(bus+i),
+			"--cluster-config-file", filepath.Join(t.TempDir(), "nodes.conf"))
+		all, addrs = append(all, s), append(addrs, s.Addr)
+		s.Do(t, "cluster", "addslotsrange", strconv.Itoa(i*slots/masters), strconv.Itoa((i+1)*slots/masters-1))
+		host, port, _ := net.SplitHostPort(addrs[0])
+		s.Do(t, "cluster", "meet", host, port, strconv.Itoa(bus))
+	}
+	for _, s := range all {
+		wait.For(t, fmt.Sprint(s.Addr, " knows all slots"), func() bool {
+			return strings.Contains(s.Do(t, "cluster", "info"), "cluster_state:ok")
+		})
+	}
+	return addrs
+}

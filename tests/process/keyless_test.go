@@ -1,0 +1,158 @@
+//go:build process && long
+
+package process
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// ownID stands for the ID of the node that is asked.
+const ownID = "OWN-ID"
+
+// keylessArguments has the arguments of the commands that need some.
+var keylessArguments = map[string]string{
+	"keys": "*", "scan": "0 count 1000", "echo": "x", "select": "0", "swapdb": "0 1", "wait": "0 1", "auth": "x y",
+	"bgsave": "schedule", "publish": "nobody x", "subscribe": "x", "psubscribe": "x",
+	"pubsub|numsub": "news", "pubsub|shardnumsub": "shard",
+	"script|load": "return", "script|exists": "0", "script|debug": "no",
+	"acl|setuser": "app", "acl|deluser": "nobody", "acl|getuser": "default", "acl|dryrun": "default ping",
+	"client|caching": "yes", "client|kill": "id 99999", "client|no-evict": "off", "client|reply": "on",
+	"client|setname": "x", "client|tracking": "off", "client|unblock": "99999",
+	"cluster|keyslot": "x", "config|get": "maxmemory", "config|set": "slowlog-max-len 128",
+	"command|docs": "get", "command|getkeys": "get x", "command|getkeysandflags": "get x",
+	"latency|history": "command", "cluster|replicas": ownID, "cluster|slaves": ownID,
+}
+
+// keylessRefused are the commands that a Redis Cluster has, and the finder port refuses.
+var keylessRefused = strings.Fields(`
+	cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|countkeysinslot
+	cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|getkeysinslot
+	cluster|links cluster|meet cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch
+	cluster|setslot command|getkeysandflags function|delete function|dump function|help function|kill function|load
+	function|restore function|stats latency|graph lolwut memory|malloc-stats module|help module|load module|loadex
+	module|unload failover psync replconf replicaof shutdown slaveof sync`)
+
+// keylessNotInRedis are the commands that a Redis Cluster 7.0 does not have, with their subcommands.
+var keylessNotInRedis = strings.Fields("sentinel flotilla once client|setinfo client|no-touch")
+
+// TestKeylessCommandsAsInRedisCluster sends each command without a key to all masters of a Redis Cluster and to all
+// finder ports. Counts must have the same sum, lists the same union, and other replies the same type.
+func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
+	theirs, ours := startRedisCluster(t), startFinders(t)
+	fillCluster(t, theirs)
+	fillCluster(t, ours)
+	var entries, last []*catalog.Entry
+	for _, e := range catalog.All() {
+		family, _, _ := strings.Cut(e.Name, "|")
+		switch {
+		case len(e.Specs) > 0 || len(e.Subs) > 0:
+		case slices.Contains(keylessNotInRedis, family) || slices.Contains(keylessNotInRedis, e.Name):
+		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // they would disturb others
+			last = append(last, e)
+		default:
+			entries = append(entries, e)
+		}
+	}
+	for _, e := range append(entries, last...) {
+		words := append(strings.Split(e.Name, "|"), strings.Fields(keylessArguments[e.Name])...)
+		for len(words) < max(e.Arity, -e.Arity) {
+			words = append(words, "1")
+		}
+		got := askMasters(t, ours, words)
+		if slices.Contains(keylessRefused, e.Name) { // some of them would break the Redis Cluster
+			if !strings.HasPrefix(combined("", got), "error") {
+				t.Errorf("%s is not refused: %.200s", e.Name, fmt.Sprint(got))
+			}
+			continue
+		}
+		if want := askMasters(t, theirs, words); combined(e.Name, got) != combined(e.Name, want) {
+			t.Errorf("%s: the nodes say %.300s, those of Redis %.300s", words, fmt.Sprint(got), fmt.Sprint(want))
+		}
+	}
+}
+
+// fillCluster writes keys, and subscribes at each node.
+func fillCluster(t *testing.T, addrs []string) {
+	ctx := t.Context()
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: addrs})
+	t.Cleanup(func() { client.Close() })
+	for i := range 60 {
+		if err := client.Set(ctx, fmt.Sprintf("{%d}key", i), "v", 0).Err(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	subscriptions := []*redis.PubSub{client.SSubscribe(ctx, "shard")}
+	for i, addr := range addrs {
+		node := redis.NewClient(&redis.Options{Addr: addr})
+		t.Cleanup(func() { node.Close() })
+		subscriptions = append(subscriptions, node.Subscribe(ctx, "news"), node.PSubscribe(ctx, fmt.Sprint("own", i)))
+	}
+	for _, s := range subscriptions {
+		t.Cleanup(func() { s.Close() })
+		if _, err := s.Receive(ctx); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// askMasters sends a command to each node, on a new connection. Error replies are among the results.
+func askMasters(t *testing.T, addrs, words []string) (replies []any) {
+	for _, addr := range addrs {
+		node := redis.NewClient(&redis.Options{Addr: addr, Protocol: 2, MaxRetries: -1, ReadTimeout: wait.Deadline})
+		var args []any
+		for _, word := range words {
+			if word == ownID {
+				word, _ = node.Do(t.Context(), "cluster", "myid").Text()
+			}
+			args = append(args, word)
+		}
+		r, err := node.Do(t.Context(), args...).Result()
+		node.Close()
+		if _, replied := errors.AsType[redis.Error](err); err != nil && !replied {
+			t.Fatalf("%s at %s: %v", words, addr, err)
+		} else if err != nil && !errors.Is(err, redis.Nil) {
+			r = err
+		}
+		replies = append(replies, r)
+	}
+	return replies
+}
+
+// combined returns what a cluster client makes of the replies of all nodes.
+func combined(command string, replies []any) string {
+	var sum int64
+	var parts []string
+	for _, r := range replies {
+		list, _ := r.([]any)
+		if _, failed := r.(error); failed {
+			parts = append(parts, "error")
+			continue
+		}
+		switch command {
+		case "pubsub|numsub", "pubsub|shardnumsub":
+			sum += list[1].(int64)
+		case "dbsize", "pubsub|numpat":
+			sum += r.(int64)
+		case "scan":
+			list = list[1].([]any)
+			fallthrough
+		case "keys", "pubsub|channels", "pubsub|shardchannels":
+			for _, name := range list {
+				parts = append(parts, name.(string))
+			}
+		default:
+			parts = append(parts, fmt.Sprintf("%T", r))
+		}
+	}
+	slices.Sort(parts)
+	return fmt.Sprint(strings.Join(parts, " "), sum)
+}

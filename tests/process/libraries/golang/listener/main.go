@@ -1,0 +1,42 @@
+// Listener connects rueidis as a Sentinel client without a rule for channels, and ends when it has subscribed.
+// rueidis goes on without the subscription if that is refused.
+//
+// Run it with REDIS=HOST:PORT, a finder port.
+package main
+
+import (
+	"context"
+	"log"
+	"os"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/rueidis"
+)
+
+func main() {
+	ctx := context.Background()
+	addr, _, _ := strings.Cut(os.Getenv("REDIS"), ",")
+	admin := redis.NewClient(&redis.Options{Addr: addr})
+	must(admin.ACLSetUser(ctx, "listener", "on", ">secret", "+@all", "-@dangerous", "+sentinel", "+role").Err())
+	_, err := rueidis.NewClient(rueidis.ClientOption{
+		InitAddress: []string{addr}, Username: "listener", Password: "secret",
+		Sentinel: rueidis.SentinelOption{MasterSet: "mymaster", Username: "listener", Password: "secret"},
+	})
+	must(err)
+	for listens := regexp.MustCompile(` sub=[1-9].* user=listener `); ; time.Sleep(10 * time.Millisecond) {
+		clients, err := admin.ClientList(ctx).Result()
+		must(err)
+		if listens.MatchString(clients) {
+			return
+		}
+	}
+}
+
+func must(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}

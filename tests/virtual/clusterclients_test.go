@@ -1,0 +1,121 @@
+package virtual
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// scanAll scans with each step at the next of the connections.
+func (s *scene) scanAll(pattern string, conns ...*conn) (keys []any) {
+	s.t.Helper()
+	for step, cursor := 0, any("0"); step == 0 || cursor != "0"; step++ {
+		page := s.must(conns[step%len(conns)], "SCAN", cursor, "COUNT 3 MATCH", pattern).([]any)
+		cursor, keys = page[0], append(keys, page[1].([]any)...)
+	}
+	return keys
+}
+
+// TestRepliesOfAllNodesAddUp at the finder port, as in Redis Cluster.
+func TestRepliesOfAllNodesAddUp(t *testing.T) {
+	const tags = 30
+	play(t, fault{}, "k", func(s *scene) {
+		s.waitNamed()
+		var plain, finders, listeners []*conn
+		for i := range nodes {
+			plain, finders = append(plain, s.dial(i)), append(finders, s.sentinel(i))
+			listeners = append(listeners, s.sentinel(i))
+			s.must(listeners[i], "SUBSCRIBE __keyevent@0__:del")
+		}
+		owner := func(key any) int {
+			slot := s.must(finders[0], "CLUSTER KEYSLOT", key).(int)
+			for _, r := range s.must(finders[0], "CLUSTER SLOTS").([]any) {
+				if r := r.([]any); slot >= r[0].(int) && slot <= r[1].(int) {
+					return slices.IndexFunc(s.Nodes, func(n *cluster.Node) bool { return n.Host == r[2].([]any)[0] })
+				}
+			}
+			return -1
+		}
+		owned := make([][]any, nodes)
+		for tag := range tags {
+			key, pattern := fmt.Sprintf("{%d}:a", tag), fmt.Sprintf("{%d}:*", tag)
+			s.must(plain[0], "SET", key, 1)
+			at := owner(key)
+			owned[at] = append(owned[at], key)
+			got := fmt.Sprint(s.scanAll(pattern, finders[at]), s.must(finders[at], "KEYS", pattern))
+			if got != "["+key+"] ["+key+"]" {
+				s.t.Errorf("the node with the slot of %s finds %s", key, got)
+			}
+		}
+
+		time.Sleep(11 * time.Second) // INFO keyspace may be ten seconds old
+		size, counted, subscribers := 0, 0, 0
+		for i, c := range finders {
+			for _, keys := range [][]any{s.scanAll("*", c), s.must(c, "KEYS *").([]any)} {
+				if !sameElements(keys, owned[i]) {
+					s.t.Errorf("%v lists %v, and has the slots of %v", c, keys, owned[i])
+				}
+			}
+			if key := s.must(c, "RANDOMKEY"); !slices.Contains(owned[i], key) {
+				s.t.Errorf("RANDOMKEY at %v is %v", c, key)
+			}
+			size += s.must(c, "DBSIZE").(int)
+			subscribers += s.must(c, "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1].(int)
+			var n int
+			_, line, _ := strings.Cut(s.must(c, "INFO keyspace").(string), "db0:keys=")
+			fmt.Sscanf(line, "%d", &n)
+			counted += n
+		}
+		if size != tags || counted != tags || subscribers != nodes {
+			s.t.Errorf("the sums are %d for DBSIZE, %d for INFO and %d for NUMSUB", size, counted, subscribers)
+		}
+		if got := s.must(plain[0], "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1]; got != nodes {
+			s.t.Errorf("NUMSUB at the Redis port is %v", got)
+		}
+
+		s.must(plain[0], append([]any{"DEL"}, slices.Concat(owned...)...)...)
+		for i, c := range listeners {
+			var heard []any
+			for message, err := c.receive(time.Second); err == nil; message, err = c.receive(time.Second) {
+				heard = append(heard, message.([]any)[2])
+			}
+			if !sameElements(heard, owned[i]) {
+				s.t.Errorf("%v notifies of %v, and has the slots of %v", c, heard, owned[i])
+			}
+		}
+	})
+}
+
+func sameElements(a, b []any) bool {
+	return len(a) == len(b) && !slices.ContainsFunc(b, func(e any) bool { return !slices.Contains(a, e) })
+}
+
+// TestAnnouncedAddressesAndMasterName: clients behind NAT are told the outer addresses.
+func TestAnnouncedAddressesAndMasterName(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Adjust = func(i int, o *node.Options) { o.RespAdvertise = []string{"outer.test:16379", "other.test"}[i] }
+		c.Found(2, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		c.Set("master-name", "orders")
+		time.Sleep(changeMax)
+		s := &scene{Cluster: c, t: t}
+		finder := s.sentinel(1)
+		slots := fmt.Sprint(s.must(finder, "CLUSTER SLOTS"))
+		if !strings.Contains(slots, "outer.test 16381") || !strings.Contains(slots, "other.test 7004") {
+			t.Errorf("the slots are %s", slots)
+		}
+		got := fmt.Sprint(s.must(finder, "SENTINEL get-master-addr-by-name orders"))
+		if got != "[outer.test 16379]" && got != "[other.test 7002]" {
+			t.Errorf("the master is %s", got)
+		}
+		if got := s.must(finder, "SENTINEL get-master-addr-by-name mymaster"); got != nil {
+			t.Errorf("the old name gets %v", got)
+		}
+	})
+}
