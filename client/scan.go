@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -82,21 +83,17 @@ func newScanSpec(options []ScanOption) scanSpec {
 	return spec
 }
 
-// shards returns the shards that may have keys of the scan.
-func (s *scanSpec) shards(m *shardmap.Map) ([]shardmap.ShardID, error) {
+// shards returns the shards that may have keys of the scan, those of a group together.
+func (s *scanSpec) shards(m *shardmap.Map) ([]uint32, error) {
 	switch {
 	case s.shard >= len(m.Shards) || s.shard < allShards:
 		return nil, fmt.Errorf("%w: no shard %d: the cluster has %d, from 0", ErrInvalid, s.shard, len(m.Shards))
 	case s.shard >= 0:
-		return []shardmap.ShardID{shardmap.ShardID(s.shard)}, nil
+		return []uint32{uint32(s.shard)}, nil
 	case namesRoutingKey(s.prefix):
-		return []shardmap.ShardID{shardmap.Shard(s.prefix, len(m.Shards))}, nil
+		return []uint32{uint32(shardmap.Shard(s.prefix, len(m.Shards)))}, nil
 	}
-	all := make([]shardmap.ShardID, len(m.Shards))
-	for i := range all {
-		all[i] = shardmap.ShardID(i)
-	}
-	return all, nil
+	return shardscan.Order(m, 0, len(m.Shards)), nil
 }
 
 // namesRoutingKey reports whether all keys with the prefix have the same routing key: the prefix
@@ -139,7 +136,7 @@ func (c *Client) scan(ctx context.Context, spec scanSpec, yield func(Item) bool)
 	s := &merge{client: c, spec: &spec, slots: make(chan struct{}, scanParallel)}
 	defer s.wait.Wait()
 	defer cancel()
-	if err := s.readFirstPages(ctx, shards); err != nil {
+	if err := s.readFirstPages(ctx, m, shards); err != nil {
 		return err
 	}
 	for n := 0; s.heap.Len() > 0; n++ {
@@ -171,7 +168,6 @@ type cursor struct {
 	items []Item    // left of the current page
 	next  []byte    // start of the next page; nil: there is none
 	size  int       // of the next page
-	pages int       // received so far
 	ahead chan page // the next page, if it was requested
 }
 
@@ -181,27 +177,87 @@ type page struct {
 	err   error
 }
 
-// readFirstPages reads the first page of every shard.
-func (s *merge) readFirstPages(ctx context.Context, shards []shardmap.ShardID) error {
-	first := scanFirstPage
-	if len(shards) == 1 {
-		first = scanPageMax
+// readFirstPages reads the first page of every shard. Only shards with keys get a cursor.
+func (s *merge) readFirstPages(ctx context.Context, m *shardmap.Map, shards []uint32) error {
+	size := s.clamp(scanFirstPage)
+	switch {
+	case len(shards) == 1:
+		size = s.clamp(scanPageMax)
+	case len(shards) > shardmap.ShardsDefault && s.spec.limit > 0: // few keys of each shard will be among the first
+		size = min(size, 1+s.spec.limit/(len(shards)/4))
 	}
-	cursors := make([]*cursor, len(shards))
-	for i, shard := range shards {
-		cursors[i] = &cursor{shard: shard, next: s.spec.start, size: s.clamp(first)}
-		s.fetch(ctx, cursors[i])
+	var all []chan firstPages
+	for len(shards) > 0 {
+		run, rest := shardscan.Cut(m, shards)
+		read := make(chan firstPages, 1)
+		all, shards = append(all, read), rest
+		s.wait.Go(func() {
+			select {
+			case s.slots <- struct{}{}:
+				defer func() { <-s.slots }()
+				read <- s.readRun(ctx, run, size)
+			case <-ctx.Done():
+				read <- firstPages{err: ctx.Err()}
+			}
+		})
 	}
-	for _, cur := range cursors {
-		if err := s.fill(ctx, cur); err != nil {
-			return err
+	for _, read := range all {
+		first := <-read
+		if first.err != nil {
+			return first.err
 		}
-		if len(cur.items) > 0 {
-			s.heap = append(s.heap, cur)
+		for _, cur := range first.cursors {
+			if err := s.fill(ctx, cur); err != nil {
+				return err
+			}
+			if len(cur.items) > 0 {
+				s.heap = append(s.heap, cur)
+			}
 		}
 	}
 	heap.Init(&s.heap)
 	return nil
+}
+
+// firstPages has the cursors of the shards in a run that may have keys.
+type firstPages struct {
+	cursors []*cursor
+	err     error
+}
+
+// readRun reads the first pages of some shards of a group.
+func (s *merge) readRun(ctx context.Context, run []uint32, size int) (first firstPages) {
+	for len(run) > 0 {
+		q := shardscan.Ask(s.spec.request(0, s.spec.start, size), run, 0)
+		response, err := s.client.do(ctx, q)
+		pages, done, err := pagesOf(run, answer{response, err})
+		if err != nil {
+			return firstPages{err: err}
+		}
+		for _, result := range pages {
+			p := s.client.completePage(ctx, q, result.Result)
+			if p.err != nil {
+				return firstPages{err: p.err}
+			}
+			if len(p.items) > 0 || p.next != nil {
+				shard, size := shardmap.ShardID(run[result.Index]), s.clamp(min(size*4, scanPageMax))
+				first.cursors = append(first.cursors, &cursor{shard: shard, items: p.items, next: p.next, size: size})
+			}
+		}
+		run = run[done:]
+	}
+	return first
+}
+
+// pagesOf returns the results in the answer for a run, and how many of its shards they cover.
+func pagesOf(run []uint32, a answer) (pages []shardscan.Page, done int, err error) {
+	if _, err := single(a); err != nil {
+		return nil, 0, err
+	}
+	if pages, done, err = shardscan.Read(run, a.response); err != nil {
+		return nil, 0, fmt.Errorf("%w: %w", ErrInternal, err)
+	}
+	return pages, done, nil
 }
 
 // clamp limits a page to the limit of the scan.
@@ -244,22 +300,20 @@ func (s *merge) fetch(ctx context.Context, cur *cursor) {
 	})
 }
 
-// fill waits for a shard's next page that has items. It then requests the page after it, which
+// fill waits for a shard's next page that has items, unless it has some left. It then requests the page after it, which
 // arrives while the caller uses this one.
 func (s *merge) fill(ctx context.Context, cur *cursor) error {
 	for len(cur.items) == 0 && (cur.ahead != nil || cur.next != nil) {
-		first := cur.ahead != nil && cur.pages == 0
 		if cur.ahead == nil {
 			s.fetch(ctx, cur)
 		}
 		p := <-cur.ahead
 		cur.ahead = nil
-		cur.pages++
 		if p.err != nil {
 			return p.err
 		}
 		cur.items, cur.next = p.items, p.next
-		if cur.next != nil && !first && s.spec.limit == 0 {
+		if cur.next != nil && s.spec.limit == 0 {
 			s.fetch(ctx, cur)
 		}
 	}
@@ -281,10 +335,15 @@ func (s *scanSpec) request(shard shardmap.ShardID, start []byte, limit int) *flo
 // page reads one page.
 func (c *Client) page(ctx context.Context, q *flotillav1.Request) page {
 	result, err := c.one(ctx, q)
-	if err == nil {
-		err = statusError("", result)
-	}
 	if err != nil {
+		return page{err: err}
+	}
+	return c.completePage(ctx, q, result)
+}
+
+// completePage decodes the result of a shard, and reads what it has left out.
+func (c *Client) completePage(ctx context.Context, q *flotillav1.Request, result *flotillav1.Result) page {
+	if err := statusError("", result); err != nil {
 		return page{err: err}
 	}
 	p := pageOf(result, q.GetOps()[0].GetScan())

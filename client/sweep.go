@@ -7,14 +7,14 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 )
 
 // Count counts the keys that a Scan with the same options would return. Limit and KeysOnly have no
 // effect.
 func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, error) {
-	n, err := c.sweep(ctx, options, func(s *scanSpec, shard shardmap.ShardID, start []byte) *flotillav1.Request {
-		q := s.request(shard, start, 0)
+	n, err := c.sweep(ctx, options, func(s *scanSpec, start []byte) *flotillav1.Request {
+		q := s.request(0, start, 0)
 		q.Ops[0].GetScan().CountOnly = true
 		return q
 	})
@@ -36,13 +36,11 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 	counting, stop := context.WithTimeout(ctx, time.Until(end)/2)
 	n, _ := c.Count(counting, options...) // a shard deletes a range without looking at its keys
 	stop()
-	_, err := c.sweep(ctx, options, func(s *scanSpec, shard shardmap.ShardID, start []byte) *flotillav1.Request {
+	_, err := c.sweep(ctx, options, func(s *scanSpec, start []byte) *flotillav1.Request {
 		if c.database == 0 && len(start) == 0 && c.Map().Level >= protocol.Level2 {
 			start = []byte{0} // before all keys: a clear without any limit is for all databases
 		}
-		q := writeRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: s.end, Prefix: s.prefix}}})
-		q.Shard = uint64(shard)
-		return q
+		return writeRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: s.end, Prefix: s.prefix}}})
 	})
 	if err != nil {
 		return 0, fmt.Errorf("clear: %w", err)
@@ -50,9 +48,9 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 	return n, nil
 }
 
-// sweep sends a request to each shard of a scan and adds up the counts. A shard may stop before its
+// sweep runs an operation in each shard of a scan and adds up the counts. A shard may stop before its
 // last key. sweep then continues from there.
-func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *scanSpec, shard shardmap.ShardID, start []byte) *flotillav1.Request) (uint64, error) {
+func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *scanSpec, start []byte) *flotillav1.Request) (uint64, error) {
 	spec := newScanSpec(options)
 	ctx, cancel := c.bounded(ctx)
 	defer cancel()
@@ -64,24 +62,38 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *sc
 	if err != nil {
 		return 0, err
 	}
-	requests := make([]*flotillav1.Request, len(shards))
-	for i, shard := range shards {
-		requests[i] = ask(&spec, shard, spec.start)
+	var runs [][]uint32
+	var requests []*flotillav1.Request
+	add := func(run []uint32, start []byte) {
+		runs, requests = append(runs, run), append(requests, shardscan.Ask(ask(&spec, start), run, 0))
+	}
+	for scans := ask(&spec, nil).Ops[0].GetScan() != nil; len(shards) > 0; {
+		run := shards[:1]
+		if scans {
+			run, _ = shardscan.Cut(m, shards)
+		}
+		add(run, spec.start)
+		shards = shards[len(run):]
 	}
 	total := uint64(0)
 	for len(requests) > 0 {
-		var more []*flotillav1.Request
-		for i, a := range c.doAll(ctx, requests) {
-			result, err := single(a)
+		asked, answers := runs, c.doAll(ctx, requests)
+		runs, requests = nil, nil
+		for i, run := range asked {
+			pages, done, err := pagesOf(run, answers[i])
 			if err != nil {
 				return total, err
 			}
-			total += result.GetCount()
-			if next := plain(result.GetNext()); len(next) > 0 {
-				more = append(more, ask(&spec, shardmap.ShardID(requests[i].GetShard()), next))
+			for _, page := range pages {
+				total += page.GetCount()
+				if next := plain(page.GetNext()); len(next) > 0 {
+					add(run[page.Index:][:1], next)
+				}
+			}
+			if done < len(run) {
+				add(run[done:], spec.start)
 			}
 		}
-		requests = more
 	}
 	return total, nil
 }

@@ -269,20 +269,16 @@ func (s *watchSpec) shards(m *shardmap.Map) ([]*watchShard, error) {
 	case s.key != nil && len(s.key) == 0:
 		return nil, fmt.Errorf("%w: the key is empty", ErrInvalid)
 	}
-	var ids []shardmap.ShardID
+	first, n := shardmap.ShardID(0), len(m.Shards)
 	if s.key != nil {
-		ids = []shardmap.ShardID{shardmap.Shard(s.key, len(m.Shards))}
-	} else {
-		scan := scanSpec{prefix: s.prefix, shard: -1}
-		var err error
-		ids, err = scan.shards(m)
-		if err != nil {
-			return nil, err
-		}
+		first, n = shardmap.Shard(s.key, n), 1
+	} else if namesRoutingKey(s.prefix) {
+		first, n = shardmap.Shard(s.prefix, n), 1
 	}
-	shards := make([]*watchShard, len(ids))
-	for i, id := range ids {
-		shards[i] = &watchShard{id: id, start: s.start, version: s.version}
+	all, shards := make([]watchShard, n), make([]*watchShard, n)
+	for i := range all {
+		all[i] = watchShard{id: first + shardmap.ShardID(i), start: s.start, version: s.version}
+		shards[i] = &all[i]
 	}
 	if s.tokenGiven {
 		return shards, s.readToken(shards, m)

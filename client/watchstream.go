@@ -115,12 +115,13 @@ func (g *watchPlacer) startStreams() (next time.Duration) {
 			next = d
 		}
 	}
-	for _, s := range g.idle {
+	owners := g.owners()
+	for i, s := range g.idle {
 		if d := s.retryAt.Sub(now); d > 0 {
 			later(s, d)
 			continue
 		}
-		group := g.owner(s.id)
+		group := owners[i]
 		if group == 0 {
 			later(s, watchMapPeriod)
 			continue
@@ -143,9 +144,15 @@ func (g *watchPlacer) startStreams() (next time.Duration) {
 	return next
 }
 
-func (g *watchPlacer) owner(id shardmap.ShardID) (group raft.GroupID) {
-	g.client.step(func(r *routing.Router, _ time.Time) { group = r.Owner(id) })
-	return group
+// owners returns the group of each idle shard.
+func (g *watchPlacer) owners() []raft.GroupID {
+	groups := make([]raft.GroupID, len(g.idle))
+	g.client.step(func(r *routing.Router, _ time.Time) {
+		for i, s := range g.idle {
+			groups[i] = r.Owner(s.id)
+		}
+	})
+	return groups
 }
 
 func (g *watchPlacer) streamOf(group raft.GroupID) *watchStream {
@@ -175,6 +182,7 @@ type watchStream struct {
 	ctx     context.Context
 	stop    context.CancelFunc
 	silent  atomic.Bool // the node sent nothing for too long
+	served  bool        // a shard has begun
 }
 
 // run reads the stream until it ends, and returns the shards.
@@ -323,8 +331,12 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 
 func (s *watchStream) request(to Target) *flotillav1.WatchRequest {
 	q := &flotillav1.WatchRequest{ClusterId: to.ClusterID, Group: uint64(s.group), Key: s.watcher.about.key, Prefix: s.watcher.about.prefix, Names: s.watcher.about.names}
+	all := make([]flotillav1.WatchFrom, len(s.shards))
+	q.Shards = make([]*flotillav1.WatchFrom, 0, len(all))
 	for _, sh := range s.shards {
-		q.Shards = append(q.Shards, &flotillav1.WatchFrom{Shard: uint64(sh.id), Start: sh.start, Version: sh.version})
+		from := &all[len(q.Shards)]
+		from.Shard, from.Start, from.Version = uint64(sh.id), sh.start, sh.version
+		q.Shards = append(q.Shards, from)
 	}
 	return q
 }
@@ -381,9 +393,12 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 	if sh.begun {
 		return s.gap(sh, version)
 	}
-	s.watcher.client.step(func(r *routing.Router, _ time.Time) {
-		r.Watching(s.group, routing.Target{Node: to.Node, Addr: to.Addr})
-	})
+	if !s.served {
+		s.served = true
+		s.watcher.client.step(func(r *routing.Router, _ time.Time) {
+			r.Watching(s.group, routing.Target{Node: to.Node, Addr: to.Addr})
+		})
+	}
 	sh.begun, sh.begunAt = true, time.Now()
 	switch sh.start {
 	case flotillav1.WatchFrom_NOW:

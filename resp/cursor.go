@@ -3,9 +3,11 @@ package resp
 import (
 	"container/list"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -20,9 +22,38 @@ const (
 
 // position is where a scan continues: at key start of a shard. The key has the name that clients know.
 type position struct {
-	shard shardmap.ShardID
+	order *shardOrder
+	next  int // the place of the shard in the order
 	start []byte
-	end   int // the first shard that is not scanned
+}
+
+// shardOrder has the shards of a scan in the order in which it reads them. A scan keeps its order if shards move.
+type shardOrder struct {
+	shards  []uint32
+	cursors int // that have it; guarded by cursors.mu
+}
+
+// orderOf returns an order of all shards. Scans that begin with the same map share it.
+func (t *cursors) orderOf(m *shardmap.Map) *shardOrder {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.order == nil || t.revision != m.Revision {
+		t.revision = m.Revision
+		if shards := shardscan.Order(m, 0, len(m.Shards)); t.order == nil || !slices.Equal(shards, t.order.shards) {
+			t.order = &shardOrder{shards: shards}
+		}
+	}
+	return t.order
+}
+
+// hold counts the memory of a position, 1 or -1 times. That of an order counts once for all its cursors.
+func (t *cursors) hold(p position, times int) {
+	t.bytes += times * (cursorBytes + len(p.start))
+	if o := p.order; o != nil {
+		had := min(o.cursors, 1)
+		o.cursors += times
+		t.bytes += (min(o.cursors, 1) - had) * 4 * len(o.shards)
+	}
 }
 
 // cursors holds the positions of all scans on this node. Each step of a scan gets a new cursor. The previous one
@@ -33,6 +64,9 @@ type cursors struct {
 	recent list.List                // most recently used first
 	bytes  int
 	now    func() time.Time
+
+	order    *shardOrder // of the last scan that began
+	revision uint64      // of its map
 }
 
 type cursor struct {
@@ -51,7 +85,7 @@ func (t *cursors) keep(before uint64, p position) uint64 {
 	defer t.mu.Unlock()
 	id := t.newID()
 	t.byID[id] = t.recent.PushFront(&cursor{id: id, before: before, position: p, used: t.now()})
-	t.bytes += cursorBytes + len(p.start)
+	t.hold(p, 1)
 	t.forget()
 	return id
 }
@@ -102,5 +136,5 @@ func (t *cursors) forget() {
 func (t *cursors) remove(e *list.Element) {
 	c := t.recent.Remove(e).(*cursor)
 	delete(t.byID, c.id)
-	t.bytes -= cursorBytes + len(c.position.start)
+	t.hold(c.position, -1)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -18,13 +19,13 @@ func testCursors() (*cursors, *time.Time) {
 
 func TestCursorIsKept(t *testing.T) {
 	table, now := testCursors()
-	first := table.keep(0, position{shard: 3, start: []byte("k")})
+	first := table.keep(0, position{next: 3, start: []byte("k")})
 	if first == 0 {
 		t.Fatal("the cursor means the beginning")
 	}
 	*now = now.Add(cursorLife - time.Second)
 	for range 2 { // a client may ask again
-		if p, ok := table.find(first); !ok || p.shard != 3 || string(p.start) != "k" {
+		if p, ok := table.find(first); !ok || p.next != 3 || string(p.start) != "k" {
 			t.Fatalf("%v %v", p, ok)
 		}
 	}
@@ -75,7 +76,7 @@ func TestCursorsAreBounded(t *testing.T) {
 	table, _ := testCursors()
 	oldest := table.keep(0, position{})
 	for i := range cursorsMax {
-		table.keep(0, position{shard: shardmap.ShardID(i)})
+		table.keep(0, position{next: i})
 	}
 	if len(table.byID) != cursorsMax {
 		t.Errorf("%d cursors", len(table.byID))
@@ -137,4 +138,24 @@ func pageKeys(reply string) string {
 		}
 	}
 	return strings.Join(keys, " ")
+}
+
+// TestScansShareAnOrder: as long as it is the same. It counts as memory while a cursor has it.
+func TestScansShareAnOrder(t *testing.T) {
+	table := newCursors(time.Now)
+	m := &shardmap.Map{Level: protocol.Level4, Shards: make([]shardmap.Assignment, 1024)}
+	first := table.orderOf(m)
+	id := table.keep(0, position{order: first})
+	table.keep(id, position{order: first})
+	if m.Revision++; table.orderOf(m) != first || table.bytes != 2*cursorBytes+4*1024 {
+		t.Errorf("the order is not shared: %d bytes", table.bytes)
+	}
+	m.Revision, m.Shards[0].Group = m.Revision+1, 2
+	if next := table.orderOf(m); next.shards[0] != 1 || first.shards[0] != 0 {
+		t.Error("a move does not lead to a new order")
+	}
+	table.now = func() time.Time { return time.Now().Add(2 * cursorLife) }
+	if table.forget(); table.bytes != 0 {
+		t.Errorf("%d bytes are left", table.bytes)
+	}
 }

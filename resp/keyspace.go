@@ -11,19 +11,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Limits of commands on all shards.
 const (
-	shardsAtOnce   = 64       // requests in flight for one command
-	scanShardsMax  = 1 << 10  // shards that one SCAN reads before it replies
-	scanCountMax   = 10 << 10 // largest effective COUNT of SCAN
-	scanCountFirst = 10       // COUNT if none is given
-	keysAtOnce     = 2 << 10  // keys of a shard that KEYS reads at once
-	keyBytes       = 32       // memory of a key in its reply, without the name
-	randomKeys     = 100      // keys among which RANDOMKEY chooses
+	requestsAtOnce  = 64       // requests in flight for one command
+	scanRequestsMax = 1 << 10  // requests that one SCAN makes before it replies
+	scanCountMax    = 10 << 10 // largest effective COUNT of SCAN
+	scanCountFirst  = 10       // COUNT if none is given
+	keysAtOnce      = 2 << 10  // keys that KEYS reads with one request
+	keyBytes        = 32       // memory of a key in its reply, without the name
+	randomKeys      = 100      // keys among which RANDOMKEY chooses
 )
 
 const errCursor = "ERR unknown cursor: it belongs to another node, or has expired; start again with cursor 0"
@@ -55,42 +55,53 @@ type keyScan struct {
 	prefix []byte
 }
 
-func (s *keyScan) done() bool { return int(s.at.shard) >= s.at.end }
+func (s *keyScan) done() bool { return s.at.next >= len(s.at.order.shards) }
 
-// step reads up to limit keys from each of the next n shards. It passes the pages to each in
-// order, until each returns stop. The next step continues after the last page that was passed.
+// step reads up to limit keys with each of n requests. It passes the pages to each in order, until each returns stop.
+// The next step continues after the last page that was passed.
 func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool)) bool {
-	n = min(n, s.at.end-int(s.at.shard))
-	requests := make([]*flotillav1.Request, n)
-	for i := range requests {
+	var runs [][]uint32
+	var requests []*flotillav1.Request
+	m := j.c.server.backend.Map()
+	for rest := s.at.order.shards[s.at.next:]; len(rest) > 0 && len(runs) < n; {
 		scan := &flotillav1.Scan{Prefix: keyname.In(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
-		if i == 0 && len(s.at.start) > 0 {
-			scan.Start = keyname.In(s.db, s.at.start)
+		run, _ := shardscan.Cut(m, rest)
+		if len(runs) == 0 && len(s.at.start) > 0 {
+			scan.Start, run = keyname.In(s.db, s.at.start), run[:1]
 		}
-		requests[i] = &flotillav1.Request{
-			Shard: uint64(s.at.shard) + uint64(i),
-			Ops:   []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}},
-		}
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
+		runs, requests, rest = append(runs, run), append(requests, shardscan.Ask(q, run, limit)), rest[len(run):]
 	}
 	responses, ok := j.runRequests(requests)
-	if !ok {
-		return false
+	for i, resp := range responses {
+		pages, done, err := shardscan.Read(runs[i], resp)
+		if err != nil {
+			return j.failed(errMisfit)
+		}
+		if s.pass(j, pages, done, each) || done < len(runs[i]) {
+			break
+		}
 	}
-	for _, resp := range responses {
-		page := resp.Results[0]
+	return ok
+}
+
+// pass passes on the pages of a response for which so many shards were scanned. It reports whether it has stopped.
+func (s *keyScan) pass(j *job, pages []shardscan.Page, done int, each func(keys [][]byte) (stop bool)) bool {
+	first := s.at.next
+	for _, page := range pages {
+		s.at.next, s.at.start = first+page.Index+1, nil
 		if len(page.GetNext()) > 0 {
 			_, next := keyname.Split(page.GetNext())
 			if s.at.start = j.skipHidden(next); s.at.start != nil {
-				each(j.keysOf(page))
-				return true
+				s.at.next--
 			}
 		}
-		s.at.shard, s.at.start = s.at.shard+1, nil
-		if each(j.keysOf(page)) {
+		if each(j.keysOf(page.Result)) || s.at.start != nil {
 			return true
 		}
 	}
-	return true
+	s.at.next = first + done
+	return false
 }
 
 // skipHidden returns where a scan of a shard goes on that has come to a name, nil if the client may read no further keys there.
@@ -151,7 +162,7 @@ func (o *scanOptions) matches(key []byte) bool {
 	return o.pattern == nil || glob.Match(o.pattern, key)
 }
 
-// runScan returns one page. While it finds few keys, it reads more and more shards at once, so
+// runScan returns one page. While it finds few keys, it makes more and more requests at once, so
 // that a small database with many shards needs few calls.
 func runScan(j *job) {
 	id, err := strconv.ParseUint(string(j.arg(1)), 10, 64)
@@ -173,7 +184,8 @@ func runScan(j *job) {
 	}
 	var keys [][]byte
 	found, width, looked := 0, 1, 0
-	for !s.done() && found < o.count && looked < scanShardsMax {
+	for !s.done() && found < o.count && looked < scanRequestsMax {
+		resumes := s.at.start != nil
 		ok := s.step(j, width, o.count-found, func(page [][]byte) bool {
 			found += len(page)
 			for _, key := range page {
@@ -187,7 +199,9 @@ func runScan(j *job) {
 			return
 		}
 		looked += width
-		width = min(2*width, shardsAtOnce)
+		if !resumes {
+			width = min(2*width, requestsAtOnce)
+		}
 	}
 	keys, ok = j.ofKind(keys, o.kind)
 	if !ok {
@@ -232,23 +246,24 @@ func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 // share returns the shards that a command on all keys reads. Clients of the finder port add up the replies of all
 // nodes. So there DBSIZE counts only some shards, and lists are filtered by slot. If it returns false, the reply is an
 // error.
-func (j *job) share() (from, to int, ok bool) {
-	switch shards := j.shards(); {
-	case shards == 0:
-		return 0, 0, j.failed(errNoShards)
+func (j *job) share() (*shardOrder, bool) {
+	shards := j.shards() // waits for the first map
+	switch m := j.c.server.backend.Map(); {
+	case shards == 0 || m == nil:
+		return nil, j.failed(errNoShards)
 	case j.c.finder == nil || !j.is("dbsize"):
-		return 0, shards, true
+		return j.c.server.cursors.orderOf(m), true
 	default:
-		from, to = j.c.roster().share(shards)
-		return from, to, true
+		from, to := j.c.roster().share(shards)
+		return &shardOrder{shards: shardscan.Order(m, from, to)}, true
 	}
 }
 
 // scanFrom returns a scan from the position of a cursor. If it returns false, the reply is an error.
-func (j *job) scanFrom(id uint64, pattern []byte) (*keyScan, bool) {
-	from, to, ok := j.share()
-	s := &keyScan{db: j.c.session.database, at: position{shard: shardmap.ShardID(from), end: to}, prefix: glob.Prefix(pattern)}
-	if id == 0 || !ok {
+func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
+	s := &keyScan{db: j.c.session.database, prefix: glob.Prefix(pattern)}
+	if id == 0 {
+		s.at.order, ok = j.share()
 		return s, ok
 	}
 	s.at, ok = j.c.server.cursors.find(id)
@@ -264,7 +279,7 @@ func runKeys(j *job) {
 	literal := keyname.In(db, glob.Prefix(pattern))
 	var keys [][]byte
 	size := 0 // of the reply
-	ok := j.eachShard(func(_ shardmap.ShardID, start []byte) *flotillav1.Op {
+	ok := j.eachShard(func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: literal, Limit: keysAtOnce, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
 		held := 0
@@ -291,14 +306,13 @@ func runRandomKey(j *job) {
 	if !ok {
 		return
 	}
-	first := s.at.shard
-	begin, found := first+shardmap.ShardID(rand.IntN(max(s.at.end-int(first), 1))), [][]byte(nil)
+	begin, found := rand.IntN(max(len(s.at.order.shards), 1)), [][]byte(nil)
 	collect := func(page [][]byte) bool {
 		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.c.mailbox.tellsOf(key) })
 		return len(found) > 0
 	}
-	for _, s.at.shard = range []shardmap.ShardID{begin, first} { // from there to the end, then all
-		for width := 1; !s.done() && len(found) == 0; width = min(2*width, shardsAtOnce) {
+	for _, s.at.next = range []int{begin, 0} { // from there to the end, then all
+		for width := 1; !s.done() && len(found) == 0; width = min(2*width, requestsAtOnce) {
 			if !s.step(j, width, randomKeys, collect) {
 				return
 			}
@@ -316,7 +330,7 @@ func runDBSize(j *job) {
 	total, all := int64(0), keyname.In(j.c.session.database, nil)
 	u := j.c.mailbox.login.restricted()
 	named := u != nil && !u.ReadsDatabase(j.c.session.database)
-	ok := j.eachShard(func(shard shardmap.ShardID, start []byte) *flotillav1.Op {
+	ok := j.eachShard(func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: all, KeysOnly: named, CountOnly: !named}}}
 	}, func(r *flotillav1.Result) bool {
 		total += int64(r.GetCount()) - int64(len(r.GetPairs())-len(j.keysOf(r)))
@@ -340,7 +354,7 @@ func runFlush(j *job) {
 	case j.c.session.database == 0 && j.c.server.crosses():
 		clear.Start = []byte{0} // the first name that a key can have: a clear without any limit is for all databases
 	}
-	ok := j.eachShard(func(shardmap.ShardID, []byte) *flotillav1.Op {
+	ok := j.eachShard(func([]byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clear}}
 	}, func(*flotillav1.Result) bool { return true })
 	if !ok {
@@ -350,37 +364,67 @@ func runFlush(j *job) {
 	j.reply(reply.OK())
 }
 
+// shardTask is what eachShard has left to do in some shards.
+type shardTask struct {
+	shards []uint32
+	start  []byte // if set, there is one shard
+}
+
 // eachShard runs an operation on every shard of the share, several at a time. If a result says that the
 // operation stopped before the last key, eachShard continues from there. It ends early if each returns false.
-func (j *job) eachShard(op func(shardmap.ShardID, []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
-	first, shards, ok := j.share()
+func (j *job) eachShard(op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
+	order, ok := j.share()
 	if !ok {
 		return false
 	}
 	begin := j.c.pipe.arrival.received
 	defer func() { j.c.pipe.arrival.received = begin }()
-	var requests []*flotillav1.Request
-	for next := first; next < shards || len(requests) > 0; {
-		for ; next < shards && len(requests) < shardsAtOnce; next++ {
-			requests = append(requests, &flotillav1.Request{Shard: uint64(next), Ops: []*flotillav1.Op{op(shardmap.ShardID(next), nil)}})
+	m, scans := j.c.server.backend.Map(), op(nil).GetScan() != nil
+	var tasks []shardTask
+	for rest := order.shards; ok && len(rest)+len(tasks) > 0; {
+		for len(rest) > 0 && len(tasks) < requestsAtOnce {
+			run := rest[:1]
+			if scans {
+				run, _ = shardscan.Cut(m, rest)
+			}
+			tasks, rest = append(tasks, shardTask{shards: run}), rest[len(run):]
 		}
-		responses, ok := j.runRequests(requests)
-		if !ok {
-			return false
-		}
+		n := min(len(tasks), requestsAtOnce)
+		var again []shardTask
+		again, ok = j.runTasks(tasks[:n], op, each)
+		tasks = append(tasks[n:], again...)
 		j.c.pipe.arrival.received = time.Now() // each step has the full time, because there may be many keys
-		var again []*flotillav1.Request
-		for i, resp := range responses {
-			r := resp.Results[0]
-			if !each(r) {
-				return false
+	}
+	return ok
+}
+
+// runTasks makes one request for each task, and returns what is left of them.
+func (j *job) runTasks(
+	tasks []shardTask, op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool,
+) (again []shardTask, ok bool) {
+	requests := make([]*flotillav1.Request, len(tasks))
+	for i, t := range tasks {
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{op(t.start)}}
+		requests[i] = shardscan.Ask(q, t.shards, int(q.Ops[0].GetScan().GetLimit()))
+	}
+	responses, ok := j.runRequests(requests)
+	for i, resp := range responses {
+		run := tasks[i].shards
+		pages, done, err := shardscan.Read(run, resp)
+		if err != nil {
+			return nil, j.failed(errMisfit)
+		}
+		for _, page := range pages {
+			if !each(page.Result) {
+				return nil, false
 			}
-			if db, next := keyname.Split(r.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
-				shard := requests[i].Shard
-				again = append(again, &flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{op(shardmap.ShardID(shard), keyname.In(db, j.skipHidden(next)))}})
+			if db, next := keyname.Split(page.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
+				again = append(again, shardTask{run[page.Index:][:1], keyname.In(db, j.skipHidden(next))})
 			}
 		}
-		requests = again
+		if done < len(run) {
+			again = append(again, shardTask{shards: run[done:]})
+		}
 	}
-	return true
+	return again, ok
 }

@@ -67,7 +67,8 @@
 // # Requests to several shards of a group
 //
 // A spread request is one message, one read index or log command, and one recorded answer for what a pipeline
-// brings for a group; see spread.go.
+// brings for a group; see spread.go. A scan may go on in further shards, as long as the group serves them and no key
+// of the range is locked; see read_further.go.
 //
 // # Transactions on several shards
 //

@@ -24,6 +24,7 @@ type readyRead struct {
 	shard   shardmap.ShardID
 	request machine.Query
 	spread  requests.Spread     // of request, if that has keys in several shards
+	further *requests.Further   // of request, if that is a scan of several shards
 	parts   []requests.PartRead // if set, request is empty
 	program *program            // likewise
 	apart   bool                // it is answered by a goroutine of its own, and may read as many pages as it needs
@@ -189,6 +190,10 @@ func (s *Server) answerRead(view *statestore.View, state machine.GroupRecord, ap
 	}
 	if err != nil {
 		s.answer(r.call, s.readFailed(r.group.id, r.shard, err))
+		return
+	}
+	if r.further != nil && a.Refused == machine.CodeOK {
+		s.finishFurther(view, state.Time, applied, r, a, soonest)
 		return
 	}
 	s.finishRead(r, a, soonest)

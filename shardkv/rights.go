@@ -70,6 +70,7 @@ type filteredScan struct {
 
 func (f *filteredScan) begin() {
 	scan := f.request.Ops[0].GetScan()
+	f.request.Further = nil // where the scan of further shards stops would tell of keys that the user may not read
 	f.counts = scan.CountOnly
 	scan.KeysOnly, scan.CountOnly = scan.KeysOnly || f.counts, false
 	f.step()

@@ -164,7 +164,8 @@ func (s *Server) carryOut(host Host, g *group, c *call, r requests.Request, q *f
 	case r.Program != nil:
 		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, program: r.Program}, q)
 	default:
-		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, request: r.Read.Clone(), spread: r.Spread}, q)
+		ready := &readyRead{call: c, group: g, shard: r.Shard, request: r.Read.Clone(), spread: r.Spread, further: r.Further}
+		s.read(host, ready, q)
 	}
 }
 

@@ -318,16 +318,22 @@ func TestAWatchBeginsWithTheKeys(t *testing.T) {
 }
 
 // TestShardsBeginWithTheirKeysOneByOne checks that changes of the other shards are reported
-// between the keys of two shards.
+// between the keys of two shards, unless these are so few that they share a message.
 func TestShardsBeginWithTheirKeysOneByOne(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		b.commit(plain(0, put("k", "a")), plain(1, put("k", "b")))
+		b.commit(plain(0, put("k", strings.Repeat("a", watches.PieceBytes))), plain(1, put("k", "b")))
 		w := b.watch(from(flotillav1.WatchFrom_STATE, 0, 0, 1))
 		synctest.Wait() // the first response is still waiting
 		b.commit(plain(0, put("k", "c")))
-		w.expect("0 BEGIN @1", "0 STATE_END @1 PUT k=a@1", "0 CHANGES @2 PUT k=c@2", "1 BEGIN @1", "1 STATE_END @1 PUT k=b@1")
+		w.expect("0 BEGIN @1", "0 STATE_END @1 PUT k=32768 bytes@1", "0 CHANGES @2 PUT k=c@2")
+		w.expect("1 BEGIN @1", "1 STATE_END @1 PUT k=b@1")
 		b.commit(plain(1, put("k", "d")))
 		w.expect("1 CHANGES @2 PUT k=d@2")
+		w.stop()
+		w = b.watch(from(flotillav1.WatchFrom_STATE, 0, 0, 1))
+		if said := w.next(); len(said) != 4 {
+			t.Errorf("the first message has only %q", said)
+		}
 		w.stop()
 	})
 }

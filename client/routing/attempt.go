@@ -143,6 +143,7 @@ func (c *Call) message(wait time.Duration, moment int64) *flotillav1.Request {
 	to.Nearby = c.attempt.local && !c.anyReplica()
 	to.Compares, to.Ops, to.Otherwise, to.Outcome = q.GetCompares(), q.GetOps(), q.GetOtherwise(), q.GetOutcome()
 	to.GraceMs, to.Spread = q.GetGraceMs(), q.GetSpread()
+	to.Further = q.GetFurther()
 	to.Txn, to.Times, to.Moment = q.GetTxn(), q.GetTimes(), max(q.GetMoment(), moment)
 	if c.numbered {
 		c.number.fill(&m.session)

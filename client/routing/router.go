@@ -178,6 +178,13 @@ func (r *Router) admit(now time.Time, c *Call) {
 	if c.Lane != nil && runs(c.Request) { // the commands may have keys in other shards than their home
 		c.places, _ = appendShards(c.places, c.Request, len(r.routes.owners))
 	}
+	if c.Lane != nil && len(c.Lane.queues) > 0 { // a scan comes after the lane's calls in its further shards too
+		for _, further := range c.Request.GetFurther().GetShards() {
+			if id := shardmap.ShardID(further); id > c.places[len(c.places)-1] && c.Lane.hasQueue(id) {
+				c.places = append(c.places, id)
+			}
+		}
+	}
 	r.begin(now, c)
 }
 

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -90,20 +91,18 @@ func (v *shardView) bounds(s Span) (lo, hi []byte) {
 	return lo, hi
 }
 
+// pageKeys is how many keys a page of the scan may have.
+func (s *Span) pageKeys() uint64 {
+	if s.CountOnly {
+		return min(cmp.Or(s.Limit, countKeysMax), countKeysMax)
+	}
+	return min(cmp.Or(s.Limit, scanKeysDefault), scanKeysMax)
+}
+
 // scan reads one page. soonest is the earliest expiry among the keys that it counted, 0 if none
 // expires.
 func (v *shardView) scan(s Span) (res Result, soonest int64, err error) {
-	limit := min(s.Limit, scanKeysMax)
-	switch {
-	case s.CountOnly:
-		limit = countKeysMax
-		if s.Limit > 0 {
-			limit = min(s.Limit, countKeysMax)
-		}
-	case s.Limit == 0:
-		limit = scanKeysDefault
-	}
-	p := page{view: v, span: s, limit: limit}
+	p := page{view: v, span: s, limit: s.pageKeys()}
 	for _, keys := range v.shown(s) {
 		it := v.iter(keys.lo, keys.hi)
 		for ok := it.First(); ok && !p.full; ok = it.Next() {

@@ -20,8 +20,9 @@ type Request struct {
 	Txn     *TxnStep         // nil unless the request is a step of a transaction
 	Program *batches.Program // nil unless the request has Redis commands
 	Read    machine.Query
-	Spread  Spread // of Read or Txn, if the request has Spread
-	Bytes   int    // size of keys and values
+	Spread  Spread   // of Read or Txn, if the request has Spread
+	Further *Further // of Read, nil if it has none
+	Bytes   int      // size of keys and values
 }
 
 // Decode validates a request and decodes it. The result shares memory with q. An error tells
@@ -30,7 +31,11 @@ func Decode(q *flotillav1.Request, shards int) (Request, error) {
 	if q.Shard >= uint64(shards) {
 		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, shards)
 	}
-	r := Request{Shard: shardmap.ShardID(q.Shard)}
+	further, err := decodeFurther(q, shards)
+	if err != nil {
+		return Request{}, err
+	}
+	r := Request{Shard: shardmap.ShardID(q.Shard), Further: further}
 	if q.Txn != nil {
 		return decodeTxn(q, r, shards)
 	}
@@ -67,7 +72,6 @@ func Decode(q *flotillav1.Request, shards int) (Request, error) {
 	}
 	r.Write = &machine.Write{Shard: r.Shard, Compares: compares, Ops: ops, Otherwise: otherwise}
 	if s := q.Session; s != nil && s.Seq != 0 {
-		var err error
 		r.Write.Session, err = decodeSession(s)
 		if err != nil {
 			return Request{}, err

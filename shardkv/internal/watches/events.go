@@ -37,13 +37,13 @@ func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
 	if errors.As(err, &gap) {
 		return false, true, w.send(&flotillav1.WatchResponse{Code: flotillav1.Code_INTERNAL, Message: gap.Error()})
 	}
-	return more, len(w.shards) == 0, err
+	return more, len(w.cursors) == 0, err
 }
 
 func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 	buf := pieces.Get().(*[]byte)
 	moved := false
-	piece, end := w.reader.Read(*buf, w.shards, func(id shardmap.ShardID, now machine.ShardHistory) {
+	piece, end := w.reader.Read(*buf, w.watched(), func(id shardmap.ShardID, now machine.ShardHistory) {
 		w.cursors[id].now, moved = now, true
 	})
 	if moved {
@@ -56,7 +56,7 @@ func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 		return false, err
 	}
 	w.reportChanged()
-	if w.incomplete && end {
+	if w.leaving && end {
 		w.endMoved()
 	}
 	err = w.flush(false)
@@ -68,14 +68,15 @@ func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 
 // beginOrEndShards begins or ends the watch of each shard, depending on who serves the shard.
 func (w *Watch) beginOrEndShards() {
-	w.incomplete = false
-	for _, id := range slices.Clone(w.shards) {
+	w.incomplete, w.leaving, w.awaitKeys = false, false, nil
+	for _, id := range w.watched() {
 		c := w.cursors[id]
 		w.incomplete = w.incomplete || !c.begun || !c.now.Served
 		switch {
 		case c.begun && c.version < c.now.Begin:
 			w.endCompacted(id, c.now.Begin)
 		case c.begun:
+			w.leaving = w.leaving || !c.now.Served
 		case c.now.Served:
 			w.beginServed(id, c)
 		case !c.now.Importing || w.source.Clock().Sub(w.since) >= ImportMax:
@@ -89,6 +90,7 @@ func (w *Watch) beginOrEndShards() {
 func (w *Watch) beginServed(id shardmap.ShardID, c *cursor) {
 	switch c.from.GetStart() {
 	case flotillav1.WatchFrom_STATE:
+		w.awaitKeys = append(w.awaitKeys, id)
 		return
 	case flotillav1.WatchFrom_NOW:
 		c.version = c.now.Through
@@ -114,7 +116,14 @@ func (w *Watch) endShard(id shardmap.ShardID, part *flotillav1.WatchPart) {
 	part.Shard = uint64(id)
 	w.add(part)
 	delete(w.cursors, id)
-	w.shards = slices.DeleteFunc(w.shards, func(other shardmap.ShardID) bool { return other == id })
+}
+
+// watched returns the shards whose watch has not ended. endShard does not change the result.
+func (w *Watch) watched() []shardmap.ShardID {
+	if len(w.shards) > len(w.cursors) {
+		w.shards = slices.DeleteFunc(w.shards, func(id shardmap.ShardID) bool { return w.cursors[id] == nil })
+	}
+	return w.shards
 }
 
 // endCompacted ends the watch of a shard because the changes before a version are not known any
@@ -126,7 +135,8 @@ func (w *Watch) endCompacted(id shardmap.ShardID, version uint64) {
 
 // endMoved ends the watches of shards that have left, after all their events were reported.
 func (w *Watch) endMoved() {
-	for _, id := range slices.Clone(w.shards) {
+	w.leaving = false
+	for _, id := range w.watched() {
 		if c := w.cursors[id]; c.begun && !c.now.Served {
 			w.reportRead(id)
 			w.endShard(id, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Version: c.version, Group: uint64(c.now.Peer)})
@@ -153,6 +163,9 @@ func (w *Watch) readEvents(piece []byte) error {
 			return historyGap(fmt.Sprintf("group %d shard %d: the history goes from version %d to %d", w.source.Group, e.Shard, c.version, e.Version))
 		}
 		c.version = e.Version
+		if !c.listed {
+			c.listed, w.unreported = true, append(w.unreported, c)
+		}
 		if err := w.addEvent(&e, c); err != nil {
 			return err
 		}
@@ -248,7 +261,7 @@ func (w *Watch) reportChanged() {
 
 // reportRead reports how far a shard was read, if the client does not know that yet.
 func (w *Watch) reportRead(id shardmap.ShardID) {
-	if c := w.cursors[id]; c.begun && c.reported < c.version {
+	if c := w.cursors[id]; c != nil && c.begun && c.reported < c.version {
 		w.report(id, c, c.version)
 	}
 }

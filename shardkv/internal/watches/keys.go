@@ -2,7 +2,6 @@ package watches
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,41 +15,48 @@ import (
 )
 
 const (
-	eventHead = 29  // size that a key adds to a page besides key and value
-	viewTries = 100 // to get a view and the history as of the same index
+	eventHead    = 29  // size that a key adds to a page besides key and value
+	beginsAtOnce = 256 // shards with few keys that share a message
+	viewTries    = 100 // to get a view and the history as of the same index
 
 	// PageTimeout is how long a client may take to read one page of keys, because the view holds
 	// memory and disk space.
 	PageTimeout = 30 * time.Second
 )
 
-// beginWithKeys begins one watch that starts with the shard's keys, and says whether there are
-// more. It does one at a time, so that the other shards do not fall behind the history in the
-// meantime.
+// beginWithKeys begins some watches that start with the shard's keys, and says whether there are more. It ends after
+// a shard with many keys, so that the other shards do not fall behind the history in the meantime.
 func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
-	awaitsKeys := func(id shardmap.ShardID) bool { return !w.cursors[id].begun && w.cursors[id].now.Served }
-	i := slices.IndexFunc(w.shards, awaitsKeys)
-	if i < 0 {
+	if len(w.awaitKeys) == 0 {
 		return false, nil
 	}
-	id := w.shards[i]
-	err = w.reportKeys(ctx, id, w.cursors[id])
-	return slices.ContainsFunc(w.shards, awaitsKeys), err
+	for size, n := 0, 0; len(w.awaitKeys) > 0 && size < PieceBytes && n < beginsAtOnce; n++ {
+		id := w.awaitKeys[0]
+		w.awaitKeys = w.awaitKeys[1:]
+		if c := w.cursors[id]; c != nil && !c.begun && c.now.Served {
+			sent, err := w.reportKeys(ctx, id, c)
+			if err != nil {
+				return false, err
+			}
+			size += sent
+		}
+	}
+	return len(w.awaitKeys) > 0, w.flushInTime()
 }
 
-// reportKeys sends the shard's keys as of one version.
-func (w *Watch) reportKeys(ctx context.Context, id shardmap.ShardID, c *cursor) error {
+// reportKeys sends the shard's keys as of one version, and returns their size. The last page stays in the next message.
+func (w *Watch) reportKeys(ctx context.Context, id shardmap.ShardID, c *cursor) (total int, err error) {
 	view, now, err := w.viewAt(ctx, id)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer view.Close()
 	if !now.Served {
-		return nil // beginOrEndShards will handle it
+		return 0, nil // beginOrEndShards will handle it
 	}
 	state, err := machine.ReadGroup(view)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	c.now, c.version = now, now.Through
 	w.beginShard(id, c)
@@ -63,15 +69,13 @@ func (w *Watch) reportKeys(ctx context.Context, id shardmap.ShardID, c *cursor) 
 			return nil
 		}
 		w.add(part)
+		total += size
 		part, size = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}, 0
 		return w.flushInTime()
 	})
 	part.Kind = flotillav1.WatchPart_STATE_END
 	w.add(part)
-	if err == nil {
-		err = w.flushInTime()
-	}
-	return err
+	return total + size, err
 }
 
 // flushInTime sends a page of keys. If the client does not read it in time, the watch has stalled.

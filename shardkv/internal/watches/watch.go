@@ -2,6 +2,7 @@ package watches
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -38,11 +39,14 @@ type Watch struct {
 	stalled chan struct{}
 
 	reader  machine.HistoryReader
-	shards  []shardmap.ShardID // those whose watch has not ended
+	shards  []shardmap.ShardID // those of cursors, and perhaps some whose watch has ended since
 	cursors map[shardmap.ShardID]*cursor
 	// incomplete means that the watch of a shard has not begun yet, or that a shard is not served any
 	// more.
 	incomplete bool
+	leaving    bool               // a shard whose watch has begun is not served any more
+	awaitKeys  []shardmap.ShardID // served shards that may not have begun
+	unreported []*cursor          // those that may have read further than they have reported
 
 	changed []shardmap.ShardID        // those with events in the current piece of the history
 	view    *statestore.View          // to look up values that the history does not keep; nil until needed
@@ -53,6 +57,8 @@ type Watch struct {
 // cursor is how far a watch has come in one shard.
 type cursor struct {
 	from     *flotillav1.WatchFrom
+	place    int  // in the request
+	listed   bool // in Watch.unreported
 	now      machine.ShardHistory
 	begun    bool
 	version  uint64                // the last one that was read
@@ -76,7 +82,9 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		cursors: make(map[shardmap.ShardID]*cursor, len(q.GetShards())),
 		out:     new(flotillav1.WatchResponse),
 	}
-	for _, from := range q.GetShards() {
+	all := make([]cursor, len(q.GetShards()))
+	w.shards = make([]shardmap.ShardID, 0, len(all))
+	for i, from := range q.GetShards() {
 		id := shardmap.ShardID(from.GetShard())
 		if from.GetShard() >= uint64(shards) || w.cursors[id] != nil {
 			return nil, invalid("shard %d is given twice, or does not exist: the cluster has %d shards", from.GetShard(), shards)
@@ -84,7 +92,7 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		if q.GetNames() && from.GetStart() == flotillav1.WatchFrom_STATE {
 			return nil, invalid("a watch of names cannot begin with the keys")
 		}
-		w.cursors[id] = &cursor{from: from}
+		all[i].from, all[i].place, w.cursors[id] = from, i, &all[i]
 		w.shards = append(w.shards, id)
 	}
 	switch key := q.GetKey(); {
@@ -111,9 +119,12 @@ func (w *Watch) ReportProgress() error {
 	if w.incomplete {
 		w.beginOrEndShards() // a shard may have taken too long to arrive
 	}
-	for _, id := range w.shards {
-		w.reportRead(id)
+	slices.SortFunc(w.unreported, func(a, b *cursor) int { return a.place - b.place })
+	for _, c := range w.unreported {
+		c.listed = false
+		w.reportRead(shardmap.ShardID(c.from.GetShard()))
 	}
+	w.unreported = w.unreported[:0]
 	return w.flush(true)
 }
 

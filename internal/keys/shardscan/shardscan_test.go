@@ -1,0 +1,61 @@
+package shardscan
+
+import (
+	"fmt"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func TestRuns(t *testing.T) {
+	m := &shardmap.Map{Shards: make([]shardmap.Assignment, 3*runsMin)}
+	for i := range m.Shards {
+		m.Shards[i].Group = raft.GroupID(2 + i%2)
+	}
+	check := func(shards []uint32, want string) {
+		t.Helper()
+		var runs [][]uint32
+		for len(shards) > 0 {
+			runs = append(runs, nil)
+			runs[len(runs)-1], shards = Cut(m, shards)
+		}
+		if got := fmt.Sprint(runs); got != want {
+			t.Errorf("the runs are %s, want %s", got, want)
+		}
+	}
+	m.Level = protocol.Level3
+	check(Order(m, 1, 4), "[[1] [2] [3]]")
+	check([]uint32{2, 4}, "[[2] [4]]")
+	m.Level = protocol.Level4
+	order := Order(m, 1, 9)
+	check(order, "[[2 4 6] [8] [1 3 5] [7]]")
+	m.Shards[1].Group, m.Shards[4].Group = 2, 3
+	check(order, "[[2] [4] [6 8] [1] [3 5 7]]")
+}
+
+func TestRead(t *testing.T) {
+	for _, test := range []struct {
+		done  uint32
+		parts []uint64
+		want  string
+	}{
+		{0, nil, "[0] 1"}, {3, []uint64{5, 9}, "[0 1 3] 4"}, {2, []uint64{7}, "[0 2] 3"},
+		{4, nil, "[] 0"}, {2, []uint64{9}, "[] 0"}, {3, []uint64{7, 5}, "[] 0"}, {3, []uint64{9, 9}, "[] 0"},
+	} {
+		r := &flotillav1.Response{Results: []*flotillav1.Result{{}}, FurtherDone: test.done}
+		for _, shard := range test.parts {
+			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: shard, Results: r.Results})
+		}
+		pages, done, err := Read([]uint32{3, 5, 7, 9}, r)
+		var indexes []int
+		for _, p := range pages {
+			indexes = append(indexes, p.Index)
+		}
+		if got := fmt.Sprint(indexes, done); got != test.want || (err != nil) != (done == 0) {
+			t.Errorf("%v: %s, %v, want %s", r, got, err, test.want)
+		}
+	}
+}

@@ -1,0 +1,57 @@
+package machine
+
+import (
+	"math/rand/v2"
+	"reflect"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestAFurtherScanIsLikeSingleScans: in any range, of any database, with shards left out.
+func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
+	const shards = 12
+	r, random := newPebbleRig(t), rand.New(rand.NewPCG(1, 2))
+	r.born(t, epoch, shards)
+	r.one(t, epoch, &RaiseLevel{Level: protocol.Highest})
+	name := func(db, least int) []byte {
+		b := make([]byte, least+random.IntN(2))
+		for i := range b {
+			b[i] = "\x00ab\xff"[random.IntN(4)]
+		}
+		return keyname.In(db, b)
+	}
+	for range 120 {
+		op := put(string(name(random.IntN(3), 1)), "v")
+		op.TTL = random.Int64N(3) * 10_000
+		r.one(t, epoch, plain(shardmap.ShardID(random.IntN(shards)/3*3+random.IntN(2)), op))
+	}
+	view, err := r.replica.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer view.Close()
+	const now = epoch + 15_000
+	for range 2000 {
+		db := random.IntN(3)
+		s := Span{Prefix: name(db, 0), Limit: random.Uint64N(5), KeysOnly: random.IntN(2) == 0}
+		if s.CountOnly = random.IntN(3) == 0; random.IntN(2) == 0 {
+			s.Start, s.End = name(db, 0), name(db, 1)
+		}
+		f, soonest := NewFurtherScan(view, now, s, new(Result), 0, 0, shards-1), int64(0)
+		for shard := shardmap.ShardID(0); shard < shards; shard += shardmap.ShardID(1 + random.IntN(2)) {
+			inc := r.machine.shards[shard].Incarnation
+			want, expires, err := (&Query{Ops: []Op{{Kind: OpScan, Span: s}}}).Run(view, shard, inc, now)
+			got, furtherErr := f.Scan(Copy{shard, inc})
+			if err != nil || furtherErr != nil || !reflect.DeepEqual(got, want.Results[0]) {
+				t.Fatalf("%+v in shard %d: %+v, %v, want %+v, %v", s, shard, got, furtherErr, want.Results[0], err)
+			}
+			soonest = max(soonest, expires)
+		}
+		if err := f.Close(); err != nil || f.Soonest != soonest {
+			t.Fatalf("%+v: the soonest expiry is %d, want %d: %v", s, f.Soonest, soonest, err)
+		}
+	}
+}

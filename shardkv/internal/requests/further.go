@@ -1,0 +1,50 @@
+package requests
+
+import (
+	"errors"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// furtherMax limits the further shards that one request scans. The caller asks again for the others.
+const furtherMax = 1024
+
+// Further has the shards in which the scan of a request is to be repeated.
+type Further struct {
+	Shards []uint32 // ascending, and above the request's shard
+	Keys   uint64   // of all results together; 0: the usual limit
+}
+
+// decodeFurther returns nil if the request names no further shards. The result shares no memory with q.
+func decodeFurther(q *flotillav1.Request, shards int) (*Further, error) {
+	further := q.GetFurther().GetShards()
+	if len(further) == 0 {
+		return nil, nil
+	}
+	alone := q.Txn == nil && q.Outcome == nil && !q.Spread && len(q.Ops) == 1 && len(q.Compares)+len(q.Otherwise) == 0
+	if !alone || q.Ops[0].GetScan() == nil {
+		return nil, errors.New("only a request that is a single scan may have further shards")
+	}
+	before := q.Shard
+	for _, shard := range further {
+		if uint64(shard) <= before || uint64(shard) >= uint64(shards) {
+			return nil, errors.New("further shards must exist, and ascend from the request's shard")
+		}
+		before = uint64(shard)
+	}
+	return &Further{Shards: slices.Clone(further[:min(len(further), furtherMax)]), Keys: uint64(q.Further.Keys)}, nil
+}
+
+// EncodeFurther returns the result of a further shard as a part of a response.
+func EncodeFurther(shard uint32, found *machine.Result) *flotillav1.TxnAnswer {
+	all := new(struct { // in one allocation
+		part    flotillav1.TxnAnswer
+		results [1]*flotillav1.Result
+		result  flotillav1.Result
+	})
+	encodeResult(found, &all.result)
+	all.results[0], all.part.Shard, all.part.Results = &all.result, uint64(shard), all.results[:]
+	return &all.part
+}

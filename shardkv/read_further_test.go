@@ -1,0 +1,105 @@
+package shardkv
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// scanOf is a scan of several shards.
+func scanOf(scan *flotillav1.Scan, keys int, run ...uint32) *flotillav1.Request {
+	return shardscan.Ask(inShard(0, scanOp(scan)), run, keys)
+}
+
+// wantScanned checks the values in the answer to a scan of shards 0 and 1, and how many shards it covers.
+func (w *pair) wantScanned(r *flotillav1.Response, want string) {
+	w.Helper()
+	pages, done, err := shardscan.Read([]uint32{0, 1, 2}, w.want(r, flotillav1.Code_OK))
+	var values []string
+	for _, page := range pages {
+		for _, p := range page.Pairs {
+			values = append(values, string(p.Value))
+		}
+	}
+	if got := fmt.Sprint(values, done); got != want || err != nil {
+		w.Errorf("scanned %s (%v), want %s", got, err, want)
+	}
+}
+
+// TestAScanStopsBeforeALock: the transaction may be decided, so the old value must not be returned.
+func TestAScanStopsBeforeALock(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		w.want(w.do(inShard(0, wirePut(keyIn(0), "a"))), flotillav1.Code_OK)
+		w.want(w.do(inShard(1, wirePut(keyIn(1), "old"))), flotillav1.Code_OK)
+		all := new(flotillav1.Scan)
+		w.wantScanned(w.do(scanOf(all, 0, 0, 1, 2)), "[a old] 2") // another group has shard 2
+		w.wantScanned(w.do(scanOf(all, 1, 0, 1)), "[a] 1")
+		prepare, decide := w.steps(partOf(1, wirePut(keyIn(1), "new")), partOf(3, wirePut(keyIn(3), "")))
+		w.want(w.do(prepare), flotillav1.Code_OK)
+		w.wantScanned(w.do(scanOf(all, 0, 0, 1)), "[a] 1")
+		w.wantScanned(w.do(scanOf(&flotillav1.Scan{Prefix: []byte("other")}, 0, 0, 1)), "[] 2")
+		w.want(w.do(decide), flotillav1.Code_OK)
+		w.settled()
+		w.wantScanned(w.do(scanOf(all, 0, 0, 1)), "[a new] 2")
+	})
+}
+
+// TestAScanStopsBeforeAShardThatHasLeft: its copy may still be there.
+func TestAScanStopsBeforeAShardThatHasLeft(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		w.want(w.do(inShard(1, wirePut(keyIn(1), "b"))), flotillav1.Code_OK)
+		scan := func() *flotillav1.Response { return w.do(scanOf(new(flotillav1.Scan), 0, 0, 1)) }
+		host, move := w.participant.host, machine.MoveEntry{Shard: 1, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}
+		host.set(func() { host.rig.apply(host.GroupClock(0), entryOf(move, machine.MoveBeginExport)) })
+		w.wantScanned(scan(), "[b] 2")
+		host.set(func() { host.rig.apply(host.GroupClock(0), entryOf(move, machine.MoveHandOff)) })
+		w.wantScanned(scan(), "[] 1")
+	})
+}
+
+func TestAKeyExpiresInAFurtherShard(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		put := wirePut(keyIn(1), "b")
+		put.GetPut().TtlMs = 3
+		w.want(w.do(inShard(1, put)), flotillav1.Code_OK)
+		count := scanOf(&flotillav1.Scan{CountOnly: true}, 0, 0, 1)
+		for _, want := range []uint64{1, 0} {
+			if r := w.do(count); r.GetFurtherDone() != 1 || r.Results[0].Count != want {
+				t.Errorf("counted %v, want %d", r, want)
+			}
+			time.Sleep(3 * time.Millisecond)
+		}
+	})
+}
+
+// TestFurtherShardsKeepToRights: a scan that has to be filtered reads only its first shard.
+func TestFurtherShardsKeepToRights(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenancy) {
+		w.setUser(grants{{nil, "R", "a:*"}}.rules()...)
+		for prefix, further := range map[string]uint32{"": 0, "a": 0, "a:": 1} {
+			r := w.want(w.asUser(scanOf(&flotillav1.Scan{Prefix: []byte(prefix)}, 0, 0, 1)), flotillav1.Code_OK)
+			if text := r.String(); r.FurtherDone != further || strings.Contains(text, `"b:`) {
+				t.Errorf("the prefix %q is answered %v", prefix, r)
+			}
+		}
+	})
+}
+
+func TestWrongFurtherShards(t *testing.T) {
+	serve(t, func(t *testing.T, b *bench) {
+		all := new(flotillav1.Scan)
+		for _, q := range []*flotillav1.Request{
+			scanOf(all, 0, 0, 0), scanOf(all, 0, 1, 0), scanOf(all, 0, 0, 2, 1), scanOf(all, 0, 0, 4),
+			shardscan.Ask(ask(wirePut(keyIn(0), "v")), []uint32{0, 1}, 0),
+			shardscan.Ask(ask(wireScan(), wireScan()), []uint32{0, 1}, 0),
+		} {
+			q.Group = uint64(rigGroup)
+			b.want(b.do(q), flotillav1.Code_INVALID)
+		}
+	})
+}
