@@ -26,6 +26,7 @@ type group struct {
 	committingTime atomic.Bool // an entry that only advances the time is being committed
 	raisingLevel   atomic.Bool // the group's feature level is being raised
 	over           overSessions
+	folds          folds
 	counts         counts
 	keyCount       keyCount
 	meter          meter

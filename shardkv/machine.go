@@ -25,6 +25,7 @@ type Machine struct {
 	nextOver     atomic.Int64
 	moment       atomic.Int64 // see machine.GroupRecord.Moment
 	answerMoment atomic.Int64 // what answers carry: the same, but never earlier than what a reader may see
+	crowded      atomic.Bool  // see machine.Crowded
 	closed       atomic.Pointer[string]
 	backedUp     atomic.Int64 // unix ms, 0 for never
 	owned        ownedShards
@@ -91,6 +92,7 @@ func (m *Machine) publish(n machine.Update, restored bool) {
 	m.owned.committed(n.Applied, n.Time, n.Shards, restored)
 	m.born.Store(m.state.Born())
 	m.level.Store(m.state.Level())
+	m.crowded.Store(m.state.Crowded())
 	due, over := m.state.NextDue(), m.state.NextOver()
 	earlier := due < m.nextDue.Swap(due)
 	if over < m.nextOver.Swap(over) || earlier || due <= n.Time { // more has expired than one entry removes

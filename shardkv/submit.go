@@ -118,6 +118,7 @@ func (s *Server) submit(q *flotillav1.Request, c *call) {
 	c.group, c.changes = g, r.Ask != nil || r.Write != nil || r.Txn.Changes() || r.Program.MayChange()
 	c.grace = min(time.Duration(q.GetGraceMs())*time.Millisecond, timeoutMax)
 	g.meter.count(&r, shards)
+	g.noteWatermark(*host, q.GetSession())
 	c.nearby = q.GetNearby() && !c.changes && !s.leads(*host, g.id)
 	if c.nearby && s.refuseNearby(*host, g, c, &r, shards) {
 		return

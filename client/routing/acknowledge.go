@@ -18,7 +18,7 @@ func (r *Router) acknowledge(now time.Time, n number, results []*flotillav1.Resu
 	for _, result := range results {
 		of.unacked += len(result.GetValue())
 	}
-	if of.unacked < unackedMax || len(of.states) > 0 || r.closing {
+	if of.unacked < unackedMax || len(of.held) > 0 || r.closing {
 		return
 	}
 	ack, ok := n.session.newNumber(n.shard)

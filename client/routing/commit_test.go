@@ -193,7 +193,7 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 	}
 	for shard := range shardmap.ShardID(3) {
 		q := b.sent(1)
-		if q.Shard != uint64(shard) || !q.Txn.GetWait() || q.Txn.Home.GetSeq() != 2 {
+		if q.Shard != uint64(shard) || !q.Txn.GetWait() || q.Txn.Home.GetSeq() != 16 {
 			t.Fatalf("sent %v", q)
 		}
 		b.answer(q, flotillav1.Code_OK, agrees)
@@ -351,11 +351,11 @@ func TestAPrepareThatMovedIsNotFollowed(t *testing.T) {
 	b.answer(b.toStep(2, flotillav1.Txn_PREPARE), flotillav1.Code_MOVED, ownerIs(5))
 	b.toStep(0, flotillav1.Txn_RESOLVE)
 	prepare := b.sent(1)
-	if prepare.Shard != 0 || prepare.Txn.Wait || prepare.Session.Seq != 2 {
+	if prepare.Shard != 0 || prepare.Txn.Wait || prepare.Session.Seq != 8 {
 		t.Fatalf("sent %v", prepare)
 	}
 	b.answer(prepare, flotillav1.Code_OK, agrees)
-	if decide := b.sent(1); len(decide.Txn.Parts) != 2 || decide.Group != 5 || decide.Session.Seq != 2 {
+	if decide := b.sent(1); len(decide.Txn.Parts) != 2 || decide.Group != 5 || decide.Session.Seq != 10 {
 		t.Fatalf("sent %v: the home has both shards by now", decide)
 	}
 }
@@ -371,7 +371,7 @@ func TestAMapMayMoveAStepThatWaits(t *testing.T) {
 	m.Shards[0] = shardmap.Assignment{Group: 3, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.pass()
-	if q := b.sent(1); q.Txn.Step != flotillav1.Txn_PREPARE || q.Group != 3 || q.Session.Seq != 3 {
+	if q := b.sent(1); q.Txn.Step != flotillav1.Txn_PREPARE || q.Group != 3 || q.Session.Seq != 10 {
 		t.Fatalf("sent %v: the new group got a step that was meant for another", q)
 	}
 }
@@ -446,7 +446,7 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		b, q := start(t)
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_NOT_APPLIED))
 		b.toStep(0, flotillav1.Txn_RESOLVE)
-		if prepare := b.toStep(0, flotillav1.Txn_PREPARE); prepare.Session.Seq != 2 {
+		if prepare := b.toStep(0, flotillav1.Txn_PREPARE); prepare.Session.Seq != 6 {
 			t.Fatalf("sent %v", prepare)
 		}
 	})
@@ -454,7 +454,7 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		b, q := start(t)
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_APPLIED))
 		decide := b.sent(1)
-		if decide.Group != 4 || decide.Txn.GetStep() != flotillav1.Txn_DECIDE || decide.Session.Seq != 1 {
+		if decide.Group != 4 || decide.Txn.GetStep() != flotillav1.Txn_DECIDE || decide.Session.Seq != 4 {
 			t.Fatalf("sent %v", decide)
 		}
 		b.answer(decide, flotillav1.Code_MOVED, ownerIs(2)) // followed, because only the answer is missing
@@ -513,7 +513,7 @@ func TestAClosedTransactionStartsAnew(t *testing.T) {
 	b.answer(b.toStep(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
 	b.toStep(0, flotillav1.Txn_RESOLVE)
 	b.pass()
-	if again := b.toStep(0, flotillav1.Txn_PREPARE); again.Session.Seq != 2 || !again.Txn.Wait {
+	if again := b.toStep(0, flotillav1.Txn_PREPARE); again.Session.Seq != 6 || !again.Txn.Wait {
 		t.Fatalf("sent %v", again)
 	}
 }
@@ -599,13 +599,13 @@ func TestAnswersOfParticipantsAreKeptUntilTheyAreThere(t *testing.T) {
 	b.submit(puts(0, 3))
 	decide := b.prepared(0, 3)
 	b.submit(put(0))
-	if s := b.toStep(0, flotillav1.Txn_STEP_UNSPECIFIED).Session; s.Seq != 2 || s.Lowest != 1 {
+	if s := b.toStep(0, flotillav1.Txn_STEP_UNSPECIFIED).Session; s.Seq != 6 || s.Lowest != 2 || s.Watermark != 1 {
 		t.Fatalf("the next write has the session %v", s)
 	}
 	b.answer(decide, flotillav1.Code_OK, decided(0))
 	b.succeeds()
 	b.submit(put(0))
-	if s := b.sent(1).Session; s.Lowest != 2 {
+	if s := b.sent(1).Session; s.Lowest != 6 {
 		t.Fatalf("after the answer the session is %v", s)
 	}
 }

@@ -18,7 +18,8 @@
 //     number only if the session expired before any attempt can have had an effect.
 //   - A failure says whether the write may have taken effect (Failure.Possible). False
 //     means that no attempt had an effect.
-//   - A session's `lowest` never passes the number of a call whose caller still waits.
+//   - A session's `lowest` never passes the number of a call whose caller still waits. Its watermark never passes
+//     the `lowest` of a shard with such a call, or with a write whose outcome may still be asked for.
 //   - If two maps disagree about a shard's owner, the higher generation wins, whichever
 //     arrives first. A "moved" answer counts until a map has a newer owner, or until the
 //     group that it names knows nothing of the shard.

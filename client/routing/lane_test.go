@@ -44,7 +44,7 @@ func TestWaitingWritesOfALaneGoTogether(t *testing.T) {
 	b.answer(b.sent(1), flotillav1.Code_OK)
 	b.succeeds()
 	q := b.sent(1)
-	if len(q.GetOps()) != 3 || q.GetSession().GetSeq() != 2 || q.GetSession().GetLowest() != 2 {
+	if len(q.GetOps()) != 3 || q.GetSession().GetSeq() != 4 || q.GetSession().GetLowest() != 4 {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK, func(p *flotillav1.Response) {
@@ -213,7 +213,7 @@ func TestTheNumberOfAGivenUpWriteIsClosedBeforeTheLaneGoesOn(t *testing.T) {
 	b.answer(q, flotillav1.Code_BUSY)
 	b.pass()
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	if next := b.sent(1); next.GetSession().GetSeq() != 2 || next.GetSession().GetLowest() != 2 {
+	if next := b.sent(1); next.GetSession().GetSeq() != 4 || next.GetSession().GetLowest() != 4 {
 		t.Fatalf("sent %v", next)
 	}
 }

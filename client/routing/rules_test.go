@@ -205,7 +205,7 @@ func TestAWriteGoesToThePreferredLeaderFirst(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(1))
 	q := b.sent(2)
-	if q.GetGroup() != 3 || q.GetShard() != 1 || q.GetSession().GetSeq() != 1 || q.GetSession().GetLowest() != 1 {
+	if q.GetGroup() != 3 || q.GetShard() != 1 || q.GetSession().GetSeq() != 2 || q.GetSession().GetLowest() != 2 {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
@@ -526,7 +526,7 @@ func TestAWriteUnderWayAtItsDeadlineMayHaveHappened(t *testing.T) {
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
 	f := b.fails(ReasonDeadline, true)
-	if f.Write.Seq != 1 || f.Write.Shard != 0 || f.Write.Client == 0 {
+	if f.Write.Seq != 2 || f.Write.Shard != 0 || f.Write.Client == 0 {
 		t.Fatalf("the write is named %+v", f.Write)
 	}
 }
@@ -567,7 +567,7 @@ func TestAnExpiredSessionIsReplacedIfNothingCanHaveHappened(t *testing.T) {
 	first := b.sent(1)
 	b.answer(first, flotillav1.Code_SESSION_EXPIRED)
 	q := b.sent(1)
-	if q.GetSession().GetClientId() == first.GetSession().GetClientId() || q.GetSession().GetSeq() != 1 {
+	if q.GetSession().GetClientId() == first.GetSession().GetClientId() || q.GetSession().GetSeq() != 2 {
 		t.Fatalf("renumbered from %v to %v", first.GetSession(), q.GetSession())
 	}
 }
@@ -598,7 +598,7 @@ func TestSessionsAreRenewedAndOldNumbersFinishUnderTheOldOne(t *testing.T) {
 	b.now = b.now.Add(51 * time.Minute)
 	b.submit(put(0))
 	young := b.sent(1)
-	if young.GetSession().GetClientId() == first.GetSession().GetClientId() || young.GetSession().GetSeq() != 1 {
+	if young.GetSession().GetClientId() == first.GetSession().GetClientId() || young.GetSession().GetSeq() != 2 {
 		t.Fatalf("after 51 minutes a write has %v", young.GetSession())
 	}
 	if b.now.UnixMilli() != young.GetSession().GetBirthMs() {
@@ -668,7 +668,7 @@ func TestCallsWaitForTheFirstMapInTheirOrder(t *testing.T) {
 		t.Fatal("no map was asked for")
 	}
 	b.do(func() { b.r.MapChanged(b.now, testMap(1)) })
-	if len(b.sends) != 2 || b.sends[0].Request.GetSession().GetSeq() != 1 || b.sends[1].Request.GetSession().GetSeq() != 2 {
+	if len(b.sends) != 2 || b.sends[0].Request.GetSession().GetSeq() != 2 || b.sends[1].Request.GetSession().GetSeq() != 4 {
 		t.Fatalf("sent %v", b.sends)
 	}
 }
@@ -893,12 +893,12 @@ func TestTheNumberOfAGivenUpWriteIsHeldForOutcome(t *testing.T) {
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	f := b.fails(ReasonCancelled, true)
 	b.submit(put(0))
-	if q := b.sent(1); q.GetSession().GetLowest() != 1 || q.GetSession().GetSeq() != 2 {
+	if q := b.sent(1); q.GetSession().GetLowest() != 2 || q.GetSession().GetSeq() != 4 {
 		t.Fatalf("the next write says %v: Outcome would find nothing", q.GetSession())
 	}
 	b.r.Forget(f.Write)
 	b.submit(put(0))
-	if q := b.sent(1); q.GetSession().GetLowest() != 2 {
+	if q := b.sent(1); q.GetSession().GetLowest() != 4 {
 		t.Fatalf("after Outcome told, a write says %v", q.GetSession())
 	}
 }

@@ -1,6 +1,8 @@
 package routing
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -23,6 +25,24 @@ type session struct {
 	birthMS  int64
 	accepted bool // a group has carried out one of its writes
 	shards   map[shardmap.ShardID]*numbers
+
+	last   uint64        // number that was given. All shards share one series of even numbers; watermarks are odd
+	recent []givenNumber // ascending: all that their shard's lowest has not passed, and some others
+}
+
+type givenNumber struct {
+	seq uint64
+	of  *numbers
+}
+
+func (g givenNumber) passed() bool { return g.seq < g.of.lowest() }
+
+// watermark returns a number that the session never gives, and below which no caller waits for an answer in any shard.
+func (s *session) watermark() uint64 {
+	for len(s.recent) > 1 && s.recent[0].passed() {
+		s.recent = s.recent[1:]
+	}
+	return s.recent[0].seq - 1
 }
 
 func newSession(id uint64, birthMS int64) *session {
@@ -51,12 +71,12 @@ func (n number) id() WriteID {
 	return WriteID{Client: n.session.id, BirthMS: n.session.birthMS, Shard: n.shard, Seq: n.seq}
 }
 
-// fill writes the number into a message, with the current value of lowest.
+// fill writes the number into a message, with the current lowest and watermark.
 func (n number) fill(s *flotillav1.Session) {
 	s.ClientId, s.BirthMs, s.Seq = n.session.id, n.session.birthMS, n.seq
 	of := n.session.shards[n.shard]
-	s.Lowest = of.lowest
-	if len(of.states) == 1 { // lowest acknowledges all earlier answers
+	s.Lowest, s.Watermark = of.lowest(), n.session.watermark()
+	if len(of.held) == 1 { // lowest acknowledges all earlier answers
 		of.unacked = 0
 	}
 }
@@ -64,15 +84,23 @@ func (n number) fill(s *flotillav1.Session) {
 func (n number) finish()  { n.session.shards[n.shard].setState(n.seq, numberFinished) }
 func (n number) abandon() { n.session.shards[n.shard].setState(n.seq, numberAbandoned) }
 
-// newNumber returns the shard's next number. ok is false while the shard's window is full.
+// newNumber returns the next number for a shard. ok is false while the shard's window is full.
 func (s *session) newNumber(shard shardmap.ShardID) (number, bool) {
 	n := s.shards[shard]
 	if n == nil {
-		n = &numbers{lowest: 1}
+		n = new(numbers)
 		s.shards[shard] = n
 	}
-	seq, ok := n.open()
-	return number{session: s, shard: shard, seq: seq}, ok
+	if !n.open(s.last + 2) {
+		return number{session: s, shard: shard}, false
+	}
+	s.last += 2
+	if len(s.recent) == cap(s.recent) {
+		waited := slices.DeleteFunc(s.recent, givenNumber.passed)
+		s.recent = slices.Grow(waited, len(waited)+recentSpare)
+	}
+	s.recent = append(s.recent, givenNumber{s.last, n})
+	return number{session: s, shard: shard, seq: s.last}, true
 }
 
 // Limits of a session's numbers in one shard. The shard keeps every answer from lowest
@@ -86,6 +114,9 @@ const (
 	abandonedMax = 256
 )
 
+// recentSpare is for how many numbers session.recent gets room at least, so that few writes allocate.
+const recentSpare = 32
+
 type numberState uint8
 
 const (
@@ -94,55 +125,62 @@ const (
 	numberFinished                     // the caller will not ask for the answer again
 )
 
-// numbers are a session's numbers in one shard. No caller waits for an answer to a number
-// below lowest.
+// numbers are a session's numbers in one shard.
 type numbers struct {
-	lowest  uint64
-	states  []numberState // of lowest and the numbers after it
-	unacked int           // bytes of answers that the shard keeps at least until the next write
+	held    []heldNumber // ascending, from the lowest that is waited for
+	last    uint64       // that was given
+	unacked int          // bytes of answers that the shard keeps at least until the next write
 }
 
-func (n *numbers) open() (uint64, bool) {
-	if len(n.states) >= windowMax {
-		return 0, false
+type heldNumber struct {
+	seq   uint64
+	state numberState
+}
+
+// lowest is the number below which no caller waits for an answer.
+func (n *numbers) lowest() uint64 {
+	if len(n.held) == 0 {
+		return n.last + 1
 	}
-	n.states = append(n.states, numberOpen)
+	return n.held[0].seq
+}
+
+// open adds a number that is higher than all others. It returns false if the window is full.
+func (n *numbers) open(seq uint64) bool {
+	if len(n.held) >= windowMax {
+		return false
+	}
+	n.held, n.last = append(n.held, heldNumber{seq, numberOpen}), seq
 	n.advance()
-	return n.lowest + uint64(len(n.states)) - 1, true
+	return true
 }
 
 // setState sets the state of a number, and advances lowest.
 func (n *numbers) setState(seq uint64, s numberState) {
-	if seq < n.lowest || seq-n.lowest >= uint64(len(n.states)) {
-		return
+	i, found := slices.BinarySearchFunc(n.held, seq, func(h heldNumber, seq uint64) int { return cmp.Compare(h.seq, seq) })
+	if found {
+		n.held[i].state = s
+		n.advance()
 	}
-	n.states[seq-n.lowest] = s
-	n.advance()
 }
 
 // forget gives up the answers to abandoned writes, because the shard has no room for more
 // answers.
 func (n *numbers) forget() {
-	for i, s := range n.states {
-		if s == numberAbandoned {
-			n.states[i] = numberFinished
+	for i := range n.held {
+		if n.held[i].state == numberAbandoned {
+			n.held[i].state = numberFinished
 		}
 	}
 	n.advance()
 }
 
 func (n *numbers) advance() {
-	passed := 0
-	for passed < len(n.states) {
-		s, span := n.states[passed], len(n.states)-passed
-		if s == numberOpen || s == numberAbandoned && span <= abandonedMax {
-			break
+	for len(n.held) > 0 {
+		if s := n.held[0].state; s == numberOpen || s == numberAbandoned && len(n.held) <= abandonedMax {
+			return
 		}
-		passed++
+		n.held = n.held[1:]
 	}
-	n.lowest += uint64(passed)
-	n.states = n.states[passed:]
-	if len(n.states) == 0 {
-		n.states = nil
-	}
+	n.held = nil
 }

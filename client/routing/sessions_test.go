@@ -1,91 +1,79 @@
 package routing
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNumbersAgainstAModel holds numbers to what it promises: numbers are
-// unique, lowest is the lowest that is still waited for, and neither the window
-// nor what is held for Outcome grows past its limit.
+// TestNumbersAgainstAModel: numbers ascend, and lowest and the watermark stop at the first one that is held, in its
+// shard and in all shards.
 func TestNumbersAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		n := &numbers{lowest: 1}
-		open := make(map[uint64]bool)
+		s := newSession(1, 1)
+		var held, open []number // too few for an abandoned one to be given up
 		last := uint64(0)
-		t.Repeat(map[string]func(*rapid.T){
-			"take": func(t *rapid.T) {
-				seq, ok := n.open()
-				if !ok {
-					t.Skip("full")
+		for range 200 {
+			if i := rapid.IntRange(-2, len(open)-1).Draw(t, "ends"); i >= 0 {
+				if n := open[i]; rapid.IntRange(0, 30).Draw(t, "abandoned") == 30 {
+					n.abandon()
+				} else {
+					n.finish()
+					held = slices.DeleteFunc(held, func(other number) bool { return other == n })
 				}
-				if seq != last+1 {
-					t.Fatalf("number %d after %d", seq, last)
-				}
-				last = seq
-				open[seq] = true
-			},
-			"settle": func(t *rapid.T) {
-				if last == 0 {
-					t.Skip("none yet")
-				}
-				seq := rapid.Uint64Range(1, last).Draw(t, "seq")
-				if !open[seq] {
-					t.Skip("settled")
-				}
-				n.setState(seq, rapid.SampledFrom([]numberState{numberAbandoned, numberFinished}).Draw(t, "state"))
-				delete(open, seq)
-			},
-			"": func(t *rapid.T) {
-				for seq := range open {
-					if seq < n.lowest {
-						t.Fatalf("number %d is waited for, lowest is %d", seq, n.lowest)
-					}
-				}
-				if n.lowest > last+1 {
-					t.Fatalf("lowest %d past the next number %d", n.lowest, last+1)
-				}
-				if len(open) == 0 && last+1-n.lowest > abandonedMax {
-					t.Fatalf("%d numbers kept though none is open", last+1-n.lowest)
-				}
-			},
-		})
+				open = slices.Delete(open, i, i+1)
+				continue
+			}
+			n, ok := s.newNumber(shardmap.ShardID(rapid.IntRange(0, 5).Draw(t, "shard")))
+			if !ok || n.seq <= last || n.seq%2 != 0 {
+				t.Fatalf("number %d after %d: %v", n.seq, last, ok)
+			}
+			held, open, last = append(held, n), append(open, n), n.seq
+			var sent flotillav1.Session
+			n.fill(&sent)
+			first := held[slices.IndexFunc(held, func(other number) bool { return other.shard == n.shard })]
+			if sent.Lowest != first.seq || sent.Watermark != held[0].seq-1 {
+				t.Fatalf("sent %v while %v are held", &sent, held)
+			}
+		}
 	})
 }
 
 func TestTheWindowIsBoundedAndOpensAgain(t *testing.T) {
-	n := &numbers{lowest: 1}
-	for range windowMax {
-		if _, ok := n.open(); !ok {
+	s := newSession(1, 1)
+	first, _ := s.newNumber(0)
+	for range windowMax - 1 {
+		if _, ok := s.newNumber(0); !ok {
 			t.Fatal("full before its limit")
 		}
 	}
-	if _, ok := n.open(); ok {
+	if _, ok := s.newNumber(0); ok {
 		t.Fatal("no limit")
 	}
-	n.setState(1, numberFinished)
-	if seq, ok := n.open(); !ok || seq != windowMax+1 {
-		t.Fatalf("number %d, %v", seq, ok)
+	first.finish()
+	if _, ok := s.newNumber(0); !ok {
+		t.Fatal("it stays full")
 	}
 }
 
+// TestAnAbandonedNumberIsHeldForOutcomeButNotForEver: only writes to its shard count. The others take no memory.
 func TestAnAbandonedNumberIsHeldForOutcomeButNotForEver(t *testing.T) {
-	n := &numbers{lowest: 1}
-	n.open()
-	n.setState(1, numberAbandoned)
-	for range abandonedMax - 1 {
-		seq, _ := n.open()
-		n.setState(seq, numberFinished)
+	s := newSession(1, 1)
+	abandoned, _ := s.newNumber(0)
+	abandoned.abandon()
+	for i := range 100 * (abandonedMax - 1) {
+		n, _ := s.newNumber(shardmap.ShardID(i % 100))
+		n.finish()
 	}
-	if n.lowest != 1 {
-		t.Fatalf("lowest is %d", n.lowest)
+	if got := s.shards[0].lowest(); got != abandoned.seq || s.watermark() > got || len(s.recent) > 4*abandonedMax {
+		t.Fatalf("lowest is %d, the watermark %d, and %d numbers are kept", got, s.watermark(), len(s.recent))
 	}
-	n.open()
-	if n.lowest == 1 {
+	if n, _ := s.newNumber(0); s.shards[0].lowest() != n.seq || s.watermark() != n.seq-1 {
 		t.Fatal("an abandoned number is held for ever")
 	}
 }
@@ -123,13 +111,13 @@ func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	b.answer(second, flotillav1.Code_OK)
 	b.succeeds()
 	ack := b.sent(1)
-	if o := ack.GetOutcome(); o.GetSeq() != 3 || o.GetLowest() != 3 || ack.GetSession() != nil {
+	if o := ack.GetOutcome(); o.GetSeq() != 6 || o.GetLowest() != 6 || ack.GetSession() != nil {
 		t.Fatalf("sent %v", ack)
 	}
 	b.answer(ack, flotillav1.Code_OK)
 	b.submit(put(0))
 	q := b.sent(1)
-	if q.GetSession().GetSeq() != 4 || q.GetSession().GetLowest() != 4 {
+	if q.GetSession().GetSeq() != 8 || q.GetSession().GetLowest() != 8 {
 		t.Fatalf("the next write is %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
@@ -150,13 +138,13 @@ func TestAbandonedNumbersMakeRoom(t *testing.T) {
 	b.fails(ReasonDeadline, true)
 	b.submit(put(0))
 	q := b.sends[0].Request
-	if q.GetSession().GetLowest() != 1 {
+	if q.GetSession().GetLowest() != 2 {
 		t.Fatalf("sent %v", q)
 	}
 	b.sends = nil
 	b.answer(q, flotillav1.Code_BUSY)
 	b.pass()
-	if q := b.sends[0].Request; q.GetSession().GetSeq() != 2 || q.GetSession().GetLowest() != 2 {
+	if q := b.sends[0].Request; q.GetSession().GetSeq() != 4 || q.GetSession().GetLowest() != 4 {
 		t.Fatalf("sent %v", q)
 	}
 }

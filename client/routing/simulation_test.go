@@ -605,15 +605,15 @@ func (h *simShard) close(o *flotillav1.Outcome) *flotillav1.Response {
 // simClosed stands for a number that was closed by Outcome.
 const simClosed = -1
 
-// checkNumbers: lowest never passes a number whose call is waited for.
+// checkNumbers: neither lowest nor the watermark passes a number whose call is waited for.
 func (s *simulation) checkNumbers() {
 	for _, c := range s.router.inFlight {
 		if !c.numbered {
 			continue
 		}
 		var now flotillav1.Session
-		if c.number.fill(&now); now.GetLowest() > now.GetSeq() {
-			s.t.Fatalf("number %d is in flight, lowest is %d", now.GetSeq(), now.GetLowest())
+		if c.number.fill(&now); now.GetLowest() > now.GetSeq() || now.GetWatermark() >= now.GetLowest() {
+			s.t.Fatalf("%v is in flight", &now)
 		}
 	}
 }

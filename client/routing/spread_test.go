@@ -36,7 +36,7 @@ func TestASpreadRequestIsOneMessage(t *testing.T) {
 	b := spreadBench(t)
 	b.submit(spread(puts(3, 1, 3)))
 	q := b.sent(2)
-	if !q.Spread || q.Shard != 3 || len(q.Ops) != 3 || q.Txn != nil || q.Session.GetSeq() != 1 {
+	if !q.Spread || q.Shard != 3 || len(q.Ops) != 3 || q.Txn != nil || q.Session.GetSeq() != 2 {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK)

@@ -59,6 +59,18 @@ func moveMutants() []*mutant {
 			killers: by(machine, "TestTheOldestSessionsMakeRoom"),
 		},
 		{
+			name:    "watermarks-stay-behind",
+			breaks:  "a write of a folded session is not applied again after its shard has moved",
+			changes: in("shardkv/internal/machine/watermark.go", "== nil && id.Birth >= sh.Ended {", "== nil && false {"),
+			killers: by(machine, "TestAFoldedSessionIsOneRecord"),
+		},
+		{
+			name:    "scan-passes-a-lock",
+			breaks:  "a scan of several shards does not read a key that a transaction has locked",
+			changes: in("shardkv/read_further.go", "if err != nil || locked || ", "if err != nil || locked && false || "),
+			killers: by(shardkv, "TestAScanStopsBeforeALock"),
+		},
+		{
 			name:    "entry-of-a-move-not-understood",
 			breaks:  "every proposed entry can be decoded; otherwise all replicas would stop for good",
 			changes: in("shardkv/internal/machine/command.go", "MoveKind(kind) >= moveKindsEnd", "MoveKind(kind) > MoveDiffers"),
@@ -175,7 +187,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "moved-before-all-was-told",
 			breaks:  "a watch is told that its shard has moved only after all changes were reported",
-			changes: in("shardkv/internal/watches/events.go", "if w.incomplete && end {\n\t\tw.endMoved", "if w.incomplete {\n\t\tw.endMoved"),
+			changes: in("shardkv/internal/watches/events.go", "if w.leaving && end {\n\t\tw.endMoved", "if w.leaving {\n\t\tw.endMoved"),
 			killers: by(shardkv, "TestALateWatchIsToldAllOfAShardThatLeft"),
 		},
 		{

@@ -29,6 +29,7 @@ const (
 	commandLoad         byte = 33
 	commandBackup       byte = 34
 	commandPiece        byte = 35
+	commandFold         byte = 36
 )
 
 // Command is a committed command of a group.
@@ -239,6 +240,10 @@ func EncodeCommand(c Command) []byte {
 	case *EndSessions:
 		e.byte(commandEnd)
 		e.int(c.Over)
+	case *Fold:
+		e.byte(commandFold)
+		c.ID.encode(&e)
+		e.uint(c.Watermark)
 	case *MoveEntry:
 		e.byte(byte(c.Kind))
 		c.encode(&e)
@@ -431,6 +436,8 @@ func decodeCommand(d decoder, w *Write) (Command, error) {
 		c = &RaiseLevel{Level: uint32(level)}
 	case commandEnd:
 		c = &EndSessions{Over: d.int()}
+	case commandFold:
+		c = &Fold{ID: decodeSessionID(&d), Watermark: d.uint()}
 	case commandPrepare:
 		c = decodePrepare(&d)
 	case commandDecide:

@@ -17,7 +17,7 @@
 //	record.go, keys.go, answer.go, codes.go                     stored records and answers, and their encoding
 //	machine.go, level.go, time.go                               applies entries, at the group's feature level and time
 //	apply_write.go, effects.go, operations.go, bounds.go        a write, its operations, its limits
-//	exactly_once.go, session.go, slot.go                        sessions and their recorded answers
+//	exactly_once.go, session.go, slot.go, watermark.go          sessions and their recorded answers
 //	txn.go, txn_parts.go, txn_lock.go                           transactions on several shards, and the keys that they lock
 //	txn_command.go, txn_record.go                               their log entries and stored records
 //	program_batch.go                                            Redis programs that share an entry
@@ -31,7 +31,7 @@
 //	digest.go, copy_digest.go                                   digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
-//	query.go, view.go, read_state.go                            reads from a view of the state
+//	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
 //	count_keys.go                                               about how many keys a group has
 //	restore.go                                                  rebuilds the memory after a start or a snapshot
 //
@@ -117,7 +117,8 @@
 //
 //	one session in one shard  16,384 answers or 64 MiB
 //	all sessions of a group   2^20 answers or 1 GiB
-//	sessions of a group       2^18, counted once for each shard that a client writes to
+//	sessions of a group       2^18, counted once for each shard that knows them
+//	folded sessions           2^14
 //
 // At a group's limits the oldest sessions end early, but none within five minutes of its birth.
 // After that, the shard treats an unknown session as ended if it is not younger than those. If
@@ -135,6 +136,26 @@
 // leftover: the client waits for it until another answer stores a larger one. For the same
 // reason answers also carry the shard's write count. The shard's own record is written only if
 // no answer carries the count, or if slots are deleted that may have carried it.
+//
+// # Folded sessions
+//
+// A client that writes to all shards has a session in each. From level 4 on, a group with half of its limit of
+// sessions folds them, so that they do not grow with shards times clients. A client numbers its writes to all shards
+// in one series, and sends a watermark: a number that it never gives, and below which it waits for none. The leader
+// proposes it in the command Fold. The group stores it once, and deletes the session in each shard that has no answer
+// above it and no intent of it.
+//
+// A shard that does not know a folded session behaves as if the client had closed the watermark there with an Outcome.
+// The client could have done that, so writes and transactions need no rules of their own:
+//
+//   - The shard refuses numbers up to the watermark. Before it takes a higher one, it records the watermark as a
+//     closed number. So a shard that knows a session never needs the group's watermark.
+//   - BeginExport records all watermarks in the shard, and they move like any answer. Nothing is folded in a shard that
+//     takes part in a move. After the move, the group that serves the shard folds these records again.
+//   - A watermark ends like a session: when it is over, or early if there are too many. Ended then rises in all served
+//     shards.
+//
+// A write whose outcome the client does not know holds its watermark back. Clients up to release 0.3.0 send none.
 //
 // # Transactions on several shards
 //
@@ -246,7 +267,7 @@
 //	version  1   1
 //	kind     1   1 write, 2 birth, 3 time, 4 outcome, 5 to 21 entries of a move, 22 level, 23 end,
 //	             24 prepare, 25 decide, 26 resolve, 27 ask, 28 forget, 29 settled, 30 batch of programs,
-//	             31 close, 32 open, 33 load, 34 backup, 35 piece
+//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 fold
 //
 //	write    shard uv | client 8 | birth v | seq uv | lowest uv (seq 0: not numbered)
 //	         | compares | ops | otherwise, each a uv count followed by that many of
@@ -296,6 +317,7 @@
 //	33 load      name of the backup bytes | later versions are higher than this uv | as write
 //	34 backup    time v
 //	35 piece     number of the command uv | it begins at uv | flags 1 (1 last, 2 the command adds data) | data bytes (from level 3 on)
+//	36 fold      client 8 | birth v | watermark uv (from level 4 on)
 //	number   shard uv | client 8 | birth v | seq uv
 //	numbers  a uv count followed by that many numbers
 //	parts    a uv count followed by that many of: shard uv | compares | ops | otherwise
@@ -324,6 +346,7 @@
 //	                                                  | (from level 2 on the first byte of the version is the type of the value)
 //	'e' shard 4 | incarnation 8 | expiry 8 | key      (empty) check that key when the group's time gets there
 //	'a' shard 4 | incarnation 8 | client 8 | birth 8 | slot 2   an answer, or a leftover
+//	'w' client 8 | birth 8                            the watermark of a folded session: uv
 //	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1
 //	                                                  | time of prepare v | lowest uv | parts
 //	'l' shard 4 | incarnation 8 | key                 (empty) an intent has locked that key

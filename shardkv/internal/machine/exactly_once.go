@@ -36,10 +36,13 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 			return nil, a, nil
 		}
 		if n.seq < s.lowest {
-			return nil, Refuse(CodeInvalid, fmt.Sprintf("write %d of the session was acknowledged before", n.seq)), nil
+			return nil, n.refuseAcknowledged(), nil
 		}
 	}
 	if s == nil && m.state.Level >= protocol.Level2 {
+		if mark := m.watermarks[n.id]; mark != 0 && n.seq <= mark { // first: closeStep may overrule checkBirth
+			return nil, n.refuseAcknowledged(), nil
+		}
 		if a := m.checkBirth(n.shard, n.id); a != nil {
 			return nil, a, nil
 		}
@@ -64,10 +67,17 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 		if err := m.endEarly(b, room); !room() || err != nil {
 			return nil, Refuse(CodeBusy, fmt.Sprintf("the group has %d sessions that began a moment ago", m.kept.sessions)), err
 		}
-		s = table.open(n.id)
-		m.noteEnd(n.shard)
+		s, err := m.openNew(b, n.shard, n.id)
+		if err != nil {
+			return nil, nil, err
+		}
+		return s, nil, nil
 	}
 	return s, nil, nil
+}
+
+func (n number) refuseAcknowledged() *Answer {
+	return Refuse(CodeInvalid, fmt.Sprintf("write %d of the session was acknowledged before", n.seq))
 }
 
 // recorded reads the answer of an earlier attempt.
@@ -243,6 +253,10 @@ func (m *Machine) noteEnd(sh *Shard) {
 // leaves other shards alone: only their move may change them.
 func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 	m.ends = math.MaxInt64
+	m.endWatermarks(b, time-sessionLife.Milliseconds(), len(m.watermarks))
+	for id := range m.watermarks {
+		m.ends = min(m.ends, id.endsAt())
+	}
 	left := sessionEndsAtOnce
 	for _, sh := range m.order {
 		if !sh.State.Serves() {

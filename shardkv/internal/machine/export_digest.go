@@ -68,7 +68,7 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 
 // retryScans gives up scans that have failed, so that newScans replaces them.
 func (m *Machine) retryScans() {
-	for _, sh := range m.order {
+	for _, sh := range m.mayMove() {
 		if sh.export != nil && sh.export.base != nil && sh.export.base.failed.Load() {
 			sh.export = &Export{HandedIn: sh.export.HandedIn}
 			m.exports = true

@@ -20,6 +20,7 @@ const (
 	kindDecision  = 'q' // a decision of such a transaction
 	kindLock      = 'l' // marks a key that an intent has locked
 	kindPiece     = 'p' // a piece of a command that is not complete yet
+	kindWatermark = 'w' // of a folded session
 	kindBytes     = 1
 	shardBytes    = 4
 	incBytes      = 8

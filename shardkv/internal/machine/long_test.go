@@ -82,3 +82,5 @@ func TestLongAMoveDoesNotShow(t *testing.T)        { TestAMoveDoesNotShow(t) }
 func TestLongWhatASpanMeets(t *testing.T)          { TestWhatASpanMeets(t) }
 func TestLongSlotsAgainstASet(t *testing.T)        { TestSlotsAgainstASet(t) }
 func TestLongManyOpenAnswers(t *testing.T)         { TestManyOpenAnswers(t) }
+
+func TestLongFoldedWritesTakeEffectOnce(t *testing.T) { TestFoldedWritesTakeEffectOnce(t) }

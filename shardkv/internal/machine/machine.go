@@ -31,6 +31,8 @@ type Machine struct {
 	due    int64    // no key of a served shard expires before this time; MaxInt64 if none expires
 	ends   int64    // no session of a served shard ends before this time; MaxInt64 if there is none
 
+	watermarks map[SessionID]uint64 // of folded sessions
+
 	resting  bool // deleted collections may have left pages in served shards
 	txns     txns
 	pieces   pieces
@@ -40,9 +42,9 @@ type Machine struct {
 	tracker      changeTracker
 	History      History
 	replica      *statestore.Replica
-	exports      bool // a shard's export still needs a DigestScan
-	movesChanged bool // some shard takes part in a move, or did when Moves was last built
-	shown        int  // how many exports and imports Moves had then
+	exports      bool     // a shard's export still needs a DigestScan
+	movesChanged bool     // a command may have changed any shard's standing, or its part in a move
+	moving       []*Shard // those that took part in a move when Moves was last built
 	scratch      scratch
 	Limits       Limits // must be the same at all replicas of the group
 }
@@ -81,13 +83,15 @@ func New(group raft.GroupID) *Machine {
 		due:    math.MaxInt64,
 		ends:   math.MaxInt64,
 		txns:   txns{intents: make(map[TxnNumber]*Intent), decisions: make(map[TxnNumber]*Decision)},
+
+		watermarks: make(map[SessionID]uint64),
 	}
 }
 
 // publish completes u with what readers may see from now on.
 func (m *Machine) publish(u Update) Update {
-	if m.movesChanged {
-		u.Changes = m.History.publish(u.Applied, m.order)
+	if shards := m.mayMove(); m.movesChanged || len(shards) > 0 {
+		u.Changes = m.History.publish(u.Applied, shards)
 		u.Moves = m.showMoves(u.Applied)
 	} else {
 		u.Changes = m.History.publish(u.Applied, nil)
@@ -100,9 +104,7 @@ func (m *Machine) Committed(applied raft.Index) Update {
 	u := Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: append(m.saved, m.relocked...), Txns: m.takeTxnChanges()}
 	m.saved, m.relocked = m.saved[:0], m.relocked[:0]
 	u.Sweeps, m.sweeps = m.sweeps, nil
-	if m.movesChanged {
-		m.retryScans()
-	}
+	m.retryScans()
 	if m.exports {
 		scans, err := m.newScans()
 		u.Scans, m.exports = scans, err != nil // try again after the next commit
@@ -203,6 +205,8 @@ func (m *Machine) applyCommand(b *statestore.Batch, c Command) (*Answer, error) 
 			return refused("the group ends sessions by its time"), nil
 		}
 		return new(Answer), m.endSessions(b, c.Over)
+	case *Fold:
+		return m.applyFold(b, c)
 	case *Settled:
 		if c.Floor == m.floor && m.state.Level >= protocol.Level2 {
 			m.state.Settled = c.Floor

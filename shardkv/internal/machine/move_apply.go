@@ -19,19 +19,19 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 	}
 	switch c.Kind {
 	case MoveBeginExport:
-		return m.beginExport(c, sh), nil
+		return m.beginExport(b, c, sh)
 	case MoveHandOff:
 		return m.handOff(b, c, sh)
 	case MoveCancelExport:
-		return m.cancelExport(b, c, sh), nil
+		return m.cancelExport(b, c, sh), m.foldMoved(b, sh)
 	case MoveTakeBack:
-		return m.takeBack(b, c, sh), nil
+		return m.takeBack(b, c, sh), m.foldMoved(b, sh)
 	case MoveDeleteCopy:
 		return m.deleteHandedOff(b, c, sh), nil
 	case MoveBeginImport:
 		return m.beginImport(b, c, sh), nil
 	case MoveVerified, MoveDiffers, MoveDone, MoveCompared:
-		return m.verified(b, c, sh), nil
+		return m.verified(b, c, sh), m.foldMoved(b, sh)
 	case MoveSettle:
 		return m.settleShard(b, c, sh)
 	}

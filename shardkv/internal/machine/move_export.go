@@ -9,23 +9,26 @@ import (
 
 // beginExport begins the move at its source. From now on the group records which keys and
 // answers of the shard each entry touches.
-func (m *Machine) beginExport(c *MoveEntry, sh *Shard) *Answer {
+func (m *Machine) beginExport(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	switch {
 	case (sh.State == ShardExporting || sh.State == ShardHandedOff) && sh.Migration == c.ID:
-		return new(Answer) // the export began earlier
+		return new(Answer), nil // the export began earlier
 	case m.state.Closed != "": // the target may be a new group, which would serve a part of the backup
-		return Refuse(CodeBusy, fmt.Sprintf("backup %s is being restored", m.state.Closed))
+		return Refuse(CodeBusy, fmt.Sprintf("backup %s is being restored", m.state.Closed)), nil
 	case sh.State != ShardOwned:
-		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
+		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration), nil
 	case sh.imported != nil && sh.Generation == c.Generation && c.ID > sh.Migration:
-		return Refuse(CodeBusy, fmt.Sprintf("shard %d is not verified since migration %d", sh.ID, sh.Migration))
+		return Refuse(CodeBusy, fmt.Sprintf("shard %d is not verified since migration %d", sh.ID, sh.Migration)), nil
 	case sh.Generation != c.Generation || c.ID <= sh.Migration:
-		return refused("shard %d is at generation %d and has seen migration %d", sh.ID, sh.Generation, sh.Migration)
+		return refused("shard %d is at generation %d and has seen migration %d", sh.ID, sh.Generation, sh.Migration), nil
+	}
+	if err := m.unfoldAll(b, sh); err != nil {
+		return nil, err
 	}
 	sh.State, sh.Migration, sh.Peer, sh.Begun = ShardExporting, c.ID, c.Peer, m.tracker.index
 	sh.export, m.exports = new(Export), true
 	m.save(sh)
-	return new(Answer)
+	return new(Answer), nil
 }
 
 // handOff is the point of decision: from now on the group does not serve the shard.

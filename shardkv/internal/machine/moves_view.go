@@ -26,10 +26,23 @@ type ImportStatus struct {
 	Import Import // a copy; its slices never change
 }
 
+// mayMove returns the shards that may take part in a move. So only the entries of a move cost a look at all shards,
+// and not the writes between them.
+func (m *Machine) mayMove() []*Shard {
+	if m.movesChanged {
+		return m.order
+	}
+	return m.moving
+}
+
 // showMoves builds Moves from the present state.
 func (m *Machine) showMoves(applied raft.Index) *Moves {
 	now := &Moves{Applied: applied}
-	for _, sh := range m.order {
+	var moving []*Shard
+	for _, sh := range m.mayMove() {
+		if sh.export != nil || sh.imported != nil {
+			moving = append(moving, sh)
+		}
 		if sh.export != nil {
 			now.Exports = append(now.Exports, ExportStatus{sh.ID, sh.ShardRecord, *sh.export})
 		}
@@ -37,9 +50,7 @@ func (m *Machine) showMoves(applied raft.Index) *Moves {
 			now.Imports = append(now.Imports, ImportStatus{sh.ID, sh.ShardRecord, *sh.imported})
 		}
 	}
-	shown := len(now.Exports) + len(now.Imports)
-	m.movesChanged = shown+m.shown > 0 // an empty list is shown once
-	m.shown = shown
+	m.movesChanged, m.moving = false, moving
 	return now
 }
 

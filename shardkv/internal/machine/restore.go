@@ -57,6 +57,9 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 	if err := m.restoreSessions(view); err != nil {
 		return fmt.Errorf("group %d: sessions: %w", m.group, err)
 	}
+	if err := m.restoreWatermarks(view); err != nil {
+		return fmt.Errorf("group %d: folded sessions: %w", m.group, err)
+	}
 	if err := m.restorePieces(view); err != nil {
 		return fmt.Errorf("group %d: pieces of a command: %w", m.group, err)
 	}

@@ -17,7 +17,7 @@ const (
 	birthAheadMax = 24 * time.Hour
 )
 
-// Limits of what a group remembers of sessions. If there is no room, the oldest sessions end
+// Limits of what a group remembers of sessions. If folding them leaves no room, the oldest sessions end
 // early, see endEarly. If that does not help, new numbers are answered BUSY. No answer is
 // forgotten while its session goes on.
 const (
@@ -60,6 +60,11 @@ func (id SessionID) encode(e *encoder) {
 }
 
 func decodeSessionID(d *decoder) SessionID { return SessionID{Client: d.fixed(), Birth: d.int()} }
+
+// Compare orders sessions by their birth, and then by client.
+func (id SessionID) Compare(other SessionID) int {
+	return cmp.Or(cmp.Compare(id.Birth, other.Birth), cmp.Compare(id.Client, other.Client))
+}
 
 // endsAt is when the session's life is over. At level 1 it ends when the group's time gets there.
 func (id SessionID) endsAt() int64 { return id.Birth + sessionLife.Milliseconds() }
@@ -325,12 +330,9 @@ func (t *sessions) join(all *tally) {
 // ones first.
 type endHeap []SessionID
 
-func (h endHeap) Len() int      { return len(h) }
-func (h endHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-func (h endHeap) Less(i, j int) bool {
-	a, b := h[i], h[j]
-	return cmp.Or(cmp.Compare(a.Birth, b.Birth), cmp.Compare(a.Client, b.Client)) < 0
-}
+func (h endHeap) Len() int           { return len(h) }
+func (h endHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h endHeap) Less(i, j int) bool { return h[i].Compare(h[j]) < 0 }
 
 // Push implements heap.Interface.
 func (h *endHeap) Push(x any) { *h = append(*h, x.(SessionID)) }

@@ -377,8 +377,9 @@ func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, at TxnNumber) (*Answ
 	case a.Refused == CodeInvalid, at.ID.Birth < sh.Ended && sh.sessions.get(at.ID) == nil:
 		return &Answer{Verdict: VerdictAborted}, nil // no step with this number is accepted any more
 	case a.Refused == CodeSessionExpired: // born too far ahead for this group, but not for others
-		s = sh.sessions.open(at.ID)
-		m.noteEnd(sh)
+		if s, err = m.openNew(b, sh, at.ID); err != nil {
+			return nil, err
+		}
 	default:
 		// There is no room for answers. A number that is not closed may keep keys locked in other
 		// groups, so a session that exists may have some more answers of this kind.

@@ -1,0 +1,56 @@
+package shardkv
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestSessionsDoNotGrowWithShardsTimesClients: 24 young clients write to 256 shards, with room for 1,024 sessions.
+// Without watermarks or their feature level, the group is full after a sixth of that.
+func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
+	const clients, shards, room = 24, 256, 1024
+	keys := make(map[uint64]string)
+	for i := 0; len(keys) < shards; i++ {
+		keys[uint64(shardmap.Shard(fmt.Append(nil, i), shards))] = fmt.Sprint(i)
+	}
+	for _, test := range []struct {
+		level      uint32
+		watermarks bool
+		want       int
+	}{{protocol.Level4, true, clients * shards}, {protocol.Level4, false, room}, {protocol.Level3, true, room}} {
+		bubble.Test(t, func(t *testing.T) {
+			b := newBench(t, rigGroup, nil, func(o *Options) {
+				o.Shards, o.Limits.Sessions = func() int { return shards }, room
+			})
+			defer b.server.Close()
+			all := make([]shardmap.ShardID, shards)
+			for i := range all {
+				all[i] = shardmap.ShardID(i)
+			}
+			b.born(all...)
+			b.level.Store(test.level)
+			time.Sleep(time.Second)
+			written, birth := 0, time.Now().UnixMilli()
+			for ; written < clients*shards; written++ {
+				shard, client := uint64(written/clients), uint64(written%clients)
+				q, seq := ask(wirePut(keys[shard], "")), 2*shard+2
+				q.Shard, q.Session = shard, &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq, Lowest: seq}
+				if test.watermarks {
+					q.Session.Watermark = seq - 1
+				}
+				if b.do(q).Code != flotillav1.Code_OK {
+					break
+				}
+			}
+			if written != test.want {
+				t.Errorf("%+v: %d writes were accepted", test, written)
+			}
+		})
+	}
+}
