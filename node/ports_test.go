@@ -129,6 +129,7 @@ func rpcs(n testNode) []rpc {
 		{"PubSub/Publish", nil, onlyNodes},
 		{"PubSub/GetSubscriptions", nil, onlyNodes},
 		{"PubSub/GetScript", nil, onlyNodes},
+		{"Cursors/GetCursor", nil, onlyNodes},
 	}
 }
 

@@ -7,7 +7,9 @@ import (
 	"sync"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -64,9 +66,10 @@ type cursors struct {
 	recent list.List                // most recently used first
 	bytes  int
 	now    func() time.Time
+	self   func() raft.NodeID
 
-	order    *shardOrder // of the last scan that began
-	revision uint64      // of its map
+	order    *shardOrder // of the last scan that began here, or came from another node
+	revision uint64      // of its map; 0: not known
 }
 
 type cursor struct {
@@ -75,15 +78,16 @@ type cursor struct {
 	used       time.Time
 }
 
-func newCursors(now func() time.Time) *cursors {
-	return &cursors{byID: make(map[uint64]*list.Element), now: now}
+func newCursors(now func() time.Time, self func() raft.NodeID) *cursors {
+	return &cursors{byID: make(map[uint64]*list.Element), now: now, self: self}
 }
 
 // keep stores a position and returns its cursor. before is the previous cursor of the scan, 0 for a new scan.
 func (t *cursors) keep(before uint64, p position) uint64 {
+	self := t.self()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	id := t.newID()
+	id := t.newID(self)
 	t.byID[id] = t.recent.PushFront(&cursor{id: id, before: before, position: p, used: t.now()})
 	t.hold(p, 1)
 	t.forget()
@@ -109,13 +113,51 @@ func (t *cursors) find(id uint64) (position, bool) {
 	return c.position, true
 }
 
-// cursorBits is the size of a cursor. Some clients keep cursors as floating-point numbers, which have 53 bits.
-const cursorBits = 53
+// export returns a cursor for another node, nil if there is none with that ID. This node will not see the scan's next
+// cursor. So this one is the first to be dropped for room, or a long scan would push out the cursors of others.
+func (t *cursors) export(id uint64) *flotillav1.Cursor {
+	p, found := t.find(id)
+	if !found {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.byID[id]; e != nil {
+		t.recent.MoveToBack(e)
+	}
+	return &flotillav1.Cursor{Shards: p.order.shards, Next: uint32(p.next), Start: p.start}
+}
 
-// newID returns an unused cursor. It is random, so that a cursor from before a restart does not match a new scan.
-func (t *cursors) newID() uint64 {
+// adopt returns the position in a cursor of another node, which may be nil, if it fits a cluster with so many shards.
+func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
+	all := c.GetShards()
+	if len(all) != shards || uint64(c.GetNext()) >= uint64(shards) || uint64(slices.Max(all)) >= uint64(shards) {
+		return position{}, false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.order == nil || !slices.Equal(all, t.order.shards) { // otherwise it needs no memory of its own
+		t.order, t.revision = &shardOrder{shards: all}, 0
+	}
+	return position{order: t.order, next: int(c.Next), start: c.Start}, true
+}
+
+const (
+	// cursorBits is the size of a cursor. Some clients keep cursors as floating-point numbers, which have 53 bits.
+	cursorBits = 53
+	// cursorNodeMask selects the bits that are those of the node's ID, so that another node knows whom to ask.
+	cursorNodeMask = 1<<10 - 1
+)
+
+// madeBy returns a function that reports whether a node may have made a cursor.
+func madeBy(id uint64) func(raft.NodeID) bool {
+	return func(node raft.NodeID) bool { return (id^uint64(node))&cursorNodeMask == 0 }
+}
+
+// newID returns an unused cursor. Most of it is random, so that one from before a restart does not match a new scan.
+func (t *cursors) newID(self raft.NodeID) uint64 {
 	for {
-		id := rand.Uint64() >> (64 - cursorBits)
+		id := rand.Uint64()>>(64-cursorBits)&^cursorNodeMask | uint64(self)&cursorNodeMask
 		if id != 0 && t.byID[id] == nil {
 			return id
 		}

@@ -8,13 +8,14 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // testCursors is a table with a clock that the test moves.
 func testCursors() (*cursors, *time.Time) {
 	now := time.Unix(1_000_000, 0)
-	return newCursors(func() time.Time { return now }), &now
+	return newCursors(func() time.Time { return now }, func() raft.NodeID { return 7 }), &now
 }
 
 func TestCursorIsKept(t *testing.T) {
@@ -142,7 +143,7 @@ func pageKeys(reply string) string {
 
 // TestScansShareAnOrder: as long as it is the same. It counts as memory while a cursor has it.
 func TestScansShareAnOrder(t *testing.T) {
-	table := newCursors(time.Now)
+	table, _ := testCursors()
 	m := &shardmap.Map{Level: protocol.Level4, Shards: make([]shardmap.Assignment, 1024)}
 	first := table.orderOf(m)
 	id := table.keep(0, position{order: first})
@@ -157,5 +158,29 @@ func TestScansShareAnOrder(t *testing.T) {
 	table.now = func() time.Time { return time.Now().Add(2 * cursorLife) }
 	if table.forget(); table.bytes != 0 {
 		t.Errorf("%d bytes are left", table.bytes)
+	}
+}
+
+// TestCursorsOfOtherNodes: a scan that changes nodes at each step does not push out the cursors of others.
+func TestCursorsOfOtherNodes(t *testing.T) {
+	here, _ := testCursors()
+	there, _ := testCursors()
+	at := position{order: &shardOrder{shards: []uint32{1, 0}}, next: 1, start: []byte("k")}
+	idle := here.keep(0, at)
+	if !madeBy(idle)(7) || madeBy(idle)(8) {
+		t.Errorf("cursor %d does not name its node", idle)
+	}
+	for range cursorsMax + 1 {
+		if got, ok := there.adopt(here.export(here.keep(0, at)), 2); !ok || got.next != 1 || string(got.start) != "k" {
+			t.Fatalf("the other node has %+v, %t", got, ok)
+		}
+	}
+	for _, shards := range []int{0, 1, 4} {
+		if _, ok := there.adopt(here.export(idle), shards); ok {
+			t.Errorf("the cursor fits %d shards", shards)
+		}
+	}
+	if _, ok := there.adopt(here.export(0), 0); ok || here.export(idle) == nil {
+		t.Error("an unknown cursor is taken, or the idle one is gone")
 	}
 }

@@ -104,8 +104,8 @@
 //     the full time again. While commands wait, the server receives up to 16 MiB more, so a larger pipeline
 //     may take that long for each 16 MiB.
 //   - SCAN returns every key that exists from its beginning to its end exactly once. The node keeps a
-//     cursor for ten minutes after its last use, and a limited number of them. An unknown cursor is an
-//     error.
+//     cursor for ten minutes after its last use, and a limited number of them. At the Redis port it fetches
+//     the cursor of another node from there. An unknown cursor is an error.
 //
 // # Limits
 //

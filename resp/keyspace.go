@@ -26,7 +26,7 @@ const (
 	randomKeys      = 100      // keys among which RANDOMKEY chooses
 )
 
-const errCursor = "ERR unknown cursor: it belongs to another node, or has expired; start again with cursor 0"
+const errCursor = "ERR unknown cursor: it has expired, or its node does not answer; start again with cursor 0"
 
 // keyspaceCommands are the commands on all keys.
 func keyspaceCommands() []*command {
@@ -266,7 +266,10 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 		s.at.order, ok = j.share()
 		return s, ok
 	}
-	s.at, ok = j.c.server.cursors.find(id)
+	// A load balancer may have sent the last step to another node. At the finder port that one has other keys.
+	if s.at, ok = j.c.server.cursors.find(id); !ok && j.c.finder == nil {
+		s.at, ok = j.c.server.cursors.adopt(j.c.server.pubsub.Cursor(id, madeBy(id)), j.shards())
+	}
 	if !ok {
 		return nil, j.failed(errCursor)
 	}

@@ -140,7 +140,6 @@ func New(o Options) (*Server, error) {
 		cluster:  cluster{backend: o.Backend, clock: o.ClusterClock},
 		options:  o,
 		commands: newCommandTable(),
-		cursors:  newCursors(time.Now),
 		pubsub:   o.PubSub,
 		scripts:  o.Scripts,
 		stats:    stats{started: time.Now()},
@@ -154,6 +153,8 @@ func New(o Options) (*Server, error) {
 	s.feed = &feed{names: o.Names, cluster: &s.cluster, trackers: s.trackers, notifier: &notifier{hub: s.pubsub}, logger: o.Logger}
 	s.pubsub.Handle(topicNotifications, s.feed.notifier.choose)
 	s.shareScripts()
+	s.cursors = newCursors(time.Now, s.pubsub.Self)
+	s.pubsub.HandleCursors(s.cursors.export)
 	s.conns.byID, s.conns.last = make(map[uint64]*conn), rand.Uint64N(firstClientMax)
 	s.buffers.New = func() any { return new([]byte) }
 	return s, nil

@@ -22,7 +22,7 @@ func (s *scene) scanAll(pattern string, conns ...*conn) (keys []any) {
 	return keys
 }
 
-// TestRepliesOfAllNodesAddUp at the finder port, as in Redis Cluster.
+// TestRepliesOfAllNodesAddUp at the finder port, as in Redis Cluster. At the Redis port a scan may change nodes.
 func TestRepliesOfAllNodesAddUp(t *testing.T) {
 	const tags = 30
 	play(t, fault{}, "k", func(s *scene) {
@@ -52,6 +52,9 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 			if got != "["+key+"] ["+key+"]" {
 				s.t.Errorf("the node with the slot of %s finds %s", key, got)
 			}
+		}
+		if keys := s.scanAll("*", plain...); !sameElements(keys, slices.Concat(owned...)) {
+			s.t.Errorf("a scan that changes nodes finds %v", keys)
 		}
 
 		time.Sleep(11 * time.Second) // INFO keyspace may be ten seconds old

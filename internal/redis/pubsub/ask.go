@@ -110,10 +110,11 @@ func spaceOf(m *keyspace.Message) Space {
 func (h *Hub) ask(peers []*peer, q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
 	q.ClusterId, _ = h.options.Identity()
 	all := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
-	askOthers(h, peers, flotillav1.PubSubClient.GetSubscriptions, q, func(r *flotillav1.GetSubscriptionsResponse) bool {
-		all = append(all, r)
-		return false
-	})
+	askOthers(h, peers, flotillav1.NewPubSubClient, flotillav1.PubSubClient.GetSubscriptions, q,
+		func(r *flotillav1.GetSubscriptionsResponse) bool {
+			all = append(all, r)
+			return false
+		})
 	return all
 }
 
@@ -121,18 +122,19 @@ func (h *Hub) ask(peers []*peer, q *flotillav1.GetSubscriptionsRequest) []*floti
 func (h *Hub) Script(sha1 string) (source []byte) {
 	q := &flotillav1.GetScriptRequest{Sha1: sha1}
 	q.ClusterId, _ = h.options.Identity()
-	askOthers(h, h.peers(), flotillav1.PubSubClient.GetScript, q, func(r *flotillav1.GetScriptResponse) (enough bool) {
-		source = r.GetSource()
-		return len(source) > 0
-	})
+	askOthers(h, h.peers(), flotillav1.NewPubSubClient, flotillav1.PubSubClient.GetScript, q,
+		func(r *flotillav1.GetScriptResponse) (enough bool) {
+			source = r.GetSource()
+			return len(source) > 0
+		})
 	return source
 }
 
 // askOthers puts a question to other nodes, except those that are known to be silent. It passes the answers on
 // until one is enough. That of a node that does not answer is nil.
-func askOthers[Q, R any](
-	h *Hub, peers []*peer, ask func(flotillav1.PubSubClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q,
-	answered func(*R) (enough bool),
+func askOthers[C, Q, R any](
+	h *Hub, peers []*peer, service func(grpc.ClientConnInterface) C,
+	ask func(C, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, answered func(*R) (enough bool),
 ) {
 	ctx, cancel := context.WithTimeout(h.ctx, askTime)
 	defer cancel()
@@ -145,7 +147,7 @@ func askOthers[Q, R any](
 				answers <- nil
 				return
 			}
-			r, err := ask(flotillav1.NewPubSubClient(conn), ctx, q)
+			r, err := ask(service(conn), ctx, q)
 			if err != nil {
 				r = nil
 				if status.Code(err) == codes.DeadlineExceeded { // ctx may end a moment later

@@ -39,4 +39,6 @@
 // # Control messages
 //
 // [Hub.Broadcast] runs a function at all nodes. It uses the same streams, so it has the same guarantees.
+//
+// [Hub.Script] and [Hub.Cursor] fetch from other nodes what a client has left there before it changed nodes.
 package pubsub

@@ -37,6 +37,7 @@ type Hub struct {
 	local    subscriptions
 	handlers map[string]func(payload []byte)
 	scripts  func(sha1 string) (source []byte)
+	cursors  func(id uint64) *flotillav1.Cursor
 	nodes    nodes
 	senders  senders
 	grants   grants

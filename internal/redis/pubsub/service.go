@@ -20,9 +20,10 @@ type service struct {
 	hub *Hub
 }
 
-// Register adds the hub's service to a gRPC server.
+// Register adds the hub's services to a gRPC server.
 func (h *Hub) Register(server *grpc.Server) {
 	flotillav1.RegisterPubSubServer(server, service{hub: h})
+	flotillav1.RegisterCursorsServer(server, cursorService{hub: h})
 }
 
 // senders has the current stream from each node.

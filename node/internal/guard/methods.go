@@ -85,6 +85,7 @@ var methods = map[string]need{
 	v1.PubSub_Publish_FullMethodName:          needNode,
 	v1.PubSub_GetSubscriptions_FullMethodName: needNode,
 	v1.PubSub_GetScript_FullMethodName:        needNode,
+	v1.Cursors_GetCursor_FullMethodName:       needNode,
 }
 
 // needOf returns what a call needs, "" if nobody may make it. request is nil for a stream that has not received one.

@@ -1,0 +1,50 @@
+package pubsub
+
+import (
+	"context"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// HandleCursors sets the function that finds the SCAN cursors of this node for others; see Cursor. It returns nil for
+// one that it does not have. HandleCursors must be called before the node serves.
+func (h *Hub) HandleCursors(find func(id uint64) *flotillav1.Cursor) { h.cursors = find }
+
+// Self returns this node, 0 before it belongs to a cluster.
+func (h *Hub) Self() raft.NodeID {
+	_, self := h.options.Identity()
+	return self
+}
+
+// Cursor asks the nodes that may have a cursor for it. It returns nil if none answers that it has.
+func (h *Hub) Cursor(id uint64, mayHave func(raft.NodeID) bool) (found *flotillav1.Cursor) {
+	q := &flotillav1.GetCursorRequest{Id: id}
+	q.ClusterId, _ = h.options.Identity()
+	peers := slices.DeleteFunc(slices.Clone(h.peers()), func(p *peer) bool { return !mayHave(p.node) })
+	askOthers(h, peers, flotillav1.NewCursorsClient, flotillav1.CursorsClient.GetCursor, q,
+		func(r *flotillav1.GetCursorResponse) (enough bool) {
+			found = r.GetCursor()
+			return found != nil
+		})
+	return found
+}
+
+// cursorService implements flotillav1.CursorsServer.
+type cursorService struct {
+	flotillav1.UnimplementedCursorsServer
+	hub *Hub
+}
+
+func (s cursorService) GetCursor(_ context.Context, q *flotillav1.GetCursorRequest) (
+	*flotillav1.GetCursorResponse, error) {
+	if cluster, _ := s.hub.options.Identity(); q.GetClusterId() != cluster {
+		return nil, errNotForUs
+	}
+	r := new(flotillav1.GetCursorResponse)
+	if s.hub.cursors != nil {
+		r.Cursor = s.hub.cursors(q.GetId())
+	}
+	return r, nil
+}
