@@ -19,6 +19,7 @@ type Meta struct {
 	HTTPPort  uint16
 	Zone      string
 	Release   string // of the binary
+	EtcdAddr  string // host:port; "": the port is closed, or the node has not told it
 }
 
 // Hint tells who leads a group. It may be old.
@@ -75,6 +76,11 @@ func (m Meta) encode(fallback string) ([]byte, error) {
 		b = binary.BigEndian.AppendUint64(b, uint64(m.Node))
 		b = append(b, byte(len(m.Addr)))
 		b = append(b, m.Addr...)
+	} else if m.EtcdAddr != "" {
+		b = append(b, make([]byte, 9)...) // no long address
+	}
+	if n := len(m.EtcdAddr); n > 0 && n <= limits.AddressBytesMax && len(b)+1+n <= metaBytesMax {
+		b = append(append(b, byte(n)), m.EtcdAddr...)
 	}
 	return b, nil
 }
@@ -104,9 +110,15 @@ func decodeMeta(b []byte) (Meta, error) {
 		*field.to = string(rest[1 : 1+rest[0]])
 		rest = rest[1+rest[0]:]
 	}
-	if len(rest) > 9 && int(rest[8]) > shortAddrMax && len(rest) >= 9+int(rest[8]) {
+	if len(rest) < 9 || len(rest) < 9+int(rest[8]) {
+		return m, nil
+	}
+	if int(rest[8]) > shortAddrMax {
 		m.Node = raft.NodeID(binary.BigEndian.Uint64(rest))
 		m.Addr = string(rest[9 : 9+int(rest[8])])
+	}
+	if rest = rest[9+int(rest[8]):]; len(rest) > 0 && len(rest) > int(rest[0]) {
+		m.EtcdAddr = string(rest[1 : 1+int(rest[0])])
 	}
 	return m, nil
 }

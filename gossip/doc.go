@@ -27,10 +27,11 @@
 //	release   1 byte length (at most 16) + bytes
 //	longNode  8 bytes  NodeID
 //	longAddr  1 byte length (73 to 255) + bytes
+//	etcdAddr  1 byte length + bytes: host:port; left out if the port is closed, or if it does not fit
 //
-// longNode and longAddr are there only if the address is longer than 72 bytes, as names of a
-// Kubernetes StatefulSet can be. Then node is 0, and addr has the IP address. The reason is
-// that releases which do not know these two fields drop a whole message if it has a longer
+// longNode and longAddr count only if the address is longer than 72 bytes, as names of a
+// Kubernetes StatefulSet can be; otherwise they are left out, or zero before etcdAddr. Then node is 0, and addr has the
+// IP address. The reason is that releases which do not know these two fields drop a whole message if it has a longer
 // addr. This way they see a node without an id, and reach it at the address in the shard map.
 //
 // # Messages

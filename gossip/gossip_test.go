@@ -394,6 +394,23 @@ func TestLatestLives(t *testing.T) {
 	}
 }
 
+func TestMetaHasTheEtcdAddressIfItFits(t *testing.T) {
+	long := strings.Repeat("x", limits.AddressBytesMax)
+	for _, c := range []struct {
+		addr, etcd int // bytes
+		fits       bool
+	}{{10, 10, true}, {10, len(long), true}, {shortAddrMax + 1, 100, true}, {len(long), len(long), false}} {
+		m := Meta{Node: 7, Addr: long[:c.addr], EtcdAddr: long[:c.etcd]}
+		b, err := m.encode("10.0.0.1:7000")
+		if !c.fits {
+			m.EtcdAddr = ""
+		}
+		if got, _ := decodeMeta(b); err != nil || got != m || len(b) > metaBytesMax {
+			t.Errorf("%+v: got %+v (%v) from %d bytes", c, got, err, len(b))
+		}
+	}
+}
+
 func TestMetaFitsAndRoundTrips(t *testing.T) {
 	long := strings.Repeat("x", 300)
 	full := Meta{Boot: 1 << 60, Node: 1 << 61, ClusterID: long[:clusterMax], Addr: long[:limits.AddressBytesMax], RespPort: 65535, HTTPPort: 1, Zone: long, Release: long}
