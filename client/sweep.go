@@ -25,7 +25,8 @@ func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, erro
 }
 
 // Clear deletes the keys that a Scan with the same options would return. It is atomic within a shard,
-// but not over several shards. Limit and KeysOnly have no effect.
+// but not over several shards. Limit and KeysOnly have no effect. From feature level 4 on, a Clear of all
+// keys spares virtual etcds.
 //
 // It returns how many keys there were just before. The number is 0 if the user may not read them, or if
 // counting them takes more than half of the call's time.

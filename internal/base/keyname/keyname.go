@@ -163,6 +163,9 @@ func ownerIn(b []byte) (owner []byte, ok bool) {
 	return bytes.ReplaceAll(b, []byte{0, escaped}, []byte{0}), true
 }
 
+// Etcds is how the keys of all virtual etcds begin. They are in database 0.
+const Etcds = "etcd:{"
+
 // Databases is how many databases there are.
 const Databases = 16
 

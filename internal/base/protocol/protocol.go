@@ -26,6 +26,7 @@ const (
 	//   - settings of the cluster
 	//   - scans of several shards in one request, and folded sessions
 	//   - a planner that knows bytes and owns the number of groups
+	//   - FLUSHALL and FLUSHDB that spare virtual etcds
 	Level4 = 4
 )
 

@@ -21,15 +21,17 @@ func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 	})
 }
 
-// Clear deletes all keys of the database, or of all databases.
-func (s *Space) Clear(all bool) {
+// Clear deletes all keys of the database, or of all databases. With spareEtcds, the virtual etcds stay.
+func (s *Space) Clear(all, spareEtcds bool) {
 	prefixes := [][]byte{keyname.In(s.db, nil)}
 	if all {
 		prefixes = [][]byte{nil, keyname.OtherDatabases()}
 	}
 	for _, prefix := range prefixes {
 		for _, k := range s.list(prefix, Any) {
-			k.Delete()
+			if !spareEtcds || !bytes.HasPrefix(k.name, []byte(keyname.Etcds)) || k.Kind() != KindEtcd {
+				k.Delete()
+			}
 		}
 	}
 }

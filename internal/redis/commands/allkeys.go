@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -71,6 +72,6 @@ func runFlush(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	c.Space.Clear(c.command.Name == "flushall")
+	c.Space.Clear(c.command.Name == "flushall", c.Level >= protocol.Level4)
 	c.answer(reply.OK())
 }

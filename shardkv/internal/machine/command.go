@@ -163,6 +163,8 @@ type Op struct {
 	By        int64 // incr
 	From, Cut uint64
 	Span      Span // scan, clear
+
+	withEtcds bool // clear: it spares no virtual etcd. It is not encoded
 }
 
 // Span is a range of keys: those from Start on, before End, and with Prefix. Empty fields do

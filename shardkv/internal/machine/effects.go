@@ -350,13 +350,16 @@ func (x *effects) expire(o *Op) (Result, error) {
 
 // clear deletes a span of keys at once. It does not count them.
 func (x *effects) clear(o *Op) (res Result, err error) {
-	span, err := x.widened(o.Span)
+	parts, err := x.spansOf(o)
 	if err != nil {
 		return res, err
 	}
-	if spans := x.cleared(span, x.held.Paged); len(spans) > 0 {
-		if x.held.tracked() {
-			err = x.tracker.cleared(x.batch, x.held, span, spans)
+	for _, span := range parts {
+		spans := x.cleared(span, x.held.Paged)
+		if len(spans) > 0 && x.held.tracked() {
+			if err := x.tracker.cleared(x.batch, x.held, span, spans); err != nil {
+				return res, err
+			}
 		}
 		for _, s := range spans {
 			x.batch.DeleteRange(s.lo, s.hi)
@@ -402,14 +405,17 @@ func (x *effects) clearsTooMuch(ops []Op) (bool, error) {
 		if ops[i].Kind != OpClear {
 			continue
 		}
-		span, err := x.widened(ops[i].Span)
+		parts, err := x.spansOf(&ops[i])
 		if err != nil {
 			return true, err
 		}
-		if span.whole() {
-			continue
+		var spans []span
+		for _, part := range parts {
+			if !part.whole() {
+				spans = append(spans, x.cleared(part, x.held.Paged)...)
+			}
 		}
-		for _, s := range x.cleared(span, x.held.Paged) {
+		for _, s := range spans {
 			it := x.iter(s.lo, s.hi)
 			for ok := it.First(); ok && keys <= clearsMax && size <= limits.EntryWorkBytesMax; ok = it.Next() {
 				keys++

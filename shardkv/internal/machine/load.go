@@ -139,7 +139,7 @@ func (m *Machine) clearShard(b *statestore.Batch, sh *Shard) (*Answer, error) {
 	waited := m.scratch.waited
 	m.scratch.waited = false
 	defer func() { m.scratch.waited = waited }()
-	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear}}})
+	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear, withEtcds: true}}})
 	if err != nil {
 		return nil, err
 	}
