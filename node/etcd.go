@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"os"
 	"path"
 	"path/filepath"
@@ -27,6 +28,8 @@ func (n *Node) serveEtcd(clients int) error {
 		Users:     n.users,
 		Passwords: access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
 		TempDir:   filepath.Join(n.options.DataDir, etcdTempDir),
+		Nodes:     n.etcdAddresses,
+		Ready:     n.serves,
 		Observe:   n.etcdCallMetrics(),
 		Logger:    n.logger,
 	}
@@ -48,6 +51,23 @@ func (n *Node) serveEtcd(clients int) error {
 	gauge("etcd_active", "Virtual etcds that clients have called at this node in about the last minute.", func(s door.Stats) int { return s.Etcds })
 	gauge("etcd_watchers", "Watchers at the etcd port.", func(s door.Stats) int { return s.Watchers })
 	return nil
+}
+
+// etcdAddress is where clients reach the etcd port, "" if it is closed.
+func (n *Node) etcdAddress() string {
+	return cmp.Or(n.options.EtcdAdvertise, n.listeners.addresses.Etcd)
+}
+
+// etcdAddresses returns the addresses of the etcd ports of this cluster's nodes, as gossip knows them.
+func (n *Node) etcdAddresses() (all []string) {
+	self, _ := n.ctrl.Identity()
+	all = append(all, n.etcdAddress())
+	for _, m := range n.gossip.Members() {
+		if m.EtcdAddr != "" && m.ClusterID == self.ClusterID {
+			all = append(all, m.EtcdAddr)
+		}
+	}
+	return all
 }
 
 // etcdCallMetrics returns what counts the calls of the etcd port. No label names a virtual etcd, because there may be thousands.

@@ -166,9 +166,15 @@ func TestEtcdPort(t *testing.T) {
 }
 
 func testEtcdNames(t *testing.T, n testNode) {
+	dialEtcd(t, n, n.Addresses().Etcd).put("k", "default") // the first write creates it
 	newEtcd(t, n, "one", store.Settings{}).put("k", "one")
 	newEtcd(t, n, "two", store.Settings{}).put("k", "two")
-	dialEtcd(t, n, n.Addresses().Etcd).put("k", "default") // the first call creates it
+	for host, want := range map[string]string{"http://127.0.0.1:2379": "default",
+		"#initially=[one.n1:1;one.n2:1]": "one"} {
+		if got := dialEtcd(t, n, host).value("k"); got != want {
+			t.Errorf("%s: the value %q", host, got)
+		}
+	}
 	for host, want := range map[string]string{
 		"one": "one", "ONE.etcd.test:2379": "one", "two.one.test": "two", "default.etcd.test": "default",
 		"localhost:2379": "default", "[::1]:2379": "default", "[::1]": "default", "127.0.0.1": "default",
@@ -300,7 +306,8 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 				}
 			}
 		}}
-		if a := succeed(e.Range(c.ctx, virtual.All(0)))(t); requests < 2 || len(a.Kvs) != keys || a.Kvs[keys-1].ModRevision != a.Header.Revision {
+		a := succeed(e.Range(c.ctx, virtual.All(0), func(int) error { return nil }))(t)
+		if requests < 2 || len(a.Kvs) != keys || a.Kvs[keys-1].ModRevision != a.Header.Revision {
 			t.Errorf("compaction %v: %d requests, %d keys, header %v", compact, requests, len(a.Kvs), a.Header)
 		}
 	}

@@ -130,6 +130,9 @@ func (x etcdCaller) callAll(t *testing.T, n testNode) {
 				if listed = true; q == nil {
 					q = new(emptypb.Empty)
 				}
+				if name == "MemberList" && x.token == "" && (x.tls == nil || len(x.tls.Certificates) == 0) {
+					needs = etcdNothing // before a login, it repeats the address that was called
+				}
 				check(name, needs, c.overGRPC(m, q))
 				if path := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule).GetPost(); path != "" {
 					check(path, needs, x.overJSON(c, transport, path, q))

@@ -96,6 +96,7 @@ func (n *Node) meta(identity logstore.Identity) gossip.Meta {
 		HTTPPort:  portOf(n.listeners.addresses.HTTP),
 		Zone:      n.options.Zone,
 		Release:   release(),
+		EtcdAddr:  n.etcdAddress(),
 	}
 }
 

@@ -26,6 +26,9 @@ type Options struct {
 	RespListen   string // the Redis protocol; "": a free port on loopback
 	HTTPListen   string // metrics, health and status page; "": a free port on loopback
 	EtcdListen   string // the protocol of etcd; "": the port is closed
+	// EtcdAdvertise is the HOST:PORT at which clients reach the etcd port, for lists of members. "": the advertised
+	// host with that port.
+	EtcdAdvertise string
 
 	// Advertise is the host at which others reach this node. If it is empty, they get the
 	// address of Listen or, if Listen stands for all addresses, the address that this machine has
@@ -109,5 +112,20 @@ func (o *Options) check() error {
 			return fmt.Errorf("the name %q must not contain spaces, commas or control characters", o.Name)
 		}
 	}
+	if err := o.checkEtcdAdvertise(); err != nil {
+		return err
+	}
 	return o.TLS.Check()
+}
+
+func (o *Options) checkEtcdAdvertise() error {
+	host, _, _ := net.SplitHostPort(o.EtcdAdvertise) // "" after an error
+	switch {
+	case o.EtcdAdvertise == "":
+	case o.EtcdListen == "":
+		return errors.New("the etcd port is closed, so it cannot be advertised: set --etcd-listen too")
+	case host == "" || len(host) > hostBytesMax || strings.ContainsAny(host, "/,; \t") || portOf(o.EtcdAdvertise) == 0:
+		return fmt.Errorf("the advertised etcd address %.300q: want HOST:PORT", o.EtcdAdvertise)
+	}
+	return nil
 }

@@ -149,7 +149,7 @@ func (d *servers) closeToClients(ctx context.Context) error {
 		errs = append(errs, d.resp.Close(ctx))
 	}
 	if d.etcd != nil {
-		errs = append(errs, d.etcd.Close())
+		errs = append(errs, d.etcd.Close(ctx))
 	}
 	if d.http != nil {
 		d.http.stop()

@@ -47,6 +47,8 @@ type batch struct {
 	batches.Batch
 	group  *group
 	shared bool // see batch_shared.go
+	// despiteRoom says that it was refused for lack of disk space, but must take effect; see batches.AllTidy.
+	despiteRoom bool
 }
 
 type program = batches.Program
@@ -261,7 +263,11 @@ func (s *Server) commitBatch(host Host, b *batch, entry *machine.ProgramBatch, d
 
 // commitHere commits a batch that concerns only this group.
 func (s *Server) commitHere(host Host, b *batch, entry *machine.ProgramBatch, done, again []*program) {
-	host.Propose(b.group.id, machine.EncodeCommand(entry), func(res multiraft.Result) {
+	propose := host.Propose
+	if b.despiteRoom {
+		propose = host.ProposeUrgent
+	}
+	propose(b.group.id, machine.EncodeCommand(entry), func(res multiraft.Result) {
 		if res.Err != nil {
 			s.answerFailed(b, done, again, s.failure(host, b.group.id, res.Err))
 			return
@@ -277,6 +283,10 @@ func (s *Server) commitHere(host Host, b *batch, entry *machine.ProgramBatch, do
 			return
 		case a.Locked:
 			s.waitForLocks(b, entry, done)
+		case a.NoSpace && !b.despiteRoom && batches.AllTidy(done):
+			b.despiteRoom = true
+			s.commitHere(host, b, entry, done, again)
+			return
 		case a.Split || refused && len(done) > 1: // what is said of one does not hold for the others
 			for _, p := range done {
 				p.Alone = true

@@ -25,8 +25,9 @@ func newEtcdCommand(g *globals) *cobra.Command {
 	return newParentCommand("etcd", "Create, list, change, import and delete virtual etcds",
 		`A virtual etcd behaves like an etcd cluster of its own, and lives in one shard.
 Clients reach it at the nodes that have --etcd-listen. The first label of the host
-name chooses it: team-a.etcd.example is the virtual etcd team-a. An IP address or
-localhost is the virtual etcd default, which is created on first use.
+name chooses it: team-a.etcd.example is the virtual etcd team-a. With an IP address or
+localhost, a user who may use only one virtual etcd gets that one. Others get the
+virtual etcd default, which is created on first use if there is no other.
 
 These commands need a user without restrictions.`,
 		newEtcdCreateCommand(g), newEtcdListCommand(g), newEtcdSetCommand(g), newEtcdImportCommand(g), newEtcdDeleteCommand(g))

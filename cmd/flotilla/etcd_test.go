@@ -171,9 +171,10 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.expect("etcd import other bare", exitOK, "has no checksum")
 	e.expect("etcd import new whole", exitOK, "imported new: 8 keys and 2 leases at revision 14")
 
-	before, err := e.etcd("old").Range(t.Context(), virtual.All(0))
+	anySize := func(int) error { return nil }
+	before, err := e.etcd("old").Range(t.Context(), virtual.All(0), anySize)
 	e.must(err)
-	after, err := e.etcd("new").Range(t.Context(), virtual.All(0))
+	after, err := e.etcd("new").Range(t.Context(), virtual.All(0), anySize)
 	e.must(err)
 	if before.Header, after.Header = nil, nil; !proto.Equal(before, after) {
 		t.Error("the imported etcd has other keys")

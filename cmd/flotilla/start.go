@@ -133,6 +133,8 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&options.RespListen, "resp-listen", "", "`HOST:PORT` for Redis clients (default: port of --listen + 2)")
 	flags.StringVar(&options.HTTPListen, "http-listen", "", "`HOST:PORT` for the web page, metrics and health checks (default: port of --listen + 3)")
 	flags.StringVar(&options.EtcdListen, "etcd-listen", "", "`HOST:PORT` for etcd clients (default: closed)")
+	flags.StringVar(&options.EtcdAdvertise, "etcd-advertise", "",
+		"`HOST:PORT` at which etcd clients reach this node (default: the advertised host, with the etcd port)")
 	flags.StringVar(&options.Advertise, "advertise", "", "`HOST` that others use to connect to this node (default: host of --listen)")
 	flags.StringVar(&options.RespAdvertise, "resp-advertise", "",
 		"`HOST[:PORT]` for Redis clients behind NAT, with the finder port 2 above it (default: as --advertise)")

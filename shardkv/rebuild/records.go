@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -21,7 +22,8 @@ func (r Record) Level() uint32 {
 
 // Records visits what a shard held, in order of names, without the keys that expire until a time (unix ms). With pages it visits the pages of large collections, and
 // otherwise the keys. Whoever stores the pages first never has a collection without them. Goroutines may call it at the
-// same time. visit must not keep the record's bytes.
+// same time. visit must not keep the record's bytes. A virtual etcd comes with a raised revision, as it is to be
+// restored.
 func (c *Cluster) Records(shard shardmap.ShardID, time int64, pages bool, visit func(Record) error) error {
 	o := c.owners[shard]
 	view, err := o.replica.View()
@@ -32,6 +34,9 @@ func (c *Cluster) Records(shard shardmap.ShardID, time int64, pages bool, visit 
 	return c.failure(machine.Contents(view, shard, o.record.Incarnation, max(time, o.now.Time), pages, func(name []byte, r machine.Record) error {
 		if r.Version > o.writes {
 			r.Version = 0
+		}
+		if !pages {
+			r.Type, r.Value = etcd.Restored(r.Type, r.Value)
 		}
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	}))
@@ -59,6 +64,7 @@ func (c *Cluster) KeySum(key []byte) (s Sum, there bool, err error) {
 	defer view.Close()
 	r, there, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
 	if there {
+		r.Type, r.Value = etcd.Restored(r.Type, r.Value)
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
 	return s, there, c.failure(err)

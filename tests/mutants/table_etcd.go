@@ -25,7 +25,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-sweep-keeps-deletions",
 			breaks:  "a compaction frees all that no revision needs",
-			changes: in("internal/etcd/store/compact.go", "\t\te.history.Delete(c.at.key())\n", ""),
+			changes: in("internal/etcd/store/compact.go", "\t\t\te.history.Delete(c.at.key())\n", ""),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
@@ -79,19 +79,20 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-keep-alives-wait",
 			breaks:  "a lease does not end because other calls wait",
-			changes: in("internal/etcd/door/kv.go", "v.s.leaseTurns", "v.s.turns"),
+			changes: in("internal/etcd/door/lease.go", "v.s.leaseTurns", "v.s.turns"),
 			killers: by("./internal/etcd/door", "TestKeepAlivesDoNotWaitForOtherCalls"),
 		},
 		{
 			name:    "etcd-overload-ends-watches",
 			breaks:  "an open watch stream outlasts an overload",
-			changes: in("internal/etcd/door/watch.go", "w.call.Retrying().Events(", "w.call.Events("),
+			changes: in("internal/etcd/door/history.go", "f.etcd.Retrying().Events(", "f.etcd.Events("),
 			killers: by("./internal/etcd/door", "TestAWatchOutlastsAnOverload"),
 		},
 		{
-			name:    "etcd-progress-overtakes-events",
-			breaks:  "progress follows all events up to its revision",
-			changes: in("internal/etcd/door/watch.go", "level = level && x.next == now.revision+1", "level = level && x.next > 0"),
+			name:   "etcd-progress-overtakes-events",
+			breaks: "progress follows all events up to its revision",
+			changes: in("internal/etcd/door/deliver.go", "level = level && x.next == now.revision+1",
+				"level = level && x.next > 0"),
 			killers: by("./node", "TestEtcdWatches"),
 		},
 		{

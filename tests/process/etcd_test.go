@@ -18,6 +18,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
@@ -167,30 +168,36 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 	}
 }
 
-// TestEtcdSurvivesBackup restores a virtual etcd into a cluster of another shape. Its history is there, and its leases still end.
+// TestEtcdSurvivesBackup restores a virtual etcd into a cluster of another shape, which a probe has called. Its
+// revision is raised, watchers that resume learn of that, and its leases still end.
 func TestEtcdSurvivesBackup(t *testing.T) {
 	needsEtcd(t)
 	from, before := startEtcdDev(t, cluster.Shape{Shards: 4, Groups: 2})
 	before.fill(t)
-	want, old := before.content(t), before.run(t, "get", "key", "--prefix", "--rev=5")
+	want := strings.Replace(before.content(t), "revision 10,", fmt.Sprintf("revision %d,", 10+store.RestoreRaises), 1)
 	dir := filepath.Join(t.TempDir(), "backups")
 	restored := func() etcdctl {
 		runBackup(t, from, "create", dir)
 		to, after := startEtcdDev(t, cluster.Shape{Shards: 64, Groups: 3})
+		after.run(t, "endpoint", "health")
 		runBackup(t, to, "restore", dir, "--temp", t.TempDir())
 		return after
 	}
 	after := restored()
 	after.expect(t, "the restored etcd", want)
-	if after.run(t, "get", "key", "--prefix", "--rev=5") != old {
-		t.Error("revision 5 differs after the restore")
+	if stdout, stderr, _ := after.try(t, "watch", "key0", "--rev=12"); !strings.Contains(stdout+stderr, "compacted") {
+		t.Errorf("a watcher that resumes after the backup gets %s%s", stdout, stderr)
 	}
+	from.Must("etcd", "delete", "default", "--accept-loss")
+	runBackup(t, from, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir())
+	before.expect(t, "the etcd that was restored by itself", want)
 
 	lease := before.grant(t, "6")
 	processes.Launch(t, "etcdctl", "keep-alive", append(before, "lease", "keep-alive", lease)...)
 	before.run(t, "put", "short", "x", "--lease", lease)
 	after = restored()
-	if got := after.run(t, "get", "short", "--rev=11", "--print-value-only"); got != "x\n" {
+	if got := after.run(t, "get", "short", fmt.Sprint("--rev=", 11+2*store.RestoreRaises),
+		"--print-value-only"); got != "x\n" {
 		t.Fatalf("the key with a short lease is %q after the restore", got)
 	}
 	wait.NoError(t, func() error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base64"
 	"net"
-	"net/netip"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -27,8 +26,8 @@ var asEtcd = catalog.Named("flotilla|etcd")
 
 // caller is the sender of a call.
 type caller struct {
-	etcd      string
-	authority string
+	etcd      string   // "" until chooseEtcd, if the caller has named none
+	endpoints []string // that it has called
 	addr      net.Addr
 
 	user      string
@@ -46,8 +45,8 @@ func header(ctx context.Context, name string) string {
 
 // callerOf reads who sends a call, and to which virtual etcd. It checks no password.
 func callerOf(ctx context.Context) (c caller, err error) {
-	c.authority = header(ctx, authorityHeader)
-	if c.etcd, err = etcdAt(c.authority); err != nil {
+	c.endpoints = endpointsOf(header(ctx, authorityHeader))
+	if c.etcd, err = etcdAt(c.endpoints[0]); err != nil {
 		return c, status.Error(codes.InvalidArgument, err.Error())
 	}
 	c.user, c.anonymous = access.Default, true
@@ -65,19 +64,6 @@ func callerOf(ctx context.Context) (c caller, err error) {
 		err = c.readToken(token)
 	}
 	return c, err
-}
-
-// etcdAt returns the virtual etcd that a host stands for: its first label.
-func etcdAt(authority string) (name string, err error) {
-	host, _, err := net.SplitHostPort(authority)
-	if err != nil {
-		host = strings.Trim(authority, "[]")
-	}
-	name, _, _ = strings.Cut(strings.ToLower(host), ".")
-	if _, err := netip.ParseAddr(host); err == nil || name == "localhost" || host == "" {
-		return store.Default, nil
-	}
-	return name, store.CheckName(name)
 }
 
 // tokenOf is the token of a login. It holds the password itself, so each node can check it, and it ends when the password does.

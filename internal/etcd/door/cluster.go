@@ -1,11 +1,12 @@
 package door
 
 import (
-	"bufio"
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"hash/crc32"
-	"time"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -34,8 +35,12 @@ type described struct {
 
 func (d described) header() *pb.ResponseHeader { return store.Header(d.ID, d.Revision) }
 
-func (s *Server) admitAndDescribe(ctx context.Context) (d described, err error) {
-	if d.admitted, err = s.admit(ctx, catalog.Read); err == nil {
+func (s *Server) admitAndDescribe(ctx context.Context) (described, error) {
+	return s.admitAndDescribeAs(ctx, purpose{turns: s.turns, use: catalog.Read})
+}
+
+func (s *Server) admitAndDescribeAs(ctx context.Context, p purpose) (d described, err error) {
+	if d.admitted, err = s.admitAs(ctx, p); err == nil {
 		d.Info, err = s.describe(ctx, d.admitted)
 	}
 	return d, err
@@ -47,17 +52,32 @@ type clusterService struct {
 	s *Server
 }
 
-// MemberList names the host that the client has used. With another one, clients that follow the list would leave their virtual etcd.
+// MemberList names one member with the addresses of several nodes. Some clients replace their endpoints by these.
+//
+// Patroni asks before it logs in, and so has no virtual etcd yet. A caller who has to log in is only told what it has
+// called.
 func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	d, err := v.s.admitAndDescribe(ctx)
-	if err != nil {
+	c, _ := callerOf(ctx) // err is about that too
+	header, m, addrs := store.Header(0, 0), &pb.Member{Name: cmp.Or(c.etcd, store.Default)}, c.endpoints
+	switch {
+	case err == nil:
+		header, m.ID, m.Name = d.header(), d.ID, d.Name
+		fallthrough
+	case errors.Is(err, store.ErrUnnamed):
+		addrs = addressesFor(c.endpoints, m.Name, v.s.options.Nodes())
+	case !errors.Is(err, rpctypes.ErrGRPCUserEmpty):
 		return nil, err
 	}
-	url := "http://" + d.authority
+	scheme := "http://"
 	if v.s.options.TLS != nil {
-		url = "https://" + d.authority
+		scheme = "https://"
 	}
-	return &pb.MemberListResponse{Header: d.header(), Members: []*pb.Member{{ID: d.ID, Name: d.Name, PeerURLs: []string{url}, ClientURLs: []string{url}}}}, nil
+	for _, addr := range addrs {
+		m.ClientURLs = append(m.ClientURLs, scheme+addr)
+	}
+	m.PeerURLs = m.ClientURLs[:1]
+	return &pb.MemberListResponse{Header: header, Members: []*pb.Member{m}}, nil
 }
 
 type maintenanceService struct {
@@ -102,7 +122,7 @@ func (v *maintenanceService) HashKV(ctx context.Context, q *pb.HashKVRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	a := &pb.HashKVResponse{Header: d.header(), CompactRevision: d.Compacted, HashRevision: q.Revision}
+	a := &pb.HashKVResponse{Header: d.header(), CompactRevision: cmp.Or(d.Compacted, -1), HashRevision: q.Revision}
 	if q.Revision <= 0 {
 		a.HashRevision = d.Revision
 	}
@@ -141,36 +161,34 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	out := bufio.NewWriterSize(&blobs{v.s, a, stream}, blobBytes)
-	if err := snapshot.Save(ctx, a.Retrying(), v.s.options.TempDir, out); err != nil {
-		return err
-	}
-	return out.Flush()
+	return snapshot.Save(ctx, a.Retrying(), v.s.options.TempDir, &blobs{s: v.s, call: a, stream: stream})
 }
-
-// blobTimeout is how long a client may take to read a piece. The snapshots of other etcds may be waiting.
-const blobTimeout = 30 * time.Second
 
 // blobs sends a snapshot, as long as the caller may read it.
 type blobs struct {
 	s      *Server
 	call   *admitted
 	stream pb.Maintenance_SnapshotServer
+	left   int64 // bytes
 }
 
+// Expect takes the size of the snapshot; see snapshot.Save.
+func (b *blobs) Expect(bytes int64) { b.left = bytes }
+
 // Write implements io.Writer.
-func (b *blobs) Write(blob []byte) (int, error) {
-	if err := b.s.mayRead(b.call); err != nil {
-		return 0, err
+func (b *blobs) Write(data []byte) (int, error) {
+	for blob := range slices.Chunk(data, blobBytes) {
+		if err := b.s.mayRead(b.call); err != nil {
+			return 0, err
+		}
+		b.left -= int64(len(blob))
+		r := &pb.SnapshotResponse{Blob: bytes.Clone(blob), RemainingBytes: uint64(max(b.left, 0)),
+			Version: clusterVersion}
+		if err := sendInTime(func() error { return b.stream.Send(r) }); err != nil { // other snapshots may be waiting
+			return 0, err
+		}
 	}
-	r, sent := &pb.SnapshotResponse{Blob: bytes.Clone(blob), Version: clusterVersion}, make(chan error, 1)
-	go func() { sent <- b.stream.Send(r) }() // it ends with the call
-	select {
-	case err := <-sent:
-		return len(blob), err
-	case <-time.After(blobTimeout):
-		return 0, status.Error(codes.DeadlineExceeded, "the client does not read the snapshot")
-	}
+	return len(data), nil
 }
 
 // authService only logs in. Users are those of the cluster, and etcd's calls do not change them.

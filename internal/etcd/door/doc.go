@@ -2,10 +2,17 @@
 //
 //	split.go     TLS, and whether a connection speaks gRPC or HTTP/1
 //	gateway.go   JSON
-//	caller.go    which virtual etcd a call is for, who has sent it, and whether that is allowed
+//	hosts.go     which virtual etcd an address names, and which addresses a client is told
+//	caller.go    who has sent a call, and whether that is allowed
+//	default.go   the virtual etcd of a call that names none
 //	tenant.go    the limits of a virtual etcd at this node; virtual.Turns limits all together
-//	kv.go        keys and leases
+//	room.go      the memory of large responses
+//	kv.go        keys
+//	lease.go     leases
+//	lock.go      locks and elections
 //	cluster.go   members, status, snapshots and logins
 //	feed.go      the latest events of a virtual etcd, read once for all its watchers
+//	history.go   older events, read together for the watchers that are behind
 //	watch.go     a stream of watchers
+//	deliver.go   what such a stream sends
 package door

@@ -19,8 +19,8 @@ import (
 )
 
 // A node has one watch of the names of all virtual etcds. It only says which one has changed, or in which shard it may have missed
-// that. The feed of that etcd then reads the new revisions, and keeps them for a moment. A watcher that is further behind reads the
-// history itself. So nothing waits for a slow client, and nothing is buffered for it.
+// that. The feed of that etcd then reads the new revisions, and keeps them for a moment. Watchers that are further
+// behind get the history; see history.go. So nothing waits for a slow client, and nothing is buffered for it.
 
 // What a feed keeps besides its last piece, and how long it waits after a failure.
 const (
@@ -36,6 +36,7 @@ type feed struct {
 	shard   int
 	changed signal
 	stop    context.CancelFunc
+	lookups lookups
 
 	mu       sync.Mutex // guards what follows
 	state    feedState
@@ -83,7 +84,7 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if s.ctx.Err() != nil {
-		return nil, status.Error(codes.Unavailable, "the node is stopping")
+		return nil, errStopping
 	}
 	f := all.byName[e.Name]
 	if f != nil && f.id != info.ID { // one of both was deleted
@@ -93,6 +94,7 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 	if f == nil {
 		f = &feed{etcd: e, id: info.ID, changed: newSignal(), state: feedState{revision: info.Revision}, streams: make(map[signal]struct{})}
 		f.shard = int(shardmap.Shard([]byte(store.Key(e.Name)), len(s.options.Client.Map().Shards)))
+		f.lookups.asked = newSignal()
 		var ctx context.Context
 		ctx, f.stop = context.WithCancel(s.ctx)
 		if all.byName == nil {
@@ -101,6 +103,7 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		all.byName[e.Name], all.byShard[f.shard] = f, append(all.byShard[f.shard], f)
 		f.changed.raise() // it may have changed since info was read
 		s.running.Go(func() { f.run(ctx); all.remove(f) })
+		s.running.Go(func() { f.readHistory(ctx) })
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -109,6 +112,7 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 }
 
 func (all *feeds) leave(f *feed, wake signal) {
+	f.lookups.remove(func(l *lookup) bool { return l.wake == wake })
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	f.mu.Lock()
@@ -210,6 +214,8 @@ func (f *feed) read(ctx context.Context) error {
 		case err != nil || a.Revision <= s.revision:
 		case a.Compacted != 0: // each watcher finds that out by itself
 			s.revision, s.pieces = a.Revision, nil
+		case a.Skip != 0: // a large revision, of which watchers read only their keys
+			s.revision, s.pieces = a.Next, nil
 		default:
 			s.add(a)
 		}
@@ -242,7 +248,7 @@ const piecesMax = 64
 func (s *feedState) add(a *store.Events) {
 	p := piece{from: s.revision + 1, through: a.Next - 1, events: a.List, read: time.Now()}
 	for _, e := range a.List {
-		p.bytes += sizeOf(e)
+		p.bytes += virtual.SizeOf(e)
 	}
 	keep, bytes := len(s.pieces), p.bytes
 	for ; keep > 0 && len(s.pieces)-keep < piecesMax; keep-- {
@@ -252,11 +258,6 @@ func (s *feedState) add(a *store.Events) {
 		}
 	}
 	s.revision, s.pieces = p.through, slices.Concat(s.pieces[keep:], []piece{p})
-}
-
-// sizeOf is about the size of an event.
-func sizeOf(e *mvccpb.Event) int {
-	return 96 + 2*len(e.Kv.GetKey()) + len(e.Kv.GetValue()) + len(e.PrevKv.GetValue())
 }
 
 // addWatchers counts watchers that come or go. It returns false, and counts nothing, if there would be more than limit.

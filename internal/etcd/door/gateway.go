@@ -4,8 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -21,6 +21,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // gateway serves gRPC services as JSON, at the paths that their descriptions name. etcd's own gateway would call them over another
@@ -46,14 +48,37 @@ func newGateway(s *Server) *gateway {
 	g.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, map[string]string{"etcdserver": serverVersion, "etcdcluster": clusterVersion, "storage": clusterVersion})
 	})
-	g.HandleFunc("GET /health", func(w http.ResponseWriter, r *http.Request) {
-		if _, err := s.admitAndDescribe(contextOf(r)); err != nil {
-			writeJSON(w, http.StatusServiceUnavailable, map[string]string{"health": "false", "reason": status.Convert(err).Message()})
+	g.HandleFunc("GET /health", g.health)
+	probes := map[string]func() bool{"/livez": func() bool { return true }, "/readyz": s.options.Ready}
+	for path, passes := range probes {
+		g.HandleFunc("GET "+path, probe(passes))
+		g.HandleFunc("GET "+path+"/{check}", probe(passes))
+	}
+	return g
+}
+
+// health reads the caller's virtual etcd. A load balancer names none, and only needs to know that the read was
+// answered.
+func (g *gateway) health(w http.ResponseWriter, r *http.Request) {
+	p := purpose{turns: g.s.turns, use: catalog.Read, need: needsAnswer}
+	if _, err := g.s.admitAndDescribeAs(contextOf(r), p); err != nil {
+		writeJSON(w, http.StatusServiceUnavailable,
+			map[string]string{"health": "false", "reason": status.Convert(err).Message()})
+		return
+	}
+	writeJSON(w, http.StatusOK, map[string]string{"health": "true", "reason": ""})
+}
+
+// probe answers a question about the node. It tells nothing of a virtual etcd, so it needs no rights.
+func probe(passes func() bool) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		if !passes() {
+			http.Error(w, "the node is not ready", http.StatusServiceUnavailable)
 			return
 		}
-		writeJSON(w, http.StatusOK, map[string]string{"health": "true", "reason": ""})
-	})
-	return g
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		_, _ = io.WriteString(w, "ok\n") // the client may be gone
+	}
 }
 
 // ServeHTTP implements http.Handler. Browsers are refused: any page could send a request in the name of their certificate.
@@ -76,7 +101,7 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 			if err != nil {
 				return err
 			}
-			return x.write("%s", a)
+			return x.write("", a, "")
 		})
 	}
 	for _, m := range d.Streams {
@@ -92,18 +117,27 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 	}
 }
 
-// route serves a method at its paths, and at those that etcd 3.3 had.
-func (g *gateway) route(service, method string, handle func(*exchange) error) {
+// pathsOf returns the paths of a method, without /v3/.
+func pathsOf(service, method string) (paths []string) {
+	if folder, is := lockPaths[service]; is {
+		return []string{folder + strings.ToLower(method)}
+	}
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service + "." + method))
 	if err != nil {
-		return
+		return nil
 	}
 	rule, _ := proto.GetExtension(d.Options(), annotations.E_Http).(*annotations.HttpRule)
 	for _, rule := range append([]*annotations.HttpRule{rule}, rule.GetAdditionalBindings()...) {
-		path, has := strings.CutPrefix(rule.GetPost(), "/v3/")
-		if !has {
-			continue
+		if path, has := strings.CutPrefix(rule.GetPost(), "/v3/"); has {
+			paths = append(paths, path)
 		}
+	}
+	return paths
+}
+
+// route serves a method at its paths, and at those that etcd 3.3 had.
+func (g *gateway) route(service, method string, handle func(*exchange) error) {
+	for _, path := range pathsOf(service, method) {
 		serve := func(w http.ResponseWriter, r *http.Request) {
 			x := &exchange{ctx: contextOf(r), w: w, body: io.LimitedReader{R: r.Body}}
 			x.requests = json.NewDecoder(&x.body)
@@ -122,8 +156,11 @@ func contextOf(r *http.Request) context.Context {
 			md.Append(name, values...)
 		}
 	}
-	return metadata.NewIncomingContext(r.Context(), md)
+	return metadata.NewIncomingContext(context.WithValue(r.Context(), asJSON{}, true), md)
 }
+
+// asJSON is a key in the context of each call that has come through the gateway.
+type asJSON struct{}
 
 // exchange is a request with its response. As a grpc.ServerStream it has only the methods that the services use.
 type exchange struct {
@@ -185,20 +222,20 @@ func (x *exchange) SendMsg(m any) error {
 	if x.ended {
 		return io.ErrClosedPipe
 	}
-	if err := x.write(`{"result":%s}`+"\n", m); err != nil {
+	if err := x.write(`{"result":`, m, "}\n"); err != nil {
 		return err
 	}
 	return http.NewResponseController(x.w).Flush()
 }
 
-func (x *exchange) write(format string, m any) error {
+func (x *exchange) write(before string, m any, after string) error {
 	text, err := toJSON.Marshal(m.(proto.Message))
 	if err != nil {
 		return err
 	}
 	x.begun = true
 	x.w.Header().Set("Content-Type", "application/json")
-	_, err = fmt.Fprintf(x.w, format, text)
+	_, err = (&net.Buffers{[]byte(before), text, []byte(after)}).WriteTo(x.w)
 	return err
 }
 

@@ -2,8 +2,6 @@ package door
 
 import (
 	"context"
-	"errors"
-	"io"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -21,7 +19,11 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	if err != nil {
 		return nil, err
 	}
-	response, err := a.Range(ctx, q)
+	held := v.s.room.claim(ctx)
+	response, err := a.Range(ctx, q, held.reach)
+	if held.bytes > 0 {
+		context.AfterFunc(ctx, held.release) // the call ends when the response is encoded
+	}
 	return response, v.s.check(a, err)
 }
 
@@ -63,44 +65,4 @@ func (v *kvService) Txn(ctx context.Context, q *pb.TxnRequest) (*pb.TxnResponse,
 
 func (v *kvService) Compact(ctx context.Context, q *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	return call(ctx, v.s, store.Compact, q)
-}
-
-type leaseService struct {
-	pb.UnimplementedLeaseServer
-	s *Server
-}
-
-func (v *leaseService) LeaseGrant(ctx context.Context, q *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	return call(ctx, v.s, store.Grant, q)
-}
-
-func (v *leaseService) LeaseRevoke(ctx context.Context, q *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	return call(ctx, v.s, store.Revoke, q)
-}
-
-func (v *leaseService) LeaseTimeToLive(ctx context.Context, q *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	return call(ctx, v.s, store.TimeToLive, q)
-}
-
-func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	return call(ctx, v.s, store.Leases, q)
-}
-
-func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
-	for {
-		q, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		a, err := callIn(stream.Context(), v.s, v.s.leaseTurns, store.KeepAlive, q)
-		if err != nil {
-			return err
-		}
-		if err := stream.Send(a); err != nil {
-			return err
-		}
-	}
 }

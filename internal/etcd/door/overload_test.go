@@ -37,10 +37,12 @@ const busyGroup, idleGroup = 2, 3
 // stuckCluster keeps puts until the test answers them, and answers all other calls at once. Each etcd has two keys and is at revision 2.
 type stuckCluster struct {
 	*testing.T
+	Client // nil: only the methods below are called
 	server *Server
 	users  *access.Users
 	shards *shardmap.Map
 	calls  sync.WaitGroup
+	others func(op string, request []byte) (r reply.Reply, answered bool) // if it is not nil, it is asked first
 
 	mu     sync.Mutex // guards what follows
 	puts   []func()
@@ -58,7 +60,7 @@ func withPort(t *testing.T, test func(*stuckCluster)) {
 		})
 		t.Cleanup(func() { // t.Context has ended all calls by now
 			c.calls.Wait()
-			c.server.Close()
+			c.server.Close(context.Background())
 		})
 		test(c)
 	})
@@ -75,6 +77,12 @@ func (c *stuckCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respo
 	answer := func(args [][]byte, _ error) { // responses are encoded like requests
 		r := reply.Bulk(args[len(args)-1])
 		done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
+	}
+	if c.others != nil {
+		if r, answered := c.others(string(args[2]), args[3]); answered {
+			done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
+			return
+		}
 	}
 	c.mu.Lock()
 	refusal, onPage := c.refuse[string(args[2])], c.onPage

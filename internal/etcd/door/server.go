@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"iter"
 	"log/slog"
 	"net"
 	"net/http"
@@ -14,11 +15,14 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -29,6 +33,7 @@ import (
 type Client interface {
 	virtual.Cluster
 	Map() *shardmap.Map
+	Scan(ctx context.Context, options ...client.ScanOption) iter.Seq2[client.Item, error]
 	WatchNamesWithPrefix(ctx context.Context, prefix string) (*client.Watcher, error)
 }
 
@@ -40,6 +45,10 @@ type Options struct {
 	Users     *access.Users
 	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
+	// Nodes returns the addresses of the etcd ports of all nodes that are up. It must not block.
+	Nodes func() []string
+	// Ready reports whether the node serves, and is not about to stop.
+	Ready func() bool
 	// Observe is told each call that has ended, with the full name of its method. For a stream, took is negative.
 	Observe func(method string, took time.Duration, err error)
 	Logger  *slog.Logger
@@ -47,18 +56,22 @@ type Options struct {
 
 // Server serves the etcd port.
 type Server struct {
-	options Options
-	ctx     context.Context // ends with Close
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	grpc    *grpc.Server
-	http    *http.Server
+	options  Options
+	ctx      context.Context // ends with Close
+	stop     context.CancelFunc
+	stopping chan struct{} // is closed when Close begins
+	running  sync.WaitGroup
+	grpc     *grpc.Server
+	http     *http.Server
 
 	tenants    tenants
 	turns      *virtual.Turns
 	leaseTurns *virtual.Turns // for keep-alives: a lease must not end because other calls wait
 	feeds      feeds
+	census     census
+	room       *room
 	watchers   atomic.Int64
+	calls      atomic.Int64  // in progress, without streams
 	snapshots  chan struct{} // has an element for each snapshot that is being sent
 }
 
@@ -76,7 +89,9 @@ const (
 
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
-	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax)}
+	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
+		room: newRoom()}
+	s.census.turn = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
 	s.turns, s.leaseTurns = virtual.NewTurns(turns, s.groupOf), virtual.NewTurns(turns, s.groupOf)
@@ -95,6 +110,7 @@ func Serve(o Options) *Server {
 		pb.RegisterClusterServer(to, &clusterService{s: s})
 		pb.RegisterMaintenanceServer(to, &maintenanceService{s: s})
 		pb.RegisterAuthServer(to, &authService{s: s})
+		registerLocks(to, s)
 	}
 	healthv1.RegisterHealthServer(s.grpc, health.NewServer())
 	s.http = &http.Server{
@@ -111,16 +127,47 @@ func Serve(o Options) *Server {
 	return s
 }
 
-// Close ends all calls and connections. etcd's clients go on at another node.
-func (s *Server) Close() error {
+// errStopping ends streams when the node stops. Clients go on at another one.
+var errStopping = status.Error(codes.Unavailable, "the node is stopping")
+
+// Close sends clients to other nodes, and answers the calls in progress until ctx ends. Then it ends all connections.
+// It may be called once.
+func (s *Server) Close(ctx context.Context) error {
+	err := s.options.Listener.Close()
+	s.drain(ctx)
 	s.feeds.mu.Lock() // no feed starts after this
 	s.stop()
 	s.feeds.mu.Unlock()
-	err := s.options.Listener.Close()
 	s.grpc.Stop()
 	err = errors.Join(err, s.http.Close())
 	s.running.Wait()
 	return err
+}
+
+// Limits of drain.
+const (
+	drainMax   = 3 * time.Second
+	drainQuiet = 250 * time.Millisecond // for calls and responses that are on their way
+)
+
+// drain waits until the clients have left. One that does not read its streams never leaves, so drain also ends when
+// there are no calls any more.
+func (s *Server) drain(ctx context.Context) {
+	close(s.stopping)
+	ctx, cancel := context.WithTimeout(ctx, drainMax)
+	defer cancel()
+	s.running.Go(func() {
+		var servers sync.WaitGroup
+		servers.Go(s.grpc.GracefulStop)
+		servers.Go(func() { _ = s.http.Shutdown(ctx) }) // Close ends what is left
+		servers.Wait()
+		cancel()
+	})
+	for quiet := 0; quiet < 2 && tick.Sleep(ctx, drainQuiet) == nil; quiet++ {
+		if s.calls.Load() > 0 {
+			quiet = -1
+		}
+	}
 }
 
 // Stats are the gauges of a server.
@@ -133,6 +180,8 @@ type Stats struct {
 func (s *Server) Stats() Stats { return Stats{s.tenants.count(), int(s.watchers.Load())} }
 
 func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	s.calls.Add(1)
+	defer s.calls.Add(-1)
 	began := time.Now()
 	a, err := handle(ctx, q)
 	s.options.Observe(info.FullMethod, time.Since(began), err)

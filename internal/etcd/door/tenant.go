@@ -8,8 +8,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/time/rate"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
@@ -58,24 +56,38 @@ func (all *tenants) note(name string, info *store.Info) *tenant {
 	return t
 }
 
+// purpose is what a call is about to do.
+type purpose struct {
+	turns *virtual.Turns
+	use   catalog.Use
+	need  need
+}
+
 // admitted is a call that may go on.
 type admitted struct {
 	caller
 	virtual.Etcd
+	need need
 }
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the limit of calls.
 func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) {
-	return s.admitTo(ctx, s.turns, use)
+	p := purpose{turns: s.turns, use: use}
+	if use&catalog.Write != 0 {
+		p.need = needsEtcd
+	}
+	return s.admitAs(ctx, p)
 }
 
-func (s *Server) admitTo(ctx context.Context, turns *virtual.Turns, use catalog.Use) (*admitted, error) {
+func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 	c, err := callerOf(ctx)
 	if err != nil {
 		return nil, err
 	}
-	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: turns}}
-	if err := s.permit(s.options.Users.Table(), &a.caller, use); err != nil {
+	users := s.options.Users.Table()
+	c.chooseEtcd(users)
+	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: p.turns}, p.need}
+	if err := s.permit(users, &a.caller, p.use); err != nil {
 		return nil, err
 	}
 	return a, s.count(ctx, a)
@@ -103,6 +115,9 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 	now := time.Now()
 	if t == nil || t.isDue(now) {
 		switch info, err := s.describe(ctx, a); {
+		case err == nil && a.Cluster == virtual.Empty{}:
+			s.tenants.byName.Delete(a.Name)
+			return nil
 		case err == nil:
 			t = s.tenants.note(a.Name, info)
 		case t == nil || store.IsMissing(err) || ctx.Err() != nil: // otherwise the old settings will do
@@ -121,26 +136,9 @@ func (t *tenant) isDue(now time.Time) bool {
 	return now.UnixMilli()-asked > settingsLast.Milliseconds() && t.asked.CompareAndSwap(asked, now.UnixMilli())
 }
 
-// describe returns what a virtual etcd is now. It makes the default one, if the caller may write to it.
-func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error) {
-	info, err := a.Describe(ctx)
-	if !store.IsMissing(err) || a.Name != store.Default || s.permit(s.options.Users.Table(), &a.caller, useOf(false)) != nil {
-		return info, err
-	}
-	info, err = virtual.Call(ctx, a.Etcd, store.Create, new(store.Creation))
-	if status.Code(err) == codes.AlreadyExists {
-		return a.Describe(ctx)
-	}
-	return info, err
-}
-
 // call runs an operation for a client.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	return callIn(ctx, s, s.turns, op, q)
-}
-
-func callIn[Q, A any](ctx context.Context, s *Server, turns *virtual.Turns, op store.Op[Q, A], q *Q) (*A, error) {
-	a, err := s.admitTo(ctx, turns, useOf(op.Reads()))
+	a, err := s.admit(ctx, useOf(op.Reads()))
 	if err != nil {
 		return nil, err
 	}

@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"io"
-	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
@@ -44,8 +42,9 @@ type watchStream struct {
 
 	watchers    map[int64]*watcher
 	nextID      int64
-	progressAt  int64 // the client has asked for progress when this was the revision; 0: it has not
-	wantsLeader bool  // the stream ends if the group has none
+	lookup      *lookup // for the watchers that are behind; nil: none is under way
+	progressAt  int64   // the client has asked for progress when this was the revision; 0: it has not
+	wantsLeader bool    // the stream ends if the group has none
 	beat        *time.Ticker
 }
 
@@ -55,6 +54,8 @@ type watcher struct {
 	next  int64 // the first revision that it has not been sent
 	begun int64 // the revision when it was created
 	told  bool  // it has been sent events since the last beat
+
+	stoppedAt int64 // the last revision that was too large to be read with other watchers
 }
 
 func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
@@ -72,7 +73,7 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 }
 
 func (w *watchStream) serve() error {
-	d, err := w.s.admitAndDescribe(w.ctx)
+	d, err := w.s.admitAndDescribeAs(w.ctx, purpose{turns: w.s.turns, use: catalog.Read, need: needsEtcd})
 	if err != nil {
 		return err
 	}
@@ -107,6 +108,8 @@ func (w *watchStream) serve() error {
 		case <-w.wake:
 		case <-users.Replaced():
 		case err = <-failed:
+		case <-w.s.stopping:
+			err = errStopping
 		case <-w.ctx.Done():
 			err = status.FromContextError(w.ctx.Err()).Err()
 		}
@@ -152,7 +155,7 @@ func (w *watchStream) send(revision int64, r *pb.WatchResponse) error {
 
 func (w *watchStream) handle(q *pb.WatchRequest) error {
 	if cancel := q.GetCancelRequest(); cancel != nil {
-		return w.cancel(cancel.WatchId, 0)
+		return w.cancel(cancel.WatchId, 0, "")
 	}
 	if q.GetRequestUnion() == nil {
 		return nil
@@ -229,127 +232,15 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 }
 
 // cancel ends a watcher. compacted is the first revision that could be watched, if that is the reason.
-func (w *watchStream) cancel(id, compacted int64) error {
+func (w *watchStream) cancel(id, compacted int64, why string) error {
 	if w.watchers[id] == nil {
 		return nil
 	}
 	w.count(w.watchers[id].WatchCreateRequest, -1)
 	delete(w.watchers, id)
-	return w.send(max(w.feed.now().revision, compacted), &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted})
-}
-
-// round sends each watcher what it lacks, or the next piece of that.
-func (w *watchStream) round() error {
-	now := w.feed.now()
-	switch {
-	case errors.Is(now.err, virtual.ErrReplaced):
-		return now.err
-	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
-		return rpctypes.ErrGRPCNoLeader
+	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted, CancelReason: why}
+	if compacted != 0 { // as in etcd, the header has no revision from which a client could resume
+		return w.send(0, r)
 	}
-	level := true
-	for _, x := range w.watchers {
-		if err := w.advance(x, &now); err != nil {
-			return err
-		}
-		if x.next <= now.revision {
-			w.wake.raise()
-		}
-		level = level && x.next == now.revision+1
-	}
-	if !level || w.progressAt == 0 || w.progressAt > now.revision {
-		return nil
-	}
-	w.progressAt = 0
-	return w.send(now.revision, &pb.WatchResponse{WatchId: allWatchers})
-}
-
-// advance sends a watcher what the feed has. Changes from before its time come from the history, so that a compaction counts.
-func (w *watchStream) advance(x *watcher, now *feedState) error {
-	if x.next > now.revision {
-		return nil
-	}
-	if x.next <= x.begun || len(now.pieces) == 0 || x.next < now.pieces[0].from {
-		return w.catchUp(x, now.revision)
-	}
-	first := len(now.pieces) - 1
-	for now.pieces[first].from > x.next {
-		first--
-	}
-	for i := first; i < len(now.pieces); i++ {
-		if err := w.tell(x, now.pieces[i].events, now.pieces[i].through, now.revision); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (w *watchStream) catchUp(x *watcher, through int64) error {
-	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: through, Previous: x.PrevKv, Live: x.next > x.begun}
-	a, err := w.call.Retrying().Events(w.ctx, q)
-	if err == nil { // the read may have waited long
-		err = w.s.mayRead(w.call)
-	}
-	switch {
-	case err != nil:
-		return err
-	case a.ID != w.feed.id:
-		return virtual.ErrReplaced
-	case a.Compacted != 0:
-		return w.cancel(x.WatchId, a.Compacted)
-	default:
-		return w.tell(x, a.List, a.Next-1, through)
-	}
-}
-
-// fragmentBytes is the size of the parts of a revision, for watchers that accept parts.
-const fragmentBytes = 1 << 20
-
-// tell sends a watcher those events that are for it. They are all that there are up to a revision.
-func (w *watchStream) tell(x *watcher, events []*mvccpb.Event, through, current int64) error {
-	var list []*mvccpb.Event
-	size := 0
-	for _, e := range events {
-		if !x.wants(e) {
-			continue
-		}
-		if e.PrevKv != nil && !x.PrevKv {
-			e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
-		}
-		if size += sizeOf(e); x.Fragment && size > fragmentBytes && len(list) > 0 {
-			if err := w.send(current, &pb.WatchResponse{WatchId: x.WatchId, Events: list, Fragment: true}); err != nil {
-				return err
-			}
-			list, size = nil, sizeOf(e)
-		}
-		list = append(list, e)
-	}
-	x.next = through + 1
-	if len(list) == 0 {
-		return nil
-	}
-	x.told = true
-	return w.send(current, &pb.WatchResponse{WatchId: x.WatchId, Events: list})
-}
-
-func (x *watcher) wants(e *mvccpb.Event) bool {
-	unwanted := pb.WatchCreateRequest_NOPUT
-	if e.Type == mvccpb.Event_DELETE {
-		unwanted = pb.WatchCreateRequest_NODELETE
-	}
-	return e.Kv.GetModRevision() >= x.next && store.InRange(x.Key, x.RangeEnd, e.Kv.GetKey()) && !slices.Contains(x.Filters, unwanted)
-}
-
-// tellIdle tells progress to the watchers that have asked for that, and have had no events for a while.
-func (w *watchStream) tellIdle() error {
-	now := w.feed.now()
-	for id, x := range w.watchers {
-		if x.ProgressNotify && !x.told && x.next == now.revision+1 && now.err == nil {
-			if err := w.send(now.revision, &pb.WatchResponse{WatchId: id}); err != nil {
-				return err
-			}
-		}
-		x.told = false
-	}
-	return nil
+	return w.send(w.feed.now().revision, r)
 }

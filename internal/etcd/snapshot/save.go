@@ -40,7 +40,7 @@ func revisionKey(revision, number int64) []byte {
 }
 
 // Save writes the keys and leases of a virtual etcd as of one revision. Earlier ones count as compacted. It builds the file in a
-// temporary one in dir.
+// temporary one in dir. If the writer has a method Expect, that is told the size first.
 func Save(ctx context.Context, e virtual.Etcd, dir string, to io.Writer) (err error) {
 	file, err := os.CreateTemp(dir, "etcd-snapshot-")
 	if err != nil {
@@ -56,7 +56,14 @@ func Save(ctx context.Context, e virtual.Etcd, dir string, to io.Writer) (err er
 		return err
 	}
 	sum := sha256.New()
-	if err := db.View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(io.MultiWriter(to, sum)); return err }); err != nil {
+	err = db.View(func(tx *bbolt.Tx) error {
+		if w, asks := to.(interface{ Expect(bytes int64) }); asks {
+			w.Expect(tx.Size() + sha256.Size)
+		}
+		_, err := tx.WriteTo(io.MultiWriter(to, sum))
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	_, err = to.Write(sum.Sum(nil))

@@ -156,7 +156,7 @@ func (e *etcd) keyValue(c *change, withValue bool) *mvccpb.KeyValue {
 	if withValue {
 		kv.Value = e.valueOf(c)
 	}
-	e.spend(len(kv.Key) + len(kv.Value))
+	e.tell(len(kv.Key) + len(kv.Value))
 	return kv
 }
 

@@ -16,6 +16,7 @@ const (
 
 func (e *etcd) runCompact(q *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	switch {
+	case q.Revision == 0 && e.compacted == 0: // etcd accepts that
 	case q.Revision <= e.compacted:
 		return nil, rpctypes.ErrGRPCCompacted
 	case q.Revision > e.revision:
@@ -33,16 +34,16 @@ func (e *etcd) planSweep() {
 	}
 }
 
-// sweepHistory removes a part of what no revision needs any more: for each change before sweepTo the one before it, and deletions.
+// sweepHistory removes a part of what no revision needs any more: for each change up to sweepTo the one before it, and
+// deletions. Those of sweepTo itself stay in the history until the next sweep, because a watcher may begin there.
 func (e *etcd) sweepHistory() {
 	if e.sweepAt == 0 || e.sweepAt > e.now {
 		return
 	}
 	var found []change
-	size, end := 0, place{revision: e.sweepTo}
-	from := e.swept
-	e.swept, e.sweepAt = end, 0
-	e.history.Each(from.key(), end.key(), func(at, b []byte) bool {
+	size, from := 0, e.swept
+	e.swept, e.sweepAt = place{revision: e.sweepTo}, 0
+	e.history.Each(from.key(), place{revision: e.sweepTo + 1}.key(), func(at, b []byte) bool {
 		if len(found) == sweptChangesMax || size > sweptBytesMax {
 			e.swept, e.sweepAt = placeOf(at), e.now+1
 			return false
@@ -60,7 +61,9 @@ func (e *etcd) sweepHistory() {
 		if c.exists() {
 			continue
 		}
-		e.history.Delete(c.at.key())
+		if c.at.revision < e.sweepTo {
+			e.history.Delete(c.at.key())
+		}
 		gone := indexed(goneKeys, c.key)
 		if at, _ := e.index.Get(gone); placeOf(at) == c.at {
 			e.index.Delete(gone)

@@ -23,13 +23,14 @@ type etcd struct {
 	leadsSince int64 // see commands.Env
 	random     *rand.Rand
 	changes    uint32 // that the operation has made; they have the next revision
+	room       int    // bytes of keys and values that its response may still take
 }
 
 // head is what a virtual etcd stores beside its maps.
 type head struct {
 	revision  int64
 	compacted int64 // earlier revisions cannot be read
-	swept     place // the changes from here on are all there, with those before them
+	swept     place // the changes from here on are all there; those of later revisions with the ones before them
 	sweepTo   int64 // the revision at which the sweep ends that is under way
 	sweepAt   int64 // when it goes on, in unix ms; 0: there is none
 	leaseEnds int64 // when the first lease ends; 0: there is none

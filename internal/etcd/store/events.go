@@ -11,10 +11,12 @@ import (
 // EventsQuery asks for the changes of a range of keys.
 type EventsQuery struct {
 	Key, End []byte
-	From     int64  // the first revision
-	Skip     uint32 // changes of it that the caller has
-	Through  int64  // the last revision
-	Previous bool   // events have the key as it was before
+	// Only leaves out the keys of the range that are in none of these, unless it is empty. See Cover. 0.3.0 ignores it.
+	Only     []Bounds `json:",omitempty"`
+	From     int64    // the first revision
+	Skip     uint32   // changes of it that the caller has
+	Through  int64    // the last revision
+	Previous bool     // events have the key as it was before
 	// Live says that the watcher was there when the changes were made. It gets them after a compaction too, until they are swept.
 	Live bool
 }
@@ -47,7 +49,7 @@ func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 			a.Next, a.Skip = c.at.revision, c.at.number
 			return false
 		}
-		if size += 32 + len(b); s.has(c.key) {
+		if size += 32 + len(b); s.has(c.key) && (len(q.Only) == 0 || among(q.Only, c.key)) {
 			event := e.eventOf(&c, q.Previous && (q.Live || c.at.revision > e.compacted))
 			a.List, size = append(a.List, event), size+len(event.PrevKv.GetValue())
 		}

@@ -67,6 +67,12 @@ func (e *etcd) firstLease() (first lease) {
 
 // setEnd stores a lease with another end. 0 removes it.
 func (e *etcd) setEnd(l lease, ends int64) {
+	e.moveEnd(l, ends)
+	e.leaseEnds = e.firstLease().ends
+}
+
+// moveEnd is setEnd without the head.
+func (e *etcd) moveEnd(l lease, ends int64) {
 	e.index.Delete(numbered(leaseEnds, l.ends, l.id))
 	if ends == 0 {
 		e.index.Delete(numbered(leases, l.id))
@@ -74,7 +80,6 @@ func (e *etcd) setEnd(l lease, ends int64) {
 		e.index.Put(numbered(leases, l.id), binary.AppendVarint(binary.AppendVarint(nil, l.ttl), ends))
 		e.index.Put(numbered(leaseEnds, ends, l.id), nil)
 	}
-	e.leaseEnds = e.firstLease().ends
 }
 
 func (e *etcd) renew(l lease) { e.setEnd(l, e.now+1000*l.ttl) }
@@ -87,7 +92,7 @@ func (e *etcd) keysOf(id int64, most int) (keys [][]byte) {
 			return false
 		}
 		keys = append(keys, key[len(from):])
-		return len(keys) < most
+		return len(keys) < most && e.spend(0)
 	})
 	return keys
 }
@@ -146,15 +151,40 @@ func (e *etcd) runRevoke(q *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, err
 	return &pb.LeaseRevokeResponse{Header: e.header()}, nil
 }
 
+// Renewals asks for keep-alives of several leases.
+type Renewals struct{ IDs []int64 }
+
+// RenewalsMax limits the leases in Renewals.
+const RenewalsMax = 4096
+
+// Renewed answers Renewals.
+type Renewed struct {
+	ID       uint64 // of the virtual etcd
+	Revision int64
+	TTLs     []int64 // in the order of the request; 0: the lease has ended
+}
+
+func (e *etcd) runKeepAlives(q *Renewals) (*Renewed, error) {
+	if len(q.IDs) > RenewalsMax {
+		return nil, rpctypes.ErrGRPCRequestTooLarge
+	}
+	a := &Renewed{ID: e.tables.ID(), Revision: e.revision, TTLs: make([]int64, len(q.IDs))}
+	for i, id := range q.IDs {
+		if l := e.lease(id); l.ttl != 0 && l.ends != ending {
+			a.TTLs[i] = l.ttl
+			e.moveEnd(l, e.now+1000*l.ttl)
+		}
+	}
+	e.leaseEnds = e.firstLease().ends
+	return a, nil
+}
+
 func (e *etcd) runKeepAlive(q *pb.LeaseKeepAliveRequest) (*pb.LeaseKeepAliveResponse, error) {
-	l := e.lease(q.ID)
-	if l.ends == ending {
-		l.ttl = 0
+	a, err := e.runKeepAlives(&Renewals{IDs: []int64{q.ID}})
+	if err != nil {
+		return nil, err
 	}
-	if l.ttl != 0 {
-		e.renew(l)
-	}
-	return &pb.LeaseKeepAliveResponse{Header: e.header(), ID: q.ID, TTL: l.ttl}, nil
+	return &pb.LeaseKeepAliveResponse{Header: e.header(), ID: q.ID, TTL: a.TTLs[0]}, nil
 }
 
 func (e *etcd) runTimeToLive(q *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
@@ -173,7 +203,7 @@ func (e *etcd) runLeases(*pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error
 	a := &pb.LeaseLeasesResponse{Header: e.header()}
 	e.index.Each([]byte{leaseEnds}, []byte{leaseEnds + 1}, func(key, _ []byte) bool {
 		a.Leases = append(a.Leases, &pb.LeaseStatus{ID: numberAt(key, 1)})
-		return true
+		return e.spend(0)
 	})
 	return a, nil
 }

@@ -7,12 +7,14 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
 // KeyPrefix is how the keys of all virtual etcds begin.
-const KeyPrefix = "etcd:{"
+const KeyPrefix = keyname.Etcds
 
-// Default is the virtual etcd of clients that connect to an IP address or to localhost.
+// Default is the virtual etcd of clients that name none, unless their user has only one.
 const Default = "default"
 
 // Key is the key that has a virtual etcd. Its name is the tag, and so chooses the shard.
@@ -44,7 +46,11 @@ func ErrMissing(name string) error {
 	return status.Errorf(codes.NotFound, missing+"%s: make it with flotilla etcd create %[1]s", name)
 }
 
-// IsMissing reports whether an error comes from ErrMissing.
+// ErrUnnamed says that a client has named no virtual etcd, and that Default is not made because there are others.
+var ErrUnnamed = status.Error(codes.NotFound, missing+Default+": begin the host name with the name of one, "+
+	"or log in as a user who may use only one")
+
+// IsMissing reports whether an error comes from ErrMissing, or is ErrUnnamed.
 func IsMissing(err error) bool {
 	return status.Code(err) == codes.NotFound && strings.HasPrefix(status.Convert(err).Message(), missing)
 }

@@ -7,11 +7,13 @@ import (
 	"strconv"
 	"strings"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -22,15 +24,16 @@ import (
 var (
 	Range      = define("range", reads, (*etcd).runRange)
 	Put        = define("put", quick, (*etcd).runPut)
-	Delete     = define("delete", 0, (*etcd).runDelete)
+	Delete     = define("delete", tidies, (*etcd).runDelete)
 	Txn        = define("txn", quick, (*etcd).runTxn)
 	ReadTxn    = define("readtxn", reads, (*etcd).runTxn) // see TxnOp
-	Compact    = define("compact", quick, (*etcd).runCompact)
+	Compact    = define("compact", quick|tidies, (*etcd).runCompact)
 	ReadEvents = define("events", reads, (*etcd).runEvents)
 
 	Grant      = define("grant", quick, (*etcd).runGrant)
-	Revoke     = define("revoke", 0, (*etcd).runRevoke)
-	KeepAlive  = define("keepalive", quick, (*etcd).runKeepAlive)
+	Revoke     = define("revoke", tidies, (*etcd).runRevoke)
+	KeepAlive  = define("keepalive", quick|tidies, (*etcd).runKeepAlive)
+	KeepAlives = define("keepalives", tidies|anySize, (*etcd).runKeepAlives) // since 0.4.0
 	TimeToLive = define("timetolive", reads, (*etcd).runTimeToLive)
 	Leases     = define("leases", reads, (*etcd).runLeases)
 
@@ -60,6 +63,8 @@ const (
 	quick                     // it usually takes microseconds
 	manages                   // it also works during an import, and its request may have any size
 	creates                   // the etcd must not exist
+	tidies                    // it adds no data, or leads to less, so it also runs if disks are nearly full
+	anySize                   // its request is not a client's, and may exceed MaxRequestBytes
 )
 
 type operation struct {
@@ -139,11 +144,27 @@ func IsQuick(args [][]byte) bool {
 	return IsCommand(args) && operations[string(args[2])].flags&quick != 0
 }
 
+// Tidies reports whether they are those of one that must also run if disks are nearly full: it keeps leases, or makes
+// room.
+func Tidies(args [][]byte) bool {
+	if !IsCommand(args) {
+		return false
+	}
+	if string(args[2]) == Txn.name { // Kubernetes deletes, and locks are released, with transactions
+		q := new(pb.TxnRequest)
+		return proto.Unmarshal(args[3], q) == nil && !txnPuts(q)
+	}
+	return operations[string(args[2])].flags&tidies != 0
+}
+
 var errLevel = status.Error(codes.FailedPrecondition, "virtual etcds need feature level 3: upgrade all nodes, and then run flotilla upgrade finish")
 
 // Run runs a command that Op.Args has made. If the reply is an error, nothing has changed.
 func Run(env *commands.Env, args [][]byte) reply.Reply {
-	response, err := run(env, args[1], operations[string(args[2])], args[3])
+	return replyOf(run(env, args[1], operations[string(args[2])], args[3]))
+}
+
+func replyOf(response []byte, err error) reply.Reply {
 	if err != nil {
 		s := status.Convert(err)
 		return reply.Error(fmt.Sprintf("%d %s", s.Code(), s.Message()))
@@ -160,7 +181,9 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 		return nil, status.Error(codes.Unimplemented, "the leader does not know this operation")
 	}
 	e := newEtcd(env, env.Space.Key(key))
-	e.name = name
+	if e.name = name; op.flags&reads != 0 {
+		e.room = limits.RequestResultBytesMax
+	}
 	switch exists := e.key.Exists(); {
 	case !e.key.Is(keyspace.KindEtcd):
 		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v, not a virtual etcd", key, e.key.Kind())
@@ -174,7 +197,7 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	case op.flags&manages != 0:
 	case e.loading != 0:
 		return nil, status.Errorf(codes.FailedPrecondition, "the import of the virtual etcd %s is not complete", name)
-	case op.flags&reads == 0 && int64(len(request)) > e.MaxRequestBytes:
+	case op.flags&(reads|anySize) == 0 && int64(len(request)) > e.MaxRequestBytes:
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
 	before := e.head
@@ -186,7 +209,8 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 }
 
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
-	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random}
+	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random,
+		room: limits.ProgramResultBytesMax}
 }
 
 // Sweep ends leases and removes compacted history. It returns false if the key is no virtual etcd.

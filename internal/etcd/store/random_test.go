@@ -245,7 +245,8 @@ func (x *trial) lease(id int64) {
 }
 
 func (x *trial) compact(revision int64) {
-	err := cmp.Or(failsIf(revision <= x.m.compacted, rpctypes.ErrGRPCCompacted), failsIf(revision > x.m.last(), rpctypes.ErrGRPCFutureRev))
+	err := cmp.Or(failsIf(revision < 0 || revision <= x.m.compacted && x.m.compacted > 0, rpctypes.ErrGRPCCompacted),
+		failsIf(revision > x.m.last(), rpctypes.ErrGRPCFutureRev))
 	expect(x, Compact, &pb.CompactionRequest{Revision: revision}, &pb.CompactionResponse{Header: x.m.header()}, err)
 	if err == nil {
 		x.m.compacted, x.compactedAt[revision] = revision, x.now
@@ -271,7 +272,13 @@ func (x *trial) events() {
 		}
 		got, q.From, q.Skip = slices.Concat(got, a.List), a.Next, a.Skip
 	}
-	x.same(first, &pb.WatchResponse{Events: got}, &pb.WatchResponse{Events: x.m.events(&first)}, nil, nil)
+	want := x.m.events(&first)
+	for i, e := range got[:min(len(got), len(want))] { // the values before a compacted revision may be swept
+		if at, is := x.compactedAt[e.Kv.ModRevision]; is && at+3000 <= x.now && e.PrevKv == nil {
+			want[i] = &mvccpb.Event{Type: want[i].Type, Kv: want[i].Kv}
+		}
+	}
+	x.same(first, &pb.WatchResponse{Events: got}, &pb.WatchResponse{Events: want}, nil, nil)
 }
 
 func (x *trial) describe() {

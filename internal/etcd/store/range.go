@@ -23,6 +23,15 @@ func (e *etcd) spend(bytes int) bool {
 	return !e.space.TooMuch() && !e.space.Short()
 }
 
+// tell is spend for what goes into the response. It stops an operation whose response would be refused, before that is
+// encoded.
+func (e *etcd) tell(bytes int) bool {
+	if e.room -= bytes; e.room < 0 {
+		e.space.Work(1 << 30)
+	}
+	return e.spend(bytes)
+}
+
 // each visits the keys of a range as they were at a revision, until visit returns false.
 func (e *etcd) each(s span, revision int64, visit func(*change) bool) {
 	var c change
@@ -169,7 +178,7 @@ func within(n, low, high int64) bool { return n >= low && (high == 0 || n <= hig
 // sortInto gives a response the first keys in another order than that of their names.
 func (e *etcd) sortInto(a *pb.RangeResponse, found []change, q *pb.RangeRequest) {
 	if q.SortTarget == pb.RangeRequest_VALUE {
-		for i := range found {
+		for i := 0; i < len(found) && e.spend(0); i++ {
 			found[i].value, found[i].large = e.valueOf(&found[i]), false
 		}
 	}

@@ -32,6 +32,15 @@ func txnReads(q *pb.TxnRequest) bool {
 	return !slices.ContainsFunc(q.Success, writes) && !slices.ContainsFunc(q.Failure, writes)
 }
 
+// txnPuts reports whether a branch of a transaction puts a key.
+func txnPuts(q *pb.TxnRequest) bool {
+	puts := func(op *pb.RequestOp) bool {
+		inner := op.GetRequestTxn()
+		return op.GetRequestPut() != nil || inner != nil && txnPuts(inner)
+	}
+	return slices.ContainsFunc(q.Success, puts) || slices.ContainsFunc(q.Failure, puts)
+}
+
 func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if _, err := checkTxn(q, txnOpsMax); err != nil {
 		return nil, err

@@ -56,7 +56,7 @@ func withTurns(t *testing.T, each int, test func(*slowCluster)) {
 
 func (c *slowCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	name, _ := store.NameOf(string(q.Ops[0].GetRun().Args[1]))
-	if q.TimeoutMs != uint32(timeoutMax.Milliseconds()) {
+	if q.TimeoutMs != uint32(TimeoutMax.Milliseconds()) {
 		c.t.Errorf("the request would free its turn after %d ms", q.TimeoutMs)
 	}
 	c.mu.Lock()

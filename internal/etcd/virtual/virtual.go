@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -24,6 +25,15 @@ import (
 // Cluster carries out requests. *client.Client is one.
 type Cluster interface {
 	Submit(*flotillav1.Request, func(*flotillav1.Response, error))
+}
+
+// Empty is a Cluster in which each virtual etcd has just been created. It stores nothing.
+type Empty struct{}
+
+// Submit implements Cluster, for the requests of Call.
+func (Empty) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	r := store.RunOnEmpty(q.Ops[0].GetRun().GetArgs())
+	done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 }
 
 // Etcd names a virtual etcd, which need not exist.
@@ -51,8 +61,9 @@ func (e Etcd) Retrying() Etcd {
 	return e
 }
 
-// timeoutMax limits a call that has its turn, as etcd does. The caller's deadline must not end it earlier, because that would free the turn.
-const timeoutMax = 7 * time.Second
+// TimeoutMax limits a call that has its turn, as etcd does. The caller's deadline must not end it earlier, because that
+// would free the turn.
+const TimeoutMax = 7 * time.Second
 
 // Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
 func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
@@ -81,7 +92,8 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 		return nil, err
 	}
 	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads()}
-	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, TimeoutMs: uint32(timeoutMax.Milliseconds())}
+	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
+		TimeoutMs: uint32(TimeoutMax.Milliseconds())}
 	var response *flotillav1.Response
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
@@ -92,7 +104,7 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	select {
 	case err := <-done:
 		if err != nil {
-			return nil, statusOf(err)
+			return nil, StatusOf(err)
 		}
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
@@ -107,8 +119,8 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	return op.Response(r)
 }
 
-// statusOf words an error of the client as etcd does, where its clients act on the words.
-func statusOf(err error) error {
+// StatusOf words an error of the client as etcd does, where its clients act on the words.
+func StatusOf(err error) error {
 	switch {
 	case errors.Is(err, client.ErrUnknownOutcome), errors.Is(err, client.ErrSessionExpired):
 		return rpctypes.ErrGRPCTimeout
@@ -133,6 +145,38 @@ func statusOf(err error) error {
 // Describe returns what the etcd is now.
 func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
 	return Call(ctx, e, store.Describe, new(store.Nothing))
+}
+
+// KeepAlive renews up to store.RenewalsMax leases, at least one.
+func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
+	if len(ids) == 1 { // the leader runs such calls of many etcds together
+		return e.keepEachAlive(ctx, ids)
+	}
+	switch a, err := Call(ctx, e, store.KeepAlives, &store.Renewals{IDs: ids}); {
+	case status.Code(err) == codes.Unimplemented: // the leader has 0.3.0
+		return e.keepEachAlive(ctx, ids)
+	case err == nil && len(a.TTLs) != len(ids):
+		return nil, status.Error(codes.Internal, "the leader has not answered for each lease")
+	default:
+		return a, err
+	}
+}
+
+// keepEachAlive makes a call for each lease, as many at a time as share a turn.
+func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
+	all := &store.Renewed{TTLs: make([]int64, len(ids))}
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(turnCallsMax)
+	for i, id := range ids {
+		calls.Go(func() error {
+			a, err := Call(ctx, e, store.KeepAlive, &pb.LeaseKeepAliveRequest{ID: id})
+			if all.TTLs[i] = a.GetTTL(); i == 0 {
+				all.ID, all.Revision = a.GetHeader().GetClusterId(), a.GetHeader().GetRevision()
+			}
+			return err
+		})
+	}
+	return all, calls.Wait()
 }
 
 // Pages reads a range piece by piece, all at the revision of the first. Only that one has the right header and count.
@@ -174,24 +218,30 @@ func rest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeRequest {
 // rangeTries limits how often a range of the current revision begins, if compactions overtake it between its pages.
 const rangeTries = 4
 
-// Range reads a range of any size.
-func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeResponse, error) {
+// Range reads a range of any size. fits is told about how large it has become, and may end it with an error.
+func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest, fits func(bytes int) error) (*pb.RangeResponse, error) {
 	for range rangeTries {
-		if all, err := e.joinPages(ctx, q); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		if all, err := e.joinPages(ctx, q, fits); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return all, err
 		}
 	}
 	return nil, status.Error(codes.Unavailable, "compactions follow each other faster than the range can be read")
 }
 
-func (e Etcd) joinPages(ctx context.Context, q *pb.RangeRequest) (all *pb.RangeResponse, err error) {
+func (e Etcd) joinPages(
+	ctx context.Context, q *pb.RangeRequest, fits func(int) error,
+) (all *pb.RangeResponse, err error) {
+	bytes := 0
 	err = e.Pages(ctx, q, func(a *pb.RangeResponse) error {
 		if all == nil {
 			all = a
 		} else {
 			all.Kvs, all.More = append(all.Kvs, a.Kvs...), a.More
 		}
-		return nil
+		for _, kv := range a.Kvs {
+			bytes += keyValueBytes + len(kv.GetKey()) + len(kv.GetValue())
+		}
+		return fits(bytes)
 	})
 	if err != nil {
 		return nil, err
@@ -204,9 +254,21 @@ func All(revision int64) *pb.RangeRequest {
 	return &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: revision}
 }
 
-// Events reads the next piece of the history. It ends with a whole revision, however large that is.
+// keyValueBytes is what a key takes in memory besides its name and value.
+const keyValueBytes = 96
+
+// SizeOf is about the size of an event.
+func SizeOf(e *mvccpb.Event) int {
+	return keyValueBytes + 2*len(e.Kv.GetKey()) + len(e.Kv.GetValue()) + len(e.PrevKv.GetValue())
+}
+
+// wholeBytesMax is the size after which Events does not complete a revision. One deletion can have gigabytes of events.
+const wholeBytesMax = 4 << 20
+
+// Events reads the next piece of the history. It ends with a whole revision, unless that is large: then Skip is not 0.
 func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, error) {
 	var list []*mvccpb.Event
+	bytes := 0
 	if q.Through == 0 {
 		q.Through = math.MaxInt64
 	}
@@ -216,7 +278,10 @@ func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, e
 			return a, err
 		}
 		list = append(list, a.List...)
-		if a.Skip == 0 {
+		for _, event := range a.List {
+			bytes += SizeOf(event)
+		}
+		if a.Skip == 0 || bytes > wholeBytesMax {
 			a.List = list
 			return a, nil
 		}

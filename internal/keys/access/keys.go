@@ -111,3 +111,25 @@ func (u *User) NextReadable(db int, from []byte) (next []byte, any bool) {
 	}
 	return next, any
 }
+
+// OnlyKey returns the one key of database 0 with a prefix that the user may read with a command. It returns "" if the
+// rules name none or several, or have a pattern that may match such keys.
+func (u *User) OnlyKey(as *catalog.Entry, prefix string) (only string) {
+	for i := range u.Selectors {
+		s := &u.Selectors[i]
+		if !s.commands.allowed.has(as) || !s.has(0) {
+			continue
+		}
+		for _, p := range s.keys {
+			literal, among := len(p.prefix) == len(p.text), bytes.HasPrefix(p.prefix, []byte(prefix))
+			switch {
+			case p.use&catalog.Read == 0, !among && (literal || !bytes.HasPrefix([]byte(prefix), p.prefix)):
+			case !literal, only != "" && only != string(p.text):
+				return ""
+			default:
+				only = string(p.text)
+			}
+		}
+	}
+	return only
+}

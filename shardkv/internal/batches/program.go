@@ -117,6 +117,12 @@ func (p *Program) IsQuick() bool {
 	return !slices.ContainsFunc(p.Commands, func(c Command) bool { return c.isScript() && (c.Script == nil || !c.Script.IsQuick()) })
 }
 
+// AllTidy reports whether programs only remove data or keep leases. They rewrite pages, but must run on full disks too.
+func AllTidy(programs []*Program) bool {
+	adds := func(c Command) bool { return !etcd.Tidies(c.Args) && string(c.Args[0]) != catalog.Sweep }
+	return !slices.ContainsFunc(programs, func(p *Program) bool { return slices.ContainsFunc(p.Commands, adds) })
+}
+
 // Refused reports whether the program was refused, so that nothing of it may stay.
 func (p *Program) Refused() bool { return p.Answer.Refused != machine.CodeOK }
 

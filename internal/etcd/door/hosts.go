@@ -1,0 +1,92 @@
+package door
+
+import (
+	"cmp"
+	"hash/crc32"
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+)
+
+// endpointsOf returns the addresses in an authority, at least one. Most clients send HOST:PORT. These are the others:
+//
+//	http://HOST:PORT                   etcdctl 3.4
+//	#initially=[HOST:PORT;HOST:PORT]   the Go client 3.5.0
+//	HOST:PORT,HOST:PORT                the C core of gRPC, also with escapes
+func endpointsOf(authority string) []string {
+	if plain, err := url.PathUnescape(authority); err == nil {
+		authority = plain
+	}
+	if list, is := strings.CutPrefix(authority, "#initially=["); is {
+		authority = strings.TrimSuffix(list, "]")
+	}
+	all := strings.SplitN(strings.ReplaceAll(authority, ";", ","), ",", urlsMax+1)
+	all = all[:min(len(all), urlsMax)]
+	for i, endpoint := range all {
+		if _, rest, has := strings.Cut(endpoint, "://"); has {
+			all[i] = strings.Trim(rest, "/")
+		}
+	}
+	return all
+}
+
+// etcdAt returns the virtual etcd that an address names: the first label of its host. It returns "" for an IP address
+// and for localhost.
+func etcdAt(endpoint string) (name string, err error) {
+	host, _, err := net.SplitHostPort(endpoint)
+	if err != nil {
+		host = strings.Trim(endpoint, "[]")
+	}
+	name, _, _ = strings.Cut(strings.ToLower(host), ".")
+	if _, err := netip.ParseAddr(host); err == nil || name == "localhost" || host == "" {
+		return "", nil
+	}
+	return name, store.CheckName(name)
+}
+
+// urlsMax limits the addresses in a list of members. Clients keep a connection to each.
+const urlsMax = 5
+
+// addressesFor returns where a client can reach its virtual etcd, beginning with what it has called. nodes are the
+// addresses of all etcd ports. They are added only if the client has called one of them, with or without the name of
+// its etcd before it. Otherwise it comes through a load balancer or a name for all nodes, and may not reach single
+// ones.
+func addressesFor(called []string, etcd string, nodes []string) []string {
+	nodes = slices.Clone(nodes)
+	first := strings.ToLower(called[0])
+	named, _ := etcdAt(first) // the call was admitted
+	for i, node := range nodes {
+		if port, is := strings.CutPrefix(node, "127.0.0.1:"); is && strings.Contains("."+first, ".localhost:") {
+			node = "localhost:" + port
+		}
+		if nodes[i] = strings.ToLower(node); named != "" {
+			nodes[i] = named + "." + nodes[i]
+		}
+	}
+	if !slices.Contains(nodes, first) {
+		return called
+	}
+	rank := func(node string) uint32 { return crc32.ChecksumIEEE([]byte(node + etcd)) } // etcds get different nodes
+	slices.SortFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
+	all := slices.Clone(called)
+	for _, node := range nodes {
+		known := slices.ContainsFunc(all, func(other string) bool { return strings.EqualFold(other, node) })
+		if len(all) < urlsMax && !known && leadsTo(node, named) {
+			all = append(all, node)
+		}
+	}
+	return all
+}
+
+// leadsTo reports whether a client can call an address, and then names the same virtual etcd, or none again.
+func leadsTo(endpoint, named string) bool {
+	if name, err := etcdAt(endpoint); err != nil || name != named {
+		return false
+	}
+	_, err := netip.ParseAddrPort(strings.TrimPrefix(endpoint, named+"."))
+	return named == "" || err != nil // no name can stand before an IP address
+}

@@ -1,0 +1,54 @@
+package door
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestWhatAnAuthorityNames(t *testing.T) {
+	for authority, want := range map[string]string{
+		"":                       "",
+		"Team-A.etcd.test:2379":  "team-a",
+		"[fe80::1%25eth0]:2379":  "",
+		"http://127.0.0.1:2379":  "",
+		"https://a.n1.test:2379": "a",
+		"#initially=[10.0.0.1:2379;10.0.0.2:2379]":           "",
+		"#initially=[[::1]:2379]":                            "",
+		"#initially=[http://a.n1.test:1;http://a.n2.test:1]": "a",
+		"10.0.0.1:2379,10.0.0.2:2379":                        "",
+		"10.0.0.1:2379%2C10.0.0.2:2379":                      "",
+		"%5B::1%5D:2379%2C%5B::2%5D:2379":                    "",
+	} {
+		if got, err := etcdAt(endpointsOf(authority)[0]); got != want || err != nil {
+			t.Errorf("%q names %q (%v), want %q", authority, got, err, want)
+		}
+	}
+}
+
+func TestWhichAddressesAClientIsTold(t *testing.T) {
+	for _, c := range []struct{ called, nodes, want string }{
+		{"10.0.0.1:1", "10.0.0.1:1 10.0.0.2:2", "10.0.0.1:1 10.0.0.2:2"},
+		{"10.0.0.1:1,10.0.0.2:1", "10.0.0.1:1 10.0.0.2:1 10.0.0.3:1", "10.0.0.1:1 10.0.0.2:1 10.0.0.3:1"},
+		{"localhost:1", "127.0.0.1:1 127.0.0.1:2", "localhost:1 localhost:2"},
+		{"a.localhost:1", "127.0.0.1:1 127.0.0.1:2", "a.localhost:1 a.localhost:2"},
+		{"A.n1.test:1", "n1.test:1 N2.test:1 10.0.0.3:1 [::1]:1", "A.n1.test:1 a.n2.test:1"},
+		{"10.0.0.1:1", "10.0.0.1:1 n2.test:1", "10.0.0.1:1"},          // n2 would name an etcd
+		{"n1.test:1", "n1.test:1 n2.test:1", "n1.test:1"},             // likewise
+		{"a.etcd.test:1", "n1.test:1 n2.test:1", "a.etcd.test:1"},     // a name for all nodes
+		{"10.9.9.9:1", "10.0.0.1:1 10.0.0.2:1", "10.9.9.9:1"},         // a load balancer
+		{"10.0.0.1:31000", "10.0.0.1:1 10.0.0.2:1", "10.0.0.1:31000"}, // a forwarded port
+	} {
+		if got := strings.Join(addressesFor(endpointsOf(c.called), "a", strings.Fields(c.nodes)), " "); got != c.want {
+			t.Errorf("%s with the nodes %s: got %s, want %s", c.called, c.nodes, got, c.want)
+		}
+	}
+	var many []string
+	for i := range 200 {
+		many = append(many, fmt.Sprintf("10.0.0.%d:1", i))
+	}
+	a, b := addressesFor(many[:1], "a", many), addressesFor(many[:1], "b", many)
+	if len(a) != urlsMax || fmt.Sprint(a) == fmt.Sprint(b) {
+		t.Errorf("two etcds in a large cluster get %s and %s", a, b)
+	}
+}

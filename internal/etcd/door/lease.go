@@ -1,0 +1,133 @@
+package door
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+)
+
+type leaseService struct {
+	pb.UnimplementedLeaseServer
+	s *Server
+}
+
+func (v *leaseService) LeaseGrant(ctx context.Context, q *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	return call(ctx, v.s, store.Grant, q)
+}
+
+func (v *leaseService) LeaseRevoke(ctx context.Context, q *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
+	return call(ctx, v.s, store.Revoke, q)
+}
+
+func (v *leaseService) LeaseTimeToLive(
+	ctx context.Context, q *pb.LeaseTimeToLiveRequest,
+) (*pb.LeaseTimeToLiveResponse, error) {
+	return call(ctx, v.s, store.TimeToLive, q)
+}
+
+func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
+	return call(ctx, v.s, store.Leases, q)
+}
+
+// LeaseKeepAlive renews together all leases that the client has named during the writes before. So a stream keeps
+// thousands of leases, however long a write takes, and each costs less the further the stream is behind.
+func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
+	waiting, ended := &keepAlives{added: newSignal(), taken: newSignal()}, make(chan error, 1)
+	go func() { ended <- waiting.receive(stream) }() // it ends with the call
+	for {
+		select {
+		case <-waiting.added:
+			if err := v.renewAll(stream, waiting.take()); err != nil {
+				return err
+			}
+		case err := <-ended:
+			return cmp.Or(v.renewAll(stream, waiting.take()), err)
+		case <-v.s.stopping:
+			return errStopping
+		}
+	}
+}
+
+// keepAlives are the requests of a stream that wait for a write.
+type keepAlives struct {
+	added, taken signal
+
+	mu  sync.Mutex // guards ids
+	ids []int64
+}
+
+// keepAlivesMax limits them. At the limit the stream is not read.
+const keepAlivesMax = 1 << 16
+
+// receive adds requests until the client sends no more.
+func (k *keepAlives) receive(stream pb.Lease_LeaseKeepAliveServer) error {
+	for {
+		q, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		for !k.add(q.ID) {
+			select {
+			case <-k.taken:
+			case <-stream.Context().Done():
+				return status.FromContextError(stream.Context().Err()).Err()
+			}
+		}
+	}
+}
+
+func (k *keepAlives) add(id int64) (added bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if len(k.ids) == keepAlivesMax {
+		return false
+	}
+	k.ids = append(k.ids, id)
+	k.added.raise()
+	return true
+}
+
+func (k *keepAlives) take() (ids []int64) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	ids, k.ids = k.ids, nil
+	k.taken.raise()
+	return ids
+}
+
+// renewAll answers requests. It renews each lease once, because etcd's Go client repeats an unanswered request twice a
+// second. It renews them in the order of their IDs, so that each write changes few pages.
+func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests []int64) error {
+	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
+		a, err := v.s.admitAs(stream.Context(), purpose{turns: v.s.leaseTurns, use: useOf(false)})
+		if err != nil {
+			return err
+		}
+		renewed, err := a.KeepAlive(stream.Context(), ids)
+		if err != nil {
+			return v.s.check(a, err)
+		}
+		header := store.Header(renewed.ID, renewed.Revision)
+		for _, id := range requests {
+			i, isRenewed := slices.BinarySearch(ids, id)
+			if !isRenewed {
+				continue
+			}
+			if err := stream.Send(&pb.LeaseKeepAliveResponse{Header: header, ID: id, TTL: renewed.TTLs[i]}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

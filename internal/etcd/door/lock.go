@@ -1,0 +1,311 @@
+package door
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/lockpb"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+)
+
+// A lock or election NAME is a queue of the keys NAME/LEASE, in the order of their creation. The first one holds it,
+// and each other one waits for the deletion of the one before it. Clients that build locks by themselves use the same
+// keys, so both kinds exclude each other. The services call the port as such a client does, with the caller's rights
+// and limits.
+
+// Errors of locks and elections. Clients know them by their words.
+var (
+	errExpired     = status.Error(codes.Unknown, "mutex: session is expired")
+	errNotLeader   = status.Error(codes.Unknown, "election: not leader")
+	errNoneElected = status.Error(codes.Unknown, "election: no leader")
+	errNoMandate   = status.Error(codes.Unknown, `"leader" field must be provided`)
+)
+
+// claimTTL is the time to live in seconds of the lease that a claim gets if it names none.
+const claimTTL = 60
+
+type lockService struct {
+	lockpb.UnimplementedLockServer
+	lockpb.UnimplementedElectionServer
+	s *Server
+}
+
+// registerLocks registers both services under etcd's names.
+func registerLocks(to grpc.ServiceRegistrar, s *Server) {
+	lock, election := lockpb.Lock_ServiceDesc, lockpb.Election_ServiceDesc
+	lock.ServiceName, election.ServiceName = "v3lockpb.Lock", "v3electionpb.Election"
+	to.RegisterService(&lock, &lockService{s: s})
+	to.RegisterService(&election, &lockService{s: s})
+}
+
+// lockPaths are where the gateway serves the services.
+var lockPaths = map[string]string{"v3lockpb.Lock": "lock/", "v3electionpb.Election": "election/"}
+
+func (v *lockService) Lock(ctx context.Context, q *lockpb.Claim) (*lockpb.Locked, error) {
+	m, header, err := v.acquire(ctx, q, errExpired)
+	if err != nil {
+		return nil, err
+	}
+	return &lockpb.Locked{Header: lockHeader(header), Key: m.Key}, nil
+}
+
+func (v *lockService) Unlock(ctx context.Context, q *lockpb.Release) (*lockpb.Done, error) {
+	a, err := call(ctx, v.s, store.Delete, &pb.DeleteRangeRequest{Key: q.Key})
+	if err != nil {
+		return nil, err
+	}
+	return &lockpb.Done{Header: lockHeader(a.Header)}, nil
+}
+
+func (v *lockService) Campaign(ctx context.Context, q *lockpb.Claim) (*lockpb.Elected, error) {
+	m, header, err := v.acquire(ctx, q, errNotLeader)
+	if err != nil {
+		return nil, err
+	}
+	return &lockpb.Elected{Header: lockHeader(header), Leader: m}, nil
+}
+
+func (v *lockService) Proclaim(ctx context.Context, q *lockpb.Proclamation) (*lockpb.Done, error) {
+	if q.Leader == nil {
+		return nil, errNoMandate
+	}
+	a, err := call(ctx, v.s, store.Txn, whileHeld(q.Leader, putOp(q.Leader, q.Value)))
+	switch {
+	case err != nil:
+		return nil, err
+	case !a.Succeeded:
+		return nil, errNotLeader
+	}
+	return &lockpb.Done{Header: lockHeader(a.Header)}, nil
+}
+
+func (v *lockService) Resign(ctx context.Context, q *lockpb.Resignation) (*lockpb.Done, error) {
+	if q.Leader == nil {
+		return nil, errNoMandate
+	}
+	remove := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: q.Leader.Key}}
+	a, err := call(ctx, v.s, store.Txn, whileHeld(q.Leader, &pb.RequestOp{Request: remove}))
+	if err != nil {
+		return nil, err
+	}
+	return &lockpb.Done{Header: lockHeader(a.Header)}, nil
+}
+
+func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holder, error) {
+	a, err := call(ctx, v.s, store.Range, queueOf(q.Name, pb.RangeRequest_ASCEND))
+	switch {
+	case err != nil:
+		return nil, err
+	case len(a.Kvs) == 0:
+		return nil, errNoneElected
+	}
+	return holderOf(a.Header, a.Kvs[0]), nil
+}
+
+// Observe tells the leader, each value that it proclaims, and then its successor.
+func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServer) error {
+	ctx, first := stream.Context(), queueOf(q.Name, pb.RangeRequest_ASCEND)
+	for {
+		a, err := call(ctx, v.s, store.Range, first)
+		if err != nil {
+			return err
+		}
+		watch := &pb.WatchCreateRequest{Key: first.Key, RangeEnd: first.RangeEnd, StartRevision: a.Header.Revision + 1}
+		var leader *mvccpb.KeyValue
+		if len(a.Kvs) > 0 {
+			leader, watch.Key, watch.RangeEnd = a.Kvs[0], a.Kvs[0].Key, nil
+			if err := stream.Send(holderOf(a.Header, leader)); err != nil {
+				return err
+			}
+		}
+		err = v.s.follow(ctx, watch, func(e *mvccpb.Event) error {
+			switch {
+			case leader != nil && !bytes.Equal(e.Kv.Key, leader.Key):
+				return nil
+			case e.Type == mvccpb.Event_DELETE:
+				return io.EOF
+			}
+			leader = e.Kv
+			return stream.Send(holderOf(store.Header(a.Header.ClusterId, leader.ModRevision), leader))
+		})
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// acquire joins a queue, and returns when the claim is the first in it. lost is the error if its key is deleted before.
+func (v *lockService) acquire(
+	ctx context.Context, q *lockpb.Claim, lost error,
+) (*lockpb.Mandate, *pb.ResponseHeader, error) {
+	m, header, err := v.join(ctx, q)
+	if err != nil || header != nil {
+		return m, header, err
+	}
+	header, err = v.await(ctx, m, lost)
+	if err != nil { // the key would block the queue for as long as its lease is kept alive
+		ctx, cancel := v.s.detach(ctx)
+		defer cancel()
+		_, _ = v.Resign(ctx, &lockpb.Resignation{Leader: m}) // if that fails, the key ends with its lease
+	}
+	return m, header, err
+}
+
+// join puts the key of a claim. If it is there, it keeps its place. The header is nil unless the key is the first one.
+func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandate, *pb.ResponseHeader, error) {
+	m := &lockpb.Mandate{Name: q.Name, Lease: q.Lease}
+	if m.Lease == 0 {
+		l, err := call(ctx, v.s, store.Grant, &pb.LeaseGrantRequest{TTL: claimTTL})
+		if err != nil {
+			return nil, nil, err
+		}
+		m.Lease = l.ID
+	}
+	m.Key = fmt.Appendf(nil, "%s/%x", q.Name, m.Lease)
+	own, first := rangeOp(&pb.RangeRequest{Key: m.Key}), rangeOp(queueOf(q.Name, pb.RangeRequest_ASCEND))
+	same := &pb.Compare{Key: m.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
+	ctx, cancel := v.s.detach(ctx) // a caller that leaves must not leave a key behind
+	defer cancel()
+	a, err := call(ctx, v.s, store.Txn, &pb.TxnRequest{
+		Compare: []*pb.Compare{same},
+		Success: []*pb.RequestOp{own, first},
+		Failure: []*pb.RequestOp{putOp(m, q.Value), own, first},
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	var found []*mvccpb.KeyValue
+	for _, r := range a.Responses {
+		found = append(found, r.GetResponseRange().GetKvs()...)
+	}
+	if len(found) != 2 {
+		return nil, nil, status.Error(codes.Internal, "the leader has not answered with the queue")
+	}
+	if m.Rev = found[0].CreateRevision; found[1].CreateRevision != m.Rev {
+		return m, nil, nil
+	}
+	return m, a.Header, nil
+}
+
+// await returns when no key before that of a mandate is left.
+func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, lost error) (*pb.ResponseHeader, error) {
+	before := queueOf(m.Name, pb.RangeRequest_DESCEND)
+	before.MaxCreateRevision, before.KeysOnly = m.Rev-1, true
+	for {
+		a, err := call(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(before)))
+		switch {
+		case err != nil:
+			return nil, err
+		case !a.Succeeded || len(a.Responses) == 0:
+			return nil, lost
+		}
+		ahead := a.Responses[0].GetResponseRange().GetKvs()
+		if len(ahead) == 0 {
+			return a.Header, nil
+		}
+		watch := &pb.WatchCreateRequest{Key: ahead[0].Key, StartRevision: a.Header.Revision + 1,
+			Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}
+		if err := v.s.follow(ctx, watch, func(*mvccpb.Event) error { return io.EOF }); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// queueOf asks for the first or last key of a queue.
+func queueOf(name []byte, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
+	return &pb.RangeRequest{Key: slices.Concat(name, []byte{'/'}), RangeEnd: slices.Concat(name, []byte{'/' + 1}),
+		SortTarget: pb.RangeRequest_CREATE, SortOrder: order, Limit: 1}
+}
+
+// whileHeld runs an operation if the key of a mandate is still the same.
+func whileHeld(m *lockpb.Mandate, op *pb.RequestOp) *pb.TxnRequest {
+	created := &pb.Compare{Key: m.Key, Target: pb.Compare_CREATE,
+		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: m.Rev}}
+	return &pb.TxnRequest{Compare: []*pb.Compare{created}, Success: []*pb.RequestOp{op}}
+}
+
+func putOp(m *lockpb.Mandate, value []byte) *pb.RequestOp {
+	put := &pb.PutRequest{Key: m.Key, Value: value, Lease: m.Lease}
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
+}
+
+func rangeOp(q *pb.RangeRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: q}}
+}
+
+func lockHeader(h *pb.ResponseHeader) *lockpb.Header {
+	return &lockpb.Header{ClusterId: h.GetClusterId(), MemberId: h.GetMemberId(), Revision: h.GetRevision(),
+		RaftTerm: h.GetRaftTerm()}
+}
+
+func holderOf(h *pb.ResponseHeader, kv *mvccpb.KeyValue) *lockpb.Holder {
+	return &lockpb.Holder{Header: lockHeader(h), Kv: &lockpb.KeyValue{
+		Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version,
+		Value: kv.Value, Lease: kv.Lease,
+	}}
+}
+
+// detach returns the context of a call that goes on without its client, until the server closes.
+func (s *Server) detach(call context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(call))
+	stop := context.AfterFunc(s.ctx, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// follow runs a watcher for a call, and visits its events. It returns nil if the caller should read its keys again:
+// visit has returned io.EOF, or the history is compacted.
+func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit func(*mvccpb.Event) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	err := (&watchService{s: s}).Watch(&innerStream{ctx: ctx, request: q, visit: visit})
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// innerStream is the stream of follow. It has only the methods that a watch uses.
+type innerStream struct {
+	grpc.ServerStream
+	ctx     context.Context
+	request *pb.WatchCreateRequest // nil once it is received
+	visit   func(*mvccpb.Event) error
+}
+
+// Context implements pb.Watch_WatchServer.
+func (s *innerStream) Context() context.Context { return s.ctx }
+
+// Recv implements pb.Watch_WatchServer.
+func (s *innerStream) Recv() (*pb.WatchRequest, error) {
+	q := s.request
+	if s.request = nil; q == nil {
+		return nil, io.EOF
+	}
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}, nil
+}
+
+// Send implements pb.Watch_WatchServer.
+func (s *innerStream) Send(r *pb.WatchResponse) error {
+	switch {
+	case r.CompactRevision != 0:
+		return io.EOF
+	case r.Canceled:
+		return status.Error(codes.ResourceExhausted, r.CancelReason)
+	}
+	for _, e := range r.Events {
+		if err := s.visit(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}

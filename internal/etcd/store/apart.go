@@ -1,0 +1,70 @@
+package store
+
+import (
+	"math/rand/v2"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+)
+
+// Two things happen to a virtual etcd apart from any group.
+
+// oneKey is a source that has only the key of a virtual etcd, without its pages.
+type oneKey struct {
+	name   string
+	stored keyspace.Stored
+}
+
+// Load implements keyspace.Source.
+func (k oneKey) Load(name []byte) (keyspace.Stored, bool, error) {
+	if string(name) != k.name {
+		return keyspace.Stored{}, true, nil
+	}
+	return k.stored, true, nil
+}
+
+// env is where an operation runs on the key. It has the same result each time.
+func (k oneKey) env() *commands.Env {
+	env := &commands.Env{Space: keyspace.New(k, 0), Random: rand.New(rand.NewPCG(1, 1)), Level: protocol.Level3}
+	env.Space.DrawIDs(env.Random.Uint64)
+	return env
+}
+
+// RunOnEmpty is Run for a virtual etcd that has just been created. Nothing is stored.
+func RunOnEmpty(args [][]byte) reply.Reply {
+	env := oneKey{}.env()
+	if _, err := run(env, args[1], operations[Create.name], []byte("{}")); err != nil {
+		return replyOf(nil, err)
+	}
+	return Run(env, args)
+}
+
+// RestoreRaises is how far a restore raises the revision. Clients may know later revisions than a backup has.
+const RestoreRaises = 10_000_000_000
+
+// Restored returns the type and value with which a key of a backup is restored. A virtual etcd gets a higher revision,
+// and all earlier ones count as compacted. So no revision is given twice, and watchers that resume learn that they have
+// to read everything again. Other keys stay as they are.
+func Restored(kind byte, value []byte) (byte, []byte) {
+	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
+		return kind, value
+	}
+	source := oneKey{Key(Default), keyspace.Stored{Version: 1, Kind: keyspace.Kind(kind), Body: value}}
+	env := source.env()
+	e := newEtcd(env, env.Space.Key([]byte(source.name)))
+	if e.open(); e.loading != 0 {
+		return kind, value
+	}
+	e.revision += RestoreRaises
+	e.compacted = e.revision
+	e.planSweep()
+	e.save()
+	for _, c := range env.Space.Changes() {
+		if !c.Page {
+			kind, value = byte(c.Kind), c.Body
+		}
+	}
+	return kind, value
+}

@@ -1,0 +1,57 @@
+package store
+
+import (
+	"bytes"
+	"slices"
+	"sort"
+)
+
+// Bounds are the keys from one on and before another. If To is empty, they have no end.
+type Bounds struct{ From, To []byte }
+
+// BoundsOf converts a range as requests give it.
+func BoundsOf(key, end []byte) Bounds {
+	switch string(end) {
+	case "":
+		return Bounds{key, slices.Concat(key, []byte{0})}
+	case "\x00":
+		return Bounds{From: key}
+	}
+	return Bounds{key, end}
+}
+
+func (b Bounds) endsAfter(key []byte) bool { return len(b.To) == 0 || string(key) < string(b.To) }
+
+// onlyBytesMax limits EventsQuery.Only.
+const onlyBytesMax = 1 << 20
+
+// Cover makes the query ask for the keys of several ranges, of which there must be at least one. If they are very many,
+// it also asks for the keys between them. Cover overwrites the slice.
+func (q *EventsQuery) Cover(all []Bounds) {
+	slices.SortFunc(all, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
+	joined := all[:1]
+	for _, b := range all[1:] {
+		switch last := &joined[len(joined)-1]; {
+		case !last.endsAfter(b.From):
+			joined = append(joined, b)
+		case len(last.To) > 0 && b.endsAfter(last.To):
+			last.To = b.To
+		}
+	}
+	size := 0
+	for _, b := range joined {
+		size += 32 + len(b.From) + len(b.To)
+	}
+	if q.Key, q.End, q.Only = joined[0].From, joined[len(joined)-1].To, nil; len(q.End) == 0 {
+		q.End = []byte{0}
+	}
+	if len(joined) > 1 && size <= onlyBytesMax {
+		q.Only = joined
+	}
+}
+
+// among reports whether a key is within one of some bounds, which are in order and do not overlap.
+func among(all []Bounds, key []byte) bool {
+	i := sort.Search(len(all), func(i int) bool { return all[i].endsAfter(key) })
+	return i < len(all) && string(all[i].From) <= string(key)
+}

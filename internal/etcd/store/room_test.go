@@ -1,0 +1,85 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+)
+
+// TestAFullEtcdTakesWritesAgain: no write can follow the deletion, so the compaction is at its revision.
+func TestAFullEtcdTakesWritesAgain(t *testing.T) {
+	for _, size := range []int{0, 2000} {
+		w := newWorld(t, Settings{MaxBytes: 20_000})
+		fill := func() (keys int) {
+			for ; ; keys++ {
+				_, err := do(w, Put, &pb.PutRequest{Key: fmt.Append(nil, "key", w.info().Revision),
+					Value: make([]byte, size)})
+				if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+					return keys
+				}
+			}
+		}
+		keys := fill()
+		revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
+		must(w, Compact, &pb.CompactionRequest{Revision: revision})
+		for w.due() != 0 {
+			w.pass(sweepAfterMs)
+		}
+		a := must(w, ReadEvents, &EventsQuery{End: everything, From: revision, Through: revision})
+		if len(a.List) != keys {
+			t.Errorf("a watcher at the compacted revision gets %d of %d deletions", len(a.List), keys)
+		}
+		if again := fill(); again < keys/3 {
+			t.Errorf("values of %d bytes: there was room for %d, and now for %d", size, keys, again)
+		}
+	}
+}
+
+// TestResponsesStopAtTheirLimit: what would be refused is not built, and so not encoded.
+func TestResponsesStopAtTheirLimit(t *testing.T) {
+	const size = 200 << 10
+	w := newWorld(t, Settings{})
+	w.put("k", make([]byte, size))
+	w.commit()
+	var told int
+	var refused bool
+	count := define("count", reads, func(e *etcd, q *pb.TxnRequest) (*Nothing, error) {
+		a, err := e.runTxn(q)
+		for _, inner := range a.GetResponses() {
+			for _, r := range inner.GetResponseTxn().GetResponses() {
+				told += size * len(r.GetResponseRange().GetKvs())
+			}
+		}
+		refused = e.space.TooMuch()
+		return new(Nothing), err
+	})
+	defer delete(operations, count.name)
+	gets := txnOp(then(slices.Repeat([]*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("k")})}, 30)...))
+	must(w, count, then(slices.Repeat([]*pb.RequestOp{gets}, 30)...))
+	if !refused || told > limits.RequestResultBytesMax+size {
+		t.Errorf("the response has %d bytes, refused: %v", told, refused)
+	}
+}
+
+func TestWhatRunsOnFullDisks(t *testing.T) {
+	put, remove := putOp(new(pb.PutRequest)), deleteOp(new(pb.DeleteRangeRequest))
+	tidies := func(args [][]byte, _ error) bool { return Tidies(args) }
+	for name, c := range map[string]struct{ got, want bool }{
+		"put":        {tidies(Put.Args(testName, new(pb.PutRequest))), false},
+		"grant":      {tidies(Grant.Args(testName, new(pb.LeaseGrantRequest))), false},
+		"nested put": {tidies(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(then(put))}})), false},
+		"deletions":  {tidies(Txn.Args(testName, then(remove, txnOp(then(remove))))), true},
+		"renewals":   {tidies(KeepAlives.Args(testName, new(Renewals))), true},
+		"Redis":      {Tidies([][]byte{[]byte("hset"), nil, []byte("delete"), nil}), false},
+	} {
+		if c.got != c.want {
+			t.Errorf("%s: %v", name, c.got)
+		}
+	}
+}

@@ -1,0 +1,238 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv"
+)
+
+// urls returns the addresses in the list of members, in order.
+func (c *etcdClient) urls() (all []string) {
+	c.t.Helper()
+	for _, m := range succeed(pb.NewClusterClient(c.conn).MemberList(c.ctx, new(pb.MemberListRequest)))(c.t).Members {
+		all = append(all, m.ClientURLs...)
+	}
+	slices.Sort(all)
+	return all
+}
+
+// keepLeases grants leases, and renews them over one stream as etcd's Go client does, until some times to live have
+// passed.
+func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
+	c.t.Helper()
+	stream := succeed(c.LeaseKeepAlive(c.ctx))(c.t)
+	due, every := make(chan int64, leases), time.Duration(ttl)*time.Second/3
+	ctx, cancel := context.WithCancel(c.ctx)
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer cancel()
+	const granters = 250
+	for first := range granters {
+		clients.Go(func() {
+			for id := int64(1 + first); id <= int64(leases); id += granters {
+				spread := id * 0x5851f42d4c957f2d // as random IDs are
+				if _, err := c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: spread, TTL: ttl}); err != nil {
+					c.t.Error(err)
+					return
+				}
+				due <- spread
+			}
+		})
+	}
+	clients.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
+			for len(due) > 0 {
+				stream.Send(&pb.LeaseKeepAliveRequest{ID: <-due}) // Recv tells errors
+			}
+		}
+	})
+	for range 3 * lives * leases {
+		a := succeed(stream.Recv())(c.t)
+		if a.TTL != ttl {
+			c.t.Fatalf("a lease has ended: %v", a)
+		}
+		time.AfterFunc(every, func() { due <- a.ID })
+	}
+	if kept := len(succeed(c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest)))(c.t).Leases); kept != leases {
+		c.t.Errorf("%d of %d leases are left", kept, leases)
+	}
+}
+
+// TestEtcdClientsOfSeveralNodes: each message between nodes takes 10 ms.
+func TestEtcdClientsOfSeveralNodes(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.etcdCluster(3, func(i int, o *Options) {
+			if i > 0 {
+				o.EtcdAdvertise = fmt.Sprintf("n%d.test:2379", i+1)
+			}
+		})
+		c := newEtcd(t, nodes[0], "a", store.Settings{})
+		want := []string{"http://a.n2.test:2379", "http://a.n3.test:2379"} // no name leads to the first node
+		if got := dialEtcd(t, nodes[1], "a.n2.test:2379").urls(); !slices.Equal(got, want) {
+			t.Errorf("the members are at %s, want %s", got, want)
+		}
+		cl.Delay(10 * time.Millisecond)
+		c.keepLeases(250, 2, 2)
+
+		nodes[0].HandOver(c.ctx)
+		c.watch(new(pb.WatchCreateRequest))
+		var writers sync.WaitGroup
+		writers.Go(func() {
+			if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); err != nil {
+				t.Errorf("a write that is in progress when the node stops: %v", err)
+			}
+		})
+		writers.Go(func() {
+			r := succeed(http.NewRequest("POST", "http://"+cl.Etcd(0)+"/v3/kv/put",
+				strings.NewReader(`{"key":"aw=="}`)))(t)
+			r.Host, r.Close = c.host, true
+			if a, err := cl.Browser(nil).Do(r); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusOK {
+				t.Errorf("the same with JSON: %v, %v", a, err)
+			}
+		})
+		time.Sleep(5 * time.Millisecond)
+		for path, want := range map[string]int{"/livez": 200, "/readyz": 503} {
+			if r := c.request("GET", path, nil); r.StatusCode != want {
+				t.Errorf("%s of a node that stops: %s", path, r.Status)
+			}
+		}
+		nodes[0].stop()
+		writers.Wait()
+	})
+}
+
+func TestEtcdForItsClients(t *testing.T) {
+	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
+		"no name": testEtcdWithoutAName, "full disks": testEtcdOnFullDisks, "flush": testEtcdOutlastsAFlush,
+		"locks": testEtcdLocks, "elections": testEtcdElections, "maintenance": testEtcdMaintenance,
+	})
+}
+
+// testEtcdWithoutAName: the clients call an IP address.
+func testEtcdWithoutAName(t *testing.T, n testNode) {
+	anybody := dialEtcd(t, n, n.Addresses().Etcd)
+	probe := func() {
+		t.Helper()
+		for _, path := range []string{"/health", "/livez", "/readyz", "/readyz/linearizable_read"} {
+			if r := anybody.request("GET", path, nil); r.StatusCode != http.StatusOK {
+				t.Errorf("%s: %s %s", path, r.Status, succeed(io.ReadAll(r.Body))(t))
+			}
+		}
+	}
+	probe()
+	state := succeed(anybody.Status(anybody.ctx, new(pb.StatusRequest)))(t)
+	if anybody.value("health") != "" || state.Header.Revision != 1 || len(anybody.urls()) != 1 {
+		t.Errorf("the etcd that is not there yet has the status %v", state)
+	}
+	if keys := succeed(n.client().Count(anybody.ctx))(t); keys != 0 {
+		t.Errorf("probes have left %d keys", keys)
+	}
+
+	as := func(user, rules string) *etcdClient {
+		setEtcdUser(t, n, user, "on >secret +flotilla|etcd "+rules)
+		c := dialEtcd(t, n, n.Addresses().Etcd)
+		c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.TokenFieldNameGRPC,
+			succeed(c.login(user, "secret"))(t))
+		return c
+	}
+	a, b := newEtcd(t, n, "a", store.Settings{}), newEtcd(t, n, "b", store.Settings{})
+	ofA, ofB := as("a", "~etcd:{a} ~cache:*"), as("b", "%R~etcd:{b} %W~etcd:{b} (~* +get)")
+	ofA.put("leader", "a")
+	ofB.put("leader", "b")
+	if a.value("leader") != "a" || b.value("leader") != "b" {
+		t.Error("users with one etcd have written to another")
+	}
+	for name, c := range map[string]*etcdClient{"two": as("two", "~etcd:{a} ~etcd:{b}"),
+		"pattern": as("pattern", "~etcd:{a} ~etcd:{a*}")} {
+		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+			t.Errorf("the user %s: %v", name, err)
+		}
+	}
+	if _, err := anybody.Put(anybody.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, store.ErrUnnamed) {
+		t.Errorf("a write without a name beside named etcds: %v", err)
+	}
+	if probe(); len(anybody.urls()) != 1 {
+		t.Error("a client that has not logged in yet gets no members")
+	}
+	newEtcd(t, n, store.Default, store.Settings{}).put("leader", "default")
+	both := as("both", "~etcd:{a} ~etcd:{default}")
+	if got := anybody.value("leader") + both.value("leader") + ofA.value("leader"); got != "defaultdefaulta" {
+		t.Errorf("beside an etcd default the clients read %s", got)
+	}
+}
+
+// testEtcdOnFullDisks: leases are kept and end, and tenants can make room.
+func testEtcdOnFullDisks(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "full", store.Settings{})
+	for i, key := range []string{"kept", "lost"} {
+		id := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: int64(i + 1), TTL: 2}))(t).ID
+		succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte(key), Value: []byte("x"), Lease: id}))(t)
+	}
+	c.put("large", strings.Repeat("x", 100<<10))
+	n.kv.Attach(shardkv.WithRoom(n.host.Load(), func(raft.GroupID) string { return "no space" }))
+	revision := succeed(c.DeleteRange(c.ctx, &pb.DeleteRangeRequest{Key: []byte("large")}))(t).Header.Revision
+	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: revision}))(t)
+	alive := succeed(c.LeaseKeepAlive(c.ctx))(t)
+	for range 8 {
+		alive.Send(&pb.LeaseKeepAliveRequest{ID: 1})
+		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+			t.Fatalf("a put: %v", err)
+		}
+		succeed(alive.Recv())(t)
+		time.Sleep(700 * time.Millisecond)
+	}
+	if info := succeed(c.inner.Describe(c.ctx))(t); c.value("kept") == "" || info.Keys != 1 || info.Bytes > 1000 {
+		t.Errorf("the etcd is %+v", info)
+	}
+}
+
+// testEtcdMaintenance has fields that clients act on, with the values of etcd 3.7.
+func testEtcdMaintenance(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "a", store.Settings{})
+	c.put("k", strings.Repeat("x", 100<<10))
+	if a := succeed(c.HashKV(c.ctx, new(pb.HashKVRequest)))(t); a.CompactRevision != -1 || a.HashRevision != 2 {
+		t.Errorf("the hash before a compaction: %v", a)
+	}
+	stream := succeed(c.Snapshot(c.ctx, new(pb.SnapshotRequest)))(t)
+	for left := succeed(stream.Recv())(t).RemainingBytes; left > 0; {
+		a := succeed(stream.Recv())(t)
+		if left -= uint64(len(a.Blob)); a.RemainingBytes != left {
+			t.Fatalf("%d bytes remain, want %d", a.RemainingBytes, left)
+		}
+	}
+	if _, err := stream.Recv(); err != io.EOF {
+		t.Errorf("after the last byte: %v", err)
+	}
+}
+
+func testEtcdOutlastsAFlush(t *testing.T, n testNode) {
+	c, r := newEtcd(t, n, "a", store.Settings{}), n.redis()
+	for i := range 20 {
+		c.put(fmt.Sprint(i), strings.Repeat("x", 1000))
+	}
+	for _, flush := range [][]any{{"flushdb"}, {"flushall"}, {"eval", "return redis.call('flushall')", 0}} {
+		succeed(r.MSet(c.ctx, "{a}", 1, "etcd:{a", 1, "etcd:{a}x", 1, "etcd:{b}", 1, "a{a}", 1).Result())(t)
+		succeed(r.Do(c.ctx, flush...).Result())(t)
+		keys := succeed(r.Keys(c.ctx, "*").Result())(t)
+		a, err := c.Range(c.ctx, virtual.All(0))
+		if !slices.Equal(keys, []string{store.Key("a")}) || len(a.GetKvs()) != 20 {
+			t.Errorf("%v leaves the keys %q, and %d in the etcd (%v)", flush, keys, len(a.GetKvs()), err)
+		}
+	}
+}

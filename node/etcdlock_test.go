@@ -1,0 +1,105 @@
+package node
+
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/lockpb"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+)
+
+// grantAll grants the leases from 1 to n.
+func (c *etcdClient) grantAll(n int64) {
+	for id := range n {
+		succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: id + 1, TTL: 600}))(c.t)
+	}
+}
+
+// claim starts a call that may wait, and lets it get as far as it can. It sends "" or the error to the channel.
+func (c *etcdClient) claim(ctx context.Context, method string, q *lockpb.Claim, a any) <-chan string {
+	ended := make(chan string, 1)
+	go func() { ended <- status.Convert(c.conn.Invoke(ctx, method, q, a)).Message() }()
+	time.Sleep(100 * time.Millisecond)
+	return ended
+}
+
+func testEtcdLocks(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "locks", store.Settings{})
+	c.grantAll(5)
+	var locked [6]lockpb.Locked
+	lock := func(ctx context.Context, lease int64) <-chan string {
+		return c.claim(ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l"), Lease: lease}, &locked[lease])
+	}
+	impatient, leave := context.WithCancel(c.ctx)
+	holder, leaver, expired, next, last := lock(c.ctx, 5), lock(impatient, 4), lock(c.ctx, 3), lock(c.ctx, 2),
+		lock(c.ctx, 1)
+	leave()
+	<-leaver
+	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: 3}))(t)
+	time.Sleep(time.Second)
+	if <-holder != "" || <-lock(c.ctx, 5) != "" || string(locked[5].Key) != "l/5" || len(next)+len(last) > 0 {
+		t.Fatalf("the holder has %v, and %d others have the lock", &locked[5], len(next)+len(last))
+	}
+	if err := c.conn.Invoke(c.ctx, "/v3lockpb.Lock/Unlock", &lockpb.Release{Key: locked[5].Key},
+		new(lockpb.Done)); err != nil {
+		t.Fatal(err)
+	}
+	lost, won := <-expired, <-next
+	if time.Sleep(time.Second); lost != "mutex: session is expired" || won != "" || len(last) > 0 {
+		t.Fatalf("after the unlock: %q, %q, and %d further calls have ended", lost, won, len(last))
+	}
+	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: 2}))(t)
+	if err := <-last; err != "" {
+		t.Errorf("after the holder's lease has ended: %s", err)
+	}
+	r := c.request("POST", "/v3/lock/lock", strings.NewReader(`{"name":"bQ=="}`))
+	if got := compactJSON(string(succeed(io.ReadAll(r.Body))(t))); !strings.Contains(got, `"key":"bS`) {
+		t.Errorf("a lock without a lease, as JSON: %s", got)
+	}
+}
+
+func testEtcdElections(t *testing.T, n testNode) {
+	const service = "/v3electionpb.Election/"
+	c, name := newEtcd(t, n, "elections", store.Settings{}), &lockpb.Name{Name: []byte("e")}
+	c.grantAll(2)
+	expect := func(want, method string, q, a any) {
+		t.Helper()
+		if got := status.Convert(c.conn.Invoke(c.ctx, service+method, q, a)).Message(); got != want {
+			t.Fatalf("%s %v: got %q, want %q", method, q, got, want)
+		}
+	}
+	observer := succeed(c.conn.NewStream(c.ctx, &grpc.StreamDesc{ServerStreams: true}, service+"Observe"))(t)
+	observer.SendMsg(name) // RecvMsg tells errors
+	observe := func(want string) {
+		t.Helper()
+		var seen, asked lockpb.Holder
+		expect("", "Leader", name, &asked)
+		if err := observer.RecvMsg(&seen); err != nil || string(seen.Kv.Value) != want ||
+			string(asked.Kv.Value) != want {
+			t.Fatalf("the leader is %v, and the observer gets %v, %v; want %s", &asked, &seen, err, want)
+		}
+	}
+	expect("election: no leader", "Leader", name, new(lockpb.Holder))
+	var first, second lockpb.Elected
+	<-c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 2, Value: []byte("first")}, &first)
+	waits := c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 1, Value: []byte("second")},
+		&second)
+	observe("first")
+	expect("", "Proclaim", &lockpb.Proclamation{Leader: first.Leader, Value: []byte("again")}, new(lockpb.Done))
+	if observe("again"); len(waits) > 0 {
+		t.Fatal("there are two leaders")
+	}
+	expect("", "Resign", &lockpb.Resignation{Leader: first.Leader}, new(lockpb.Done))
+	if observe("second"); <-waits != "" || string(second.Leader.GetKey()) != "e/1" {
+		t.Errorf("the successor is %v", &second)
+	}
+	expect("election: not leader", "Proclaim", &lockpb.Proclamation{Leader: first.Leader}, new(lockpb.Done))
+	expect(`"leader" field must be provided`, "Resign", new(lockpb.Resignation), new(lockpb.Done))
+}
