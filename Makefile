@@ -147,7 +147,7 @@ helm: test-build ## the Helm chart, with real nodes in the place of pods
 s3: $(GATE) ## backups on S3 servers, with a proxy that delays, refuses, cuts and loses answers
 	$(call timed,s3,$(TEST) -C tests/s3 -count=1 -timeout 10m .)
 
-etcd-judges: test-build ## Kubernetes' storage tests and API server, etcd's robustness tests and Patroni, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=15
+etcd-judges: test-build ## Kubernetes' storage tests and API server, etcd's robustness tests, Patroni and Vault, on the etcd port: make etcd-judges JUDGE=Robustness ROUNDS=15
 	$(call timed,etcd-judges,PATH="$$PATH:$(CURDIR)/bin/tools/bin" $(LONG) -timeout 30m ./tests/process -v -run '^TestEtcdJudge$(JUDGE)' -etcd-judges -etcd-rounds $(or $(ROUNDS),3))
 
 # The kinds of faults and the two networks are in tests/chaos/doc.go.

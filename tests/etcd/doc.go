@@ -5,9 +5,11 @@
 //
 //	testserver  gives each of Kubernetes' storage tests a virtual etcd
 //	robustness  runs etcd's traffic, and etcd's validators on its history
+//	goclient    keeps many leases, resumes many watchers, and writes while nodes stop
 //
-// The tests in tests/process/etcdjudges*_test.go build both, start clusters
-// and cause the faults. They also run Patroni. To run all of them:
+// The tests in tests/process/etcdjudges*_test.go build these, start clusters
+// and cause the faults. They also run Patroni and Vault, and compare responses
+// with those of etcd's server. To run all of them:
 //
 //	make etcd-judges
 //

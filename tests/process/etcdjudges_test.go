@@ -181,7 +181,7 @@ func awaitWrites(t *testing.T, c *processes.Cluster, judge *processes.Command, n
 	wait.NoError(t, func() error {
 		if !judge.Runs() {
 			stdout, stderr, code := judge.Wait(wait.Deadline)
-			t.Fatalf("robustness ended early: exit %d: %s%s", code, stdout, stderr)
+			t.Fatalf("the client ended early: exit %d: %s%s", code, stdout, stderr)
 		}
 		revision, err := defaultEtcdRevision(c.Etcd(node))
 		if err != nil {

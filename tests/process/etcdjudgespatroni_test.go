@@ -3,6 +3,7 @@
 package process
 
 import (
+	"encoding/base64"
 	"fmt"
 	"os"
 	"os/exec"
@@ -23,6 +24,7 @@ import (
 const patroniTTL = 12 * time.Second
 
 // TestEtcdJudgePatroni has Patroni fail a PostgreSQL over. Patroni uses the JSON gateway: leases, transactions and watches.
+// It calls IP addresses, so its user chooses the virtual etcd. Another tenant has a leader under the same key.
 func TestEtcdJudgePatroni(t *testing.T) {
 	needsEtcdJudges(t)
 	needs(t, "patroni")
@@ -31,7 +33,15 @@ func TestEtcdJudgePatroni(t *testing.T) {
 		t.Skip("SKIPPED: postgresql is not installed")
 	}
 	c := foundWithEtcd(t, cluster.Shape{})
-	first, second := newPatroni(t, "first", filepath.Dir(found[0]), endpoints(c)), newPatroni(t, "second", filepath.Dir(found[0]), endpoints(c))
+	c.Must("etcd", "create", "ours", "theirs")
+	password := strings.TrimSpace(c.Must("user", "set", "patroni", "on ~etcd:{ours} +flotilla|etcd",
+		"--generate-password"))
+	leader := base64.StdEncoding.EncodeToString([]byte("/service/judge/leader"))
+	postToEtcd(t, c.Etcd(0), nil, "http://theirs.etcd.example/v3/kv/put", "",
+		fmt.Sprintf(`{"key":%q,"value":"eA=="}`, leader))
+	etcd := fmt.Sprintf("{hosts: %q, username: patroni, password: %q}", strings.Join(endpoints(c), ","), password)
+	first, second := newPatroni(t, "first", filepath.Dir(found[0]), etcd),
+		newPatroni(t, "second", filepath.Dir(found[0]), etcd)
 	const inRecovery, rows = "SELECT pg_is_in_recovery()", "SELECT string_agg(word, ' ' ORDER BY id) FROM words"
 
 	first.start()
@@ -82,7 +92,7 @@ const patroniConfig = `
 scope: judge
 name: %[1]s
 restapi: {listen: "127.0.0.1:%[5]d", connect_address: "127.0.0.1:%[5]d"}
-etcd3: {hosts: "%[6]s"}
+etcd3: %[6]s
 watchdog: {mode: "off"}
 bootstrap:
   dcs: {ttl: %[7]d, loop_wait: 1, retry_timeout: 5, postgresql: {use_pg_rewind: true}}
@@ -98,7 +108,7 @@ postgresql:
   parameters: {unix_socket_directories: "", fsync: "off", shared_buffers: 16MB}
 `
 
-func newPatroni(t *testing.T, name, binDir string, endpoints []string) *patroni {
+func newPatroni(t *testing.T, name, binDir, etcd string) *patroni {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "flotilla-patroni-") // other users cannot enter t.TempDir
 	if err != nil {
@@ -113,7 +123,7 @@ func newPatroni(t *testing.T, name, binDir string, endpoints []string) *patroni 
 		}
 		os.RemoveAll(dir)
 	})
-	config := fmt.Sprintf(patroniConfig, name, dir, binDir, p.port, p.port+1, strings.Join(endpoints, ","), int(patroniTTL.Seconds()))
+	config := fmt.Sprintf(patroniConfig, name, dir, binDir, p.port, p.port+1, etcd, int(patroniTTL.Seconds()))
 	if err := os.WriteFile(filepath.Join(dir, "patroni.yml"), []byte(config), 0o644); err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,148 @@
+//go:build judges
+
+// Goclient does with etcd's Go client what programs do in large numbers, and fails if it loses anything. It needs an
+// empty etcd.
+//
+//	goclient leases HOST:PORT...   keeps 25,000 leases of 10 s for half a minute
+//	goclient fill HOST:PORT...     makes 50,000 puts
+//	goclient resume HOST:PORT...   has 200 clients watch these puts from the first one on, each for its own key
+//	goclient write HOST:PORT...    takes its endpoints from the list of members, and writes until SIGINT
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	callers  = 128
+	leases   = 25_000
+	leaseTTL = 10 // seconds
+	puts     = 50_000
+	watchers = 200
+)
+
+func main() {
+	tasks := map[string]func(context.Context, *clientv3.Client) error{
+		"leases": keepLeases, "fill": fill, "resume": resume, "write": write,
+	}
+	if len(os.Args) < 3 || tasks[os.Args[1]] == nil {
+		fmt.Fprintln(os.Stderr, "usage: goclient leases|fill|resume|write HOST:PORT...")
+		os.Exit(2)
+	}
+	c, err := connect(os.Args[2:])
+	if err == nil {
+		err = tasks[os.Args[1]](context.Background(), c)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "goclient:", err)
+		os.Exit(1)
+	}
+}
+
+func connect(endpoints []string) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+}
+
+// each calls do with the numbers below n, some at a time, and returns the first error.
+func each(n, atOnce int, do func(i int) error) error {
+	calls, failed := errgroup.WithContext(context.Background())
+	calls.SetLimit(atOnce)
+	for i := 0; i < n && failed.Err() == nil; i++ {
+		calls.Go(func() error { return do(i) })
+	}
+	return calls.Wait()
+}
+
+func keepLeases(ctx context.Context, c *clientv3.Client) error {
+	var renewals, lost atomic.Int64
+	err := each(leases, callers, func(int) error {
+		lease, err := c.Grant(ctx, leaseTTL)
+		if err != nil {
+			return err
+		}
+		answers, err := c.KeepAlive(ctx, lease.ID)
+		if err != nil {
+			return err
+		}
+		go func() {
+			for range answers {
+				renewals.Add(1)
+			}
+			lost.Add(1)
+		}()
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	time.Sleep(3 * leaseTTL * time.Second)
+	left, err := c.Leases(ctx)
+	if err != nil {
+		return err
+	}
+	if len(left.Leases) != leases || lost.Load() > 0 {
+		return fmt.Errorf("%d of %d leases are left, and the client has given up %d", len(left.Leases), leases, lost.Load())
+	}
+	fmt.Printf("%d leases were kept, with %d renewals\n", leases, renewals.Load())
+	return nil
+}
+
+func keyOf(i int) string { return fmt.Sprint("key", i%watchers) }
+
+func fill(ctx context.Context, c *clientv3.Client) error {
+	return each(puts, callers, func(i int) error {
+		_, err := c.Put(ctx, keyOf(i), fmt.Sprintf("%0100d", i))
+		return err
+	})
+}
+
+func resume(ctx context.Context, first *clientv3.Client) error {
+	return each(watchers, watchers, func(i int) error {
+		c, err := connect(first.Endpoints())
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		version, header := int64(0), int64(0)
+		for r := range c.Watch(ctx, keyOf(i), clientv3.WithRev(2)) {
+			for _, e := range r.Events {
+				if version++; e.Kv.Version != version || e.Kv.ModRevision <= header {
+					return fmt.Errorf("after a header with revision %d comes %v, want version %d", header, e.Kv, version)
+				}
+			}
+			if header = r.Header.Revision; r.Err() != nil || version == puts/watchers {
+				return r.Err()
+			}
+		}
+		return fmt.Errorf("the watch of %s has ended", keyOf(i))
+	})
+}
+
+func write(ctx context.Context, c *clientv3.Client) error {
+	interrupted, stop := signal.NotifyContext(ctx, os.Interrupt)
+	defer stop()
+	if err := c.Sync(ctx); err != nil {
+		return err
+	}
+	var written atomic.Int64
+	err := each(16, 16, func(i int) error {
+		for ; interrupted.Err() == nil; written.Add(1) {
+			if _, err := c.Put(ctx, keyOf(i), ""); err != nil {
+				stop()
+				return err
+			}
+		}
+		return nil
+	})
+	fmt.Printf("%d writes at %s\n", written.Load(), c.Endpoints())
+	return err
+}

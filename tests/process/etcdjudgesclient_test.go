@@ -1,0 +1,55 @@
+//go:build process && long
+
+package process
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// TestEtcdJudgeGoClient runs the tasks of tests/etcd/goclient.
+func TestEtcdJudgeGoClient(t *testing.T) {
+	needsEtcdJudges(t)
+	binary := filepath.Join(t.TempDir(), "goclient")
+	judgesGo(t, "build", "-o", binary, "./goclient")
+	finish := func(t *testing.T, task *processes.Command) {
+		t.Helper()
+		stdout, stderr, code := task.Wait(5 * time.Minute)
+		if t.Log(stdout, stderr); code != 0 {
+			t.Fatalf("goclient: exit %d", code)
+		}
+	}
+	// run returns the CPU time that a task has cost the nodes.
+	run := func(t *testing.T, c *processes.Cluster, task string) (cpu time.Duration) {
+		t.Helper()
+		nodes := []*processes.Process{c.Process(0), c.Process(1), c.Process(2)}
+		before := cpuOfAll(t, nodes)
+		finish(t, processes.Begin(t, binary, append([]string{task}, endpoints(c)...)...))
+		return cpuOfAll(t, nodes) - before
+	}
+	t.Run("leases", func(t *testing.T) {
+		t.Logf("the nodes have used %v of CPU", run(t, foundWithEtcd(t, cluster.Shape{}), "leases"))
+	})
+	t.Run("watchers", func(t *testing.T) {
+		c := foundWithEtcd(t, cluster.Shape{})
+		run(t, c, "fill")
+		t.Logf("the nodes have used %v of CPU for the watchers", run(t, c, "resume"))
+	})
+	t.Run("SIGTERM", func(t *testing.T) { // the client begins with one address, and none of its writes may fail
+		c := foundWithEtcd(t, cluster.Shape{})
+		writer := processes.Begin(t, binary, "write", c.Etcd(0))
+		for i := range c.Nodes {
+			awaitWrites(t, c, writer, i)
+			c.Stop(i)
+			awaitWrites(t, c, writer, (i+1)%len(c.Nodes))
+			c.Start(i)
+			c.Settle()
+		}
+		writer.Interrupt()
+		finish(t, writer)
+	})
+}

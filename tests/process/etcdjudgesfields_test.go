@@ -1,0 +1,116 @@
+//go:build process && long
+
+package process
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/reflect/protopath"
+	"google.golang.org/protobuf/reflect/protorange"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	_ "github.com/flotilla-kv/flotilla/internal/etcd/lockpb" // its descriptors
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestEtcdJudgeFields sends the calls of etcd-calls.txt to a virtual etcd and to the pinned release of etcd, and
+// compares each field of the responses.
+func TestEtcdJudgeFields(t *testing.T) {
+	needsEtcdJudges(t)
+	calls, err := os.ReadFile("etcd-calls.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	judgesGo(t, "build", "-o", filepath.Join(dir, "etcd"), "go.etcd.io/etcd/server/v3")
+	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
+	_, flags := startRealEtcd(t, t.TempDir())
+	d, _ := startEtcdDev(t, cluster.Shape{})
+	d.Must("etcd", "create", "default")
+	theirs, ours := d.ConnAs(strings.TrimPrefix(flags[1], "http://"), nil), d.ConnAs(d.Etcd(0), nil)
+	for line := range strings.Lines(string(calls)) {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		call := parseEtcdCall(t, line)
+		want, got := call.answerOf(t, theirs), call.answerOf(t, ours)
+		if differs := slices.Contains(call.ignored, "*"); differs != (got != want) {
+			t.Errorf("%s\netcd:    %s\nvirtual: %s", line, want, got)
+		}
+	}
+}
+
+// etcdCall is a line of etcd-calls.txt.
+type etcdCall struct {
+	path      string
+	method    protoreflect.MethodDescriptor
+	request   *dynamicpb.Message
+	responses int
+	ignored   []string // names of fields
+}
+
+func parseEtcdCall(t *testing.T, line string) etcdCall {
+	t.Helper()
+	columns := strings.Split(line+"||", "|")
+	name, count, _ := strings.Cut(strings.TrimSpace(columns[0]), " ")
+	service, _, _ := strings.Cut(name, ".")
+	served, described := "etcdserverpb.", "etcdserverpb."
+	if service == "Lock" || service == "Election" {
+		served, described = "v3"+strings.ToLower(service)+"pb.", "flotilla.etcdlock."
+	}
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(described + name))
+	if err != nil {
+		t.Fatalf("%s: %v", line, err)
+	}
+	c := etcdCall{path: "/" + served + strings.Replace(name, ".", "/", 1), method: d.(protoreflect.MethodDescriptor)}
+	c.ignored = append(strings.Fields(columns[2]), "cluster_id", "member_id", "raft_term")
+	c.responses, _ = strconv.Atoi(count) // 0 if there is none
+	c.request = dynamicpb.NewMessage(c.method.Input())
+	if err := prototext.Unmarshal([]byte(columns[1]), c.request); err != nil {
+		t.Fatalf("%s: %v", line, err)
+	}
+	return c
+}
+
+// answerOf returns the responses of a server as text, or its error.
+func (c etcdCall) answerOf(t *testing.T, server *grpc.ClientConn) (text string) {
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
+	defer cancel()
+	kind := &grpc.StreamDesc{ClientStreams: c.method.IsStreamingClient(), ServerStreams: c.method.IsStreamingServer()}
+	stream, err := server.NewStream(ctx, kind, c.path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream.SendMsg(c.request) // RecvMsg tells errors
+	for range max(c.responses, 1) {
+		response := dynamicpb.NewMessage(c.method.Output())
+		if err := stream.RecvMsg(response); err != nil {
+			return text + fmt.Sprint(status.Code(err), ": ", status.Convert(err).Message())
+		}
+		protorange.Range(response, func(p protopath.Values) error {
+			if m, is := p.Index(-1).Value.Interface().(protoreflect.Message); is {
+				for _, name := range c.ignored {
+					if field := m.Descriptor().Fields().ByName(protoreflect.Name(name)); field != nil {
+						m.Clear(field)
+					}
+				}
+			}
+			return nil
+		})
+		text += "{" + prototext.MarshalOptions{}.Format(response) + "}"
+	}
+	return text
+}
