@@ -27,6 +27,8 @@ type position struct {
 	order *shardOrder
 	next  int // the place of the shard in the order
 	start []byte
+
+	coverage coverage // a scan keeps it if the feature level rises
 }
 
 // shardOrder has the shards of a scan in the order in which it reads them. A scan keeps its order if shards move.

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -41,7 +42,12 @@ func startFinder(t *testing.T) (nodes *threeNodes, redis, finder string) {
 	return nodes, redis, finder
 }
 
-func serveFinder(t *testing.T, nodes *threeNodes, adjust func(*Options)) (redis, finder string) {
+type backendWithPeers interface {
+	Backend
+	Peers
+}
+
+func serveFinder(t *testing.T, nodes backendWithPeers, adjust func(*Options)) (redis, finder string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -88,28 +94,70 @@ func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
 	}
 }
 
+// TestTheFinderPortTellsOfItsShareOfKeys: below feature level 4, other nodes may be of 0.3.0, which divides the keys
+// by shards.
 func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
-	_, redisAddr, finderAddr := startFinder(t)
-	redis, finder := dial(t, redisAddr), dial(t, finderAddr)
-	share, inSlots := 0, 0
+	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
+		nodes := &threeNodes{model: newModel(16, 4)}
+		nodes.level = level
+		t.Cleanup(nodes.close)
+		redisAddr, finderAddr := serveFinder(t, nodes, nil)
+		redis, finder := dial(t, redisAddr), dial(t, finderAddr)
+		keys := make([]string, 40)
+		for i := range keys {
+			keys[i] = fmt.Sprintf("{%d}key", i)
+			redis.expect("+OK\r\n", "set", keys[i], "v")
+		}
+		check := func(pattern, key string, want bool) {
+			for _, command := range []string{"keys ", "scan 0 count 1000 match "} {
+				if got := finder.do(strings.Fields(command + pattern)...); strings.Contains(got, key) != want {
+					t.Errorf("level %d: %s%s lists %s: %v, want %v", level, command, pattern, key, !want, want)
+				}
+			}
+		}
+		share := 0
+		for _, key := range keys {
+			inShards, inSlots := shardmap.Shard([]byte(key), 16) < 16/3, slotOf([]byte(key)) <= slots/3
+			if inShards {
+				share++
+			}
+			listed := level == protocol.Level4 && inSlots || level < protocol.Level4 && inShards
+			check("*", key, listed)
+			check("{*}key", key, listed)
+			check(key+"*", key, listed || inSlots)
+		}
+		finder.expect(fmt.Sprintf(":%d\r\n", share), "dbsize")
+		finder.expect("+OK\r\n", "flushall")
+		redis.expect(":0\r\n", "dbsize")
+	}
+}
+
+// upgrading is a cluster whose feature level can rise.
+type upgrading struct {
+	*threeNodes
+	finished atomic.Bool
+}
+
+func (c *upgrading) Map() *shardmap.Map {
+	m := c.threeNodes.Map()
+	if c.finished.Load() {
+		m.Level = protocol.Level4
+	}
+	return m
+}
+
+func TestAScanKeepsItsShareIfTheUpgradeIsFinished(t *testing.T) {
+	nodes := &upgrading{threeNodes: &threeNodes{model: newModel(16, 4)}}
+	t.Cleanup(nodes.close)
+	_, addr := serveFinder(t, nodes, nil)
+	c := dial(t, addr)
 	for i := range 100 {
-		key := fmt.Sprint("key", i)
-		redis.expect("+OK\r\n", "set", key, "v")
-		if shardmap.Shard([]byte(key), 16) < 16/3 {
-			share++
-		}
-		if slotOf([]byte(key)) <= slots/3 {
-			inSlots++
-		}
+		c.expect("+OK\r\n", "set", fmt.Sprint("key", i), "v")
 	}
-	finder.expect(fmt.Sprintf(":%d\r\n", share), "dbsize")
-	for _, command := range []string{"keys *", "scan 0 count 1000"} {
-		if got := strings.Count(finder.do(strings.Fields(command)...), "key"); got != inSlots {
-			t.Errorf("%s has %d keys, want %d", command, got, inSlots)
-		}
-	}
-	finder.expect("+OK\r\n", "flushall")
-	redis.expect(":0\r\n", "dbsize")
+	first := c.do("scan", "0", "count", "1")
+	nodes.finished.Store(true)
+	got := strings.Count(first+c.do("scan", strings.Fields(first)[2], "count", "1000"), "key")
+	c.expect(fmt.Sprintf(":%d\r\n", got), "dbsize")
 }
 
 func TestALostNode(t *testing.T) {

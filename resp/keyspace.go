@@ -189,7 +189,7 @@ func runScan(j *job) {
 		ok := s.step(j, width, o.count-found, func(page [][]byte) bool {
 			found += len(page)
 			for _, key := range page {
-				if o.matches(key) && j.c.mailbox.tellsOf(key) {
+				if o.matches(key) && j.lists(s.at.coverage, key) {
 					keys = append(keys, key)
 				}
 			}
@@ -243,15 +243,13 @@ func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 	return some, ok
 }
 
-// share returns the shards that a command on all keys reads. Clients of the finder port add up the replies of all
-// nodes. So there DBSIZE counts only some shards, and lists are filtered by slot. If it returns false, the reply is an
-// error.
-func (j *job) share() (*shardOrder, bool) {
+// share returns the shards that a command on all keys reads. If it returns false, the reply is an error.
+func (j *job) share(c coverage) (*shardOrder, bool) {
 	shards := j.shards() // waits for the first map
 	switch m := j.c.server.backend.Map(); {
 	case shards == 0 || m == nil:
 		return nil, j.failed(errNoShards)
-	case j.c.finder == nil || !j.is("dbsize"):
+	case c != ownShards:
 		return j.c.server.cursors.orderOf(m), true
 	default:
 		from, to := j.c.roster().share(shards)
@@ -263,7 +261,8 @@ func (j *job) share() (*shardOrder, bool) {
 func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 	s := &keyScan{db: j.c.session.database, prefix: glob.Prefix(pattern)}
 	if id == 0 {
-		s.at.order, ok = j.share()
+		s.at.coverage = j.coverage(pattern)
+		s.at.order, ok = j.share(s.at.coverage)
 		return s, ok
 	}
 	// A load balancer may have sent the last step to another node. At the finder port that one has other keys.
@@ -282,12 +281,13 @@ func runKeys(j *job) {
 	literal := keyname.In(db, glob.Prefix(pattern))
 	var keys [][]byte
 	size := 0 // of the reply
-	ok := j.eachShard(func(start []byte) *flotillav1.Op {
+	covered := j.coverage(pattern)
+	ok := j.eachShard(covered, func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: literal, Limit: keysAtOnce, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
 		held := 0
 		for _, key := range j.keysOf(page) {
-			if glob.Match(pattern, key) && j.c.mailbox.tellsOf(key) {
+			if glob.Match(pattern, key) && j.lists(covered, key) {
 				keys = append(keys, key)
 				held += len(key) + keyBytes
 				size += len(key) + len("$100\r\n\r\n")
@@ -311,7 +311,7 @@ func runRandomKey(j *job) {
 	}
 	begin, found := rand.IntN(max(len(s.at.order.shards), 1)), [][]byte(nil)
 	collect := func(page [][]byte) bool {
-		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.c.mailbox.tellsOf(key) })
+		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.lists(s.at.coverage, key) })
 		return len(found) > 0
 	}
 	for _, s.at.next = range []int{begin, 0} { // from there to the end, then all
@@ -333,7 +333,7 @@ func runDBSize(j *job) {
 	total, all := int64(0), keyname.In(j.c.session.database, nil)
 	u := j.c.mailbox.login.restricted()
 	named := u != nil && !u.ReadsDatabase(j.c.session.database)
-	ok := j.eachShard(func(start []byte) *flotillav1.Op {
+	ok := j.eachShard(j.coverage(nil), func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: all, KeysOnly: named, CountOnly: !named}}}
 	}, func(r *flotillav1.Result) bool {
 		total += int64(r.GetCount()) - int64(len(r.GetPairs())-len(j.keysOf(r)))
@@ -357,7 +357,7 @@ func runFlush(j *job) {
 	case j.c.session.database == 0 && j.c.server.crosses():
 		clear.Start = []byte{0} // the first name that a key can have: a clear without any limit is for all databases
 	}
-	ok := j.eachShard(func([]byte) *flotillav1.Op {
+	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clear}}
 	}, func(*flotillav1.Result) bool { return true })
 	if !ok {
@@ -375,8 +375,8 @@ type shardTask struct {
 
 // eachShard runs an operation on every shard of the share, several at a time. If a result says that the
 // operation stopped before the last key, eachShard continues from there. It ends early if each returns false.
-func (j *job) eachShard(op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
-	order, ok := j.share()
+func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
+	order, ok := j.share(c)
 	if !ok {
 		return false
 	}

@@ -163,10 +163,8 @@ func (r *roster) ranges() (ranges []slotRange) {
 
 // slotOf is the slot of a key in Redis Cluster: the CRC-16 (XMODEM) of the key or its {tag}.
 func slotOf(key []byte) int {
-	if _, rest, open := bytes.Cut(key, []byte("{")); open {
-		if tag, _, closed := bytes.Cut(rest, []byte("}")); closed && len(tag) > 0 {
-			key = tag
-		}
+	if tag := tagOf(key); len(tag) > 0 {
+		key = tag
 	}
 	crc := uint16(0)
 	for _, b := range key {
@@ -175,4 +173,13 @@ func slotOf(key []byte) int {
 		crc = crc<<8 ^ x<<12 ^ x<<5 ^ x
 	}
 	return int(crc % slots)
+}
+
+// tagOf returns what a key has between its first braces.
+func tagOf(key []byte) []byte {
+	_, rest, _ := bytes.Cut(key, []byte("{"))
+	if tag, _, closed := bytes.Cut(rest, []byte("}")); closed {
+		return tag
+	}
+	return nil
 }

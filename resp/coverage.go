@@ -1,0 +1,41 @@
+package resp
+
+import (
+	"bytes"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// coverage says which keys a command on all keys tells of. Clients of the finder port add up the replies of all nodes.
+// So all nodes must divide the keys by the same rule, whatever their release is.
+type coverage uint8
+
+const (
+	allKeys   coverage = iota
+	ownShards          // those in this node's share of the shards; the only rule that 0.3.0 knows
+	ownSlots           // those in this node's slots, as in Redis Cluster
+)
+
+// coverage returns the rule for the job's command. pattern may be nil.
+func (j *job) coverage(pattern []byte) coverage {
+	switch {
+	case j.c.finder == nil || !j.cmd.Reads():
+		return allKeys
+	case j.is("dbsize"):
+		return ownShards
+	case j.c.server.level() >= protocol.Level4:
+		return ownSlots
+	case hasLiteralTag(pattern) && j.c.mailbox.tellsOf(pattern):
+		return allKeys // some clients ask only this node. Those that ask all nodes may get a key twice
+	}
+	return ownShards
+}
+
+// lists reports whether a key belongs into the reply, if it is in a shard that the command reads.
+func (j *job) lists(c coverage, key []byte) bool { return c != ownSlots || j.c.mailbox.tellsOf(key) }
+
+// hasLiteralTag reports whether a pattern has a {tag} without wildcards.
+func hasLiteralTag(pattern []byte) bool {
+	tag := tagOf(pattern)
+	return len(tag) > 0 && !bytes.ContainsAny(tag, `*?[\`)
+}
