@@ -92,6 +92,7 @@ type Controller struct {
 	upgrading chan struct{}     // has an element while this node raises the feature level
 	refusals  protocol.Refusals // of registrations, to log each once
 	revisions revisions
+	orders    orderQueue
 
 	stop     context.CancelFunc
 	ctx      context.Context // ends with Close

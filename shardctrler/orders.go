@@ -65,6 +65,14 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 	if !leads {
 		return topology.Outcome{}, nil, errElsewhere
 	}
+	var overtaken *topology.OvertakenError
+	if stamp, _ := orders.Of(ctx); stamp.Numbered {
+		place := c.orders.join(stamp.ID, o.subject)
+		defer func() { c.orders.leave(place, overtaken != nil) }()
+		if err := c.orders.await(ctx, place); err != nil {
+			return topology.Outcome{}, nil, err
+		}
+	}
 	s, err := c.current(ctx)
 	if err != nil {
 		return topology.Outcome{}, nil, err
@@ -74,7 +82,7 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 		carryOut = c.decideAnyway
 	}
 	outcome, err := carryOut(ctx, s, o)
-	if overtaken, is := errors.AsType[*topology.OvertakenError](err); is {
+	if errors.As(err, &overtaken) {
 		err = orders.Overtaken(overtaken.Latest)
 	}
 	return outcome, at.machine.State(), err
@@ -97,15 +105,15 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 	case refusal == nil:
 		once.Order, once.Note = signed(ctx, s, command), o.noted()
 	case final(refusal):
-		once.ID = 0
+		once.Refused = true
 	default:
 		return topology.Outcome{}, refusal
 	}
 	answer, err := c.propose(ctx, once)
-	if err != nil {
-		return topology.Outcome{}, err
+	if errors.Is(err, topology.ErrOrderRefused) {
+		err = refusal
 	}
-	return topology.OutcomeOf(answer), refusal
+	return topology.OutcomeOf(answer), err
 }
 
 // decideAnyway is decideOnce below feature level 4, where the config group has no receipts.

@@ -76,7 +76,8 @@ func DecodeMap(b []byte) (*shardmap.Map, error) {
 }
 
 // toStatus converts an error to a gRPC status. Unavailable means that the caller can
-// only try again. Any other code is definite, and the call had no effect.
+// only try again. DataLoss means that the outcome of an order is unknown, and that further
+// attempts will not tell. Any other code is definite, and the call had no effect.
 func toStatus(err error) error {
 	if err == nil {
 		return nil
@@ -108,6 +109,8 @@ func codeOf(err error) codes.Code {
 		return codes.FailedPrecondition
 	case errors.Is(err, topology.ErrTooManyNodes):
 		return codes.ResourceExhausted
+	case errors.Is(err, topology.ErrOrderForgotten):
+		return codes.DataLoss
 	case errors.Is(err, context.Canceled):
 		return codes.Canceled
 	case errors.Is(err, context.DeadlineExceeded):

@@ -200,7 +200,7 @@ func (c *codec) once(v *Once) {
 	if v.Order != nil {
 		tag = v.Order.tag()
 	}
-	c.fields(&v.ID, &v.After, &v.Subject, &v.Note)
+	c.fields(&v.ID, &v.After, &v.Subject, &v.Note, &v.Refused)
 	c.byte(&tag)
 	if tag == tagOnce {
 		c.fail("an order that is stamped twice")

@@ -62,7 +62,7 @@ func everyCommand() []Command {
 		NoteRestore{Told: "backup b"},
 		Signed{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
 		Once{ID: 1 << 63, After: 300, Subject: "s", Note: []byte{1}, Order: Signed{User: "ops", Order: Enforce{}}},
-		Once{ID: 5, After: 300, Note: []byte{1}},
+		Once{ID: 5, After: 300, Note: []byte{1}, Refused: true},
 	}
 }
 

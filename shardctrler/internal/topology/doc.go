@@ -103,7 +103,8 @@
 //	26 Signed       user t, then the tag and the fields of another command
 //	27 NoteRestore  told t
 //	28 Set          name t, number u, text t; from level 4 on
-//	29 Once         id u, after u, subject t, note t, then 0 or the tag and the fields of another command; likewise
+//	29 Once         id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
+//	                command; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)

@@ -20,12 +20,15 @@ const receiptsMax = 1_024
 // It leaves a receipt even if the order is refused or changes nothing. Otherwise a late copy could take effect after
 // its sender was answered.
 type Once struct {
-	ID    uint64 // 0: the leader has refused the order
+	ID    uint64
 	After uint64 // the number of the latest receipt that the sender has heard of
 	// Subject is what the order concerns. Orders overtake each other only if one subject begins with the other.
 	Subject string
 	Note    []byte  // for the Outcome
 	Order   Command // nil: there is nothing to change
+	// Refused says that the leader has refused this attempt. The answer is ErrOrderRefused, unless an earlier attempt
+	// has taken effect meanwhile, which may be the very reason for the refusal.
+	Refused bool
 }
 
 func (Once) tag() byte { return tagOnce }
@@ -74,7 +77,14 @@ func (e *OvertakenError) Error() string {
 }
 
 // ErrOrderForgotten refuses an order whose receipt, if it had one, is gone.
-var ErrOrderForgotten = errors.New("the config group no longer knows whether this order has taken effect")
+var ErrOrderForgotten = errors.New("the outcome is unknown: the config group no longer knows whether this order has " +
+	"taken effect. Check that before you give it again")
+
+// ErrOrderRefused confirms the leader's refusal: no attempt of the order has taken effect, and no copy will.
+var ErrOrderRefused = errors.New("the leader has refused the order")
+
+// Overlap reports whether orders on two subjects overtake each other.
+func Overlap(a, b string) bool { return strings.HasPrefix(a, b) || strings.HasPrefix(b, a) }
 
 // LastReceipt returns the number of the latest receipt, 0 if there is none.
 func (s *State) LastReceipt() uint64 {
@@ -96,7 +106,7 @@ func (s *State) CheckOnce(c Once) (*Outcome, error) {
 		if r.ID == c.ID && c.ID != 0 {
 			return &r.Outcome, nil
 		}
-		if strings.HasPrefix(r.Subject, c.Subject) || strings.HasPrefix(c.Subject, r.Subject) {
+		if Overlap(r.Subject, c.Subject) {
 			err = &OvertakenError{Latest: latest}
 		}
 	}
@@ -112,7 +122,9 @@ func (d *draft) once(c Once) any {
 	}
 	var answer any
 	auto := d.Policy.AutoGroups
-	if c.Order != nil {
+	if c.Refused {
+		answer = ErrOrderRefused
+	} else if c.Order != nil {
 		answer = d.apply(c.Order)
 	}
 	r := Receipt{Number: d.LastReceipt() + 1, Subject: c.Subject}

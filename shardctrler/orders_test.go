@@ -1,0 +1,129 @@
+package shardctrler
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// atLeader runs a test in virtual time with the only node of a cluster.
+func atLeader(t *testing.T, test func(*testing.T, *Controller)) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		a := f.add("a", "z1")
+		mustInit(t, a, initRequest(4, 1, 2))
+		waitSettled(t, f, 5*time.Second, 1, 2, 4, 1)
+		test(t, a.controller())
+	})
+}
+
+// TestARefusedAttemptFindsTheReceiptOfAnEarlierOne: the earlier one takes effect while the leader looks at the later
+// one, and is the reason for the refusal.
+func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
+	atLeader(t, func(t *testing.T, c *Controller) {
+		first := plainOrder(subjectUsers, topology.PutUser{Name: "app"})
+		first.note = func() []byte { return []byte("first") }
+		decided := 0
+		outcome, err := send(t.Context(), func(ctx context.Context) (topology.Outcome, error) {
+			refuse := func(*topology.State) (topology.Command, error) {
+				if decided++; decided == 1 {
+					if _, _, err := c.decide(ctx, first); err != nil {
+						t.Error(err)
+					}
+				}
+				return nil, topology.Stalef("the user exists")
+			}
+			outcome, _, err := c.decide(ctx, order{subject: first.subject, command: refuse})
+			return outcome, err
+		})
+		if err != nil || string(outcome.Note) != "first" || decided != 1 {
+			t.Errorf("the order was decided %d times, and got %+v, %v", decided, outcome, err)
+		}
+	})
+}
+
+func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
+	atLeader(t, func(t *testing.T, c *Controller) {
+		began, stamp := time.Now(), &orders.Stamp{ID: 1, Numbered: true, After: 1 << 40}
+		_, err := orders.Send(t.Context(), stamp, func(ctx context.Context) (any, error) {
+			return c.MoveShard(ctx, new(flotillav1.MoveShardRequest))
+		})
+		if status.Code(err) != codes.DataLoss || time.Since(began) > 0 {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
+}
+
+// TestNarrowOrdersDoNotStarveAWideOne, although its sender is further from the leader than theirs.
+func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
+	const roundTrip = 50 * time.Millisecond
+	atLeader(t, func(t *testing.T, c *Controller) {
+		give := func(subject string, delay time.Duration) (attempts int, err error) {
+			_, err = send(t.Context(), func(ctx context.Context) (any, error) {
+				attempts++
+				time.Sleep(delay)
+				_, _, err := c.decide(ctx, plainOrder(subject, nil))
+				return nil, err
+			})
+			return attempts, err
+		}
+		stream, stop := context.WithCancel(t.Context())
+		var senders sync.WaitGroup
+		for i := range 3 {
+			senders.Go(func() {
+				for stream.Err() == nil {
+					began := time.Now()
+					_, err := give(subjectOf(subjectUsers, "user", i), roundTrip/10)
+					if err != nil || time.Since(began) > 2*roundTrip {
+						t.Errorf("a narrow order took %v: %v", time.Since(began), err)
+					}
+				}
+			})
+		}
+		if attempts, err := give(subjectUsers, roundTrip); err != nil || attempts > 3 {
+			t.Errorf("after %d attempts: %v", attempts, err)
+		}
+		stop()
+		senders.Wait()
+	})
+}
+
+func TestAnAbandonedPlaceDelaysOnlyItsSubjectAndBriefly(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var q orderQueue
+		q.leave(q.join(1, subjectUsers), true)
+		began := time.Now()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		for i, test := range []struct {
+			ctx     context.Context
+			subject string
+			want    string
+		}{
+			{t.Context(), subjectLayout, "0s <nil>"},
+			{ended, subjectUsers, fmt.Sprint("0s ", context.Canceled)},
+			{t.Context(), subjectOf(subjectUsers, "user", "a"), "1s <nil>"},
+		} {
+			p := q.join(uint64(2+i), test.subject)
+			err := q.await(test.ctx, p)
+			q.leave(p, false)
+			if got := fmt.Sprint(time.Since(began), err); got != test.want {
+				t.Errorf("%s: %s, want %s", test.subject, got, test.want)
+			}
+		}
+		if len(q.places) > 0 {
+			t.Errorf("%d places are left", len(q.places))
+		}
+	})
+}
