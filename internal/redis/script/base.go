@@ -321,7 +321,7 @@ const chunkBytesMax = 64 << 10
 // load returns a function, or nil and an error.
 func (c call) load(source, name string) int {
 	if len(source) > chunkBytesMax {
-		c.in.stop(c.LState, "a chunk is longer than 1 MiB")
+		c.in.stop(c.LState, "a chunk is longer than 64 KiB")
 	}
 	c.allocate(64 * len(source))
 	c.work(100 * len(source))

@@ -204,7 +204,7 @@ func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 		return ('x'):rep(2e7)
 		local s = ('x'):rep(9e6) return s .. s
 		local t = {} t[2^20 - 1] = 1 t[2^20] = 1
-		return loadstring((' '):rep(2e6))
+		return loadstring((' '):rep(2^16 + 1))
 		local s = ('x'):rep(1e6) local t = {} for i = 1, 40 do t[i] = s end return t
 		local s = {ok = ('x'):rep(1e6)} local t = {} for i = 1, 40 do t[i] = s end return t`) {
 		here := newDatabase()
@@ -212,5 +212,12 @@ func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 		if !strings.HasPrefix(r.Text, reply.Unsupported) || len(here.stored) > 0 {
 			t.Errorf("%s: the reply is %.100q, and %d keys are stored", s, r.Text, len(here.stored))
 		}
+	}
+}
+
+func TestTheErrorOfALongChunkNamesItsLimit(t *testing.T) {
+	r := newDatabase().eval(Options{}, "loadstring((' '):rep(2^16))() loadstring((' '):rep(2^16 + 1))", nil, nil)
+	if !strings.Contains(r.Text, "longer than 64 KiB") {
+		t.Errorf("the reply is %.100q", r.Text)
 	}
 }
