@@ -30,7 +30,7 @@
 //	          sentinelchannels.go        Who may speak and listen on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
-//	          pipe.go                    How do reader, writer and cluster work at the same time?
+//	          pipe.go, postponed.go      How do reader, writer and cluster work at once? What if values are too large?
 //	order     order.go, patience.go      Which operations travel in one request? When, and for how long?
 //	          news.go                    Which commands wait until earlier ones have taken effect?
 //	replies   results.go                 How does an answer of the cluster become a reply?

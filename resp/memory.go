@@ -81,10 +81,20 @@ func (m *memory) holdSurplus(bytes int) {
 	}
 }
 
-// isFlooded reports whether the connection must take no further value that is larger than expected. The surplus of the
-// reply to which it belongs does not count, so a single command always gets its reply.
-func (m *memory) isFlooded(own int) bool {
-	return m.surplus-own > m.pool.max/16 && int(m.pool.surplus.Load()) > m.pool.max/2
+// surplusMin is the least by which a value must exceed its estimate to count as surplus.
+const surplusMin = 16 << 10
+
+// surplusOf is the surplus of a value of n bytes.
+func surplusOf(n, guessed int) int {
+	if n-guessed < surplusMin {
+		return 0
+	}
+	return n - guessed
+}
+
+// isFlooded reports whether the connection has no room for more surplus.
+func (m *memory) isFlooded(more int) bool {
+	return m.surplus+more > m.pool.max/16 && int(m.pool.surplus.Load())+more > m.pool.max/2
 }
 
 // endTurn lets other large commands run instead of some of this connection.

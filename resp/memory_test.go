@@ -1,11 +1,13 @@
 package resp
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -36,6 +38,55 @@ func testLargeRepliesThatNobodyReads(t *testing.T) {
 	}
 	if got := c.do("GET", "k"); len(got) < len(value) {
 		t.Errorf("afterwards: %q", got)
+	}
+}
+
+// TestLargeRepliesThatAreReadSlowly: the client gets all values, each from before the next write to its key, and the
+// node holds only some of them at a time.
+func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
+	const most, keys, size = 1 << 20, 48, 128 << 10
+	value := func(i int) string { return strings.Repeat(fmt.Sprintf("%04d", i), size/4) }
+	for name, read := range map[string]func(key string) (command, before string){
+		"get":      func(key string) (string, string) { return array("GET", key), "" },
+		"crossing": func(key string) (string, string) { return array("MGET", "none", key), "*2\r\n$-1\r\n" },
+		"multi": func(key string) (string, string) {
+			return array("MULTI") + array("GET", key) + array("EXEC"), "+OK\r\n+QUEUED\r\n*1\r\n"
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			loopback.Virtual(t, func(t *testing.T) {
+				s, m := startModel(t, 16, func(o *Options) { o.HeldBytesMax = 4 * most })
+				m.level = protocol.Level3
+				c := dial(t, s.Addr().String())
+				var reads, writes string
+				for i := range keys {
+					c.expect("+OK\r\n", "SET", fmt.Sprint(i), value(i))
+					c.expect("$-1\r\n", "GET", "none") // so small values are expected
+					command, _ := read(fmt.Sprint(i))
+					reads, writes = reads+command, writes+array("SET", fmt.Sprint(i), "new")
+				}
+				c.sendAll(reads + writes)
+				for i := range keys {
+					time.Sleep(time.Second)
+					if surplus := s.pool.surplus.Load(); surplus > 2*most+2*size {
+						t.Fatalf("before reply %d, the node has %d KiB that it did not expect", i, surplus>>10)
+					}
+					_, want := read("")
+					want += bulkOf(value(i))
+					for got := ""; got != want; {
+						if got += c.reply(); !strings.HasPrefix(want, got) {
+							t.Fatalf("reply %d is %.100q", i, got)
+						}
+					}
+				}
+				for range keys {
+					if got := c.reply(); got != "+OK\r\n" {
+						t.Fatalf("a write got %q", got)
+					}
+				}
+				wait.For(t, "all memory is free", func() bool { return s.pool.surplus.Load() == 0 })
+			})
+		})
 	}
 }
 

@@ -44,6 +44,7 @@ type order struct {
 	open     map[spreadKey]*request // that commands of further shards may join, as long as they are not submitted
 	crossing *request               // the last one with keys in several shards, until it is answered
 	ops      int                    // operations in all requests
+	started  int                    // requests that are the first in all their queues
 	free     []*queue
 }
 
@@ -132,6 +133,7 @@ type sending struct {
 	attempt attempt
 	delayed time.Duration // from since until it was submitted
 	state   requestState
+	surplus int // of its answer, if it was postponed; reserved while it runs again
 }
 
 // requestState says what is known of the effect of a request.
@@ -399,6 +401,7 @@ func (o *order) next(q *queue) *request {
 	if r.behind > 0 {
 		return nil
 	}
+	o.started++
 	r.left = o.patience.left(r.shards, r.crosses(), r.latest, o.ops >= bulkOps)
 	if r.news != "" {
 		r.left = min(r.left, o.patience.leftForNews(r.latest))
@@ -409,6 +412,7 @@ func (o *order) next(q *queue) *request {
 // remove removes a request that was answered, and appends the requests to submit now to ready.
 func (o *order) remove(r *request, ready []*request) []*request {
 	o.ops -= len(r.req.Ops)
+	o.started--
 	for _, shard := range r.shards {
 		q := o.queues[shard]
 		if q.crossing == r {
@@ -442,9 +446,15 @@ func (o *order) replace(r *request, shards int) bool {
 	if r.sealed || len(r.items) == 1 && !r.items[0].divisible() {
 		return false
 	}
+	o.replaceBy(r, r.split(shards))
+	return true
+}
+
+// replaceBy puts requests with the same operations in front of those that wait for r.
+func (o *order) replaceBy(r *request, parts []*request) {
 	o.ops += len(r.req.Ops)
 	first := make(map[shardmap.ShardID][]*request)
-	for _, one := range r.split(shards) {
+	for _, one := range parts {
 		one.since, one.latest, one.behind = r.since, r.latest, len(one.shards)
 		one.req.Shard = uint64(one.shards[0])
 		o.news.replaced(r, one)
@@ -456,7 +466,6 @@ func (o *order) replace(r *request, shards int) bool {
 		q := o.queues[shard]
 		q.waiting = append(requests, q.waiting...)
 	}
-	return true
 }
 
 func (r *request) split(shards int) []*request {

@@ -28,14 +28,15 @@ type pipe struct {
 	arrival arrival // of the current commands; used by the reader only
 	unread  bool    // refuse commands, because the client reads no replies; used by the reader only
 
-	mu      sync.Mutex // guards the fields below
-	reader  sync.Cond  // the reader waits for free space, or for answers
-	writer  sync.Cond  // the writer waits for a complete slot, requests to submit, or the end
-	order   order
-	next    []*request // for the writer or its stand-in to submit
-	replies replies
-	stalled bool // the current write has blocked for stallTime
-	state   pipeState
+	mu        sync.Mutex // guards the fields below
+	reader    sync.Cond  // the reader waits for free space, or for answers
+	writer    sync.Cond  // the writer waits for a complete slot, requests to submit, or the end
+	order     order
+	next      []*request // for the writer or its stand-in to submit
+	postponed []*request // in the order of their commands; see postponed.go
+	replies   replies
+	stalled   bool // the current write has blocked for stallTime
+	state     pipeState
 
 	stallTime time.Duration
 }
@@ -307,15 +308,21 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 	if r.state != requestOpen {
 		return
 	}
-	r.state = requestAnswered
 	code := answerCode(resp, err)
 	if r.left > 0 {
 		p.order.patience.learn(time.Now(), r.shards, r.crosses(), code)
 	}
-	if code != flotillav1.Code_INVALID || !p.order.replace(r, p.cluster.shards()) {
-		r.fill(&p.replies, p.cluster, resp, err)
+	if r.surplus > 0 {
+		p.replies.holdSurplus(-r.surplus)
 	}
-	p.next = p.order.remove(r, p.next)
+	if err != nil || !p.postpone(r, resp.GetResults()) {
+		r.state = requestAnswered
+		if code != flotillav1.Code_INVALID || !p.order.replace(r, p.cluster.shards()) {
+			r.fill(&p.replies, p.cluster, resp, err)
+		}
+		p.remove(r)
+	}
+	p.resume()
 	if p.replies.ring.complete() || len(p.next) > 0 {
 		p.writer.Signal()
 	}
@@ -352,6 +359,7 @@ func (p *pipe) addPending(s *slot) {
 	defer p.mu.Unlock()
 	p.replies.push(s)
 	s.missing++
+	s.pending = true
 }
 
 // completePending sets a part of a slot's reply, for which addPending was called.
@@ -422,6 +430,7 @@ func (p *pipe) collect(slots []*slot, requests []*request) (_ []*slot, _ []*requ
 	if len(slots) > 0 {
 		p.reader.Signal()
 	}
+	p.resume()
 	for !p.abandoned() && !p.replies.ready() && len(p.next) == 0 && !(p.state == pipeEnded && p.replies.ring.empty()) {
 		p.writer.Wait()
 	}
@@ -429,6 +438,7 @@ func (p *pipe) collect(slots []*slot, requests []*request) (_ []*slot, _ []*requ
 		return nil, nil, false
 	}
 	slots = p.replies.appendReady(slots[:0])
+	p.resume()
 	requests = append(requests[:0], p.next...)
 	clear(p.next)
 	p.next = p.next[:0]
@@ -446,6 +456,7 @@ func (p *pipe) standIn(blocked func() bool) {
 		defer p.mu.Unlock()
 		if !over {
 			p.stalled = true
+			p.resume()
 			p.reader.Broadcast()
 		}
 	})

@@ -16,11 +16,6 @@ const (
 	replyBytesMax    = 64 << 20
 	errReplyTooLarge = unsupported + "the reply would be larger than 64 MiB; ask for fewer keys at a time"
 
-	// Commands run on the strength of an estimate of their replies. If the values are much larger, and clients do not
-	// take them in time, further ones are dropped.
-	surplusMin = 16 << 10 // less above the estimate does not count
-	errSurplus = noSpace + "the node has no memory for more large replies: ask for fewer large values at once"
-
 	packBytesMin = 8 << 20  // pack each time the connection holds this much more
 	packedBytes  = 64 << 10 // size of a packed slot
 	packValueMax = 4 << 10  // replies with larger values are not packed
@@ -35,6 +30,7 @@ type replies struct {
 	memory
 	ring     ring
 	open     int      // incomplete slots in the ring
+	pushed   uint32   // slots so far; it wraps around
 	inbox    *inbox   // nil until it is needed
 	recorder recorder // counts the commands with complete replies
 	refusing *slot    // the reply to refused commands, until the writer takes it
@@ -65,7 +61,8 @@ func (r *replies) push(s *slot) {
 	if s.pushed {
 		return
 	}
-	s.pushed = true
+	r.pushed++
+	s.pushed, s.number = true, r.pushed
 	s.missing++
 	r.open++
 	r.ring.push(s)
@@ -88,11 +85,7 @@ func (r *replies) partDone(s *slot) {
 // valueRead counts a value that has arrived, instead of its estimated size guessed, and adjusts the estimate.
 func (r *replies) valueRead(s *slot, n, guessed int) {
 	r.estimate(n)
-	if more := n - guessed; more >= surplusMin {
-		if !s.applied && r.isFlooded(s.surplus) {
-			s.fault, s.reply = errSurplus, reply.Reply{}
-			return
-		}
+	if more := surplusOf(n, guessed); more > 0 {
 		s.surplus += more
 		r.holdSurplus(more)
 	}
@@ -257,8 +250,11 @@ func (r *ring) grow() {
 	r.slots = larger.slots
 }
 
+// first returns the slot at the head. The ring must not be empty.
+func (r *ring) first() *slot { return *r.at(r.head) }
+
 // complete reports whether the reply at the head is complete.
-func (r *ring) complete() bool { return !r.empty() && (*r.at(r.head)).missing == 0 }
+func (r *ring) complete() bool { return !r.empty() && r.first().missing == 0 }
 
 // pop removes the slot at the head.
 func (r *ring) pop() *slot {

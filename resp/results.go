@@ -1,6 +1,8 @@
 package resp
 
 import (
+	"cmp"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -97,6 +99,16 @@ func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Respon
 	}
 	if !r.write && r.state == requestApplied {
 		replies.recorder.countKeys(r.items, resp.Results)
+	}
+}
+
+// fail answers all commands in a request with an error.
+func (r *request) fail(replies *replies, fault string) {
+	r.state = requestAnswered
+	for i := range r.items {
+		s := r.items[i].slot
+		s.fault, s.reply = cmp.Or(s.fault, fault), reply.Reply{}
+		replies.partDone(s)
 	}
 }
 

@@ -22,6 +22,8 @@ type slot struct {
 	resp3   bool
 	silent  bool // CLIENT REPLY OFF or SKIP: nothing is written
 	pushed  bool
+	pending bool   // it waits for something other than requests; see pipe.addPending
+	number  uint32 // in the order of the commands
 
 	frames   []*frame // messages instead of a reply
 	confirms bool     // messages that arrive later must come after it; see pipe.announce
