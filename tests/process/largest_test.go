@@ -331,33 +331,40 @@ func expandCall(line string, client int) (commands [][]byte) {
 	if rest, undo := strings.CutPrefix(line, "undo "); undo {
 		line = "multi;" + rest + ";hrandfield {t}small -100000000;exec"
 	}
+	own := strings.NewReplacer("#", strconv.Itoa(client), "~", " ")
 	for call := range strings.SplitSeq(line, ";") {
-		var args []string
+		var args []byte
+		count := 0
+		add := func(arg string) {
+			args = strconv.AppendInt(append(args, '$'), int64(len(arg)), 10)
+			args = append(append(append(args, "\r\n"...), arg...), "\r\n"...)
+			count++
+		}
 		for _, word := range strings.Fields(call) {
-			own := strings.NewReplacer("#", strconv.Itoa(client), "~", " ")
 			m := repeatedWord.FindStringSubmatch(word)
 			switch n := 0; {
 			case word == "PAYLOAD":
-				args = append(args, largestPayload())
+				add(largestPayload())
 			case word == "#":
-				args = append(args, word)
+				add(word)
 			case m == nil:
-				args = append(args, own.Replace(word))
+				add(own.Replace(word))
 			case m[2] == "^":
 				n, _ = strconv.Atoi(m[3])
-				args = append(args, strings.Repeat(own.Replace(m[1]), n))
+				add(strings.Repeat(own.Replace(m[1]), n))
 			default:
 				n, _ = strconv.Atoi(m[3])
+				name, counts := strings.CutSuffix(m[1], "#")
 				for i := range n {
-					args = append(args, strings.ReplaceAll(m[1], "#", strconv.Itoa(i)))
+					if counts {
+						add(name + strconv.Itoa(i))
+					} else {
+						add(name)
+					}
 				}
 			}
 		}
-		command := fmt.Appendf(nil, "*%d\r\n", len(args))
-		for _, arg := range args {
-			command = fmt.Appendf(command, "$%d\r\n%s\r\n", len(arg), arg)
-		}
-		commands = append(commands, command)
+		commands = append(commands, append(fmt.Appendf(nil, "*%d\r\n", count), args...))
 	}
 	return commands
 }
