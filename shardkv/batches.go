@@ -97,7 +97,7 @@ func programWaiter(g *group, p *program) *waiter {
 	w := c.batchWaiter
 	if w == nil {
 		w = &waiter{group: g, call: c, program: p}
-		w.Mode, w.Bytes, w.Owner = locks.Lock, p.Bytes, w
+		w.Mode, w.Bytes, w.Owner = locks.Lock, p.WaitingBytes(), w
 		c.batchWaiter = w
 	}
 	b := &batch{group: g}
@@ -354,7 +354,7 @@ func (s *Server) waitForLocks(b *batch, entry *machine.ProgramBatch, locked []*p
 			continue
 		}
 		w := &waiter{group: b.group, call: callOf(p), run: func() { s.runProgram(host, b.group, p) }}
-		w.Mode, w.Bytes, w.Keys = locks.Read, p.Bytes, keys
+		w.Mode, w.Bytes, w.Keys = locks.Read, p.WaitingBytes(), keys
 		s.wait(w)
 	}
 }

@@ -19,7 +19,7 @@
 //	  - A command that fails must not have changed anything. So parse all arguments and open all keys before the
 //	    first change. If something can go wrong after a key was opened, look at Call.failed before you change it.
 //	  - If a count or the data decide how much it builds, it asks Space.MayBuild first, or collects its reply with
-//	    Call.replies. A loop that is not bounded by the arguments ends when the space has Stopped.
+//	    Call.replies. A loop that adds elements, or is not bounded by the arguments, ends when the space has Stopped.
 //	  - If it needs time or random numbers, it takes them from the Call. It has no other inputs.
 //	  - It runs at the leader of a group, and only its changes are stored. So it may be corrected at any
 //	    time, and need not be the same in all releases.

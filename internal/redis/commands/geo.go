@@ -69,7 +69,7 @@ func runGeoAdd(c *Call) {
 	for i := first; i < len(c.args); i += 3 {
 		members.add(c.arg(i+2), float64(cellOf(c.position(i), latMax, gridStep).bits()))
 	}
-	c.answerInt(o.put(c.zset(1), members))
+	c.answerInt(o.put(c.Space, c.zset(1), members))
 }
 
 func runGeoDist(c *Call) {

@@ -35,7 +35,7 @@ func runHSet(c *Call) {
 		return
 	}
 	h, added := c.hash(1), 0
-	for i := 2; i < len(c.args); i += 2 {
+	for i := 2; i < len(c.args) && !c.Space.Stopped(); i += 2 {
 		if h.Put(c.arg(i), c.arg(i+1)) {
 			added++
 		}

@@ -285,7 +285,7 @@ func runHSetEx(c *Call) {
 		_, there := h.Get(pairs[i])
 		allowed = there == fxx
 	}
-	for i := 0; i < len(pairs) && allowed; i += 2 {
+	for i := 0; i < len(pairs) && allowed && !c.Space.Stopped(); i += 2 {
 		h.Update(pairs[i], pairs[i+1])
 		if keeps := expiry.given && expiry.at == 0; !keeps {
 			h.Expire(pairs[i], expiry.at)

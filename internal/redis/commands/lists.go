@@ -78,8 +78,8 @@ func runPush(to end, onlyIfThere bool) func(*Call) {
 	return func(c *Call) {
 		l := c.list(1)
 		if !onlyIfThere || l.Len() > 0 {
-			for _, item := range c.args[2:] {
-				push(l, to, item)
+			for i := 2; i < len(c.args) && !c.Space.Stopped(); i++ {
+				push(l, to, c.arg(i))
 			}
 		}
 		c.answerInt(l.Len())

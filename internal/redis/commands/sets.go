@@ -42,8 +42,8 @@ func runSRem(c *Call) { c.answerInt(c.count(c.set(1).Remove)) }
 
 // count calls do with each argument behind the key, and returns how often it was true.
 func (c *Call) count(do func(arg []byte) bool) (n int) {
-	for _, arg := range c.args[2:] {
-		if do(arg) {
+	for i := 2; i < len(c.args) && !c.Space.Stopped(); i++ {
+		if do(c.arg(i)) {
 			n++
 		}
 	}

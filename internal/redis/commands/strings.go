@@ -275,13 +275,13 @@ func (c *Call) checkPairs() {
 	if len(c.args)%2 == 0 {
 		c.failArity()
 	}
-	for i := 2; i < len(c.args); i += 2 {
+	for i := 2; i < len(c.args) && !c.Space.Stopped(); i += 2 {
 		c.checkSize(c.key(i-1), len(c.arg(i)))
 	}
 }
 
 func (c *Call) setPairs() {
-	for i := 2; i < len(c.args); i += 2 {
+	for i := 2; i < len(c.args) && !c.Space.Stopped(); i += 2 {
 		c.key(i-1).SetBytes(c.arg(i), 0)
 	}
 }

@@ -95,7 +95,7 @@ func (c *Call) zadd(o zaddOptions) {
 	if z := c.zset(1); o.incr {
 		c.zincr(z, o, members.names[0], members.scores[0])
 	} else {
-		c.answerInt(o.put(z, members))
+		c.answerInt(o.put(c.Space, z, members))
 	}
 }
 
@@ -117,9 +117,9 @@ func (c *Call) zincr(z *keyspace.ZSet, o zaddOptions, member []byte, by float64)
 }
 
 // put gives members their scores. It returns how many are new, with CH how many have changed.
-func (o *zaddOptions) put(z *keyspace.ZSet, members *zmembers) (n int) {
-	for i, member := range members.names {
-		score := members.scores[i]
+func (o *zaddOptions) put(space *keyspace.Space, z *keyspace.ZSet, members *zmembers) (n int) {
+	for i := 0; i < len(members.names) && !space.Stopped(); i++ {
+		member, score := members.names[i], members.scores[i]
 		old, there := z.Score(member)
 		if o.skips(there, old, score) {
 			continue

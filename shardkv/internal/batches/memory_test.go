@@ -101,3 +101,23 @@ func TestClaimsShareTheMemory(t *testing.T) {
 		t.Errorf("%d bytes and %d turns are lost", m.pooled.Load(), len(m.turn))
 	}
 }
+
+// TestAProgramWithoutMemoryStops: it will run again, so it must not add the rest of its arguments first.
+func TestAProgramWithoutMemoryStops(t *testing.T) {
+	const n = 40_000
+	m := NewMemory()
+	m.turn <- struct{}{}
+	m.pooled.Store(poolBytes)
+	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
+	for _, line := range []string{"rpush k", "sadd k", "hset k", "zadd k", "mset", fmt.Sprint("hsetex k fields ", n/2)} {
+		args := bytes.Fields([]byte(line))
+		for i := range n {
+			args = append(args, fmt.Append(nil, i))
+		}
+		env := interpreter.Env(make(records), 1, &Claim{Of: m})
+		env.Level = protocol.Highest
+		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
+			t.Errorf("%s has gone on until it had %d bytes", line, env.Space.Memory())
+		}
+	}
+}

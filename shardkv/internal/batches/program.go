@@ -102,6 +102,15 @@ type Command struct {
 
 func (c *Command) isScript() bool { return RunsScript(catalog.FindAtLeader(c.Args), c.Args) }
 
+// WaitingBytes is the memory of a program that waits. If its arguments are short, their list takes more than they do.
+func (p *Program) WaitingBytes() int {
+	n := p.Bytes
+	for i := range p.Commands {
+		n += 24 * len(p.Commands[i].Args)
+	}
+	return n
+}
+
 // MayChange reports whether the program may have an effect.
 func (p *Program) MayChange() bool { return p != nil && !p.Reads }
 
