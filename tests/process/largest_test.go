@@ -149,6 +149,7 @@ rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 // TestLargestNumbers sends every command with the largest numbers from eight clients at once. No node may ever have
 // more than 2 GiB. Commands may be refused.
 func TestLargestNumbers(t *testing.T) {
+	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // as a node sets it in a container with this cap
 	c := processes.Found(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
 	watch := capMemory(t, c)
 	try := func(name string, do func(t *testing.T, client int) string) {
