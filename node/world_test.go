@@ -28,6 +28,11 @@ type world struct {
 // inWorld runs a test in virtual time, beside other tests.
 func inWorld(t *testing.T, test func(t *testing.T, cl *world)) {
 	t.Parallel()
+	aloneInWorld(t, test)
+}
+
+// aloneInWorld is inWorld for a test that measures the process.
+func aloneInWorld(t *testing.T, test func(t *testing.T, cl *world)) {
 	cl := new(world)
 	embedded.Virtual(t, cl.launch, func(t *testing.T, c *embedded.Cluster[*Node]) {
 		cl.Cluster, cl.t = c, t

@@ -23,8 +23,8 @@ const (
 	Level3 = 3
 	// Level4 brings
 	//   - settings of the cluster, and receipts of orders
-	//   - settings of the cluster
-	//   - scans of several shards in one request, and folded sessions
+	//   - scans of several shards in one request
+	//   - folded sessions
 	//   - a planner that knows bytes and owns the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
 	Level4 = 4

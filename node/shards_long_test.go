@@ -1,0 +1,323 @@
+//go:build long
+
+package node
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"runtime/debug"
+	"runtime/pprof"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// shardWork is something that a cluster of three nodes does with shardKeys keys.
+type shardWork struct {
+	name   string
+	rounds int
+	// most is how many times as many objects it may allocate with 16,384 shards as with 1,024. Unlike CPU time, that
+	// does not depend on what else the machine does.
+	most float64
+	run  func(*shardBench)
+}
+
+const shardKeys = 100_000
+
+var shardWorks = []shardWork{
+	{"2,000 SET of new keys", 50, 1.1, func(b *shardBench) { b.pipelines(2000, b.set(0)) }},
+	{"2,000 SET", 24, 1.1, func(b *shardBench) { b.pipelines(2000, b.set(0)) }},
+	{"2,000 GET", 50, 1.1, func(b *shardBench) { b.pipelines(2000, b.get) }},
+	{"1,000 Put of a new client", 30, 1.5, func(b *shardBench) { b.calls(1000, b.put) }},
+	{"1,000 Put", 20, 1.25, func(b *shardBench) { b.calls(1000, b.put) }},
+	{"1,000 Get", 30, 1.1, func(b *shardBench) { b.calls(1000, b.read) }},
+	{"idle for 10 s", 6, 2, func(*shardBench) { time.Sleep(10 * time.Second) }},
+	{"SCAN of all keys", 2, 1.5, func(b *shardBench) { b.scan("*", shardKeys) }},
+	{"SCAN of 11 keys", 10, 2, func(b *shardBench) { b.scan("key-9999*", 11) }},
+	{"DBSIZE", 10, 2, func(b *shardBench) { b.want(b.redis.DBSize(b.ctx).Val(), shardKeys) }},
+	{"Scan of all keys", 2, 1.25, func(b *shardBench) { b.list("", shardKeys) }},
+	{"start of a watch", 10, 12, func(b *shardBench) { b.watch().Close() }},
+	{"start of a watch with all keys", 2, 3, (*shardBench).watchWithState},
+	{"1,000 Put during a move", 4, 2, (*shardBench).putDuringMove},
+	{"2,000 SET that expire", 4, 1.75, func(b *shardBench) {
+		b.pipelines(2000, b.set(time.Second))
+		time.Sleep(2 * time.Second)
+	}},
+}
+
+// TestLongManyShardsAreCheap compares 16,384 shards with 1,024. Run it with -v to see the figures. The two clusters
+// take short turns, so that a busy machine slows both alike. They share a heap, so garbage is collected between turns.
+func TestLongManyShardsAreCheap(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	clusters := [2]*shardCluster{startShards(t, 1024), startShards(t, 16_384)}
+	defer clusters[0].stop()
+	defer clusters[1].stop()
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	for _, w := range shardWorks {
+		var sums [2]shardCost
+		garbage := uint64(0)
+		for turn := 0; turn < 2*w.rounds && !t.Failed(); turn++ {
+			if turn == 0 || garbage > 256<<20 {
+				runtime.GC()
+				garbage = 0
+			}
+			i := (turn + turn/2) % 2 // each goes first in every other round
+			cost := clusters[i].do(w)
+			sums[i].cpu += cost.cpu
+			sums[i].objects += cost.objects
+			garbage += cost.bytes
+		}
+		few, many, perRound := sums[0], sums[1], 1000/float64(w.rounds)
+		objects := float64(many.objects) / float64(few.objects)
+		t.Logf("%-30s CPU %5.1f and %5.1f ms, %5.2f times; objects %5.2f times", w.name, few.cpu.Seconds()*perRound,
+			many.cpu.Seconds()*perRound, float64(many.cpu)/float64(few.cpu), objects)
+		if objects > w.most {
+			t.Errorf("%s: %.2f times the objects, want at most %.2f", w.name, objects, w.most)
+		}
+	}
+}
+
+type shardCost struct {
+	cpu            time.Duration
+	objects, bytes uint64 // allocated
+}
+
+// shardCluster does one round at a time. Its time stands still between rounds.
+type shardCluster struct {
+	works chan shardWork
+	costs chan shardCost // closed when the cluster has stopped
+}
+
+func startShards(t *testing.T, shards int) *shardCluster {
+	works, costs := make(chan shardWork), make(chan shardCost)
+	go pprof.Do(t.Context(), pprof.Labels("shards", fmt.Sprint(shards)), func(context.Context) { // for -cpuprofile
+		defer close(costs)
+		t.Run(fmt.Sprint(shards), func(t *testing.T) {
+			aloneInWorld(t, func(t *testing.T, cl *world) {
+				n := cl.foundAs(3, cluster.Shape{Shards: shards, Groups: 4})[0]
+				b := &shardBench{T: t, ctx: t.Context(), cl: cl, client: n.client(), redis: n.redis()}
+				costs <- b.measure(shardWork{run: func(*shardBench) { time.Sleep(time.Minute) }})
+				for w := range works {
+					costs <- b.measure(w)
+				}
+			})
+		})
+	})
+	<-costs
+	return &shardCluster{works, costs}
+}
+
+func (c *shardCluster) do(w shardWork) shardCost {
+	select {
+	case c.works <- w:
+	case <-c.costs:
+	}
+	return <-c.costs
+}
+
+func (c *shardCluster) stop() {
+	close(c.works)
+	<-c.costs
+}
+
+type shardBench struct {
+	*testing.T
+	ctx    context.Context
+	cl     *world
+	client *client.Client
+	redis  *redis.Client
+	used   int // keys
+}
+
+func (b *shardBench) measure(w shardWork) shardCost {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	cpu := cputime.Of(func() {
+		w.run(b)
+		synctest.Wait()
+	})
+	runtime.ReadMemStats(&after)
+	return shardCost{cpu, after.Mallocs - before.Mallocs, after.TotalAlloc - before.TotalAlloc}
+}
+
+// nextKeys returns the keys that were used longest ago.
+func (b *shardBench) nextKeys(n int) []string {
+	keys := make([]string, n)
+	for i := range keys {
+		keys[i] = fmt.Sprint("key-", b.used%shardKeys)
+		b.used++
+	}
+	return keys
+}
+
+func (b *shardBench) check(err error) {
+	if b.Helper(); err != nil {
+		b.Error(err)
+	}
+}
+
+func (b *shardBench) want(keys, want int64) {
+	if b.Helper(); keys != want {
+		b.Errorf("%d keys, want %d", keys, want)
+	}
+}
+
+func (b *shardBench) set(ttl time.Duration) func(redis.Pipeliner, string) {
+	return func(p redis.Pipeliner, key string) { p.Set(b.ctx, key, "value", ttl) }
+}
+
+func (b *shardBench) get(p redis.Pipeliner, key string) { p.Get(b.ctx, key) }
+
+func (b *shardBench) pipelines(n int, add func(p redis.Pipeliner, key string)) {
+	p := b.redis.Pipeline()
+	for _, key := range b.nextKeys(n) {
+		if add(p, key); p.Len() == 200 {
+			_, err := p.Exec(b.ctx)
+			b.check(err)
+		}
+	}
+}
+
+func (b *shardBench) put(key string) error {
+	_, err := b.client.Put(b.ctx, key, []byte("value"))
+	return err
+}
+
+func (b *shardBench) read(key string) error {
+	_, err := b.client.Get(b.ctx, key)
+	return err
+}
+
+func (b *shardBench) calls(n int, call func(key string) error) {
+	const callers = 50
+	var all sync.WaitGroup
+	keys := b.nextKeys(n)
+	for caller := range callers {
+		all.Go(func() {
+			for i := caller; i < n; i += callers {
+				b.check(call(keys[i]))
+			}
+		})
+	}
+	all.Wait()
+}
+
+func (b *shardBench) scan(pattern string, want int64) {
+	found, it := int64(0), b.redis.Scan(b.ctx, 0, pattern, 100).Iterator()
+	for it.Next(b.ctx) {
+		found++
+	}
+	b.check(it.Err())
+	b.want(found, want)
+}
+
+func (b *shardBench) list(prefix string, want int64) {
+	found := int64(0)
+	for _, err := range b.client.Scan(b.ctx, client.Prefix(prefix)) {
+		b.check(err)
+		found++
+	}
+	b.want(found, want)
+}
+
+func (b *shardBench) watch(options ...client.WatchOption) *client.Watcher {
+	return succeed(b.client.WatchPrefix(b.ctx, "key-", options...))(b.T)
+}
+
+func (b *shardBench) watchWithState() {
+	w, found := b.watch(client.WithState()), int64(0)
+	defer w.Close()
+	for left := len(b.client.Map().Shards); left > 0; {
+		switch succeed(w.Next(b.ctx))(b.T).Kind {
+		case client.EventComplete:
+			left--
+		case client.EventPut:
+			found++
+		}
+	}
+	b.want(found, shardKeys)
+}
+
+func (b *shardBench) putDuringMove() {
+	var puts sync.WaitGroup
+	moved := b.nextKeys(1)[0]
+	puts.Go(func() { b.calls(1000, b.put) })
+	b.cl.MoveShardOf(moved)
+	puts.Wait()
+}
+
+// TestLongSessionsOfManyShards compares what one group stores of sessions with 16,384 shards and with 1,024. In the end
+// the clients have written to more shards than the group could keep sessions for. Run it with -v to see the figures.
+func TestLongSessionsOfManyShards(t *testing.T) {
+	clients := []int{8, 32, 128}
+	few, many := measureSessions(t, 1024, clients), measureSessions(t, 16_384, clients)
+	for i := range min(len(few), len(many)) {
+		ratio := float64(many[i].bytes) / float64(few[i].bytes)
+		t.Logf("%3d clients: %5d and %5d kB, %5.2f times; CPU %5.2f times", clients[i], few[i].bytes/1000,
+			many[i].bytes/1000, ratio, float64(many[i].cpu)/float64(few[i].cpu))
+		if clients[i] >= 128 && ratio > 1.6 { // a full table has 1.9
+			t.Errorf("%d clients: %.2f times the bytes", clients[i], ratio)
+		}
+	}
+}
+
+type sessionCost struct {
+	cpu   time.Duration // of the clients that came last
+	bytes int
+}
+
+// measureSessions adds clients up to each of some numbers. Each client writes 3,072 keys.
+func measureSessions(t *testing.T, shards int, clients []int) (costs []sessionCost) {
+	aloneInWorld(t, func(t *testing.T, cl *world) {
+		n, had := cl.foundAs(1, cluster.Shape{Shards: shards, Groups: 1, Replicas: 1})[0], 0
+		for _, total := range clients {
+			var added []*shardBench
+			for ; had < total; had++ {
+				added = append(added, &shardBench{T: t, ctx: t.Context(), client: n.client()})
+			}
+			cpu := cputime.Of(func() {
+				var all sync.WaitGroup
+				for _, b := range added {
+					all.Go(func() { b.calls(3072, b.put) })
+				}
+				all.Wait()
+			})
+			costs = append(costs, sessionCost{cpu, sessionBytes(t, n)})
+			for _, b := range added {
+				b.client.Close()
+			}
+		}
+	})
+	return costs
+}
+
+// sessionBytes adds up the recorded answers and watermarks of a node. shardkv/internal/machine describes their keys.
+func sessionBytes(t *testing.T, n testNode) (bytes int) {
+	err := n.stores.states.EachApplied(func(id raft.ReplicaKey, _ raft.Index) {
+		if id.Group == raft.ConfigGroup {
+			return
+		}
+		for _, kind := range []byte("aw") {
+			it := n.stores.states.Replica(id).NewIter([]byte{kind}, []byte{kind + 1})
+			for ok := it.First(); ok; ok = it.Next() {
+				bytes += len(it.Key()) + len(it.Value())
+			}
+			if err := it.Close(); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	if err != nil {
+		t.Error(err)
+	}
+	return bytes
+}
