@@ -15,11 +15,16 @@ type Snapshot struct {
 	// Mark describes the state.
 	Mark raft.SnapshotMark
 
-	replica *Replica
-	raw     rawView
-	stream  *streamWriter
-	resume  []byte // the key to continue from, with its prefix
-	ended   bool
+	replica   *Replica
+	raw       rawView
+	stream    *streamWriter
+	iter      rawIter // nil between two iterators
+	valid     bool    // it is at a record
+	chunks    int     // that it has read
+	resume    []byte  // where the next one begins, with the prefix
+	chunksMax int     // iterChunks; smaller in tests
+	ended     bool
+	failed    error // another iterator would repeat records
 }
 
 // Snapshot returns a snapshot of the current state. It must be closed. The error
@@ -37,17 +42,20 @@ func (r *Replica) Snapshot() (*Snapshot, error) {
 		return nil, fmt.Errorf("snapshot of group %d: %w", r.id.Group, errors.Join(err, raw.close()))
 	}
 	resume, _ := r.bounds(nil, nil)
-	return &Snapshot{Mark: a.SnapshotMark, replica: r, raw: raw, stream: newStreamWriter(), resume: resume}, nil
+	s := &Snapshot{Mark: a.SnapshotMark, replica: r, raw: raw, stream: newStreamWriter(), resume: resume}
+	s.chunksMax = iterChunks
+	return s, nil
 }
 
 // Next returns the next chunk, which has at most ChunkBytes and is valid until
 // the next call. After the last chunk it returns io.EOF.
 func (s *Snapshot) Next() ([]byte, error) {
 	s.stream.forget()
-	if len(s.stream.pending) < ChunkBytes && !s.ended {
-		if err := s.fill(); err != nil {
-			return nil, fmt.Errorf("snapshot of group %d: %w", s.replica.id.Group, err)
-		}
+	if s.failed == nil && len(s.stream.pending) < ChunkBytes && !s.ended {
+		s.failed = s.fill()
+	}
+	if s.failed != nil {
+		return nil, fmt.Errorf("snapshot of group %d: %w", s.replica.id.Group, s.failed)
 	}
 	if len(s.stream.pending) == 0 {
 		return nil, io.EOF
@@ -55,28 +63,43 @@ func (s *Snapshot) Next() ([]byte, error) {
 	return s.stream.chunk(), nil
 }
 
-// fill encodes records until a chunk is full. It closes its iterator at the end,
-// because an open iterator would keep memory and files in use.
-func (s *Snapshot) fill() (err error) {
-	iter, err := s.raw.newIter(s.resume, s.replica.end)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, iter.Close()) }()
-	for ok := iter.First(); ok; ok = iter.Next() {
-		if len(s.stream.pending) >= ChunkBytes {
-			s.resume = append(s.resume[:0], iter.Key()...)
-			return nil
+// iterChunks is how many chunks one iterator reads. It keeps memtables in use, so it must end soon. But a new one
+// reads a block of each level, which is many times a chunk while compactions are behind.
+const iterChunks = 64
+
+// fill encodes records until a chunk is full.
+func (s *Snapshot) fill() error {
+	if s.iter == nil {
+		iter, err := s.raw.newIter(s.resume, s.replica.end)
+		if err != nil {
+			return err
 		}
-		s.stream.record(iter.Key()[prefixBytes:], iter.Value())
+		s.iter, s.chunks, s.valid = iter, 0, iter.First()
 	}
-	if err := iter.Error(); err != nil {
-		return err
+	for ; s.valid && len(s.stream.pending) < ChunkBytes; s.valid = s.iter.Next() {
+		s.stream.record(s.iter.Key()[prefixBytes:], s.iter.Value())
 	}
-	s.ended = true
-	s.stream.end()
-	return nil
+	if !s.valid {
+		if err := errors.Join(s.iter.Error(), s.closeIter()); err != nil {
+			return err
+		}
+		s.ended = true
+		s.stream.end()
+		return nil
+	}
+	if s.chunks++; s.chunks < s.chunksMax {
+		return nil
+	}
+	s.resume = append(s.resume[:0], s.iter.Key()...)
+	return s.closeIter()
+}
+
+func (s *Snapshot) closeIter() (err error) {
+	if s.iter != nil {
+		err, s.iter = s.iter.Close(), nil
+	}
+	return err
 }
 
 // Close releases the snapshot.
-func (s *Snapshot) Close() error { return s.raw.close() }
+func (s *Snapshot) Close() error { return errors.Join(s.closeIter(), s.raw.close()) }

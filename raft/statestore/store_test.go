@@ -383,6 +383,7 @@ func TestSnapshotOutlivesChanges(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		snapshot.chunksMax = 2 // so that changes meet an open iterator, and a new one
 		install := b.NewInstall(snapshot.Mark)
 		for n := 0; ; n++ {
 			chunk, err := snapshot.Next()

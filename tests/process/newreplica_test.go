@@ -114,7 +114,7 @@ func p99During(t *testing.T, addr string, do func()) time.Duration {
 		if i%2 == 1 {
 			command = []any{"EXISTS", rowKey(-1 - i%100)}
 		}
-		if err := client.Do(t.Context(), command...).Err(); err != nil {
+		if err := client.Do(t.Context(), command...).Err(); err != nil && !t.Failed() {
 			t.Errorf("%v: %v", command, err)
 		}
 		mu.Lock()

@@ -3,10 +3,12 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,6 +17,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -39,12 +42,20 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	const valueBytes, values, writers = 128 << 10, 128 << 10, 8
 	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
 	kv, began := c.Client(), time.Now()
+	// In the order of the store. Otherwise two cores would compact for longer than all the rest takes.
+	order, shards := make([]int, values), len(c.Map().Shards)
+	for i := range order {
+		order[i] = i
+	}
+	shardOf := func(i int) shardmap.ShardID { return shardmap.Shard(fmt.Append(nil, "large:", i), shards) }
+	slices.SortFunc(order, func(a, b int) int { return cmp.Compare(shardOf(a), shardOf(b)) })
 	each := func(step int, do func(i int, value []byte) error) {
 		var all sync.WaitGroup
 		for w := range writers {
 			all.Go(func() {
 				value := make([]byte, valueBytes)
-				for i := w * step; i < values && !t.Failed(); i += writers * step {
+				for at := w * step; at < values && !t.Failed(); at += writers * step {
+					i := order[at]
 					fillRandom(value, i)
 					if err := do(i, value); err != nil {
 						t.Errorf("value %d: %v", i, err)
