@@ -4,14 +4,86 @@ import (
 	"errors"
 	"fmt"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// Answers to requests that were not carried out.
+// response is the wire form of what the leader answers.
+func (c *call) response(a *leader.Answer) *flotillav1.Response {
+	if a.Err != nil {
+		return c.group.refusal(a.Err)
+	}
+	r := requests.EncodeAnswer(a.Result, c.id)
+	switch ok := r.Code == flotillav1.Code_OK; {
+	case c.Txn != nil && r.Code == flotillav1.Code_MOVED:
+		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(a.Result.Shard)}}
+	case c.Txn != nil:
+		for _, p := range a.Parts {
+			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Results: p.Results.([]*flotillav1.Result)})
+		}
+	case c.spread != nil:
+		c.spread.Restore(r)
+	case ok && (a.Ran || c.program == nil):
+		r.Group = uint64(c.group.goesTo(c.Shard))
+	}
+	if a.Ran { // it may have used other groups
+		r.Moment = c.server.latestMoment.Load()
+	}
+	return r
+}
+
+// responseError is a response that the leader passes on to requests.
+type responseError struct{ response *flotillav1.Response }
+
+func (e responseError) Error() string { return e.response.Message }
+
+// refusalCodes are the wire forms of the leader's reasons.
+var refusalCodes = [...]flotillav1.Code{
+	leader.Busy:        flotillav1.Code_BUSY,
+	leader.Locked:      flotillav1.Code_BUSY,
+	leader.Apart:       flotillav1.Code_INVALID,
+	leader.Elsewhere:   flotillav1.Code_ELSEWHERE,
+	leader.Unavailable: flotillav1.Code_UNAVAILABLE,
+	leader.NoQuorum:    flotillav1.Code_NO_QUORUM,
+	leader.Unknown:     flotillav1.Code_UNKNOWN,
+}
+
+// refusal is the response to a request that the leader has ended with an error.
+func (g *group) refusal(err error) *flotillav1.Response {
+	var passed responseError
+	var why *leader.Refusal
+	switch {
+	case errors.As(err, &passed):
+		return proto.CloneOf(passed.response)
+	case !errors.As(err, &why):
+		return g.failure(err)
+	case why.Reason == leader.NotLeader:
+		return g.failure(multiraft.ErrNotLeader)
+	case why.Reason == leader.LeaderOnly:
+		return g.leaderOnly()
+	}
+	r := &flotillav1.Response{Code: refusalCodes[why.Reason], Message: why.Text}
+	r.Locked, r.Replayed = why.Reason == leader.Locked, why.Reason == leader.Apart && why.Closed
+	if why.Reason == leader.Elsewhere {
+		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(why.Home)}}
+	}
+	return r
+}
+
+func unavailable(why string) *flotillav1.Response {
+	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: why}
+}
+
+func cannotSend() *flotillav1.Response {
+	return busy("this node cannot reach the groups of other shards")
+}
 
 func stopping() *flotillav1.Response {
 	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "the node is stopping"}
@@ -29,6 +101,9 @@ func invalid(format string, args ...any) *flotillav1.Response {
 	return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf(format, args...)}
 }
 
+// failure is Server.failure for this group.
+func (g *group) failure(err error) *flotillav1.Response { return g.server.failure(g.host(), g.id, err) }
+
 // failure is the response to a request that the host did not carry out.
 func (s *Server) failure(host Host, id raft.GroupID, err error) *flotillav1.Response {
 	var notLeader *multiraft.NotLeaderError
@@ -36,8 +111,8 @@ func (s *Server) failure(host Host, id raft.GroupID, err error) *flotillav1.Resp
 	case errors.As(err, &notLeader):
 		return s.notLeader(id, notLeader.Leader)
 	case errors.Is(err, multiraft.ErrNotLeader):
-		leader, _, _ := host.Leader(id)
-		return s.notLeader(id, leader)
+		member, _, _ := host.Leader(id)
+		return s.notLeader(id, member)
 	case errors.Is(err, multiraft.ErrBusy):
 		return &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: err.Error()}
 	case errors.Is(err, multiraft.ErrUnknown):
@@ -53,47 +128,28 @@ func (s *Server) failure(host Host, id raft.GroupID, err error) *flotillav1.Resp
 }
 
 // notLeader names the leader, or says that there can be none.
-func (s *Server) notLeader(id raft.GroupID, leader raft.Member) *flotillav1.Response {
-	if leader.Node == s.options.Self() {
-		leader = raft.Member{} // this node was the leader until just now
+func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Response {
+	if member.Node == s.options.Self() {
+		member = raft.Member{} // this node was the leader until just now
 	}
-	if leader.Node == 0 && !s.options.HasQuorum(id) {
-		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: fmt.Sprintf("group %d has no quorum: most of its replicas cannot be reached", id)}
+	if member.Node == 0 && !s.options.HasQuorum(id) {
+		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: fmt.Sprintf(leader.NoQuorumText, id)}
 	}
-	r := &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)}
-	if leader.Node != 0 {
-		r.LeaderAddr = s.options.Address(leader.Node)
+	r := &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(member.Node)}
+	if member.Node != 0 {
+		r.LeaderAddr = s.options.Address(member.Node)
 	}
 	return r
 }
 
-// resultsMissing is the answer to a Decide that has taken effect. The client can get the results by
-// repeating it.
-func resultsMissing(from string) *flotillav1.Response {
-	return &flotillav1.Response{Code: flotillav1.Code_UNKNOWN, Message: "the transaction is committed, but " + from + " has not yet answered with its results"}
-}
-
-// lockedAnswer refuses a request that has had no effect because of a lock.
-func lockedAnswer(why string) *flotillav1.Response {
-	return &flotillav1.Response{Code: flotillav1.Code_BUSY, Locked: true, Message: why}
-}
-
 // readFailed is the answer if the store cannot be read. If the store is damaged, the node
 // stops, and another replica will answer.
-func (s *Server) readFailed(group raft.GroupID, shard shardmap.ShardID, err error) *flotillav1.Response {
-	s.logger.Error("a read failed", "group", group, "shard", shard, "error", err)
+func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Response {
+	g.server.logger.Error("a read failed", "group", g.id, "shard", shard, "error", err)
 	if statestore.IsDamage(err) {
 		return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "the replica's data is damaged"}
 	}
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}
-}
-
-// ownerOf names the group of a shard.
-func (s *Server) ownerOf(shard shardmap.ShardID) string {
-	if id := s.owner(shard); id != 0 {
-		return fmt.Sprintf("group %d", id)
-	}
-	return fmt.Sprintf("the group of shard %d", shard)
 }
 
 // owner is the group of a shard, 0 if not known.
@@ -107,9 +163,4 @@ func (s *Server) owner(shard shardmap.ShardID) raft.GroupID {
 // shardOf is the shard of a key.
 func (s *Server) shardOf(key []byte) shardmap.ShardID {
 	return shardmap.Shard(key, s.options.Shards())
-}
-
-func (s *Server) leads(host Host, id raft.GroupID) bool {
-	leader, _, ok := host.Leader(id)
-	return ok && leader.Node != 0 && leader.Node == s.options.Self()
 }

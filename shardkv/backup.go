@@ -326,7 +326,7 @@ func (b *backups) change(ctx context.Context, cluster string, id uint64, c machi
 	answer := make(chan *flotillav1.LoadResponse, 1)
 	host.Propose(g.id, machine.EncodeCommand(c), func(r multiraft.Result) {
 		if r.Err != nil {
-			f := b.server.failure(host, g.id, r.Err)
+			f := g.failure(r.Err)
 			answer <- &flotillav1.LoadResponse{Code: f.GetCode(), Message: f.GetMessage(), LeaderNode: f.GetLeaderNode()}
 			return
 		}
@@ -384,7 +384,7 @@ func (b *backups) read(ctx context.Context, cluster string, id uint64, do func(*
 		return nil, grpcstatus.FromContextError(ctx.Err()).Err()
 	}
 	if err != nil {
-		return b.server.failure(host, g.id, err), nil
+		return g.failure(err), nil
 	}
 	served, err := do(g)
 	if err != nil {

@@ -91,11 +91,11 @@ func TestAnAnswerTellsTheMomentOfItsEntry(t *testing.T) {
 		g := b.server.group(rigGroup)
 		g.machine.answerMoment.Store(20)
 		for told, want := range map[int64]int64{0: 20, 10: 20, 30: 30} {
-			b.server.answer(&call{group: g, done: func(r *flotillav1.Response) {
+			(&call{server: b.server, group: g, done: func(r *flotillav1.Response) {
 				if r.Moment != want {
 					t.Errorf("the answer with moment %d tells %d, want %d", told, r.Moment, want)
 				}
-			}}, &flotillav1.Response{Moment: told})
+			}}).answer(&flotillav1.Response{Moment: told})
 		}
 	})
 }

@@ -4,20 +4,19 @@
 // answers reads, streams changes to watches, and drives the moves of shards. It answers
 // every request exactly once and within the request's time limit.
 //
-// What a group stores, and what each log entry does to it, is in package
-// shardkv/internal/machine. That package is pure: it has no clock, no goroutines and no wire
-// types. [Machine] connects it to a multiraft host. Formats, versions, sessions and the
-// rules of moves are described there.
+// Two pure packages decide. shardkv/internal/leader decides what becomes of a request: whether it waits, and what
+// follows its log entry. shardkv/internal/machine says what a group stores and what each entry does to it. This
+// package has their goroutines, timers, streams and views of the store.
 //
-// # Writes
+// # The way of a request
 //
-// A write goes through these steps:
-//
-//  1. Package requests checks the request and turns it into a command.
-//  2. The group's leader commits the command. A large one takes several log entries; see pieces.go.
-//  3. Every replica applies it. The state machine checks there whether the group still
-//     serves the shard.
-//  4. The leader answers with the result.
+//	submit.go      checks it, and describes it to the group's leader.Group
+//	step.go        steps that value, and carries out what it returns
+//	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go if they use other groups
+//	pieces.go      divides a large command into several log entries
+//	read.go        answers a read from the store
+//	answers.go     turns the answer into a response
+//	call.go        delivers it, once; wheel.go has its deadline
 //
 // The server refuses a request with INVALID before it reaches the log if
 //   - a key is empty, longer than 65,535 bytes, or belongs to another shard,
@@ -44,49 +43,8 @@
 // A key can have expired by the leader's clock but not yet by the group's time. The leader
 // then commits the time before it answers. See "Time" in package machine.
 //
-// # Where requests wait
-//
-// A request that has to wait for another one waits in a lock table of its group (package locks), in the
-// order of arrival. A group has two: one for keys on which commands run, and one for all else. A request
-// can wait for
-//
-//	a transaction on several shards that has locked a key     waits.go
-//	a batch of Redis commands that uses the same keys          batches.go
-//	a command that has failed because others wrote its keys    batches.go, fence
-//	a shard that moves                                         gates.go
-//
-// If its time is up, it is answered BUSY: it has had no effect and never will have. If nothing is locked,
-// requests pay nothing for this.
-//
-// # Redis commands
-//
-// Commands that may change something run at the leader, in batches. Package batches
-// describes a batch's life and what happens if one fails. batches.go starts, commits and answers them,
-// batch_across.go does that for keys of several groups.
-//
-// # Requests to several shards of a group
-//
-// A spread request is one message, one read index or log command, and one recorded answer for what a pipeline
-// brings for a group; see spread.go. A scan may go on in further shards, as long as the group serves them and no key
-// of the range is locked; see read_further.go.
-//
-// # Transactions on several shards
-//
-// A client sends one message for each group and step: PREPARE to the participants, DECIDE to the home.
-// Package machine describes what the steps do when they are applied, and api/flotilla/v1/kv.proto the
-// messages. This package decides when they are proposed, and ends what clients leave behind:
-//
-//	transact.go      carries out the steps
-//	transactions.go  what a replica knows of its group's transactions; the loop that drives them
-//	decisions.go     the home repeats its decision to the participants until all have confirmed it; a
-//	                 participant asks the home if the client has sent nothing for 300 ms
-//	read_locked.go   reads that find a locked key
-//	read_parts.go    reads of several shards
-//	move_source.go   a move waits until its shard has no locked keys
-//
-// A request that waits for a locked key is proposed right behind the entry that releases it. A read of a
-// single key is answered at once if the key was locked after the read had begun. Otherwise it waits for that
-// lock only. So a key that is always locked can still be read.
+// A read of a key that a transaction has locked may have to wait; see read_locked.go. read_parts.go has reads of
+// several shards, and read_further.go scans that go on in further shards.
 //
 // If a group does not answer, the keys that its transactions have locked in other groups stay locked.
 // [Server.TxnWaits] says who waits for whom.
@@ -115,9 +73,7 @@
 // them out:
 //
 //	move_target.go    drives the imports of the groups that this node leads, and carries out orders of the config group
-//	move_source.go    answers the target's questions, and sends clients to the target during the hand-off
-//	gates.go          makes requests wait for a shard that is about to arrive, and slows down writes that
-//	                  arrive faster than the target can copy them
+//	move_source.go    answers the target's questions
 //
 // A move delays few requests. The source proposes HandOff right after other requests of the
 // shard, and their answers already name the new group. Clients that write while HandOff is

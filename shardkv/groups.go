@@ -15,12 +15,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 // group is a replica on this node.
 type group struct {
 	id             raft.GroupID
+	server         *Server
 	machine        *Machine
 	replica        *statestore.Replica
 	committingTime atomic.Bool // an entry that only advances the time is being committed
@@ -31,12 +33,29 @@ type group struct {
 	keyCount       keyCount
 	meter          meter
 	size           measuredSize
-	leaving        sync.Map // shardmap.ShardID; those whose HandOff is being decided
-	txns           transactions
-	reign          atomic.Pointer[reign] // see leadsSince
+	leaving        sync.Map                   // shardmap.ShardID; those whose HandOff is being decided
+	leaderTerm     atomic.Pointer[leaderTerm] // see leadsSince
+
+	mu          sync.Mutex // guards leader; never held while something is proposed, sent or answered
+	leader      *leader.Group
+	busy, slows atomic.Bool // what leader said after its last step
 
 	raising  sync.Mutex   // held while a moment is proposed; see raiseMoment
 	proposed atomic.Int64 // the latest one, 0 if that failed
+}
+
+// host is that of the server, which must have been attached.
+func (g *group) host() Host { return *g.server.host.Load() }
+
+// leadership returns the group's term, and whether this node leads it.
+func (g *group) leadership() (raft.Term, bool) {
+	member, term, ok := g.host().Leader(g.id)
+	return term, ok && member.Node != 0 && member.Node == g.server.options.Self()
+}
+
+func (g *group) leads() bool {
+	_, leads := g.leadership()
+	return leads
 }
 
 func (s *Server) group(id raft.GroupID) *group {
@@ -122,7 +141,8 @@ func (g *group) credible(moment int64) int64 {
 // raiseMoment raises the group's moment to one that a client got from another group, before the client's write follows in
 // the log. So no backup has the write without what the client knew. There is something to do only if the clocks of two
 // groups differ.
-func (g *group) raiseMoment(host Host, moment int64) {
+func (g *group) raiseMoment(moment int64) {
+	host := g.host()
 	if moment <= g.machine.moment.Load() || moment <= host.GroupClock(g.id) || g.machine.level.Load() < protocol.Level2 {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
@@ -150,7 +151,7 @@ func TestWhoWaitsAtAFollowerIsNotForgotten(t *testing.T) {
 		began := time.Now()
 		q := ask(wirePut(keyIn(0), "v"))
 		q.Group, q.TimeoutMs = uint64(otherGroup), 60_000
-		if r := b.do(q); r.GetCode() == flotillav1.Code_OK || time.Since(began) > 2*arrivalWaitMax {
+		if r := b.do(q); r.GetCode() == flotillav1.Code_OK || time.Since(began) > 2*leader.ArrivalWaitMax {
 			t.Errorf("answered %v after %v", r.GetCode(), time.Since(began))
 		}
 	})

@@ -32,7 +32,7 @@ import (
 
 // lookup is a read of a single key whose record was read from the store.
 type lookup struct {
-	read   *readyRead
+	read   *read
 	owner  ownedShard // as noted before the store was read
 	time   int64      // the group's time, noted together with owner
 	stored []byte     // the record, in its own memory
@@ -48,7 +48,7 @@ const (
 )
 
 // lookUp reads the records for reads of a single key, and returns the other reads.
-func (s *Server) lookUp(batch []*readyRead) (looked []lookup, others []*readyRead) {
+func lookUp(batch []*read) (looked []lookup, others []*read) {
 	if len(batch) > lookupsMax {
 		return nil, batch
 	}
@@ -61,7 +61,7 @@ func (s *Server) lookUp(batch []*readyRead) (looked []lookup, others []*readyRea
 			others = append(others, r)
 			continue
 		}
-		if !s.wanted(r) {
+		if !r.isWanted() {
 			continue
 		}
 		if locked {
@@ -74,7 +74,7 @@ func (s *Server) lookUp(batch []*readyRead) (looked []lookup, others []*readyRea
 		key = machine.AppendValueKey(key[:0], r.shard, owner.incarnation, r.request.Ops[0].Key)
 		stored, there, err := r.group.replica.Get(key)
 		if err != nil {
-			s.answer(r.call, s.readFailed(r.group.id, r.shard, err))
+			r.call.answer(r.group.readFailed(r.shard, err))
 			continue
 		}
 		if looked == nil {
@@ -87,7 +87,7 @@ func (s *Server) lookUp(batch []*readyRead) (looked []lookup, others []*readyRea
 }
 
 // answerLooked answers the reads whose result counts, and returns those that need a view.
-func (s *Server) answerLooked(looked []lookup) (again []*readyRead) {
+func answerLooked(looked []lookup) (again []*read) {
 	if len(looked) == 0 {
 		return nil
 	}
@@ -95,17 +95,17 @@ func (s *Server) answerLooked(looked []lookup) (again []*readyRead) {
 	for i := range looked {
 		l := &looked[i]
 		if err != nil {
-			s.answer(l.read.call, s.readFailed(l.read.group.id, l.read.shard, err))
+			l.read.call.answer(l.read.group.readFailed(l.read.shard, err))
 			continue
 		}
 		a, soonest, holds, err := l.evaluate(applied)
 		switch {
 		case err != nil:
-			s.answer(l.read.call, s.readFailed(l.read.group.id, l.read.shard, err))
+			l.read.call.answer(l.read.group.readFailed(l.read.shard, err))
 		case !holds:
 			again = append(again, l.read)
 		default:
-			s.finishRead(l.read, a, soonest)
+			l.read.finish(a, soonest)
 		}
 	}
 	return again

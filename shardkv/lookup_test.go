@@ -84,19 +84,19 @@ func TestWhatHappensInTheMiddleOfALookup(t *testing.T) {
 			r.apply(epoch, plain(0, o))
 			s := &Server{wheel: newWheel(nil), logger: slog.New(slog.DiscardHandler)}
 			var got *flotillav1.Response
-			read := &readyRead{
-				call:    &call{done: func(r *flotillav1.Response) { got = r }},
-				group:   &group{id: rigGroup, machine: r.machine, replica: r.replica},
+			one := &read{
+				call:    &call{server: s, done: func(r *flotillav1.Response) { got = r }},
+				group:   &group{id: rigGroup, server: s, machine: r.machine, replica: r.replica},
 				request: machine.Query{Ops: []machine.Op{get(key)}},
 			}
-			looked, others := s.lookUp([]*readyRead{read})
+			looked, others := lookUp([]*read{one})
 			if len(looked) != 1 || len(others) != 0 {
 				t.Fatalf("looked up %d, left %d", len(looked), len(others))
 			}
 			if c.happens != nil {
 				c.happens(t, r)
 			}
-			s.answerViewed(s.answerLooked(looked))
+			answerViewed(answerLooked(looked))
 			if got == nil || got.Code != c.code {
 				t.Fatalf("answered %v, want %v", got, c.code)
 			}
@@ -130,25 +130,25 @@ func BenchmarkRead(b *testing.B) {
 		}
 	}
 	s := &Server{wheel: newWheel(nil)}
-	g := &group{id: rigGroup, machine: r.machine, replica: r.replica}
+	g := &group{id: rigGroup, server: s, machine: r.machine, replica: r.replica}
 	for _, size := range []int{1, 4, 8, 16} {
-		for how, answer := range map[string]func([]*readyRead){"view": s.answerViewed, "key": func(batch []*readyRead) {
+		for how, answer := range map[string]func([]*read){"view": answerViewed, "key": func(batch []*read) {
 			for part := range slices.Chunk(batch, lookupsMax) {
-				s.answerReads(part)
+				answerReads(part)
 			}
 		}} {
 			b.Run(fmt.Sprintf("%s/batch=%d", how, size), func(b *testing.B) {
 				b.ReportAllocs()
 				from := processorTime(b)
 				for i := 0; i < b.N; i += size {
-					batch := make([]*readyRead, size)
+					batch := make([]*read, size)
 					for j := range batch {
-						c := &call{done: func(r *flotillav1.Response) {
+						c := &call{server: s, done: func(r *flotillav1.Response) {
 							if len(r.Results[0].Value) != len(value) {
 								b.Error(r)
 							}
 						}}
-						batch[j] = &readyRead{call: c, group: g, request: machine.Query{Ops: []machine.Op{get(fmt.Sprint("key", (i+j)*7919%keys))}}}
+						batch[j] = &read{call: c, group: g, request: machine.Query{Ops: []machine.Op{get(fmt.Sprint("key", (i+j)*7919%keys))}}}
 					}
 					answer(batch)
 				}

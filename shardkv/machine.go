@@ -113,6 +113,9 @@ func (m *Machine) publish(n machine.Update, restored bool) {
 	}
 }
 
+// any reports whether a shard moves.
+func (v *movesView) any() bool { return len(v.Imports)+len(v.Exports) > 0 }
+
 // Born reports whether the group knows its shards, as committed here.
 func (m *Machine) Born() bool { return m.born.Load() }
 

@@ -3,7 +3,6 @@ package shardkv
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -14,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
@@ -62,7 +61,7 @@ func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*
 	case host == nil || g == nil:
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: notHere(q.GetGroup()).Message})
 		return
-	case !s.leads(*host, g.id):
+	case !g.leads():
 		leader, _, _ := (*host).Leader(g.id)
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
@@ -207,7 +206,7 @@ func (p *pullRequest) propose(kind machine.MoveKind, then func(), decided ...fun
 }
 
 func (p *pullRequest) failed(err error) {
-	f := p.server.failure(p.host, p.group.id, err)
+	f := p.group.failure(err)
 	p.done(&flotillav1.PullResponse{Code: f.GetCode(), Message: f.GetMessage(), LeaderNode: f.GetLeaderNode()})
 }
 
@@ -234,10 +233,8 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	}
 	r, touches, err := source.ReadPage(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
-		p.group.txns.measurePace(p.server.now(), shard, machine.MigrationID(p.GetMigration()), touches, r.GetDone())
-		if p.group.txns.slows.Load() {
-			p.server.drivers.add(p.group) // they also end the slowing down
-		}
+		move := machine.MigrationID(p.GetMigration())
+		p.group.step(leader.Copied{Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone()})
 	}
 	return r, err
 }
@@ -269,57 +266,30 @@ func (s *Server) runDigestScan(scan *machine.DigestScan) {
 	})
 }
 
-// A shard is not handed off while transactions have locked its keys. So the hand-off waits for
-// them, and new ones wait for the hand-off, usually for milliseconds. If a transaction waits for a group that
-// does not answer, the shard's other transactions go on, and the move tries again later.
-
-const (
-	drainFor = 500 * time.Millisecond // how long new transactions wait
-	drainOld = time.Second            // a lock of this age is not waited for
-)
+// drainFor is how long new transactions wait for a hand-off that waits for older ones.
+const drainFor = 500 * time.Millisecond
 
 // whenFree hands the shard off when no transaction has locked a key of it. waited says whether that
 // took time. handOff must call ended when the hand-off is decided.
 func (p *pullRequest) whenFree(handOff func(waited bool, ended func())) {
-	s, t, shard := p.server, &p.group.txns, shardmap.ShardID(p.GetShard())
-	if !t.busy.Load() {
+	if !p.group.busy.Load() {
 		handOff(false, func() {})
 		return
 	}
-	t.mu.Lock()
-	why := ""
-	if old := t.heldSince(shard, s.now().Add(-drainOld)); old != nil {
-		why = old.holdsKeys(s)
-	}
-	t.mu.Unlock()
-	if why != "" {
-		p.done(&flotillav1.PullResponse{Code: flotillav1.Code_BUSY, Message: why})
-		return
-	}
 	var over atomic.Bool // the request is answered, or the shard is being handed off
-	c := &call{group: p.group, done: func(r *flotillav1.Response) {
+	c := &call{server: p.server, group: p.group, stepped: true}
+	c.Request = leader.Request{Caller: c, Kind: leader.Drain, Shard: shardmap.ShardID(p.GetShard())}
+	c.done = func(r *flotillav1.Response) {
 		if over.CompareAndSwap(false, true) {
 			p.done(&flotillav1.PullResponse{Code: r.GetCode(), Message: r.GetMessage(), LeaderNode: r.GetLeaderNode()})
 		}
-	}}
-	s.wheel.add(c, drainFor)
-	w := &waiter{group: p.group, call: c, run: func() {
-		// If the target has gone away, what is left for later never runs. Then the call's time ends the
-		// barrier.
+	}
+	c.drained = func() {
+		// If the target has gone away, what is left for later never runs. Then the call's time ends the drain.
 		if over.CompareAndSwap(false, true) {
-			p.later(func() { handOff(true, func() { s.answer(c, new(flotillav1.Response)) }) })
-		}
-	}}
-	w.Mode, w.Spans = locks.Barrier, []locks.Span{{Shard: shard}}
-	s.wait(w)
-}
-
-// heldSince finds a transaction that has locked keys of a shard since before a time.
-func (t *transactions) heldSince(shard shardmap.ShardID, before time.Time) *openTxn {
-	for _, h := range t.held() {
-		if since := h.doubt.since; !since.IsZero() && since.Before(before) && slices.ContainsFunc(h.Keys, func(k locks.Key) bool { return k.Shard == shard }) {
-			return h
+			p.later(func() { handOff(true, func() { c.answer(new(flotillav1.Response)) }) })
 		}
 	}
-	return nil
+	p.server.wheel.add(c, drainFor)
+	p.group.step(leader.Arrived{Request: &c.Request})
 }

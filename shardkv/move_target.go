@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
@@ -55,9 +56,15 @@ func (s *Server) movingGroups() []*group {
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
 	maps.DeleteFunc(s.drivers.groups, func(id raft.GroupID, g *group) bool {
-		return len(g.machine.movesNow().Imports) == 0 && !g.txns.hasGates() || s.group(id) != g
+		return len(g.machine.movesNow().Imports) == 0 && !g.hasMoves() || s.group(id) != g
 	})
 	return slices.SortedFunc(maps.Values(s.drivers.groups), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
+}
+
+// hasMoves is leader.Group.HasMoves.
+func (g *group) hasMoves() (has bool) {
+	g.inspect(func(l *leader.Group) { has = l.HasMoves() })
+	return has
 }
 
 // moveCheck is how often imports are checked if nothing happens.
@@ -91,11 +98,12 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 	}
 	led := make(map[moves.ImportID]bool)
 	for _, g := range s.movingGroups() {
-		if g.txns.hasGates() {
-			wait = sooner(wait, s.openGates(g, now))
+		if g.hasMoves() {
+			g.step(leader.MovesChecked{})
+			g.inspect(func(l *leader.Group) { wait = sooner(wait, l.NextMovesCheck()) })
 		}
 		imports := g.machine.movesNow().Imports
-		if len(imports) == 0 || !s.leads(*host, g.id) {
+		if len(imports) == 0 || !g.leads() {
 			continue
 		}
 		wait = sooner(wait, moveCheck)
@@ -139,7 +147,7 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, x *machine.
 			s.updateImporter(func(now time.Time) { v.Answered(now, act.Ask, r) })
 		})
 	case act.Entries != nil:
-		s.proposeImport(host, g, v, act.Entries, now)
+		s.proposeImport(host, g, v, act.Entries)
 	case act.Compare != nil || act.CheckDigest:
 		s.background.run(func() {
 			differs, err := s.compareCopy(g, id, act.Compare)
@@ -168,15 +176,15 @@ func (s *Server) SetCopyRate(bytesPerSecond int64) {
 
 // proposeImport proposes entries of an import in order. Requests that wait for the shard follow
 // Activate immediately.
-func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries []*machine.MoveEntry, now time.Time) {
+func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries []*machine.MoveEntry) {
 	last := entries[len(entries)-1]
 	if last.Kind == machine.MoveActivate {
-		g.txns.activates(last.Shard)
+		g.step(leader.Activation{Shard: last.Shard, Stage: leader.ActivateBegins})
 	}
 	for _, c := range entries {
 		host.ProposeUrgent(g.id, machine.EncodeCommand(c), func(res multiraft.Result) {
 			if c.Kind == machine.MoveActivate {
-				g.txns.activated(c.Shard)
+				g.step(leader.Activation{Shard: c.Shard, Stage: leader.ActivateDecided})
 			}
 			a, ok := res.Value.(*machine.Answer)
 			s.updateImporter(func(now time.Time) {
@@ -188,8 +196,7 @@ func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries [
 		})
 	}
 	if last.Kind == machine.MoveActivate {
-		g.txns.followActivate(last.Shard)
-		s.openGates(g, now)
+		g.step(leader.Activation{Shard: last.Shard, Stage: leader.ActivateProposed})
 	}
 }
 

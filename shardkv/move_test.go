@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
@@ -258,7 +259,7 @@ func TestWhoComesEarlyWaits(t *testing.T) {
 		name   string
 		closed time.Duration // how long the source does not hand off
 		code   flotillav1.Code
-	}{{"soon", arrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * arrivalWaitMax, flotillav1.Code_MOVED}} {
+	}{{"soon", leader.ArrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * leader.ArrivalWaitMax, flotillav1.Code_MOVED}} {
 		t.Run(x.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)

@@ -95,7 +95,7 @@ func TestADecisionMovesWithItsShard(t *testing.T) {
 		next.Session = &flotillav1.Session{ClientId: n.ClientId, BirthMs: n.BirthMs, Seq: n.Seq, Lowest: n.Seq}
 		w.want(w.do(next), flotillav1.Code_OK) // it acknowledges the answer, so only the decision tells the verdict
 		w.until("the home has moved", w.move(3, w.participant))
-		if n := len(w.home.server.group(otherGroup).txns.byHome); n != 0 {
+		if n := w.home.server.Stats().TxnsOpen; n != 0 {
 			t.Errorf("the old home still has %d decisions", n)
 		}
 		w.cut.Store(false)

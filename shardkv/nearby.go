@@ -2,8 +2,7 @@ package shardkv
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // A nearby read comes to a follower that is closer to the client than the leader. The follower answers it soon and
@@ -13,32 +12,26 @@ import (
 //   - leaderOnly, if the cause lies in the read: a key is locked, has just expired or is in another group, or its
 //     shard is arriving. The client's other reads still come here.
 
-// refuseNearby refuses a nearby read if it is clear at once that this replica cannot answer it.
-func (s *Server) refuseNearby(host Host, g *group, c *call, r *requests.Request, shards int) (refused bool) {
-	if leader, _, ok := host.Leader(g.id); !ok || leader.Node == 0 {
-		s.answer(c, s.askLeader(host, g.id))
-		return true
+// refuseNearby returns a refusal if it is clear at once that this replica cannot answer a nearby read.
+func (g *group) refuseNearby(shard shardmap.ShardID) *flotillav1.Response {
+	if leader, _, ok := g.host().Leader(g.id); !ok || leader.Node == 0 {
+		return g.askLeader()
 	}
-	moves := g.machine.movesNow()
-	if len(moves.Imports) == 0 {
-		return false
+	if _, importing := g.machine.movesNow().Importing(shard); importing {
+		return g.leaderOnly()
 	}
-	_, importing := moves.Importing(shardToWaitFor(r, moves, shards))
-	if importing {
-		s.answer(c, s.leaderOnly(g.id))
-	}
-	return importing
+	return nil
 }
 
 // askLeader refuses a nearby read because of the replica's state. The client knows the leader's address.
-func (s *Server) askLeader(host Host, id raft.GroupID) *flotillav1.Response {
-	leader, _, _ := host.Leader(id)
+func (g *group) askLeader() *flotillav1.Response {
+	leader, _, _ := g.host().Leader(g.id)
 	return &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)}
 }
 
 // leaderOnly refuses a nearby read that no follower could answer now.
-func (s *Server) leaderOnly(id raft.GroupID) *flotillav1.Response {
-	r := s.askLeader(*s.host.Load(), id)
+func (g *group) leaderOnly() *flotillav1.Response {
+	r := g.askLeader()
 	r.LeaderOnly = true
 	return r
 }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -68,85 +67,4 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 			t.Errorf("a write took %v", slowest)
 		}
 	})
-}
-
-func TestPace(t *testing.T) {
-	x := &transactions{Table: locks.NewTable()}
-	now := time.Unix(1_000, 0)
-	page := func(all bool) {
-		now = now.Add(20 * time.Millisecond)
-		x.measurePace(now, 3, 7, 100, all)
-	}
-	for range 10 {
-		page(false)
-	}
-	if x.slows.Load() {
-		t.Error("slowed at once")
-	}
-	for range 40 {
-		page(false)
-	}
-	p := x.paceOf(3)
-	if p.interval < 700*time.Microsecond || p.interval > 900*time.Microsecond { // 5,000 touches a second
-		t.Errorf("the target takes in 5,000 touches a second, requests go on each %v", p.interval)
-	}
-	if refused := p.nextStart(now); p.nextStart(now) != refused {
-		t.Error("a request that is refused makes others wait longer")
-	}
-	var until []time.Time
-	var waiting []*locks.Waiter
-	for i := range 3 {
-		if !p.slows(now) {
-			t.Fatalf("request %d does not wait", i)
-		}
-		p.last = p.nextStart(now)
-		until = append(until, p.last)
-		x.Hold(&p.Holder)
-		w := &locks.Waiter{Until: &p.Holder}
-		x.Enter(w, true)
-		waiting = append(waiting, w)
-		page(true)
-	}
-	if until[1].Before(until[0]) || until[2].Before(until[1]) || until[2].Sub(now) > 3*paceMax {
-		t.Errorf("they wait until %v, %v, %v", until[0], until[1], until[2])
-	}
-	if x.paceOf(4) != nil {
-		t.Error("another shard's requests wait")
-	}
-	x.forgetPaces(now.Add(paceForgets + time.Millisecond))
-	if x.paceOf(3) == nil {
-		t.Error("it is forgotten while requests wait")
-	}
-	for _, w := range waiting {
-		if going := x.Pass(w); len(going) != 1 {
-			t.Error("a request does not go on")
-		}
-	}
-	if p.slows(now.Add(paceForgets + time.Millisecond)) {
-		t.Error("they wait for a target that asks for nothing")
-	}
-	x.forgetPaces(now.Add(paceForgets + time.Millisecond))
-	if len(x.paces) != 0 || x.slows.Load() {
-		t.Error("it is not forgotten")
-	}
-}
-
-// On a slow link each page takes seconds. Requests must be slowed down all the time, or the move never ends.
-func TestASlowTargetSlowsRequestsDown(t *testing.T) {
-	x, now := new(transactions), time.Unix(1_000, 0)
-	for range 2 * paceAtLeast {
-		x.measurePace(now, 3, 7, 100, false)
-		now = now.Add(5 * time.Second)
-		x.forgetPaces(now)
-	}
-	if p := x.paceOf(3); p == nil || !p.slows(now) {
-		t.Error("requests do not wait")
-	}
-	x.forgetPaces(now.Add(6 * time.Second))
-	if x.slows.Load() {
-		t.Error("they wait for a target that asks for nothing")
-	}
-	if x.forgetPaces(now.Add(paceKept)); len(x.paces) > 0 {
-		t.Error("it is not forgotten")
-	}
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -18,7 +17,7 @@ import (
 // viewSource reads keys from a view, for a program that changes nothing.
 type viewSource struct {
 	view    *statestore.View
-	read    *readyRead
+	read    *read
 	applied raft.Index
 	time    int64
 	shards  int
@@ -77,8 +76,8 @@ func (x *viewSource) Load(name []byte) (keyspace.Stored, bool, error) {
 }
 
 // answerProgram runs a program that changes nothing, and answers it.
-func (s *Server) answerProgram(view *statestore.View, state machine.GroupRecord, applied raft.Index, r *readyRead) {
-	host, p := *s.host.Load(), r.program
+func (r *read) answerProgram(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
+	s, host, p := r.group.server, r.group.host(), r.program
 	source := &viewSource{view: view, read: r, applied: applied, time: state.Time, shards: s.options.Shards(), pages: pagesTogether}
 	if r.apart || s.options.Manual {
 		source.pages = math.MaxInt
@@ -94,37 +93,34 @@ func (s *Server) answerProgram(view *statestore.View, state machine.GroupRecord,
 	r.call.begun.Store(true)
 	counts := s.interpreter.Run(p, env)
 	if short := !counts && env.Space.Short(); short || source.pages < 0 {
-		s.answerApart(r, short)
+		r.answerApart(short)
 		return
 	}
 	r.call.begun.Store(false) // from here on it only waits, for a lock or for other groups
 	_, unlisted := env.Space.Unlisted()
 	switch {
 	case env.Space.Err() != nil:
-		s.answer(r.call, s.readFailed(r.group.id, r.shard, env.Space.Err()))
+		r.call.answer(r.group.readFailed(r.shard, env.Space.Err()))
 	case !state.Born:
-		s.answer(r.call, requests.EncodeAnswer(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"), 0))
+		r.call.answer(requests.EncodeAnswer(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"), 0))
 	case source.away != nil && shardmap.Shard(source.away, source.shards) == r.shard:
-		s.answer(r.call, requests.EncodeAnswer(machine.NotServed(r.group.id, r.shard, source.record), 0))
+		r.call.answer(requests.EncodeAnswer(machine.NotServed(r.group.id, r.shard, source.record), 0))
 	case (source.away != nil || unlisted) && r.call.nearby:
-		s.answer(r.call, s.leaderOnly(r.group.id))
-	case (source.away != nil || unlisted) && !s.leads(host, r.group.id):
-		s.answer(r.call, s.failure(host, r.group.id, multiraft.ErrNotLeader))
+		r.call.answer(r.group.leaderOnly())
+	case (source.away != nil || unlisted) && !r.group.leads():
+		r.call.answer(r.group.failure(multiraft.ErrNotLeader))
 	case source.away != nil || unlisted:
 		p.Crosses = p.Crosses || source.away != nil
-		p.Owner = r.call
-		s.runProgram(host, r.group, p)
-	case source.locked != nil && p.Spread:
-		s.answer(r.call, invalid(apartMessage))
-	case source.locked != nil:
-		if h, _ := r.group.lockIn(applied, locks.Key{Shard: shardmap.Shard(source.locked, source.shards), Name: string(source.locked)}); h != nil {
-			s.readWhenFree(r, h)
+		if why := r.group.refuseProgram(); why != nil {
+			r.call.answer(why)
 			return
 		}
-		s.readAgain(r)
+		r.call.resume()
+	case source.locked != nil:
+		r.foundLocked(r.group.lockOn(shardmap.Shard(source.locked, source.shards), source.locked, applied))
 	case !counts:
-		s.readAgain(r)
+		r.foundLocked(nil)
 	default:
-		s.finishRead(r, p.Answer, source.soonest)
+		r.finish(p.Answer, source.soonest)
 	}
 }

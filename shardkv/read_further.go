@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// finishFurther is finishRead for a scan that goes on in further shards. a has the result of its first shard.
-func (s *Server) finishFurther(
-	view *statestore.View, time int64, applied raft.Index, r *readyRead, a *machine.Answer, soonest int64,
+// finishFurther is finish for a scan that goes on in further shards. a has the result of its first shard.
+func (r *read) finishFurther(
+	view *statestore.View, time int64, applied raft.Index, a *machine.Answer, soonest int64,
 ) {
 	shards := r.further.Shards
 	from, last := shardmap.ShardID(shards[0]), shardmap.ShardID(shards[len(shards)-1])
@@ -21,17 +21,17 @@ func (s *Server) finishFurther(
 	w := requests.EncodeAnswer(a, r.call.id)
 	r.meterAnswer(w) // without the keys of other shards, or the first one would look hot
 	if err := errors.Join(r.scanFurther(view, applied, scan, w), scan.Close()); err != nil {
-		s.answer(r.call, s.readFailed(r.group.id, r.shard, err))
+		r.call.answer(r.group.readFailed(r.shard, err))
 		return
 	}
-	if !s.needsTime(r, soonest) && !s.needsTime(r, scan.Soonest) {
-		s.answer(r.call, w)
+	if !r.needsTime(soonest) && !r.needsTime(scan.Soonest) {
+		r.call.answer(w)
 	}
 }
 
 // scanFurther adds the further shards to a response. It stops before one that the group does not serve, or in which
 // a transaction has locked a key of the range. The caller's next request begins there, and is redirected or waits.
-func (r *readyRead) scanFurther(
+func (r *read) scanFurther(
 	view *statestore.View, applied raft.Index, scan *machine.FurtherScan, w *flotillav1.Response,
 ) error {
 	for _, id := range r.further.Shards {

@@ -8,7 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -20,7 +19,7 @@ import (
 
 // countWrites notes how many writes each shard of the read has had. It is called before the view is taken,
 // so the view may have more.
-func (r *readyRead) countWrites() {
+func (r *read) countWrites() {
 	for i := range r.parts {
 		if p := &r.parts[i]; !p.Check {
 			h, _, _ := r.group.machine.state.History.Shard(p.Shard)
@@ -33,18 +32,18 @@ func (r *readyRead) countWrites() {
 const partsBytesMax = limits.RequestResultBytesMax
 
 // answerParts answers a read of several shards from the view.
-func (s *Server) answerParts(view *statestore.View, state machine.GroupRecord, applied raft.Index, r *readyRead) {
+func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
 	w := &flotillav1.Response{Moment: state.Moment}
 	soonest, bytes := int64(0), 0
 	for i := range r.parts {
 		part := partView{View: view, state: state, applied: applied, read: r, PartRead: &r.parts[i]}
-		told, expires, refused, err := s.answerPart(&part)
+		told, expires, refused, err := part.answer()
 		switch {
 		case err != nil:
-			s.answer(r.call, s.readFailed(r.group.id, r.shard, err))
+			r.call.answer(r.group.readFailed(r.shard, err))
 			return
 		case refused != nil:
-			s.answer(r.call, refused)
+			r.call.answer(refused)
 			return
 		case told == nil:
 			return // the read waits
@@ -57,12 +56,12 @@ func (s *Server) answerParts(view *statestore.View, state machine.GroupRecord, a
 		r.group.meter.answered(part.Shard, size)
 		bytes += size
 		if bytes > partsBytesMax {
-			s.answer(r.call, &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("the values have more than %d MiB together: read them in smaller parts", partsBytesMax>>20)})
+			r.call.answer(&flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("the values have more than %d MiB together: read them in smaller parts", partsBytesMax>>20)})
 			return
 		}
 	}
-	if !s.needsTime(r, soonest) {
-		s.answer(r.call, w)
+	if !r.needsTime(soonest) {
+		r.call.answer(w)
 	}
 }
 
@@ -71,13 +70,13 @@ type partView struct {
 	*statestore.View
 	state   machine.GroupRecord
 	applied raft.Index
-	read    *readyRead
+	read    *read
 	*requests.PartRead
 }
 
-// answerPart answers one part. soonest is the earliest expiry of a key in it, 0 if none expires. If
+// answer answers one part. soonest is the earliest expiry of a key in it, 0 if none expires. If
 // there is no answer, no refusal and no error, the read waits.
-func (s *Server) answerPart(p *partView) (told *flotillav1.TxnAnswer, soonest int64, refused *flotillav1.Response, err error) {
+func (p *partView) answer() (told *flotillav1.TxnAnswer, soonest int64, refused *flotillav1.Response, err error) {
 	r := p.read
 	record, free, err := r.ownership(p.View, p.applied, p.Shard)
 	if err != nil {
@@ -90,24 +89,20 @@ func (s *Server) answerPart(p *partView) (told *flotillav1.TxnAnswer, soonest in
 			return nil, 0, nil, err
 		}
 		if locked {
-			h, in := r.group.lockIn(p.applied, locks.Key{Shard: p.Shard, Name: string(name)})
-			switch {
+			switch lock := r.group.lockOn(p.Shard, name, p.applied); {
 			// See read_locked.go. With several keys, others may have been locked for longer.
-			case h != nil && in.Since > r.index && p.Query.IsGet() && (p.Check || r.isGet()):
-				p.state.Time = in.Time
+			case lock != nil && lock.Since > r.index && p.Query.IsGet() && (p.Check || r.isGet()):
+				p.state.Time = lock.Time
 			case p.Check:
 				told.Changed = true
 				return told, 0, nil, nil
-			case h == nil:
-				s.readAgain(r)
-				return nil, 0, nil, nil
 			default:
-				s.readWhenFree(r, h)
+				r.foundLocked(lock)
 				return nil, 0, nil, nil
 			}
 		}
 	}
-	one := readyRead{group: r.group, shard: p.Shard, request: p.Query}
+	one := read{group: r.group, shard: p.Shard, request: p.Query}
 	a, soonest, err := one.evaluate(p.View, p.state, record)
 	switch {
 	case err != nil:
@@ -197,7 +192,7 @@ func touches(e *machine.Event, keys map[string]bool) bool {
 }
 
 // isGet reports whether the read is of a single key.
-func (r *readyRead) isGet() bool {
+func (r *read) isGet() bool {
 	if len(r.parts) == 1 {
 		return r.parts[0].Query.IsGet()
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 // permitted checks the rights of a request's caller. If it returns false, it has taken care of the answer.
-func (s *Server) permitted(q *flotillav1.Request, c *call) bool {
+func (c *call) permitted(q *flotillav1.Request) bool {
 	if c.caller == nil {
 		return true
 	}
@@ -27,7 +27,7 @@ func (s *Server) permitted(q *flotillav1.Request, c *call) bool {
 		return true
 	}
 	if !u.On {
-		return s.deny(c, &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "request"})
+		return c.deny(&access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "request"})
 	}
 	if u.Unrestricted() {
 		for _, op := range q.Ops {
@@ -38,10 +38,11 @@ func (s *Server) permitted(q *flotillav1.Request, c *call) bool {
 		return true
 	}
 	if r := requests.Permit(u, q); r != nil {
-		return s.deny(c, r)
+		return c.deny(r)
 	}
 	if requests.NeedsFilter(u, q) {
-		f := &filteredScan{server: s, call: c, user: u, request: proto.CloneOf(q), until: s.now().Add(serverTimeout(q.TimeoutMs))}
+		f := &filteredScan{server: c.server, call: c, user: u, request: proto.CloneOf(q)}
+		f.until = c.server.now().Add(serverTimeout(q.TimeoutMs))
 		f.begin()
 		return false
 	}
@@ -49,9 +50,9 @@ func (s *Server) permitted(q *flotillav1.Request, c *call) bool {
 }
 
 // deny refuses a request. It returns false.
-func (s *Server) deny(c *call, r *access.Refusal) bool {
+func (c *call) deny(r *access.Refusal) bool {
 	c.caller.Refused(r)
-	s.answer(c, invalid("%v", r))
+	c.answer(invalid("%v", r))
 	return false
 }
 
@@ -77,14 +78,14 @@ func (f *filteredScan) begin() {
 }
 
 func (f *filteredScan) step() {
-	f.server.submit(f.request, &call{room: f.call.room, done: f.answered})
+	(&call{server: f.server, room: f.call.room, done: f.answered}).submit(f.request)
 }
 
 func (f *filteredScan) shows(key []byte) bool { return f.user.MayStored(catalog.Read, key) }
 
 func (f *filteredScan) answered(r *flotillav1.Response) {
 	if r.Code != flotillav1.Code_OK {
-		f.server.answer(f.call, r)
+		f.call.answer(r)
 		return
 	}
 	found := r.Results[0]
@@ -108,13 +109,13 @@ func (f *filteredScan) answered(r *flotillav1.Response) {
 		next = nil
 	}
 	f.page.Results[0].Next = next
-	f.server.answer(f.call, f.page)
+	f.call.answer(f.page)
 }
 
 // goOn looks for the first key from a name on that the user may read.
 func (f *filteredScan) goOn(from []byte) {
 	if f.server.now().After(f.until) {
-		f.server.answer(f.call, busy("the range has too many keys that the user may not read: give a longer prefix"))
+		f.call.answer(busy("the range has too many keys that the user may not read: give a longer prefix"))
 		return
 	}
 	scan := f.request.Ops[0].GetScan()

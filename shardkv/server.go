@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
@@ -40,9 +40,9 @@ type Server struct {
 	wheel        *wheel
 	reads        *readQueue
 	drivers      *moveDrivers
-	txns         *txnDrivers
-	runners      batchRunners
+	ticker       *ticker
 	shared       sharedBatches
+	runners      batchRunners
 	interpreter  *batches.Interpreter
 	memory       *batches.Memory // nil for a manual server, which runs one program at a time
 	recent       batches.Recent
@@ -82,9 +82,9 @@ func NewServer(options Options) *Server {
 	}
 	s := &Server{options: options, logger: options.Logger}
 	s.options.Send = s.withMoments(options.Send)
-	s.wheel = newWheel(s.expired)
+	s.wheel = newWheel((*call).expired)
 	s.reads = newReadQueue()
-	s.drivers, s.txns = newMoveDrivers(), newTxnDrivers()
+	s.drivers, s.ticker = newMoveDrivers(), newTicker()
 	s.interpreter = batches.NewInterpreter(options.Random, options.Logger)
 	s.interpreter.Now = s.now
 	s.interpreter.Scripts = cmp.Or(options.Scripts, s.interpreter.Scripts)
@@ -100,10 +100,10 @@ func NewServer(options Options) *Server {
 	s.running.Go(func() { s.wheel.run(s.ctx) })
 	s.running.Go(func() { s.keepTime(s.ctx) })
 	s.running.Go(func() { s.driveMoves(s.ctx) })
-	s.running.Go(func() { s.driveTxns(s.ctx) })
+	s.running.Go(func() { s.ticker.run(s.ctx) })
 	s.running.Go(func() { s.watches.checkLeaders(s.ctx) })
 	for range readers {
-		s.running.Go(func() { s.reads.run(s.ctx, s.answerReads) })
+		s.running.Go(func() { s.reads.run(s.ctx, answerReads) })
 	}
 	return s
 }
@@ -118,15 +118,15 @@ func (s *Server) RunOnce(now time.Time) {
 	looked := s.looked
 	s.looked = nil
 	for _, l := range looked {
-		s.answerViewed(s.answerLooked(l))
+		answerViewed(answerLooked(l))
 	}
 	for batch := s.reads.pop(); batch != nil; batch = s.reads.pop() {
-		l, others := s.lookUp(batch)
-		s.answerViewed(others)
+		l, others := lookUp(batch)
+		answerViewed(others)
 		s.looked = append(s.looked, l)
 	}
 	for b := s.runners.pop(); b != nil; b = s.runners.pop() {
-		s.runBatch(b)
+		b.run()
 	}
 	if s.turned.IsZero() {
 		s.turned, s.kept = now, now
@@ -139,7 +139,7 @@ func (s *Server) RunOnce(now time.Time) {
 		s.keepTimeOnce(now)
 	}
 	s.driveOnce(now)
-	s.txnsOnce(now)
+	s.ticker.tick(now)
 }
 
 // Attach gives the server its host.
@@ -159,26 +159,26 @@ func (s *Server) Close() {
 	s.watches.close()
 	s.backups.close()
 	for _, r := range s.reads.close() {
-		s.answer(r.call, stopping())
+		r.call.answer(stopping())
 	}
 	for _, group := range s.looked {
 		for _, l := range group {
-			s.answer(l.read.call, stopping())
+			l.read.call.answer(stopping())
 		}
 	}
 	for _, g := range s.sortedGroups() {
-		s.closeWaits(g, stopping)
+		g.close(stopping())
 	}
 }
 
 // NewStateMachine returns what the host calls to run a replica of the group.
 func (s *Server) NewStateMachine(id raft.GroupID) func(*statestore.Replica) multiraft.StateMachine {
 	return func(r *statestore.Replica) multiraft.StateMachine {
-		g := &group{id: id, machine: NewMachine(id), replica: r}
+		g := &group{id: id, server: s, machine: NewMachine(id), replica: r}
+		g.leader = leader.New(id, replicaFacts{g})
 		g.machine.moved = func() { s.drivers.moved(g) }
 		g.machine.timed = func() { s.timings.add(g) }
-		g.machine.txns = func(n *machine.TxnChanges) { s.txnsCommitted(g, n) }
-		g.txns.Table, g.txns.batches, g.txns.open = locks.NewTable(), locks.NewTable(), make(map[machine.TxnNumber]*openTxn)
+		g.machine.txns = g.committed
 		g.machine.sweep = func(keys [][]byte) { s.sweep(g, keys) }
 		g.machine.scan = s.runDigestScan
 		g.machine.clock = s.now
@@ -204,8 +204,8 @@ func (s *Server) RemoveGroup(key raft.ReplicaKey) {
 
 // forget releases what the server has for a group besides its replica.
 func (s *Server) forget(g *group) {
-	s.txns.forget(g)
-	s.closeWaits(g, func() *flotillav1.Response { return notHere(uint64(g.id)) })
+	s.ticker.forget(g)
+	g.close(notHere(uint64(g.id)))
 	s.timings.forget(g)
 	g.machine.close()
 }

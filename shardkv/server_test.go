@@ -371,7 +371,7 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
 		r.machine.Committed(r.index)
 		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
-		read := readyRead{group: &group{machine: r.machine}, shard: 0}
+		read := read{group: &group{machine: r.machine}, shard: 0}
 		if record, _, err := read.ownership(before, was, 0); err != nil || !record.State.Serves() {
 			t.Errorf("in the state before the shard is %v (%v)", record, err)
 		}
@@ -562,8 +562,8 @@ func TestCloseAnswersWhatWaits(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.server.Close()
 		b.want(b.do(ask(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
-		c := &call{id: 1, done: func(r *flotillav1.Response) { b.want(r, flotillav1.Code_UNAVAILABLE) }}
-		b.server.queueRead(&readyRead{call: c, group: b.server.group(rigGroup)})
+		c := &call{server: b.server, id: 1, done: func(r *flotillav1.Response) { b.want(r, flotillav1.Code_UNAVAILABLE) }}
+		(&read{call: c, group: b.server.group(rigGroup)}).queue()
 		if !c.answered.Load() {
 			t.Fatal("the read was not answered")
 		}

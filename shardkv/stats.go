@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
 )
 
@@ -54,7 +55,7 @@ func (s *Server) Stats() Stats {
 		if at := g.(*group).machine.backedUp.Load(); at > 0 { // the next backup will have the group, if it is new
 			backedUp = min(backedUp, at)
 		}
-		g.(*group).txns.count(&all)
+		g.(*group).count(&all)
 		return true
 	})
 	if backedUp != math.MaxInt64 { // otherwise there is no group
@@ -85,7 +86,7 @@ const txnWaitsFrom = time.Second
 // TxnWaits sums up the transactions that wait in a group, which this node leads, for other groups.
 func (s *Server) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	g := s.group(id)
-	if g == nil || !g.txns.busy.Load() {
+	if g == nil || !g.busy.Load() {
 		return nil
 	}
 	now := s.now()
@@ -108,20 +109,10 @@ func (s *Server) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 		w.Keys += uint64(keys)
 		w.LongestMs = max(w.LongestMs, now.Sub(since).Milliseconds())
 	}
-	t := &g.txns
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, h := range t.held() {
-		if h.intent != nil {
-			wait(h.doubt.since, h.intent.Home.Shard, false, len(h.Keys))
-		}
-	}
-	for _, x := range t.decisions.order {
-		for i := range x.participants {
-			if !x.participants[i].confirmed {
-				wait(x.since, x.Participants[i].Shard, true, 0)
-			}
-		}
+	var open []leader.TxnWait
+	g.inspect(func(l *leader.Group) { open = l.TxnWaits() })
+	for _, w := range open {
+		wait(w.Since, w.For, w.Decided, w.Keys)
 	}
 	var all []*flotillav1.TxnWait
 	for _, w := range waits {
@@ -149,7 +140,7 @@ func (s *Server) LongestTxnWaits() map[raft.GroupID]time.Duration {
 	}
 	s.groups.Range(func(_, g any) bool {
 		id := g.(*group).id
-		if !g.(*group).txns.busy.Load() || !s.leads(*host, id) {
+		if !g.(*group).busy.Load() || !g.(*group).leads() {
 			return true
 		}
 		for _, w := range s.TxnWaits(id) {
@@ -161,18 +152,24 @@ func (s *Server) LongestTxnWaits() map[raft.GroupID]time.Duration {
 	return longest
 }
 
-// count adds the transactions of a group to the stats.
-func (t *transactions) count(all *Stats) {
-	if !t.busy.Load() {
+// count adds the requests and transactions of a group to the stats.
+func (g *group) count(all *Stats) {
+	if !g.busy.Load() {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	waiting, _ := t.Size()
-	parked := t.waitingForShards()
-	all.Parked += parked
-	all.LockWaiting += waiting - parked
-	if t.led {
-		all.TxnsOpen += len(t.open) + len(t.byHome)
+	g.inspect(func(l *leader.Group) {
+		s := l.Status()
+		all.Parked += s.WaitingForShards
+		all.LockWaiting += s.WaitingForLocks
+		all.TxnsOpen += s.OpenTxns
+	})
+}
+
+// add adds what a step has counted.
+func (s *stats) add(c leader.Counts) {
+	if c != (leader.Counts{}) {
+		s.lockWaits.Add(c.LockWaits)
+		s.txnsCommitted.Add(c.TxnsCommitted)
+		s.txnsAborted.Add(c.TxnsAborted)
 	}
 }

@@ -5,60 +5,17 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
-
-// graceStep is how often a group looks whether it can still carry out a program that takes long.
-const graceStep = time.Second
-
-// prolong gives a program more time that has begun, if its caller waits for it.
-func (s *Server) prolong(c *call) bool {
-	if c.grace <= 0 || !c.begun.Load() || !s.options.HasQuorum(c.group.id) {
-		return false
-	}
-	c.grace -= graceStep
-	s.wheel.add(c, graceStep)
-	if c.answered.Load() { // in the meantime
-		s.wheel.remove(c)
-	}
-	return true
-}
-
-// expired answers a call whose time is up.
-func (s *Server) expired(c *call) {
-	if s.prolong(c) {
-		return
-	}
-	if r := s.lateAnswer(c); r != nil {
-		s.answer(c, r)
-		return
-	}
-	if c.phase.CompareAndSwap(callWaits, callOver) {
-		s.answer(c, busy("other commands and writes on the same keys came first each time"))
-		return
-	}
-	reason := "no answer in time"
-	quorum := s.options.HasQuorum(c.group.id)
-	if !quorum {
-		reason = fmt.Sprintf("group %d has no quorum: most of its replicas cannot be reached", c.group.id)
-	}
-	switch {
-	case c.changes:
-		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_UNKNOWN, Message: reason})
-	case !quorum:
-		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: reason})
-	default:
-		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: reason})
-	}
-}
 
 // Submit carries out requests. It calls done once for each, from any goroutine, perhaps before
 // Submit returns. done must not block. The context only says who the caller is: each request
@@ -77,119 +34,176 @@ func (s *Server) SubmitLocal(requests []*flotillav1.Request, done func(*flotilla
 func (s *Server) submitAll(caller access.Caller, requests []*flotillav1.Request, done func(*flotillav1.Response), room func() bool) {
 	now := s.now()
 	for _, q := range requests {
-		s.submit(q, &call{id: q.GetId(), since: now, times: q.GetTimes(), done: done, caller: caller, room: room})
+		c := &call{id: q.GetId(), server: s, since: now, times: q.GetTimes(), done: done, caller: caller, room: room}
+		c.submit(q)
 	}
-	s.startShared()
+	s.shared.start()
 	s.lastRequests.RequestsProposed(requests)
 }
 
-// submit carries out one request.
-func (s *Server) submit(q *flotillav1.Request, c *call) {
+// submit checks a request, and hands it to its group. The caller starts shared batches afterwards.
+func (c *call) submit(q *flotillav1.Request) {
+	s := c.server
 	shards := s.options.Shards()
-	host := s.host.Load()
 	switch {
 	case s.ctx.Err() != nil:
-		s.answer(c, stopping())
+		c.answer(stopping())
 		return
-	case host == nil || shards == 0:
-		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "the node does not belong to a cluster yet"})
+	case s.host.Load() == nil || shards == 0:
+		c.answer(unavailable("the node does not belong to a cluster yet"))
 		return
-	case !s.permitted(q, c):
+	case !c.permitted(q):
 		return
 	}
 	r, err := requests.Decode(q, shards)
 	if err != nil {
-		s.answer(c, &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: err.Error()})
+		c.answer(invalid("%v", err))
 		return
 	}
-	if r.Program != nil && r.Program.UserRevision > s.interpreter.Users.Table().Revision {
-		s.answer(c, busy("this node has not heard of the last change to the user yet"))
+	if why := c.admit(q, &r); why != nil {
+		c.answer(why)
 		return
+	}
+	g := c.group
+	command := c.describe(q, &r)
+	s.wheel.add(c, serverTimeout(q.GetTimeoutMs()))
+	if !g.bypass(c) {
+		c.stepped = true
+		g.stepInMessage(leader.Arrived{Request: &c.Request, Command: command, Others: g.otherShards(&r)})
+	}
+}
+
+// admit finds the group of a valid request. It returns a refusal if this replica cannot take the request.
+func (c *call) admit(q *flotillav1.Request, r *requests.Request) *flotillav1.Response {
+	s := c.server
+	if r.Program != nil && r.Program.UserRevision > s.interpreter.Users.Table().Revision {
+		return busy("this node has not heard of the last change to the user yet")
 	}
 	g := s.group(raft.GroupID(q.GetGroup()))
 	if g == nil {
-		s.answer(c, notHere(q.GetGroup()))
-		return
+		return notHere(q.GetGroup())
 	}
 	if by := g.machine.closedFor(); by != "" {
-		s.answer(c, requests.EncodeAnswer(machine.RefuseClosed(by), c.id))
-		return
+		return requests.EncodeAnswer(machine.RefuseClosed(by), c.id)
 	}
-	c.group, c.changes = g, r.Ask != nil || r.Write != nil || r.Txn.Changes() || r.Program.MayChange()
-	c.grace = min(time.Duration(q.GetGraceMs())*time.Millisecond, timeoutMax)
-	g.meter.count(&r, shards)
-	g.noteWatermark(*host, q.GetSession())
-	c.nearby = q.GetNearby() && !c.changes && !s.leads(*host, g.id)
-	if c.nearby && s.refuseNearby(*host, g, c, &r, shards) {
-		return
-	}
-	s.wheel.add(c, serverTimeout(q.GetTimeoutMs()))
-	if moves := g.machine.movesNow(); r.Txn.Ends() || len(moves.Imports)+len(moves.Exports) == 0 && !g.txns.slows.Load() || !s.waitForShard(g, c, shardToWaitFor(&r, moves, shards), r.Bytes, func() func() { return s.parked(*host, g, c, q, shards) }) {
-		s.carryOut(*host, g, c, r, q)
-	}
-}
-
-// parked returns a function that carries the request out later. It copies the request, because
-// the message that it came in may hold much else.
-func (s *Server) parked(host Host, g *group, c *call, q *flotillav1.Request, shards int) func() {
-	q = proto.CloneOf(q)
-	return func() {
-		if r, err := requests.Decode(q, shards); err == nil { // it was valid before
-			s.carryOut(host, g, c, r, q)
-			s.startShared()
+	c.group = g
+	g.meter.count(r, s.options.Shards())
+	g.noteWatermark(g.host(), q.GetSession())
+	c.nearby = q.GetNearby() && !r.Changes() && !g.leads()
+	if c.nearby {
+		if why := g.refuseNearby(r.Shard); why != nil {
+			return why
 		}
 	}
+	switch level := g.machine.level.Load(); {
+	case r.Txn != nil:
+		return g.refuseStep(r.Txn, c.nearby)
+	case r.Program.MayChange():
+		return g.refuseProgram()
+	case r.Write != nil && r.Write.Level() > level: // replicas of the previous release would apply it differently
+		return g.needsLevel(r.Write.Level())
+	}
+	return nil
 }
 
-func (s *Server) carryOut(host Host, g *group, c *call, r requests.Request, q *flotillav1.Request) {
-	s.interpreter.KeepScripts(r.Program)
-	knows := g.credible(q.GetMoment())
-	if r.Ask != nil || r.Write != nil || r.Program.MayChange() { // steps of transactions have the moment in their commands
-		g.raiseMoment(host, knows)
+// refuseStep returns a refusal if the group cannot take a step of a transaction now.
+func (g *group) refuseStep(step *requests.TxnStep, nearby bool) *flotillav1.Response {
+	switch s := g.server; {
+	case !nearby && !g.leads():
+		return g.failure(multiraft.ErrNotLeader)
+	case g.machine.level.Load() < step.Level():
+		return g.needsLevel(step.Level())
+	case s.options.Send == nil:
+		return cannotSend()
+	case step.LocksElsewhere() && !s.options.HasQuorum(g.id):
+		// In the log it would be in doubt until the group has its majority back, and keys would stay locked.
+		return unavailable(fmt.Sprintf(leader.NoQuorumText, g.id))
 	}
-	if r.Program != nil { // it may use other groups
-		s.recordMoment(knows)
+	return nil
+}
+
+// upgradeAdvice tells how a cluster gets a feature level.
+const upgradeAdvice = "upgrade all nodes, and then run flotilla upgrade finish"
+
+// refuseProgram returns a refusal if the group cannot run batches yet.
+func (g *group) refuseProgram() *flotillav1.Response {
+	switch {
+	case g.machine.level.Load() >= protocol.Level2:
+		return nil
+	case !g.leads():
+		return g.failure(multiraft.ErrNotLeader)
+	}
+	return busy("this command needs feature level %d: %s", protocol.Level2, upgradeAdvice)
+}
+
+// needsLevel is the answer of a group that does not have the level for a request yet.
+func (g *group) needsLevel(level uint32) *flotillav1.Response {
+	switch {
+	case g.server.clusterLevel() >= level:
+		return busy("group %d gets feature level %d in a moment, which this request needs", g.id, level)
+	case level >= protocol.Level3:
+		return invalid("a value can have %d bytes until flotilla upgrade finish has run", limits.ValueBytesMax)
+	}
+	return busy("transactions on several shards need feature level %d: %s", protocol.Level2, upgradeAdvice)
+}
+
+// describe fills in what the leader has to know of a request. Afterwards the call needs no memory of q, which its
+// sender may reuse. It returns the request's log command, if it has one.
+func (c *call) describe(q *flotillav1.Request, r *requests.Request) machine.Command {
+	s, g, command := c.server, c.group, r.Command()
+	c.Caller, c.Shard, c.Bytes = c, r.Shard, r.Bytes
+	c.grace = min(time.Duration(q.GetGraceMs())*time.Millisecond, timeoutMax)
+	moment := g.credible(q.GetMoment())
+	if r.Txn != nil {
+		r.Txn.SetMoment(moment)
+	} else if r.Changes() {
+		g.raiseMoment(moment)
+	}
+	if p := r.Program; p != nil {
+		s.interpreter.KeepScripts(p)
+		s.recordMoment(moment) // it may use other groups
+		c.program, c.Bytes, p.Request, p.Quick = p, p.WaitingBytes(), &c.Request, p.IsQuick()
 	}
 	switch {
-	case r.Ask != nil:
-		s.change(host, g, c, r.Shard, r.Ask)
-	case r.Write != nil:
-		s.change(host, g, c, r.Shard, r.Write)
-	case r.Txn != nil:
-		s.transact(host, g, c, r, q)
 	case r.Program.MayChange():
-		r.Program.Owner = c
-		if s.mayRun(host, g, r.Program) && !s.share(g, r.Program) {
-			s.wait(programWaiter(g, r.Program))
-		}
-	case r.Program != nil:
-		s.read(host, &readyRead{call: c, group: g, shard: r.Shard, program: r.Program}, q)
+		c.Kind, c.Program = leader.Run, &r.Program.Program
+	case command == nil:
+		c.Kind, c.read = leader.Read, newRead(c, q, r)
+	case r.Txn == nil || r.Spread != nil:
+		c.Kind, c.spread = leader.Write, r.Spread
 	default:
-		ready := &readyRead{call: c, group: g, shard: r.Shard, request: r.Read.Clone(), spread: r.Spread, further: r.Further}
-		s.read(host, ready, q)
+		c.Kind = leader.Txn
+		c.Txn = &leader.TxnOptions{Grace: r.Txn.Patience, RunsPrograms: r.Txn.Runs, Results: r.Txn.Results}
 	}
+	if command != nil {
+		c.Command = machine.EncodeCommand(command)
+		c.Bytes = len(c.Command)
+	}
+	switch _, prepares := command.(*machine.Prepare); {
+	case r.Spread != nil || r.Program != nil && r.Program.Spread:
+		c.IfHeld = leader.Split
+	case c.nearby:
+		c.IfHeld = leader.AskLeader
+	case prepares && !r.Txn.Wait:
+		c.IfHeld = leader.Refuse
+	}
+	return command
 }
 
-// change commits a command, after the requests that it has to wait for.
-func (s *Server) change(host Host, g *group, c *call, shard shardmap.ShardID, cmd machine.Command) {
-	if w, is := cmd.(*machine.Write); is && w.Level() > g.machine.level.Load() {
-		s.answer(c, s.needsLevel(g, w.Level())) // replicas of the previous release would apply it differently
-		return
+// otherShards returns the shards that a request writes or runs on besides its own, if shards move.
+func (g *group) otherShards(r *requests.Request) (others []shardmap.ShardID) {
+	switch {
+	case !g.machine.movesNow().any():
+	case r.Txn != nil:
+		for _, p := range r.Txn.Parts() {
+			others = append(others, p.Shard)
+		}
+	case r.Program != nil && r.Program.Spread:
+		for _, key := range r.Program.Keys {
+			others = append(others, g.server.shardOf(key))
+		}
 	}
-	encoded := machine.EncodeCommand(cmd) // the caller may reuse the request's memory when this returns
-	if w, is := cmd.(*machine.Write); is && g.txns.busy.Load() && s.waitToWrite(host, g, c, w, encoded) {
-		return
-	}
-	s.commit(host, g, c, shard, encoded)
-}
-
-// commit commits a command, unless its shard was handed off.
-func (s *Server) commit(host Host, g *group, c *call, shard shardmap.ShardID, encoded []byte) {
-	if x, exporting := g.machine.movesNow().Exporting(shard); exporting && s.leads(host, g.id) {
-		s.changeMoving(host, g, c, x, encoded)
-		return
-	}
-	s.propose(host, g, c, shard, encoded)
+	return others
 }
 
 // serverTimeout is a little shorter than the caller's timeout, so that the caller still gets an
@@ -201,55 +215,4 @@ func serverTimeout(ms uint32) time.Duration {
 	}
 	timeout = min(timeout, timeoutMax)
 	return timeout - min(timeout/10, 250*time.Millisecond)
-}
-
-func (s *Server) propose(host Host, g *group, c *call, shard shardmap.ShardID, encoded []byte) {
-	host.Propose(g.id, encoded, func(res multiraft.Result) {
-		if res.Err != nil {
-			s.answer(c, s.failure(host, g.id, res.Err))
-			return
-		}
-		c.wasLogged(res)
-		a := res.Value.(*machine.Answer)
-		if a.Locked {
-			s.foundLocked(host, g, c, encoded)
-			return
-		}
-		r := requests.EncodeAnswer(a, c.id)
-		if r.Code == flotillav1.Code_OK {
-			r.Group = uint64(g.goesTo(shard))
-		}
-		s.answer(c, r)
-	})
-}
-
-// During a hand-off, clients wait from the source's last answer to the target's first one. To
-// keep this short, HandOff is proposed right after other requests for the shard, and their
-// answers already name the new group. Clients that write while HandOff is being decided get the
-// same answer. So their next requests wait at the target when it proposes Activate, and are
-// committed together with it.
-
-// changeMoving commits a command in a shard that is being exported.
-//
-// After HandOff the command would only be refused, so it is refused without the log. This is
-// safe while HandOff is being decided, and later if the shard cannot have come back. A node
-// that has led the group since HandOff knows that. A new leader may not have applied everything
-// yet, and confirms its index first.
-func (s *Server) changeMoving(host Host, g *group, c *call, x machine.ExportStatus, encoded []byte) {
-	_, term, _ := host.Leader(g.id)
-	switch {
-	case x.Record.State != machine.ShardHandedOff && !g.isLeaving(x.Shard):
-		s.propose(host, g, c, x.Shard, encoded)
-	case x.Record.State != machine.ShardHandedOff || x.Export.HandedIn == term:
-		s.answer(c, requests.EncodeAnswer(machine.NotServed(g.id, x.Shard, x.Record), c.id))
-	default:
-		host.ReadIndex(g.id, multiraft.ReadOptions{Lease: true}, func(_ raft.Index, err error) {
-			now, _ := g.machine.movesNow().Exporting(x.Shard)
-			if err != nil || now.Record.State != machine.ShardHandedOff {
-				s.propose(host, g, c, x.Shard, encoded)
-				return
-			}
-			s.answer(c, requests.EncodeAnswer(machine.NotServed(g.id, x.Shard, now.Record), c.id))
-		})
-	}
 }

@@ -3,9 +3,9 @@ package shardkv
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
 const (
@@ -17,7 +17,7 @@ const (
 // state machine names the key again.
 func (s *Server) sweep(g *group, keys [][]byte) {
 	host := s.host.Load()
-	if host == nil || s.options.Send == nil || !s.leads(*host, g.id) {
+	if host == nil || s.options.Send == nil || !g.leads() {
 		return
 	}
 	for _, key := range keys {
@@ -26,7 +26,7 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			return
 		}
 		db, name := keyname.Split(key)
-		run := &flotillav1.Run{Args: [][]byte{[]byte(catalog.Sweep), name}, Keys: []uint32{1}, Database: uint32(db)}
+		run := &flotillav1.Run{Args: batches.SweepCommand(name), Keys: []uint32{1}, Database: uint32(db)}
 		s.options.Send(&flotillav1.Request{
 			Shard:     uint64(shardmap.Shard(key, s.options.Shards())),
 			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
@@ -35,20 +35,20 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 	}
 }
 
-// reign is a term of a group, with the time of its first batch.
-type reign struct {
+// leaderTerm is a term of a group, with the time of its first batch.
+type leaderTerm struct {
 	term  raft.Term
 	since int64
 }
 
 // leadsSince returns the time of the first batch that this node has run in the current term. A sweep spares the leases of virtual
 // etcds for a while after it, because nobody could renew them during the election.
-func (g *group) leadsSince(host Host, now int64) int64 {
-	_, term, _ := host.Leader(g.id)
-	r := g.reign.Load()
+func (g *group) leadsSince(now int64) int64 {
+	term, _ := g.leadership()
+	r := g.leaderTerm.Load()
 	if r == nil || r.term != term || r.since > now {
-		r = &reign{term, now}
-		g.reign.Store(r)
+		r = &leaderTerm{term, now}
+		g.leaderTerm.Store(r)
 	}
 	return r.since
 }

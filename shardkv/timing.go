@@ -117,7 +117,7 @@ func halfWay(due, clock int64) time.Duration {
 // due, because one entry removes only a bounded number of keys and sessions.
 func (s *Server) keepGroupTime(host Host, g *group) {
 	due := g.machine.NextDue()
-	if due == math.MaxInt64 || !s.leads(host, g.id) || due > g.machine.dueThrough(host.GroupClock(g.id)) || !g.committingTime.CompareAndSwap(false, true) {
+	if due == math.MaxInt64 || !g.leads() || due > g.machine.dueThrough(host.GroupClock(g.id)) || !g.committingTime.CompareAndSwap(false, true) {
 		return
 	}
 	host.ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{}), func(r multiraft.Result) {
@@ -144,7 +144,7 @@ type overSessions struct {
 func (s *Server) endSessions(host Host, g *group, now time.Time) {
 	clock := host.GroupClock(g.id)
 	switch {
-	case g.machine.NextOver() > clock || !s.leads(host, g.id):
+	case g.machine.NextOver() > clock || !g.leads():
 		g.over = overSessions{}
 	case g.over.since.IsZero() || clock < g.over.at:
 		g.over = overSessions{at: clock, since: now}
@@ -195,7 +195,7 @@ func (s *Server) raiseLevels(host Host, now time.Time) {
 			continue
 		}
 		behind = true
-		if left > 0 && s.leads(host, g.id) && g.raisingLevel.CompareAndSwap(false, true) {
+		if left > 0 && g.leads() && g.raisingLevel.CompareAndSwap(false, true) {
 			left--
 			raiseLevel(host, g.id, level, func(multiraft.Result) { g.raisingLevel.Store(false) })
 		}

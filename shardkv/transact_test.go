@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
 
 // pair are two groups with two shards each. Transactions on both have their home at the second.
@@ -114,11 +115,13 @@ func (w *pair) value(shard shardmap.ShardID) string {
 // settled checks that no group has locks or decisions left.
 func (w *pair) settled() {
 	w.Helper()
-	time.Sleep(2 * txnResendMax)
+	time.Sleep(2 * leader.ResendMax)
 	for _, b := range []*bench{w.participant, w.home} {
-		if t := &b.server.group(b.id).txns; t.busy.Load() || !t.Idle() || len(t.open)+len(t.byHome) > 0 {
-			w.Errorf("group %d still has %d transactions and %d decisions", b.id, len(t.open), len(t.byHome))
-		}
+		b.server.group(b.id).inspect(func(l *leader.Group) {
+			if l.Busy() || l.Status() != (leader.Status{}) {
+				w.Errorf("group %d is still busy: %+v", b.id, l.Status())
+			}
+		})
 	}
 }
 

@@ -198,7 +198,7 @@ func (w *watch) report(ctx context.Context) (more, ended bool, err error) {
 // a majority. A group that sleeps does not notice that it has lost its majority, which may have
 // another leader.
 func (w *watch) leads() bool {
-	return w.server.leads(w.host, w.group.id) && w.server.group(w.group.id) == w.group && w.server.options.HasQuorum(w.group.id)
+	return w.group.leads() && w.server.group(w.group.id) == w.group && w.server.options.HasQuorum(w.group.id)
 }
 
 // confirm asks for the leader's index, and waits until it is applied here.
@@ -227,7 +227,7 @@ func (w *watch) askIndex(done func(refused *flotillav1.WatchResponse)) {
 			done(nil)
 			return
 		}
-		refused := watchRefusal(w.server.failure(w.host, w.group.id, err))
+		refused := watchRefusal(w.group.failure(err))
 		if refused.Code == flotillav1.Code_INTERNAL { // INTERNAL is only for gaps in the history
 			refused.Code = flotillav1.Code_UNAVAILABLE
 		}

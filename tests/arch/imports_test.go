@@ -71,7 +71,7 @@ var arrows = map[string][]string{
 	"raft/multiraft":               {"internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"shardctrler/shardmap":         {"internal/base/keyname", "raft"},
 	"shardctrler":                  {"internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "internal/base/bytesize", "internal/base/orders", "shardctrler/internal/topology"},
-	"shardkv":                      {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/locks", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol"},
+	"shardkv":                      {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol", "shardkv/internal/leader"},
 	"client":                       {"internal/keys/shardscan", "internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog"},
 	"client/routing":               {"internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire"},
 	"gossip":                       {"raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits"},
@@ -79,9 +79,10 @@ var arrows = map[string][]string{
 
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick"},
 	"shardkv/rebuild":                {"internal/etcd/store", "internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},
-	"shardkv/internal/batches":       {"internal/keys/access", "internal/etcd/store", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine", "internal/keys/catalog", "internal/keys/syntax"},
+	"shardkv/internal/batches":       {"internal/keys/access", "internal/etcd/store", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine", "internal/keys/catalog", "internal/keys/syntax", "shardkv/internal/leader"},
+	"shardkv/internal/leader":        {"internal/base/assert", "internal/base/keyname", "internal/base/limits", "raft", "shardctrler/shardmap", "shardkv/internal/locks", "shardkv/internal/machine"},
 	"shardkv/internal/locks":         {"shardctrler/shardmap", "shardkv/internal/machine"},
-	"shardkv/internal/requests":      {"internal/keys/access", "internal/etcd/store", "internal/keys/catalog", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/base/wire", "shardctrler/shardmap", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/wireform"},
+	"shardkv/internal/requests":      {"internal/keys/access", "internal/keys/catalog", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/base/wire", "shardctrler/shardmap", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/machine":       {"internal/base/limits", "internal/base/keyname", "internal/keys/largestring", "shardctrler/shardmap", "raft/statestore", "raft", "internal/base/protocol"},
 	"shardkv/internal/moves":         {"api/flotilla/v1", "internal/base/protocol", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine", "shardkv/internal/wireform"},
 	"shardkv/internal/watches":       {"api/flotilla/v1", "internal/base/limits", "raft", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine"},
@@ -110,6 +111,22 @@ func TestArrowsPointAtTheCore(t *testing.T) {
 				continue
 			}
 			t.Errorf("%s imports %s: %s may import only %v of our packages", file, own, pkg, allowed)
+		}
+	})
+}
+
+// TestOneFileKnowsTheLanguages: to all other code of a group, a program is a function on keys.
+func TestOneFileKnowsTheLanguages(t *testing.T) {
+	known := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // Options.Scripts is released
+	eachFile(t, func(pkg, file string, imports []string) {
+		isKnown := slices.ContainsFunc(known, func(name string) bool { return strings.HasSuffix(file, name) })
+		if !strings.HasPrefix(pkg, "shardkv") || strings.HasSuffix(file, "_test.go") || isKnown {
+			return
+		}
+		for _, path := range imports {
+			if strings.HasPrefix(path, module+"internal/redis/") || strings.HasPrefix(path, module+"internal/etcd/") {
+				t.Errorf("%s imports %s: put what it needs into %s", file, path, known[0])
+			}
 		}
 	})
 }

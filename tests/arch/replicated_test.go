@@ -20,6 +20,7 @@ var replicated = []string{
 	"raft",
 	"shardctrler/internal/topology",
 	"shardkv/internal/machine",
+	"shardkv/internal/leader", // not replicated, but a seed of the simulator has to replay it
 }
 
 // trusted are packages of ours that replicated code may import although they are not pure, with the reason. Their

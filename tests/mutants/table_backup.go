@@ -42,7 +42,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "write-before-its-cause",
 			breaks:  "a backup has no write without what its client knew",
-			changes: in("shardkv/submit.go", "g.raiseMoment(host, knows)", "g.raiseMoment(host, 0)"),
+			changes: in("shardkv/submit.go", "g.raiseMoment(moment)", "g.raiseMoment(0)"),
 			killers: by("./shardkv", "TestAWriteIsNotBeforeWhatItsClientKnows"),
 		},
 		{

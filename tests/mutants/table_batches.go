@@ -38,7 +38,7 @@ func batchMutants() []*mutant {
 			name:    "fence-lets-writes-pass",
 			breaks:  "writes wait for a program that has failed too often because of them",
 			changes: in("shardkv/internal/locks/table.go", "return w.Mode == Write && w.arrival > h.since", "return false"),
-			killers: by(server, "TestWritesWaitForAFence"),
+			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
 		},
 		{
 			name:    "lock-waits-for-a-fence",
@@ -61,19 +61,19 @@ func batchMutants() []*mutant {
 		{
 			name:    "two-homes",
 			breaks:  "a group sends programs away if a higher one runs others on the same keys",
-			changes: in("shardkv/batch_across.go", "known && !p.Reads && s.owner(last) > home", "known && false && s.owner(last) > home"),
+			changes: in("shardkv/internal/leader/program.go", "known && !p.Reads &&", "known && false &&"),
 			killers: by(server, "TestProgramsOnTheSameKeysHaveOneHome"),
 		},
 		{
 			name:    "source-in-a-message",
 			breaks:  "a program does not use the memory of the message that it came in",
-			changes: in("shardkv/internal/batches/program.go", "c.Args[1] = bytes.Clone(c.Args[1])", "_ = bytes.Clone(c.Args[1])"),
+			changes: in("shardkv/internal/batches/languages.go", "c.Args[1] = bytes.Clone(c.Args[1])", "_ = bytes.Clone(c.Args[1])"),
 			killers: by(server, "TestAProgramHasItsOwnMemory"),
 		},
 		{
 			name:    "lower-group-is-the-home",
 			breaks:  "a program that uses a key of a group with a higher ID is sent there, even if the key is remembered",
-			changes: in("shardkv/batch_across.go", "owner < x.batch.group.id", "owner != x.batch.group.id"),
+			changes: in("shardkv/batch_keys.go", "owner < x.batch.group.id", "owner != x.batch.group.id"),
 			killers: by(server, "TestAHigherGroupIsTheHome"),
 		},
 		{

@@ -73,7 +73,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-not-committed-first",
 			breaks:  "if a key has expired by the leader's clock, the leader commits its time before it answers",
-			changes: in("shardkv/read.go", "return r.exact && s.timeFirst(r, soonest)", "return false"),
+			changes: in("shardkv/read.go", "return r.exact && r.timeFirst(soonest)", "return false"),
 			killers: by(shardkv, "TestALeaderCommitsItsTimeFirst"),
 		},
 		{
@@ -133,7 +133,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "nearby-read-without-an-index",
 			breaks:  "a follower answers a read only after it has applied the leader's commit index",
-			changes: in("shardkv/read.go", "\toptions := multiraft.ReadOptions{\n", "\tif c.nearby {\n\t\ts.queueRead(ready)\n\t\treturn\n\t}\n\toptions := multiraft.ReadOptions{\n"),
+			changes: in("shardkv/read.go", "if r.asked {", "if r.asked || c.nearby {"),
 			killers: by("./tests/sim", "TestSeeds"),
 		},
 		{

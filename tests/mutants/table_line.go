@@ -6,6 +6,30 @@ func lineMutants() []*mutant {
 	const shardkv, locks = "./shardkv", "./shardkv/internal/locks"
 	return []*mutant{
 		{
+			name:    "withdrawn-program-runs",
+			breaks:  "a program that is refused because its time is up never runs",
+			changes: in("shardkv/internal/leader/program.go", "return p.claim.CompareAndSwap(unclaimed, begun)", "return p.claim.Swap(begun) <= withdrawn"),
+			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
+		},
+		{
+			name:    "running-program-is-refused",
+			breaks:  "a program that has begun is not refused as having had no effect",
+			changes: in("shardkv/internal/leader/program.go", "return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)", "return true"),
+			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
+		},
+		{
+			name:    "refused-prepare-keeps-its-keys",
+			breaks:  "a Prepare that has not locked its keys releases them",
+			changes: in("shardkv/internal/leader/wait.go", "\t}\n\tg.abandon(r)\n}", "\t}\n}"),
+			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
+		},
+		{
+			name:    "locked-batch-is-forgotten",
+			breaks:  "a program whose batch has found a locked key runs again",
+			changes: in("shardkv/internal/leader/batch.go", "\t\t\tg.onHeld(p.Request, nil)\n", ""),
+			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
+		},
+		{
 			name:    "lock-overtakes-earlier-requests",
 			breaks:  "later locks queue behind earlier requests for the same keys",
 			changes: in("shardkv/internal/locks/table.go", "w.Mode == Lock && at >= 0", "w.Mode == Lock && at >= 0 && false"),
@@ -20,13 +44,13 @@ func lineMutants() []*mutant {
 		{
 			name:    "read-of-a-locked-key",
 			breaks:  "a read of a key that was locked when it began waits for the end of the lock",
-			changes: in("shardkv/read_locked.go", "case r.isGet() && in.Since > r.index:", "case r.isGet():"),
+			changes: in("shardkv/read_locked.go", "r.isGet() && lock.Since > r.index:", "r.isGet():"),
 			killers: by(shardkv, "TestWhoMeetsALockWaits"),
 		},
 		{
 			name:    "reader-waits-for-younger-locks",
 			breaks:  "a read of several keys waits for younger locks too",
-			changes: in("shardkv/read_locked.go", "case r.isGet() && in.Since > r.index:", "case in.Since > r.index:"),
+			changes: in("shardkv/read_locked.go", "r.isGet() && lock.Since > r.index:", "lock.Since > r.index:"),
 			killers: by(shardkv, "TestAKeyThatIsAlwaysLocked"),
 		},
 		{
@@ -44,25 +68,25 @@ func lineMutants() []*mutant {
 		{
 			name:    "participant-never-asks",
 			breaks:  "a participant that does not hear from the client asks the home",
-			changes: in("shardkv/decisions.go", "if now.Before(h.doubt.next) ||", "if true ||"),
+			changes: in("shardkv/internal/leader/doubts.go", "if !g.now.Time.Before(x.doubt.next) &&", "if false &&"),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{
 			name:    "repeated-prepare-not-heard",
 			breaks:  "a client that repeats its Prepare keeps the transaction open",
-			changes: in("shardkv/transact.go", "\t\tx.doubt.postpone(s.now())\n", ""),
+			changes: in("shardkv/internal/leader/txn.go", "\t\tx.doubt.postpone(g.now.Time)\n", ""),
 			killers: by(shardkv, "TestAClientThatRepeatsPrepareIsNotInDoubt"),
 		},
 		{
 			name:    "home-tells-once",
 			breaks:  "the home repeats its decision until the participants have confirmed it",
-			changes: in("shardkv/decisions.go", "p.asked = false\n", ""),
+			changes: in("shardkv/internal/leader/decisions.go", "p.asked = false\n", ""),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{
 			name:    "hand-off-does-not-wait",
 			breaks:  "new locks queue behind a hand-off, so that it waits only for those that are there",
-			changes: in("shardkv/move_source.go", "if !t.busy.Load() {", "if true {"),
+			changes: in("shardkv/move_source.go", "if !p.group.busy.Load() {", "if true {"),
 			killers: by(shardkv, "TestAHandOffWaitsForLocks"),
 		},
 		{
@@ -74,7 +98,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "waiting-write-is-unknown",
 			breaks:  "a write whose time is up while it waits for a lock is known to have had no effect",
-			changes: in("shardkv/waits.go", "if !t.Refuse(&w.Waiter) {", "if true {"),
+			changes: in("shardkv/internal/leader/group.go", "case g.isInTable(r):", "case false:"),
 			killers: by(shardkv, "TestWaitingForALockEnds"),
 		},
 	}

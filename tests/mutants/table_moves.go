@@ -175,8 +175,8 @@ func moveMutants() []*mutant {
 		{
 			name:    "writers-not-slowed",
 			breaks:  "a move makes progress at any write rate",
-			changes: in("shardkv/gates.go", "p.interval = min(since*paceTouches/time.Duration(max(1, p.touches)), paceMax)", "p.interval = 0"),
-			killers: by(shardkv, "TestPace"),
+			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(since*paceTouches/time.Duration(max(1, p.touches)), paceMax)", "p.interval = 0"),
+			killers: by("./shardkv/internal/leader", "TestWritesGoOnAtThePaceOfTheTarget"),
 		},
 		{
 			name:    "history-begin-off-by-one-after-activate",
@@ -205,19 +205,19 @@ func moveMutants() []*mutant {
 		{
 			name:    "writes-wait-for-activate",
 			breaks:  "waiting writes directly follow Activate in the log",
-			changes: in("shardkv/gates.go", "t.resume(t.Releasing(&a.Holder, true))", "t.resume(nil)"),
+			changes: in("shardkv/internal/leader/moves.go", "g.keys.Releasing(&a.Holder, a.activating)", "nil"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{
 			name:    "writes-in-front-of-activate",
 			breaks:  "no write to an incoming shard is in the log before its Activate",
-			changes: in("shardkv/gates.go", "\tt.arrivalOf(shard).activating = true\n", "\tt.arrivalOf(shard).activating = true\n\tt.resume(t.Releasing(&t.arrivalOf(shard).Holder, true))\n"),
+			changes: in("shardkv/internal/leader/moves.go", "activating = true\n\t\treturn\n", "activating = true\n\t\tstage = ActivateProposed\n"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{
 			name:    "activate-never-over",
 			breaks:  "writes are proposed after Activate only while Activate is in progress",
-			changes: in("shardkv/gates.go", "\tt.Releasing(&a.Holder, false)", ""),
+			changes: in("shardkv/internal/leader/moves.go", "a.activating && stage == ActivateProposed", "true"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{
@@ -247,7 +247,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "sent-away-by-an-old-state",
 			breaks:  "writers are redirected only according to the currently committed state",
-			changes: in("shardkv/submit.go", "x.Export.HandedIn == term", "x.Export.HandedIn <= term"),
+			changes: in("shardkv/internal/leader/commit.go", "x.Export.HandedIn == g.now.Term", "x.Export.HandedIn <= g.now.Term"),
 			killers: by(shardkv, "TestAnOldStateSendsNoClientAway"),
 		},
 		{

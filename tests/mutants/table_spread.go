@@ -7,25 +7,25 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-refusal-not-recorded",
 			breaks:  "no attempt of a refused spread request takes effect later",
-			changes: in("shardkv/spread.go", "if session.Seq == 0 {", "if true {"),
+			changes: in("shardkv/internal/leader/commit.go", "if number.Seq == 0 {", "if true {"),
 			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},
 		{
 			name:    "spread-read-ignores-locks",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in("shardkv/spread.go", "case locked || !record.State.Serves():", "case locked && false || !record.State.Serves():"),
+			changes: in("shardkv/read_spread.go", "case locked || !record.State.Serves():", "case locked && false || !record.State.Serves():"),
 			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},
 		{
 			name:    "spread-read-of-a-shard-that-is-gone",
 			breaks:  "at most one group serves a shard",
-			changes: in("shardkv/spread.go", "case locked || !record.State.Serves():", "case locked:"),
+			changes: in("shardkv/read_spread.go", "case locked || !record.State.Serves():", "case locked:"),
 			killers: by(server, "TestASpreadRequestWithAShardOfAnotherGroup"),
 		},
 		{
 			name:    "spread-results-in-the-order-of-shards",
 			breaks:  "each operation gets its own result",
-			changes: in("shardkv/spread.go", "	spread.Restore(r)\n", ""),
+			changes: in("shardkv/answers.go", "\t\tc.spread.Restore(r)\n", ""),
 			killers: by(server, "TestASpreadRequestIsOneCommand"),
 		},
 		{
@@ -67,13 +67,13 @@ func spreadMutants() []*mutant {
 		{
 			name:    "shared-batch-waits-for-a-lock",
 			breaks:  "a locked key delays no other key",
-			changes: in("shardkv/batches.go", "case b.shared && len(done) > 1 &&", "case false &&"),
+			changes: in("shardkv/internal/leader/batch.go", "case b.shared && several &&", "case false &&"),
 			killers: by(server, "TestALockDelaysNoOtherKeyOfASharedBatch"),
 		},
 		{
 			name:    "spread-request-waits-for-another-shard",
 			breaks:  "a client learns no wrong owner of a shard",
-			changes: in("shardkv/gates.go", "importing && (!spread || shard == r.Shard) {", "importing {"),
+			changes: in("shardkv/internal/leader/moves.go", "importing && (r.IfHeld != Split || shard == r.Shard) {", "importing {"),
 			killers: by(server, "TestASpreadRequestWithAShardThatDoesNotArrive"),
 		},
 		{

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 // A batch whose programs use keys of several groups begins with what this node knows of them: what its batches have
@@ -77,28 +76,4 @@ func (b *Batch) CanGoOn(r *Result, programs []*Program, keys Keys, lock func(key
 		}
 	}
 	return further
-}
-
-// Failed notes that programs have failed because others have written keys. From now on they name all keys of the
-// batch, so that writes of these keys can wait for them. They list keys anew.
-func Failed(entry *machine.ProgramBatch, programs []*Program) {
-	for _, p := range programs {
-		p.Tries++
-		p.Listed = nil
-	}
-	Learn(entry, programs)
-}
-
-// learnedMax limits the keys of each shard that a program counts as named because it has used them.
-const learnedMax = 64
-
-// Learn has programs name all keys of a batch.
-func Learn(entry *machine.ProgramBatch, programs []*Program) {
-	for _, p := range programs {
-		for i := range entry.Parts {
-			for j := range min(len(entry.Parts[i].Compares), learnedMax) {
-				p.Use(entry.Parts[i].Compares[j].Key)
-			}
-		}
-	}
 }

@@ -6,7 +6,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -30,7 +29,7 @@ const (
 // Batch is a set of programs that take effect together.
 type Batch struct {
 	Programs   []*Program
-	LeadsSince int64 // see commands.Env
+	LeadsSince int64 // see Env
 	Memory     Claim // its owner releases it when the batch has ended
 	Across           // if a program uses keys of other groups
 }
@@ -161,7 +160,7 @@ func (r *Result) leave(programs []*Program) {
 // lookAhead finds out which keys the programs behind the first one need, which has used keys that the batch does not
 // have. Each program runs on what those before it would leave. Workers that take jobs from one queue need different
 // keys then, as they will when they run again. Nothing that happens here counts.
-func (r *Result) lookAhead(x *Interpreter, env *commands.Env, source *source, programs []*Program) {
+func (r *Result) lookAhead(x *Interpreter, env *Env, source *source, programs []*Program) {
 	if len(programs) == 1 {
 		return
 	}

@@ -124,7 +124,9 @@ func TestBatchesCountRight(t *testing.T) {
 			}
 			if !x.apply(t, r.Entry) {
 				failures++
-				Failed(r.Entry, r.Done)
+				for _, p := range r.Done {
+					p.Learn(r.Entry)
+				}
 				waiting = append(append(r.Done, again...), waiting...)
 				continue
 			}
@@ -217,7 +219,8 @@ func TestAnEndedScriptSaysWhy(t *testing.T) {
 func TestFlushWhileOthersWrite(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	x := &store{stored: make(map[string]keyspace.Stored)}
-	p := &Program{Listed: map[string][][]byte{"": nil}}
+	p := new(Program)
+	p.Listed = map[string][][]byte{"": nil}
 	for i := range 10 {
 		name := fmt.Sprint("a", i)
 		x.put(name, "value")

@@ -8,7 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // Once makes a command take effect at most once, whoever sends it; see flotillav1.Once. Its receipt is one of the changes of the
@@ -26,7 +25,7 @@ const (
 )
 
 // commandOrOnce is like Command, but returns the kept reply if the command has run before with ONCE.
-func (x *Interpreter) commandOrOnce(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
+func (x *Interpreter) commandOrOnce(env *Env, c *Command) (r reply.Reply, undo bool) {
 	if c.Once == nil {
 		return x.Command(env, c)
 	}

@@ -1,56 +1,39 @@
 package batches
 
 import (
-	"bytes"
 	"fmt"
-	"log/slog"
-	"math/rand/v2"
 	"runtime/debug"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Program is a request that consists of Redis commands. They run one after another, and take effect together.
+// Program is a request that consists of commands. They run one after another, and take effect together.
 type Program struct {
+	leader.Program
 	Shard        shardmap.ShardID
-	Session      machine.Session
 	Compares     []machine.Compare // versions of keys that the client watches
 	Commands     []Command
-	Keys         [][]byte // that it is known to use, each once
-	Reads        bool     // it never changes anything
-	Slow         bool     // it may take long, so other reads must not wait for it
-	Fast         bool     // apart from scripts, it has only commands whose time does not depend on the size of a collection
-	UserRevision uint64   // the latest among the users of its commands, as their nodes know them
-	Spread       bool     // it is refused instead of waiting for a transaction; see flotillav1.Request
+	Slow         bool   // it may take long, so other reads must not wait for it
+	Fast         bool   // apart from scripts, it has only commands whose time does not depend on the size of a collection
+	UserRevision uint64 // the latest among the users of its commands, as their nodes know them
+	Spread       bool   // it is refused instead of waiting for a transaction; see flotillav1.Request
 	Bytes        int
-	Owner        any // for the caller
 
-	Crosses bool                // it uses keys of other groups
-	Alone   bool                // it must not share a batch
-	Large   bool                // it has lacked memory, so its batch must wait for the turn; see Memory
-	Tries   int                 // how often it has failed because others have written its keys
-	Listed  map[string][][]byte // names of keys, by their prefix
-	Counted map[string]int      // receivers of messages, by their channel; see channelOf
-	counts  int                 // how often they were counted
-	used    map[string]struct{} // Keys, if there are many
+	Large   bool           // it has lacked memory, so its batch must wait for the turn; see Memory
+	Counted map[string]int // receivers of messages, by their channel; see channelOf
+	counts  int            // how often they were counted
 
 	// Of the last run:
-	Answer    *machine.Answer
 	Published []keyspace.Message
 	published []published
 	changes   []keyspace.Change
@@ -90,18 +73,6 @@ func (p *Program) Count(messages []keyspace.Message, receivers []int) {
 	}
 }
 
-// Command is one command of a program.
-type Command struct {
-	Args     [][]byte
-	Database int
-	Script   *script.Script // if the command is a script, and it is compiled
-	Repeats  int            // the place of an earlier command with the same script, from 1 on; 0: the command has its source
-	Once     *Once          // nil: it runs whenever it is sent
-	User     string         // whose rights count; "": it may do everything
-}
-
-func (c *Command) isScript() bool { return RunsScript(catalog.FindAtLeader(c.Args), c.Args) }
-
 // WaitingBytes is the memory of a program that waits. If its arguments are short, their list takes more than they do.
 func (p *Program) WaitingBytes() int {
 	n := p.Bytes
@@ -123,39 +94,7 @@ func (p *Program) IsQuick() bool {
 	if !p.Fast || p.Crosses || p.Alone || len(p.Compares) > 0 || p.Bytes > quickBytesMax {
 		return false
 	}
-	return !slices.ContainsFunc(p.Commands, func(c Command) bool { return c.isScript() && (c.Script == nil || !c.Script.IsQuick()) })
-}
-
-// AllTidy reports whether programs only remove data or keep leases. They rewrite pages, but must run on full disks too.
-func AllTidy(programs []*Program) bool {
-	adds := func(c Command) bool { return !etcd.Tidies(c.Args) && string(c.Args[0]) != catalog.Sweep }
-	return !slices.ContainsFunc(programs, func(p *Program) bool { return slices.ContainsFunc(p.Commands, adds) })
-}
-
-// Refused reports whether the program was refused, so that nothing of it may stay.
-func (p *Program) Refused() bool { return p.Answer.Refused != machine.CodeOK }
-
-// fewKeys is up to how many keys a program needs no map of them.
-const fewKeys = 16
-
-// Use notes that the program uses a key.
-func (p *Program) Use(key []byte) {
-	if len(p.Keys) < fewKeys {
-		if !slices.ContainsFunc(p.Keys, func(known []byte) bool { return string(known) == string(key) }) {
-			p.Keys = append(p.Keys, key)
-		}
-		return
-	}
-	if p.used == nil {
-		p.used = make(map[string]struct{}, len(p.Keys))
-		for _, known := range p.Keys {
-			p.used[string(known)] = struct{}{}
-		}
-	}
-	if _, known := p.used[string(key)]; !known {
-		p.used[string(key)] = struct{}{}
-		p.Keys = append(p.Keys, key)
-	}
+	return !slices.ContainsFunc(p.Commands, Command.mayTakeLong)
 }
 
 // size is what the program adds to its batch.
@@ -201,64 +140,6 @@ func (p *Program) unfit(level uint32) string {
 	return ""
 }
 
-// Interpreter runs the commands of programs.
-type Interpreter struct {
-	Scripts *script.Cache
-	Users   *access.Users
-	Random  func() uint64
-	Logger  *slog.Logger
-	Now     func() time.Time // for the time that passes while a program runs
-	Running chan struct{}    // has an element for each script that runs
-	times   commands.Clock
-}
-
-// ScriptsAtOnce is how many scripts run at the same time. Each may take 64 MiB of memory, and more for a large value.
-const ScriptsAtOnce = 32
-
-// NewInterpreter makes an interpreter without scripts.
-func NewInterpreter(random func() uint64, logger *slog.Logger) *Interpreter {
-	return &Interpreter{Scripts: script.NewCache(script.CacheBytes), Users: access.NewUsers(), Random: random, Logger: logger, Now: time.Now, Running: make(chan struct{}, ScriptsAtOnce)}
-}
-
-// ScriptName is how a command names the script of an earlier one in its request.
-func ScriptName(source []byte) string { return script.SHA1(source) }
-
-// KeepScripts finds the scripts of a program while its message is still there. So their sources, which may be much
-// larger than all the rest, need not be copied.
-func (x *Interpreter) KeepScripts(p *Program) {
-	if p == nil {
-		return
-	}
-	for i := range p.Commands {
-		c := &p.Commands[i]
-		if !c.isScript() {
-			continue
-		}
-		if c.Repeats != 0 {
-			first := &p.Commands[c.Repeats-1]
-			c.Script, c.Args[1] = first.Script, first.Args[1]
-			continue
-		}
-		c.Script = x.Scripts.Find(script.SHA1(c.Args[1]))
-		if c.Script == nil {
-			c.Args[1] = bytes.Clone(c.Args[1])
-			continue
-		}
-		p.Bytes -= len(c.Args[1])
-		c.Args[1] = nil
-	}
-}
-
-// Env is where programs run that read from a source. now is the time at which they begin, in unix ms.
-func (x *Interpreter) Env(source keyspace.Source, now int64, memory *Claim) *commands.Env {
-	env := &commands.Env{Space: keyspace.New(source, now), Random: rand.New(rand.NewPCG(x.Random(), x.Random()))}
-	env.Space.DrawIDs(env.Random.Uint64)
-	env.Space.Limit(memory)
-	began := x.Now()
-	env.Time = func() int64 { return x.times.Next(now*1000 + x.Now().Sub(began).Microseconds()) }
-	return env
-}
-
 // tooMuch refuses a program that is beyond the limits of its space.
 var tooMuch = fmt.Sprintf(
 	"the commands read and write more than %d MiB of values, or millions of elements: ask for less at once",
@@ -267,7 +148,7 @@ var tooMuch = fmt.Sprintf(
 // Run runs a program, and keeps its answer and changes. It returns false if the results do not count, because
 // keys or memory are missing, or the source has failed. The caller ends the program with Keep, Take or Undo of the
 // space.
-func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
+func (x *Interpreter) Run(p *Program, env *Env) (counts bool) {
 	defer func() {
 		e := recover()
 		if e != nil && missesSomething(env.Space) {
@@ -336,44 +217,4 @@ func (x *Interpreter) Run(p *Program, env *commands.Env) (counts bool) {
 func missesSomething(space *keyspace.Space) bool {
 	_, unlisted := space.Unlisted()
 	return unlisted || space.Err() != nil || space.Torn() || space.Guesses() || space.Short()
-}
-
-// RunsScript reports whether a command has a script as its first argument. c is nil if there is no such command.
-func RunsScript(c *catalog.Entry, args [][]byte) bool {
-	return c != nil && c.Group == "scripting" && len(args) > 2
-}
-
-// Command runs one command or script. undo says that a limit has ended it.
-func (x *Interpreter) Command(env *commands.Env, c *Command) (r reply.Reply, undo bool) {
-	switch {
-	case env.Rights != nil: // the catalog has neither of these
-	case etcd.IsCommand(c.Args):
-		return etcd.Run(env, c.Args), false
-	case len(c.Args) == 2 && string(c.Args[0]) == catalog.Sweep && etcd.Sweep(env, c.Args[1]):
-		return reply.OK(), false
-	}
-	if !c.isScript() {
-		env.ReplyUnused = true // PUBLISH gets its reply later, see CountReceivers
-		return commands.Run(env, c.Args), false
-	}
-	code := c.Script
-	if code == nil {
-		var fault string
-		code, fault = x.Scripts.Get(c.Args[1])
-		if fault != "" {
-			return reply.Error(fault), false
-		}
-	}
-	keys, ok := syntax.ParseInt(c.Args[2])
-	switch {
-	case !ok:
-		return reply.Error("ERR value is not an integer or out of range"), false
-	case keys < 0:
-		return reply.Error("ERR Number of keys can't be negative"), false
-	case keys > int64(len(c.Args)-3):
-		return reply.Error("ERR Number of keys can't be greater than number of args"), false
-	}
-	x.Running <- struct{}{}
-	defer func() { <-x.Running }()
-	return code.Run(env, c.Args[3:3+keys], c.Args[3+keys:], script.Options{ReadOnly: catalog.FindAtLeader(c.Args).Reads()})
 }

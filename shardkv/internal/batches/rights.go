@@ -7,11 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
 // commandAs runs a command with the rights that its user has now. It adds what is refused to refused.
-func (x *Interpreter) commandAs(env *commands.Env, c *Command, refused *[]access.Refused) (r reply.Reply, undo bool) {
+func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused) (r reply.Reply, undo bool) {
 	if c.User == "" {
 		return x.commandOrOnce(env, c)
 	}

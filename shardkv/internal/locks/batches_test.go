@@ -10,7 +10,7 @@ import (
 // TestLocksShareAHolder adds random programs that run in batches, as shardkv does it. It checks that no two
 // batches have a key, that programs on the same key run in the order of arrival, and that all of them run.
 func TestLocksShareAHolder(t *testing.T) {
-	const seats = 3
+	const vacancies = 3
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 2))
 		l := NewTable()
@@ -19,7 +19,7 @@ func TestLocksShareAHolder(t *testing.T) {
 		last := make(map[Key]uint64) // the latest arrival that has run, by key
 		start := func(going []*Waiter) {
 			for _, w := range going {
-				if running[w.Locks] = append(running[w.Locks], w); len(running[w.Locks]) > seats+1 || w.Alone && len(running[w.Locks]) > 1 {
+				if running[w.Locks] = append(running[w.Locks], w); len(running[w.Locks]) > vacancies+1 || w.Alone && len(running[w.Locks]) > 1 {
 					t.Fatalf("seed %d: a batch has %d programs", seed, len(running[w.Locks]))
 				}
 				for _, k := range w.Keys {
@@ -33,13 +33,13 @@ func TestLocksShareAHolder(t *testing.T) {
 				}
 			}
 			for _, w := range going {
-				w.Locks.Seats = 0
+				w.Locks.Vacancies = 0
 			}
 		}
 		enter := func(w *Waiter) {
-			w.Locks = &Holder{Keys: slices.Clone(w.Keys), Seats: seats, SeatBytes: 10}
+			w.Locks = &Holder{Keys: slices.Clone(w.Keys), Vacancies: vacancies, VacantBytes: 10}
 			if w.Alone {
-				w.Locks.Seats = 0
+				w.Locks.Vacancies = 0
 			}
 			if o, _ := l.Enter(w, true); o == Admitted {
 				start([]*Waiter{w})

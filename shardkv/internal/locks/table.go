@@ -31,16 +31,16 @@ type blocker struct {
 	holder  *Holder // nil if it is a request
 }
 
-// Holder keeps requests off its keys. After Hold, the caller may change only Committed and Seats.
+// Holder keeps requests off its keys. After Hold, the caller may change only Committed and Vacancies.
 type Holder struct {
 	blocker
 	Owner     any // for the caller
 	Keys      []Key
 	Fence     bool // only Writes wait for it
 	Committed bool // its lock is in the log
-	// Seats and SeatBytes are how many further Locks may share the holder with the first one, and the memory
-	// that they may take together. The caller sets Seats to 0 to end that.
-	Seats, SeatBytes int
+	// Vacancies and VacantBytes are how many further Locks may share the holder with the first one, and the memory
+	// that they may take together. The caller sets Vacancies to 0 to end that.
+	Vacancies, VacantBytes int
 
 	since     uint64 // the latest arrival when it began to hold keys
 	releasing bool   // its release is proposed, so Writes, Decides and Locks may follow it in the log
@@ -350,8 +350,8 @@ func (t *Table) admit(w *Waiter) {
 	}
 	if h := t.sharedBy(w); h != nil {
 		w.Locks = h
-		h.Seats--
-		h.SeatBytes -= w.Bytes
+		h.Vacancies--
+		h.VacantBytes -= w.Bytes
 		for _, k := range w.Keys {
 			t.Extend(h, k)
 		}
@@ -374,7 +374,7 @@ func (t *Table) sharedBy(w *Waiter) *Holder {
 
 // canShare reports whether a Lock can share the holder.
 func (h *Holder) canShare(w *Waiter) bool {
-	return h.Seats > 0 && h.SeatBytes >= w.Bytes && !w.Alone
+	return h.Vacancies > 0 && h.VacantBytes >= w.Bytes && !w.Alone
 }
 
 // unblock returns the requests that can go on now that a blocker is gone, or blocks less than before.

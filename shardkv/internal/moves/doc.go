@@ -27,7 +27,7 @@
 //
 //	no answer, or a damaged page                the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
-//	clients write faster than it copies         the source slows them down; see gates.go in package shardkv
+//	clients write faster than it copies         the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both copies are kept, and the move waits for an operator
 //	an operator cancels the move                the source's log decides; after HandOff it is too late

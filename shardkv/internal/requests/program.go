@@ -9,14 +9,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
-
-// slowReads are the commands without changes that may take long.
-var slowReads = map[string]bool{"eval_ro": true, "evalsha_ro": true, "eval": true, "lcs": true, "sort_ro": true, "sort": true, "zunion": true, "zinter": true, "sinter": true, "sunion": true, "sdiff": true, "zdiff": true, "bitcount": true, "pfcount": true}
 
 // runs reports whether a request has Redis commands.
 func runs(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun() != nil }
@@ -24,7 +19,8 @@ func runs(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun
 // decodeProgram validates a request with Redis commands. The result has its own memory, because programs
 // wait for each other.
 func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error) {
-	p := &batches.Program{Shard: r.Shard, Reads: true, Fast: true, Spread: q.Spread, Commands: make([]batches.Command, 0, len(q.Ops))}
+	p := &batches.Program{Shard: r.Shard, Fast: true, Spread: q.Spread, Commands: make([]batches.Command, 0, len(q.Ops))}
+	p.Reads = true
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
 	}
@@ -56,9 +52,8 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if run == nil || len(run.GetArgs()) == 0 {
 			return Request{}, fmt.Errorf("a request has either Redis commands or other operations")
 		}
-		c := catalog.FindAtLeader(run.GetArgs())
-		borrowed, scripted := -1, batches.RunsScript(c, run.GetArgs())
-		if scripted && !slices.Contains(run.Keys, 1) {
+		borrowed, traits := -1, batches.TraitsOf(run.GetArgs())
+		if traits.Script && !slices.Contains(run.Keys, 1) {
 			borrowed = 1 // the source, until keepScripts
 		}
 		args, size := cloneArgs(run.GetArgs(), borrowed)
@@ -94,7 +89,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		}
 		switch {
 		case borrowed < 0:
-		case strings.HasPrefix(c.Name, "evalsha"):
+		case traits.ByName:
 			command.Repeats = scripts[string(args[1])]
 			if command.Repeats == 0 {
 				return Request{}, fmt.Errorf("no earlier command of the request has the script %.40q", args[1])
@@ -107,9 +102,8 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		}
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
-		p.Reads = p.Reads && run.GetReads() && command.Once == nil && (c == nil || c.Reads())
-		p.Fast = p.Fast && (scripted || c != nil && c.Has("fast") || store.IsQuick(args))
-		p.Slow = p.Slow || c != nil && slowReads[c.Name]
+		p.Reads = p.Reads && run.GetReads() && command.Once == nil && !traits.Writes
+		p.Fast, p.Slow = p.Fast && traits.Fast, p.Slow || traits.Slow
 	}
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)

@@ -279,3 +279,19 @@ func (c *checker) time(ms int64) int64 {
 	}
 	return ms
 }
+
+// Command returns the log command of a request; nil if it reads, or has a program.
+func (r *Request) Command() machine.Command {
+	switch {
+	case r.Write != nil:
+		return r.Write
+	case r.Ask != nil:
+		return r.Ask
+	case r.Txn != nil:
+		return r.Txn.Command
+	}
+	return nil
+}
+
+// Changes reports whether the request may have an effect.
+func (r *Request) Changes() bool { return r.Command() != nil || r.Program.MayChange() }

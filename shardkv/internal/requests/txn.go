@@ -40,9 +40,30 @@ type PartRead struct {
 // Changes reports whether the step may have an effect.
 func (t *TxnStep) Changes() bool { return t != nil && t.Command != nil }
 
-// Ends reports whether the step only helps to end a transaction. It must not wait behind requests that may
-// wait for the transaction's locks.
-func (t *TxnStep) Ends() bool { return t != nil && len(t.Reads) == 0 && len(t.Parts()) == 0 }
+// LocksElsewhere reports whether other groups keep keys locked until this step is decided.
+func (t *TxnStep) LocksElsewhere() bool {
+	switch c := t.Command.(type) {
+	case *machine.Prepare:
+		return len(c.Parts) > 0
+	case *machine.Decide:
+		return len(c.Participants) > 0
+	}
+	return false
+}
+
+// SetMoment replaces the moment in the step's command.
+func (t *TxnStep) SetMoment(moment int64) {
+	switch c := t.Command.(type) {
+	case *machine.Prepare:
+		c.Moment = moment
+	case *machine.Decide:
+		c.Moment = moment
+	case *machine.Resolve:
+		c.Moment = moment
+	case *machine.AskVerdict:
+		c.Moment = moment
+	}
+}
 
 // Level is the feature level that the step needs.
 func (t *TxnStep) Level() uint32 {

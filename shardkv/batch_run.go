@@ -1,0 +1,298 @@
+package shardkv
+
+import (
+	"slices"
+	"sync"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+type program = batches.Program
+
+// programOf returns the whole of a program that the leader has handed out.
+func programOf(p *leader.Program) *program { return callOf(p.Request).program }
+
+// batchRun runs the programs of a batch in memory, and tells the leader what they have changed.
+type batchRun struct {
+	batches.Batch
+	group *group
+	of    *leader.Batch
+}
+
+// start runs the batch in a goroutine of its own, because a script may take long.
+func (b *batchRun) start() {
+	switch s := b.group.server; {
+	case s.options.Manual:
+		s.runners.push(b)
+	case !s.runners.run(b.run):
+		b.seal()
+		b.fail(stopping())
+	}
+}
+
+// seal fixes the programs of the batch, before its first run.
+func (b *batchRun) seal() {
+	if b.Programs != nil {
+		return
+	}
+	if g := b.group; b.of.IsShared() {
+		g.mu.Lock()
+		g.leader.Seal(b.of)
+		g.mu.Unlock()
+	}
+	b.Programs = make([]*program, len(b.of.Programs))
+	for i, p := range b.of.Programs {
+		b.Programs[i] = programOf(p)
+	}
+}
+
+// lock gives the batch another key. It returns false if another batch has it.
+func (b *batchRun) lock(key []byte) bool {
+	g := b.group
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.leader.Extend(b.of, key)
+}
+
+func (b *batchRun) run() {
+	g := b.group
+	b.seal()
+	if b.Memory.Of = g.server.memory; b.IsLarge() {
+		b.Memory.WaitForTurn(g.server.ctx)
+	}
+	if b.Crosses() && b.Fetched == nil && b.fetch() {
+		return
+	}
+	keys := &batchKeys{server: g.server, batch: b, time: g.programTime(), own: g.replica.NewReader()}
+	b.LeadsSince = g.leadsSince(keys.time)
+	r := b.Run(g.server.interpreter, keys, keys.time, begin)
+	keys.own.Close()
+	b.interrupt(r.Unfinished)
+	switch {
+	case r.LacksKeys && b.CanGoOn(&r, b.with(r.Done), keys, b.lock):
+		if b.Programs = b.takeBack(r.Done); !b.fetch() {
+			b.start()
+		}
+	case len(r.Done) > 0 && b.Fetched != nil:
+		b.commitAcross(r.Entry, r.Done)
+	default:
+		b.commitHere(r.Entry, r.Done)
+	}
+}
+
+// begin notes that a program begins. It returns false if its time is up.
+func begin(p *program) bool {
+	callOf(p.Request).begun.Store(true)
+	return p.Begin()
+}
+
+// with returns programs that have run, and behind them those that have to run again.
+func (b *batchRun) with(done []*program) []*program {
+	all := slices.Clone(done)
+	for _, p := range b.of.Again {
+		all = append(all, programOf(p))
+	}
+	return all
+}
+
+// takeBack returns all programs that are still in the batch, for another run of it.
+func (b *batchRun) takeBack(done []*program) []*program {
+	all := b.with(done)
+	b.of.Again = nil
+	for _, p := range all {
+		p.Rewind()
+	}
+	return all
+}
+
+// interruptions are the reasons for which the leader takes care of an unfinished program.
+var interruptions = map[batches.Reason]leader.Interruption{
+	batches.NextBatch:       leader.NextBatch,
+	batches.UsesOtherGroups: leader.UsesOtherGroups,
+	batches.ShardAway:       leader.ShardAway,
+	batches.NeedsListing:    leader.Suspended,
+	batches.NeedsReceivers:  leader.Suspended,
+	batches.ReadFailed:      leader.Suspended,
+}
+
+// interrupt hands back the programs that have not got to their end, and gets what they need.
+func (b *batchRun) interrupt(all []batches.Unfinished) {
+	if len(all) == 0 {
+		return
+	}
+	g, in := b.group, leader.Interrupted{Batch: b.of}
+	for _, u := range all {
+		in.Programs = append(in.Programs, leader.Unfinished{Program: &u.Program.Program, Why: interruptions[u.Why]})
+	}
+	g.step(in)
+	for _, u := range all {
+		switch c := callOf(u.Request); u.Why {
+		case batches.NeedsListing:
+			c.listKeys(u.Prefix)
+		case batches.NeedsReceivers:
+			c.countReceivers(u.Messages)
+		case batches.ReadFailed:
+			c.answer(g.readFailed(u.Shard, u.Err))
+		}
+	}
+}
+
+// commitHere commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
+func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*program) {
+	ran := leader.Ran{Entry: entry}
+	if len(done) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
+		ran.Command, ran.Tidies = machine.EncodeCommand(entry), batches.AllTidy(done)
+	}
+	b.end(done, ran)
+}
+
+// fail ends a batch that cannot run. If that is because it is INVALID, one program may have asked for too much.
+func (b *batchRun) fail(why *flotillav1.Response) {
+	b.end(b.Programs, leader.Ran{Err: responseError{why}, Hopeless: why.Code == flotillav1.Code_INVALID})
+}
+
+// waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs wait for the turn.
+func (b *batchRun) waitForMemory() {
+	for _, p := range b.Programs {
+		p.Large = true
+		b.of.Again = append(b.of.Again, &p.Program)
+	}
+	b.end(nil, leader.Ran{})
+}
+
+// end hands the batch back to the leader.
+func (b *batchRun) end(done []*program, ran leader.Ran) {
+	ran.Batch, b.of.Done = b.of, b.of.Programs[:0] // nobody needs that list any more
+	for _, p := range done {
+		p.Publishes = ran.Err == nil && !p.Refused() && len(p.Published) > 0 && b.group.server.options.Publish != nil
+		b.of.Done = append(b.of.Done, &p.Program)
+	}
+	b.group.step(ran)
+}
+
+// publish sends the messages of a batch that has taken effect. A program is answered when its messages are delivered,
+// because what its client publishes next must not overtake them.
+func (g *group) publish(b *leader.Batch) {
+	for _, p := range b.Done {
+		if p := programOf(p); p.Publishes {
+			g.server.options.Publish(p.Published, func(receivers []int) {
+				p.CountReceivers(receivers)
+				g.step(leader.Published{Request: p.Request})
+			})
+		}
+	}
+	g.step(leader.Sent{Batch: b})
+}
+
+// resume lets a program run again.
+func (c *call) resume() {
+	c.stepped = true
+	c.group.step(leader.Resumed{Request: &c.Request, Program: &c.program.Program})
+}
+
+// countReceivers counts who would get the messages of a program that looks at these numbers, and then resumes it.
+func (c *call) countReceivers(messages []keyspace.Message) {
+	counted := func(receivers []int) {
+		c.program.Count(messages, receivers)
+		c.resume()
+	}
+	if count := c.group.server.options.Receivers; count != nil {
+		count(messages, counted)
+		return
+	}
+	counted(make([]int, len(messages)))
+}
+
+// listKeys lists the keys with a prefix for a program, and then resumes it.
+func (c *call) listKeys(prefix []byte) {
+	s, p := c.group.server, c.program
+	switch {
+	case s.options.Send == nil:
+		c.answer(cannotSend())
+		return
+	case len(p.Listed) >= batches.ListingsMax:
+		c.answer(invalid("a script can only list keys with %d prefixes", batches.ListingsMax))
+		return
+	}
+	batches.List(s.options.Send, s.options.Shards(), prefix, func(names [][]byte, why *flotillav1.Response) {
+		if why != nil {
+			c.answer(why)
+			return
+		}
+		if p.Listed == nil {
+			p.Listed = make(map[string][][]byte)
+		}
+		p.Listed[string(prefix)] = names
+		c.group.raiseMoment(s.latestMoment.Load())
+		c.resume()
+	})
+}
+
+// sharedBatches are those that start when any message of requests has been read.
+type sharedBatches struct {
+	mu  sync.Mutex // guards all
+	all []*batchRun
+}
+
+func (q *sharedBatches) add(b *batchRun) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.all = append(q.all, b)
+}
+
+func (q *sharedBatches) start() {
+	q.mu.Lock()
+	all := q.all
+	q.all = nil
+	q.mu.Unlock()
+	for _, b := range all {
+		b.start()
+	}
+}
+
+// batchRunners are the goroutines of batches and of slow reads. Manual servers have none, and RunOnce runs the batches.
+type batchRunners struct {
+	mu      sync.Mutex  // guards what follows
+	ready   []*batchRun // of a manual server
+	closed  bool
+	running sync.WaitGroup
+}
+
+// run calls do in a goroutine of its own. It returns false if the server is stopping.
+func (q *batchRunners) run(do func()) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !q.closed {
+		q.running.Go(do)
+	}
+	return !q.closed
+}
+
+func (q *batchRunners) push(b *batchRun) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.ready = append(q.ready, b)
+}
+
+func (q *batchRunners) pop() *batchRun {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.ready) == 0 {
+		return nil
+	}
+	b := q.ready[0]
+	q.ready = q.ready[1:]
+	return b
+}
+
+// close waits for the batches that run.
+func (q *batchRunners) close() {
+	q.mu.Lock()
+	q.closed = true
+	q.mu.Unlock()
+	q.running.Wait()
+}

@@ -1,0 +1,202 @@
+package leader
+
+import (
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// decoded returns command, or the request's own if that is nil.
+func (r *Request) decoded(command machine.Command) machine.Command {
+	if command != nil {
+		return command
+	}
+	command, err := machine.DecodeCommand(r.Command, nil)
+	assert.That(err == nil, "the command of a request cannot be decoded")
+	return command
+}
+
+// partsOf returns what a command does in each shard. one is memory for that.
+func partsOf(command machine.Command, one *[1]machine.TxnPart) []machine.TxnPart {
+	switch c := command.(type) {
+	case *machine.Write:
+		one[0] = machine.TxnPart{Shard: c.Shard, Compares: c.Compares, Ops: c.Ops, Otherwise: c.Otherwise}
+		return one[:]
+	case *machine.Prepare:
+		return c.Parts
+	case *machine.Decide:
+		return c.Parts
+	}
+	return nil
+}
+
+// commitWhenFree commits a request when none of its keys is held. At a follower the proposal fails.
+func (g *Group) commitWhenFree(r *Request, command machine.Command) {
+	var one [1]machine.TxnPart
+	if parts := partsOf(r.decoded(command), &one); g.now.Leads && g.isAnyHeld(parts) {
+		r.waiter = newWaiter(r, r.mode).needs(parts)
+		g.enter(r)
+		return
+	}
+	g.commit(r)
+}
+
+// During a hand-off, clients wait from the source's last answer to the target's first one. To keep this short, HandOff
+// is proposed right after other requests for the shard, and their answers already name the new group. Clients that
+// write while HandOff is being decided get the same answer. So their next requests wait at the target when it proposes
+// Activate, and are committed together with it.
+
+// commit proposes the command of a request, unless it is a write to a shard that is handed off.
+//
+// Such a write would only be refused, so it is refused without the log. This is safe while HandOff is being decided,
+// and later if the shard cannot have come back. A node that has led the group since HandOff knows that. A new leader
+// may not have applied everything yet, and confirms its index first.
+func (g *Group) commit(r *Request) {
+	x, exporting := g.replica.Moves().Exporting(r.Shard)
+	handedOff := exporting && x.Record.State == machine.ShardHandedOff
+	leaving := exporting && !handedOff && g.replica.IsLeaving(r.Shard)
+	switch {
+	case r.Kind != Write || !g.now.Leads || !handedOff && !leaving:
+		g.propose(r)
+	case leaving || x.Export.HandedIn == g.now.Term:
+		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, x.Record)})
+	default:
+		g.confirm(r, true)
+	}
+}
+
+func (g *Group) propose(r *Request) {
+	r.state = proposed
+	g.out.Proposals = append(g.out.Proposals, Proposal{Command: r.Command, Subject: r})
+}
+
+// proposeOwn proposes a command that the group has made.
+func (g *Group) proposeOwn(command machine.Command, urgent bool, subject Subject) {
+	p := Proposal{Command: machine.EncodeCommand(command), Urgent: urgent, Subject: subject}
+	g.out.Proposals = append(g.out.Proposals, p)
+}
+
+// confirm makes sure that a request's shard is not served here, before the request is sent away.
+func (g *Group) confirm(r *Request, lease bool) {
+	r.state = waiting
+	g.out.Confirmations = append(g.out.Confirmations, Confirmation{Request: r, Lease: lease})
+}
+
+// confirmed sends a request away, unless its shard has come back.
+func (g *Group) confirmed(r *Request, err error) {
+	state, peer := g.replica.State(r.Shard)
+	x, _ := g.replica.Moves().Exporting(r.Shard)
+	switch {
+	case r.state == answered:
+	case r.Kind == Write && (err != nil || x.Record.State != machine.ShardHandedOff):
+		g.propose(r)
+	case r.Kind == Write:
+		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, x.Record)})
+	case err != nil:
+		g.fail(r, err)
+	case state.Serves():
+		g.schedule(r, false)
+	default:
+		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, machine.ShardRecord{Peer: peer})})
+	}
+}
+
+// applied takes the result of the request's own command.
+func (r *Request) applied(g *Group, a *machine.Answer, err error) {
+	if err == nil && !r.IsSettledBy(a) {
+		if r.waiter == nil {
+			r.waiter = newWaiter(r, r.mode).needs(partsOf(r.decoded(nil), new([1]machine.TxnPart)))
+		}
+		g.onHeld(r, nil)
+		return
+	}
+	g.abandon(r)
+	if err == nil && r.mode == locks.Decide {
+		g.decided(r, a)
+		return
+	}
+	g.answer(Answer{Request: r, Result: a, Err: err})
+}
+
+// closure closes the number of a request that is to be refused. Its client will send the operations again under other
+// numbers, so no other attempt may take effect later.
+type closure struct {
+	request *Request
+	why     *Refusal
+}
+
+// closeAndRefuse refuses a request for good. If another attempt has taken effect, it answers as that one did.
+func (g *Group) closeAndRefuse(r *Request, why *Refusal) {
+	number := r.number()
+	if number.Seq == 0 {
+		g.fail(r, why)
+		return
+	}
+	r.state = closing
+	g.proposeOwn(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &closure{r, why})
+}
+
+// number is that of a program or of a write to several shards. A read has none.
+func (r *Request) number() machine.Session {
+	switch r.Kind {
+	case Run:
+		return r.Program.Session
+	case Write:
+		if c, is := r.decoded(nil).(*machine.Decide); is {
+			return c.Session
+		}
+	}
+	return machine.Session{}
+}
+
+func (c *closure) applied(g *Group, a *machine.Answer, err error) {
+	r := c.request
+	switch {
+	case err != nil:
+		g.fail(r, err)
+	case a.Outcome == machine.OutcomeNotApplied:
+		c.why.Closed = true
+		g.fail(r, c.why)
+	case a.Outcome == machine.OutcomeExpired && c.why.Reason == Apart:
+		g.fail(r, c.why) // the client knows whether an earlier attempt may have had an effect
+	case a.Outcome == machine.OutcomeExpired: // asked again, the group says when the next session may begin
+		g.inquire(&inquiry{request: r, otherwise: Answer{Request: r, Err: refusal(Busy, "the session has ended")}})
+	default: // an earlier attempt has taken effect, or the group refuses
+		if c.why.Reason == Apart {
+			a.Replayed = a.Outcome == machine.OutcomeApplied
+		}
+		a.Outcome = 0
+		g.answer(Answer{Request: r, Result: a})
+	}
+}
+
+// inquiry asks whether the number of a program was answered before. If so, the program gets that answer.
+type inquiry struct {
+	request   *Request
+	otherwise Answer // if batch is nil
+	batch     *Batch // in which it otherwise runs again
+}
+
+func (g *Group) inquire(q *inquiry) {
+	r := q.request
+	if r.Program.Session.Seq == 0 || r.state == answered {
+		q.applied(g, new(machine.Answer), nil)
+		return
+	}
+	never := machine.TxnPart{Shard: r.Shard, Compares: []machine.Compare{machine.VersionIs([]byte{0}, ^uint64(0))}}
+	programs := []machine.Program{{Shard: r.Shard, Session: r.Program.Session}}
+	g.proposeOwn(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{never}}, false, q)
+}
+
+func (q *inquiry) applied(g *Group, a *machine.Answer, err error) {
+	if err != nil || a.Replayed || a.Refused != machine.CodeOK {
+		g.answer(Answer{Request: q.request, Result: a, Err: err})
+	}
+	if q.batch == nil {
+		g.answer(q.otherwise)
+		return
+	}
+	if q.batch.inquiries--; q.batch.inquiries == 0 {
+		g.repeat(q.batch)
+	}
+}

@@ -1,0 +1,117 @@
+package leader
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// TestAnyOrderOfEvents sends all kinds of requests for a few keys, and lets everything happen in a random order.
+//
+//   - Each request is answered once, even if its time is never up.
+//   - A request that is answered with a result has taken effect. One that is refused never does.
+//   - Two batches never use a key at the same time, and only requests with the policy Wait wait for locks.
+//   - In the end the group has nothing left.
+func TestAnyOrderOfEvents(t *testing.T) { anyOrderOfEvents(t, 150) }
+
+func anyOrderOfEvents(t *testing.T, seeds uint64) {
+	seen := make(map[Reason]bool)
+	for seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w := newWorld(t, seed)
+			for range 300 {
+				w.act(seed%2 == 1)
+			}
+			w.comeToRest()
+			for _, c := range w.clients {
+				w.checkAnswer(c)
+				if why, refused := c.reason(); refused {
+					seen[why] = true
+				}
+			}
+		})
+	}
+	for _, why := range []Reason{Busy, Locked, Apart, NotLeader, LeaderOnly, Unavailable, Unknown} {
+		if !seen[why] {
+			t.Errorf("no request was refused for reason %d", why)
+		}
+	}
+}
+
+// act does something at random. Without faults no time is up, and the leader stays.
+func (w *world) act(faults bool) {
+	switch n := w.random.IntN(100); {
+	case n < 20:
+		w.sendAny()
+	case n < 23:
+		w.pass(time.Duration(w.random.IntN(200)) * time.Millisecond)
+	case n < 24:
+		w.setArriving(w.random.IntN(3) == 0)
+	case n < 29 && faults && len(w.clients) > 0:
+		c := w.clients[max(0, len(w.clients)-1-w.random.IntN(8))]
+		w.step(Expired{Request: &c.Request, HasQuorum: true})
+	case n < 32 && faults:
+		w.now.Leads = w.random.IntN(3) > 0
+	default:
+		w.happen()
+	}
+}
+
+func (w *world) sendAny() {
+	keys := [][]string{{"a"}, {"b"}, {"c"}, {"a", "b"}, {"b", "c"}}[w.random.IntN(5)]
+	either := func(a, b Policy) Policy { return []Policy{a, a, b}[w.random.IntN(3)] }
+	switch w.random.IntN(8) {
+	case 0:
+		w.write(keys...)
+	case 1:
+		w.decide(Write, Split, keys...)
+	case 2:
+		w.decide(Txn, Wait, keys...)
+	case 3, 4:
+		c := w.prepare(either(Wait, Refuse), keys...)
+		if w.random.IntN(4) > 0 { // otherwise its client is silent, and the group has to ask the home
+			c.then = func() {
+				if c.answer.Err == nil && c.answer.Result.Refused == machine.CodeOK {
+					w.resolve(c)
+				}
+			}
+		}
+	case 5:
+		w.send(w.newClient(Read, either(Wait, AskLeader), keys...), nil)
+	default:
+		w.program(either(Wait, Split), w.random.IntN(2) == 0, keys...)
+	}
+}
+
+// comeToRest ends all faults, and lets time pass until the group has nothing left.
+func (w *world) comeToRest() {
+	w.now.Leads = true
+	w.setArriving(false)
+	for n := 0; n == 0 || w.group.Busy(); n++ {
+		w.settle()
+		w.pass(time.Second)
+		if w.settle(); n > 1000 {
+			w.t.Fatalf("the group stays busy: %+v, %+v", w.group.Status(), w.group.TxnWaits())
+		}
+	}
+	if g := w.group; len(g.txns.open) > 0 || !g.programs.keys.Idle() || g.HasMoves() {
+		w.t.Errorf("the group has %d transactions, or programs or moves are left", len(g.txns.open))
+	}
+}
+
+func (w *world) checkAnswer(c *client) {
+	version, _ := w.lookUp(c.name)
+	why, refused := c.reason()
+	switch a := c.answer; {
+	case a == nil:
+		w.t.Errorf("%s of kind %d is never answered; its state is %d", c.name, c.Kind, c.state)
+	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), refused && why == Unknown:
+	case (version > 0) != (a.Err == nil && a.Result.Refused == machine.CodeOK):
+		w.t.Errorf("%s of kind %d has written version %d, and is answered %+v, %v", c.name, c.Kind, version, a.Result, a.Err)
+	case a.Err == nil && version > 0 && c.Txn != nil && c.Txn.Results && len(a.Parts) != 1:
+		w.t.Errorf("%s has the results %v", c.name, a.Parts)
+	}
+}

@@ -1,0 +1,334 @@
+package leader
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+const (
+	ownGroup   raft.GroupID     = 2
+	otherShard shardmap.ShardID = 1 // of the other participant of transactions; all keys of the group are in shard 0
+)
+
+// errLost is the result of a proposal whose leader was deposed.
+var errLost = errors.New("the outcome is not known")
+
+// world is the caller of a group: a log, the real state machine, and other groups. What an output asks for becomes an
+// event, and a test decides when each event happens.
+type world struct {
+	t      *testing.T
+	random *rand.Rand
+	group  *Group
+	now    Now
+	moves  machine.Moves
+
+	replica *statestore.Replica
+	machine *machine.Machine
+	index   raft.Index
+	log     []Proposal // not applied yet
+	events  []func()
+	clients []*client
+	running map[string]*Batch // by key
+}
+
+// client has sent a request. If that takes effect, the key with the client's name exists.
+type client struct {
+	Request
+	name    string
+	keys    []string
+	session machine.Session
+	answer  *Answer
+	then    func() // after the answer
+}
+
+func clientOf(r *Request) *client { return r.Caller.(*client) }
+
+func newWorld(t *testing.T, seed uint64) *world {
+	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 1)), machine: machine.New(ownGroup)}
+	w.now, w.running = Now{Time: time.UnixMilli(1_700_000_000_000), Term: 1, Leads: true}, map[string]*Batch{}
+	w.replica = statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: ownGroup, Replica: 1})
+	w.group = New(ownGroup, w)
+	_, err := w.machine.Restored(w.replica)
+	w.must(err)
+	w.apply(machine.EncodeCommand(&machine.RaiseLevel{Level: protocol.Highest}))
+	w.apply(machine.EncodeCommand(&machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}}))
+	return w
+}
+
+func (w *world) Moves() *machine.Moves               { return &w.moves }
+func (w *world) Moment() int64                       { return w.machine.Moment() }
+func (w *world) IsLeaving(shardmap.ShardID) bool     { return false }
+func (w *world) Owner(shardmap.ShardID) raft.GroupID { return ownGroup }
+func (w *world) ShardOf([]byte) shardmap.ShardID     { return 0 }
+
+func (w *world) State(shardmap.ShardID) (machine.ShardState, raft.GroupID) {
+	return machine.ShardOwned, 0
+}
+
+func (w *world) must(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *world) later(event func()) { w.events = append(w.events, event) }
+
+func (w *world) step(in Input) {
+	var out Output
+	w.group.Step(w.now, in, &out)
+	w.log = append(w.log, out.Proposals...)
+	for _, b := range out.Publish {
+		w.later(func() { w.publish(b) })
+	}
+	for _, a := range out.Answers {
+		c := clientOf(a.Request)
+		if c.answer != nil {
+			w.t.Fatalf("%s is answered with %+v, and again with %+v", c.name, c.answer, a)
+		}
+		if c.answer = &a; c.then != nil {
+			w.later(c.then)
+		}
+	}
+	for _, r := range out.Proceed {
+		w.later(func() { w.read(clientOf(r)) })
+	}
+	for _, m := range out.Messages {
+		w.later(func() { w.reply(m) })
+	}
+	for _, b := range out.Runs {
+		w.later(func() { w.run(b) })
+	}
+	for _, c := range w.clients {
+		if c.IfHeld != Wait && w.group.isInTable(&c.Request) && !c.waiter.forShard {
+			w.t.Fatalf("%s waits for a lock, although its policy is %d", c.name, c.IfHeld)
+		}
+	}
+}
+
+// apply commits a command.
+func (w *world) apply(command []byte) *machine.Answer {
+	w.index++
+	b, results := w.replica.NewBatch(), make([]any, 1)
+	e := machine.Entry{Index: w.index, Term: 1, Stamp: w.now.Time.UnixMilli(), Commands: [][]byte{command}, Waited: true}
+	w.must(w.machine.Apply(b, e, results))
+	w.machine.Finish(b)
+	b.SetApplied(w.index, 1, raft.Membership{})
+	w.must(b.Commit())
+	update := w.machine.Committed(w.index)
+	w.step(Committed{Changes: &update.Txns})
+	return results[0].(*machine.Answer)
+}
+
+// applyNext decides the oldest proposal. Without a leader it is lost, or commits without an answer.
+func (w *world) applyNext() {
+	p := w.log[0]
+	w.log = w.log[1:]
+	if w.now.Leads {
+		w.step(Applied{Subject: p.Subject, Result: w.apply(p.Command)})
+		return
+	}
+	if w.random.IntN(2) == 0 {
+		w.apply(p.Command)
+	}
+	w.step(Applied{Subject: p.Subject, Err: errLost})
+}
+
+// lookUp returns the version of a key, 0 if it does not exist, and whether it is locked.
+func (w *world) lookUp(key string) (version uint64, locked bool) {
+	view, err := w.replica.View()
+	w.must(err)
+	defer view.Close()
+	shard, err := machine.ReadShard(view, 0)
+	w.must(err)
+	record, _, err := machine.ReadKey(view, 0, shard.Incarnation, []byte(key))
+	w.must(err)
+	_, locked, err = view.Get(machine.AppendLockKey(nil, 0, shard.Incarnation, []byte(key)))
+	w.must(err)
+	return record.Version, locked
+}
+
+func (c *client) part() machine.TxnPart {
+	var p machine.TxnPart
+	for _, key := range append(slices.Clone(c.keys), c.name) {
+		p.Ops = append(p.Ops, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte(c.name)})
+	}
+	return p
+}
+
+func (w *world) read(c *client) {
+	for _, key := range c.keys {
+		if _, locked := w.lookUp(key); locked {
+			lock, keys := w.group.LockOn(0, []byte(key), w.index), []machine.TxnPart{c.part()}
+			w.step(FoundLocked{Request: &c.Request, Lock: lock, OneKey: len(c.keys) == 1, Keys: keys})
+			return
+		}
+	}
+	if c.answer == nil {
+		c.answer = &Answer{Result: new(machine.Answer)}
+	}
+	w.step(Ended{Request: &c.Request})
+}
+
+// run runs a batch: each program reads its keys and writes them. The result comes later.
+func (w *world) run(b *Batch) {
+	w.group.Seal(b)
+	var done []*Program
+	entry := &machine.ProgramBatch{Parts: make([]machine.TxnPart, 1)}
+	for _, p := range b.Programs {
+		c := clientOf(p.Request)
+		for _, key := range c.keys {
+			if other := w.running[key]; other != nil && other != b && other.holder.Held() {
+				w.t.Fatalf("two batches use %s", key)
+			}
+			w.running[key] = b
+		}
+		if !p.Begin() {
+			continue
+		}
+		for _, key := range c.keys {
+			version, _ := w.lookUp(key)
+			entry.Parts[0].Compares = append(entry.Parts[0].Compares, machine.VersionIs([]byte(key), version))
+		}
+		entry.Parts[0].Ops = append(entry.Parts[0].Ops, c.part().Ops...)
+		entry.Programs = append(entry.Programs, machine.Program{Session: c.session, Compared: true})
+		p.Answer, done = &machine.Answer{Compared: true}, append(done, p)
+	}
+	w.later(func() {
+		b.Done = done
+		w.step(Ran{Batch: b, Entry: entry, Command: machine.EncodeCommand(entry)})
+	})
+}
+
+func (w *world) publish(b *Batch) {
+	for _, p := range b.Done {
+		if p.Publishes {
+			w.later(func() { w.step(Published{Request: p.Request}) })
+		}
+	}
+	w.step(Sent{Batch: b})
+}
+
+// reply answers for another group. As a home it has always committed, so a lock that should not be there shows.
+func (w *world) reply(m Message) {
+	in := Replied{Message: m}
+	if w.random.IntN(4) > 0 {
+		in.Reply = &Reply{Verdict: machine.VerdictCompared, Results: "results"}
+	}
+	w.step(in)
+}
+
+// newClient makes a request that is not sent yet.
+func (w *world) newClient(kind Kind, ifHeld Policy, keys ...string) *client {
+	c := &client{name: fmt.Sprint("client ", len(w.clients)), keys: keys}
+	c.Request = Request{Caller: c, Kind: kind, IfHeld: ifHeld}
+	id := machine.SessionID{Client: uint64(1 + len(w.clients)), Birth: w.now.Time.UnixMilli()}
+	c.session = machine.Session{ID: id, Seq: 1, Lowest: 1}
+	w.clients = append(w.clients, c)
+	return c
+}
+
+func (w *world) send(c *client, command machine.Command) *client {
+	if command != nil {
+		c.Command = machine.EncodeCommand(command)
+	}
+	w.step(Arrived{Request: &c.Request, Command: command})
+	return c
+}
+
+func (w *world) write(keys ...string) *client {
+	c := w.newClient(Write, Wait, keys...)
+	return w.send(c, &machine.Write{Session: c.session, Ops: c.part().Ops})
+}
+
+// decide sends a Decide: a write that may be split, or the home's step of a transaction with another group.
+func (w *world) decide(kind Kind, ifHeld Policy, keys ...string) *client {
+	c := w.newClient(kind, ifHeld, keys...)
+	command := &machine.Decide{Session: c.session, Verdict: machine.VerdictCompared, Parts: []machine.TxnPart{c.part()}}
+	if kind == Txn {
+		c.Txn = &TxnOptions{Results: w.random.IntN(2) == 0}
+		command.Participants = []machine.TxnNumber{numberIn(otherShard, c.session)}
+	}
+	return w.send(c, command)
+}
+
+func (w *world) prepare(ifHeld Policy, keys ...string) *client {
+	c := w.newClient(Txn, ifHeld, keys...)
+	c.Txn = new(TxnOptions)
+	home := numberIn(otherShard, c.session)
+	return w.send(c, &machine.Prepare{Session: c.session, Home: home, Parts: []machine.TxnPart{c.part()}})
+}
+
+// resolve commits what a client has prepared.
+func (w *world) resolve(prepared *client) *client {
+	c := w.newClient(Txn, Wait)
+	c.Txn = new(TxnOptions)
+	return w.send(c, &machine.Resolve{Number: numberIn(0, prepared.session), Verdict: machine.VerdictCompared})
+}
+
+func (w *world) program(ifHeld Policy, quick bool, keys ...string) *client {
+	c := w.newClient(Run, ifHeld, keys...)
+	c.Program = &Program{Request: &c.Request, Session: c.session, Quick: quick, Publishes: w.random.IntN(4) == 0}
+	for _, key := range keys {
+		c.Program.Use([]byte(key))
+	}
+	return w.send(c, nil)
+}
+
+// happen lets a random event happen, or applies a proposal. It returns false if there is nothing to do.
+func (w *world) happen() bool {
+	switch n := len(w.events); {
+	case len(w.log) > 0 && w.random.IntN(n+1) == 0:
+		w.applyNext()
+	case n > 0:
+		i := w.random.IntN(n)
+		event := w.events[i]
+		w.events = slices.Delete(w.events, i, i+1)
+		event()
+	default:
+		return false
+	}
+	return true
+}
+
+// settle lets everything happen that needs no time.
+func (w *world) settle() {
+	for n := 0; w.happen(); n++ {
+		if n > 100_000 {
+			w.t.Fatal("the group does not come to rest")
+		}
+	}
+}
+
+func (w *world) pass(d time.Duration) {
+	w.now.Time = w.now.Time.Add(d)
+	w.step(Tick{})
+	w.step(MovesChecked{})
+}
+
+// setArriving begins or ends the import of the shard.
+func (w *world) setArriving(arriving bool) {
+	w.moves = machine.Moves{}
+	if arriving {
+		w.moves.Imports = []machine.ImportStatus{{Record: machine.ShardRecord{State: machine.ShardImporting}}}
+	}
+}
+
+// reason returns why a client was refused.
+func (c *client) reason() (why Reason, refused bool) {
+	var r *Refusal
+	if c.answer == nil || !errors.As(c.answer.Err, &r) {
+		return 0, false
+	}
+	return r.Reason, true
+}

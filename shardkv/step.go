@@ -1,0 +1,192 @@
+package shardkv
+
+import (
+	"sync"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
+)
+
+// This file connects a group's leader.Group to the world: it steps it, and carries out its output.
+
+// outputs keeps the memory of outputs. Steps nest if a proposal fails at once, so each needs its own.
+var outputs = sync.Pool{New: func() any { return new(leader.Output) }}
+
+// step steps the group's leader, and does what it says.
+func (g *group) step(in leader.Input) { g.stepAt(g.now(), in, false) }
+
+// stepInMessage is step while a message of requests is read. Shared batches do not start before the end of a message,
+// so that its later requests can join them.
+func (g *group) stepInMessage(in leader.Input) { g.stepAt(g.now(), in, true) }
+
+func (g *group) now() leader.Now {
+	term, leads := g.leadership()
+	return leader.Now{Time: g.server.now(), Term: term, Leads: leads}
+}
+
+func (g *group) stepAt(now leader.Now, in leader.Input, inMessage bool) {
+	out := outputs.Get().(*leader.Output)
+	g.mu.Lock()
+	g.leader.Step(now, in, out)
+	g.busy.Store(g.leader.Busy())
+	g.slows.Store(g.leader.Slows())
+	g.mu.Unlock()
+	g.carryOut(out, inMessage)
+	out.Reset()
+	outputs.Put(out)
+}
+
+// committed tells the leader what a commit has changed. The state machine calls it, so it must not ask the host.
+func (g *group) committed(n *machine.TxnChanges) {
+	if n.Anew || len(n.Prepared)+len(n.Resolved)+len(n.Decided)+len(n.Forgotten) > 0 {
+		g.stepAt(leader.Now{}, leader.Committed{Changes: n}, false)
+	}
+}
+
+// close refuses the requests that wait, and those that would later.
+func (g *group) close(why *flotillav1.Response) {
+	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{why}}, false)
+}
+
+// inspect lets look read the state of the leader.
+func (g *group) inspect(look func(*leader.Group)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	look(g.leader)
+}
+
+func (g *group) carryOut(out *leader.Output, inMessage bool) {
+	for _, p := range out.Proposals {
+		g.propose(p)
+	}
+	for _, b := range out.Publish {
+		g.publish(b)
+	}
+	for i := range out.Answers {
+		c := callOf(out.Answers[i].Request)
+		c.deliver(c.response(&out.Answers[i]))
+	}
+	for _, r := range out.Proceed {
+		callOf(r).proceed()
+	}
+	for _, c := range out.Confirmations {
+		g.host().ReadIndex(g.id, multiraft.ReadOptions{Lease: c.Lease}, func(_ raft.Index, err error) {
+			g.step(leader.Confirmed{Request: c.Request, Err: err})
+		})
+	}
+	for _, m := range out.Messages {
+		g.send(m)
+	}
+	for _, b := range out.Ended {
+		b.Caller.(*batchRun).Memory.Release()
+	}
+	for _, b := range out.Runs {
+		run := &batchRun{group: g, of: b}
+		if b.Caller = run; inMessage && b.IsShared() {
+			g.server.shared.add(run)
+		} else {
+			run.start()
+		}
+	}
+	if out.Ticks != leader.AsBefore {
+		g.server.ticker.add(g, out.Ticks == leader.AtOnce)
+	}
+	if out.CheckMoves {
+		g.server.drivers.add(g)
+	}
+	g.server.stats.add(out.Counts)
+}
+
+func (g *group) propose(p leader.Proposal) {
+	subject := p.Subject
+	done := func(res multiraft.Result) {
+		switch x := subject.(type) {
+		case *leader.Request:
+			callOf(x).wasLogged(res)
+		case *leader.Batch:
+			for _, p := range x.Done {
+				callOf(p.Request).wasLogged(res)
+			}
+		}
+		a, _ := res.Value.(*machine.Answer)
+		g.step(leader.Applied{Subject: subject, Result: a, Err: res.Err})
+	}
+	if p.Urgent {
+		g.host().ProposeUrgent(g.id, p.Command, done)
+	} else {
+		g.host().Propose(g.id, p.Command, done)
+	}
+}
+
+// bypass carries out a read or a write without a step, and so without a lock, if the leader would only say so. It
+// returns false if the leader has to decide.
+func (g *group) bypass(c *call) bool {
+	if g.slows.Load() || g.machine.movesNow().any() {
+		return false
+	}
+	switch {
+	case c.Kind == leader.Read:
+		c.proceed()
+	case c.Kind == leader.Write && !g.busy.Load():
+		g.host().Propose(g.id, c.Command, c.applied)
+	default:
+		return false
+	}
+	return true
+}
+
+// applied takes the result of a write that has bypassed the leader.
+func (c *call) applied(res multiraft.Result) {
+	c.wasLogged(res)
+	a, _ := res.Value.(*machine.Answer)
+	if res.Err != nil || c.IsSettledBy(a) {
+		c.deliver(c.response(&leader.Answer{Result: a, Err: res.Err}))
+		return
+	}
+	c.group.step(leader.Applied{Subject: &c.Request, Result: a})
+}
+
+// messageTimeout bounds a message to another group.
+const messageTimeout = 2 * time.Second
+
+// send sends a decision to a participant of a transaction, or a question to its home.
+func (g *group) send(m leader.Message) {
+	if g.server.options.Send == nil {
+		g.step(leader.Replied{Message: m})
+		return
+	}
+	number := wireform.EncodeNumber(m.Number)
+	txn := &flotillav1.Txn{Step: flotillav1.Txn_ASK, Home: number}
+	if m.Verdict != machine.VerdictNone {
+		txn = &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number, Verdict: flotillav1.Txn_Verdict(m.Verdict)}
+	}
+	q := &flotillav1.Request{Shard: number.Shard, TimeoutMs: uint32(messageTimeout.Milliseconds()), Moment: m.Moment, Txn: txn}
+	g.server.options.Send(q, func(r *flotillav1.Response, err error) {
+		in := leader.Replied{Message: m}
+		if err == nil && r.GetCode() == flotillav1.Code_OK {
+			in.Reply = &leader.Reply{Verdict: machine.Verdict(r.GetVerdict()), Results: r.GetResults(), Moment: r.GetMoment()}
+		}
+		g.step(in)
+	})
+}
+
+// replicaFacts implements leader.Replica.
+type replicaFacts struct{ group *group }
+
+func (f replicaFacts) Moves() *machine.Moves { return f.group.machine.movesNow().Moves }
+func (f replicaFacts) Moment() int64         { return f.group.machine.moment.Load() }
+
+func (f replicaFacts) State(shard shardmap.ShardID) (machine.ShardState, raft.GroupID) {
+	s, _, _, _ := f.group.machine.owned.now(shard)
+	return s.state, s.peer
+}
+
+func (f replicaFacts) IsLeaving(shard shardmap.ShardID) bool     { return f.group.isLeaving(shard) }
+func (f replicaFacts) Owner(shard shardmap.ShardID) raft.GroupID { return f.group.server.owner(shard) }
+func (f replicaFacts) ShardOf(key []byte) shardmap.ShardID       { return f.group.server.shardOf(key) }

@@ -1,0 +1,95 @@
+package shardkv
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+)
+
+// ticker has the groups whose leaders need ticks.
+type ticker struct {
+	mu     sync.Mutex // guards what follows
+	groups map[raft.GroupID]*group
+	urgent map[raft.GroupID]*group // those with something to do at once
+	allAt  time.Time               // when to check all again
+	wake   chan struct{}           // has an element if there is an urgent group
+}
+
+func newTicker() *ticker {
+	return &ticker{groups: map[raft.GroupID]*group{}, urgent: map[raft.GroupID]*group{}, wake: make(chan struct{}, 1)}
+}
+
+// add gives a group ticks for as long as it is busy, and one at once if that is urgent.
+func (d *ticker) add(g *group, urgent bool) {
+	d.mu.Lock()
+	urgent = urgent || d.groups[g.id] != g
+	d.groups[g.id] = g
+	if urgent {
+		d.urgent[g.id] = g
+	}
+	d.mu.Unlock()
+	if urgent {
+		signal(d.wake)
+	}
+}
+
+func (d *ticker) forget(g *group) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.groups[g.id] == g {
+		delete(d.groups, g.id)
+		delete(d.urgent, g.id)
+	}
+}
+
+// next are the groups to check now, in ascending order. Those that have become idle are dropped. more
+// means that some are left.
+func (d *ticker) next(now time.Time) (groups []*group, more bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	look := d.urgent
+	if !now.Before(d.allAt) {
+		d.allAt = now.Add(leader.TickEvery)
+		maps.DeleteFunc(d.groups, func(_ raft.GroupID, g *group) bool { return !g.busy.Load() })
+		look = d.groups
+	}
+	groups = slices.SortedFunc(maps.Values(look), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
+	clear(d.urgent)
+	return groups, len(d.groups) > 0
+}
+
+// run ticks the groups until ctx ends.
+func (d *ticker) run(ctx context.Context) {
+	timer := time.NewTimer(leader.TickEvery)
+	defer timer.Stop()
+	for {
+		if d.tick(time.Now()) {
+			timer.Reset(leader.TickEvery)
+		} else {
+			timer.Stop()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.wake:
+		case <-timer.C:
+		}
+	}
+}
+
+// tick ticks the groups that are due. It returns false if none needs ticks.
+func (d *ticker) tick(now time.Time) (more bool) {
+	groups, more := d.next(now)
+	for _, g := range groups {
+		if s := g.server; s.host.Load() != nil && s.ctx.Err() == nil {
+			g.step(leader.Tick{})
+		}
+	}
+	return more
+}

@@ -1,0 +1,141 @@
+package shardkv
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// wheelTick is the precision of deadlines. wheelSlots is how many ticks the wheel covers; later
+// deadlines wait for further revolutions.
+const (
+	wheelTick  = 10 * time.Millisecond
+	wheelSlots = 1024
+)
+
+// wheel calls expire for each call whose time is up. A call needs no timer of its own: calls
+// lie in lists, one for each tick, and one goroutine goes through the lists while there are any
+// calls. A call that is answered leaves its list at once.
+type wheel struct {
+	expire func(*call)
+
+	mu      sync.Mutex // guards what follows, and the links of all calls in the wheel
+	slots   [wheelSlots]*call
+	at      int // the next slot to expire
+	pending int
+	turns   uint32        // how often the wheel has turned; it does while a call is in it
+	wake    chan struct{} // has an element if the wheel must turn
+}
+
+// links are a call's place in the wheel.
+type links struct {
+	prev, next  *call
+	slot        int
+	revolutions int    // revolutions of the wheel before the call expires
+	turns       uint32 // of the wheel when the call came
+	in          bool
+}
+
+func newWheel(expire func(*call)) *wheel { return &wheel{expire: expire, wake: make(chan struct{}, 1)} }
+
+// add puts a call into the slot of its deadline.
+func (w *wheel) add(c *call, after time.Duration) {
+	ticks := max(1, int(after/wheelTick))
+	w.mu.Lock()
+	c.links = links{
+		slot:        (w.at + (ticks-1)%wheelSlots) % wheelSlots,
+		revolutions: (ticks - 1) / wheelSlots,
+		turns:       w.turns,
+		in:          true,
+	}
+	c.next = w.slots[c.slot]
+	if c.next != nil {
+		c.next.prev = c
+	}
+	w.slots[c.slot] = c
+	w.pending++
+	first := w.pending == 1
+	w.mu.Unlock()
+	if first {
+		signal(w.wake)
+	}
+}
+
+// remove takes a call out of the wheel, if it is in it. quick reports whether the wheel has not turned meanwhile, so the
+// call was there for less than a tick.
+func (w *wheel) remove(c *call) (quick bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	quick = c.in && c.turns == w.turns
+	w.unlink(c)
+	return quick
+}
+
+func (w *wheel) unlink(c *call) {
+	if !c.in {
+		return
+	}
+	if c.prev != nil {
+		c.prev.next = c.next
+	} else {
+		w.slots[c.slot] = c.next
+	}
+	if c.next != nil {
+		c.next.prev = c.prev
+	}
+	c.links = links{}
+	w.pending--
+}
+
+// run turns the wheel until ctx ends. An empty wheel stands still.
+func (w *wheel) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.wake:
+		}
+		if !w.runUntilEmpty(ctx) {
+			return
+		}
+	}
+}
+
+// runUntilEmpty turns the wheel until it is empty. It returns false if ctx has ended.
+func (w *wheel) runUntilEmpty(ctx context.Context) bool {
+	tick := time.NewTicker(wheelTick)
+	defer tick.Stop()
+	for left := true; left; {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-tick.C:
+		}
+		left = w.expireSlot()
+	}
+	return true
+}
+
+// expireSlot expires the calls in the next slot, and says whether there are other calls.
+func (w *wheel) expireSlot() (left bool) {
+	w.mu.Lock()
+	var expired []*call
+	for c := w.slots[w.at]; c != nil; {
+		next := c.next
+		if c.revolutions > 0 {
+			c.revolutions--
+		} else {
+			w.unlink(c)
+			expired = append(expired, c)
+		}
+		c = next
+	}
+	w.at = (w.at + 1) % wheelSlots
+	w.turns++
+	left = w.pending > 0
+	w.mu.Unlock()
+	for _, c := range expired {
+		w.expire(c)
+	}
+	return left
+}
