@@ -121,7 +121,8 @@ func (c *explainCheck) came(id shardmap.ShardID) (by *Config) {
 
 func (c *explainCheck) decision(id DecisionID) {
 	x := c.add(ExplainDecision(c.state, id))
-	if text := strings.Join(x.Facts, "\n"); !strings.Contains(text, sameReplayed) || strings.Contains(text, endUnknown) {
+	text, allEvents := strings.Join(x.Facts, "\n"), len(c.state.Events) < eventsMax
+	if !strings.Contains(text, sameReplayed) || allEvents && strings.Contains(text, endUnknown) {
 		c.fail("decision %d:\n%s", id, text)
 	}
 	d, _ := c.state.decisionOf(id)
