@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -124,7 +125,7 @@ func (w *mapWatch) run(ctx context.Context) {
 	var refresher sync.WaitGroup
 	refresher.Go(func() { w.refreshes(ctx) })
 	defer refresher.Wait()
-	delay := mapRetryMin
+	pauses, waits := backoff.Backoff{First: mapRetryMin, Most: mapRetryMax}, 0
 	for turn := 0; ctx.Err() == nil; turn++ {
 		addr := pickServer(w.known(), turn)
 		began := time.Now()
@@ -135,13 +136,13 @@ func (w *mapWatch) run(ctx context.Context) {
 		}
 		w.failed(fmt.Errorf("%s: %w", addr, readable(err)))
 		if got {
-			delay = mapRetryMin
+			waits = 0
 			w.logger.Info("shard map watch ended", slog.String("addr", addr), slog.Any("error", err))
 		}
-		if tick.Sleep(ctx, delay) != nil {
+		if tick.Sleep(ctx, pauses.Wait(waits)) != nil {
 			return
 		}
-		delay = min(delay*2, mapRetryMax)
+		waits++
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
@@ -73,7 +74,8 @@ func (t *Txn) commitWhole(ctx context.Context) (TxnResult, error) {
 	}
 	ctx, cancel := t.client.bounded(ctx)
 	defer cancel()
-	for pause := time.Millisecond; ; pause = min(2*pause, wholePauseMax) {
+	pauses := backoff.Backoff{First: time.Millisecond, Most: wholePauseMax}
+	for tries := 0; ; tries++ {
 		keys, unchanged, err := t.readFirst(ctx)
 		if err != nil {
 			return TxnResult{}, err
@@ -100,7 +102,7 @@ func (t *Txn) commitWhole(ctx context.Context) (TxnResult, error) {
 		if result.Succeeded {
 			return TxnResult{Succeeded: holds, Results: result.Results, Shards: t.shards()}, nil
 		}
-		if err := tick.Sleep(ctx, rand.N(pause)); err != nil {
+		if err := tick.Sleep(ctx, rand.N(pauses.Wait(tries))); err != nil {
 			return TxnResult{}, errors.Join(errContended, err)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -97,8 +98,7 @@ func (g *watchPlacer) takeBack(b watchBack) {
 
 // backoff returns a wait that doubles with each try. It takes off up to half at random.
 func (g *watchPlacer) backoff(tries int) time.Duration {
-	d := min(watchWaitMin<<min(tries, 16), watchWaitMax)
-	return d/2 + time.Duration(g.client.options.Rand()%uint64(d/2+1))
+	return backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}.Jittered(tries, g.client.options.Rand())
 }
 
 // startStreams starts streams for idle shards. If the group already has a stream, it stops that one, and

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 )
 
@@ -37,18 +38,21 @@ func (a attempt) String() string {
 // joinForever keeps joining the given addresses that are not members: often while there is no
 // other member, and seldom otherwise. This also reunites the nodes after a partition.
 func (g *Gossip) joinForever() {
-	pause, met := joinPauseMin, time.Now()
+	met, wasMember := time.Now(), false
 	for turn := 0; ; turn++ {
 		silent := g.join(g.ctx, append(slices.Clone(g.options.Join), g.remembered(turn)...))
 		if g.ctx.Err() != nil {
 			return
 		}
 		g.setSilent(silent)
+		pause := joinPauseMax
 		if g.list.NumMembers() > 1 {
-			pause, met = joinPauseMax, time.Now()
+			met, wasMember = time.Now(), true
 			g.setLonely(nil)
 		} else {
-			pause = min(2*pause, joinPauseMax)
+			if !wasMember {
+				pause = backoff.Backoff{First: joinPauseMin, Most: joinPauseMax}.Wait(turn + 1)
+			}
 			g.diagnose(silent)
 			known := slices.ContainsFunc(silent, func(a attempt) bool { return a.diagnosis != "" })
 			if known || time.Since(met) > lonelyAfter {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -55,7 +56,7 @@ type attempt struct {
 		answered(*flotillav1.Response, error)
 	}
 	until time.Time
-	pause time.Duration
+	waits int // after BUSY
 }
 
 // Pauses between two submits.
@@ -67,7 +68,7 @@ const (
 // start submits the request. owner.answered is called once.
 func (a *attempt) start(limit time.Duration) {
 	a.until = time.Now().Add(limit)
-	a.pause = busyPauseMin
+	a.waits = 0
 	a.submit(limit)
 }
 
@@ -77,11 +78,12 @@ func (a *attempt) submit(left time.Duration) {
 }
 
 func (a *attempt) answered(resp *flotillav1.Response, err error) {
-	if answerCode(resp, err) != flotillav1.Code_BUSY || time.Until(a.until) <= a.pause {
-		a.owner.answered(resp, err)
-		return
+	if answerCode(resp, err) == flotillav1.Code_BUSY {
+		pause := backoff.Backoff{First: busyPauseMin, Most: busyPauseMax}.Wait(a.waits)
+		if a.waits++; time.Until(a.until) > pause {
+			time.AfterFunc(pause, func() { a.submit(time.Until(a.until)) })
+			return
+		}
 	}
-	pause := a.pause
-	a.pause = min(2*a.pause, busyPauseMax)
-	time.AfterFunc(pause, func() { a.submit(time.Until(a.until)) })
+	a.owner.answered(resp, err)
 }

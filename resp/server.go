@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -199,11 +200,11 @@ func (s *Server) ServeFinder(l net.Listener, peers Peers) error {
 }
 
 func (s *Server) serve(l net.Listener, at port) error {
-	var pause time.Duration
+	failures := 0
 	for {
 		nc, err := l.Accept()
 		if err == nil {
-			pause = 0
+			failures = 0
 			s.accept(nc, at)
 			continue
 		}
@@ -213,7 +214,8 @@ func (s *Server) serve(l net.Listener, at port) error {
 		if !isTemporary(err) {
 			return fmt.Errorf("resp: accept on %s: %w", l.Addr(), err)
 		}
-		pause = min(max(2*pause, acceptPauseMin), acceptPauseMax)
+		pause := backoff.Backoff{First: acceptPauseMin, Most: acceptPauseMax}.Wait(failures)
+		failures++
 		s.options.Logger.Warn("resp: cannot accept a connection now", "error", err, "retry_in", pause)
 		select {
 		case <-time.After(pause):

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -96,18 +97,17 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	ctx, cancel := withCallTimeout(ctx)
 	defer cancel()
 	var none A
-	backoff, patience := forwardBackoffMin, forwardTimeout
-	for {
+	pauses := backoff.Backoff{First: forwardBackoffMin, Most: forwardBackoffMax, Factor: 1.5}
+	for tries, timeout := 0, forwardTimeout; ; tries, timeout = tries+1, 2*timeout {
 		news := c.News()
-		v, err := forwardOnce(ctx, c, patience, local, remote)
+		v, err := forwardOnce(ctx, c, timeout, local, remote)
 		if err == nil || final(err) || hopsOf(ctx) > 0 {
 			return v, c.toStatus(err)
 		}
-		sleep(ctx, backoff, news)
+		sleep(ctx, pauses.Wait(tries), news)
 		if ctx.Err() != nil || c.ctx.Err() != nil {
 			return none, status.Error(codes.Unavailable, "no node could answer in time: "+status.Convert(toStatus(err)).Message())
 		}
-		backoff, patience = min(backoff*3/2, forwardBackoffMax), 2*patience
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
@@ -158,7 +159,7 @@ func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, 
 	if c.options.Meet != nil { // once: a node that starts later finds this one and asks it
 		met, silent = c.options.Meet(ctx)
 	}
-	began, pause := time.Now(), foundingPauseMin
+	began, rounds := time.Now(), 0
 	for {
 		round := time.Now()
 		c.candidacy.change((*candidacy).ask)
@@ -188,8 +189,8 @@ func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, 
 				return commonLevel(c.options.Levels.Highest(), verdicts), silent, nil
 			}
 		}
-		sleep(ctx, pause)
-		pause = min(2*pause, foundingPauseMax)
+		sleep(ctx, backoff.Backoff{First: foundingPauseMin, Most: foundingPauseMax}.Wait(rounds))
+		rounds++
 		if ctx.Err() != nil {
 			return 0, nil, disagreement(ctx, objects, unanswered)
 		}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -168,7 +169,7 @@ func (s *MapSource) run(ctx context.Context) {
 type watcher struct {
 	source   *MapSource
 	next     int // which address is tried next
-	backoff  time.Duration
+	waits    int // since the last map
 	patience time.Duration
 }
 
@@ -178,7 +179,7 @@ func (w *watcher) follow(ctx context.Context) {
 	news := s.view.News()
 	machine, fresh := s.view.local()
 	if fresh {
-		w.backoff = 0
+		w.waits = 0
 		changed := machine.Changed()
 		s.offer(machine.Map())
 		sleep(ctx, freshCheck, changed, news, s.kick)
@@ -190,12 +191,13 @@ func (w *watcher) follow(ctx context.Context) {
 		return
 	}
 	if w.stream(ctx, addr) {
-		w.backoff, w.patience = 0, 0
+		w.waits, w.patience = 0, 0
 	} else {
 		w.next++
 	}
-	w.backoff = min(max(watchBackoffMin, w.backoff*3/2), watchBackoffMax)
-	sleep(ctx, w.backoff, news, s.kick)
+	pause := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax, Factor: 1.5}.Wait(w.waits)
+	w.waits++
+	sleep(ctx, pause, news, s.kick)
 }
 
 // address returns the next address to watch: first the nodes that have the config

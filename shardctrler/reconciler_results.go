@@ -4,6 +4,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -100,7 +101,7 @@ func (a *attempt) backoff() time.Duration {
 	if a.failures > sendsQuick {
 		limit = sendBackoffMax
 	}
-	return min(sendBackoffMin<<min(a.failures-1, 6), limit)
+	return backoff.Backoff{First: sendBackoffMin, Most: limit}.Wait(a.failures - 1)
 }
 
 // giveUp ends an operation that has been refused for too long; nil: it goes on.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 )
 
 // Times of registration.
@@ -53,7 +54,7 @@ func (r *registrar) failure(err error, addrs int) time.Duration {
 	if addrs > 0 {
 		rounds = r.failed / addrs
 	}
-	return min(registerBackoffMin<<min(rounds, 10), registerBackoffMax)
+	return backoff.Backoff{First: registerBackoffMin, Most: registerBackoffMax}.Wait(rounds)
 }
 
 // definite reports whether an error is a refusal, not a failure that may pass.

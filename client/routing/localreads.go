@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -43,7 +44,7 @@ type localReads struct {
 
 // localPause keeps reads off a member.
 type localPause struct {
-	length time.Duration
+	trials int       // that have failed
 	until  time.Time // no trial before this
 }
 
@@ -85,10 +86,10 @@ func (l *localReads) failed(now time.Time, a *attempt) {
 		if l.paused == nil {
 			l.paused = make(map[string]*localPause)
 		}
-		l.paused[addr] = &localPause{length: localPauseMin, until: now.Add(localPauseMin)}
+		l.paused[addr] = &localPause{until: now.Add(localPauseMin)}
 	case a.trial:
-		p.length = min(2*p.length, localPauseMax)
-		p.until = now.Add(p.length)
+		p.trials++
+		p.until = now.Add(backoff.Backoff{First: localPauseMin, Most: localPauseMax}.Wait(p.trials))
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 )
 
 // Limits of a call's attempts.
@@ -148,11 +149,9 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 	}
 }
 
-// jitter returns least, doubled for each wait before this one, at most most. It takes
-// off up to half at random, so that calls that failed together do not return together.
+// jitter returns the wait that follows so many others.
 func (r *Router) jitter(least, most time.Duration, before int) time.Duration {
-	d := min(least<<min(before, 16), most)
-	return d/2 + time.Duration(r.options.Rand()%uint64(d/2+1))
+	return backoff.Backoff{First: least, Most: most}.Jittered(before, r.options.Rand())
 }
 
 // giveUp ends a call that no further attempt can help. If the call is a merged one

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -101,7 +102,7 @@ func (w *worker) startCampaigns(due []*replica, room int) {
 			room--
 		}
 		c := &r.campaign
-		pause := min(100*time.Millisecond<<c.attempts, campaignPauseMax)
+		pause := backoff.Backoff{First: 100 * time.Millisecond, Most: campaignPauseMax}.Wait(c.attempts)
 		c.attempts = min(c.attempts+1, 10)
 		c.at = w.now.Add(pause + w.h.rand.duration(pause))
 		w.h.stats.campaigns.Add(1)

@@ -11,13 +11,14 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
+	grpcbackoff "google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -127,7 +128,7 @@ func (t *Transport) newConn(addr string, dial dialFunc, more ...grpc.DialOption)
 		grpc.WithContextDialer(dial),
 		grpc.WithUserAgent(wire.NodeAgent),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax},
+			Backoff:           grpcbackoff.Config{BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax},
 			MinConnectTimeout: hangUpMax, // includes the handshake, which takes long on a busy machine
 		}),
 		grpc.WithIdleTimeout(idleTime),
@@ -196,14 +197,14 @@ func (l *line) keep(run func(resting <-chan struct{}) error, broken func()) {
 	}
 }
 
+// reconnectBackoff is the pause after a stream has broken.
+var reconnectBackoff = backoff.Backoff{First: backoffBase, Most: backoffMax, Factor: backoffMultiplier}
+
 // pause waits before the next attempt. The pause grows with each attempt; it is RefusedPause if the
 // peer refuses us. It ends early if the peer is heard, except after a refusal. If there is no
 // connection, it then waits for gRPC's backoff.
 func (l *line) pause(fruitless int, err error) {
-	pause := backoffBase
-	for range fruitless {
-		pause = min(backoffMax, time.Duration(float64(pause)*backoffMultiplier))
-	}
+	pause := reconnectBackoff.Wait(fruitless)
 	revived := l.p.revival()
 	if status.Code(err) == codes.FailedPrecondition {
 		pause, revived = l.t.opts.Timing.RefusedPause, nil

@@ -105,7 +105,7 @@ var errStreamBroken = errors.New("stream broken")
 func (s *sending) run(ctx context.Context) error {
 	timing, began := s.t.opts.Timing, s.t.opts.Clock()
 	deadline := began.Add(timing.SnapshotGrace)
-	for pause := backoffBase; ; pause = min(backoffMax, time.Duration(float64(pause)*backoffMultiplier)) {
+	for fruitless := 0; ; fruitless++ {
 		before := s.acked
 		err := s.stream(ctx)
 		switch {
@@ -118,12 +118,12 @@ func (s *sending) run(ctx context.Context) error {
 		}
 		now := s.t.opts.Clock()
 		if s.acked > before {
-			deadline, pause = now.Add(timing.graceAfter(now.Sub(began))), backoffBase
+			deadline, fruitless = now.Add(timing.graceAfter(now.Sub(began))), 0
 		}
 		if now.After(deadline) {
 			return fmt.Errorf("%w: %w", ErrSnapshotBroken, err)
 		}
-		if err := tick.Sleep(ctx, pause); err != nil {
+		if err := tick.Sleep(ctx, reconnectBackoff.Wait(fruitless)); err != nil {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -162,7 +163,7 @@ func (g *Group) participantReplied(p *participant, r *Reply) {
 	t, x := &g.decisions, p.decision
 	p.asked = false
 	if r == nil {
-		p.next = g.now.Time.Add(min(resendMin<<min(p.failures, 10), ResendMax))
+		p.next = g.now.Time.Add(backoff.Backoff{First: resendMin, Most: ResendMax}.Wait(p.failures))
 		p.failures++
 		return
 	}

@@ -3,6 +3,7 @@ package leader
 import (
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -51,7 +52,7 @@ func (g *Group) askHomes() {
 // homeReplied resolves a transaction as its home has decided. r is nil if that did not answer.
 func (g *Group) homeReplied(x *openTxn, r *Reply) {
 	x.doubt.asked = false
-	x.doubt.next = g.now.Time.Add(min(doubtAfter<<min(x.doubt.failures, 10), doubtWaitMax))
+	x.doubt.next = g.now.Time.Add(backoff.Backoff{First: doubtAfter, Most: doubtWaitMax}.Wait(x.doubt.failures))
 	x.doubt.failures++
 	if r != nil && r.Verdict != machine.VerdictNone {
 		g.resolve(&machine.Resolve{Number: x.number, Verdict: r.Verdict, Moment: r.Moment}, nil)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -338,7 +339,7 @@ func (v *Importer) succeeded() { v.failures, v.report.waitingFor = 0, "" }
 // tryLater notes what the importer waits for, and makes it try again later.
 func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 	v.waitFor(now, format, args...)
-	v.retryAt = now.Add(min(retryMin<<min(v.failures, 10), retryMax))
+	v.retryAt = now.Add(backoff.Backoff{First: retryMin, Most: retryMax}.Wait(v.failures))
 	v.failures++
 	if v.phase == handingOff { // much may have changed by the next attempt
 		v.phase = copying

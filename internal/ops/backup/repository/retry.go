@@ -10,6 +10,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
@@ -34,7 +35,6 @@ func (e awayError) Unwrap() []error { return []error{ErrAway, e.error} }
 
 // try runs do until it succeeds or has failed for good.
 func (b *bucket) try(ctx context.Context, do func(context.Context) error) error {
-	pause := pauseFirst
 	var before error
 	for n := 1; ; n++ {
 		err := once(ctx, do)
@@ -52,8 +52,8 @@ func (b *bucket) try(ctx context.Context, do func(context.Context) error) error 
 			return awayError{fmt.Errorf("%w (tried %d times)", err, n)}
 		}
 		before = err
+		pause := backoff.Backoff{First: pauseFirst, Most: pauseMax}.Wait(n - 1)
 		_ = tick.Sleep(ctx, pause/2+rand.N(pause))
-		pause = min(2*pause, pauseMax)
 	}
 }
 

@@ -1,0 +1,27 @@
+package backoff
+
+import (
+	"math"
+	"testing"
+	"time"
+)
+
+func TestWaitsGrowToTheirLimit(t *testing.T) {
+	b := Backoff{First: 10, Most: 1000}
+	for earlier, want := range map[int]time.Duration{-1: 10, 0: 10, 1: 20, 6: 640, 7: 1000, 64: 1000, math.MaxInt: 1000} {
+		if got := b.Wait(earlier); got != want {
+			t.Errorf("after %d waits: %d, want %d", earlier, got, want)
+		}
+	}
+	if got := (Backoff{First: 100, Most: 1000, Factor: 1.5}).Wait(2); got != 225 {
+		t.Errorf("with a factor: %d", got)
+	}
+}
+
+func TestJitterTakesOffUpToHalf(t *testing.T) {
+	for random, want := range map[uint64]time.Duration{0: 10, 10: 20, 11: 10} {
+		if got := (Backoff{First: 10, Most: 1000}).Jittered(1, random); got != want {
+			t.Errorf("with %d: %d, want %d", random, got, want)
+		}
+	}
+}
