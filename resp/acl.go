@@ -247,7 +247,7 @@ const (
 )
 
 func runLog(j *job) {
-	count, forget := int64(10), len(j.args) == 3 && isWord(j.arg(2), "reset")
+	count, forget := int64(10), len(j.args) == 3 && syntax.IsWord(j.arg(2), "reset")
 	ok := j.hasArgsMax(3)
 	if ok && len(j.args) == 3 && !forget {
 		count, ok = j.integer(j.arg(2))

@@ -7,6 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // A blocking command, such as BLPOP, runs like any other. If it finds nothing, the client waits in the queues of its
@@ -158,9 +159,9 @@ func runClientUnblock(j *job) {
 	}
 	fault := ""
 	switch {
-	case len(j.args) == 4 && isWord(j.arg(3), "error"):
+	case len(j.args) == 4 && syntax.IsWord(j.arg(3), "error"):
 		fault = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
-	case len(j.args) > 4 || len(j.args) == 4 && !isWord(j.arg(3), "timeout"):
+	case len(j.args) > 4 || len(j.args) == 4 && !syntax.IsWord(j.arg(3), "timeout"):
 		j.fail("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
 		return
 	}

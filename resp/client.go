@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 const errClientName = "ERR Client names cannot contain spaces, newlines or special characters."
@@ -82,9 +83,9 @@ func runClientSetInfo(j *job) {
 		return
 	}
 	switch {
-	case isWord(option, "lib-name"):
+	case syntax.IsWord(option, "lib-name"):
 		j.c.session.library = string(value)
-	case isWord(option, "lib-ver"):
+	case syntax.IsWord(option, "lib-ver"):
 		j.c.session.libraryVer = string(value)
 	default:
 		j.fail("ERR Unrecognized option '" + clip(option, unknownBytesMax) + "'")
@@ -96,14 +97,14 @@ func runClientSetInfo(j *job) {
 func runClientReply(j *job) {
 	c := j.c
 	switch mode := j.arg(2); {
-	case isWord(mode, "on"):
+	case syntax.IsWord(mode, "on"):
 		c.session.mute = muteNot
 		j.slot.silent = false
 		j.reply(reply.OK())
-	case isWord(mode, "off"):
+	case syntax.IsWord(mode, "off"):
 		c.session.mute = muteOff
 		j.slot.silent = true
-	case isWord(mode, "skip"):
+	case syntax.IsWord(mode, "skip"):
 		j.slot.silent = true
 		if c.session.mute != muteOff {
 			c.session.mute = muteNext
@@ -114,7 +115,7 @@ func runClientReply(j *job) {
 }
 
 func runClientSwitch(j *job) {
-	if !isWord(j.arg(2), "on") && !isWord(j.arg(2), "off") {
+	if !syntax.IsWord(j.arg(2), "on") && !syntax.IsWord(j.arg(2), "off") {
 		j.fail(errSyntax)
 		return
 	}

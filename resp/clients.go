@@ -28,8 +28,8 @@ func runClientKill(j *job) {
 			j.fail(errSyntax)
 			return
 		}
-		if isWord(j.arg(i), "skipme") && (isWord(j.arg(i+1), "yes") || isWord(j.arg(i+1), "no")) {
-			skipMe = isWord(j.arg(i+1), "yes")
+		if syntax.IsWord(j.arg(i), "skipme") && (syntax.IsWord(j.arg(i+1), "yes") || syntax.IsWord(j.arg(i+1), "no")) {
+			skipMe = syntax.IsWord(j.arg(i+1), "yes")
 			continue
 		}
 		test, ok := j.killOption(j.arg(i), j.arg(i+1))
@@ -45,19 +45,19 @@ func runClientKill(j *job) {
 
 func (j *job) killOption(option, value []byte) (test func(*conn) bool, ok bool) {
 	switch {
-	case isWord(option, "id"):
+	case syntax.IsWord(option, "id"):
 		id, ok := syntax.ParseInt(value)
 		if !ok || id <= 0 {
 			return nil, j.failed("ERR client-id should be greater than 0")
 		}
 		return func(c *conn) bool { return c.id == uint64(id) }, true
-	case isWord(option, "type"):
+	case syntax.IsWord(option, "type"):
 		return j.clientFilter([][]byte{option, value})
-	case isWord(option, "addr"):
+	case syntax.IsWord(option, "addr"):
 		return func(c *conn) bool { return c.nc.RemoteAddr().String() == string(value) }, true
-	case isWord(option, "laddr"):
+	case syntax.IsWord(option, "laddr"):
 		return func(c *conn) bool { return c.nc.LocalAddr().String() == string(value) }, true
-	case isWord(option, "user"):
+	case syntax.IsWord(option, "user"):
 		if j.c.server.users.Table().User(string(value)) == nil {
 			return nil, j.failed("ERR No such user '" + clip(value, unknownBytesMax) + "'")
 		}
@@ -121,11 +121,11 @@ func (c *conn) waitForUnpause(cmd *command) bool {
 
 func runClientPause(j *job) {
 	ms, ok := syntax.ParseInt(j.arg(2))
-	all := len(j.args) == 3 || isWord(j.arg(3), "all")
+	all := len(j.args) == 3 || syntax.IsWord(j.arg(3), "all")
 	switch {
 	case len(j.args) > 4:
 		j.fail(errSyntax)
-	case !all && !isWord(j.arg(3), "write"):
+	case !all && !syntax.IsWord(j.arg(3), "write"):
 		j.fail("ERR CLIENT PAUSE mode must be WRITE or ALL")
 	case !ok:
 		j.fail(errTimeoutInteger)
@@ -168,14 +168,14 @@ func (j *job) clientFilter(args [][]byte) (keep func(*conn) bool, ok bool) {
 	switch {
 	case len(args) == 0:
 		return func(*conn) bool { return true }, true
-	case len(args) == 2 && isWord(args[0], "type"):
-		normal := isWord(args[1], "normal")
-		if !normal && !slices.ContainsFunc([]string{"master", "replica", "slave", "pubsub"}, func(w string) bool { return isWord(args[1], w) }) {
+	case len(args) == 2 && syntax.IsWord(args[0], "type"):
+		normal := syntax.IsWord(args[1], "normal")
+		if !normal && !slices.ContainsFunc([]string{"master", "replica", "slave", "pubsub"}, func(w string) bool { return syntax.IsWord(args[1], w) }) {
 			return nil, j.failed("ERR Unknown client type '" + clip(args[1], unknownBytesMax) + "'")
 		}
-		subscribed := isWord(args[1], "pubsub")
+		subscribed := syntax.IsWord(args[1], "pubsub")
 		return func(c *conn) bool { return (normal || subscribed) && c.profile.get().subscribed() == subscribed }, true
-	case len(args) > 1 && isWord(args[0], "id"):
+	case len(args) > 1 && syntax.IsWord(args[0], "id"):
 		ids := make(map[uint64]bool)
 		for _, a := range args[1:] {
 			id, ok := syntax.ParseInt(a)

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // command is a row of the command table. It has what COMMAND tells clients, and how the server runs the
@@ -36,7 +37,7 @@ func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
 
 // news says what a call tells others, as part.news has it. SORT and GEORADIUS tell something only if they store it.
 func (c *command) news(args [][]byte) string {
-	stores := func(arg []byte) bool { return isWord(arg, "store") || isWord(arg, "storedist") }
+	stores := func(arg []byte) bool { return syntax.IsWord(arg, "store") || syntax.IsWord(arg, "storedist") }
 	switch {
 	case !c.is(hasNews), (c.Name == "sort" || strings.HasPrefix(c.Name, "georadius")) && !slices.ContainsFunc(args, stores):
 		return ""
@@ -109,22 +110,6 @@ func appendLower(dst, name []byte) ([]byte, bool) {
 		dst = append(dst, c)
 	}
 	return dst, true
-}
-
-// isWord reports whether arg equals word, ignoring case. word must be in lower case.
-func isWord(arg []byte, word string) bool {
-	if len(arg) != len(word) {
-		return false
-	}
-	for i, c := range arg {
-		if c >= 'A' && c <= 'Z' {
-			c += 'a' - 'A'
-		}
-		if c != word[i] {
-			return false
-		}
-	}
-	return true
 }
 
 // lookup returns the command that args call, or an error line.

@@ -162,17 +162,17 @@ func (c *command) docs() reply.Reply {
 func runCommandList(j *job) {
 	keep := func(*command) bool { return true }
 	if args := j.args[2:]; len(args) > 0 {
-		if len(args) != 3 || !isWord(args[0], "filterby") {
+		if len(args) != 3 || !syntax.IsWord(args[0], "filterby") {
 			j.fail(errSyntax)
 			return
 		}
 		switch value := args[2]; {
-		case isWord(args[1], "module"):
+		case syntax.IsWord(args[1], "module"):
 			keep = func(*command) bool { return false }
-		case isWord(args[1], "aclcat"):
+		case syntax.IsWord(args[1], "aclcat"):
 			category := "@" + strings.ToLower(string(value))
 			keep = func(c *command) bool { return strings.Contains(c.Categories+" ", category+" ") }
-		case isWord(args[1], "pattern"):
+		case syntax.IsWord(args[1], "pattern"):
 			keep = func(c *command) bool { return glob.Match(value, []byte(c.Name)) }
 		default:
 			j.fail(errSyntax)

@@ -130,7 +130,7 @@ func runConfigSet(j *job) {
 			kept[s.names[0]] = value
 			continue
 		}
-		at := slices.IndexFunc(all, func(p parameter) bool { return isWord(pairs[i], p.name) })
+		at := slices.IndexFunc(all, func(p parameter) bool { return syntax.IsWord(pairs[i], p.name) })
 		if at < 0 {
 			j.fail("ERR Unknown option or number of arguments for CONFIG SET - '" + name + "'")
 			return

@@ -163,12 +163,12 @@ func runHello(j *job) {
 func (j *job) helloOptions(args [][]byte) (name string, named, ok bool) {
 	for i := 0; i < len(args); i++ {
 		switch {
-		case isWord(args[i], "auth") && i+2 < len(args):
+		case syntax.IsWord(args[i], "auth") && i+2 < len(args):
 			if !j.authenticate(string(args[i+1]), args[i+2]) {
 				return "", false, false
 			}
 			i += 2
-		case isWord(args[i], "setname") && i+1 < len(args):
+		case syntax.IsWord(args[i], "setname") && i+1 < len(args):
 			if !isClientName(args[i+1]) {
 				return "", false, j.failed(errClientName)
 			}

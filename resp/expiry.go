@@ -1,11 +1,6 @@
 package resp
 
-import (
-	"math"
-	"strings"
-
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-)
+import "github.com/flotilla-kv/flotilla/internal/keys/syntax"
 
 // expiry is a time to live or a point in time, in milliseconds. Zero means no expiry.
 type expiry struct {
@@ -13,96 +8,40 @@ type expiry struct {
 	atMS  int64
 }
 
-// ttl parses the time to live of a command that writes a value. It must be positive.
-func (j *job) ttl(arg []byte, unit int64) (expiry, bool) {
-	n, ok := j.integer(arg)
-	if !ok {
-		return expiry{}, false
+func expiryOf(ms int64, t syntax.Timing) expiry {
+	if t.At {
+		return expiry{atMS: ms}
 	}
-	if n <= 0 || n > math.MaxInt64/unit || n*unit > math.MaxInt64-j.c.server.now().UnixMilli() {
-		return expiry{}, j.failExpire()
-	}
-	return expiry{ttlMS: n * unit}, true
+	return expiry{ttlMS: ms}
 }
 
-// expireAt parses the point in time of a command that writes a value.
-func (j *job) expireAt(arg []byte, unit int64) (expiry, bool) {
-	n, ok := j.integer(arg)
-	if !ok {
-		return expiry{}, false
-	}
-	if n <= 0 || n > math.MaxInt64/unit {
-		return expiry{}, j.failExpire()
-	}
-	return expiry{atMS: n * unit}, true
+// valueExpiry parses argument i as the expiry of a value that the command writes.
+func (j *job) valueExpiry(i int, t syntax.Timing) (expiry, bool) {
+	ms, fault := t.PositiveMillis(j.cmd.Name, j.arg(i), j.c.server.now().UnixMilli())
+	return expiryOf(ms, t), j.accepts(fault)
 }
 
-// expireTime parses the time of EXPIRE and similar commands. They accept a time in the past,
-// which deletes the key.
-func (j *job) expireTime(arg []byte) (e expiry, past, ok bool) {
-	n, ok := j.integer(arg)
-	if !ok {
-		return e, false, false
-	}
-	unit := int64(1000)
-	if j.cmd.Name[0] == 'p' {
-		unit = 1
-	}
-	if n > math.MaxInt64/unit || n < math.MinInt64/unit {
-		return e, false, j.failExpire()
-	}
-	n *= unit
-	if strings.HasSuffix(j.cmd.Name, "at") {
-		return expiry{atMS: n}, n <= 0, true
-	}
-	if n > math.MaxInt64-j.c.server.now().UnixMilli() {
-		return e, false, j.failExpire()
-	}
-	return expiry{ttlMS: n}, n <= 0, true
-}
-
-// expireOptions sets the conditions of an operation from the options of EXPIRE.
-func (j *job) expireOptions(x *flotillav1.Expire, args [][]byte) bool {
-	for _, a := range args {
-		switch {
-		case isWord(a, "nx"):
-			x.IfNone = true
-		case isWord(a, "xx"):
-			x.IfAny = true
-		case isWord(a, "gt"):
-			x.IfLater = true
-		case isWord(a, "lt"):
-			x.IfSooner = true
-		default:
-			return j.failed("ERR Unsupported option " + clip(a, unknownBytesMax))
-		}
-	}
-	if x.IfNone && (x.IfAny || x.IfLater || x.IfSooner) {
-		return j.failed("ERR NX and XX, GT or LT options at the same time are not compatible")
-	}
-	if x.IfLater && x.IfSooner {
-		return j.failed("ERR GT and LT options at the same time are not compatible")
-	}
-	return true
-}
-
+// runExpire accepts a time in the past, which deletes the key.
 func runExpire(j *job) {
-	key, op := j.key(1), newExpire(nil, expiry{})
-	x := op.GetExpire()
-	if !j.expireOptions(x, j.args[3:]) {
+	o, fault := syntax.ParseExpireOptions(j.args[3:])
+	if !j.accepts(fault) {
 		return
 	}
-	e, past, ok := j.expireTime(j.arg(2))
+	key, timing := j.key(1), syntax.TimingIn(j.cmd.Name)
+	ms, fault := timing.Millis(j.cmd.Name, j.arg(2), j.c.server.now().UnixMilli())
+	e := expiryOf(ms, timing)
 	switch {
-	case !ok:
+	case !j.accepts(fault):
 		return
-	case past && len(j.args) == 3:
+	case ms <= 0 && len(j.args) == 3:
 		j.write(key, len(key), shapeCount, newDelete(key, false))
 		return
-	case past:
+	case ms <= 0:
 		e = expiry{atMS: 1} // deletes the key if the condition is met
 	}
-	x.Key, x.TtlMs, x.ExpireAtMs = key, e.ttlMS, e.atMS
+	op := newExpire(key, e)
+	x := op.GetExpire()
+	x.IfNone, x.IfAny, x.IfLater, x.IfSooner = o.NX, o.XX, o.GT, o.LT
 	j.write(key, len(key), shapeExpire, op)
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // infoSection is a section of INFO. Its lines have the form "name:value".
@@ -74,7 +75,7 @@ func (section *infoSection) linesFor(c *conn) []string {
 // asksFor reports whether the arguments of INFO select a section. No arguments select all but the extra ones.
 func asksFor(args [][]byte, section infoSection) bool {
 	for _, a := range args {
-		if isWord(a, strings.ToLower(section.name)) || isWord(a, "all") || isWord(a, "everything") || isWord(a, "default") && !section.extra {
+		if syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "all") || syntax.IsWord(a, "everything") || syntax.IsWord(a, "default") && !section.extra {
 			return true
 		}
 	}

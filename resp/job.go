@@ -55,9 +55,10 @@ func (j *job) reply(r reply.Reply) { *j.dst = r }
 func (j *job) fail(text string)    { *j.dst = reply.Error(text) }
 func (j *job) arg(i int) []byte    { return j.args[i] }
 func (j *job) is(w string) bool    { return j.cmd.Name == w }
-func (j *job) failExpire() bool {
-	return j.failed("ERR invalid expire time in '" + j.cmd.Name + "' command")
-}
+
+// accepts fails with the fault of a parser, if there is one.
+func (j *job) accepts(fault string) bool { return fault == "" || j.failed(fault) }
+
 func (j *job) failed(t string) bool { j.fail(t); return false }
 
 // key is the key that argument i names, as it is stored.

@@ -138,7 +138,7 @@ func (o *scanOptions) parse(j *job, args [][]byte) bool {
 		}
 		value := args[i+1]
 		switch {
-		case isWord(args[i], "count"):
+		case syntax.IsWord(args[i], "count"):
 			n, ok := j.integer(value)
 			if !ok {
 				return false
@@ -147,9 +147,9 @@ func (o *scanOptions) parse(j *job, args [][]byte) bool {
 				return j.failed(errSyntax)
 			}
 			o.count = int(min(n, scanCountMax))
-		case isWord(args[i], "match"):
+		case syntax.IsWord(args[i], "match"):
 			o.pattern = value
-		case isWord(args[i], "type"):
+		case syntax.IsWord(args[i], "type"):
 			o.kind = strings.ToLower(string(value))
 		default:
 			return j.failed(errSyntax)
@@ -346,7 +346,7 @@ func runDBSize(j *job) {
 
 // runFlush deletes shard by shard. It is not atomic.
 func runFlush(j *job) {
-	if len(j.args) > 2 || len(j.args) == 2 && !isWord(j.arg(1), "async") && !isWord(j.arg(1), "sync") {
+	if len(j.args) > 2 || len(j.args) == 2 && !syntax.IsWord(j.arg(1), "async") && !syntax.IsWord(j.arg(1), "sync") {
 		j.fail(errSyntax)
 		return
 	}

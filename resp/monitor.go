@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Limits of what MONITOR shows of a command. Redis shows all, but a line has up to four times the bytes of its arguments.
@@ -109,7 +110,7 @@ func monitorLine(now time.Time, database int, client string, cmd *command, args 
 			secret--
 			b = append(b, `"(redacted)"`...)
 			continue
-		case cmd.Name == "hello" && isWord(arg, "auth"):
+		case cmd.Name == "hello" && syntax.IsWord(arg, "auth"):
 			secret = 2
 		}
 		b = appendQuoted(b, arg[:min(len(arg), monitorArgBytes)])

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // lingerTime is how long the server reads and discards input before it closes a connection. Closing
@@ -140,7 +141,7 @@ func (c *conn) protocolFault(err error) {
 
 // run runs one command. It returns false if the connection should end.
 func (c *conn) run(args [][]byte) bool {
-	if isWord(args[0], "post") || isWord(args[0], "host:") {
+	if syntax.IsWord(args[0], "post") || syntax.IsWord(args[0], "host:") {
 		c.closeHTTP()
 		return false
 	}
@@ -282,7 +283,7 @@ func (j *job) admit() (fault string) {
 // refused EXEC ends the transaction.
 func (c *conn) refuse(j *job, fault string) {
 	j.cmd = nil
-	if isWord(j.args[0], "exec") && c.authenticated() {
+	if syntax.IsWord(j.args[0], "exec") && c.authenticated() {
 		c.endTransaction()
 		j.fail("EXECABORT Transaction discarded because of: " + withoutCode(fault))
 		return
@@ -297,10 +298,10 @@ func (c *conn) refuse(j *job, fault string) {
 // refused MULTI and its EXEC must not run on their own, so they are refused too.
 func (c *conn) refuseUnread(args [][]byte) {
 	switch {
-	case isWord(args[0], "multi"):
+	case syntax.IsWord(args[0], "multi"):
 		c.beginTransaction()
 		c.session.tx.fail()
-	case isWord(args[0], "exec"), isWord(args[0], "discard"):
+	case syntax.IsWord(args[0], "exec"), syntax.IsWord(args[0], "discard"):
 		c.endTransaction()
 	case c.session.tx != nil:
 		c.session.tx.fail()

@@ -109,6 +109,7 @@ var sameAsRedis = []struct{ name, script string }{
 		copy k other
 		copy k other replace
 		set k v ex 100
+		set k v ex 10 ex 100
 		copy k other
 		copy k other
 		ttl other

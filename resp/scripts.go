@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
@@ -139,7 +140,7 @@ func runScriptExists(j *job) {
 }
 
 func runScriptFlush(j *job) {
-	if len(j.args) > 3 || len(j.args) == 3 && !isWord(j.arg(2), "sync") && !isWord(j.arg(2), "async") {
+	if len(j.args) > 3 || len(j.args) == 3 && !syntax.IsWord(j.arg(2), "sync") && !syntax.IsWord(j.arg(2), "async") {
 		j.fail("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
 		return
 	}
@@ -148,7 +149,7 @@ func runScriptFlush(j *job) {
 }
 
 func runScriptDebug(j *job) {
-	if isWord(j.arg(2), "no") {
+	if syntax.IsWord(j.arg(2), "no") {
 		j.reply(reply.OK())
 		return
 	}

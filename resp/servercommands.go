@@ -2,6 +2,7 @@ package resp
 
 import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
@@ -84,7 +85,7 @@ func runMemoryUsage(j *job) {
 		return
 	}
 	for i := 3; i < len(j.args); i += 2 {
-		if !isWord(j.arg(i), "samples") || i+1 == len(j.args) {
+		if !syntax.IsWord(j.arg(i), "samples") || i+1 == len(j.args) {
 			j.fail(errSyntax)
 			return
 		}

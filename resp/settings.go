@@ -93,7 +93,7 @@ const (
 // findSetting returns the setting with one of its names, nil if there is none.
 func findSetting(all []setting, name []byte) *setting {
 	at := slices.IndexFunc(all, func(s setting) bool {
-		return slices.ContainsFunc(s.names, func(n string) bool { return isWord(name, n) })
+		return slices.ContainsFunc(s.names, func(n string) bool { return syntax.IsWord(name, n) })
 	})
 	if at < 0 {
 		return nil

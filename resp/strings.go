@@ -2,8 +2,8 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 func runGet(j *job) { j.read(j.key(1), shapeValue) }
@@ -25,11 +25,7 @@ func runSetNX(j *job) {
 }
 
 func runSetEx(j *job) {
-	unit := int64(1)
-	if j.is("setex") {
-		unit = 1000
-	}
-	e, ok := j.ttl(j.arg(2), unit)
+	e, ok := j.valueExpiry(2, syntax.TimingIn(j.cmd.Name))
 	if !ok {
 		return
 	}
@@ -114,87 +110,33 @@ func (j *job) puts() (part, bool) {
 	return p, true
 }
 
-// setOptions are the options of SET.
-type setOptions struct {
-	condition flotillav1.Put_Condition
-	get       bool
-	keepTTL   bool
-	timed     bool
-	unit      int64 // of time, in milliseconds
-	absolute  bool
-	time      []byte
-}
-
-// parse parses the options. If it returns false, the reply is a syntax error.
-func (o *setOptions) parse(j *job, args [][]byte) bool {
-	for i := 0; i < len(args); i++ {
-		a := args[i]
-		unit, absolute, isTime := timeWord(a)
-		switch {
-		case isWord(a, "nx") && o.condition != flotillav1.Put_IF_PRESENT:
-			o.condition = flotillav1.Put_IF_ABSENT
-		case isWord(a, "xx") && o.condition != flotillav1.Put_IF_ABSENT:
-			o.condition = flotillav1.Put_IF_PRESENT
-		case isWord(a, "get"):
-			o.get = true
-		case isWord(a, "keepttl") && !o.timed:
-			o.keepTTL = true
-		case isTime && !o.timed && !o.keepTTL && i+1 < len(args):
-			i++
-			o.timed, o.unit, o.absolute, o.time = true, unit, absolute, args[i]
-		default:
-			return j.failed(errSyntax)
-		}
-	}
-	return true
-}
-
-// timeWord parses EX, PX, EXAT and PXAT.
-func timeWord(a []byte) (unit int64, absolute, ok bool) {
-	switch {
-	case isWord(a, "ex"):
-		return 1000, false, true
-	case isWord(a, "px"):
-		return 1, false, true
-	case isWord(a, "exat"):
-		return 1000, true, true
-	case isWord(a, "pxat"):
-		return 1, true, true
-	}
-	return 0, false, false
-}
-
-// expiry checks and returns the expiry.
-func (o *setOptions) expiry(j *job) (expiry, bool) {
-	switch {
-	case !o.timed:
-		return expiry{}, true
-	case o.absolute:
-		return j.expireAt(o.time, o.unit)
-	}
-	return j.ttl(o.time, o.unit)
-}
-
 func runSet(j *job) {
-	if catalog.SetCompares(j.args) {
+	o, fault := syntax.ParseValueOptions(j.args, 3, syntax.OfSet)
+	if !j.accepts(fault) {
+		return
+	}
+	if o.Compare != 0 {
 		runAtLeader(j)
 		return
 	}
 	key, value := j.key(1), j.arg(2)
-	var o setOptions
-	if len(j.args) > 3 && !o.parse(j, j.args[3:]) {
-		return
-	}
-	e, ok := o.expiry(j)
-	if !ok {
-		return
-	}
 	op, put := newPut(key, value)
-	put.Condition = o.condition
-	put.KeepTtl, put.Previous = o.keepTTL, o.get
-	put.TtlMs, put.ExpireAtMs = e.ttlMS, e.atMS
+	if o.Time != 0 {
+		e, ok := j.valueExpiry(o.Time, o.Timing)
+		if !ok {
+			return
+		}
+		put.TtlMs, put.ExpireAtMs = e.ttlMS, e.atMS
+	}
+	switch {
+	case o.Absent:
+		put.Condition = flotillav1.Put_IF_ABSENT
+	case o.Present:
+		put.Condition = flotillav1.Put_IF_PRESENT
+	}
+	put.KeepTtl, put.Previous = o.KeepExpiry, o.Get
 	s := shapeOK
-	if o.get {
+	if o.Get {
 		s = shapePrevious
 	}
 	j.write(key, len(key)+len(value), s, op)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 // Limits of the prefixes of a client in broadcasting mode.
@@ -49,7 +50,7 @@ func (c *conn) endCaching(last *command) {
 
 func runClientTracking(j *job) {
 	c := j.c
-	if isWord(j.arg(2), "off") {
+	if syntax.IsWord(j.arg(2), "off") {
 		c.endTracking()
 		j.reply(reply.OK())
 		return
@@ -83,7 +84,7 @@ func runClientTracking(j *job) {
 
 // trackingOptions parses the arguments of CLIENT TRACKING ON.
 func (j *job) trackingOptions() (o trackingOptions, fault string) {
-	if !isWord(j.arg(2), "on") {
+	if !syntax.IsWord(j.arg(2), "on") {
 		return o, errSyntax
 	}
 	o.to = j.c.mailbox
@@ -152,10 +153,10 @@ func (o *trackingOptions) refused(before *tracker) (fault string) {
 }
 
 func runClientCaching(j *job) {
-	switch t, yes := j.c.session.tracker, isWord(j.arg(2), "yes"); {
+	switch t, yes := j.c.session.tracker, syntax.IsWord(j.arg(2), "yes"); {
 	case t == nil:
 		j.fail("ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
-	case !yes && !isWord(j.arg(2), "no"):
+	case !yes && !syntax.IsWord(j.arg(2), "no"):
 		j.fail(errSyntax)
 	case yes && !t.optIn:
 		j.fail("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")

@@ -70,6 +70,13 @@ func (c *Call) fail(text string) {
 	}
 }
 
+// failIf fails with the fault of a parser, if there is one.
+func (c *Call) failIf(fault string) {
+	if fault != "" {
+		c.fail(fault)
+	}
+}
+
 func (c *Call) failed() bool { return c.reply.IsError() }
 
 // is reports whether argument i is a word, ignoring case. word must be in lower case.

@@ -14,14 +14,14 @@ import (
 // they accept what one of the two accepts, and have the errors of Redis.
 func hashExpiryFamily() family {
 	return family{
-		"hexpire":      expireFields(inSeconds),
-		"hpexpire":     expireFields(inMillis),
-		"hexpireat":    expireFields(atSecond),
-		"hpexpireat":   expireFields(atMilli),
-		"httl":         readFieldExpiry(inSeconds),
-		"hpttl":        readFieldExpiry(inMillis),
-		"hexpiretime":  readFieldExpiry(atSecond),
-		"hpexpiretime": readFieldExpiry(atMilli),
+		"hexpire":      expireFields(syntax.InSeconds),
+		"hpexpire":     expireFields(syntax.InMillis),
+		"hexpireat":    expireFields(syntax.AtSecond),
+		"hpexpireat":   expireFields(syntax.AtMilli),
+		"httl":         readFieldExpiry(syntax.InSeconds),
+		"hpttl":        readFieldExpiry(syntax.InMillis),
+		"hexpiretime":  readFieldExpiry(syntax.AtSecond),
+		"hpexpiretime": readFieldExpiry(syntax.AtMilli),
 		"hpersist":     runHPersist,
 		"hgetex":       runHGetEx,
 		"hsetex":       runHSetEx,
@@ -82,7 +82,7 @@ func (c *Call) copyKey(from, to *keyspace.Key) bool {
 }
 
 // fieldExpiry parses argument i as the expiry of fields. It may be in the past, but is never 0.
-func (c *Call) fieldExpiry(i int, t timing) int64 {
+func (c *Call) fieldExpiry(i int, t syntax.Timing) int64 {
 	if c.int(i) < 0 {
 		c.fail("ERR invalid expire time, must be >= 0")
 	}
@@ -163,7 +163,7 @@ func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name [
 	c.answer(reply.Bulks(values))
 }
 
-func expireFields(t timing) func(*Call) {
+func expireFields(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		c.typed(1, keyspace.KindHash) // Redis checks that before the arguments
 		at := c.fieldExpiry(2, t)
@@ -197,7 +197,7 @@ func (c *Call) flag(i int, word string, set *bool) int {
 	return 1
 }
 
-func readFieldExpiry(t timing) func(*Call) {
+func readFieldExpiry(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		h := c.hash(1)
 		c.answerFields(h, c.lastFields(), func(name []byte) int64 {
@@ -205,10 +205,10 @@ func readFieldExpiry(t timing) func(*Call) {
 			if at == 0 {
 				return fieldPermanent
 			}
-			if !t.at {
+			if !t.At {
 				at -= c.Space.Now()
 			}
-			return (at + t.unit - 1) / t.unit
+			return (at + t.Unit - 1) / t.Unit
 		})
 	}
 }
@@ -240,7 +240,7 @@ type expiryOption struct {
 
 // parse returns how many arguments the option has, 0 if argument i is not such an option.
 func (o *expiryOption) parse(c *Call, i int) (n int) {
-	t, timed := timingOf(c.arg(i))
+	t, timed := syntax.TimingOf(c.arg(i))
 	switch {
 	case !timed && !c.is(i, strings.ToLower(o.other)):
 		return 0

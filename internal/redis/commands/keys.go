@@ -3,6 +3,7 @@ package commands
 import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 func keyFamily() family {
@@ -16,15 +17,15 @@ func keyFamily() family {
 		"renamenx":    runRename,
 		"copy":        runCopy,
 		"move":        runMove,
-		"expire":      runExpire(inSeconds),
-		"pexpire":     runExpire(inMillis),
-		"expireat":    runExpire(atSecond),
-		"pexpireat":   runExpire(atMilli),
+		"expire":      runExpire(syntax.InSeconds),
+		"pexpire":     runExpire(syntax.InMillis),
+		"expireat":    runExpire(syntax.AtSecond),
+		"pexpireat":   runExpire(syntax.AtMilli),
 		"persist":     runPersist,
-		"ttl":         runTTL(inSeconds),
-		"pttl":        runTTL(inMillis),
-		"expiretime":  runTTL(atSecond),
-		"pexpiretime": runTTL(atMilli),
+		"ttl":         runTTL(syntax.InSeconds),
+		"pttl":        runTTL(syntax.InMillis),
+		"expiretime":  runTTL(syntax.AtSecond),
+		"pexpiretime": runTTL(syntax.AtMilli),
 	}
 }
 
@@ -94,12 +95,12 @@ func (c *Call) copyOptions() (db int, replace bool) {
 }
 
 // runExpire runs EXPIRE and its relatives, which differ in how they say the time.
-func runExpire(t timing) func(*Call) {
+func runExpire(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
-		var o expireOptions
-		o.parse(c)
+		o, fault := syntax.ParseExpireOptions(c.args[3:])
+		c.failIf(fault)
 		at, k := c.expireTime(2, t), c.key(1)
-		allowed := k.Exists() && o.allow(k.Expires(), at)
+		allowed := k.Exists() && allowsExpiry(o, k.Expires(), at)
 		if allowed {
 			k.Expire(at)
 		}
@@ -107,40 +108,14 @@ func runExpire(t timing) func(*Call) {
 	}
 }
 
-// expireOptions are the options of EXPIRE.
-type expireOptions struct{ nx, xx, gt, lt bool }
-
-func (o *expireOptions) parse(c *Call) {
-	for i := 3; i < len(c.args); i++ {
-		switch {
-		case c.is(i, "nx"):
-			o.nx = true
-		case c.is(i, "xx"):
-			o.xx = true
-		case c.is(i, "gt"):
-			o.gt = true
-		case c.is(i, "lt"):
-			o.lt = true
-		default:
-			c.fail("ERR Unsupported option " + string(c.arg(i)))
-		}
-	}
+// allowsExpiry reports whether the expiry of a key may change from old, which is 0 if the key never expires.
+func allowsExpiry(o syntax.ExpireOptions, old, at int64) bool {
 	switch {
-	case o.nx && (o.xx || o.gt || o.lt):
-		c.fail("ERR NX and XX, GT or LT options at the same time are not compatible")
-	case o.gt && o.lt:
-		c.fail("ERR GT and LT options at the same time are not compatible")
-	}
-}
-
-// allow reports whether the expiry of a key may change from old, which is 0 if the key never expires.
-func (o *expireOptions) allow(old, at int64) bool {
-	switch {
-	case o.nx && old != 0, o.xx && old == 0:
+	case o.NX && old != 0, o.XX && old == 0:
 		return false
-	case o.gt:
+	case o.GT:
 		return old != 0 && at > old
-	case o.lt:
+	case o.LT:
 		return old == 0 || at < old
 	}
 	return true
@@ -154,7 +129,7 @@ func runPersist(c *Call) {
 }
 
 // runTTL runs TTL and its relatives.
-func runTTL(t timing) func(*Call) {
+func runTTL(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		k := c.key(1)
 		switch {
@@ -164,10 +139,10 @@ func runTTL(t timing) func(*Call) {
 			c.answerInt(-1)
 		default:
 			n := k.Expires()
-			if !t.at {
+			if !t.At {
 				n -= c.Space.Now()
 			}
-			c.answer(reply.Int(n/t.unit + n%t.unit*2/t.unit)) // rounded
+			c.answer(reply.Int(n/t.Unit + n%t.Unit*2/t.Unit)) // rounded
 		}
 	}
 }

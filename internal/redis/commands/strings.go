@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 func stringFamily() family {
@@ -89,27 +90,27 @@ func runStrlen(c *Call) { c.answerInt(c.text(1).Size()) }
 
 // runSet does not look at the key unless an option needs it. Then the write has no condition.
 func runSet(c *Call) {
-	o := c.valueOptions(3, setOptions)
+	o := c.valueOptions(3, syntax.OfSet)
 	expires := int64(0)
-	if o.time != 0 {
-		expires = c.expiry(o.time, o.timing)
+	if o.Time != 0 {
+		expires = c.expiry(o.Time, o.Timing)
 	}
 	k := c.key(1)
 	c.answer(reply.OK())
-	if o.get {
+	if o.Get {
 		k = c.text(1)
 		c.answerValue(k.Bytes())
 	}
-	if o.compare != 0 {
+	if o.Compare != 0 {
 		k = c.text(1)
 	}
 	switch {
-	case !o.allow(k), o.compare != 0 && hasValue(k, c.arg(o.compare)) == o.differs:
-		if !o.get {
+	case !allows(&o, k), o.Compare != 0 && hasValue(k, c.arg(o.Compare)) == o.Differs:
+		if !o.Get {
 			c.answer(reply.Null())
 		}
 		return
-	case o.keepExpiry:
+	case o.KeepExpiry:
 		expires = k.Expires()
 	}
 	c.write(k, c.arg(2), expires)
@@ -119,60 +120,15 @@ func hasValue(k *keyspace.Key, value []byte) bool {
 	return k.Exists() && k.Size() == len(value) && string(k.Bytes()) == string(value)
 }
 
-// valueOptions are the options of SET, MSETEX and GETEX.
-type valueOptions struct {
-	absent, present bool // NX, XX
-	compare         int  // the argument of IFEQ or IFNE; 0 if there is none
-	differs         bool // IFNE
-	get             bool
-	keepExpiry      bool
-	persist         bool
-	timing          timing
-	time            int // the argument with the expiry; 0 if there is none
+// allows reports whether NX and XX let a key be written.
+func allows(o *syntax.ValueOptions, k *keyspace.Key) bool {
+	return !(o.Absent && k.Exists()) && !(o.Present && !k.Exists())
 }
-
-// allow reports whether NX and XX let a key be written.
-func (o *valueOptions) allow(k *keyspace.Key) bool {
-	return !(o.absent && k.Exists()) && !(o.present && !k.Exists())
-}
-
-// optionsOf says which command's options are parsed.
-type optionsOf uint8
-
-const (
-	getExOptions optionsOf = iota
-	setOptions
-	mSetExOptions
-)
 
 // valueOptions parses the options from argument i on.
-func (c *Call) valueOptions(i int, of optionsOf) (o valueOptions) {
-	set := of != getExOptions
-	for ; i < len(c.args); i++ {
-		t, timed := timingOf(c.arg(i))
-		switch {
-		case timed && i+1 < len(c.args) && !o.keepExpiry && !o.persist && (o.time == 0 || o.timing == t):
-			i++
-			o.timing, o.time = t, i
-		case set && c.is(i, "nx") && !o.present && o.compare == 0:
-			o.absent = true
-		case set && c.is(i, "xx") && !o.absent && o.compare == 0:
-			o.present = true
-		case of == setOptions && (c.is(i, "ifeq") || c.is(i, "ifne")) && i+1 < len(c.args) && !o.absent && !o.present &&
-			(o.compare == 0 || o.differs == c.is(i, "ifne")):
-			o.differs = c.is(i, "ifne")
-			i++
-			o.compare = i
-		case of == setOptions && c.is(i, "get"):
-			o.get = true
-		case set && c.is(i, "keepttl") && o.time == 0:
-			o.keepExpiry = true
-		case !set && c.is(i, "persist") && o.time == 0:
-			o.persist = true
-		default:
-			c.fail(errSyntax)
-		}
-	}
+func (c *Call) valueOptions(i int, of syntax.OptionsOf) syntax.ValueOptions {
+	o, fault := syntax.ParseValueOptions(c.args, i, of)
+	c.failIf(fault)
 	return o
 }
 
@@ -185,11 +141,7 @@ func runSetNX(c *Call) {
 }
 
 func runSetEx(c *Call) {
-	t := inSeconds
-	if c.command.Name == "psetex" {
-		t = inMillis
-	}
-	expires := c.expiry(2, t)
+	expires := c.expiry(2, syntax.TimingIn(c.command.Name))
 	c.answer(reply.OK())
 	c.write(c.key(1), c.arg(3), expires)
 }
@@ -207,14 +159,14 @@ func runGetDel(c *Call) {
 }
 
 func runGetEx(c *Call) {
-	o := c.valueOptions(2, getExOptions)
+	o := c.valueOptions(2, syntax.OfGetEx)
 	k := c.text(1)
 	expires := k.Expires()
 	switch {
-	case o.persist:
+	case o.Persist:
 		expires = 0
-	case o.time != 0 && k.Exists(): // Redis does not check the time if the key is absent
-		expires = c.expiry(o.time, o.timing)
+	case o.Time != 0 && k.Exists(): // Redis does not check the time if the key is absent
+		expires = c.expiry(o.Time, o.Timing)
 	}
 	if !c.failed() {
 		c.answerValue(k.Bytes())
@@ -252,18 +204,18 @@ func runMSetEx(c *Call) {
 		return
 	}
 	end := 2 + 2*int(n)
-	o, expires, allowed := c.valueOptions(end, mSetExOptions), int64(0), true
-	if o.time != 0 {
-		expires = c.expiry(o.time, o.timing)
+	o, expires, allowed := c.valueOptions(end, syntax.OfMSetEx), int64(0), true
+	if o.Time != 0 {
+		expires = c.expiry(o.Time, o.Timing)
 	}
 	for i := 2; i < end; i += 2 {
 		c.checkSize(c.key(i), len(c.arg(i+1)))
-		allowed = allowed && o.allow(c.key(i))
+		allowed = allowed && allows(&o, c.key(i))
 	}
 	c.answerBool(allowed)
 	for i := 2; i < end && allowed; i += 2 {
 		k := c.key(i)
-		if o.keepExpiry {
+		if o.KeepExpiry {
 			expires = k.Expires()
 		}
 		c.write(k, c.arg(i+1), expires)
