@@ -61,9 +61,8 @@ func (b *batchRun) lock(key []byte) bool {
 func (b *batchRun) run() {
 	g := b.group
 	b.seal()
-	if b.Memory.Of = g.server.memory; b.IsLarge() {
-		b.Memory.WaitForTurn(g.server.ctx)
-	}
+	b.Memory.Of = g.server.memory
+	b.Memory.Wait(g.server.ctx, b.LacksMemory())
 	if b.Crosses() && b.Fetched == nil && b.fetch() {
 		return
 	}
@@ -155,10 +154,10 @@ func (b *batchRun) fail(why *flotillav1.Response) {
 	b.end(b.Programs, leader.Ran{Err: responseError{why}, Hopeless: why.Code == flotillav1.Code_INVALID})
 }
 
-// waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs wait for the turn.
+// waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs wait for it.
 func (b *batchRun) waitForMemory() {
 	for _, p := range b.Programs {
-		p.Large = true
+		p.LacksMemory = b.Memory.Lacks()
 		b.of.Again = append(b.of.Again, &p.Program)
 	}
 	b.end(nil, leader.Ran{})

@@ -82,8 +82,8 @@ func (r *read) answerProgram(view *statestore.View, state machine.GroupRecord, a
 	if r.apart || s.options.Manual {
 		source.pages = math.MaxInt
 	}
-	memory := r.turn
-	if r.turn = nil; memory == nil {
+	memory := r.memory
+	if r.memory = nil; memory == nil {
 		memory = &batches.Claim{Of: s.memory}
 	}
 	defer memory.Release()
@@ -92,8 +92,8 @@ func (r *read) answerProgram(view *statestore.View, state machine.GroupRecord, a
 	source.space = env.Space
 	r.call.begun.Store(true)
 	counts := s.interpreter.Run(p, env)
-	if short := !counts && env.Space.Short(); short || source.pages < 0 {
-		r.answerApart(short)
+	if !counts && env.Space.Short() || source.pages < 0 {
+		r.answerApart(memory.Lacks())
 		return
 	}
 	r.call.begun.Store(false) // from here on it only waits, for a lock or for other groups

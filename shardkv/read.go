@@ -26,7 +26,7 @@ type read struct {
 	parts   []requests.PartRead // if set, request is empty
 	program *program            // likewise
 	apart   bool                // it is answered by a goroutine of its own, and may read as many pages as it needs
-	turn    *batches.Claim      // for the next run of its program, if it has waited for memory
+	memory  *batches.Claim      // for the next run of its program, if it has waited for memory
 	index   raft.Index          // the read sees at least the entries through here
 
 	asked, lease, follower bool // whether it has asked for its index, and how
@@ -147,18 +147,16 @@ func answerSlow(batch []*read) (others []*read) {
 	return others
 }
 
-// answerApart answers a program that needs very many pages, apart from other reads. If it has lacked memory, it waits
-// for the turn first.
-func (r *read) answerApart(short bool) {
+// answerApart answers a program that needs very many pages, apart from other reads. If it lacks memory, it waits for
+// that first.
+func (r *read) answerApart(lacks int) {
 	s := r.group.server
 	r.apart = true
 	if !s.runners.run(func() {
-		if short {
-			turn := &batches.Claim{Of: s.memory}
-			turn.WaitForTurn(s.ctx)
-			defer turn.Release()
-			r.turn = turn
-		}
+		memory := &batches.Claim{Of: s.memory}
+		memory.Wait(s.ctx, lacks)
+		defer memory.Release()
+		r.memory = memory
 		answerViewed([]*read{r})
 	}) {
 		r.call.answer(stopping())

@@ -1,8 +1,6 @@
 package batches
 
 import (
-	"slices"
-
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
@@ -34,9 +32,12 @@ type Batch struct {
 	Across           // if a program uses keys of other groups
 }
 
-// IsLarge reports whether the batch must wait for the turn before it runs.
-func (b *Batch) IsLarge() bool {
-	return slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.Large })
+// LacksMemory returns how much memory the batch has to wait for before it runs.
+func (b *Batch) LacksMemory() (bytes int) {
+	for _, p := range b.Programs {
+		bytes = max(bytes, p.LacksMemory)
+	}
+	return bytes
 }
 
 // Keys are what a batch has to know of keys, and of the group that runs it.
@@ -116,7 +117,9 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 		source.program = p
 		counts := x.Run(p, env)
 		if !counts && env.Space.Short() {
-			p.Large = true
+			if len(r.Done) == 0 { // otherwise it may be enough that the next batch begins with it
+				p.LacksMemory = b.Memory.Lacks()
+			}
 			env.Space.Undo()
 			r.leave(b.Programs[i:])
 			break

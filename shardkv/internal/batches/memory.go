@@ -14,18 +14,20 @@ import (
 //	up to shareBytesMax             from poolBytes, as long as these last
 //	more                            if it has the turn, which only one has at a time
 //
-// A program that gets no memory ends and frees what it has. It waits for the turn, and runs again. Whoever has the turn
-// never waits for memory, so there is no deadlock.
+// A program that gets no memory ends and frees what it has. It waits for several times as much from the pool, or for
+// the turn, and runs again. Nobody waits while having any, so there is no deadlock.
 const (
 	freeBytes     = 1 << 20
 	shareBytesMax = 64 << 20
 	poolBytes     = 128 << 20
+	growth        = 4 // a program that was refused some memory waits for so many times as much
 )
 
 // Memory is the memory for the programs of a node. It may be used concurrently.
 type Memory struct {
 	pooled atomic.Int64
-	turn   chan struct{} // has an element while a claim has the turn
+	turn   chan struct{}                 // has an element while a claim has the turn
+	freed  atomic.Pointer[chan struct{}] // closed when the pool gets bytes back; nil if nobody waits for that
 }
 
 // NewMemory returns memory of which nothing is claimed.
@@ -36,6 +38,7 @@ type Claim struct {
 	Of      *Memory // nil: there is always enough
 	pooled  int
 	hasTurn bool
+	refused int // the last need that was not granted
 }
 
 // Grant implements keyspace.Budget.
@@ -52,6 +55,7 @@ func (c *Claim) Grant(need int) (granted int) {
 		c.hasTurn = true
 		return math.MaxInt
 	default:
+		c.refused = need
 		return freeBytes + c.pooled
 	}
 }
@@ -66,16 +70,43 @@ func (c *Claim) draw(bytes int) bool {
 	return true
 }
 
-// WaitForTurn waits until the claim has the turn, or ctx ends. Claims get it in the order in which they have come.
-func (c *Claim) WaitForTurn(ctx context.Context) {
-	if c.Of == nil || c.hasTurn {
+// Lacks returns how much a program should wait for that has just been refused memory.
+func (c *Claim) Lacks() int { return growth * min(c.refused, math.MaxInt/growth) }
+
+// Wait waits until the claim has so many bytes or the turn, or ctx ends. Claims get the turn in the order in which they
+// have come.
+func (c *Claim) Wait(ctx context.Context, bytes int) {
+	if c.Of == nil || c.hasTurn || bytes <= c.pooled {
 		return
 	}
 	c.Release()
-	select {
-	case c.Of.turn <- struct{}{}:
-		c.hasTurn = true
-	case <-ctx.Done():
+	for {
+		var freed <-chan struct{}
+		if bytes <= shareBytesMax {
+			if freed = c.Of.nextFreed(); c.draw(bytes) {
+				return
+			}
+		}
+		select {
+		case c.Of.turn <- struct{}{}:
+			c.hasTurn = true
+			return
+		case <-ctx.Done():
+			return
+		case <-freed:
+		}
+	}
+}
+
+// nextFreed returns a channel that is closed when the pool gets bytes back.
+func (m *Memory) nextFreed() <-chan struct{} {
+	for {
+		if freed := m.freed.Load(); freed != nil {
+			return *freed
+		}
+		if freed := make(chan struct{}); m.freed.CompareAndSwap(nil, &freed) {
+			return freed
+		}
 	}
 }
 
@@ -83,6 +114,9 @@ func (c *Claim) WaitForTurn(ctx context.Context) {
 func (c *Claim) Release() {
 	if c.pooled > 0 {
 		c.Of.pooled.Add(int64(-c.pooled))
+		if freed := c.Of.freed.Swap(nil); freed != nil {
+			close(*freed)
+		}
 	}
 	if c.hasTurn {
 		<-c.Of.turn

@@ -7,11 +7,14 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // records are keys of any kind, on which programs run one after another.
@@ -120,4 +123,28 @@ func TestAProgramWithoutMemoryStops(t *testing.T) {
 			t.Errorf("%s has gone on until it had %d bytes", line, env.Space.Memory())
 		}
 	}
+}
+
+// TestAMediumProgramDoesNotNeedTheTurn: it goes on as soon as the pool has room, however long the turn is kept.
+func TestAMediumProgramDoesNotNeedTheTurn(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := NewMemory()
+		large, a, b, medium := &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}
+		large.Grant(1 << 30)
+		a.Grant(shareBytesMax)
+		b.Grant(shareBytesMax)
+		medium.Grant(2 * freeBytes)
+		var waited atomic.Bool
+		go func() {
+			medium.Wait(t.Context(), medium.Lacks())
+			waited.Store(true)
+		}()
+		if synctest.Wait(); waited.Load() {
+			t.Fatal("it gets more than the pool has")
+		}
+		a.Release()
+		if synctest.Wait(); !waited.Load() || medium.pooled < 2*freeBytes {
+			t.Error("it waits although the pool has room")
+		}
+	})
 }

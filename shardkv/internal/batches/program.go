@@ -29,9 +29,9 @@ type Program struct {
 	Spread       bool   // it is refused instead of waiting for a transaction; see flotillav1.Request
 	Bytes        int
 
-	Large   bool           // it has lacked memory, so its batch must wait for the turn; see Memory
-	Counted map[string]int // receivers of messages, by their channel; see channelOf
-	counts  int            // how often they were counted
+	LacksMemory int            // bytes that its batch has to wait for; see Memory
+	Counted     map[string]int // receivers of messages, by their channel; see channelOf
+	counts      int            // how often they were counted
 
 	// Of the last run:
 	Published []keyspace.Message
