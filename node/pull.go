@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // pullTimeout limits one request from the target of a shard move to its source. A page can have a recorded
@@ -117,31 +118,17 @@ func (p *puller) askOne(ctx context.Context, to raft.NodeID, q *flotillav1.PullR
 // order returns the nodes that may lead a group, the most likely one first.
 func (p *puller) order(group raft.GroupID) []raft.NodeID {
 	n := p.node
-	var order []raft.NodeID
-	add := func(node raft.NodeID) {
-		if node != 0 && !slices.Contains(order, node) {
-			order = append(order, node)
-		}
-	}
+	var known raft.Member
 	if host := n.host.Load(); host != nil {
-		if leader, _, known := host.Leader(group); known {
-			add(leader.Node)
-		}
+		known, _, _ = host.Leader(group)
+	}
+	var g shardmap.Group
+	if m := n.ctrl.Maps().Current(); m != nil {
+		g, _ = m.Group(group)
 	}
 	p.mu.Lock()
-	add(p.leaders[group])
-	p.mu.Unlock()
-	if m := n.ctrl.Maps().Current(); m != nil {
-		if g, ok := m.Group(group); ok {
-			add(g.Preferred)
-			for _, member := range g.Members {
-				if !member.Learner {
-					add(member.Node)
-				}
-			}
-		}
-	}
-	return order
+	defer p.mu.Unlock()
+	return g.LikelyLeaders(known.Node, p.leaders[group])
 }
 
 func (p *puller) remember(group raft.GroupID, leader raft.NodeID) {

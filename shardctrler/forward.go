@@ -3,6 +3,7 @@ package shardctrler
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"time"
 
@@ -156,30 +157,15 @@ func forwardOnce[A any](ctx context.Context, c *Controller, patience time.Durati
 // first.
 func (c *Controller) configLeaders() []raft.NodeID {
 	id, host, _ := c.parts()
-	var nodes []raft.NodeID
-	add := func(n raft.NodeID) {
-		for _, have := range nodes {
-			if have == n {
-				return
-			}
-		}
-		if n != 0 && n != id.Node {
-			nodes = append(nodes, n)
-		}
-	}
+	var known raft.Member
 	if host != nil {
-		if leader, _, known := host.Leader(raft.ConfigGroup); known {
-			add(leader.Node)
-		}
+		known, _, _ = host.Leader(raft.ConfigGroup)
 	}
 	c.mu.Lock()
 	hint := c.hints[raft.ConfigGroup]
 	c.mu.Unlock()
-	add(hint)
-	for _, n := range configNodes(c.maps.Current()) {
-		add(n)
-	}
-	return nodes
+	nodes := configNodes(c.maps.Current(), known.Node, hint)
+	return slices.DeleteFunc(nodes, func(n raft.NodeID) bool { return n == id.Node })
 }
 
 // propose commits a command and returns its answer. It returns errElsewhere if this

@@ -230,21 +230,13 @@ func (s *MapSource) origins() []string {
 	return addrs
 }
 
-// configNodes returns the nodes with a replica of the config group, voters first.
-func configNodes(m *shardmap.Map) []raft.NodeID {
-	if m == nil {
-		return nil
+// configNodes returns the likely leaders of the config group. m may be nil.
+func configNodes(m *shardmap.Map, hints ...raft.NodeID) []raft.NodeID {
+	var g shardmap.Group
+	if m != nil {
+		g, _ = m.Group(raft.ConfigGroup)
 	}
-	g, _ := m.Group(raft.ConfigGroup)
-	var voters, learners []raft.NodeID
-	for _, member := range g.Members {
-		if member.Learner {
-			learners = append(learners, member.Node)
-		} else {
-			voters = append(voters, member.Node)
-		}
-	}
-	return append(voters, learners...)
+	return g.LikelyLeaders(hints...)
 }
 
 // stream receives maps from one node until that fails or the local replica is up to

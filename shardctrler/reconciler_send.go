@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // sendsMax is how many operations and moves are sent at once; the others wait.
@@ -129,29 +130,18 @@ func (a *attempt) isStalled(now time.Time, m topology.Move) bool {
 	return now.Sub(since) >= topology.StallPatience
 }
 
-// nextNode returns the node to send to for a group: the leader as reported, then the preferred leader, then each voter in
-// turn.
+// nextNode returns the node to send to for a group: the one that was named, or each likely leader in turn.
 func (a *attempt) nextNode(s *topology.State, seen topology.Observed, id raft.GroupID) raft.NodeID {
 	if to := a.target; to != 0 {
 		a.target = 0
 		return to
 	}
-	var order []raft.NodeID
-	add := func(node raft.NodeID) {
-		if node != 0 && !slices.Contains(order, node) {
-			order = append(order, node)
-		}
-	}
-	if i, ok := slices.BinarySearchFunc(seen.Groups, id, func(g topology.ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) }); ok {
-		add(seen.Groups[i].Leader)
+	reported, byID := raft.NodeID(0), func(g topology.ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) }
+	if i, ok := slices.BinarySearchFunc(seen.Groups, id, byID); ok {
+		reported = seen.Groups[i].Leader
 	}
 	g, _ := s.Group(id)
-	add(g.Preferred)
-	for _, m := range g.Members {
-		if !m.Learner {
-			add(m.Node)
-		}
-	}
+	order := (&shardmap.Group{Members: g.Members, Preferred: g.Preferred}).LikelyLeaders(reported)
 	if len(order) == 0 {
 		return 0
 	}

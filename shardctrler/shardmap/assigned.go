@@ -77,3 +77,25 @@ func (m *Map) withHigherGenerations(other *Map) *Map {
 	}
 	return merged
 }
+
+// LikelyLeaders returns the nodes to ask for the group's leader, each once and the most likely first: the hints that
+// are not 0, the preferred leader, the voters, and the learners, which may have become voters since.
+func (g *Group) LikelyLeaders(hints ...raft.NodeID) (nodes []raft.NodeID) {
+	add := func(node raft.NodeID) {
+		if node != 0 && !slices.Contains(nodes, node) {
+			nodes = append(nodes, node)
+		}
+	}
+	for _, hint := range hints {
+		add(hint)
+	}
+	add(g.Preferred)
+	for _, learners := range [...]bool{false, true} {
+		for _, m := range g.Members {
+			if m.Learner == learners {
+				add(m.Node)
+			}
+		}
+	}
+	return nodes
+}

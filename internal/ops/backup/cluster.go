@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -64,10 +65,9 @@ func (r *replicas) nodes(ctx context.Context, anew bool) (nodes []shardmap.Node,
 	if !there {
 		return nil, errGroupGone
 	}
-	for _, m := range g.Members {
-		if n, known := r.current.Node(m.Node); known && n.ID == r.last {
-			nodes = append([]shardmap.Node{n}, nodes...)
-		} else if known {
+	for _, id := range g.LikelyLeaders(r.last) {
+		isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
+		if n, known := r.current.Node(id); known && isMember {
 			nodes = append(nodes, n)
 		}
 	}
