@@ -12,87 +12,49 @@ import (
 // State is what the config group's log decided, with its parts.
 type (
 	State        = topology.State
-	Policy       = topology.Policy
 	Node         = topology.Node
 	Registration = topology.Registration
 	Group        = topology.Group
 	Config       = topology.Config
-	ConfigGroup  = topology.ConfigGroup
 	Move         = topology.Move
-	MoveState    = topology.MoveState
-	Event        = topology.Event
-	EventID      = topology.EventID
-	Decision     = topology.Decision
 	DecisionID   = topology.DecisionID
-	Doubt        = topology.Doubt
-	Lost         = topology.Lost
-	Span         = topology.Span
 )
 
 // The states of a move.
 const (
-	MoveOrdered   = topology.MoveOrdered
-	MoveServed    = topology.MoveServed
-	MoveDone      = topology.MoveDone
-	MoveCancelled = topology.MoveCancelled
-	MoveFailed    = topology.MoveFailed
+	MoveOrdered = topology.MoveOrdered
+	MoveServed  = topology.MoveServed
+	MoveDone    = topology.MoveDone
 )
 
-// Command is an entry of the config group's log. These are all commands, each
-// followed by the type of its answer, if it has one.
+// Command is an entry of the config group's log. A command is followed by the type of its answer.
 type (
-	Command      = topology.Command
-	Init         = topology.Init
-	Register     = topology.Register
-	Registered   = topology.Registered
-	Commit       = topology.Commit
-	Committed    = topology.Committed
-	Finish       = topology.Finish
-	Observe      = topology.Observe
-	Prefer       = topology.Prefer
-	OrderMove    = topology.OrderMove
-	Ordered      = topology.Ordered
-	CancelMove   = topology.CancelMove
-	ReportMove   = topology.ReportMove
-	StallMove    = topology.StallMove
-	AddGroups    = topology.AddGroups
-	Added        = topology.Added
-	RemoveGroup  = topology.RemoveGroup
-	Left         = topology.Left
-	DrainNode    = topology.DrainNode
-	RemoveNode   = topology.RemoveNode
-	RecoverGroup = topology.RecoverGroup
-	TakeOver     = topology.TakeOver
-	ReportShards = topology.ReportShards
-	Claim        = topology.Claim
-	AdoptGroup   = topology.AdoptGroup
-	RemakeShard  = topology.RemakeShard
-	RaiseLevel   = topology.RaiseLevel
-	Set          = topology.Set
+	Command     = topology.Command
+	Init        = topology.Init
+	Register    = topology.Register
+	Registered  = topology.Registered
+	Commit      = topology.Commit
+	Committed   = topology.Committed
+	Finish      = topology.Finish
+	Observe     = topology.Observe
+	OrderMove   = topology.OrderMove
+	CancelMove  = topology.CancelMove
+	AddGroups   = topology.AddGroups
+	RemoveGroup = topology.RemoveGroup
+	DrainNode   = topology.DrainNode
+	RemoveNode  = topology.RemoveNode
+	RaiseLevel  = topology.RaiseLevel
+	Set         = topology.Set
 )
 
 // Operation is a step that the planner decides on. The other types are its possible bodies,
 // with their parts.
 type (
 	Operation        = topology.Operation
-	OperationID      = topology.OperationID
-	Body             = topology.Body
-	CreateGroups     = topology.CreateGroups
-	NewGroup         = topology.NewGroup
-	SetNodeState     = topology.SetNodeState
 	Birth            = topology.Birth
-	TransferLeader   = topology.TransferLeader
 	ChangeMembership = topology.ChangeMembership
-	StartMove        = topology.StartMove
-	DestroyGroup     = topology.DestroyGroup
-	SetPreferred     = topology.SetPreferred
-	Reassign         = topology.Reassign
-	Reassigned       = topology.Reassigned
-	Expectation      = topology.Expectation
-	NoteEffect       = topology.NoteEffect
 	Recover          = topology.Recover
 	Settle           = topology.Settle
-	Rebalance        = topology.Rebalance
 )
 
 // After a recovery, ids and epochs continue this far above the last that are known,
@@ -104,61 +66,19 @@ const (
 
 // Observed is what the planner knows about the running cluster.
 type (
-	Observed       = topology.Observed
-	ObservedNode   = topology.ObservedNode
-	ObservedGroup  = topology.ObservedGroup
-	ObservedMember = topology.ObservedMember
-	ShardLoad      = topology.ShardLoad
-	Site           = topology.Site
-	Disk           = topology.Disk
-	GroupSize      = topology.GroupSize
-	ShardSize      = topology.ShardSize
-)
-
-// WhatIf is a change of the cluster, and Foresight is what Foresee expects of it.
-type (
-	WhatIf        = topology.WhatIf
-	Foresight     = topology.Foresight
-	ShardChange   = topology.ShardChange
-	ReplicaChange = topology.ReplicaChange
-	LeaderChange  = topology.LeaderChange
-	NodeChange    = topology.NodeChange
+	Observed     = topology.Observed
+	ObservedNode = topology.ObservedNode
+	Disk         = topology.Disk
 )
 
 // Explanation says why something is where it is.
-type (
-	Explanation = topology.Explanation
-	Candidate   = topology.Candidate
-)
+type Explanation = topology.Explanation
 
 // Errors with which the config group refuses a command.
-type (
-	InvalidError         = topology.InvalidError
-	StaleError           = topology.StaleError
-	NameTakenError       = topology.NameTakenError
-	ForgottenConfigError = topology.ForgottenConfigError
-)
-
-// More errors with which it refuses a command.
 var (
-	ErrInitialised    = topology.ErrInitialised
 	ErrNotInitialised = topology.ErrNotInitialised
-	ErrOtherCluster   = topology.ErrOtherCluster
 	ErrNodeRemoved    = topology.ErrNodeRemoved
-	ErrUnknownNode    = topology.ErrUnknownNode
-	ErrTooManyNodes   = topology.ErrTooManyNodes
-	ErrNoConfig       = topology.ErrNoConfig
 )
-
-// Names of the Reconciler, and of what a turn takes and returns, that importers of release 0.2 use.
-type (
-	Drive       = Reconciler
-	DriveInput  = TurnInput
-	DriveOutput = TurnOutput
-)
-
-// NewDrive is NewReconciler.
-func NewDrive() *Drive { return NewReconciler() }
 
 // EncodeCommand encodes a command for the log.
 func EncodeCommand(c Command) []byte { return topology.EncodeCommand(c) }

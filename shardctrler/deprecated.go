@@ -1,0 +1,84 @@
+package shardctrler
+
+import "github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+
+// Types that a release has offered, and that Flotilla itself does not use under these names.
+//
+// Deprecated: they belong to the inside of the config group. Use the Cluster service of package api.
+type (
+	Policy               = topology.Policy
+	ConfigGroup          = topology.ConfigGroup
+	MoveState            = topology.MoveState
+	Event                = topology.Event
+	EventID              = topology.EventID
+	Decision             = topology.Decision
+	Doubt                = topology.Doubt
+	Lost                 = topology.Lost
+	Span                 = topology.Span
+	Prefer               = topology.Prefer
+	Ordered              = topology.Ordered
+	ReportMove           = topology.ReportMove
+	StallMove            = topology.StallMove
+	Added                = topology.Added
+	Left                 = topology.Left
+	RecoverGroup         = topology.RecoverGroup
+	TakeOver             = topology.TakeOver
+	ReportShards         = topology.ReportShards
+	Claim                = topology.Claim
+	AdoptGroup           = topology.AdoptGroup
+	RemakeShard          = topology.RemakeShard
+	OperationID          = topology.OperationID
+	Body                 = topology.Body
+	CreateGroups         = topology.CreateGroups
+	NewGroup             = topology.NewGroup
+	SetNodeState         = topology.SetNodeState
+	TransferLeader       = topology.TransferLeader
+	StartMove            = topology.StartMove
+	DestroyGroup         = topology.DestroyGroup
+	SetPreferred         = topology.SetPreferred
+	Reassign             = topology.Reassign
+	Reassigned           = topology.Reassigned
+	Expectation          = topology.Expectation
+	NoteEffect           = topology.NoteEffect
+	ObservedGroup        = topology.ObservedGroup
+	ObservedMember       = topology.ObservedMember
+	ShardLoad            = topology.ShardLoad
+	Site                 = topology.Site
+	WhatIf               = topology.WhatIf
+	Foresight            = topology.Foresight
+	ShardChange          = topology.ShardChange
+	ReplicaChange        = topology.ReplicaChange
+	LeaderChange         = topology.LeaderChange
+	Candidate            = topology.Candidate
+	InvalidError         = topology.InvalidError
+	StaleError           = topology.StaleError
+	NameTakenError       = topology.NameTakenError
+	ForgottenConfigError = topology.ForgottenConfigError
+	Drive                = Reconciler
+	DriveInput           = TurnInput
+	DriveOutput          = TurnOutput
+)
+
+// Constants that a release has offered, and that Flotilla itself does not use under these names.
+//
+// Deprecated: they belong to the inside of the config group. Use the Cluster service of package api.
+const (
+	MoveCancelled = topology.MoveCancelled
+	MoveFailed    = topology.MoveFailed
+)
+
+// Errors that a release has offered, and that Flotilla itself does not use under these names.
+//
+// Deprecated: they belong to the inside of the config group. Use the Cluster service of package api.
+var (
+	ErrInitialised  = topology.ErrInitialised
+	ErrOtherCluster = topology.ErrOtherCluster
+	ErrUnknownNode  = topology.ErrUnknownNode
+	ErrTooManyNodes = topology.ErrTooManyNodes
+	ErrNoConfig     = topology.ErrNoConfig
+)
+
+// NewDrive is the name that NewReconciler had in release 0.2.
+//
+// Deprecated: use NewReconciler.
+func NewDrive() *Drive { return NewReconciler() }
