@@ -170,7 +170,8 @@ func (j *job) clientFilter(args [][]byte) (keep func(*conn) bool, ok bool) {
 		return func(*conn) bool { return true }, true
 	case len(args) == 2 && syntax.IsWord(args[0], "type"):
 		normal := syntax.IsWord(args[1], "normal")
-		if !normal && !slices.ContainsFunc([]string{"master", "replica", "slave", "pubsub"}, func(w string) bool { return syntax.IsWord(args[1], w) }) {
+		isType := func(w string) bool { return syntax.IsWord(args[1], w) }
+		if !normal && !slices.ContainsFunc([]string{"master", "replica", "slave", "pubsub"}, isType) {
 			return nil, j.failed("ERR Unknown client type '" + clip(args[1], unknownBytesMax) + "'")
 		}
 		subscribed := syntax.IsWord(args[1], "pubsub")

@@ -75,7 +75,8 @@ func (section *infoSection) linesFor(c *conn) []string {
 // asksFor reports whether the arguments of INFO select a section. No arguments select all but the extra ones.
 func asksFor(args [][]byte, section infoSection) bool {
 	for _, a := range args {
-		if syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "all") || syntax.IsWord(a, "everything") || syntax.IsWord(a, "default") && !section.extra {
+		all := syntax.IsWord(a, "all") || syntax.IsWord(a, "everything")
+		if all || syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "default") && !section.extra {
 			return true
 		}
 	}

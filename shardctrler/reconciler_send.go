@@ -136,7 +136,8 @@ func (a *attempt) nextNode(s *topology.State, seen topology.Observed, id raft.Gr
 		a.target = 0
 		return to
 	}
-	reported, byID := raft.NodeID(0), func(g topology.ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) }
+	var reported raft.NodeID
+	byID := func(g topology.ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) }
 	if i, ok := slices.BinarySearchFunc(seen.Groups, id, byID); ok {
 		reported = seen.Groups[i].Leader
 	}

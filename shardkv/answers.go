@@ -26,7 +26,8 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(a.Result.Shard)}}
 	case c.Txn != nil:
 		for _, p := range a.Parts {
-			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Results: p.Results.([]*flotillav1.Result)})
+			results := p.Results.([]*flotillav1.Result)
+			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Results: results})
 		}
 	case c.spread != nil:
 		c.spread.Restore(r)

@@ -15,7 +15,7 @@ import (
 // carries out. This group is its home.
 
 // commitAcross commits a batch that has read keys of other groups.
-func (b *batchRun) commitAcross(entry *machine.ProgramBatch, done []*program) {
+func (b *batchRun) commitAcross(entry *machine.ProgramBatch, done []*batches.Program) {
 	changes := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
 	switch {
 	case !changes && !b.Exact && !b.Again: // it may be that nothing needs to be locked

@@ -140,12 +140,15 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 	}
 	for i, result := range a.GetResults() {
 		if result.GetStatus() != flotillav1.Result_ABSENT {
-			f.batch.Fetched[string(keys[i])] = keyspace.Stored{Version: result.Version, Expires: result.ExpireAtMs, Kind: keyspace.Kind(result.Type), Body: result.Value}
+			f.batch.Fetched[string(keys[i])] = keyspace.Stored{
+				Version: result.Version, Expires: result.ExpireAtMs, Kind: keyspace.Kind(result.Type), Body: result.Value,
+			}
 			f.bytes += len(result.Value)
 		}
 	}
 	f.short = f.batch.Memory.Grant(f.bytes) < f.bytes
 	if f.bytes > limits.RequestWorkBytesMax {
-		f.failed = invalid("the commands read more than %d MiB of values: ask for less at once", limits.RequestWorkBytesMax>>20)
+		f.failed = invalid("the commands read more than %d MiB of values: ask for less at once",
+			limits.RequestWorkBytesMax>>20)
 	}
 }

@@ -69,7 +69,11 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, from batches.Orig
 	if err != nil || record.Expires != 0 && record.Expires <= x.time {
 		return keyspace.Stored{}, batches.Read, err
 	}
-	return keyspace.Stored{Version: record.Version, Expires: record.Expires, Kind: keyspace.Kind(record.Type), Body: record.Value}, batches.Read, nil
+	return storedOf(record), batches.Read, nil
+}
+
+func storedOf(r machine.Record) keyspace.Stored {
+	return keyspace.Stored{Version: r.Version, Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}
 }
 
 // remembered returns a key of another group as a batch of this node has left it.

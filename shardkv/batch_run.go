@@ -11,10 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-type program = batches.Program
-
 // programOf returns the whole of a program that the leader has handed out.
-func programOf(p *leader.Program) *program { return callOf(p.Request).program }
+func programOf(p *leader.Program) *batches.Program { return callOf(p.Request).program }
 
 // batchRun runs the programs of a batch in memory, and tells the leader what they have changed.
 type batchRun struct {
@@ -44,7 +42,7 @@ func (b *batchRun) seal() {
 		g.leader.Seal(b.of)
 		g.mu.Unlock()
 	}
-	b.Programs = make([]*program, len(b.of.Programs))
+	b.Programs = make([]*batches.Program, len(b.of.Programs))
 	for i, p := range b.of.Programs {
 		b.Programs[i] = programOf(p)
 	}
@@ -84,13 +82,13 @@ func (b *batchRun) run() {
 }
 
 // begin notes that a program begins. It returns false if its time is up.
-func begin(p *program) bool {
+func begin(p *batches.Program) bool {
 	callOf(p.Request).begun.Store(true)
 	return p.Begin()
 }
 
 // with returns programs that have run, and behind them those that have to run again.
-func (b *batchRun) with(done []*program) []*program {
+func (b *batchRun) with(done []*batches.Program) []*batches.Program {
 	all := slices.Clone(done)
 	for _, p := range b.of.Again {
 		all = append(all, programOf(p))
@@ -99,7 +97,7 @@ func (b *batchRun) with(done []*program) []*program {
 }
 
 // takeBack returns all programs that are still in the batch, for another run of it.
-func (b *batchRun) takeBack(done []*program) []*program {
+func (b *batchRun) takeBack(done []*batches.Program) []*batches.Program {
 	all := b.with(done)
 	b.of.Again = nil
 	for _, p := range all {
@@ -141,7 +139,7 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 }
 
 // commitHere commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
-func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*program) {
+func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*batches.Program) {
 	ran := leader.Ran{Entry: entry}
 	if len(done) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command, ran.Tidies = machine.EncodeCommand(entry), batches.AllTidy(done)
@@ -164,7 +162,7 @@ func (b *batchRun) waitForMemory() {
 }
 
 // end hands the batch back to the leader.
-func (b *batchRun) end(done []*program, ran leader.Ran) {
+func (b *batchRun) end(done []*batches.Program, ran leader.Ran) {
 	ran.Batch, b.of.Done = b.of, b.of.Programs[:0] // nobody needs that list any more
 	for _, p := range done {
 		p.Publishes = ran.Err == nil && !p.Refused() && len(p.Published) > 0 && b.group.server.options.Publish != nil

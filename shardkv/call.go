@@ -7,6 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -23,10 +24,10 @@ type call struct {
 	caller access.Caller // nil: this node
 	room   func() bool   // whether a large answer can be taken; nil means always
 
-	spread  requests.Spread // of a write
-	read    *read           // of a read
-	program *program        // if it has one, also of a read
-	drained func()          // of a drain
+	spread  requests.Spread  // of a write
+	read    *read            // of a read
+	program *batches.Program // if it has one, also of a read
+	drained func()           // of a drain
 
 	nearby   bool // a read that has come to a follower; see nearby.go
 	stepped  bool // the leader may hold something for it

@@ -72,7 +72,7 @@ func (x *viewSource) Load(name []byte) (keyspace.Stored, bool, error) {
 	if due := r.FieldsDue(); due > x.time {
 		x.soonest = machine.Sooner(x.soonest, due)
 	}
-	return keyspace.Stored{Version: r.Version, Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}, true, nil
+	return storedOf(r), true, nil
 }
 
 // answerProgram runs a program that changes nothing, and answers it.
@@ -102,7 +102,7 @@ func (r *read) answerProgram(view *statestore.View, state machine.GroupRecord, a
 	case env.Space.Err() != nil:
 		r.call.answer(r.group.readFailed(r.shard, env.Space.Err()))
 	case !state.Born:
-		r.call.answer(requests.EncodeAnswer(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"), 0))
+		r.call.answer(requests.EncodeAnswer(notBorn(), 0))
 	case source.away != nil && shardmap.Shard(source.away, source.shards) == r.shard:
 		r.call.answer(requests.EncodeAnswer(machine.NotServed(r.group.id, r.shard, source.record), 0))
 	case (source.away != nil || unlisted) && r.call.nearby:

@@ -24,7 +24,7 @@ type read struct {
 	spread  requests.Spread     // of request, if that has keys in several shards
 	further *requests.Further   // of request, if that is a scan of several shards
 	parts   []requests.PartRead // if set, request is empty
-	program *program            // likewise
+	program *batches.Program    // likewise
 	apart   bool                // it is answered by a goroutine of its own, and may read as many pages as it needs
 	memory  *batches.Claim      // for the next run of its program, if it has waited for memory
 	index   raft.Index          // the read sees at least the entries through here
@@ -170,7 +170,7 @@ func (r *read) isWanted() bool {
 		return false
 	}
 	if r.call.room != nil && !r.call.room() {
-		r.call.answer(&flotillav1.Response{Code: flotillav1.Code_BUSY, Message: "too many answers wait to be sent on this connection"})
+		r.call.answer(busy("too many answers wait to be sent on this connection"))
 		return false
 	}
 	return true
@@ -278,18 +278,26 @@ func (r *read) timeFirst(soonest int64) bool {
 
 // evaluate answers the read from the view. soonest is the earliest expiry of a key that the
 // answer depends on, 0 if none expires.
-func (r *read) evaluate(view *statestore.View, state machine.GroupRecord, record machine.ShardRecord) (a *machine.Answer, soonest int64, err error) {
+func (r *read) evaluate(
+	view *statestore.View, state machine.GroupRecord, record machine.ShardRecord,
+) (a *machine.Answer, soonest int64, err error) {
 	switch {
 	case !state.Born:
-		return machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"), 0, nil
+		return notBorn(), 0, nil
 	case !record.State.Serves():
 		return machine.NotServed(r.group.id, r.shard, record), 0, nil
 	}
 	return r.request.Run(view, r.shard, record.Incarnation, state.Time)
 }
 
+func notBorn() *machine.Answer {
+	return machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet")
+}
+
 // ownership is a shard's record in the view. free means that the shard certainly has no locked keys.
-func (r *read) ownership(view *statestore.View, applied raft.Index, shard shardmap.ShardID) (record machine.ShardRecord, free bool, err error) {
+func (r *read) ownership(
+	view *statestore.View, applied raft.Index, shard shardmap.ShardID,
+) (record machine.ShardRecord, free bool, err error) {
 	if record, free, ok := r.group.machine.owned.at(applied, shard); ok {
 		return record, free, nil
 	}

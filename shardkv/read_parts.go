@@ -1,8 +1,6 @@
 package shardkv
 
 import (
-	"fmt"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -56,7 +54,8 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		r.group.meter.answered(part.Shard, size)
 		bytes += size
 		if bytes > partsBytesMax {
-			r.call.answer(&flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("the values have more than %d MiB together: read them in smaller parts", partsBytesMax>>20)})
+			r.call.answer(invalid("the values have more than %d MiB together: read them in smaller parts",
+				partsBytesMax>>20))
 			return
 		}
 	}

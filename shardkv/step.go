@@ -2,7 +2,6 @@ package shardkv
 
 import (
 	"sync"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -152,8 +151,8 @@ func (c *call) applied(res multiraft.Result) {
 	c.group.step(leader.Applied{Subject: &c.Request, Result: a})
 }
 
-// messageTimeout bounds a message to another group.
-const messageTimeout = 2 * time.Second
+// messageTimeoutMs bounds a message to another group.
+const messageTimeoutMs = 2_000
 
 // send sends a decision to a participant of a transaction, or a question to its home.
 func (g *group) send(m leader.Message) {
@@ -164,13 +163,14 @@ func (g *group) send(m leader.Message) {
 	number := wireform.EncodeNumber(m.Number)
 	txn := &flotillav1.Txn{Step: flotillav1.Txn_ASK, Home: number}
 	if m.Verdict != machine.VerdictNone {
-		txn = &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number, Verdict: flotillav1.Txn_Verdict(m.Verdict)}
+		verdict := flotillav1.Txn_Verdict(m.Verdict)
+		txn = &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number, Verdict: verdict}
 	}
-	q := &flotillav1.Request{Shard: number.Shard, TimeoutMs: uint32(messageTimeout.Milliseconds()), Moment: m.Moment, Txn: txn}
+	q := &flotillav1.Request{Shard: number.Shard, TimeoutMs: messageTimeoutMs, Moment: m.Moment, Txn: txn}
 	g.server.options.Send(q, func(r *flotillav1.Response, err error) {
 		in := leader.Replied{Message: m}
-		if err == nil && r.GetCode() == flotillav1.Code_OK {
-			in.Reply = &leader.Reply{Verdict: machine.Verdict(r.GetVerdict()), Results: r.GetResults(), Moment: r.GetMoment()}
+		if err == nil && r != nil && r.Code == flotillav1.Code_OK {
+			in.Reply = &leader.Reply{Verdict: machine.Verdict(r.Verdict), Results: r.Results, Moment: r.Moment}
 		}
 		g.step(in)
 	})

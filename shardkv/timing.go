@@ -117,7 +117,8 @@ func halfWay(due, clock int64) time.Duration {
 // due, because one entry removes only a bounded number of keys and sessions.
 func (s *Server) keepGroupTime(host Host, g *group) {
 	due := g.machine.NextDue()
-	if due == math.MaxInt64 || !g.leads() || due > g.machine.dueThrough(host.GroupClock(g.id)) || !g.committingTime.CompareAndSwap(false, true) {
+	isDue := due != math.MaxInt64 && g.leads() && due <= g.machine.dueThrough(host.GroupClock(g.id))
+	if !isDue || !g.committingTime.CompareAndSwap(false, true) {
 		return
 	}
 	host.ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{}), func(r multiraft.Result) {

@@ -61,8 +61,8 @@ func (w *wheel) add(c *call, after time.Duration) {
 	}
 }
 
-// remove takes a call out of the wheel, if it is in it. quick reports whether the wheel has not turned meanwhile, so the
-// call was there for less than a tick.
+// remove takes a call out of the wheel, if it is in it. quick reports whether the wheel has not turned meanwhile, so
+// the call was there for less than a tick.
 func (w *wheel) remove(c *call) (quick bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -128,7 +128,9 @@ func (t *Transport) newConn(addr string, dial dialFunc, more ...grpc.DialOption)
 		grpc.WithContextDialer(dial),
 		grpc.WithUserAgent(wire.NodeAgent),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           grpcbackoff.Config{BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax},
+			Backoff: grpcbackoff.Config{
+				BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax,
+			},
 			MinConnectTimeout: hangUpMax, // includes the handshake, which takes long on a busy machine
 		}),
 		grpc.WithIdleTimeout(idleTime),

@@ -69,7 +69,7 @@ type Command struct {
 	Args     [][]byte
 	Database int
 	Script   *script.Script // if the command is a script, and it is compiled
-	Repeats  int            // the place of an earlier command with the same script, from 1 on; 0: the command has its source
+	Repeats  int            // an earlier command with the same script, counted from 1; 0: it has its source
 	Once     *Once          // nil: it runs whenever it is sent
 	User     string         // whose rights count; "": it may do everything
 }
@@ -177,5 +177,6 @@ func (x *Interpreter) Command(env *Env, c *Command) (r reply.Reply, undo bool) {
 	}
 	x.Running <- struct{}{}
 	defer func() { <-x.Running }()
-	return code.Run(env, c.Args[3:3+keys], c.Args[3+keys:], script.Options{ReadOnly: catalog.FindAtLeader(c.Args).Reads()})
+	options := script.Options{ReadOnly: catalog.FindAtLeader(c.Args).Reads()}
+	return code.Run(env, c.Args[3:3+keys], c.Args[3+keys:], options)
 }

@@ -24,7 +24,7 @@ type Program struct {
 	Compares     []machine.Compare // versions of keys that the client watches
 	Commands     []Command
 	Slow         bool   // it may take long, so other reads must not wait for it
-	Fast         bool   // apart from scripts, it has only commands whose time does not depend on the size of a collection
+	Fast         bool   // apart from scripts, no command takes longer for a larger collection
 	UserRevision uint64 // the latest among the users of its commands, as their nodes know them
 	Spread       bool   // it is refused instead of waiting for a transaction; see flotillav1.Request
 	Bytes        int

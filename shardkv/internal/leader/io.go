@@ -18,8 +18,8 @@ type Now struct {
 // Input is what has happened: a value of one of the types below.
 type Input interface{ isInput() }
 
-// input marks the types of inputs. It is not empty, because one input that is a mere pointer would make the compiler put
-// all others on the heap.
+// input marks the types of inputs. It is not empty, because one input that is a mere pointer would make the compiler
+// put all others on the heap.
 type input struct{ _ byte }
 
 func (input) isInput() {}

@@ -19,8 +19,8 @@ func runs(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun
 // decodeProgram validates a request with Redis commands. The result has its own memory, because programs
 // wait for each other.
 func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error) {
-	p := &batches.Program{Shard: r.Shard, Fast: true, Spread: q.Spread, Commands: make([]batches.Command, 0, len(q.Ops))}
-	p.Reads = true
+	p := &batches.Program{Shard: r.Shard, Fast: true, Spread: q.Spread}
+	p.Reads, p.Commands = true, make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
 	}
