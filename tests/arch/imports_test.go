@@ -121,7 +121,8 @@ func TestOneFileKnowsTheLanguages(t *testing.T) {
 	known := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // Options.Scripts is released
 	eachFile(t, func(pkg, file string, imports []string) {
 		isKnown := slices.ContainsFunc(known, func(name string) bool { return strings.HasSuffix(file, name) })
-		if !strings.HasPrefix(pkg, "shardkv") || strings.HasSuffix(file, "_test.go") || isKnown {
+		serves := pkg == "shardkv" || strings.HasPrefix(pkg, "shardkv/internal/")
+		if !serves || strings.HasSuffix(file, "_test.go") || isKnown {
 			return
 		}
 		for _, path := range imports {

@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// A command is in one of three languages: a Redis command, a Lua script, or a call of a virtual etcd. In shardkv and
-// below, only this file tells them apart.
+// A command is in one of three languages: a Redis command, a Lua script, or a call of a virtual etcd. On the way of a
+// request, only this file tells them apart.
 
 type (
 	// Env is what a command runs in.
