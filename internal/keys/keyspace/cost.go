@@ -5,9 +5,10 @@ import "github.com/flotilla-kv/flotilla/internal/base/limits"
 // A program has two limits. Work is the bytes of values that it reads, writes and replies. What it builds is the memory
 // that it needs besides: a key or an element takes much more than its bytes if these are few.
 const (
-	builtMax     = 512 << 20
-	keyBytes     = 448 // a Key, with its name and its place in the space
-	elementBytes = 112 // an element of a tree, and its place in the list that a command makes of them
+	builtMax     = 512 << 20 // without the elements of collections; a number in a short command can ask for it
+	builtAllMax  = 1 << 30   // with them; one such program, and its garbage, fit into a node with 2 GiB
+	keyBytes     = 448       // a Key, with its name and its place in the space
+	elementBytes = 112       // an element of a tree, and its place in the list that a command makes of them
 )
 
 // missingWork is what it costs to ask for a key that is missing, compared with reading a byte.
@@ -15,11 +16,12 @@ const missingWork = 4 << 10
 
 // cost is what the current program has cost.
 type cost struct {
-	work    int
-	built   int
-	held    int  // see Holds
-	largest int  // see Largest
-	tooMuch bool // see TooMuch
+	work     int
+	built    int
+	elements int  // of trees, decoded or added, less those that were removed
+	held     int  // see Holds
+	largest  int  // see Largest
+	tooMuch  bool // see TooMuch
 }
 
 // Budget shares memory between spaces.
@@ -40,7 +42,12 @@ type allowance struct {
 func (s *Space) Limit(b Budget) { s.budget = b }
 
 // Memory estimates how many bytes the space and its program have.
-func (s *Space) Memory() int { return s.earlier + s.realWork() + max(s.built, 0) + s.held }
+func (s *Space) Memory() int { return s.earlier + s.realWork() + s.builtAll() + s.held }
+
+// builtAll is what the program has built, with the elements of collections.
+func (s *Space) builtAll() int { return s.built + max(s.elements, 0)*elementBytes }
+
+func (s *Space) builtTooMuch() bool { return s.built > builtMax || s.builtAll() > builtAllMax }
 
 // Short reports whether the budget has refused memory. No results of the current program count then, nor those of later
 // ones. They must run again in another space, when there is more.
@@ -57,14 +64,14 @@ func (s *Space) Short() bool {
 // Once it is true, it stays so until the program ends, even if a large value raises the limit. Whoever has asked may
 // have stopped half way.
 func (s *Space) TooMuch() bool {
-	s.tooMuch = s.tooMuch || s.work > s.workMax() || s.built > builtMax
+	s.tooMuch = s.tooMuch || s.work > s.workMax() || s.builtTooMuch()
 	return s.tooMuch
 }
 
 // Exhausted reports whether the program must read no further keys. One that only lacks many goes on, so that it learns
 // of all at once.
 func (s *Space) Exhausted() bool {
-	return (s.realWork() > s.workMax() || s.built > builtMax) && s.TooMuch() || s.Short()
+	return (s.realWork() > s.workMax() || s.builtTooMuch()) && s.TooMuch() || s.Short()
 }
 
 // realWork is the work without that for keys that are missing.
@@ -90,6 +97,9 @@ func (s *Space) MayBuild(bytes int) bool {
 	s.built += bytes
 	return !s.Stopped()
 }
+
+// Frees takes back bytes of MayBuild that the command no longer needs. So a script may repeat the command.
+func (s *Space) Frees(bytes int) { s.built -= bytes }
 
 // Holds says how much memory a script has now. That has a limit of its own, so it only counts for the budget.
 func (s *Space) Holds(bytes int) { s.held = bytes }

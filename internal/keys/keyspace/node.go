@@ -182,7 +182,7 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 		items := 0
 		eachItem(r.rest, func([]byte) { items++ })
 		n.elements = make([]element, 0, items/2+1)
-		owner.space.built += items / 2 * elementBytes
+		owner.space.elements += items / 2
 	}
 	for len(r.rest) > 0 {
 		if inner {

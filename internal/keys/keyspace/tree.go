@@ -220,7 +220,7 @@ func (t *tree) note(at place, count, bytes int) {
 	for _, s := range at[:len(at)-1] {
 		s.node.kids[s.i].count += count
 	}
-	t.pages.owner.space.built += count * elementBytes
+	t.pages.owner.space.elements += count
 	t.count += count
 	t.bytes += bytes
 }

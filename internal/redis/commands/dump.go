@@ -32,7 +32,8 @@ func runDump(c *Call) {
 // valueOf returns the value of a key that exists.
 func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	v := rdb.Value{Kind: k.Kind()}
-	add := func(item []byte) bool { v.Items = append(v.Items, item); return true }
+	add := func(item []byte) bool { v.Items = append(v.Items, item); return space.MayBuild(argBytes) }
+	defer func() { space.Frees(argBytes * len(v.Items)) }()
 	switch v.Kind {
 	case keyspace.String:
 		add(k.Bytes())

@@ -23,17 +23,17 @@ func setAlgebraFamily() family {
 }
 
 // combine returns the members of one or more sets that are in the result.
-type combine func(sets []*keyspace.Set) [][]byte
+type combine func(space *keyspace.Space, sets []*keyspace.Set) [][]byte
 
 func runCombine(by combine) func(*Call) {
 	return func(c *Call) {
-		c.answer(reply.BulkSet(by(c.sets(1, len(c.args)))))
+		c.answer(reply.BulkSet(by(c.Space, c.sets(1, len(c.args)))))
 	}
 }
 
 func runCombineStore(by combine) func(*Call) {
 	return func(c *Call) {
-		members := by(c.sets(2, len(c.args)))
+		members := by(c.Space, c.sets(2, len(c.args)))
 		c.key(1).Delete()
 		stored := c.set(1)
 		for i := 0; i < len(members) && !c.Space.Stopped(); i++ {
@@ -56,7 +56,7 @@ func (c *Call) sets(from, to int) (sets []*keyspace.Set) {
 	return sets
 }
 
-func intersect(sets []*keyspace.Set) (members [][]byte) {
+func intersect(_ *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 	eachCommon(sets, func(m []byte) bool {
 		members = append(members, m)
 		return true
@@ -77,13 +77,18 @@ func eachCommon(sets []*keyspace.Set, visit func(member []byte) bool) {
 	})
 }
 
-func unite(sets []*keyspace.Set) (members [][]byte) {
+// mappedBytes is the memory of a member in a map, without its name.
+const mappedBytes = 40
+
+func unite(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 	seen := make(map[string]struct{})
+	defer func() { space.Frees(mappedBytes * len(seen)) }()
 	for _, s := range sets {
 		s.Each(func(m []byte) bool {
 			if _, there := seen[string(m)]; !there {
 				seen[string(m)] = struct{}{}
 				members = append(members, m)
+				return space.MayBuild(mappedBytes)
 			}
 			return true
 		})
@@ -91,7 +96,11 @@ func unite(sets []*keyspace.Set) (members [][]byte) {
 	return members
 }
 
-func subtract(sets []*keyspace.Set) (members [][]byte) {
+func subtract(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
+	defer space.Frees(mappedBytes * sets[0].Len())
+	if !space.MayBuild(mappedBytes * sets[0].Len()) {
+		return nil
+	}
 	left := make(map[string]struct{}, roomFor(sets[0].Len()))
 	for _, m := range membersOf(sets[0]) {
 		left[string(m)] = struct{}{}

@@ -18,10 +18,14 @@ func zpopFamily() family {
 }
 
 // popEnd removes up to n members with the lowest or the highest scores, and returns them.
-func popEnd(z *keyspace.ZSet, n int, highest bool) *zmembers {
+func (c *Call) popEnd(z *keyspace.ZSet, n int, highest bool) *zmembers {
 	members := new(zmembers)
 	n = min(n, z.Len())
 	if n <= 0 {
+		return members
+	}
+	defer c.Space.Frees(n * poppedBytes)
+	if !c.Space.MayBuild(n * poppedBytes) {
 		return members
 	}
 	first, from := 0, 0
@@ -45,7 +49,7 @@ func runZPop(c *Call) {
 	if counted {
 		n = int(c.notNegative(2, errNotPositive))
 	}
-	members := popEnd(c.zset(1), n, c.command.Name == "zpopmax")
+	members := c.popEnd(c.zset(1), n, c.command.Name == "zpopmax")
 	if counted {
 		c.answerMembers(members, true)
 		return
@@ -58,7 +62,7 @@ func runBZPop(c *Call) {
 	keys, _, _ := c.command.Blocks(c.args)
 	c.answer(reply.NullArray())
 	if z, key, any := firstFilled(c, keys, (*Call).zset); any {
-		c.answer(c.flat(popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
+		c.answer(c.flat(c.popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
 	}
 }
 
@@ -75,6 +79,9 @@ func runZMPop(c *Call) {
 	}
 	c.answer(reply.NullArray())
 	if z, key, any := firstFilled(c, p.Keys, (*Call).zset); any {
-		c.answer(reply.Array(reply.Bulk(key), c.nested(popEnd(z, p.Count, p.Last))))
+		c.answer(reply.Array(reply.Bulk(key), c.nested(c.popEnd(z, p.Count, p.Last))))
 	}
 }
+
+// poppedBytes is what a member needs while it is removed, besides its element: it is in a second tree, too.
+const poppedBytes = 96
