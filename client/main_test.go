@@ -66,7 +66,7 @@ func startNodes() (stop func()) {
 // runNodes runs two clusters of one node, of which one uses TLS. It prints the environment variables
 // for the examples, and ends when its input does.
 func runNodes() {
-	t := new(cluster.Program)
+	t := new(cluster.Standalone)
 	defer t.Close()
 	ca, files := tlstest.NewCA(t, "examples"), tlstest.FilesIn(t.TempDir())
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)

@@ -220,7 +220,7 @@ func TestNewcomersComeLast(t *testing.T) {
 	for i := range widthMin + 3 {
 		w := &waiter{conn: new(conn), call: waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), rivals: "list"}}
 		w.newcomer = i == widthMin+2
-		w.places = []*place{{waiter: w, queue: q, seen: 1}}
+		w.places = []*queueEntry{{waiter: w, queue: q, seen: 1}}
 		q.places = append(q.places, w.places...)
 	}
 	want := append(slices.Clone(q.places[:widthMin]), q.places[widthMin+2])
@@ -352,7 +352,7 @@ func TestNoElementForAClientThatIsGone(t *testing.T) {
 	q := &waitQueue{changes: 1, width: widthMin}
 	for _, lost := range []chan struct{}{lost, nil} {
 		w := &waiter{conn: new(conn), call: list, lost: lost}
-		w.places = []*place{{waiter: w, queue: q}}
+		w.places = []*queueEntry{{waiter: w, queue: q}}
 		q.places = append(q.places, w.places...)
 	}
 	if chosen := q.choose(false); len(chosen) != 1 || chosen[0] != q.places[1] {

@@ -31,7 +31,7 @@ type conn struct {
 	reviewed *access.Table // by the reader; see follow
 	unnamed  bool          // the client is default without a password, and Options.Access has not been told yet
 
-	session session
+	session connState
 	subs    *subscriber // nil without subscriptions; changed with the lock of the login
 	quits   bool        // disconnect after the replies
 
@@ -58,8 +58,8 @@ func (p *port) mode() string {
 	return "standalone"
 }
 
-// session is what a client has set for its connection. RESET resets it.
-type session struct {
+// connState is what a client has set for its connection. RESET resets it.
+type connState struct {
 	resp3      bool
 	database   int
 	mute       mute
@@ -112,7 +112,7 @@ func (c *conn) resetSession() {
 	c.endSubscriptions()
 	c.endTransaction()
 	c.endTracking()
-	c.session = session{}
+	c.session = connState{}
 	c.speak(false)
 }
 

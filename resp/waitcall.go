@@ -46,7 +46,7 @@ type waitingCall struct {
 // its client gets the error.
 type queueCall struct {
 	queue   *waitQueue
-	places  []*place
+	places  []*queueEntry
 	peeks   bool   // it only looks whether there is something for these clients
 	changes uint64 // of the key when the request was made
 	attempt attempt
@@ -88,7 +88,7 @@ func (q *waitQueue) next() {
 }
 
 // op is the command of a client, for the key of the queue only.
-func (p *place) op() *flotillav1.Op {
+func (p *queueEntry) op() *flotillav1.Op {
 	args := p.call.args
 	if !p.newcomer {
 		args = catalog.OnKey(args, p.call.keys, p.at)
@@ -104,7 +104,7 @@ func (p *place) op() *flotillav1.Op {
 
 // choose returns the clients whose commands run next. They are either all that only read, or the first of those that
 // compete for something. A client also waits for rivals before it whose commands are under way for another key.
-func (q *waitQueue) choose(reads bool) (chosen []*place) {
+func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
 	due, before := make(map[string]bool), make(map[string]int) // of each kind of rivals
 	for _, p := range q.places {
 		due[p.call.rivals] = due[p.call.rivals] || p.isDue()
@@ -134,7 +134,7 @@ func (q *waitQueue) choose(reads bool) (chosen []*place) {
 }
 
 // isDue reports whether there may be something for a client. The queue of its first key runs a newcomer's command.
-func (p *place) isDue() bool {
+func (p *queueEntry) isDue() bool {
 	if p.newcomer {
 		return p == p.places[0]
 	}
@@ -222,7 +222,7 @@ func (c *queueCall) serve(results []*flotillav1.Result) {
 }
 
 // foundNothing notes that there was nothing for a client, and so for its rivals, after so many changes.
-func (p *place) foundNothing(changes uint64) {
+func (p *queueEntry) foundNothing(changes uint64) {
 	for _, other := range p.queue.places {
 		if other == p || p.competes(other) {
 			other.seen = max(other.seen, changes)

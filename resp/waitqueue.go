@@ -56,7 +56,7 @@ type waitQueue struct {
 	all     *waitQueues
 	key     string // as it is stored
 	lane    Lane
-	places  []*place
+	places  []*queueEntry
 	changes uint64     // of the key, as far as is known; it may count too many
 	call    *queueCall // under way, or waiting after a failure; nil: none
 	width   int        // how many rivals a request may have
@@ -76,7 +76,7 @@ type waiter struct {
 	conn     *conn
 	call     waitingCall
 	turn     uint64
-	places   []*place
+	places   []*queueEntry
 	state    waiterState
 	newcomer bool             // its command has not run yet; the queue of its first key runs it
 	failed   bool             // its command was sent, and had no effect
@@ -87,8 +87,8 @@ type waiter struct {
 	unblocked bool // the client's reader has taken something from unblock
 }
 
-// place is the place of a waiter in a queue.
-type place struct {
+// queueEntry is the place of a waiter in a queue.
+type queueEntry struct {
 	*waiter
 	queue *waitQueue
 	at    int       // the position of the key in the command
@@ -146,7 +146,7 @@ func (all *waitQueues) enter(w *waiter) (first bool) {
 	all.turns++
 	w.turn = cmp.Or(w.turn, all.turns)
 	for i, key := range w.call.names {
-		p := &place{waiter: w, queue: all.byKey[string(key)], at: w.call.keys[i]}
+		p := &queueEntry{waiter: w, queue: all.byKey[string(key)], at: w.call.keys[i]}
 		w.places = append(w.places, p)
 		if p.queue != nil {
 			p.seen = p.queue.changes // the client's own command will see them
@@ -157,7 +157,7 @@ func (all *waitQueues) enter(w *waiter) (first bool) {
 }
 
 // competes reports whether only one of two clients can get an element.
-func (p *place) competes(other *place) bool {
+func (p *queueEntry) competes(other *queueEntry) bool {
 	return p.call.rivals != "" && p.call.rivals == other.call.rivals
 }
 
@@ -173,7 +173,7 @@ func (all *waitQueues) join(w *waiter) {
 			if q != p.queue {
 				p.queue, p.seen = q, 0
 			}
-			if slices.ContainsFunc(q.places, func(other *place) bool { return other.waiter == w }) {
+			if slices.ContainsFunc(q.places, func(other *queueEntry) bool { return other.waiter == w }) {
 				continue // the command names the key twice
 			}
 			q.idle.Stop()
@@ -275,7 +275,7 @@ func (w *waiter) tell(r reply.Reply) {
 	for _, p := range w.places {
 		q := p.queue
 		delete(q.all.byConn, w.conn.id)
-		q.places = slices.DeleteFunc(q.places, func(other *place) bool { return other.waiter == w })
+		q.places = slices.DeleteFunc(q.places, func(other *queueEntry) bool { return other.waiter == w })
 		if len(q.places) == 0 {
 			q.idle.Reset(queueLife)
 		}

@@ -28,14 +28,14 @@ Each stores only what the others do not have.`,
 		newBackupCreateCommand(g), newBackupArchiveCommand(g), newBackupListCommand(), newBackupVerifyCommand(), newBackupRestoreCommand(g), newBackupAbandonCommand(g))
 }
 
-// place is where backups are.
-type place struct{ keyFile string }
+// backupLocation is where backups are.
+type backupLocation struct{ keyFile string }
 
-func (p *place) addFlags(c *cobra.Command) {
+func (p *backupLocation) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&p.keyFile, "key-file", "", "encrypt the backups with the content of this `FILE`, which has at least 32 bytes. Without it nobody can read them")
 }
 
-func (p *place) options() (o repository.Options, err error) {
+func (p *backupLocation) options() (o repository.Options, err error) {
 	if p.keyFile != "" {
 		o.Key, err = textfile.Read(p.keyFile)
 		if err != nil {
@@ -45,7 +45,7 @@ func (p *place) options() (o repository.Options, err error) {
 	return o, nil
 }
 
-func (p *place) open(ctx context.Context, dest string) (*repository.Repository, error) {
+func (p *backupLocation) open(ctx context.Context, dest string) (*repository.Repository, error) {
 	o, err := p.options()
 	if err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func (p *place) open(ctx context.Context, dest string) (*repository.Repository, 
 }
 
 // create opens the place, or begins one.
-func (p *place) create(ctx context.Context, dest string) (*repository.Repository, error) {
+func (p *backupLocation) create(ctx context.Context, dest string) (*repository.Repository, error) {
 	o, err := p.options()
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func deleteOutdated(ctx context.Context, at *repository.Repository, keep time.Du
 }
 
 func newBackupListCommand() *cobra.Command {
-	var at place
+	var at backupLocation
 	g := new(globals)
 	command := &cobra.Command{
 		Use:   "list DEST",

@@ -16,7 +16,7 @@ import (
 
 func newBackupArchiveCommand(g *globals) *cobra.Command {
 	var (
-		at    place
+		at    backupLocation
 		paced pacing
 		every time.Duration
 		end   bool

@@ -49,7 +49,7 @@ keys the nodes counted, and its size.`,
 // creation runs flotilla backup create.
 type creation struct {
 	g       *globals
-	at      place
+	at      backupLocation
 	paced   pacing
 	keep    time.Duration
 	options backup.Options

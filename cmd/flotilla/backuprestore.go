@@ -134,7 +134,7 @@ func rebuildIn(ctx context.Context, dir string, from *repository.Repository, nam
 
 func newBackupRestoreCommand(g *globals) *cobra.Command {
 	var (
-		at   place
+		at   backupLocation
 		to   moment
 		only backup.Keys
 	)

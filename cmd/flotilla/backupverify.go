@@ -13,7 +13,7 @@ import (
 
 func newBackupVerifyCommand() *cobra.Command {
 	var (
-		at  place
+		at  backupLocation
 		to  moment
 		all bool
 		g   = new(globals)

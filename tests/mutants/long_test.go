@@ -123,7 +123,7 @@ func TestLongASession(t *testing.T) {
 	killed := &mutant{name: "killed", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestSum")}
 	survives := &mutant{name: "survives", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestZero")}
 	var out bytes.Buffer
-	s := &session{root: toyModule(t), mutants: []*mutant{killed, survives}, seeds: 5, timeout: time.Minute, out: &out}
+	s := &trial{root: toyModule(t), mutants: []*mutant{killed, survives}, seeds: 5, timeout: time.Minute, out: &out}
 	err := s.run(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "survived: survives\n") {
 		t.Errorf("error %v", err)

@@ -56,7 +56,7 @@ func command(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	root, err := moduleRoot()
 	if err == nil {
-		err = (&session{root: root, mutants: picked, seeds: *seeds, timeout: killerTimeout, out: stdout}).run(ctx)
+		err = (&trial{root: root, mutants: picked, seeds: *seeds, timeout: killerTimeout, out: stdout}).run(ctx)
 	}
 	if err != nil {
 		fmt.Fprintln(stderr, "mutants:", err)
@@ -83,8 +83,8 @@ func moduleRoot() (string, error) {
 	return filepath.Dir(mod), nil
 }
 
-// session is a run with some mutants.
-type session struct {
+// trial is a run with some mutants.
+type trial struct {
 	root    string
 	mutants []*mutant
 	seeds   int // seeds per simulation; 0 means no simulations
@@ -92,11 +92,11 @@ type session struct {
 	out     io.Writer
 }
 
-func (s *session) note(format string, args ...any) { fmt.Fprintf(s.out, format, args...) }
+func (s *trial) note(format string, args ...any) { fmt.Fprintf(s.out, format, args...) }
 
 // run prints a row for each mutant when it is finished. It returns an error if a
 // mutant survived or the table is wrong.
-func (s *session) run(ctx context.Context) error {
+func (s *trial) run(ctx context.Context) error {
 	start := time.Now()
 	if err := baseline(ctx, s.root, s.mutants, s.timeout, s.note); err != nil {
 		return err
@@ -138,7 +138,7 @@ func (s *session) run(ctx context.Context) error {
 
 // simulations returns the simulations to run. It prints which ones do not exist
 // in this tree.
-func (s *session) simulations() (sims []simulation) {
+func (s *trial) simulations() (sims []simulation) {
 	if s.seeds <= 0 {
 		return nil
 	}

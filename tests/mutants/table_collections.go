@@ -24,7 +24,7 @@ func collectionMutants() []*mutant {
 		{
 			name:    "scans-show-pages",
 			breaks:  "clients do not see pages",
-			changes: in(file, "	return []span{{lo, from}, {to, hi}}\n", "	return []span{{lo, hi}}\n"),
+			changes: in(file, "	return []storedRange{{lo, from}, {to, hi}}\n", "	return []storedRange{{lo, hi}}\n"),
 			killers: by(machine, "TestClientsSeeNoPages"),
 		},
 		{

@@ -3,7 +3,7 @@ package main
 // rightMutants returns bugs in the checks of what a user's programs, requests and watches do with keys.
 func rightMutants() []*mutant {
 	const (
-		program = "internal/keys/access/program.go"
+		program = "internal/keys/access/checker.go"
 		keys    = "internal/keys/access/keys.go"
 		guard   = "internal/keys/keyspace/guard.go"
 		batch   = "shardkv/internal/batches/rights.go"

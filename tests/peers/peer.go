@@ -62,7 +62,7 @@ func (p peer) todo(all []workload) []workload {
 // system is a peer while it runs. What its peer does not do is nil or empty.
 type system struct {
 	version string
-	harness cluster.Program // owns its processes and ports
+	harness cluster.Standalone // owns its processes and ports
 	servers servers
 	put     func(ctx context.Context, key string, value []byte) error
 	get     func(ctx context.Context, key string) error // linearizable; an absent key is no error

@@ -21,10 +21,10 @@ func indexed(letter byte, key []byte) []byte {
 	return append(append(make([]byte, 0, 1+len(key)), letter), key...)
 }
 
-// span is a range of keys as requests give it: one key if end is empty, all from key on if end is a zero byte.
-type span struct{ key, end []byte }
+// keyRange is a range of keys as requests give it: one key if end is empty, all from key on if end is a zero byte.
+type keyRange struct{ key, end []byte }
 
-func (s span) has(key []byte) bool {
+func (s keyRange) has(key []byte) bool {
 	if len(s.end) == 0 {
 		return string(key) == string(s.key)
 	}
@@ -32,10 +32,10 @@ func (s span) has(key []byte) bool {
 }
 
 // InRange reports whether a range, as requests give it, has a key.
-func InRange(from, end, key []byte) bool { return span{from, end}.has(key) }
+func InRange(from, end, key []byte) bool { return keyRange{from, end}.has(key) }
 
 // in returns the range in a part of the index.
-func (s span) in(letter byte) (from, to []byte) {
+func (s keyRange) in(letter byte) (from, to []byte) {
 	switch from = indexed(letter, s.key); string(s.end) {
 	case "":
 		return from, append(indexed(letter, s.key), 0)
@@ -45,8 +45,8 @@ func (s span) in(letter byte) (from, to []byte) {
 	return from, indexed(letter, s.end)
 }
 
-// place is where a change is in the history. The zero value is nowhere.
-type place struct {
+// historyPosition is where a change is in the history. The zero value is nowhere.
+type historyPosition struct {
 	revision int64
 	number   uint32
 }
@@ -54,23 +54,23 @@ type place struct {
 const placeBytes = 12
 
 // historyEnd is after all places.
-var historyEnd = place{revision: math.MaxInt64}.key()
+var historyEnd = historyPosition{revision: math.MaxInt64}.key()
 
-func (p place) key() []byte {
+func (p historyPosition) key() []byte {
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, placeBytes), uint64(p.revision)), p.number)
 }
 
-func placeOf(key []byte) place {
+func placeOf(key []byte) historyPosition {
 	if len(key) != placeBytes {
-		return place{}
+		return historyPosition{}
 	}
-	return place{int64(binary.BigEndian.Uint64(key)), binary.BigEndian.Uint32(key[8:])}
+	return historyPosition{int64(binary.BigEndian.Uint64(key)), binary.BigEndian.Uint32(key[8:])}
 }
 
 // change is a put or deletion of a key, and so the key as it is afterwards.
 type change struct {
-	at      place
-	before  place // of the key's change before; the index does not have it
+	at      historyPosition
+	before  historyPosition // of the key's change before; the index does not have it
 	created int64
 	version int64 // 0: the key is deleted
 	lease   int64
@@ -85,7 +85,7 @@ const smallBytesMax = 512
 func (c *change) exists() bool { return c.version != 0 }
 
 // appendNumbers begins both forms of a change. Each has the place that its key does not tell.
-func (c *change) appendNumbers(p place, last int64, room int) []byte {
+func (c *change) appendNumbers(p historyPosition, last int64, room int) []byte {
 	b := make([]byte, 0, 24+room)
 	for _, n := range [...]int64{p.revision, int64(p.number), c.created, c.version, c.lease, last} {
 		b = binary.AppendVarint(b, n)
@@ -93,7 +93,7 @@ func (c *change) appendNumbers(p place, last int64, room int) []byte {
 	return b
 }
 
-func (c *change) readNumbers(r *reader, p *place) (last int64) {
+func (c *change) readNumbers(r *reader, p *historyPosition) (last int64) {
 	p.revision, p.number = r.int(), uint32(r.int())
 	c.created, c.version, c.lease = r.int(), r.int(), r.int()
 	return r.int()
@@ -120,7 +120,7 @@ func (c *change) forHistory() []byte {
 	return append(append(c.appendNumbers(c.before, int64(len(c.key)), len(c.key)+len(c.value)), c.key...), c.value...)
 }
 
-func fromHistory(at place, b []byte) change {
+func fromHistory(at historyPosition, b []byte) change {
 	c, r := change{at: at}, reader(b)
 	c.key = r.bytes(c.readNumbers(&r, &c.before))
 	c.value = r
@@ -134,7 +134,7 @@ func (e *etcd) live(key []byte) change {
 }
 
 // changeAt returns a change. If the history does not have it, the result is that of a key that does not exist.
-func (e *etcd) changeAt(p place) change {
+func (e *etcd) changeAt(p historyPosition) change {
 	if p.revision == 0 {
 		return change{}
 	}
@@ -161,9 +161,9 @@ func (e *etcd) keyValue(c *change, withValue bool) *mvccpb.KeyValue {
 }
 
 // next returns the place of the operation's next change.
-func (e *etcd) next() place {
+func (e *etcd) next() historyPosition {
 	e.changes++
-	return place{e.revision + 1, e.changes - 1}
+	return historyPosition{e.revision + 1, e.changes - 1}
 }
 
 // write changes a key that was as old says.

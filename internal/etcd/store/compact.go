@@ -42,8 +42,8 @@ func (e *etcd) sweepHistory() {
 	}
 	var found []change
 	size, from := 0, e.swept
-	e.swept, e.sweepAt = place{revision: e.sweepTo}, 0
-	e.history.Each(from.key(), place{revision: e.sweepTo + 1}.key(), func(at, b []byte) bool {
+	e.swept, e.sweepAt = historyPosition{revision: e.sweepTo}, 0
+	e.history.Each(from.key(), historyPosition{revision: e.sweepTo + 1}.key(), func(at, b []byte) bool {
 		if len(found) == sweptChangesMax || size > sweptBytesMax {
 			e.swept, e.sweepAt = placeOf(at), e.now+1
 			return false

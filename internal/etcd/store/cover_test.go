@@ -10,11 +10,11 @@ func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 	keys := [][]byte{{0}, {0, 0}, []byte("a"), []byte("a\x00"), []byte("aa"), []byte("b"), []byte("c"), {0xff}}
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
-		var spans []span
+		var spans []keyRange
 		var all []Bounds
 		for range 1 + random.IntN(4) {
 			i := random.IntN(len(keys) - 1)
-			s := span{keys[i], [][]byte{nil, nil, everything, keys[i+1],
+			s := keyRange{keys[i], [][]byte{nil, nil, everything, keys[i+1],
 				keys[i+1+random.IntN(len(keys)-i-1)]}[random.IntN(5)]}
 			spans, all = append(spans, s), append(all, BoundsOf(s.key, s.end))
 		}
@@ -22,7 +22,7 @@ func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 		q.Cover(all)
 		for _, key := range keys {
 			got := InRange(q.Key, q.End, key) && (len(q.Only) == 0 || among(q.Only, key))
-			if got != slices.ContainsFunc(spans, func(s span) bool { return s.has(key) }) {
+			if got != slices.ContainsFunc(spans, func(s keyRange) bool { return s.has(key) }) {
 				t.Fatalf("the cover of %q has %q: %v", spans, key, got)
 			}
 		}

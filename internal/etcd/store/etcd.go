@@ -29,12 +29,12 @@ type etcd struct {
 // head is what a virtual etcd stores beside its maps.
 type head struct {
 	revision  int64
-	compacted int64 // earlier revisions cannot be read
-	swept     place // the changes from here on are all there; those of later revisions with the ones before them
-	sweepTo   int64 // the revision at which the sweep ends that is under way
-	sweepAt   int64 // when it goes on, in unix ms; 0: there is none
-	leaseEnds int64 // when the first lease ends; 0: there is none
-	loading   int64 // 1 until an import is complete
+	compacted int64           // earlier revisions cannot be read
+	swept     historyPosition // the changes from here on are all there; those of later revisions with the ones before them
+	sweepTo   int64           // the revision at which the sweep ends that is under way
+	sweepAt   int64           // when it goes on, in unix ms; 0: there is none
+	leaseEnds int64           // when the first lease ends; 0: there is none
+	loading   int64           // 1 until an import is complete
 	Settings
 }
 

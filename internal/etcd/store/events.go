@@ -36,14 +36,14 @@ var EventBytes = 1 << 20
 
 func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 	a := &Events{ID: e.tables.ID(), Revision: e.revision, Next: max(min(q.Through, e.revision)+1, q.From)}
-	from := place{max(q.From, 0), q.Skip}
+	from := historyPosition{max(q.From, 0), q.Skip}
 	swept := from.revision < e.swept.revision || from.revision == e.swept.revision && from.number < e.swept.number
 	if from.revision < e.compacted && (!q.Live || swept) {
 		a.Compacted = e.compacted
 		return a, nil
 	}
-	s, size := span{q.Key, q.End}, 0
-	e.history.Each(from.key(), place{revision: a.Next}.key(), func(at, b []byte) bool {
+	s, size := keyRange{q.Key, q.End}, 0
+	e.history.Each(from.key(), historyPosition{revision: a.Next}.key(), func(at, b []byte) bool {
 		c := fromHistory(placeOf(at), b)
 		if size > EventBytes {
 			a.Next, a.Skip = c.at.revision, c.at.number

@@ -41,7 +41,7 @@ type Part struct {
 }
 
 func (e *etcd) runDescribe(*Nothing) (*Info, error) {
-	all := span{end: []byte{0}}
+	all := keyRange{end: []byte{0}}
 	return &Info{ID: e.tables.ID(), Revision: e.revision, Compacted: e.compacted, Keys: int64(e.count(all, liveKeys)),
 		Leases: int64(e.count(all, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0, Settings: e.Settings}, nil
 }
@@ -85,7 +85,7 @@ func (e *etcd) runLoad(q *Part) (*Info, error) {
 	}
 	for _, kv := range q.Keys {
 		old := e.live(kv.Key)
-		c := change{at: place{kv.ModRevision, uint32(e.history.Len())}, created: kv.CreateRevision, version: kv.Version, key: kv.Key, value: kv.Value}
+		c := change{at: historyPosition{kv.ModRevision, uint32(e.history.Len())}, created: kv.CreateRevision, version: kv.Version, key: kv.Key, value: kv.Value}
 		if e.lease(kv.Lease).ttl != 0 {
 			c.lease = kv.Lease
 		}
@@ -114,7 +114,7 @@ func (e *etcd) checkPart(q *Part) error {
 
 // finishLoad opens an imported etcd. Its leases get their whole time, because their holders could not renew them so far.
 func (e *etcd) finishLoad(revision int64) {
-	e.revision, e.compacted, e.swept, e.loading = revision, revision, place{revision: revision}, 0
+	e.revision, e.compacted, e.swept, e.loading = revision, revision, historyPosition{revision: revision}, 0
 	all, _ := e.runLeases(nil)
 	for _, l := range all.Leases {
 		e.renew(e.lease(l.ID))

@@ -33,7 +33,7 @@ func (e *etcd) tell(bytes int) bool {
 }
 
 // each visits the keys of a range as they were at a revision, until visit returns false.
-func (e *etcd) each(s span, revision int64, visit func(*change) bool) {
+func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
 	var c change
 	from, to := s.in(liveKeys)
 	if revision >= e.current() {
@@ -83,14 +83,14 @@ func (e *etcd) asOf(c change, revision int64) change {
 }
 
 // count is the number of keys in a range of a part of the index.
-func (e *etcd) count(s span, letter byte) int {
+func (e *etcd) count(s keyRange, letter byte) int {
 	from, to := s.in(letter)
 	return max(e.index.Rank(to)-e.index.Rank(from), 0)
 }
 
 // countAt is the number of keys that a range had at a revision. It reads the keys or the changes since, whichever are fewer.
-func (e *etcd) countAt(s span, revision int64) (n int) {
-	now, since := e.count(s, liveKeys), place{revision: revision + 1}.key()
+func (e *etcd) countAt(s keyRange, revision int64) (n int) {
+	now, since := e.count(s, liveKeys), historyPosition{revision: revision + 1}.key()
 	if revision >= e.current() {
 		return now
 	}
@@ -137,7 +137,7 @@ func (e *etcd) runRange(q *pb.RangeRequest) (*pb.RangeResponse, error) {
 
 // list answers a request that has been checked.
 func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
-	s, revision := span{q.Key, q.RangeEnd}, q.Revision
+	s, revision := keyRange{q.Key, q.RangeEnd}, q.Revision
 	if revision <= 0 {
 		revision = e.current()
 	}

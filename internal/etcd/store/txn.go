@@ -56,16 +56,16 @@ func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 // written are the keys that operations may write.
 type written struct {
 	puts    [][]byte // sorted, because nested transactions can have a hundred thousand
-	deletes []span
+	deletes []keyRange
 }
 
 // hits reports whether these operations write a key that others put.
 func (w *written) hits(others *written) bool {
-	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.putsIn(span{key: key}) }) ||
+	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.putsIn(keyRange{key: key}) }) ||
 		slices.ContainsFunc(w.deletes, others.putsIn)
 }
 
-func (w *written) putsIn(s span) bool {
+func (w *written) putsIn(s keyRange) bool {
 	i, _ := slices.BinarySearchFunc(w.puts, s.key, bytes.Compare)
 	return i < len(w.puts) && s.has(w.puts[i])
 }
@@ -111,7 +111,7 @@ func checkOp(op *pb.RequestOp, opsMax int) (written, error) {
 		return written{puts: [][]byte{op.RequestPut.Key}}, checkPut(op.RequestPut)
 	case *pb.RequestOp_RequestDeleteRange:
 		q := op.RequestDeleteRange
-		return written{deletes: []span{{q.Key, q.RangeEnd}}}, checkDelete(q)
+		return written{deletes: []keyRange{{q.Key, q.RangeEnd}}}, checkDelete(q)
 	case *pb.RequestOp_RequestTxn:
 		return checkTxn(op.RequestTxn, opsMax)
 	}
@@ -168,7 +168,7 @@ func (e *etcd) carryOut(q *pb.TxnRequest, a *pb.TxnResponse) {
 // holds reports whether a compare holds for all keys of its range. If there are none, it looks at one with zeros and without a value.
 func (e *etcd) holds(q *pb.Compare) bool {
 	any, all := false, true
-	e.each(span{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
+	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
 		any, all = true, e.holdsFor(q, c)
 		return all
 	})

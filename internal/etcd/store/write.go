@@ -82,7 +82,7 @@ func (e *etcd) runDelete(q *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, err
 
 func (e *etcd) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	var found []change
-	e.each(span{q.Key, q.RangeEnd}, e.current(), func(c *change) bool { found = append(found, *c); return true })
+	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool { found = append(found, *c); return true })
 	a := &pb.DeleteRangeResponse{Deleted: int64(len(found))}
 	for i := 0; i < len(found) && !e.space.TooMuch(); i++ {
 		if q.PrevKv {

@@ -38,31 +38,31 @@ func decodeTree(p *pages, r *reader) *tree {
 	return &tree{pages: p, count: int(r.number()), bytes: int(r.number()), top: decodeNode(p.owner, p.id, r.item())}
 }
 
-// place is a place in a tree: a node of each level from the top to a leaf, with the index of a child or element.
-type place []spot
+// treePath is a place in a tree: a node of each level from the top to a leaf, with the index of a child or element.
+type treePath []spot
 
 type spot struct {
 	node *node
 	i    int
 }
 
-func (p place) leaf() *spot { return &p[len(p)-1] }
+func (p treePath) leaf() *spot { return &p[len(p)-1] }
 
 // element returns the element at the place, false if the leaf ends there.
-func (p place) element() (element, bool) {
+func (p treePath) element() (element, bool) {
 	if !p.there() {
 		return element{}, false
 	}
 	return p.leaf().node.elements[p.leaf().i].whole(), true
 }
 
-func (p place) there() bool {
+func (p treePath) there() bool {
 	at := p.leaf()
 	return at.i >= 0 && at.i < len(at.node.elements)
 }
 
 // descend continues a place down to a leaf. pick chooses a child or element of a node.
-func (t *tree) descend(at place, n *node, pick func(*node) int) place {
+func (t *tree) descend(at treePath, n *node, pick func(*node) int) treePath {
 	for {
 		i := pick(n)
 		at = append(at, spot{n, i})
@@ -82,7 +82,7 @@ const levelsMax = 16
 
 // seek returns the place of the first element that is not before a key, as before tells. That may be the end of
 // a leaf.
-func (t *tree) seek(before func(key []byte) bool) place {
+func (t *tree) seek(before func(key []byte) bool) treePath {
 	return t.descend(nil, t.top, func(n *node) int {
 		if n.inner() {
 			return sort.Search(len(n.kids)-1, func(i int) bool { return !before(n.kids[i+1].from) })
@@ -92,7 +92,7 @@ func (t *tree) seek(before func(key []byte) bool) place {
 }
 
 // find returns the place of a key, and whether it is there.
-func (t *tree) find(key []byte) (at place, there bool) {
+func (t *tree) find(key []byte) (at treePath, there bool) {
 	at = t.descend(nil, t.top, func(n *node) int {
 		if n.inner() {
 			return sort.Search(len(n.kids)-1, func(i int) bool { return string(n.kids[i+1].from) > string(key) })
@@ -103,7 +103,7 @@ func (t *tree) find(key []byte) (at place, there bool) {
 }
 
 // at returns the place of a rank from 0 to count.
-func (t *tree) at(rank int) place {
+func (t *tree) at(rank int) treePath {
 	return t.descend(nil, t.top, func(n *node) int {
 		i := 0
 		for ; i < len(n.kids)-1 && rank >= n.kids[i].count; i++ {
@@ -117,7 +117,7 @@ func (t *tree) at(rank int) place {
 }
 
 // rank is how many elements are before a place.
-func (t *tree) rank(at place) (rank int) {
+func (t *tree) rank(at treePath) (rank int) {
 	for _, s := range at[:len(at)-1] {
 		for i := range s.node.kids[:s.i] {
 			rank += s.node.kids[i].count
@@ -127,7 +127,7 @@ func (t *tree) rank(at place) (rank int) {
 }
 
 // each visits the elements from a place on, or backwards, until visit returns false.
-func (t *tree) each(at place, backwards bool, visit func(element) bool) {
+func (t *tree) each(at treePath, backwards bool, visit func(element) bool) {
 	step := 1
 	if backwards {
 		step = -1
@@ -146,7 +146,7 @@ func (t *tree) each(at place, backwards bool, visit func(element) bool) {
 }
 
 // move goes to the next leaf, or to the one before it. It returns false if there is none.
-func (t *tree) move(at place, by int) (place, bool) {
+func (t *tree) move(at treePath, by int) (treePath, bool) {
 	if space := t.pages.owner.space; space.Stopped() || len(space.missing) >= space.mayAsk() {
 		return at, false
 	}
@@ -167,7 +167,7 @@ func (t *tree) move(at place, by int) (place, bool) {
 }
 
 // change must be called before the nodes of a place change.
-func (t *tree) change(at place) {
+func (t *tree) change(at treePath) {
 	t.pages.owner.touch()
 	for _, s := range at {
 		if s.node.page != nil {
@@ -177,7 +177,7 @@ func (t *tree) change(at place) {
 }
 
 // replace sets the value of the element at a place.
-func (t *tree) replace(at place, value []byte) {
+func (t *tree) replace(at treePath, value []byte) {
 	leaf := at.leaf()
 	if !at.there() {
 		return
@@ -197,7 +197,7 @@ func (t *tree) replace(at place, value []byte) {
 }
 
 // insert adds an element at a place.
-func (t *tree) insert(at place, e element) {
+func (t *tree) insert(at treePath, e element) {
 	leaf := at.leaf()
 	if leaf.node.inner() { // the tree is damaged
 		return
@@ -216,7 +216,7 @@ func (t *tree) insert(at place, e element) {
 func (t *tree) push(e element) { t.insert(t.at(t.count), e) }
 
 // note counts elements that were added below a place.
-func (t *tree) note(at place, count, bytes int) {
+func (t *tree) note(at treePath, count, bytes int) {
 	for _, s := range at[:len(at)-1] {
 		s.node.kids[s.i].count += count
 	}
@@ -226,10 +226,10 @@ func (t *tree) note(at place, count, bytes int) {
 }
 
 // split splits the nodes of a place that have become too large, from the leaf up.
-func (t *tree) split(at place) {
+func (t *tree) split(at treePath) {
 	for d := len(at) - 1; d >= 0 && at[d].node.large(t.room(at[d].node)) && t.pages.id != 0; d-- {
 		if d == 0 { // what is in the top gets a page of its own
-			at, d = place{{t.top, 0}, {t.deepen(), at[0].i}}, 1
+			at, d = treePath{{t.top, 0}, {t.deepen(), at[0].i}}, 1
 		}
 		left, parent, changed := at[d].node, at[d-1], at[d].i
 		if left.inner() && changed > 0 {
@@ -322,7 +322,7 @@ func (t *tree) removeRanks(ranks []int) {
 }
 
 // removeIn removes the elements of a leaf that drop tells.
-func (t *tree) removeIn(at place, drop func(element) bool) {
+func (t *tree) removeIn(at treePath, drop func(element) bool) {
 	t.change(at)
 	leaf := at.leaf().node
 	count, size := len(leaf.elements), leaf.bytes
@@ -338,14 +338,14 @@ func (t *tree) removeIn(at place, drop func(element) bool) {
 }
 
 // remove removes the element at a place, if there is one.
-func (t *tree) remove(at place) {
+func (t *tree) remove(at treePath) {
 	if at.there() {
 		t.removeSome(at, 1)
 	}
 }
 
 // removeSome removes n elements of a leaf from a place on.
-func (t *tree) removeSome(at place, n int) {
+func (t *tree) removeSome(at treePath, n int) {
 	t.change(at)
 	leaf := at.leaf()
 	before := leaf.node.bytes
@@ -356,7 +356,7 @@ func (t *tree) removeSome(at place, n int) {
 
 // rebalance must be called after elements of a leaf were removed: count and bytes, which are negative. It joins nodes
 // that have become small.
-func (t *tree) rebalance(at place, count, bytes int) {
+func (t *tree) rebalance(at treePath, count, bytes int) {
 	t.note(at, count, bytes)
 	for d := len(at) - 1; d > 0 && t.shrink(at[d-1], at[d].node); d-- {
 	}

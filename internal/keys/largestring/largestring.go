@@ -71,19 +71,19 @@ func Decode(b []byte) Head {
 // Pages is how many pages the string can have.
 func (h Head) Pages() int { return (h.Bytes + h.PageBytes - 1) / h.PageBytes }
 
-// Span is a part of a page: the bytes From (inclusive) to To (exclusive).
-type Span struct {
+// PagePart is a part of a page: the bytes From (inclusive) to To (exclusive).
+type PagePart struct {
 	Page     uint32
 	From, To int
 }
 
 // Spans returns the parts of pages that hold the bytes from (inclusive) to to (exclusive) of the string.
-func (h Head) Spans(from, to int) iter.Seq[Span] {
-	return func(yield func(Span) bool) {
+func (h Head) Spans(from, to int) iter.Seq[PagePart] {
+	return func(yield func(PagePart) bool) {
 		for from < to {
 			page := from / h.PageBytes
 			end := min(to, (page+1)*h.PageBytes)
-			if !yield(Span{uint32(page), from - page*h.PageBytes, end - page*h.PageBytes}) {
+			if !yield(PagePart{uint32(page), from - page*h.PageBytes, end - page*h.PageBytes}) {
 				return
 			}
 			from = end

@@ -192,45 +192,45 @@ func TestSpans(t *testing.T) {
 	more := func(id, after, last uint64) Group { return Group{ID: id, After: after, Last: last} }
 	for name, x := range map[string]struct {
 		records []*Record
-		spans   []Span
+		spans   []Restorable
 	}{
-		"archive away": {away, []Span{{100, 130}, {200, 210}}},
+		"archive away": {away, []Restorable{{100, 130}, {200, 210}}},
 		"backup while it was away": {[]*Record{
 			log(100, state(2, 10)), log(110, more(2, 15, 20)),
 			log(150, state(2, 30)),
 			log(160, more(2, 35, 40)),
-		}, []Span{{100, 110}, {150, 160}}},
+		}, []Restorable{{100, 110}, {150, 160}}},
 		"the log of one group is lost": {[]*Record{
 			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
 			log(150, state(2, 30), more(3, 20, 40)), log(160, more(2, 35, 40), more(3, 40, 50)),
-		}, []Span{{100, 110}, {150, 160}}},
+		}, []Restorable{{100, 110}, {150, 160}}},
 		"a group is founded": {[]*Record{
 			log(100, state(2, 10)), log(110, more(2, 15, 20)),
 			log(120, more(2, 20, 30), state(3, 10)), log(130, more(2, 30, 40), more(3, 15, 20)),
-		}, []Span{{100, 110}, {120, 130}}},
+		}, []Restorable{{100, 110}, {120, 130}}},
 		"the whole log of a group is there": {[]*Record{
 			log(100, state(2, 10)), log(110, more(2, 15, 20)),
 			log(120, more(2, 20, 30), more(3, 0, 10)), log(130, more(2, 30, 40), more(3, 10, 20)),
-		}, []Span{{100, 130}}},
+		}, []Restorable{{100, 130}}},
 		"the end of a group is there": {[]*Record{
 			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
 			{Cut: 115, Shards: 4, Groups: []Group{{ID: 2, Index: 25, After: 25, Last: 27, State: repository.Stream{Bytes: 1}}}}, // a backup beside the archive
 			log(120, more(2, 20, 30), Group{ID: 3, After: 20, Last: 22, Ended: true, Over: true}), log(130, more(2, 30, 40)),
-		}, []Span{{100, 130}}},
+		}, []Restorable{{100, 130}}},
 		"the end of a group came during the cut": {[]*Record{
 			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), Group{ID: 3, After: 15, Last: 20, Ended: true}),
 			log(120, more(2, 20, 30)), log(130, more(2, 30, 40)),
-		}, []Span{{100, 110}, {120, 130}}},
+		}, []Restorable{{100, 110}, {120, 130}}},
 		"a group with a gap is removed": {[]*Record{
 			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
 			log(150, more(2, 20, 30), state(3, 30)), log(160, more(2, 30, 40), Group{ID: 3, After: 35, Last: 40, Ended: true, Over: true}),
 			log(170, more(2, 40, 50)),
-		}, []Span{{100, 110}, {150, 170}}},
+		}, []Restorable{{100, 110}, {150, 170}}},
 		"a group is removed": {[]*Record{
 			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
 			log(120, more(2, 20, 30)), log(130, more(2, 30, 40)),
-		}, []Span{{100, 110}, {120, 130}}},
-		"no archive": {[]*Record{away[0], away[3], away[5]}, []Span{{100, 100}, {125, 125}, {200, 200}}},
+		}, []Restorable{{100, 110}, {120, 130}}},
+		"no archive": {[]*Record{away[0], away[3], away[5]}, []Restorable{{100, 100}, {125, 125}, {200, 200}}},
 		"nothing":    {nil, nil},
 	} {
 		spans := Spans(x.records)
@@ -239,7 +239,7 @@ func TestSpans(t *testing.T) {
 		}
 		for cut := int64(90); cut < 220; cut++ {
 			_, err := At(x.records, cut)
-			if within := slices.ContainsFunc(spans, func(s Span) bool { return s.From <= cut && cut <= s.To }); within != (err == nil) {
+			if within := slices.ContainsFunc(spans, func(s Restorable) bool { return s.From <= cut && cut <= s.To }); within != (err == nil) {
 				t.Errorf("%s: going back to %d: %v", name, cut, err)
 			}
 		}

@@ -8,17 +8,17 @@ import (
 	"time"
 )
 
-// Span is a time to each moment of which one can go back, in unix ms.
-type Span struct{ From, To int64 }
+// Restorable is a time to each moment of which one can go back, in unix ms.
+type Restorable struct{ From, To int64 }
 
 // Spans returns the spans of a cluster in ascending order. Its records are in the order of their cuts.
-func Spans(records []*Record) (spans []Span) {
+func Spans(records []*Record) (spans []Restorable) {
 	for i, from := range starts(records) {
 		if from <= records[i].Cut {
-			spans = append(spans, Span{from, records[i].Cut})
+			spans = append(spans, Restorable{from, records[i].Cut})
 		}
 	}
-	slices.SortFunc(spans, func(a, b Span) int { return cmp.Compare(a.From, b.From) })
+	slices.SortFunc(spans, func(a, b Restorable) int { return cmp.Compare(a.From, b.From) })
 	merged := spans[:0]
 	for _, s := range spans {
 		if n := len(merged); n > 0 && s.From <= merged[n-1].To+1 {

@@ -181,7 +181,7 @@ func runBitPos(c *Call) {
 
 // bitPosRange returns the bits among which BITPOS searches a value of n bytes.
 func (c *Call) bitPosRange(n int) (from, to int) {
-	s := span{0, -1}
+	s := indexRange{0, -1}
 	if len(c.args) > 3 {
 		s.first = c.int(3)
 	}

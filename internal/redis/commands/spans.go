@@ -1,13 +1,13 @@
 package commands
 
-// span is a range of indexes as clients give it: both ends count, and negative ones count from the end.
-type span struct{ first, last int64 }
+// indexRange is a range of indexes as clients give it: both ends count, and negative ones count from the end.
+type indexRange struct{ first, last int64 }
 
 // span parses arguments i and i+1 as a range.
-func (c *Call) span(i int) span { return span{c.int(i), c.int(i + 1)} }
+func (c *Call) span(i int) indexRange { return indexRange{c.int(i), c.int(i + 1)} }
 
 // of returns what the range selects of n elements: those from index from up to and without index to.
-func (s span) of(n int) (from, to int) {
+func (s indexRange) of(n int) (from, to int) {
 	length := int64(n)
 	if s.first < 0 {
 		s.first = max(s.first+length, 0)

@@ -268,7 +268,7 @@ func runGetRange(c *Call) {
 }
 
 // ofBytes is like of, for GETRANGE and BITCOUNT: a last index before the first byte selects the first byte.
-func (s span) ofBytes(n int) (from, to int) {
+func (s indexRange) ofBytes(n int) (from, to int) {
 	if s.first < 0 && s.last < 0 && s.first > s.last {
 		return 0, 0
 	}

@@ -41,7 +41,7 @@ type Hub struct {
 	nodes    nodes
 	senders  senders
 	grants   grants
-	programs programs
+	programs publications
 
 	published, delivered, dropped atomic.Uint64
 

@@ -7,15 +7,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// programs has the messages of programs that were committed, until a goroutine publishes them. Their clients wait
+// publications has the messages of programs that were committed, until a goroutine publishes them. Their clients wait
 // for that, so the limit of requests in progress limits them too.
-type programs struct {
+type publications struct {
 	mu      sync.Mutex
-	waiting []program
+	waiting []publication
 	running bool // the goroutine
 }
 
-type program struct {
+type publication struct {
 	messages []keyspace.Message
 	done     func(receivers []int)
 }
@@ -27,7 +27,7 @@ func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)
 	p := &h.programs
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.waiting = append(p.waiting, program{messages, done})
+	p.waiting = append(p.waiting, publication{messages, done})
 	if !p.running {
 		p.running = true
 		go h.publishPrograms()
@@ -52,7 +52,7 @@ func (h *Hub) publishPrograms() {
 	}
 }
 
-func (h *Hub) publishProgram(p program) {
+func (h *Hub) publishProgram(p publication) {
 	var left atomic.Int32
 	left.Store(int32(len(p.messages)))
 	receivers := make([]int, len(p.messages))

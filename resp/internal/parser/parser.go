@@ -62,9 +62,9 @@ const (
 // does not wait for the end of the line, because it may never come.
 const tlsHandshake = 0x16
 
-// span is the position of an argument relative to the first byte of the command. It stays valid
+// argBounds is the position of an argument relative to the first byte of the command. It stays valid
 // when the bytes move to another chunk.
-type span struct{ from, to uint32 }
+type argBounds struct{ from, to uint32 }
 
 // Parser splits input into commands. It remembers its position, so a command that arrives byte
 // by byte costs no more than one that arrives whole. The memory it allocates is proportional to
@@ -78,7 +78,7 @@ type Parser struct {
 
 	left    int // arguments to come; 0 between commands
 	bulk    int // length of the next argument; -1: its header has not been parsed
-	spans   []span
+	spans   []argBounds
 	args    [][]byte
 	skip    int   // bytes to skip
 	skipped bool  // the command is too large, and no argument of it is kept
@@ -268,7 +268,7 @@ func (p *Parser) array() ([][]byte, error) {
 			return nil, errBulkEnd
 		}
 		if !p.skipped {
-			p.spans = append(p.spans, span{uint32(p.pos - p.start), uint32(end - p.start)})
+			p.spans = append(p.spans, argBounds{uint32(p.pos - p.start), uint32(end - p.start)})
 		}
 		p.pos, p.seen = end+2, end+2
 		if p.skipped {

@@ -15,11 +15,11 @@ import (
 // must be explained with its group, since when and why. A decision must argue for what
 // it chose, and be the same when replayed.
 func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, err error) {
-	c := explainCheck{state: s, observed: o, next: make(map[place]bool)}
+	c := explainCheck{state: s, observed: o, next: make(map[replicaAt]bool)}
 	for _, planned := range Plan(s, o) {
 		if change, is := planned.Body.(ChangeMembership); is {
 			for _, m := range change.Members {
-				c.next[place{change.Group, m.Node}] = true
+				c.next[replicaAt{change.Group, m.Node}] = true
 			}
 		}
 	}
@@ -43,11 +43,11 @@ func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, er
 type explainCheck struct {
 	state    *State
 	observed Observed
-	next     map[place]bool // of the memberships that are planned
-	err      error          // the first
+	next     map[replicaAt]bool // of the memberships that are planned
+	err      error              // the first
 }
 
-type place struct {
+type replicaAt struct {
 	group raft.GroupID
 	node  raft.NodeID
 }
@@ -84,7 +84,7 @@ func (c *explainCheck) group(g Group) {
 		if candidate.Chosen != is {
 			c.fail("group %d has members %s; node %d: %+v", g.ID, membersText(g.Members), candidate.ID, candidate)
 		}
-		if !is && c.next[place{g.ID, raft.NodeID(candidate.ID)}] && len(candidate.For) == 0 {
+		if !is && c.next[replicaAt{g.ID, raft.NodeID(candidate.ID)}] && len(candidate.For) == 0 {
 			c.fail("group %d gets a replica on node %d next, and nothing speaks for it: %+v", g.ID, candidate.ID, candidate)
 		}
 	}

@@ -37,26 +37,26 @@ func (b *Batch) entry(space *keyspace.Space, done []*Program, keys Keys) *machin
 	return entry
 }
 
-// places are indexes of keys, in the order of their shards.
-type places []place
+// shardIndexes are indexes of keys, in the order of their shards.
+type shardIndexes []shardIndex
 
-type place struct {
+type shardIndex struct {
 	shard shardmap.ShardID
 	index int
 }
 
 // byShard sorts n keys. Those of one shard keep their order.
-func byShard(n int, shardOf func(int) shardmap.ShardID) places {
-	all := make(places, n)
+func byShard(n int, shardOf func(int) shardmap.ShardID) shardIndexes {
+	all := make(shardIndexes, n)
 	for i := range all {
-		all[i] = place{shardOf(i), i}
+		all[i] = shardIndex{shardOf(i), i}
 	}
-	slices.SortFunc(all, func(a, b place) int { return cmp.Or(cmp.Compare(a.shard, b.shard), cmp.Compare(a.index, b.index)) })
+	slices.SortFunc(all, func(a, b shardIndex) int { return cmp.Or(cmp.Compare(a.shard, b.shard), cmp.Compare(a.index, b.index)) })
 	return all
 }
 
 // first is the lowest shard. If there are no keys, it is above all shards.
-func (p places) first() shardmap.ShardID {
+func (p shardIndexes) first() shardmap.ShardID {
 	if len(p) == 0 {
 		return ^shardmap.ShardID(0)
 	}
@@ -64,7 +64,7 @@ func (p places) first() shardmap.ShardID {
 }
 
 // take removes the keys of a shard from the beginning, and returns their number.
-func (p *places) take(shard shardmap.ShardID) (n int) {
+func (p *shardIndexes) take(shard shardmap.ShardID) (n int) {
 	for n < len(*p) && (*p)[n].shard == shard {
 		n++
 	}
@@ -73,7 +73,7 @@ func (p *places) take(shard shardmap.ShardID) (n int) {
 }
 
 // recorded are the answers that the entry records for retries.
-func recorded(done []*Program) (programs []machine.Program) {
+func recorded(done []*Program) (programs []machine.ProgramAnswer) {
 	n := 0
 	for _, p := range done {
 		n += len(p.Answer.Results)
@@ -86,7 +86,7 @@ func recorded(done []*Program) (programs []machine.Program) {
 		for i := range p.Answer.Results {
 			replies = append(replies, p.Answer.Results[i].Value)
 		}
-		programs = append(programs, machine.Program{Shard: p.Shard, Session: p.Session, Compared: p.Answer.Compared, Replies: slices.Clip(replies)})
+		programs = append(programs, machine.ProgramAnswer{Shard: p.Shard, Session: p.Session, Compared: p.Answer.Compared, Replies: slices.Clip(replies)})
 		replies = replies[len(replies):]
 	}
 	return programs

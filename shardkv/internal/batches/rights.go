@@ -14,7 +14,7 @@ func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused)
 	if c.User == "" {
 		return x.commandOrOnce(env, c)
 	}
-	rights := &access.Program{User: x.Users.Table().UserOrNobody(c.User)}
+	rights := &access.Checker{User: x.Users.Table().UserOrNobody(c.User)}
 	env.Rights = rights
 	env.Space.Guard(rights)
 	defer func() {

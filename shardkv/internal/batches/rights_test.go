@@ -192,7 +192,7 @@ func (r *trial) carelessRound(users []*modelUser) {
 	for i := range all {
 		all[i].Once = nil // a receipt is read without the guard
 	}
-	env.Space.Guard(&access.Program{User: r.x.Users.Table().UserOrNobody(u.name)})
+	env.Space.Guard(&access.Checker{User: r.x.Users.Table().UserOrNobody(u.name)})
 	p := runAs(r.T, r.x, env, "", all...)
 	r.count(p)
 	if slices.Contains(r.needs.words, "flushdb") || slices.Contains(r.needs.words, "flushall") {
@@ -317,7 +317,7 @@ func TestRightsEndWithTheirCommand(t *testing.T) {
 func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "db=0", "%W~*"}})
-	rights := &access.Program{User: x.Users.Table().User("app")}
+	rights := &access.Checker{User: x.Users.Table().User("app")}
 	for _, names := range [][2]string{{"a", "b"}, {"b", "a"}} {
 		named, other := []byte(names[0]), []byte(names[1])
 		if fault := rights.Begin(0, argsOf("lpush", names[0], "v")); fault != "" || rights.Open(named) != nil {

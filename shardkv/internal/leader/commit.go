@@ -184,7 +184,7 @@ func (g *Group) inquire(q *inquiry) {
 		return
 	}
 	never := machine.TxnPart{Shard: r.Shard, Compares: []machine.Compare{machine.VersionIs([]byte{0}, ^uint64(0))}}
-	programs := []machine.Program{{Shard: r.Shard, Session: r.Program.Session}}
+	programs := []machine.ProgramAnswer{{Shard: r.Shard, Session: r.Program.Session}}
 	g.proposeOwn(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{never}}, false, q)
 }
 

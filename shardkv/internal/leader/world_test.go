@@ -201,7 +201,7 @@ func (w *world) run(b *Batch) {
 			entry.Parts[0].Compares = append(entry.Parts[0].Compares, machine.VersionIs([]byte(key), version))
 		}
 		entry.Parts[0].Ops = append(entry.Parts[0].Ops, c.part().Ops...)
-		entry.Programs = append(entry.Programs, machine.Program{Session: c.session, Compared: true})
+		entry.Programs = append(entry.Programs, machine.ProgramAnswer{Session: c.session, Compared: true})
 		p.Answer, done = &machine.Answer{Compared: true}, append(done, p)
 	}
 	w.later(func() {

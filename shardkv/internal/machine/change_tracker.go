@@ -122,7 +122,7 @@ func (t *changeTracker) dropped(b *statestore.Batch, sh *Shard, id SessionID, an
 const clearsMax = 10_000
 
 // cleared records that a span is about to be cleared. stored is where the keys are.
-func (t *changeTracker) cleared(b *statestore.Batch, sh *Shard, s Span, stored []span) error {
+func (t *changeTracker) cleared(b *statestore.Batch, sh *Shard, s Span, stored []storedRange) error {
 	var e encoder
 	s.encode(&e)
 	t.touch(b, sh, itemSpan, e.b)
@@ -151,7 +151,7 @@ func (t *changeTracker) cleared(b *statestore.Batch, sh *Shard, s Span, stored [
 	return nil
 }
 
-func (t *changeTracker) clearedKeys(b *statestore.Batch, sh *Shard, d *CopyDigest, keys span) error {
+func (t *changeTracker) clearedKeys(b *statestore.Batch, sh *Shard, d *CopyDigest, keys storedRange) error {
 	var gone [][]byte
 	it := b.Iter(keys.lo, keys.hi)
 	for ok := it.First(); ok; ok = it.Next() {

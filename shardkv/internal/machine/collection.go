@@ -175,12 +175,12 @@ func (m *Machine) removeHidden(b *statestore.Batch, sh *Shard, name []byte) (err
 	return err
 }
 
-// span is a range of stored keys, hi excluded.
-type span struct{ lo, hi []byte }
+// storedRange is a range of stored keys, hi excluded.
+type storedRange struct{ lo, hi []byte }
 
 // shown returns where the keys of a span are stored, without those that clients cannot name, unless the span is
 // among them.
-func (v *shardView) shown(s Span) []span {
+func (v *shardView) shown(s Span) []storedRange {
 	lo, hi := v.bounds(s)
 	from, to := keyname.Span()
 	from, to = v.stored(from), v.stored(to)
@@ -188,18 +188,18 @@ func (v *shardView) shown(s Span) []span {
 	case string(lo) >= string(hi):
 		return nil
 	case v.first, string(hi) <= string(from), string(lo) >= string(from):
-		return []span{{lo, hi}}
+		return []storedRange{{lo, hi}}
 	case string(hi) <= string(to):
-		return []span{{lo, from}}
+		return []storedRange{{lo, from}}
 	}
-	return []span{{lo, from}, {to, hi}}
+	return []storedRange{{lo, from}, {to, hi}}
 }
 
 // cleared returns what clearing a span deletes: its keys, and the pages of their collections.
-func (v *shardView) cleared(s Span, paged bool) []span {
+func (v *shardView) cleared(s Span, paged bool) []storedRange {
 	if s.whole() {
 		lo, hi := v.bounds(s)
-		return []span{{lo, hi}}
+		return []storedRange{{lo, hi}}
 	}
 	spans := v.shown(s)
 	if !paged {
@@ -211,7 +211,7 @@ func (v *shardView) cleared(s Span, paged bool) []span {
 		if len(keys.hi) > spaceBytes && bytes.HasPrefix(keys.hi, keys.lo[:spaceBytes]) {
 			_, hi = keyname.PagesBetween(nil, keys.hi[spaceBytes:])
 		}
-		spans = append(spans, span{v.stored(lo), v.stored(hi)})
+		spans = append(spans, storedRange{v.stored(lo), v.stored(hi)})
 	}
 	return spans
 }

@@ -96,10 +96,10 @@ func (c *keyCounter) skipHidden(of Copy, name []byte) {
 }
 
 // hiddenIn is where the pages of a copy are stored, and what deleted collections have left.
-func hiddenIn(of Copy) span {
+func hiddenIn(of Copy) storedRange {
 	from, _ := keyname.Pages()
 	_, to := keyname.Span()
-	return span{valueKey(of.Shard, of.Incarnation, from), valueKey(of.Shard, of.Incarnation, to)}
+	return storedRange{valueKey(of.Shard, of.Incarnation, from), valueKey(of.Shard, of.Incarnation, to)}
 }
 
 // addLarge adds a copy of which only the keys before next were read. The others count as keys of the same databases.

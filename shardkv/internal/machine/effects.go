@@ -409,7 +409,7 @@ func (x *effects) clearsTooMuch(ops []Op) (bool, error) {
 		if err != nil {
 			return true, err
 		}
-		var spans []span
+		var spans []storedRange
 		for _, part := range parts {
 			if !part.whole() {
 				spans = append(spans, x.cleared(part, x.held.Paged)...)

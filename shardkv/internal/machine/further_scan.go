@@ -15,7 +15,7 @@ type FurtherScan struct {
 
 	view   shardView
 	span   Span
-	ranges []span // of names; hi is nil for the end of the shard
+	ranges []storedRange // of names; hi is nil for the end of the shard
 	keys   *statestore.Iter
 	begun  bool
 	left   uint64 // keys
@@ -41,7 +41,7 @@ func NewFurtherScan(
 		if !within {
 			hi = nil
 		}
-		f.ranges = append(f.ranges, span{keys.lo[spaceBytes:], hi})
+		f.ranges = append(f.ranges, storedRange{keys.lo[spaceBytes:], hi})
 	}
 	f.keys = view.NewIter(appendSpace(nil, kindValue, from, 0), appendSpace(nil, kindValue, last+1, 0))
 	return f

@@ -26,7 +26,7 @@ func TestACommandInPieces(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		one, two := levelled(t, 2), levelled(t, 2)
-		batch := &ProgramBatch{Programs: []Program{ran(0, 1, "done")}, Parts: []TxnPart{part(0, put("a", "1"), incr("n", 1)), part(1, put("b", "2"))}}
+		batch := &ProgramBatch{Programs: []ProgramAnswer{ran(0, 1, "done")}, Parts: []TxnPart{part(0, put("a", "1"), incr("n", 1)), part(1, put("b", "2"))}}
 		pieces := piecesOf(seed, batch, 2+random.IntN(4))
 		var entries []entry
 		for i, p := range pieces {

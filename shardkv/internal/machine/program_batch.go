@@ -15,13 +15,13 @@ import (
 // have read still has the version that they saw. So all replicas come to the same state without running a
 // program. It needs level 2.
 type ProgramBatch struct {
-	Programs []Program
+	Programs []ProgramAnswer
 	Parts    []TxnPart // ascending by shard; without Otherwise
 }
 
-// Program is the answer to a program of a batch. It is recorded under the program's number, as the answer
+// ProgramAnswer is the answer to a program of a batch. It is recorded under the program's number, as the answer
 // to any write.
-type Program struct {
+type ProgramAnswer struct {
 	Shard    shardmap.ShardID
 	Session  Session
 	Compared bool // the conditions of the program held
@@ -35,7 +35,7 @@ func (c *ProgramBatch) encode(e *encoder) {
 	encodeTxnParts(e, c.Parts)
 }
 
-func encodePrograms(e *encoder, programs []Program) {
+func encodePrograms(e *encoder, programs []ProgramAnswer) {
 	e.uint(uint64(len(programs)))
 	for i := range programs {
 		p := &programs[i]
@@ -53,7 +53,7 @@ func decodeProgramBatch(d *decoder) *ProgramBatch {
 	return &ProgramBatch{Programs: decodePrograms(d), Parts: decodeTxnParts(d)}
 }
 
-func decodePrograms(d *decoder) (programs []Program) {
+func decodePrograms(d *decoder) (programs []ProgramAnswer) {
 	n := d.count()
 	programs = slices.Grow(programs, min(n, limits.EntryProgramsMax))
 	var replies [][]byte
@@ -61,7 +61,7 @@ func decodePrograms(d *decoder) (programs []Program) {
 		if d.err != nil {
 			return nil
 		}
-		p := Program{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Compared: d.bool()}
+		p := ProgramAnswer{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Compared: d.bool()}
 		for range d.count() {
 			replies = append(replies, d.bytes())
 		}
@@ -71,7 +71,7 @@ func decodePrograms(d *decoder) (programs []Program) {
 	return programs
 }
 
-func programsSize(programs []Program) int {
+func programsSize(programs []ProgramAnswer) int {
 	size := 0
 	for i := range programs {
 		size += 48
@@ -83,7 +83,7 @@ func programsSize(programs []Program) int {
 }
 
 // answerIn returns what is recorded, and what a retry gets. It reuses the memory of a.
-func (p *Program) answerIn(a *Answer) *Answer {
+func (p *ProgramAnswer) answerIn(a *Answer) *Answer {
 	*a = Answer{Compared: p.Compared, Results: slices.Grow(a.Results[:0], len(p.Replies))}
 	for _, r := range p.Replies {
 		a.Results = append(a.Results, Result{Value: r})
@@ -146,7 +146,7 @@ func (m *Machine) applyProgramBatch(b *statestore.Batch, c *ProgramBatch) (*Answ
 }
 
 // recordAll records the answers to programs whose sessions were opened together.
-func (m *Machine) recordAll(b *statestore.Batch, programs []Program, numbers []number, opened []*sessionState) error {
+func (m *Machine) recordAll(b *statestore.Batch, programs []ProgramAnswer, numbers []number, opened []*sessionState) error {
 	var a Answer
 	for i, s := range opened {
 		if s == nil {
@@ -184,7 +184,7 @@ func badKey(parts []TxnPart) string {
 
 // numbersOf are the numbers of programs. If one was answered before, the refusal is its recorded answer. others
 // are numbers that are recorded together with them.
-func (m *Machine) numbersOf(b *statestore.Batch, programs []Program, others ...number) (numbers []number, refused *Answer, err error) {
+func (m *Machine) numbersOf(b *statestore.Batch, programs []ProgramAnswer, others ...number) (numbers []number, refused *Answer, err error) {
 	split := &Answer{Refused: CodeBusy, Split: true, Message: "the programs have to come one by one"}
 	if len(programs) > limits.EntryProgramsMax {
 		return nil, split, nil
@@ -282,7 +282,7 @@ func ContentIs(key []byte, r Record) Compare {
 
 // openPrograms opens the sessions of programs that a transaction commits. If one of them cannot be recorded,
 // nothing may take effect.
-func (m *Machine) openPrograms(b *statestore.Batch, programs []Program, verdict Verdict, own number) (numbers []number, opened []*sessionState, refused *Answer, err error) {
+func (m *Machine) openPrograms(b *statestore.Batch, programs []ProgramAnswer, verdict Verdict, own number) (numbers []number, opened []*sessionState, refused *Answer, err error) {
 	if len(programs) == 0 || verdict != VerdictCompared {
 		return nil, nil, nil, nil
 	}

@@ -8,8 +8,8 @@ import (
 )
 
 // ran is a program with one reply.
-func ran(shard shardmap.ShardID, seq uint64, reply string) Program {
-	return Program{Shard: shard, Session: session(seq), Compared: true, Replies: [][]byte{[]byte(reply)}}
+func ran(shard shardmap.ShardID, seq uint64, reply string) ProgramAnswer {
+	return ProgramAnswer{Shard: shard, Session: session(seq), Compared: true, Replies: [][]byte{[]byte(reply)}}
 }
 
 func readAt(key string, version uint64) []Compare {
@@ -21,7 +21,7 @@ func readAt(key string, version uint64) []Compare {
 func TestABatchTakesEffectAsAWhole(t *testing.T) {
 	r := levelled(t, 3)
 	r.one(t, epoch, plain(0, put("a", "1")))
-	batch := &ProgramBatch{Programs: []Program{ran(0, 1, "one"), ran(2, 1, "two")}, Parts: []TxnPart{
+	batch := &ProgramBatch{Programs: []ProgramAnswer{ran(0, 1, "one"), ran(2, 1, "two")}, Parts: []TxnPart{
 		{Shard: 0, Compares: readAt("a", 0), Ops: []Op{put("a", "2")}},
 		{Shard: 2, Compares: readAt("b", 0), Ops: []Op{put("b", "x")}},
 	}}
@@ -76,7 +76,7 @@ func TestContent(t *testing.T) {
 // TestAProgramIsAnsweredOnce: a program that was committed is not committed again, whatever else comes with it.
 func TestAProgramIsAnsweredOnce(t *testing.T) {
 	r := levelled(t, 2)
-	count := func(programs ...Program) *ProgramBatch {
+	count := func(programs ...ProgramAnswer) *ProgramBatch {
 		return &ProgramBatch{Programs: programs, Parts: []TxnPart{part(0, incr("n", 1))}}
 	}
 	r.one(t, epoch, count(ran(0, 1, "first")))
@@ -115,9 +115,9 @@ func TestAProgramIsAnsweredOnce(t *testing.T) {
 // before.
 func TestADecisionAnswersPrograms(t *testing.T) {
 	r := levelled(t, 2)
-	decide := func(seq uint64, p Program) *Decide {
+	decide := func(seq uint64, p ProgramAnswer) *Decide {
 		return &Decide{Shard: 1, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{step(9, seq)},
-			Parts: []TxnPart{part(1, incr("n", 1))}, Programs: []Program{p}}
+			Parts: []TxnPart{part(1, incr("n", 1))}, Programs: []ProgramAnswer{p}}
 	}
 	if a := r.one(t, epoch, decide(1, ran(0, 7, "done"))); a.Verdict != VerdictCompared {
 		t.Fatalf("decide: %s", show(a))
@@ -126,7 +126,7 @@ func TestADecisionAnswersPrograms(t *testing.T) {
 	if a := r.one(t, epoch, decide(2, ran(0, 7, "again"))); a.Verdict != VerdictNotCompared {
 		t.Errorf("with an answered program: %s", show(a))
 	}
-	if a := r.one(t, epoch, &ProgramBatch{Programs: []Program{ran(0, 7, "")}}); string(a.Results[0].Value) != "done" {
+	if a := r.one(t, epoch, &ProgramBatch{Programs: []ProgramAnswer{ran(0, 7, "")}}); string(a.Results[0].Value) != "done" {
 		t.Errorf("the program's answer: %s", show(a))
 	}
 	if a := r.one(t, epoch, plain(1, get("n"))); string(a.Results[0].Value) != "1" {

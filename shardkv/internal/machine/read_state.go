@@ -95,7 +95,7 @@ func EachKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, tim
 	spans := v.shown(Span{Prefix: prefix})
 	if len(key) > 0 {
 		lo := valueKey(shard, inc, key)
-		spans = []span{{lo, append(slices.Clone(lo), 0)}}
+		spans = []storedRange{{lo, append(slices.Clone(lo), 0)}}
 	}
 	for _, keys := range spans {
 		if err := eachKeyIn(view, keys, time, func(key []byte, r Record) error {
@@ -111,7 +111,7 @@ func EachKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, tim
 	return nil
 }
 
-func eachKeyIn(view *statestore.View, keys span, time int64, visit func(key []byte, r Record) error) (err error) {
+func eachKeyIn(view *statestore.View, keys storedRange, time int64, visit func(key []byte, r Record) error) (err error) {
 	it := view.NewIter(keys.lo, keys.hi)
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var r Record

@@ -110,7 +110,7 @@ func (m *Machine) raiseMoment(moment int64) {
 
 // beginStep checks whether a group can carry out a new step. If it returns an answer, that is the
 // recorded one, or a refusal.
-func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, parts []TxnPart, programs []Program) (partsRun, *Answer, error) {
+func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
 	p := partsRun{m: m, b: b, parts: parts}
 	lead, refused := m.serving(at.Shard)
 	if refused != nil {
@@ -140,7 +140,7 @@ func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, pa
 }
 
 // unfit says why a step cannot have these parts, "" if it can.
-func unfit(at TxnNumber, parts []TxnPart, programs []Program) string {
+func unfit(at TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
 	if at.Seq == 0 || len(parts) == 0 || parts[len(parts)-1].Shard != at.Shard {
 		return "a step of a transaction needs a number in the last of its shards"
 	}
@@ -149,7 +149,7 @@ func unfit(at TxnNumber, parts []TxnPart, programs []Program) string {
 		if i > 0 && parts[i-1].Shard >= p.Shard {
 			return "the parts of a transaction must be in the order of their shards"
 		}
-		answers := func(a Program) bool { return a.Shard == p.Shard }
+		answers := func(a ProgramAnswer) bool { return a.Shard == p.Shard }
 		if len(p.Compares)+len(p.Ops)+len(p.Otherwise) == 0 && !slices.ContainsFunc(programs, answers) {
 			return fmt.Sprintf("the transaction has no keys in shard %d", p.Shard)
 		}

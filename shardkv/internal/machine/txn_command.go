@@ -67,7 +67,7 @@ type Decide struct {
 	Parts        []TxnPart   // ascending by shard
 	// Programs are answers to record if all compares hold. If one of their numbers was answered before,
 	// that counts as a compare that does not hold.
-	Programs []Program
+	Programs []ProgramAnswer
 }
 
 // Resolve carries out what was decided at a participant.

@@ -15,10 +15,10 @@ import (
 
 // Spread says where the operations of a request are that has keys in several shards of a group. They are decoded in the
 // order of their shards.
-type Spread []Place
+type Spread []SpreadOp
 
-// Place is the shard of an operation, and its index in the request.
-type Place struct {
+// SpreadOp is the shard of an operation, and its index in the request.
+type SpreadOp struct {
 	Shard shardmap.ShardID
 	Index int32
 }
@@ -42,9 +42,9 @@ func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error)
 		if !keyed {
 			return Request{}, errors.New("a spread request may only have operations on keys")
 		}
-		r.Spread[i] = Place{shardmap.Shard(key, shards), int32(i)}
+		r.Spread[i] = SpreadOp{shardmap.Shard(key, shards), int32(i)}
 	}
-	slices.SortFunc(r.Spread, func(a, b Place) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), cmp.Compare(a.Index, b.Index)) })
+	slices.SortFunc(r.Spread, func(a, b SpreadOp) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), cmp.Compare(a.Index, b.Index)) })
 	c := txnChecker{checker: checker{shards: shards}}
 	ops := make([]machine.Op, len(q.Ops))
 	for i, at := range r.Spread {

@@ -193,10 +193,10 @@ func (c *txnChecker) parts(wire []*flotillav1.TxnPart) []machine.TxnPart {
 }
 
 // programs decodes the answers that the home records for other requests.
-func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (all []machine.Program) {
+func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (all []machine.ProgramAnswer) {
 	for _, w := range wire {
 		for _, a := range w.GetPrograms() {
-			p := machine.Program{Shard: shardmap.ShardID(w.GetShard()), Session: c.session(a.GetSession()), Compared: a.GetCompared(), Replies: a.GetReplies()}
+			p := machine.ProgramAnswer{Shard: shardmap.ShardID(w.GetShard()), Session: c.session(a.GetSession()), Compared: a.GetCompared(), Replies: a.GetReplies()}
 			for _, r := range p.Replies {
 				c.bytes += len(r)
 			}

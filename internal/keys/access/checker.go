@@ -5,8 +5,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// Program checks what a user's commands do at a leader. It implements commands.Rights and keyspace.Guard. Only one goroutine may use it.
-type Program struct {
+// Checker checks what a user's commands do at a leader. It implements commands.Rights and keyspace.Guard. Only one goroutine may use it.
+type Checker struct {
 	User     *User
 	InScript bool // the commands are called by a script
 	// Refused are the first refusals.
@@ -22,10 +22,10 @@ type Refused struct {
 	Context string
 }
 
-// refusedMax bounds Program.Refused, because a script can catch errors in a loop.
+// refusedMax bounds Checker.Refused, because a script can catch errors in a loop.
 const refusedMax = 8
 
-func (p *Program) refuse(r *Refusal) (fault string) {
+func (p *Checker) refuse(r *Refusal) (fault string) {
 	context, fault := AtTop, r.Reply()
 	if p.InScript {
 		context, fault = InScript, r.ScriptReply()
@@ -46,7 +46,7 @@ func (u *User) PermitArgs(db int, args [][]byte) (Call, *Refusal) {
 }
 
 // Begin checks the next command. It returns the error reply, "" if the command may run.
-func (p *Program) Begin(db int, args [][]byte) (fault string) {
+func (p *Checker) Begin(db int, args [][]byte) (fault string) {
 	call, r := p.User.PermitArgs(db, args)
 	if r != nil {
 		return p.refuse(r)
@@ -56,17 +56,17 @@ func (p *Program) Begin(db int, args [][]byte) (fault string) {
 }
 
 // Allows reports whether Begin would allow a command.
-func (p *Program) Allows(db int, args [][]byte) bool {
+func (p *Checker) Allows(db int, args [][]byte) bool {
 	_, r := p.User.PermitArgs(db, args)
 	return r == nil
 }
 
 // Shows reports whether a listing may have a key.
-func (p *Program) Shows(stored []byte) bool { return p.may(catalog.Read, stored) }
+func (p *Checker) Shows(stored []byte) bool { return p.may(catalog.Read, stored) }
 
 // Open checks a key that the command is going to use. It must be readable, unless Begin has checked it: LPUSH reads a list that its user may
 // only write.
-func (p *Program) Open(stored []byte) error {
+func (p *Checker) Open(stored []byte) error {
 	if p.may(catalog.Read, stored) || p.may(0, stored) && p.names(stored) {
 		return nil
 	}
@@ -74,19 +74,19 @@ func (p *Program) Open(stored []byte) error {
 }
 
 // Change checks a key that the command is going to change.
-func (p *Program) Change(stored []byte) error {
+func (p *Checker) Change(stored []byte) error {
 	if p.may(catalog.Write, stored) {
 		return nil
 	}
 	return p.refuseKey(catalog.Write, stored)
 }
 
-func (p *Program) may(use catalog.Use, stored []byte) bool {
+func (p *Checker) may(use catalog.Use, stored []byte) bool {
 	db, name := keyname.Split(stored)
 	return p.User.May(use, db, name)
 }
 
-func (p *Program) refuseKey(use catalog.Use, stored []byte) error {
+func (p *Checker) refuseKey(use catalog.Use, stored []byte) error {
 	_, name := keyname.Split(stored)
 	r := &Refusal{User: p.User.Name, Reason: ReasonKey, Object: clip(name), use: use}
 	p.refuse(r)
@@ -94,7 +94,7 @@ func (p *Program) refuseKey(use catalog.Use, stored []byte) error {
 }
 
 // names reports whether the arguments of the command name a key.
-func (p *Program) names(stored []byte) bool {
+func (p *Checker) names(stored []byte) bool {
 	if p.named == nil && p.call.Command != nil {
 		p.named = make(map[string]struct{})
 		for _, k := range p.call.Command.AppendKeys(nil, p.call.Args) {
