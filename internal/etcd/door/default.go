@@ -96,9 +96,16 @@ func (s *Server) hasNamedEtcds(ctx context.Context, sure bool) (bool, error) {
 		if err != nil {
 			return false, virtual.StatusOf(err)
 		}
-		if name, is := store.NameOf(item.Key); is && name != store.Default {
-			named = true
+		name, is := store.NameOf(item.Key)
+		if !is || name == store.Default {
+			continue
+		}
+		_, err := virtual.Etcd{Cluster: s.options.Client, Name: name}.Describe(ctx) // a scan tells no types
+		if named = err == nil; named {
 			break
+		}
+		if !store.IsMissing(err) && !store.IsOtherType(err) {
+			return false, err
 		}
 	}
 	c.named, c.taken = named, began

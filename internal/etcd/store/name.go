@@ -54,3 +54,10 @@ var ErrUnnamed = status.Error(codes.NotFound, missing+Default+": begin the host 
 func IsMissing(err error) bool {
 	return status.Code(err) == codes.NotFound && strings.HasPrefix(status.Convert(err).Message(), missing)
 }
+
+const otherType = ", not a virtual etcd"
+
+// IsOtherType reports whether an error says that the key of a virtual etcd has another type, such as a string.
+func IsOtherType(err error) bool {
+	return status.Code(err) == codes.FailedPrecondition && strings.HasSuffix(status.Convert(err).Message(), otherType)
+}

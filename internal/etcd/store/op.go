@@ -186,7 +186,8 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	}
 	switch exists := e.key.Exists(); {
 	case !e.key.Is(keyspace.KindEtcd):
-		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v, not a virtual etcd", key, e.key.Kind())
+		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v"+otherType, key,
+			e.key.Kind())
 	case exists && op.flags&creates != 0:
 		return nil, status.Errorf(codes.AlreadyExists, "the virtual etcd %s exists already", name)
 	case !exists && op.flags&creates == 0:
