@@ -65,7 +65,8 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 		header, m.ID, m.Name = d.header(), d.ID, d.Name
 		fallthrough
 	case errors.Is(err, store.ErrUnnamed):
-		addrs = addressesFor(c.endpoints, m.Name, v.s.options.Nodes())
+		up := v.s.options.Nodes()
+		addrs = addressesFor(c.endpoints, m.Name, up, v.s.roster.former(up, v.s.options.Client.Map()))
 	case !errors.Is(err, rpctypes.ErrGRPCUserEmpty):
 		return nil, err
 	}

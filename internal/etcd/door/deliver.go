@@ -159,10 +159,15 @@ func (w *watchStream) tellLarge(x *watcher) error {
 		}
 		q.Skip, more = a.Skip, a.Skip != 0
 	}
-	if held.bytes == 0 {
-		return r.end()
+	last := r.last()
+	if last == nil {
+		return nil
 	}
-	return sendInTime(r.end) // others may be waiting for the room
+	send := func() error { return w.send(r.through, last) }
+	if w.s.outbox.entrust(w.ctx, last, held); held.bytes == 0 {
+		return send()
+	}
+	return sendInTime(send) // others may be waiting for the room
 }
 
 // tell sends a watcher those events up to a revision that are for it. They are all that there are.
@@ -209,11 +214,19 @@ func (r *response) add(events []*mvccpb.Event) error {
 }
 
 func (r *response) end() error {
+	if last := r.last(); last != nil {
+		return r.w.send(r.through, last)
+	}
+	return nil
+}
+
+// last moves the watcher past the response, and returns what is left to send, or nil.
+func (r *response) last() *pb.WatchResponse {
 	if r.x.next = r.through + 1; len(r.list) == 0 {
 		return nil
 	}
 	r.x.told = true
-	return r.w.send(r.through, &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.list})
+	return &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.list}
 }
 
 func (x *watcher) wants(e *mvccpb.Event) bool {

@@ -52,30 +52,31 @@ func etcdAt(endpoint string) (name string, err error) {
 const urlsMax = 5
 
 // addressesFor returns where a client can reach its virtual etcd, beginning with what it has called. nodes are the
-// addresses of all etcd ports. They are added only if the client has called one of them, with or without the name of
-// its etcd before it. Otherwise it comes through a load balancer or a name for all nodes, and may not reach single
-// ones.
-func addressesFor(called []string, etcd string, nodes []string) []string {
-	nodes = slices.Clone(nodes)
+// addresses of the etcd ports that are up. They are added only if the client has called one of them or of the former
+// ones, with or without the name of its etcd before it. Otherwise it comes through a load balancer or a name for all
+// nodes, and may not reach single ones.
+func addressesFor(called []string, etcd string, nodes, former []string) []string {
 	first := strings.ToLower(called[0])
 	named, _ := etcdAt(first) // the call was admitted
-	for i, node := range nodes {
+	known := slices.Concat(nodes, former)
+	for i, node := range known {
 		if port, is := strings.CutPrefix(node, "127.0.0.1:"); is && strings.Contains("."+first, ".localhost:") {
 			node = "localhost:" + port
 		}
-		if nodes[i] = strings.ToLower(node); named != "" {
-			nodes[i] = named + "." + nodes[i]
+		if known[i] = strings.ToLower(node); named != "" {
+			known[i] = named + "." + known[i]
 		}
 	}
-	if !slices.Contains(nodes, first) {
+	if !slices.Contains(known, first) {
 		return called
 	}
+	nodes = known[:len(nodes)]
 	rank := func(node string) uint32 { return crc32.ChecksumIEEE([]byte(node + etcd)) } // etcds get different nodes
 	slices.SortFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 	all := slices.Clone(called)
 	for _, node := range nodes {
-		known := slices.ContainsFunc(all, func(other string) bool { return strings.EqualFold(other, node) })
-		if len(all) < urlsMax && !known && leadsTo(node, named) {
+		listed := slices.ContainsFunc(all, func(other string) bool { return strings.EqualFold(other, node) })
+		if len(all) < urlsMax && !listed && leadsTo(node, named) {
 			all = append(all, node)
 		}
 	}

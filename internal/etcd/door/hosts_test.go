@@ -39,7 +39,8 @@ func TestWhichAddressesAClientIsTold(t *testing.T) {
 		{"10.9.9.9:1", "10.0.0.1:1 10.0.0.2:1", "10.9.9.9:1"},         // a load balancer
 		{"10.0.0.1:31000", "10.0.0.1:1 10.0.0.2:1", "10.0.0.1:31000"}, // a forwarded port
 	} {
-		if got := strings.Join(addressesFor(endpointsOf(c.called), "a", strings.Fields(c.nodes)), " "); got != c.want {
+		got := strings.Join(addressesFor(endpointsOf(c.called), "a", strings.Fields(c.nodes), nil), " ")
+		if got != c.want {
 			t.Errorf("%s with the nodes %s: got %s, want %s", c.called, c.nodes, got, c.want)
 		}
 	}
@@ -47,7 +48,7 @@ func TestWhichAddressesAClientIsTold(t *testing.T) {
 	for i := range 200 {
 		many = append(many, fmt.Sprintf("10.0.0.%d:1", i))
 	}
-	a, b := addressesFor(many[:1], "a", many), addressesFor(many[:1], "b", many)
+	a, b := addressesFor(many[:1], "a", many, nil), addressesFor(many[:1], "b", many, nil)
 	if len(a) != urlsMax || fmt.Sprint(a) == fmt.Sprint(b) {
 		t.Errorf("two etcds in a large cluster get %s and %s", a, b)
 	}

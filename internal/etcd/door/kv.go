@@ -21,8 +21,11 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	}
 	held := v.s.room.claim(ctx)
 	response, err := a.Range(ctx, q, held.reach)
+	if err == nil {
+		v.s.outbox.entrust(ctx, response, held)
+	}
 	if held.bytes > 0 {
-		context.AfterFunc(ctx, held.release) // the call ends when the response is encoded
+		context.AfterFunc(ctx, held.release) // a call with JSON ends when its response is written
 	}
 	return response, v.s.check(a, err)
 }

@@ -48,6 +48,7 @@ type stuckCluster struct {
 	puts   []func()
 	refuse map[string]error // by operation
 	onPage func()           // runs before the first page of a range is answered
+	nodes  []string         // that are up
 }
 
 // withPort runs a test of the port in virtual time.
@@ -57,6 +58,7 @@ func withPort(t *testing.T, test func(*stuckCluster)) {
 		c.users.Follow(c.shards)
 		c.server = Serve(Options{
 			Listener: newBranch(t.Context(), new(net.TCPAddr)), Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
+			Nodes: c.up, Observe: func(string, time.Duration, error) {},
 		})
 		t.Cleanup(func() { // t.Context has ended all calls by now
 			c.calls.Wait()
@@ -64,6 +66,12 @@ func withPort(t *testing.T, test func(*stuckCluster)) {
 		})
 		test(c)
 	})
+}
+
+func (c *stuckCluster) up() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.nodes
 }
 
 func (c *stuckCluster) Map() *shardmap.Map { return c.shards }

@@ -86,6 +86,18 @@ func (c *claim) reach(bytes int) error {
 	return nil
 }
 
+// move returns a claim with all that c has had. c is then empty.
+func (c *claim) move() *claim {
+	r := c.room
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	moved := *c
+	if c.bytes = 0; r.first == c {
+		r.first = &moved
+	}
+	return &moved
+}
+
 func (c *claim) release() {
 	r := c.room
 	r.mu.Lock()

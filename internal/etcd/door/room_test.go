@@ -28,7 +28,7 @@ func TestOneLargeResponseAlwaysHasRoom(t *testing.T) {
 	}
 }
 
-func TestARangeHoldsItsRoomUntilItsCallEnds(t *testing.T) {
+func TestARangeWithoutGRPCHoldsItsRoomUntilItsCallEnds(t *testing.T) {
 	withPort(t, func(c *stuckCluster) {
 		c.server.room.free, c.server.room.limit = 1, 150 // the range has about 100
 		first, end := context.WithCancel(c.caller(idleGroup, "a"))

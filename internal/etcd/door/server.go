@@ -45,7 +45,7 @@ type Options struct {
 	Users     *access.Users
 	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
-	// Nodes returns the addresses of the etcd ports of all nodes that are up. It must not block.
+	// Nodes returns the addresses of the etcd ports of all nodes that are up, this one first. It must not block.
 	Nodes func() []string
 	// Ready reports whether the node serves, and is not about to stop.
 	Ready func() bool
@@ -69,7 +69,9 @@ type Server struct {
 	leaseTurns *virtual.Turns // for keep-alives: a lease must not end because other calls wait
 	feeds      feeds
 	census     census
+	roster     roster
 	room       *room
+	outbox     *outbox
 	watchers   atomic.Int64
 	calls      atomic.Int64  // in progress, without streams
 	snapshots  chan struct{} // has an element for each snapshot that is being sent
@@ -90,7 +92,7 @@ const (
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
-		room: newRoom()}
+		room: newRoom(), outbox: newOutbox(), roster: roster{seen: make(map[string]time.Time)}}
 	s.census.turn = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
@@ -98,7 +100,7 @@ func Serve(o Options) *Server {
 	s.grpc = grpc.NewServer(
 		grpc.Creds(handshaken{}), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(messageBytesMax), grpc.MaxConcurrentStreams(streamsMax), grpc.ReadBufferSize(bufferBytes), grpc.NumStreamWorkers(workers),
-		grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(8<<20),
+		grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(8<<20), grpc.ForceServerCodecV2(s.outbox),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 20 * time.Second}),
 		grpc.UnaryInterceptor(s.observeCall), grpc.StreamInterceptor(s.observeStream))
@@ -123,6 +125,7 @@ func Serve(o Options) *Server {
 	s.running.Go(func() { _ = s.http.Serve(forHTTP) })
 	s.running.Go(func() { s.split(forGRPC, forHTTP) })
 	s.running.Go(s.followNames)
+	s.running.Go(s.followNodes)
 	s.running.Go(func() { s.tenants.forgetIdle(s.ctx) })
 	return s
 }

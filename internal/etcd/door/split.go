@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/credentials"
@@ -52,6 +53,9 @@ type conn struct {
 	net.Conn
 	begun []byte
 	tls   credentials.TLSInfo // zero without TLS
+
+	closing sync.Once
+	closed  chan struct{}
 }
 
 // open does the handshake of TLS, and reads the first bytes.
@@ -60,7 +64,7 @@ func (s *Server) open(raw net.Conn) (*conn, error) {
 	if err := raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: raw, begun: make([]byte, len(http2Begins))}
+	c := &conn{Conn: raw, begun: make([]byte, len(http2Begins)), closed: make(chan struct{})}
 	if s.options.TLS != nil {
 		secure := tls.Server(raw, s.options.TLS)
 		if err := secure.Handshake(); err != nil {
@@ -82,6 +86,31 @@ func (c *conn) Read(b []byte) (int, error) {
 	n := copy(b, c.begun)
 	c.begun = c.begun[n:]
 	return n, nil
+}
+
+// Close implements net.Conn.
+func (c *conn) Close() error {
+	defer c.closing.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
+// connAddr is a local address that leads back to its connection. gRPC gives calls no other way there.
+type connAddr struct {
+	net.Addr
+	conn *conn
+}
+
+// LocalAddr implements net.Conn.
+func (c *conn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
+
+// grpcConnOf returns the connection of a call, nil if it has not come through gRPC.
+func grpcConnOf(call context.Context) *conn {
+	p, has := peer.FromContext(call)
+	if !has {
+		return nil
+	}
+	addr, _ := p.LocalAddr.(connAddr)
+	return addr.conn
 }
 
 // branch is a listener for a part of the connections.

@@ -1,0 +1,52 @@
+package door
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func TestAClientThatNamesAFailedNodeIsToldTheOthers(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		c.shards.Nodes = []shardmap.Node{{Addr: "10.0.0.4:7", State: shardmap.NodeDown}}
+		c.change(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.1:5", "10.0.0.3:1"} })
+		time.Sleep(rosterEvery + time.Second)
+		c.change(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.3:1"} })
+		time.Sleep(time.Minute)
+		for called, want := range map[string]string{
+			"10.0.0.1:5": "10.0.0.1:5 10.0.0.2:1 10.0.0.3:1",
+			"10.0.0.4:1": "10.0.0.2:1 10.0.0.3:1 10.0.0.4:1", // it has failed before this node started
+			"10.0.0.2:1": "10.0.0.2:1 10.0.0.3:1",
+			"10.9.9.9:1": "10.9.9.9:1", // a load balancer
+		} {
+			ctx := metadata.NewIncomingContext(c.Context(), metadata.Pairs(authorityHeader, called))
+			a, err := (&clusterService{s: c.server}).MemberList(ctx, new(pb.MemberListRequest))
+			if err != nil {
+				c.Fatal(err)
+			}
+			urls := slices.Sorted(slices.Values(a.Members[0].ClientURLs))
+			if got := strings.ReplaceAll(strings.Join(urls, " "), "http://", ""); got != want {
+				c.Errorf("a client that calls %s is told %s, want %s", called, got, want)
+			}
+		}
+	})
+}
+
+func TestARosterForgetsTheOldestAddresses(t *testing.T) {
+	r := &roster{seen: map[string]time.Time{"old:1": {}}}
+	var up []string
+	for i := range rosterMax {
+		up = append(up, fmt.Sprint("new:", i))
+	}
+	r.note(up)
+	if all := r.former(up, nil); len(all) != rosterMax || slices.Contains(all, "old:1") {
+		t.Errorf("it has %d addresses, or the old one", len(all))
+	}
+}
