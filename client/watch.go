@@ -26,7 +26,8 @@ const (
 	EventExpired
 	// EventClear means that a range of the shard's keys was deleted: those with Prefix,
 	// from Key up to but not including End. An empty field does not limit the range. The
-	// range may include keys that are not watched.
+	// range may include keys that are not watched. From feature level 4 on, a clear of all
+	// keys spares virtual etcds: their keys are in the range, but were not deleted.
 	EventClear
 	// EventReset means that changes before Version are missing. Forget all keys of the
 	// shard. The keys as of Version follow, each as an EventPut with its own version, and

@@ -42,11 +42,14 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 }
 
 // RestoreRaises is how far a restore raises the revision. Clients may know later revisions than a backup has.
+//
+// It is a constant, because a restore that is resumed must write what it wrote before. So it does not get past the
+// revisions that were given after another restore, unless the backup was made after that restore.
 const RestoreRaises = 10_000_000_000
 
 // Restored returns the type and value with which a key of a backup is restored. A virtual etcd gets a higher revision,
-// and all earlier ones count as compacted. So no revision is given twice, and watchers that resume learn that they have
-// to read everything again. Other keys stay as they are.
+// and all earlier ones count as compacted. So watchers that resume learn that they have to read everything again, within
+// the limit that RestoreRaises describes. Other keys stay as they are.
 func Restored(kind byte, value []byte) (byte, []byte) {
 	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
 		return kind, value
