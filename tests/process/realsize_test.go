@@ -86,7 +86,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	if replicas := c.Map().Groups[1].Members; len(replicas) != 1 || replicas[0].ReplicaId != 2 {
 		t.Errorf("the copy needed more than one attempt: %v", replicas)
 	}
-	c.Stop(0)
+	c.Kill(0) // a stop would wait while it deletes the files of its replica
 	each(16, func(i int, value []byte) error {
 		item, err := kv.Get(t.Context(), fmt.Sprint("large:", i))
 		if err == nil && string(item.Value) != string(value) {
