@@ -57,10 +57,10 @@ var limits = []limit{
 	{"shardkv/internal/machine", "touchedAhead", "2"},
 	{"shardkv/internal/machine", "usedOneByOne", "1"},
 
-	{"shardkv", "forgetMax", "1"},
+	{"shardkv/internal/leader", "forgetMax", "1"},
 	{"shardkv", "hotFrom", "1"},
 	{"shardkv", "hotKeysKept", "2"},
-	{"shardkv", "waitersMax", "2"},
+	{"shardkv/internal/leader", "waitersMax", "2"},
 	{"shardkv", "wheelSlots", "4"},
 
 	{"shardkv/internal/moves", "settledMax", "1"},
