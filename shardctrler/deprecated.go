@@ -14,7 +14,7 @@ type (
 	Decision             = topology.Decision
 	Doubt                = topology.Doubt
 	Lost                 = topology.Lost
-	Span                 = topology.IDRange
+	Span                 = topology.Span
 	Prefer               = topology.Prefer
 	Ordered              = topology.Ordered
 	ReportMove           = topology.ReportMove

@@ -21,8 +21,11 @@ func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 	})
 }
 
-// Clear deletes all keys of the database, or of all databases. With spareEtcds, the virtual etcds stay.
-func (s *Space) Clear(all, spareEtcds bool) {
+// Clear deletes all keys of the database, or of all databases.
+func (s *Space) Clear(all bool) { s.Flush(all, false) }
+
+// Flush is Clear, but with spareEtcds the virtual etcds stay.
+func (s *Space) Flush(all, spareEtcds bool) {
 	prefixes := [][]byte{keyname.In(s.db, nil)}
 	if all {
 		prefixes = [][]byte{nil, keyname.OtherDatabases()}

@@ -72,6 +72,6 @@ func runFlush(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	c.Space.Clear(c.command.Name == "flushall", c.Level >= protocol.Level4)
+	c.Space.Flush(c.command.Name == "flushall", c.Level >= protocol.Level4)
 	c.answer(reply.OK())
 }

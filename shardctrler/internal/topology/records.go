@@ -257,7 +257,7 @@ func (c *codec) event(e *Event) {
 }
 
 func (c *codec) lost(l *Lost) {
-	for _, span := range []*IDRange{&l.Nodes, &l.Groups, &l.Moves} {
+	for _, span := range []*Span{&l.Nodes, &l.Groups, &l.Moves} {
 		c.fields(&span.After, &span.Through)
 	}
 }

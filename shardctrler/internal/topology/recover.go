@@ -48,8 +48,8 @@ func (d *draft) takeOver(c TakeOver) error {
 }
 
 // skip raises the last ID past all that may have been given out, and returns their range.
-func skip[T ~uint64](last *T, lost IDRange, by uint64) IDRange {
-	if lost == (IDRange{}) {
+func skip[T ~uint64](last *T, lost Span, by uint64) Span {
+	if lost == (Span{}) {
 		lost.After = uint64(*last)
 	}
 	*last += T(by)
@@ -78,11 +78,11 @@ func (d *draft) endOperations(why string) {
 		d.endOperation(o, false, why)
 	}
 	after := uint64(last)
-	if d.Lost.Moves != (IDRange{}) {
+	if d.Lost.Moves != (Span{}) {
 		after = min(after, d.Lost.Moves.After)
 	}
 	d.LastOperation += lostMoves
-	d.Lost.Moves = IDRange{After: after, Through: uint64(d.LastOperation)}
+	d.Lost.Moves = Span{After: after, Through: uint64(d.LastOperation)}
 }
 
 func (d *draft) adoptGroup(c AdoptGroup) error {

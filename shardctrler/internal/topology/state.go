@@ -247,9 +247,9 @@ type Doubt struct {
 
 // Lost are the IDs that the lost part of the config group's log may have given out. They may
 // be in use, so they are never given out again.
-type Lost struct{ Nodes, Groups, Moves IDRange }
+type Lost struct{ Nodes, Groups, Moves Span }
 
-// IDRange is a range of IDs: those above After, up to and including Through.
-type IDRange struct{ After, Through uint64 }
+// Span is a range of IDs: those above After, up to and including Through.
+type Span struct{ After, Through uint64 }
 
-func (s IDRange) has(id uint64) bool { return id > s.After && id <= s.Through }
+func (s Span) has(id uint64) bool { return id > s.After && id <= s.Through }
