@@ -68,21 +68,31 @@ func unevenness(s *flotillav1.ClusterStatus) (stored, led float64) {
 	return stored, led
 }
 
-// awaitRest waits until the nodes store and lead the same within 15 %, and the map has not changed for longer
-// than the planner waits before it balances.
+// stillness finds out whether the planner is done.
+type stillness struct {
+	revision uint64
+	since    time.Time // when the map got it
+}
+
+// check returns nil if the map has not changed for longer than the planner waits before it balances.
+func (s *stillness) check(t *testing.T, c *processes.Cluster) error {
+	pause(t.Context(), 2*time.Second)
+	if m := c.Map(); m.Revision != s.revision {
+		s.revision, s.since = m.Revision, time.Now()
+	}
+	if time.Since(s.since) < 35*time.Second {
+		return errors.New("the map is still changing")
+	}
+	return c.Unsettled()
+}
+
+// awaitRest waits until the planner is done, and the nodes store and lead the same within 15 %.
 func awaitRest(t *testing.T, c *processes.Cluster, after string) {
 	t.Helper()
 	began := time.Now()
-	revision, since := uint64(0), began
+	var still stillness
 	wait.Within(t, restWithin, func() error {
-		pause(t.Context(), 2*time.Second)
-		if m := c.Map(); m.Revision != revision {
-			revision, since = m.Revision, time.Now()
-		}
-		if time.Since(since) < 35*time.Second {
-			return errors.New("the map is still changing")
-		}
-		if err := c.Unsettled(); err != nil {
+		if err := still.check(t, c); err != nil {
 			return err
 		}
 		s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
@@ -94,7 +104,7 @@ func awaitRest(t *testing.T, c *processes.Cluster, after string) {
 		if !(stored <= 0.15 && led <= 0.15) {
 			return errors.New(text)
 		}
-		t.Logf("%s: at rest after %v with %s", after, since.Sub(began).Round(time.Second), text)
+		t.Logf("%s: at rest after %v with %s", after, still.since.Sub(began).Round(time.Second), text)
 		return nil
 	})
 }

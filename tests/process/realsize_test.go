@@ -156,13 +156,8 @@ func TestRealSizeCosts(t *testing.T) {
 	for _, nodes := range []int{3, 12, 24, 40} {
 		addInZones(c, nodes)
 		c.StartAll()
-		wait.Within(t, restWithin, func() error {
-			if pause(t.Context(), time.Second); len(c.Map().Groups)-1 < nodes {
-				return fmt.Errorf("there are too few groups")
-			}
-			return c.Unsettled()
-		})
-		pause(t.Context(), 10*time.Second) // groups fall asleep
+		var still stillness
+		wait.Within(t, restWithin, func() error { return still.check(t, c) })
 		idle := cpu(func() { pause(t.Context(), lasts) })
 		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(lasts))
 		if nodes > 24 {
