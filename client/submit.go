@@ -45,9 +45,9 @@ func (c *Client) Submit(request *flotillav1.Request, done func(*flotillav1.Respo
 // first takes effect first, even if it has to be retried. SetSerial turns that off. Make a lane
 // with Client.NewLane.
 type Lane struct {
-	client *Client
-	lane   routing.Lane
-	blind  bool
+	client        *Client
+	lane          routing.Lane
+	skipsVersions bool
 }
 
 // NewLane returns a lane. It need not be closed.
@@ -56,7 +56,7 @@ func (c *Client) NewLane() *Lane { return &Lane{client: c} }
 // SkipVersions says that the caller does not need the versions of keys that its requests put; see
 // Txn.SkipVersions. It returns the lane.
 func (l *Lane) SkipVersions() *Lane {
-	l.blind = true
+	l.skipsVersions = true
 	return l
 }
 
@@ -97,7 +97,7 @@ func (c *Client) submit(request *flotillav1.Request, lane *Lane, done func(*flot
 	p := &pending{bytes: bytes, done: done}
 	p.call = routing.Call{Request: request, Deadline: c.options.Clock().Add(timeout), Bytes: bytes, Owner: p}
 	if lane != nil {
-		p.call.Lane, p.call.Blind = &lane.lane, lane.blind
+		p.call.Lane, p.call.Blind = &lane.lane, lane.skipsVersions
 	}
 	c.start(p)
 }

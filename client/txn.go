@@ -105,12 +105,12 @@ func ValueIs(key string, value []byte) Compare {
 // conditions VersionIs and Absent. The result of a GetOp has the version of a key of any type. For other
 // decisions, use Client.Eval.
 type Txn struct {
-	client    *Client
-	compares  []*flotillav1.Compare
-	then      []Op
-	otherwise []Op
-	blind     bool
-	whole     bool // see AllOrNothing
+	client        *Client
+	compares      []*flotillav1.Compare
+	then          []Op
+	otherwise     []Op
+	skipsVersions bool
+	whole         bool // see AllOrNothing
 }
 
 // Txn returns an empty transaction. Nothing happens before Txn.Commit.
@@ -141,7 +141,7 @@ func (t *Txn) Else(ops ...Op) *Txn {
 // conditions and without Previous: Commit returns when the transaction is decided, and does not wait
 // for the last step. Later reads see its changes all the same.
 func (t *Txn) SkipVersions() *Txn {
-	t.blind = true
+	t.skipsVersions = true
 	return t
 }
 
@@ -176,7 +176,7 @@ func (t *Txn) commit(ctx context.Context) (TxnResult, error) {
 	if err != nil {
 		return TxnResult{}, err
 	}
-	p, err := t.client.await(ctx, &pending{call: routing.Call{Request: request, Blind: t.blind}})
+	p, err := t.client.await(ctx, &pending{call: routing.Call{Request: request, Blind: t.skipsVersions}})
 	if err != nil {
 		return TxnResult{}, err
 	}

@@ -95,7 +95,7 @@ func (t *Txn) commitWhole(ctx context.Context) (TxnResult, error) {
 		if len(ops) == 0 && len(t.compares) > 0 {
 			return TxnResult{Succeeded: holds, Results: []OpResult{}, Shards: t.shards()}, nil
 		}
-		result, err := (&Txn{client: t.client, compares: unchanged, then: ops, blind: t.blind}).commit(ctx)
+		result, err := (&Txn{client: t.client, compares: unchanged, then: ops, skipsVersions: t.skipsVersions}).commit(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}

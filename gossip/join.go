@@ -216,10 +216,10 @@ func (g *Gossip) setLonely(silent []attempt) {
 		errs = append(errs, a.err)
 	}
 	g.mu.Lock()
-	news := len(lonely) > 0 && len(g.lonely) == 0
+	changed := len(lonely) > 0 && len(g.lonely) == 0
 	g.lonely = lonely
 	g.mu.Unlock()
-	if news {
+	if changed {
 		g.logger.Warn("no node answers at the gossip addresses to join: check the addresses, and that all nodes have the same gossip key", "addresses", lonely,
 			"error", strings.Join(strings.Fields(errors.Join(errs...).Error()), " "))
 	}

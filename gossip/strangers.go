@@ -56,21 +56,21 @@ func (w *logWriter) complain(what, from string) {
 		host = from
 	}
 	if speaksOfKey(what, w.expects(host)) {
-		if w.keyNews(host) {
+		if w.shouldLogKey(host) {
 			w.logger.Warn("a node has a different gossip key, or none: give all nodes the same --gossip-key-file", "from", host, "error", what)
 		}
 		return
 	}
 	w.mu.Lock()
 	now, unsaid := w.now(), w.unsaid
-	news := now.Sub(w.said) >= complaintPause
-	if news {
+	due := now.Sub(w.said) >= complaintPause
+	if due {
 		w.said, w.unsaid = now, 0
 	} else {
 		w.unsaid++
 	}
 	w.mu.Unlock()
-	if news {
+	if due {
 		w.logger.Info("the gossip port ignored an invalid packet", "from", from, "error", what, "not_logged_before", unsaid)
 	}
 }
@@ -89,8 +89,8 @@ func speaksOfKey(complaint string, known bool) bool {
 	return known && (strings.Contains(complaint, "decrypt") || strings.Contains(complaint, "not encrypted"))
 }
 
-// keyNews reports whether to log the different key of a host now.
-func (w *logWriter) keyNews(host string) bool {
+// shouldLogKey reports whether to log the different key of a host now.
+func (w *logWriter) shouldLogKey(host string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.now()

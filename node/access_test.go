@@ -204,7 +204,7 @@ func TestAChangeCountsEverywhere(t *testing.T) {
 			ends["BLPOP"+at] = func() bool { return strings.HasPrefix(blocked.next(), "NOPERM") }
 			s.expect(subscriber, "SUBSCRIBE app:news", "subscribe")
 			ends["subscription"+at] = func() bool { return subscriber.next() == closed }
-			ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+			ctx, cancel := context.WithTimeout(t.Context(), 2*answerTimeout)
 			defer cancel()
 			ends["Go client"+at] = func() bool {
 				return until(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil

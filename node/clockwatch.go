@@ -78,7 +78,7 @@ func newClockWatch() *clockWatch {
 
 // look handles a verdict. It returns the nodes for which a change must be logged: their clock has
 // become wrong or right. It ignores nodes that are down.
-func (w *clockWatch) look(readings []clockReading, wrong clockVerdict) (news []raft.NodeID) {
+func (w *clockWatch) look(readings []clockReading, wrong clockVerdict) (newlyOff []raft.NodeID) {
 	nodes := []raft.NodeID{0}
 	if _, split := wrong[0]; !split && len(readings) > 1 { // otherwise the verdict says nothing about single nodes
 		for _, r := range readings {
@@ -94,10 +94,10 @@ func (w *clockWatch) look(readings []clockReading, wrong clockVerdict) (news []r
 		if w.against[node] == clockLooks {
 			delete(w.against, node)
 			w.said[node] = !w.said[node]
-			news = append(news, node)
+			newlyOff = append(newlyOff, node)
 		}
 	}
-	return news
+	return newlyOff
 }
 
 // clockWarnings is a source of warnings. Each node warns of its own clock. If nothing shows which

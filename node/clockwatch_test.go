@@ -62,7 +62,7 @@ func TestAClockIsToldOfOnce(t *testing.T) {
 	w := newClockWatch()
 	for i, step := range []struct {
 		readings []clockReading
-		news     []raft.NodeID
+		newlyOff []raft.NodeID
 	}{
 		{clocksAhead(0, 0, 0), nil},
 		{clocksAhead(0, 0, time.Hour), nil},
@@ -78,8 +78,8 @@ func TestAClockIsToldOfOnce(t *testing.T) {
 		{clocksAhead(0, 0, 0), []raft.NodeID{0, 3}},
 		{clocksAhead(0, 0, 0), nil},
 	} {
-		if got := w.look(step.readings, compareClocks(step.readings)); !slices.Equal(got, step.news) {
-			t.Errorf("look %d: news of %v, want %v", i, got, step.news)
+		if got := w.look(step.readings, compareClocks(step.readings)); !slices.Equal(got, step.newlyOff) {
+			t.Errorf("look %d: newly off: %v, want %v", i, got, step.newlyOff)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 // neighbours are the other nodes as gossip knows them.
 type neighbours struct {
 	*gossip.Gossip
-	// ctrl is the controller that gossip tells its news. It opens after gossip, so it is
+	// ctrl is the controller that gossip tells of changes. It opens after gossip, so it is
 	// nil at first.
 	ctrl atomic.Pointer[shardctrler.Controller]
 
@@ -79,10 +79,10 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 	return nil
 }
 
-// notifyController passes news from gossip to the controller, if that is open.
-func (g *neighbours) notifyController(news func(*shardctrler.Controller)) {
+// notifyController passes a change from gossip to the controller, if that is open.
+func (g *neighbours) notifyController(notify func(*shardctrler.Controller)) {
 	if ctrl := g.ctrl.Load(); ctrl != nil {
-		news(ctrl)
+		notify(ctrl)
 	}
 }
 

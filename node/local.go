@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/version"
+	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/resp"
@@ -141,12 +142,8 @@ func (b *backend) Follow(ctx context.Context, key []byte, changed func()) error 
 	if err != nil {
 		return err
 	}
-	defer w.Close()
-	for err == nil {
-		changed()
-		_, err = w.Next(ctx)
-	}
-	return err
+	changed()
+	return follow.Each(ctx, w, func(client.Event) { changed() })
 }
 
 // changeKinds are the kinds of events, as the Redis port calls them.
@@ -161,14 +158,9 @@ func (b *backend) FollowNames(ctx context.Context, tell func(resp.Change)) error
 	if err != nil {
 		return err
 	}
-	defer w.Close()
-	for {
-		e, err := w.Next(ctx)
-		if err != nil {
-			return err
-		}
+	return follow.Each(ctx, w, func(e client.Event) {
 		tell(resp.Change{Kind: changeKinds[e.Kind], Shard: e.Shard, Database: e.Database, Key: e.Key})
-	}
+	})
 }
 
 // Info returns what the command INFO tells about the node.

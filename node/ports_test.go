@@ -142,7 +142,7 @@ func (r rpc) fullMethod() string {
 
 // call sends the request, and returns the first answer as it is encoded.
 func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, r.fullMethod())
 	if err != nil {

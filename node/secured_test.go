@@ -22,8 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// patience is how long the tests of rights wait for one answer.
-const patience = 20 * time.Second
+// answerTimeout is how long the tests of rights wait for one answer.
+const answerTimeout = 20 * time.Second
 
 // usualUsers are the rules of the users in these tests. Each has the password NAME-pw.
 var usualUsers = map[string]string{
@@ -95,7 +95,7 @@ func enforce(on bool) *flotillav1.ChangeAccessRequest {
 // change makes a change at the first node, and waits until it counts at all that run.
 func (s *secured) change(r *flotillav1.ChangeAccessRequest) {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(s.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.Context(), answerTimeout)
 	defer cancel()
 	answer, err := s.nodes[0].ctrl.ChangeAccess(ctx, r)
 	if err != nil {
@@ -169,7 +169,7 @@ func (s *secured) redis(addr string, config *tls.Config) redisLine {
 }
 
 func (l redisLine) send(command string) {
-	l.conn.SetDeadline(time.Now().Add(patience))
+	l.conn.SetDeadline(time.Now().Add(answerTimeout))
 	io.WriteString(l.conn, command+"\r\n") // if it fails, so does next
 }
 

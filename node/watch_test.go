@@ -61,8 +61,8 @@ func (f *follower) take(e client.Event) error {
 	return nil
 }
 
-// follow reads a watch until the test ends it.
-func follow(t *testing.T, w *client.Watcher, f *follower, into *sync.WaitGroup, done <-chan struct{}) {
+// followEvents reads a watch until the test ends it.
+func followEvents(t *testing.T, w *client.Watcher, f *follower, into *sync.WaitGroup, done <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-done; cancel() }()
 	into.Go(func() {
@@ -105,11 +105,11 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		follow(t, w, one, &followers, done)
+		followEvents(t, w, one, &followers, done)
 		if w, err = clients[1].WatchPrefix(ctx, "n:"); err != nil {
 			t.Fatal(err)
 		}
-		follow(t, w, all, &followers, done)
+		followEvents(t, w, all, &followers, done)
 		if w, err = clients[2].WatchPrefix(ctx, "n:"); err != nil {
 			t.Fatal(err)
 		}
@@ -252,7 +252,7 @@ func TestWatchesLeadToTheTruth(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		follow(t, w, f, &followers, done)
+		followEvents(t, w, f, &followers, done)
 		for i := range nodes {
 			cl.Kill(i)
 			cl.Start(i)

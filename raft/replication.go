@@ -191,8 +191,8 @@ func (r *Raft) replicateTo(p *progress) {
 		}
 	}
 	sendCommit := r.leading.sendCommit || !r.options.LateCommits
-	commitNews := sendCommit && p.commitSent < r.log.commit && p.state == Replicate && p.mayAppend(&r.options)
-	if p.heartbeat || p.askRound || commitNews {
+	commitUnsent := sendCommit && p.commitSent < r.log.commit && p.state == Replicate && p.mayAppend(&r.options)
+	if p.heartbeat || p.askRound || commitUnsent {
 		r.sendHeartbeat(p)
 	}
 }

@@ -29,17 +29,17 @@ const (
 	notInMulti                              // refused inside MULTI
 	afterAnswers                            // runs after all earlier commands are answered
 	atLeaderInMulti                         // inside MULTI, it runs at the leader; see runAtLeader
-	hasNews                                 // it may tell others of earlier commands; see news.go
+	wakesOthers                             // it may tell others of earlier commands; see wakeups.go
 	wraps                                   // it stands before another command; see once.go
 )
 
 func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
 
-// news says what a call tells others, as part.news has it. SORT and GEORADIUS tell something only if they store it.
-func (c *command) news(args [][]byte) string {
+// wakeup says what a call tells others, as part.wakeup has it. SORT and GEORADIUS tell something only if they store it.
+func (c *command) wakeup(args [][]byte) string {
 	stores := func(arg []byte) bool { return syntax.IsWord(arg, "store") || syntax.IsWord(arg, "storedist") }
 	switch {
-	case !c.is(hasNews), (c.Name == "sort" || strings.HasPrefix(c.Name, "georadius")) && !slices.ContainsFunc(args, stores):
+	case !c.is(wakesOthers), (c.Name == "sort" || strings.HasPrefix(c.Name, "georadius")) && !slices.ContainsFunc(args, stores):
 		return ""
 	}
 	return c.Name

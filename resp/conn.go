@@ -141,7 +141,7 @@ func (c *conn) endSubscriptions() {
 func (c *conn) endTracking() {
 	if t := c.session.tracker; t != nil {
 		c.server.trackers.remove(t)
-		c.server.feed.leave()
+		c.server.feed.Leave()
 		c.session.tracker = nil
 	}
 }

@@ -31,8 +31,8 @@
 //	          mailbox.go                 How does a message reach a client?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	          pipe.go, postponed.go      How do reader, writer and cluster work at once? What if values are too large?
-//	order     order.go, patience.go      Which operations travel in one request? When, and for how long?
-//	          news.go                    Which commands wait until earlier ones have taken effect?
+//	order     order.go, timeouts.go      Which operations travel in one request? When, and for how long?
+//	          wakeups.go                 Which commands wait until earlier ones have taken effect?
 //	replies   results.go                 How does an answer of the cluster become a reply?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go                   What is counted?
@@ -57,7 +57,7 @@
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
 // connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot
 // take effect after a later one has. Other commands have no order, except that those that notify or wake other clients wait
-// for earlier writes; see news.go.
+// for earlier writes; see wakeups.go.
 //
 // Most commands travel as they are. The leader of their keys runs them (package commands) and answers with
 // the reply. Some common commands on strings and expiry are operations of the cluster instead, which cost

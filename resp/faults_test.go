@@ -289,14 +289,14 @@ func TestBackendErrors(t *testing.T) {
 	})
 }
 
-// TestPatience: a command that has waited behind a failed one has the rest of its time, as long as another attempt
+// TestTimeouts: a command that has waited behind a failed one has the rest of its time, as long as another attempt
 // makes sense. One that is received later has the full time. Other shards are not affected.
-func TestPatience(t *testing.T) {
+func TestTimeouts(t *testing.T) {
 	const full = 10 * time.Second
 	one, two, both := []shardmap.ShardID{1}, []shardmap.ShardID{2}, []shardmap.ShardID{1, 2}
 	begin := time.Now()
 	at := func(seconds float64) time.Time { return begin.Add(time.Duration(seconds * float64(time.Second))) }
-	p := patience{full: full}
+	p := timeouts{full: full}
 	left := func(shards []shardmap.ShardID, received float64, bulk bool, want time.Duration) {
 		t.Helper()
 		if got := p.left(shards, len(shards) > 1, at(received), bulk); got != want {

@@ -2,12 +2,12 @@ package resp
 
 import (
 	"context"
-	"log/slog"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 )
 
 // Names tells which keys of the cluster change, for client-side caching and keyspace notifications.
@@ -46,105 +46,57 @@ const (
 
 // feed follows the names of changed keys while clients of this node want to know them. Others pay nothing.
 type feed struct {
+	*follow.Follower
 	names    Names
 	cluster  *cluster
 	trackers *trackers
 	notifier *notifier
-	logger   *slog.Logger
+	stop     context.CancelFunc
 	running  sync.WaitGroup
-
-	mu     sync.Mutex // guards the fields below
-	users  int
-	stop   context.CancelFunc // nil if the feed does not run
-	begun  chan struct{}      // closed when all shards are followed
-	idle   *time.Timer        // stops the feed
-	closed bool
 }
+
+func newFeed(s *Server) *feed {
+	ctx, stop := context.WithCancel(context.Background())
+	f := &feed{names: s.options.Names, cluster: &s.cluster, trackers: s.trackers, stop: stop}
+	f.notifier = &notifier{hub: s.pubsub}
+	failed := func(err error) {
+		if !errors.Is(err, errNoNames) {
+			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
+			f.trackers.forgetSoon(false)
+		}
+	}
+	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: failed, Pause: feedPause, Linger: feedKept})
+	return f
+}
+
+var errNoNames = errors.New("the cluster does not tell of changes")
 
 // available reports whether the cluster tells of changes.
 func (f *feed) available() bool { return f.names != nil && f.cluster.level() >= protocol.Level3 }
 
-// join counts a user until leave is called.
-func (f *feed) join() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.users++
-	if f.stop != nil || f.closed || f.names == nil {
-		return
-	}
-	ctx, stop := context.WithCancel(context.Background())
-	begun := make(chan struct{})
-	f.stop, f.begun = stop, begun
-	f.running.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(begun) })) })
-}
-
-// wait waits until later changes are told, but not long if a group is down. The caller must be a user.
+// wait waits until later changes are told, but not long if a group is down. The caller must have joined.
 func (f *feed) wait(gone <-chan struct{}) {
 	if !f.available() {
 		return
 	}
-	f.mu.Lock()
-	begun := f.begun
-	f.mu.Unlock()
 	select {
-	case <-begun:
+	case <-f.Begun():
 	case <-gone:
 	case <-time.After(feedBeginMax):
 	}
 }
 
-func (f *feed) leave() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.users--
-	switch {
-	case f.users > 0 || f.closed:
-	case f.idle == nil:
-		f.idle = time.AfterFunc(feedKept, f.stopIfIdle)
-	default:
-		f.idle.Reset(feedKept)
-	}
-}
-
-func (f *feed) stopIfIdle() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.users == 0 && f.stop != nil {
-		f.stop()
-		f.stop = nil
-	}
-}
-
 // close stops the feed for good. It must have no users.
 func (f *feed) close() {
-	f.mu.Lock()
-	f.closed = true
-	if f.idle != nil {
-		f.idle.Stop()
-	}
-	f.mu.Unlock()
-	f.stopIfIdle()
+	f.stop()
 	f.running.Wait()
+	f.trackers.forgetIfDue()
 }
 
-func (f *feed) run(ctx context.Context, begun func()) {
-	defer f.trackers.forgetIfDue()
-	for {
-		if f.available() {
-			err := f.follow(ctx, begun)
-			if ctx.Err() != nil {
-				return
-			}
-			f.logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
-			f.trackers.forgetSoon(false)
-		}
-		if tick.Sleep(ctx, feedPause) != nil {
-			return
-		}
+func (f *feed) watch(ctx context.Context, begun func()) error {
+	if !f.available() {
+		return errNoNames
 	}
-}
-
-func (f *feed) follow(ctx context.Context, begun func()) error {
 	followed := make(map[int]struct{})
 	return f.names.FollowNames(ctx, func(c Change) {
 		if c.Kind <= KeyExpired {

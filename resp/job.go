@@ -213,12 +213,12 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, more ...*f
 // and answers with the encoded reply.
 func runAtLeader(j *job) {
 	at, _ := j.cmd.KeysOf(j.args) // if the arguments are wrong, the leader answers with the error
-	j.sendToLeader(slices.Clone(j.args), at, j.cmd.Reads(), j.cmd.news(j.args))
+	j.sendToLeader(slices.Clone(j.args), at, j.cmd.Reads(), j.cmd.wakeup(j.args))
 }
 
-// sendToLeader adds a command that the leader of its keys runs. at are the positions of the keys, and news is what it
+// sendToLeader adds a command that the leader of its keys runs. at are the positions of the keys, and wakeup is what it
 // tells others.
-func (j *job) sendToLeader(args [][]byte, at []int, reads bool, news string) {
+func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 	if len(at) > 0 && at[0] != 1 {
 		j.slot.asked.key = args[at[0]]
 	}
@@ -241,7 +241,7 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, news string) {
 		}
 	}
 	p := j.on(shards)
-	p.run, p.write, p.news, p.bytes, p.op, p.item.shape = true, !reads, news, argsBytes(args)+receipt.SizeVT(), op, shapeRun
+	p.run, p.write, p.wakeup, p.bytes, p.op, p.item.shape = true, !reads, wakeup, argsBytes(args)+receipt.SizeVT(), op, shapeRun
 	if j.cmd.Group == "scripting" { // its source is neither data nor memory of this command
 		p.source = len(args[1])
 		p.bytes -= p.source
@@ -263,8 +263,8 @@ func (j *job) receipt() *flotillav1.Once {
 func (j *job) add(p part) {
 	p.item.slot, p.item.dst, p.item.shard = j.slot, j.dst, p.shard
 	if j.exec != nil {
-		j.exec.commands = append(j.exec.commands, cmp.Or(p.news, j.cmd.Name))
-		j.exec.hasNews = j.exec.hasNews || p.news != ""
+		j.exec.commands = append(j.exec.commands, cmp.Or(p.wakeup, j.cmd.Name))
+		j.exec.wakesOthers = j.exec.wakesOthers || p.wakeup != ""
 		j.exec.add(&p)
 		return
 	}
@@ -285,7 +285,11 @@ func (j *job) maySpread(p *part) bool {
 		return false
 	}
 	run := p.op.GetRun()
-	return run == nil || len(run.Keys) > 0 && j.cmd.Group != "scripting" && (!p.write || j.cmd.Has("fast"))
+	if run == nil {
+		return true
+	}
+	mayTakeLong := j.cmd.Group == "scripting" || p.write && !j.cmd.Has("fast")
+	return len(run.Keys) > 0 && !mayTakeLong
 }
 
 // execute collects the operations of a transaction in one request.
@@ -297,8 +301,8 @@ type execute struct {
 	watches bool                // the request has conditions
 	scripts map[string]struct{} // SHA1 of those whose source it has; see runEval
 
-	commands []string // what they are, so that transactions with the same news can be recognized
-	hasNews  bool     // one of them tells others something
+	commands    []string // what they are, so that transactions with the same wake-ups can be recognized
+	wakesOthers bool     // one of them tells others something
 }
 
 func (e *execute) add(p *part) {

@@ -153,8 +153,8 @@ func runExec(j *job) {
 	case !j.mayCross(e.shards), !j.fitsRequest(len(e.request.req.Ops)+len(keys), e.bytes):
 	default:
 		e.request.shards = e.shards
-		if e.hasNews {
-			e.request.news = strings.Join(e.commands, " ")
+		if e.wakesOthers {
+			e.request.wakeup = strings.Join(e.commands, " ")
 		}
 		j.request, j.apart = e.request, apart
 	}
@@ -190,10 +190,10 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 	return reads && len(distinct(shards)) > 1
 }
 
-// start runs the handler of the job's command. led sends it to the leader as it is, even if it has operations.
-func (j *job) start(led bool) {
+// start runs the handler of the job's command. atLeader sends it to the leader as it is, even if it has operations.
+func (j *job) start(atLeader bool) {
 	j.track()
-	if led && j.cmd.Runs {
+	if atLeader && j.cmd.Runs {
 		runAtLeader(j)
 	} else {
 		j.cmd.run(j)
@@ -203,8 +203,8 @@ func (j *job) start(led bool) {
 // collect runs the handlers of the queued commands. Commands on keys add operations to the request, the
 // others set their reply at once.
 func (j *job) collect(queued []queued, keys []watched) *execute {
-	led := j.mustLead(queued, keys)
-	e := &execute{request: newRequest(false, led), watches: len(keys) > 0, scripts: make(map[string]struct{})}
+	atLeader := j.mustLead(queued, keys)
+	e := &execute{request: newRequest(false, atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
 	e.request.sealed = true
 	elems := make([]reply.Reply, len(queued))
 	cmd, args, dst := j.cmd, j.args, j.dst
@@ -216,7 +216,7 @@ func (j *job) collect(queued []queued, keys []watched) *execute {
 				"This command is no longer allowed for the following reason: " + r.Explain())
 			continue
 		}
-		j.start(led)
+		j.start(atLeader)
 		if r := &elems[i]; !q.cmd.Runs && r.Kind != reply.KindBulk && r.Bytes() > reportBytesMin {
 			e.reports += r.Bytes()
 		}

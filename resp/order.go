@@ -28,7 +28,7 @@ const (
 //
 // Commands on the same key take effect in the order in which the client has sent them. So there is a queue for each
 // shard. Its first request is in flight, and later commands are merged into the last one, so that a long pipeline needs
-// few requests. Commands that tell others of earlier ones enter their queue later; see news.
+// few requests. Commands that tell others of earlier ones enter their queue later; see wakeups.
 //
 // Commands that need not wait for anything share a request with others of their group, whatever their shards are. Such a
 // request is spread; see flotillav1.Request. So one read of the socket makes one request for each group. If the group
@@ -37,8 +37,8 @@ const (
 // A request with keys in several shards waits in the queues of all of them. It is submitted when it is the first
 // everywhere. There is no deadlock, because all queues have their requests in the same order.
 type order struct {
-	patience patience
-	news     news
+	timeouts timeouts
+	wakeups  wakeups
 	queues   map[shardmap.ShardID]*queue
 	fresh    []*queue               // new since the last startFresh; nothing of them has been submitted
 	open     map[spreadKey]*request // that commands of further shards may join, as long as they are not submitted
@@ -49,7 +49,7 @@ type order struct {
 }
 
 func newOrder(timeout time.Duration) order {
-	return order{patience: patience{full: timeout}, queues: make(map[shardmap.ShardID]*queue), open: make(map[spreadKey]*request)}
+	return order{timeouts: timeouts{full: timeout}, queues: make(map[shardmap.ShardID]*queue), open: make(map[spreadKey]*request)}
 }
 
 // spreadKey is what the commands in a spread request have in common.
@@ -75,7 +75,7 @@ type part struct {
 	group    raft.GroupID       // of shard; not set if the part must not be in a spread request
 	write    bool
 	run      bool   // the operation is a Run
-	news     string // what it tells others, "" for nothing; equal for commands that need not wait for each other
+	wakeup   string // what it tells others, "" for nothing; equal for commands that need not wait for each other
 	bytes    int    // approximate size in a request, without source
 	source   int    // size of a script
 	item     item
@@ -104,8 +104,8 @@ type request struct {
 	behind int            // queues in which it is not the first yet
 	write  bool
 	run    bool // all operations are Runs
-	news   string
-	place  *openWrite // among those that write and have no news
+	wakeup string
+	place  *openWrite // among those that write and are no wake-ups
 	sealed bool       // must not be merged with other commands
 	bytes  int
 	source int           // size of its scripts
@@ -162,7 +162,7 @@ func (r *request) accepts(part *part, bytes int) bool {
 	case r.write:
 		limit = mergeWriteBytesMax
 	}
-	return !r.sealed && r.write == part.write && r.run == part.run && r.news == part.news && part.compares == nil &&
+	return !r.sealed && r.write == part.write && r.run == part.run && r.wakeup == part.wakeup && part.compares == nil &&
 		len(r.req.Ops)+1+len(part.more) <= mergeOpsMax && r.bytes+bytes <= limit &&
 		r.source+part.source <= mergeSourceBytesMax
 }
@@ -187,11 +187,11 @@ func (r *request) add(part *part, bytes int) {
 // with that of the answer.
 func (o *order) add(part *part, bytes int, at arrival) {
 	o.ops += 1 + len(part.more)
-	part.news = o.news.of(part)
-	if part.news != "" || len(o.news.held) > 0 {
+	part.wakeup = o.wakeups.of(part)
+	if part.wakeup != "" || len(o.wakeups.held) > 0 {
 		bulk := o.isBulk(at)
-		part.news = o.news.now(part.news, bulk)
-		if o.news.hold(held{part: *part, news: part.news, write: part.write, bytes: bytes, at: at}, bulk) {
+		part.wakeup = o.wakeups.now(part.wakeup, bulk)
+		if o.wakeups.hold(held{part: *part, wakeup: part.wakeup, write: part.write, bytes: bytes, at: at}, bulk) {
 			return
 		}
 	}
@@ -221,11 +221,11 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 		return
 	}
 	r = newRequest(part.write, part.run)
-	r.news, r.group = part.news, part.group
+	r.wakeup, r.group = part.wakeup, part.group
 	r.shards = append(r.shardSpace[:0], part.shard)
 	r.add(part, bytes)
 	o.enqueue(r, at)
-	if idle && part.group != 0 && len(o.patience.lost) == 0 { // otherwise the shards may have different times left
+	if idle && part.group != 0 && len(o.timeouts.lost) == 0 { // otherwise the shards may have different times left
 		o.open[key] = r
 	}
 }
@@ -243,9 +243,10 @@ func (r *request) takes(part *part, bytes int, further bool) bool {
 func (o *order) addCrossing(part *part, bytes int, at arrival) {
 	shards := append([]shardmap.ShardID{part.shard}, part.also...)
 	r := o.crossing
-	if r == nil || r.behind == 0 || !r.accepts(part, bytes) || !o.mayJoin(r, shards, part.groups) {
+	unsent := r != nil && r.behind > 0
+	if joins := unsent && r.accepts(part, bytes) && o.mayJoin(r, shards, part.groups); !joins {
 		r = newRequest(part.write, part.run)
-		r.news, r.shards, r.groups = part.news, shards, part.groups
+		r.wakeup, r.shards, r.groups = part.wakeup, shards, part.groups
 		r.add(part, bytes)
 		o.enqueue(r, at)
 		return
@@ -264,40 +265,40 @@ func (o *order) addCrossing(part *part, bytes int, at arrival) {
 // addRequest adds a command that is a request of its own.
 func (o *order) addRequest(r *request, at arrival) {
 	o.ops += len(r.req.Ops)
-	if r.news != "" {
-		o.news.latest = latestNews{}
+	if r.wakeup != "" {
+		o.wakeups.latest = latestWakeup{}
 	}
-	if r.news != "" || len(o.news.held) > 0 {
+	if r.wakeup != "" || len(o.wakeups.held) > 0 {
 		bulk := o.isBulk(at)
-		r.news = o.news.now(r.news, bulk)
-		if o.news.hold(held{request: r, news: r.news, write: r.write, at: at}, bulk) {
+		r.wakeup = o.wakeups.now(r.wakeup, bulk)
+		if o.wakeups.hold(held{request: r, wakeup: r.wakeup, write: r.write, at: at}, bulk) {
 			return
 		}
 	}
 	o.enqueue(r, at)
 }
 
-// isBulk reports whether a command does not wait for different news: during a bulk load, or because a shard is down and
+// isBulk reports whether a command does not wait for other kinds of wake-ups: during a bulk load, or because a shard is down and
 // each wait could take long.
 func (o *order) isBulk(at arrival) bool {
-	return o.ops >= bulkNewsOps || o.patience.lostAfter(at.received) > 0
+	return o.ops >= bulkWakeupOps || o.timeouts.lostAfter(at.received) > 0
 }
 
 // release adds held commands that need not wait any longer, and appends the requests to submit now to ready.
 func (o *order) release(ready []*request) []*request {
 	before := len(o.fresh)
-	for len(o.news.held) > 0 {
-		bulk := o.isBulk(o.news.held[0].at)
-		c, ok := o.news.release(bulk)
+	for len(o.wakeups.held) > 0 {
+		bulk := o.isBulk(o.wakeups.held[0].at)
+		c, ok := o.wakeups.release(bulk)
 		if !ok {
 			break
 		}
 		if c.request != nil {
-			c.request.news = o.news.now(c.news, bulk)
+			c.request.wakeup = o.wakeups.now(c.wakeup, bulk)
 			o.enqueue(c.request, c.at)
 			continue
 		}
-		c.part.news = o.news.now(c.news, bulk)
+		c.part.wakeup = o.wakeups.now(c.wakeup, bulk)
 		o.admit(&c.part, c.bytes, c.at)
 	}
 	for _, q := range o.fresh[before:] {
@@ -338,7 +339,7 @@ func (o *order) queue(shard shardmap.ShardID) *queue {
 func (o *order) enqueue(r *request, at arrival) {
 	r.since, r.latest = at.counted(), at.received
 	r.behind = len(r.shards)
-	o.news.made(r)
+	o.wakeups.made(r)
 	r.req.Shard = uint64(r.shards[0])
 	for _, shard := range r.shards {
 		o.append(o.queue(shard), r)
@@ -402,9 +403,9 @@ func (o *order) next(q *queue) *request {
 		return nil
 	}
 	o.started++
-	r.left = o.patience.left(r.shards, r.crosses(), r.latest, o.ops >= bulkOps)
-	if r.news != "" {
-		r.left = min(r.left, o.patience.leftForNews(r.latest))
+	r.left = o.timeouts.left(r.shards, r.crosses(), r.latest, o.ops >= bulkOps)
+	if r.wakeup != "" {
+		r.left = min(r.left, o.timeouts.leftForWakeup(r.latest))
 	}
 	return r
 }
@@ -433,7 +434,7 @@ func (o *order) remove(r *request, ready []*request) []*request {
 	if o.crossing == r {
 		o.crossing = nil
 	}
-	o.news.answered(r)
+	o.wakeups.answered(r)
 	return o.release(ready)
 }
 
@@ -457,7 +458,7 @@ func (o *order) replaceBy(r *request, parts []*request) {
 	for _, one := range parts {
 		one.since, one.latest, one.behind = r.since, r.latest, len(one.shards)
 		one.req.Shard = uint64(one.shards[0])
-		o.news.replaced(r, one)
+		o.wakeups.replaced(r, one)
 		for _, shard := range one.shards {
 			first[shard] = append(first[shard], one)
 		}

@@ -17,15 +17,15 @@ import (
 )
 
 // TestOrder submits what order allows, and answers the requests in any order. A part may be submitted when all earlier
-// parts on each of its keys are answered, or are before it in the same request. If it has news, all earlier writes
-// without news must be answered, and those with other news, except during a bulk load. In the end nothing is left.
+// parts on each of its keys are answered, or are before it in the same request. If it is a wake-up, all earlier writes
+// must be answered, and wake-ups of other kinds, except during a bulk load. In the end nothing is left.
 func TestOrder(t *testing.T) {
 	const shards = 8
 	for seed := range uint64(500) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		o := newOrder(time.Second)
 		waiting := make(map[string][]*slot) // the parts on a key that are not answered
-		keysOf, newsOf := make(map[*slot][]string), make(map[*slot]string)
+		keysOf, wakeupOf := make(map[*slot][]string), make(map[*slot]string)
 		var writes []*slot // that are not answered
 		var flying []*request
 		submit := func(requests []*request) {
@@ -33,11 +33,11 @@ func TestOrder(t *testing.T) {
 				before := make(map[string]int)
 				for _, it := range r.items {
 					for _, earlier := range writes {
-						if earlier == it.slot || newsOf[it.slot] == "" {
+						if earlier == it.slot || wakeupOf[it.slot] == "" {
 							break
 						}
-						if newsOf[earlier] == "" || newsOf[earlier] != newsOf[it.slot] && r.news != bulkNews {
-							t.Fatalf("seed %d: %q was told before an earlier write was answered", seed, newsOf[it.slot])
+						if wakeupOf[earlier] == "" || wakeupOf[earlier] != wakeupOf[it.slot] && r.wakeup != bulkWakeup {
+							t.Fatalf("seed %d: %q was told before an earlier write was answered", seed, wakeupOf[it.slot])
 						}
 					}
 					for _, key := range keysOf[it.slot] {
@@ -94,10 +94,10 @@ func TestOrder(t *testing.T) {
 					p.group = raft.GroupID(1 + p.shard%2)
 				}
 				if p.write {
-					p.news = []string{"", "", "lpush", "xadd"}[random.IntN(4)]
-					newsOf[s] = o.news.of(&p)
-					if newsOf[s] != p.news && !slices.ContainsFunc(writes, func(earlier *slot) bool { return newsOf[earlier] != "" }) {
-						t.Fatalf("seed %d: a write on %q counts as %s, although the client has all replies", seed, keysOf[s], newsOf[s])
+					p.wakeup = []string{"", "", "lpush", "xadd"}[random.IntN(4)]
+					wakeupOf[s] = o.wakeups.of(&p)
+					if wakeupOf[s] != p.wakeup && !slices.ContainsFunc(writes, func(earlier *slot) bool { return wakeupOf[earlier] != "" }) {
+						t.Fatalf("seed %d: a write on %q counts as %s, although the client has all replies", seed, keysOf[s], wakeupOf[s])
 					}
 					writes = append(writes, s)
 				}
@@ -108,7 +108,7 @@ func TestOrder(t *testing.T) {
 		for len(flying) > 0 {
 			answer()
 		}
-		if o.ops != 0 || len(o.queues) != 0 || o.crossing != nil || len(o.news.held)+len(o.news.open)+len(o.news.tags)+o.news.telling != 0 {
+		if o.ops != 0 || len(o.queues) != 0 || o.crossing != nil || len(o.wakeups.held)+len(o.wakeups.open)+len(o.wakeups.tags)+o.wakeups.unanswered != 0 {
 			t.Fatalf("seed %d: %d operations and %d queues are left", seed, o.ops, len(o.queues))
 		}
 	}

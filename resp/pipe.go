@@ -108,7 +108,7 @@ func (p *pipe) newSlot(bytes int) (_ *slot, refused bool) {
 		return nil, true
 	}
 	if p.replies.open == 0 {
-		p.order.patience.forget(p.arrival.received)
+		p.order.timeouts.forget(p.arrival.received)
 	}
 	if p.replies.held >= p.replies.packAt {
 		p.replies.pack()
@@ -310,7 +310,7 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 	}
 	code := answerCode(resp, err)
 	if r.left > 0 {
-		p.order.patience.learn(time.Now(), r.shards, r.crosses(), code)
+		p.order.timeouts.learn(time.Now(), r.shards, r.crosses(), code)
 	}
 	if r.surplus > 0 {
 		p.replies.holdSurplus(-r.surplus)
@@ -333,14 +333,14 @@ func (p *pipe) answered(r *request, resp *flotillav1.Response, err error) {
 func (p *pipe) timeLeft(shards []shardmap.ShardID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.order.patience.left(shards, len(shards) > 1, p.arrival.received, false)
+	return p.order.timeouts.left(shards, len(shards) > 1, p.arrival.received, false)
 }
 
 // learn records the result of such a request.
 func (p *pipe) learn(shards []shardmap.ShardID, code flotillav1.Code) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.order.patience.learn(time.Now(), shards, len(shards) > 1, code)
+	p.order.timeouts.learn(time.Now(), shards, len(shards) > 1, code)
 }
 
 // holdReply counts memory of a reply that the reader makes. It returns false if the node has none left.
@@ -421,6 +421,12 @@ func (p *pipe) deliver(f *frame) bool {
 	return ok
 }
 
+// writerIsIdle reports whether there is nothing to write or to submit now, but may be later.
+func (p *pipe) writerIsIdle() bool {
+	done := p.state == pipeEnded && p.replies.ring.empty()
+	return !done && !p.replies.ready() && len(p.next) == 0
+}
+
 // collect waits for work for the writer, and returns complete slots in order and requests to submit. It reuses both
 // slices, and takes back the slots of the previous call. more is false after the last reply.
 func (p *pipe) collect(slots []*slot, requests []*request) (_ []*slot, _ []*request, more bool) {
@@ -431,7 +437,7 @@ func (p *pipe) collect(slots []*slot, requests []*request) (_ []*slot, _ []*requ
 		p.reader.Signal()
 	}
 	p.resume()
-	for !p.abandoned() && !p.replies.ready() && len(p.next) == 0 && !(p.state == pipeEnded && p.replies.ring.empty()) {
+	for !p.abandoned() && p.writerIsIdle() {
 		p.writer.Wait()
 	}
 	if p.abandoned() {

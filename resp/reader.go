@@ -233,7 +233,8 @@ func (c *conn) dispatch(j *job) {
 			}
 		}
 		c.server.monitors.show(c, cmd, sent)
-		j.start(j.once != nil && cmd.Blocks == nil)
+		needsReceipt := j.once != nil && cmd.Blocks == nil
+		j.start(needsReceipt)
 	case cmd.is(notInMulti):
 		c.refuse(j, "ERR Command not allowed inside a transaction")
 	default:

@@ -91,12 +91,12 @@ func runEval(j *job) {
 		}
 	}
 	at, _ := j.cmd.KeysOf(args)
-	reads, news := j.cmd.Reads() || s.ReadOnly(), s.SHA // a script may contain any command
+	reads, wakeup := j.cmd.Reads() || s.ReadOnly(), s.SHA // a script may contain any command
 	if reads {
-		news = ""
+		wakeup = ""
 	}
 	if j.exec == nil || j.c.server.level() < protocol.Level3 {
-		j.sendToLeader(args, at, reads, news)
+		j.sendToLeader(args, at, reads, wakeup)
 		return
 	}
 	if _, sent := j.exec.scripts[s.SHA]; sent { // BullMQ sends thousands of calls together
@@ -104,7 +104,7 @@ func runEval(j *job) {
 		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+ending, "_")), []byte(s.SHA)
 	}
 	before := len(j.exec.request.items)
-	j.sendToLeader(args, at, reads, news)
+	j.sendToLeader(args, at, reads, wakeup)
 	if len(j.exec.request.items) > before { // otherwise the call was refused
 		j.exec.scripts[s.SHA] = struct{}{}
 	}

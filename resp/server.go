@@ -151,7 +151,7 @@ func New(o Options) (*Server, error) {
 	s.stats.slowFrom.Store(requests.SlowTime.Microseconds())
 	s.blocked = newWaitQueues(&s.cluster, &s.options)
 	s.trackers = newTrackers()
-	s.feed = &feed{names: o.Names, cluster: &s.cluster, trackers: s.trackers, notifier: &notifier{hub: s.pubsub}, logger: o.Logger}
+	s.feed = newFeed(s)
 	s.pubsub.Handle(topicNotifications, s.feed.notifier.choose)
 	s.shareScripts()
 	s.cursors = newCursors(time.Now, s.pubsub.Self)

@@ -49,7 +49,7 @@ func (s *subscriber) subscribe(space pubsub.Space, name string) {
 	s.subscribed.Store(true)
 	if wantsNotifications(space, name) {
 		s.feed.notifier.subscriptions.Add(1)
-		s.feed.join()
+		s.feed.Join()
 	}
 }
 
@@ -79,7 +79,7 @@ func (s *subscriber) unsubscribe(space pubsub.Space, name string) {
 	s.subscribed.Store(s.bytes > 0)
 	if wantsNotifications(space, name) {
 		s.feed.notifier.subscriptions.Add(-1)
-		s.feed.leave()
+		s.feed.Leave()
 	}
 }
 

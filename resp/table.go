@@ -44,21 +44,21 @@ func keyCommands() []*command {
 		}
 		row := leaderCommand(c)
 		if other, ok := direct[c.Name]; ok {
-			row.run, row.mode = other.run, row.mode&hasNews|other.mode
+			row.run, row.mode = other.run, row.mode&wakesOthers|other.mode
 		}
 		rows = append(rows, row)
 	}
 	return rows
 }
 
-// newsCommands can wake a client that waits for a key, or send it messages.
-var newsCommands = strings.Fields("lpush rpush lpushx rpushx lmove blmove rpoplpush brpoplpush xadd zadd zincrby zrangestore zunionstore zinterstore zdiffstore " +
+// wakingCommands can wake a client that waits for a key, or send it messages.
+var wakingCommands = strings.Fields("lpush rpush lpushx rpushx lmove blmove rpoplpush brpoplpush xadd zadd zincrby zrangestore zunionstore zinterstore zdiffstore " +
 	"geoadd geosearchstore georadius georadiusbymember sort rename renamenx copy move restore eval evalsha publish spublish")
 
 func leaderCommand(c *catalog.Entry) *command {
 	row := &command{Entry: c, entry: c, mode: atLeaderInMulti}
-	if slices.Contains(newsCommands, c.Name) {
-		row.mode |= hasNews
+	if slices.Contains(wakingCommands, c.Name) {
+		row.mode |= wakesOthers
 	}
 	switch {
 	case c.Blocks != nil:

@@ -70,7 +70,7 @@ func runClientTracking(j *job) {
 		j.fail(errUpgradeFirst("client-side caching"))
 		return
 	case c.session.tracker == nil:
-		c.server.feed.join()
+		c.server.feed.Join()
 		c.server.feed.wait(c.gone)
 		c.session.tracker = &tracker{own: c.mailbox}
 	}

@@ -282,10 +282,6 @@ func TestNotifications(t *testing.T) {
 	}
 	gets("__keyevent@3__:expired c,")
 	everything.expect(array("pong", ""), "ping")
-
-	c.do("punsubscribe")
-	s.feed.stopIfIdle()
-	wait.For(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
 }
 
 func TestWhatNeedsTheUpgrade(t *testing.T) {

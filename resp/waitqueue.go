@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
@@ -65,10 +66,10 @@ type waitQueue struct {
 	served  bool       // the last request has changed the key, so the next change may be that one
 	read    bool       // the last request had clients that only read; the next one prefers the others
 
-	polled  uint64             // hash of what the last poll has found
-	follows bool               // the queue is told of changes; otherwise it is polled
-	stop    context.CancelFunc // stops following the key
-	idle    *time.Timer        // removes the queue if no client waits
+	polled  uint64           // hash of what the last poll has found
+	follows bool             // the queue is told of changes; otherwise it is polled
+	watch   *follow.Follower // nil if the node follows too many keys
+	idle    *time.Timer      // removes the queue if no client waits
 }
 
 // waiter is a client that a blocking command has blocked.
@@ -189,13 +190,13 @@ func (all *waitQueues) join(w *waiter) {
 }
 
 func (all *waitQueues) open(key string) *waitQueue {
-	ctx, cancel := context.WithCancel(all.ctx)
-	q := &waitQueue{all: all, key: key, lane: all.cluster.backend.NewLane(), width: widthMin, peek: true, stop: cancel}
+	q := &waitQueue{all: all, key: key, lane: all.cluster.backend.NewLane(), width: widthMin, peek: true}
 	q.idle = time.AfterFunc(queueLife, func() { all.removeIdle(q) })
 	all.byKey[key] = q
 	if all.changes != nil && all.following < followedMax {
 		all.following++
-		all.running.Go(func() { q.follow(ctx) })
+		q.watch = follow.New(all.ctx, &all.running, follow.Options{Watch: q.follow, Failed: q.pollInstead, Pause: checkPause})
+		q.watch.Join()
 	}
 	return q
 }
@@ -204,31 +205,32 @@ func (all *waitQueues) open(key string) *waitQueue {
 func (all *waitQueues) removeIdle(q *waitQueue) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if len(q.places) == 0 && all.byKey[q.key] == q { // the timer may fire twice, and there may be a new queue
-		q.stop()
-		delete(all.byKey, q.key)
+	if len(q.places) > 0 || all.byKey[q.key] != q { // the timer may fire twice, and there may be a new queue
+		return
+	}
+	delete(all.byKey, q.key)
+	if q.watch != nil {
+		q.watch.Leave()
+		all.following--
 	}
 }
 
 // follow notes when the key changes.
-func (q *waitQueue) follow(ctx context.Context) {
-	for ctx.Err() == nil {
-		q.all.changes.Follow(ctx, []byte(q.key), func() {
-			q.all.update(func() {
-				q.changed(q.follows) // the first call only says that it has begun
-				q.follows = true
-			})
-		})
+func (q *waitQueue) follow(ctx context.Context, _ func()) error {
+	return q.all.changes.Follow(ctx, []byte(q.key), func() {
 		q.all.update(func() {
-			q.follows = false
-			q.all.schedulePoll(q)
+			q.changed(q.follows) // the first call only says that it has begun
+			q.follows = true
 		})
-		select {
-		case <-time.After(checkPause):
-		case <-ctx.Done():
-		}
-	}
-	q.all.update(func() { q.all.following-- })
+	})
+}
+
+// pollInstead polls the key until it is followed again.
+func (q *waitQueue) pollInstead(error) {
+	q.all.update(func() {
+		q.follows = false
+		q.all.schedulePoll(q)
+	})
 }
 
 // changed lets clients look for something. If it is not certain that the key has changed, the queue peeks first, because

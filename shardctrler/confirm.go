@@ -53,9 +53,9 @@ func (c *Controller) confirmOnce(ctx context.Context) bool {
 	if err != nil {
 		c.unconfirmed = machine
 	}
-	news := was != c.unconfirmed
+	changed := was != c.unconfirmed
 	c.mu.Unlock()
-	if news {
+	if changed {
 		c.changed.fire()
 		c.logger.Info("checked whether this replica of the config group is up to date", "confirmed", err == nil, "error", err)
 	}

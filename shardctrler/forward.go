@@ -100,12 +100,12 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	var none A
 	pauses := backoff.Backoff{First: forwardBackoffMin, Most: forwardBackoffMax, Factor: 1.5}
 	for tries, timeout := 0, forwardTimeout; ; tries, timeout = tries+1, 2*timeout {
-		news := c.News()
+		viewChanged := c.News()
 		v, err := forwardOnce(ctx, c, timeout, local, remote)
 		if err == nil || final(err) || hopsOf(ctx) > 0 {
 			return v, c.toStatus(err)
 		}
-		sleep(ctx, pauses.Wait(tries), news)
+		sleep(ctx, pauses.Wait(tries), viewChanged)
 		if ctx.Err() != nil || c.ctx.Err() != nil {
 			return none, status.Error(codes.Unavailable, "no node could answer in time: "+status.Convert(toStatus(err)).Message())
 		}
@@ -125,8 +125,8 @@ func final(err error) bool {
 }
 
 // forwardOnce tries here and then on each node that may know better. Each gets the time
-// patience.
-func forwardOnce[A any](ctx context.Context, c *Controller, patience time.Duration, local func(context.Context) (A, error),
+// timeout.
+func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duration, local func(context.Context) (A, error),
 	remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
 	v, err := local(ctx)
 	if err == nil || !errors.Is(err, errElsewhere) {
@@ -141,7 +141,7 @@ func forwardOnce[A any](ctx context.Context, c *Controller, patience time.Durati
 	}
 	for _, node := range c.configLeaders() {
 		for _, conn := range c.Conns(node) {
-			attempt, cancel := context.WithTimeout(oneMoreHop(ctx), patience)
+			attempt, cancel := context.WithTimeout(oneMoreHop(ctx), timeout)
 			v, err = remote(attempt, conn)
 			cancel()
 			if err == nil || final(err) || ctx.Err() != nil {

@@ -26,8 +26,8 @@ const (
 	watchBackoffMax = 500 * time.Millisecond
 	// How long a stream has to bring a newer map before a Refresh ends it. It doubles
 	// while no stream brings one.
-	patienceMin = 250 * time.Millisecond
-	patienceMax = 4 * time.Second
+	silenceMin = 250 * time.Millisecond
+	silenceMax = 4 * time.Second
 )
 
 // MapSource keeps a node's copy of the shard map up to date, for its groups, clients
@@ -167,37 +167,37 @@ func (s *MapSource) run(ctx context.Context) {
 
 // watcher is the state of that loop.
 type watcher struct {
-	source   *MapSource
-	next     int // which address is tried next
-	waits    int // since the last map
-	patience time.Duration
+	source  *MapSource
+	next    int // which address is tried next
+	waits   int // since the last map
+	silence time.Duration
 }
 
 // follow watches one source until it brings something or fails.
 func (w *watcher) follow(ctx context.Context) {
 	s := w.source
-	news := s.view.News()
+	viewChanged := s.view.News()
 	machine, fresh := s.view.local()
 	if fresh {
 		w.waits = 0
 		changed := machine.Changed()
 		s.offer(machine.Map())
-		sleep(ctx, freshCheck, changed, news, s.kick)
+		sleep(ctx, freshCheck, changed, viewChanged, s.kick)
 		return
 	}
 	addr := w.address()
 	if addr == "" {
-		sleep(ctx, freshCheck, news, s.kick)
+		sleep(ctx, freshCheck, viewChanged, s.kick)
 		return
 	}
 	if w.stream(ctx, addr) {
-		w.waits, w.patience = 0, 0
+		w.waits, w.silence = 0, 0
 	} else {
 		w.next++
 	}
 	pause := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax, Factor: 1.5}.Wait(w.waits)
 	w.waits++
-	sleep(ctx, pause, news, s.kick)
+	sleep(ctx, pause, viewChanged, s.kick)
 }
 
 // address returns the next address to watch: first the nodes that have the config
@@ -302,14 +302,14 @@ func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInte
 // end.
 func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan struct{} {
 	s := w.source
-	w.patience = min(max(w.patience*2, patienceMin), patienceMax)
+	w.silence = min(max(w.silence*2, silenceMin), silenceMax)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		defer cancel()
 		known, since := s.Current(), time.Now()
 		for ctx.Err() == nil {
-			news := s.view.News()
+			viewChanged := s.view.News()
 			if _, fresh := s.view.local(); fresh {
 				return
 			}
@@ -317,13 +317,13 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan s
 				known, since = m, time.Now()
 			}
 			look, kick := freshCheck, s.kick
-			if left := w.patience - time.Since(since); left > 0 {
+			if left := w.silence - time.Since(since); left > 0 {
 				look, kick = min(look, left), nil
 			}
 			timer := time.NewTimer(look)
 			select {
 			case <-ctx.Done():
-			case <-news:
+			case <-viewChanged:
 			case <-timer.C:
 			case <-kick:
 				if s.Current() == known && s.isBehind() { // gossip often tells of a map just before the stream brings it

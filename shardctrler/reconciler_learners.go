@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// learnerPatience is how long a learner may make no progress until it is given up. After a long copy it
-	// is a tenth of that time, up to learnerPatienceMax. A copy that makes progress may take any time.
-	learnerPatience    = time.Minute
-	learnerPatienceMax = 10 * time.Minute
+	// learnerTimeout is how long a learner may make no progress until it is given up. After a long copy it
+	// is a tenth of that time, up to learnerTimeoutMax. A copy that makes progress may take any time.
+	learnerTimeout    = time.Minute
+	learnerTimeoutMax = 10 * time.Minute
 	// restartsMax is how often a snapshot may begin again, for example because its sender has restarted.
 	// Later attempts make progress only when they get further than the last of these.
 	restartsMax = 3
@@ -47,7 +47,7 @@ func (l learning) after(now time.Time, lag int64, c copying) learning {
 }
 
 func (l learning) stalled(now time.Time) bool {
-	return now.Sub(l.at) >= min(max(learnerPatience, l.at.Sub(l.began)/10), learnerPatienceMax)
+	return now.Sub(l.at) >= min(max(learnerTimeout, l.at.Sub(l.began)/10), learnerTimeoutMax)
 }
 
 // markStalled marks the learners that have made no progress for a long time.

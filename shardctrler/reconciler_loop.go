@@ -29,11 +29,11 @@ const (
 // reconcile runs a new reconciler in each term in which this node leads the config group.
 func (c *Controller) reconcile(ctx context.Context) {
 	for ctx.Err() == nil {
-		news := c.News()
+		viewChanged := c.News()
 		at, leads := c.leads()
 		if !leads || c.stopping.Load() {
 			c.setWaits(nil, topology.Notes{})
-			sleep(ctx, lookEvery, news)
+			sleep(ctx, lookEvery, viewChanged)
 			continue
 		}
 		l := &reconcilerLoop{leading: at, c: c, reconciler: NewReconciler()}
@@ -76,7 +76,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	}
 	l.c.logger.Info("leading the config group", "term", l.term)
 	for ctx.Err() == nil {
-		changed, news, answered := l.machine.Changed(), l.c.News(), l.answered.wait()
+		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.answered.wait()
 		config, hosted := l.host.Status(raft.ConfigGroup)
 		if at, leads := l.c.leads(); !leads || at != l.leading || !hosted || l.c.stopping.Load() {
 			return
@@ -88,7 +88,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 		if since := time.Since(l.awaited); since < observeEvery {
 			wait = min(wait, time.Millisecond+since/4)
 		}
-		sleep(ctx, wait, changed, news, answered)
+		sleep(ctx, wait, changed, viewChanged, answered)
 	}
 }
 
@@ -114,7 +114,7 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 	return err
 }
 
-// reconcile does a turn, unless nothing has happened since the last one. It returns how long to wait for news; 0: the new
+// reconcile does a turn, unless nothing has happened since the last one. It returns how long to wait for a change; 0: the new
 // state may need more.
 func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, config GroupStatus) time.Duration {
 	now := time.Now()
@@ -158,7 +158,7 @@ func (l *reconcilerLoop) input(now time.Time, state *topology.State, config Grou
 	return in, reported, asking
 }
 
-// checkDelay returns how long to wait for news: less while a membership changes.
+// checkDelay returns how long to wait for a change: less while a membership changes.
 func checkDelay(in TurnInput) time.Duration {
 	if _, pending := in.State.PendingFor(raft.ConfigGroup); pending || len(in.Config.Membership.Learners) > 0 {
 		return catchUpCheck

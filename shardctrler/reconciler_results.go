@@ -18,10 +18,10 @@ const (
 	sendBackoffQuick = 100 * time.Millisecond
 	// resend is when to repeat a membership change that was accepted but not observed.
 	resend = 500 * time.Millisecond
-	// transferPatience is when to give up a leader transfer that is not accepted.
-	transferPatience = 5 * time.Second
-	// changePatience is when to give up a membership change that is refused.
-	changePatience = 10 * time.Second
+	// transferTimeout is when to give up a leader transfer that is not accepted.
+	transferTimeout = 5 * time.Second
+	// changeTimeout is when to give up a membership change that is refused.
+	changeTimeout = 10 * time.Second
 	// transferHold is how long a group keeps its leader after a transfer.
 	transferHold = 30 * time.Second
 )
@@ -110,9 +110,9 @@ func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *attempt, res
 	_, isTransfer := o.Body.(topology.TransferLeader)
 	_, isChange := o.Body.(topology.ChangeMembership)
 	switch {
-	case isTransfer && age > transferPatience:
+	case isTransfer && age > transferTimeout:
 		r.holdLeader(now, o)
-	case isChange && result.Leader == 0 && age > changePatience:
+	case isChange && result.Leader == 0 && age > changeTimeout:
 		// A new plan may fit the present state better. If the change goes through after all, the epoch shows it.
 	default:
 		return nil
@@ -150,7 +150,7 @@ func shardsReported(s *topology.State, o topology.Operation, result SendResult) 
 		c.Shards = append(c.Shards, topology.Claim{Shard: shardmap.ShardID(w.GetShard()), Generation: shardmap.Generation(w.GetGeneration()),
 			Serves: w.GetState() == "owned" || w.GetState() == "exporting", HandedOff: w.GetState() == "handed-off"})
 	}
-	if !s.IsNews(o, c) {
+	if !s.IsChangedBy(o, c) {
 		return nil
 	}
 	return c

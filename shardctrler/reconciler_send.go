@@ -127,7 +127,7 @@ func (a *attempt) isStalled(now time.Time, m topology.Move) bool {
 	if !m.Stalled && a.began.After(since) {
 		since = a.began
 	}
-	return now.Sub(since) >= topology.StallPatience
+	return now.Sub(since) >= topology.StalledAfter
 }
 
 // nextNode returns the node to send to for a group: the one that was named, or each likely leader in turn.

@@ -192,7 +192,7 @@ func TestTransferIsGivenUpAndHeld(t *testing.T) {
 		t.Fatalf("sends %+v", out.Sends)
 	}
 	id := topology.OperationID(out.Sends[0].Request.OperationId)
-	late := now.Add(transferPatience + time.Second)
+	late := now.Add(transferTimeout + time.Second)
 	out = run.turn(r, late, o, SendResult{Operation: id, Detail: "no"})
 	if f, ok := out.Commands[0].(topology.Finish); !ok || f.Done {
 		t.Fatalf("not given up: %+v", out.Commands)

@@ -71,7 +71,7 @@ func (c *Controller) register(ctx context.Context) {
 	r := new(registrar)
 	told := time.Now() // the start of a cluster may take a moment
 	for ctx.Err() == nil {
-		news := c.News()
+		viewChanged := c.News()
 		addrs := c.registerAddrs()
 		addr := r.nextAddr(addrs)
 		err := c.registerOnce(ctx, addr)
@@ -88,7 +88,7 @@ func (c *Controller) register(ctx context.Context) {
 			told = time.Now()
 			c.logger.Warn("still not registered", "addr", addr, "error", err)
 		}
-		sleep(ctx, wait, news)
+		sleep(ctx, wait, viewChanged)
 	}
 }
 

@@ -122,7 +122,7 @@ func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 		protocol.Node{Name: name, Range: protocol.Told(r.Protocol, r.OldestProtocol)})
 	if err == nil {
 		c.refusals.Forget(name)
-	} else if c.refusals.News(name, err.Error()) {
+	} else if c.refusals.Record(name, err.Error()) {
 		c.logger.Warn("node refused", "reason", err)
 	}
 	return err
@@ -194,7 +194,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 	}
 	since := r.ChangesSince
 	for {
-		changed, news := c.maps.Changed(), (<-chan struct{})(nil)
+		changed, viewChanged := c.maps.Changed(), (<-chan struct{})(nil)
 		if m := c.maps.Current(); m != nil && m != sent && (m.Revision > after || sent != nil) {
 			var w *flotillav1.ShardMap
 			if sent, w = c.maps.encode(since, r.Users); w == nil {
@@ -208,12 +208,12 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 			}
 		}
 		if r.Origin {
-			news = c.News()
+			viewChanged = c.News()
 			if _, fresh := c.local(); !fresh {
 				return status.Error(codes.Unavailable, "this node has no up-to-date replica of the config group")
 			}
 		}
-		sleep(stream.Context(), look, changed, news, c.ctx.Done())
+		sleep(stream.Context(), look, changed, viewChanged, c.ctx.Done())
 		if err := stream.Context().Err(); err != nil {
 			return status.FromContextError(err).Err()
 		}

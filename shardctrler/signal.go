@@ -33,9 +33,9 @@ func (s *signal) fire() {
 }
 
 // sleep waits for d, for ctx, or for one of up to three channels, which may be nil.
-func sleep(ctx context.Context, d time.Duration, news ...<-chan struct{}) {
+func sleep(ctx context.Context, d time.Duration, signals ...<-chan struct{}) {
 	var any [3]<-chan struct{}
-	copy(any[:], news)
+	copy(any[:], signals)
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

@@ -37,8 +37,8 @@ func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRe
 
 // Limits of awaitUsers.
 const (
-	mapPatience = 100 * time.Millisecond // before it asks for the map
-	mapWaitMax  = 2 * time.Second
+	mapWait    = 100 * time.Millisecond // before it asks for the map
+	mapWaitMax = 2 * time.Second
 )
 
 // awaitUsers waits until has returns at least a revision of the users, but not for long. It returns the last result.
@@ -50,10 +50,10 @@ func (c *Controller) awaitUsers(ctx context.Context, revision uint64, has func()
 		if now := has(); now >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
 			return now
 		}
-		if time.Since(began) >= mapPatience {
+		if time.Since(began) >= mapWait {
 			c.maps.Refresh(revision - 1)
 		}
-		sleep(ctx, mapPatience, changed, saved)
+		sleep(ctx, mapWait, changed, saved)
 	}
 }
 
@@ -61,8 +61,8 @@ func (c *Controller) awaitUsers(ctx context.Context, revision uint64, has func()
 func (c *Controller) usersInForce() uint64 { return c.maps.users.Table().Revision }
 
 // checkUsers reports whether this node has got in time the users that the config group had at the call.
-func (c *Controller) checkUsers(ctx context.Context, patience time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for ctx.Err() == nil {
 		latest, err := c.UsersRevision(ctx, &flotillav1.GetUsersRequest{Latest: true})
@@ -98,9 +98,9 @@ func (c *Controller) followUsers(ctx context.Context) {
 		expired := timeout > 0 && now.Sub(checked) >= timeout
 		c.suspendUsers(expired)
 		c.maps.users.EndHold()
-		patience := callTimeout
+		limit := callTimeout
 		if !expired {
-			patience = min(patience, timeout-now.Sub(checked))
+			limit = min(limit, timeout-now.Sub(checked))
 		}
 		switch due := checked.Add(timeout / asksPerTimeout); {
 		case timeout == 0:
@@ -108,7 +108,7 @@ func (c *Controller) followUsers(ctx context.Context) {
 			checked = time.Now() // if the setting is on now, it has just come from the config group
 		case now.Before(due):
 			sleep(ctx, due.Sub(now), changed)
-		case c.checkUsers(ctx, patience):
+		case c.checkUsers(ctx, limit):
 			checked = now
 		}
 	}

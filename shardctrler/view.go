@@ -214,9 +214,9 @@ func (c *Controller) takeHints(s *topology.State) []LeaderHint {
 func (c *Controller) setRefusal(refusal string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	news := c.refusal != refusal
+	isNew := c.refusal != refusal
 	c.refusal = refusal
-	return news
+	return isNew
 }
 
 func (c *Controller) setWaits(waits []string, notes topology.Notes) {

@@ -33,7 +33,7 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, done []*batches.Pro
 			b.remember(err == nil && a.GetCompared())
 			ran := leader.Ran{Entry: entry, Conflict: err == nil && !a.GetCompared()}
 			if err != nil {
-				ran.Err, ran.Hopeless = responseError{failed(err)}, hopeless(err)
+				ran.Err, ran.Permanent = responseError{failed(err)}, isPermanent(err)
 			}
 			b.end(done, ran)
 		})
@@ -58,8 +58,8 @@ type coded interface {
 	NoSpace() bool
 }
 
-// hopeless reports whether a request is refused however often it is repeated.
-func hopeless(err error) bool {
+// isPermanent reports whether a request is refused however often it is repeated.
+func isPermanent(err error) bool {
 	var c coded
 	return errors.As(err, &c) && (c.Code() == flotillav1.Code_INVALID || c.NoSpace())
 }
@@ -70,7 +70,7 @@ func failed(err error) *flotillav1.Response {
 	r := &flotillav1.Response{Code: flotillav1.Code_UNKNOWN, Message: err.Error()}
 	switch {
 	case !errors.As(err, &c):
-	case hopeless(err):
+	case isPermanent(err):
 		r.Code, r.NoSpace = flotillav1.Code_INVALID, c.NoSpace()
 	case c.Code() != flotillav1.Code_UNKNOWN && c.Code() != flotillav1.Code_INTERNAL:
 		r.Code = flotillav1.Code_BUSY

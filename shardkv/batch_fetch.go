@@ -126,7 +126,7 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 	switch {
 	case f.failed != nil || f.short:
 		return
-	case err != nil && hopeless(err) && len(keys) > 1: // together their values are too large for an answer
+	case err != nil && isPermanent(err) && len(keys) > 1: // together their values are too large for an answer
 		f.later = append(f.later, keys[:len(keys)/2], keys[len(keys)/2:])
 		f.left += 2
 		f.batch.Mixed = true

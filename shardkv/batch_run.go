@@ -142,14 +142,14 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*batches.Program) {
 	ran := leader.Ran{Entry: entry}
 	if len(done) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
-		ran.Command, ran.Tidies = machine.EncodeCommand(entry), batches.AllTidy(done)
+		ran.Command, ran.Urgent = machine.EncodeCommand(entry), batches.AllTidy(done)
 	}
 	b.end(done, ran)
 }
 
 // fail ends a batch that cannot run. If that is because it is INVALID, one program may have asked for too much.
 func (b *batchRun) fail(why *flotillav1.Response) {
-	b.end(b.Programs, leader.Ran{Err: responseError{why}, Hopeless: why.Code == flotillav1.Code_INVALID})
+	b.end(b.Programs, leader.Ran{Err: responseError{why}, Permanent: why.Code == flotillav1.Code_INVALID})
 }
 
 // waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs wait for it.

@@ -164,16 +164,17 @@ func (c *call) describe(q *flotillav1.Request, r *requests.Request) machine.Comm
 		s.recordMoment(moment) // it may use other groups
 		c.program, c.Bytes, p.Request, p.Quick = p, p.WaitingBytes(), &c.Request, p.IsQuick()
 	}
+	isStep := r.Txn != nil && r.Spread == nil // a spread write has the form of a step, too
 	switch {
 	case r.Program.MayChange():
 		c.Kind, c.Program = leader.Run, &r.Program.Program
 	case command == nil:
 		c.Kind, c.read = leader.Read, newRead(c, q, r)
-	case r.Txn == nil || r.Spread != nil:
+	case !isStep:
 		c.Kind, c.spread = leader.Write, r.Spread
 	default:
 		c.Kind = leader.Txn
-		c.Txn = &leader.TxnOptions{Grace: r.Txn.Patience, RunsPrograms: r.Txn.Runs, Results: r.Txn.Results}
+		c.Txn = &leader.TxnOptions{Grace: r.Txn.Grace, RunsPrograms: r.Txn.Runs, Results: r.Txn.Results}
 	}
 	if command != nil {
 		c.Command = machine.EncodeCommand(command)

@@ -22,10 +22,10 @@ const (
 
 // advance takes all steps that are possible now.
 func (r *Router) advance(now time.Time, t *transaction) {
-	if t.careful && !r.haveAnswered(now, t, t.parties) {
+	if t.probes && !r.haveAnswered(now, t, t.parties) {
 		return
 	}
-	t.careful = false
+	t.probes = false
 	home, attempt, ready := t.home(), t.attempt, true
 	for _, p := range t.participants() {
 		if p.done {
@@ -91,9 +91,9 @@ func (r *Router) haveAnswered(now time.Time, t *transaction, parties []*party) b
 	return answered
 }
 
-// patienceMs is how much longer participants wait for a message. While a large transaction enters the logs, nodes may be
+// graceMs is how much longer participants wait for a message. While a large transaction enters the logs, nodes may be
 // busy.
-func (t *transaction) patienceMs() uint32 {
+func (t *transaction) graceMs() uint32 {
 	return uint32(limits.ExtraTime(t.call.Bytes).Milliseconds() / 4)
 }
 
@@ -105,7 +105,7 @@ func (r *Router) prepare(now time.Time, p *party) {
 		Wait:  p.txn.ordered,
 		Runs:  len(p.txn.call.Request.GetPrograms()) > 0,
 
-		PatienceMs: p.txn.patienceMs(),
+		PatienceMs: p.txn.graceMs(),
 	})
 }
 
@@ -287,7 +287,7 @@ func (r *Router) keepAlive(now time.Time, t *transaction) {
 			continue
 		}
 		r.drop(p.alive)
-		p.alive = r.newStep(p, kindWrite, &flotillav1.Request{Txn: &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: t.home().number.wire(), PatienceMs: t.patienceMs()}})
+		p.alive = r.newStep(p, kindWrite, &flotillav1.Request{Txn: &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: t.home().number.wire(), PatienceMs: t.graceMs()}})
 		r.start(now, p.alive)
 	}
 }

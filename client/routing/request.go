@@ -39,12 +39,12 @@ func runs(q *flotillav1.Request) bool { return len(q.GetOps()) > 0 && q.GetOps()
 // home is the shard under whose number a request with Redis commands runs: one in the group with the highest
 // ID among those of its keys. The leader of that group commits the changes in all groups. If a group with a higher ID
 // has lately run other commands on such keys, it runs these too.
-// spread says that the keys are in several groups.
-func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spread, ok bool) {
+// across says that the keys are in several groups.
+func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, across, ok bool) {
 	shards, found := len(r.routes.owners), false
 	see := func(key []byte) {
 		s := shardmap.Shard(key, shards)
-		spread = spread || found && r.routes.owner(s) != r.routes.owner(home)
+		across = across || found && r.routes.owner(s) != r.routes.owner(home)
 		if !found || r.routes.owner(s) > r.routes.owner(home) {
 			home, found = s, true
 		}
@@ -60,12 +60,12 @@ func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.Shard
 	if !found {
 		home = shardmap.ShardID(q.GetShard())
 	}
-	if spread && kindOf(q) == kindWrite {
+	if across && kindOf(q) == kindWrite {
 		if last, known := r.homes.Find(firstKey(q), now); known && r.routes.owner(last) > r.routes.owner(home) {
 			home = last
 		}
 	}
-	return home, spread, uint64(home) < uint64(shards)
+	return home, across, uint64(home) < uint64(shards)
 }
 
 // firstKey is the first key of a request with Redis commands, nil if it names none.

@@ -13,8 +13,10 @@ import (
 func (r *Router) admitSpread(now time.Time, c *Call) {
 	var ok bool
 	c.places, ok = appendShards(c.placeSpace[:0], c.Request, len(r.routes.owners))
-	switch q := c.Request; {
-	case !ok || len(c.places) == 0 || c.kind == kindOutcome || len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) > 0:
+	q := c.Request
+	onlyOps := c.kind != kindOutcome && len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0
+	switch {
+	case !ok || len(c.places) == 0 || !onlyOps:
 		r.refuse(now, c, ReasonInvalid, "a spread request may only have operations on keys")
 		return
 	case r.routes.current.Level < protocol.Level3:

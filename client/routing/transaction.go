@@ -24,7 +24,7 @@ type transaction struct {
 	// Of the current attempt:
 	parties []*party // ascending by group. The last is the home
 	ordered bool     // prepare one group after another, and wait for locked keys
-	careful bool     // prepare nothing until all groups have answered something
+	probes  bool     // prepare nothing until all groups have answered something
 	attempt int      // changes when the attempt ends
 	doubt   bool     // a Decide that has ended may have had an effect
 	decided bool     // the home has committed
@@ -256,8 +256,9 @@ func (c *Call) holdsUp(rule rule) bool {
 		return false
 	}
 	t := c.party.txn
-	return c.prepares() || t.method == methodCommit && len(t.parties) > 1 && !t.careful && !t.decided && !t.doubt &&
-		c.kind != kindOutcome && !c.history.possible
+	othersHaveLocks := t.method == methodCommit && len(t.parties) > 1 && !t.probes
+	mayBeDecided := t.decided || t.doubt || c.kind == kindOutcome || c.history.possible
+	return c.prepares() || othersHaveLocks && !mayBeDecided
 }
 
 // stepEnded continues a transaction after a step.
@@ -319,14 +320,15 @@ func (r *Router) again(now time.Time, t *transaction, cause Cause, message strin
 	r.release(now, t)
 	h.last, h.message = cause, message
 	t.ordered = t.ordered || rule.busy
-	t.careful = !rule.busy && !expired && rule.next != stepFollowMove
+	t.probes = !rule.busy && !expired && rule.next != stepFollowMove
 	if rule.refresh {
 		r.refresh()
 	}
+	retriesAtOnce := h.redirects < redirectsMax && (rerouted || cause == CauseLocked)
 	switch {
 	case h.renewals > renewals:
 		r.finish(now, c, nil, r.failure(c, ReasonSessionExpired))
-	case expired, h.redirects < redirectsMax && (rerouted || cause == CauseLocked):
+	case expired, retriesAtOnce:
 		h.redirects++
 		r.startAttempt(now, t)
 	default:

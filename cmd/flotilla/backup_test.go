@@ -128,8 +128,8 @@ ANY TIME FROM             UNTIL                     MISSING
 	}
 }
 
-// TestArchiveNews: an archive that could not catch up says what is missing.
-func TestArchiveNews(t *testing.T) {
+// TestArchiveReport: an archive that could not catch up says what is missing.
+func TestArchiveReport(t *testing.T) {
 	state := func(id, after uint64) backup.Group {
 		return backup.Group{ID: id, Index: after, After: after, Last: after + 10, State: repository.Stream{Bytes: 1}}
 	}
@@ -153,7 +153,7 @@ func TestArchiveNews(t *testing.T) {
 		"continues a backup":             {[]*backup.Record{begin, next, meanwhile, archived(6000, log(2, 60), log(3, 60))}, fmt.Sprintf(missing, 5)},
 		"continues a backup in part":     {[]*backup.Record{begin, next, meanwhile, archived(6000, log(2, 30), log(3, 60))}, fmt.Sprintf(missing, 5)},
 	} {
-		if got := archiveNews(x.records, x.records[len(x.records)-1]); got != x.want {
+		if got := archiveReport(x.records, x.records[len(x.records)-1]); got != x.want {
 			t.Errorf("%s: %q, want %q", name, got, x.want)
 		}
 	}

@@ -139,8 +139,8 @@ func (a *archiver) waits(reason error, waited time.Duration) {
 	fmt.Fprintf(a.out, "The archive waits, and goes on as soon as it can: %v\n", reason)
 }
 
-// archiveNews says what an archive has, now that it has saved r, and what it lacks. own are the records of the cluster.
-func archiveNews(own []*backup.Record, r *backup.Record) string {
+// archiveReport says what an archive has, now that it has saved r, and what it lacks. own are the records of the cluster.
+func archiveReport(own []*backup.Record, r *backup.Record) string {
 	before := int64(0) // how far the archive was
 	for _, other := range own {
 		if other.Archived && other.Cut < r.Cut {
@@ -180,7 +180,7 @@ func (a *archiver) saved(ctx context.Context, r *backup.Record) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(a.out, archiveNews(backup.Of(r.ClusterID, records), r))
+		fmt.Fprintln(a.out, archiveReport(backup.Of(r.ClusterID, records), r))
 	}
 	a.groups = len(r.Groups)
 	if r.HasState() {

@@ -8,15 +8,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// catchUpPatience is how long the log is kept for a follower that has received a snapshot, but does
+// catchUpTimeout is how long the log is kept for a follower that has received a snapshot, but does
 // not get closer to the end of the log, or is down. If the snapshot took longer, the log is kept that
 // long, because the next one would too.
-const catchUpPatience = 10 * time.Second
+const catchUpTimeout = 10 * time.Second
 
-// refusalPatience is how long the whole log is kept, within LogKeepBytes, after sending a snapshot has
+// keepAfterRefusal is how long the whole log is kept, within LogKeepBytes, after sending a snapshot has
 // failed. The follower may have refused it because it is receiving one from an earlier leader, at an index that we do
 // not know.
-const refusalPatience = 2 * time.Second
+const keepAfterRefusal = 2 * time.Second
 
 // catchUp is a follower that has received a snapshot and now receives the log after it. The leader
 // keeps that log, even beyond LogKeepBytes, as long as the follower gets closer to the end. If it
@@ -49,13 +49,13 @@ func (c *catchUp) has(core *raft.Status) (raft.Index, bool) {
 }
 
 // update records the member's lag, and reports whether to keep the log for it. A disk that is nearly
-// full has no room for more than catchUpPatience.
+// full has no room for more than catchUpTimeout.
 func (c *catchUp) update(lag raft.Index, now time.Time, diskFull bool) bool {
 	if lag < c.lag {
 		c.lag, c.since = lag, now
 	}
 	waited := now.Sub(c.since)
-	return lag > 0 && (waited < catchUpPatience || waited < c.took && !diskFull)
+	return lag > 0 && (waited < catchUpTimeout || waited < c.took && !diskFull)
 }
 
 // pinNow lets the followers learn of a new snapshot before they next cut their logs.

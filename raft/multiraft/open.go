@@ -26,7 +26,7 @@ func Open(opts Options) (*Host, error) {
 		h.progress.watch(fmt.Sprintf("worker %d", i), &w.pulse, 1)
 	}
 	for i := range h.appliers.pulses {
-		h.progress.watch(fmt.Sprintf("applier %d", i), &h.appliers.pulses[i], diskPatience)
+		h.progress.watch(fmt.Sprintf("applier %d", i), &h.appliers.pulses[i], diskFactor)
 	}
 	if !opts.Manual {
 		h.run()

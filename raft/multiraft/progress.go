@@ -15,12 +15,12 @@ import (
 const (
 	// watchEvery is the time between two checks.
 	watchEvery = 500 * time.Millisecond
-	// diskPatience is by how much longer appliers and the log may make no progress than workers,
+	// diskFactor is by how much longer appliers and the log may make no progress than workers,
 	// because they wait for the disk. slowDisk handles disks that are only slow.
-	diskPatience = 3
-	// patienceMax is the largest factor by which the time limits grow after repeated standstills.
+	diskFactor = 3
+	// factorMax is the largest factor by which the time limits grow after repeated standstills.
 	// If all disks have long pauses, leaderships must not move with each pause.
-	patienceMax = 8
+	factorMax = 8
 	// calmAfter is the time without a standstill after which the limits are back to normal.
 	calmAfter = 10 * time.Minute
 )
@@ -43,11 +43,11 @@ type logPulse struct{ given, done atomic.Uint64 }
 
 // watched is a part of the host that has to make progress.
 type watched struct {
-	name     string                          // for example "worker 1"
-	read     func() (beat uint64, busy bool) // beat changes with each step; busy: the part is at work
-	at       func() *replica                 // the replica that the part works for; nil: no particular one
-	code     string                          // text that identifies the part's goroutine in a dump
-	patience int                             // see diskPatience
+	name   string                          // for example "worker 1"
+	read   func() (beat uint64, busy bool) // beat changes with each step; busy: the part is at work
+	at     func() *replica                 // the replica that the part works for; nil: no particular one
+	code   string                          // text that identifies the part's goroutine in a dump
+	factor int                             // see diskFactor
 
 	beat  uint64
 	still int // number of consecutive checks without progress
@@ -59,13 +59,13 @@ type watched struct {
 // full, and reads still work.
 func (p *watched) check(limit int, diskFull bool) (changed bool) {
 	beat, busy := p.read()
-	if !busy || beat != p.beat || diskFull && p.patience == diskPatience {
+	if !busy || beat != p.beat || diskFull && p.factor == diskFactor {
 		p.beat, p.still = beat, 0
 	} else {
 		p.still++
 	}
 	before := p.stuck
-	p.stuck = p.still >= limit*p.patience
+	p.stuck = p.still >= limit*p.factor
 	return p.stuck != before
 }
 
@@ -81,19 +81,19 @@ type progress struct {
 	stopped chan struct{}
 
 	// Only check uses these.
-	looked   time.Time // the last turn of a host without goroutines
-	patience int       // factor of the time limits
-	calm     int       // number of checks since something was stuck
+	looked time.Time // the last turn of a host without goroutines
+	factor int       // factor of the time limits
+	calm   int       // number of checks since something was stuck
 }
 
 func newProgress(h *Host) *progress {
-	return &progress{h: h, patience: 1, stop: make(chan struct{}), stopped: make(chan struct{})}
+	return &progress{h: h, factor: 1, stop: make(chan struct{}), stopped: make(chan struct{})}
 }
 
 // watch adds a part with a pulse.
-func (g *progress) watch(name string, p *pulse, patience int) {
+func (g *progress) watch(name string, p *pulse, factor int) {
 	g.parts = append(g.parts, &watched{
-		name: name, code: fmt.Sprintf("%q:%q", partLabel, g.h.label(name)), patience: patience, at: p.at.Load,
+		name: name, code: fmt.Sprintf("%q:%q", partLabel, g.h.label(name)), factor: factor, at: p.at.Load,
 		read: func() (uint64, bool) {
 			beats := p.beats.Load()
 			return beats, beats%2 == 1
@@ -104,7 +104,7 @@ func (g *progress) watch(name string, p *pulse, patience int) {
 // watchLog adds the log.
 func (g *progress) watchLog(p *logPulse) {
 	g.parts = append(g.parts, &watched{
-		name: "the log", code: "logstore.(*Store).writeLoop", patience: diskPatience, at: func() *replica { return nil },
+		name: "the log", code: "logstore.(*Store).writeLoop", factor: diskFactor, at: func() *replica { return nil },
 		read: func() (uint64, bool) {
 			done := p.done.Load()
 			return done, p.given.Load() != done
@@ -145,19 +145,19 @@ func (g *progress) checkManual() {
 // check checks all parts.
 func (g *progress) check() {
 	full := g.noRoom.Load()
-	limit := max(1, int(g.h.opts.Timing.StuckAfter/watchEvery)) * g.patience
+	limit := max(1, int(g.h.opts.Timing.StuckAfter/watchEvery)) * g.factor
 	var first *watched
-	var news []*watched
+	var newlyStuck []*watched
 	for _, p := range g.parts {
 		if p.check(limit, full) {
-			news = append(news, p)
+			newlyStuck = append(newlyStuck, p)
 		}
 		if p.stuck && first == nil {
 			first = p
 		}
 	}
 	g.publish(first)
-	for _, p := range news { // after publish, because logging may block for the same reason
+	for _, p := range newlyStuck { // after publish, because logging may block for the same reason
 		g.logChange(p)
 	}
 }
@@ -173,11 +173,11 @@ func (g *progress) publish(first *watched) {
 		g.h.stats.standstills.Add(1)
 	case first == nil && was:
 		g.stuck.Store(nil)
-		g.calm, g.patience = 0, min(2*g.patience, patienceMax)
+		g.calm, g.factor = 0, min(2*g.factor, factorMax)
 	case first == nil:
 		g.calm++
 		if g.calm >= int(calmAfter/watchEvery) {
-			g.patience = 1
+			g.factor = 1
 		}
 	}
 }

@@ -204,7 +204,7 @@ func (s *sends) reportResult(done send, index raft.Index, ok bool) {
 			if ok {
 				r.keepLogFor(done.to, index, s.h.now().Sub(done.began))
 			} else {
-				r.keepAllUntil = s.h.now().Add(refusalPatience)
+				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}
 			r.worker.touch(r)
 		}

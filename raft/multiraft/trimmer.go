@@ -110,11 +110,11 @@ func (t *trimmer) trim() {
 	now := t.h.now()
 	t.clearSuspects()
 	t.flushIfOld(now)
-	news := t.flushed.Swap(false)
-	if news {
+	flushed := t.flushed.Swap(false)
+	if flushed {
 		t.learnDurable()
 	}
-	if !news && now.Sub(t.looked) < max(t.h.opts.Timing.TrimEvery, t.rest) {
+	if !flushed && now.Sub(t.looked) < max(t.h.opts.Timing.TrimEvery, t.rest) {
 		return
 	}
 	t.looked = now
@@ -125,7 +125,7 @@ func (t *trimmer) trim() {
 		keep, archives = min(keep, keepBytesFull), 0
 	}
 	over := total(sizes) > keep
-	if !news && !over && !t.held {
+	if !flushed && !over && !t.held {
 		return
 	}
 	uses := t.collect(sizes)

@@ -160,7 +160,7 @@ func TestTheLogIsNotKeptForOneThatFallsBack(t *testing.T) {
 	w := behindANarrowLine(t)
 	w.line.messages = 100 << 10 // a quarter of what is written
 	w.loaded(10*time.Second, "the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
-	w.loaded(catchUpPatience+5*time.Second, "the log is cut", func() bool { return w.kept(1) < 4*narrowBudget })
+	w.loaded(catchUpTimeout+5*time.Second, "the log is cut", func() bool { return w.kept(1) < 4*narrowBudget })
 }
 
 // Sending a snapshot takes longer than a leader's term. Its content is committed, so it
@@ -216,7 +216,7 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 	}
 }
 
-// After a snapshot of half a minute, the follower is away for longer than catchUpPatience.
+// After a snapshot of half a minute, the follower is away for longer than catchUpTimeout.
 func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
 	w := behindANarrowLine(t)
 	w.line.snapshots = 128 << 10
@@ -224,7 +224,7 @@ func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
 	w.line.messages = 10 << 10
 	w.loaded(15*time.Second, "the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
 	w.crash(3)
-	w.run(catchUpPatience + 5*time.Second)
+	w.run(catchUpTimeout + 5*time.Second)
 	w.line.messages, w.line.free, w.wires = 1<<20, w.now, nil
 	w.up(3)
 	w.run(10 * time.Second)

@@ -20,8 +20,8 @@ func Example() {
 		net.join(me, rf)
 	}
 	// await reads a peer's applyCh until it delivers word.
-	await := func(me int, word string, patience time.Duration) bool {
-		for timeout := time.After(patience); ; {
+	await := func(me int, word string, timeout time.Duration) bool {
+		for timeout := time.After(timeout); ; {
 			select {
 			case m := <-logs[me]:
 				if string(m.Command) == word {

@@ -6,16 +6,16 @@ import (
 )
 
 const (
-	// callPatience is how long a call holds back the next one to the same peer.
+	// holdBack is how long a call holds back the next one to the same peer.
 	// Until then calls arrive in order, and requests made in the meantime share
 	// the next call. After that the call may be lost and hang for seconds, so the
-	// next one is made in parallel. Large calls get more time, bytePatience for
-	// each byte, as on a network with 20 MB/s. callPatienceMax is far below an
+	// next one is made in parallel. Large calls get more time, holdBackPerByte for
+	// each byte, as on a network with 20 MB/s. holdBackMax is far below an
 	// election timeout. The extra time avoids that a later call overtakes the
 	// entries, which would be sent twice.
-	callPatience    = 20 * time.Millisecond
-	bytePatience    = 50 * time.Nanosecond
-	callPatienceMax = 200 * time.Millisecond
+	holdBack        = 20 * time.Millisecond
+	holdBackPerByte = 50 * time.Nanosecond
+	holdBackMax     = 200 * time.Millisecond
 	// callsMax is how many calls to one peer may be in progress. At the limit
 	// nothing is sent to it until one returns. An unreachable peer gets one call
 	// with a heartbeat every 120 ms, so the limit is not reached if calls hang
@@ -94,7 +94,7 @@ func (l *lane) take() []Request {
 
 // run makes the calls, each with all requests that wait at that time.
 func (l *lane) run() {
-	timer := time.NewTimer(callPatience)
+	timer := time.NewTimer(holdBack)
 	defer timer.Stop()
 	for {
 		select {
@@ -114,7 +114,7 @@ func (l *lane) run() {
 		}
 		returned := make(chan struct{})
 		go l.call(requests, returned)
-		timer.Reset(patienceFor(requests))
+		timer.Reset(holdBackFor(requests))
 		select {
 		case <-returned:
 		case <-timer.C:
@@ -124,14 +124,14 @@ func (l *lane) run() {
 	}
 }
 
-// patienceFor returns how long a call with these requests holds back the next
+// holdBackFor returns how long a call with these requests holds back the next
 // one.
-func patienceFor(requests []Request) time.Duration {
+func holdBackFor(requests []Request) time.Duration {
 	size := 0
 	for i := range requests {
 		size += requests[i].bytes()
 	}
-	return min(callPatience+time.Duration(size)*bytePatience, callPatienceMax)
+	return min(holdBack+time.Duration(size)*holdBackPerByte, holdBackMax)
 }
 
 // call makes one call. Nobody waits for this goroutine to end: how long that

@@ -16,11 +16,11 @@ const (
 	indexMax = raft.Index(math.MaxInt64)
 )
 
-// snapshotPatience is the time-out of a snapshot transfer in ticks: one second.
+// snapshotTicks is the time-out of a snapshot transfer in ticks: one second.
 // It doubles after each time-out, at most snapshotDoublingMax times, because the
 // network may just be slow.
 const (
-	snapshotPatience    = 33
+	snapshotTicks       = 33
 	snapshotDoublingMax = 3
 )
 
@@ -202,7 +202,7 @@ func (rp *replica) tick() {
 	for i := range rp.streams {
 		s := &rp.streams[i]
 		s.age++
-		if s.inProgress && s.age >= snapshotPatience<<min(s.fruitless, snapshotDoublingMax) {
+		if s.inProgress && s.age >= snapshotTicks<<min(s.fruitless, snapshotDoublingMax) {
 			s.fruitless++
 			rp.endStream(i, 0, false)
 		}

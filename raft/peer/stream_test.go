@@ -93,9 +93,9 @@ func ticksUntilSnapshot(rp *replica, limit int) int {
 // times up to eight seconds, because the network may only be slow.
 func TestSnapshotThatHangsIsSentAgain(t *testing.T) {
 	rp := laggard(t)
-	for _, patience := range []int{1, 2, 4, 8, 8} {
-		n := ticksUntilSnapshot(rp, 10*snapshotPatience)
-		if want := patience * snapshotPatience; n < want-1 || n > want+heartbeatTicks {
+	for _, factor := range []int{1, 2, 4, 8, 8} {
+		n := ticksUntilSnapshot(rp, 10*snapshotTicks)
+		if want := factor * snapshotTicks; n < want-1 || n > want+heartbeatTicks {
 			t.Fatalf("sent again after %d ticks, not %d", n, want)
 		}
 	}
@@ -115,7 +115,7 @@ func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 			}
 		}
 	}
-	if n := ticksUntilSnapshot(rp, snapshotPatience/2); n < 0 {
+	if n := ticksUntilSnapshot(rp, snapshotTicks/2); n < 0 {
 		t.Fatal("the snapshot was not sent again although the follower answers")
 	}
 }

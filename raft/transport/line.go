@@ -107,10 +107,10 @@ const (
 // The connection may be half open. TCP would notice that only after its retransmissions, and their
 // intervals grow while the network is down. A new connection works as soon as the network is back. But the
 // peer may also just be slow, and then a handshake makes it slower.
-func (l *line) hangUpIfUseless(now, silentSince time.Time, patience time.Duration) {
+func (l *line) hangUpIfUseless(now, silentSince time.Time, quietMax time.Duration) {
 	l.mu.Lock()
 	socket := l.socket
-	wait := min(hangUpAfter*patience<<min(l.hangUps, hangUpDoublings), max(hangUpMax, patience))
+	wait := min(hangUpAfter*quietMax<<min(l.hangUps, hangUpDoublings), max(hangUpMax, quietMax))
 	useless := socket != nil && min(now.Sub(silentSince), now.Sub(l.socketSince)) > wait
 	if useless {
 		l.socket = nil
@@ -248,7 +248,7 @@ func (l *line) complain(err error) {
 		return
 	}
 	if status.Code(err) == codes.FailedPrecondition {
-		if l.t.refusals.News(nameOf(l.p.id), text) {
+		if l.t.refusals.Record(nameOf(l.p.id), text) {
 			l.t.log.Warn("peer refuses this node", "peer", l.p.id, "addr", l.addr, "err", text)
 		}
 		return

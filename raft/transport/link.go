@@ -153,14 +153,14 @@ func (l *link) echoed(now time.Time, p ping) (confirms, late bool) {
 // more time from now on. After a much longer time it was not slow but away.
 func (l *link) confirm(now time.Time, suspectAfter time.Duration) {
 	gap := now.Sub(l.confirmedAt)
-	if l.pace == paceQuick && l.confirmedAt.After(l.pacedAt) && gap < hangUpAfter*l.patience(now, suspectAfter) {
+	if l.pace == paceQuick && l.confirmedAt.After(l.pacedAt) && gap < hangUpAfter*l.quietMax(now, suspectAfter) {
 		l.strain.note(now, gap-suspectAfter*3/5)
 	}
 	l.confirmedAt, l.up, l.silent = now, true, false
 }
 
-// patience is how long the peer may be quiet now.
-func (l *link) patience(now time.Time, suspectAfter time.Duration) time.Duration {
+// quietMax is how long the peer may be quiet now.
+func (l *link) quietMax(now time.Time, suspectAfter time.Duration) time.Duration {
 	return suspectAfter + l.strain.lateness(now)
 }
 
@@ -210,7 +210,7 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (down bool) {
 	if l.silent || l.pace == paceNone {
 		return false
 	}
-	within := l.patience(now, suspectAfter) + l.allowance()
+	within := l.quietMax(now, suspectAfter) + l.allowance()
 	if l.up && (l.fresh(now, within) || l.flows(now, within)) || l.awaited(now, within) {
 		return false
 	}
@@ -235,9 +235,9 @@ func (l *link) down() (wasUp bool) {
 	return true
 }
 
-// news returns the changes to report to the handler: a down, an up, or a down followed by an up. A
+// changes returns the changes to report to the handler: a down, an up, or a down followed by an up. A
 // removed peer is down.
-func (l *link) news(removed bool) (down, up bool) {
+func (l *link) changes(removed bool) (down, up bool) {
 	isUp := l.up && !removed
 	down = l.told.up && (!isUp || l.told.downs != l.downs)
 	up = isUp && (down || !l.told.up)
@@ -274,7 +274,7 @@ func (l *Liveness) Broken() { l.link.broken() }
 // News returns the changes since the last call: the node went down, or it came up with the boot
 // number returned, or first the one and then the other.
 func (l *Liveness) News() (down, up bool, boot uint64) {
-	down, up = l.link.news(false)
+	down, up = l.link.changes(false)
 	return down, up, l.link.boot
 }
 

@@ -300,7 +300,7 @@ func marshal(m proto.Message) []byte {
 }
 
 func (n *MemoryNode) tell(p *peer) {
-	down, up, boot := p.news()
+	down, up, boot := p.changes()
 	if n.handler == nil {
 		return
 	}

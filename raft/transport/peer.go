@@ -272,10 +272,10 @@ func (p *peer) clock(now time.Time) (ms int64, ok bool) {
 	return p.link.clockNow(now), p.link.up && !p.link.clockAt.IsZero()
 }
 
-// news returns the changes to report to the handler; see link.news.
-func (p *peer) news() (down, up bool, boot uint64) {
+// changes returns the changes to report to the handler; see link.changes.
+func (p *peer) changes() (down, up bool, boot uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	down, up = p.link.news(p.removed)
+	down, up = p.link.changes(p.removed)
 	return down, up, p.link.boot
 }

@@ -127,7 +127,7 @@ func (t *Transport) check(e envelope) error {
 		return nil
 	}
 	t.count.streamsRefused.Add(1)
-	if t.refusals.News(nameOf(e.from), err.Error()) {
+	if t.refusals.Record(nameOf(e.from), err.Error()) {
 		t.log.Warn("stream refused", "from", e.from, "err", err)
 	}
 	return status.Error(codes.FailedPrecondition, err.Error())
@@ -181,7 +181,7 @@ func (t *Transport) deliver(in *inbound, from raft.NodeID, batch *flotillav1.Raf
 	if invalid > 0 {
 		t.count.droppedInvalid.Add(uint64(invalid))
 	}
-	if newer != nil && t.refusals.News(nameOf(from), newer.Error()) {
+	if newer != nil && t.refusals.Record(nameOf(from), newer.Error()) {
 		t.log.Error("dropped a message of a newer version: start that version on this node too", "from", from, "err", newer)
 	}
 	if len(ms) == 0 || in.isSuperseded() || t.ctx.Err() != nil {

@@ -193,9 +193,9 @@ func (s *sending) converse(ctx context.Context, stream snapshotClient, replies *
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if reply, news, err := replies.poll(); err != nil {
+		if reply, isNew, err := replies.poll(); err != nil {
 			return err
-		} else if news {
+		} else if isNew {
 			if over, err := s.taken(reply); over || err != nil {
 				return err
 			}
@@ -296,8 +296,8 @@ func (s *sending) taken(r snapshotReply) (over bool, err error) {
 // replies keeps only the latest reply of a stream. That is enough, because each acknowledgement
 // includes the earlier ones, and the last reply is the result.
 type replies struct {
-	news  chan struct{} // has an element if poll may return something new
-	ended chan struct{} // closed when the reader has ended
+	arrived chan struct{} // has an element if poll may return something new
+	ended   chan struct{} // closed when the reader has ended
 
 	mu     sync.Mutex // guards all below
 	latest snapshotReply
@@ -306,7 +306,7 @@ type replies struct {
 }
 
 func listen(stream snapshotClient) *replies {
-	r := &replies{news: make(chan struct{}, 1), ended: make(chan struct{})}
+	r := &replies{arrived: make(chan struct{}, 1), ended: make(chan struct{})}
 	go r.read(stream)
 	return r
 }
@@ -322,7 +322,7 @@ func (r *replies) read(stream snapshotClient) {
 			r.latest, r.unread = decodeSnapshotReply(reply), true
 		}
 		r.mu.Unlock()
-		signal(r.news)
+		signal(r.arrived)
 		if err != nil {
 			return
 		}
@@ -330,7 +330,7 @@ func (r *replies) read(stream snapshotClient) {
 }
 
 // poll returns the latest reply, if it is new, and only then the error that ended the stream.
-func (r *replies) poll() (reply snapshotReply, news bool, err error) {
+func (r *replies) poll() (reply snapshotReply, isNew bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.unread {
@@ -346,15 +346,15 @@ func (r *replies) poll() (reply snapshotReply, news bool, err error) {
 // await returns when poll may return something new, or when ctx is done.
 func (r *replies) await(ctx context.Context) {
 	select {
-	case <-r.news:
+	case <-r.arrived:
 	case <-ctx.Done():
 	}
 }
 
 func (r *replies) wait(ctx context.Context) (snapshotReply, error) {
 	for {
-		reply, news, err := r.poll()
-		if news || err != nil {
+		reply, isNew, err := r.poll()
+		if isNew || err != nil {
 			return reply, err
 		}
 		if ctx.Err() != nil {

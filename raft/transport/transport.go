@@ -308,14 +308,14 @@ func (t *Transport) tell() {
 	for {
 		select {
 		case <-t.changed:
-			t.tellNews()
+			t.tellChanges()
 		case <-t.ctx.Done():
 			return
 		}
 	}
 }
 
-func (t *Transport) tellNews() {
+func (t *Transport) tellChanges() {
 	t.mu.Lock()
 	removed := t.removed
 	t.removed = nil
@@ -329,7 +329,7 @@ func (t *Transport) tellNews() {
 }
 
 func (t *Transport) tellOf(p *peer) {
-	down, up, boot := p.news()
+	down, up, boot := p.changes()
 	level := slog.LevelDebug // pings for a question begin and end all the time
 	if p.matters() {
 		level = slog.LevelInfo

@@ -49,7 +49,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "slow-disks-are-deaths",
 			breaks:  "a node with a slow disk does not count as dead, and pauses of all disks do not make leaderships move around",
-			changes: in("raft/multiraft/progress.go", "min(2*g.patience, patienceMax)", "1"),
+			changes: in("raft/multiraft/progress.go", "min(2*g.factor, factorMax)", "1"),
 			killers: by(multiraft, "TestSlowDisksAreNotDeaths"),
 		},
 		{

@@ -19,7 +19,7 @@ func respMutants() []*mutant {
 		{
 			name:    "each-command-waits-for-a-shard-that-is-down",
 			breaks:  "a pipeline is answered within about the time limit of one command",
-			changes: in("resp/patience.go", "full, waited := p.full, p.waited(shards, crosses, received)", "full, waited := p.full, time.Duration(0)"),
+			changes: in("resp/timeouts.go", "full, waited := p.full, p.waited(shards, crosses, received)", "full, waited := p.full, time.Duration(0)"),
 			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
 		},
 		{
@@ -37,19 +37,19 @@ func respMutants() []*mutant {
 		{
 			name:    "a-bulk-load-waits-again-for-a-shard-that-is-down",
 			breaks:  "a failed request leaves the commands behind it only a short attempt, also during a bulk load",
-			changes: in("resp/patience.go", "case bulk && waited == 0:", "case bulk && waited < 2*full:"),
+			changes: in("resp/timeouts.go", "case bulk && waited == 0:", "case bulk && waited < 2*full:"),
 			killers: by(resp, "TestALongPipelineTakesTheTimeOfACommand"),
 		},
 		{
 			name:    "an-outage-shortens-later-commands",
 			breaks:  "a command that is received after an outage has the full time",
-			changes: in("resp/patience.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), p.full*9/10)"),
+			changes: in("resp/timeouts.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), p.full*9/10)"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
 			name:    "attempts-too-short-for-a-slow-link",
 			breaks:  "a command that has waited behind a failed one makes an attempt only if a slow link can answer in time",
-			changes: in("resp/patience.go", "left >= full/leastPart {", "left > 0 {"),
+			changes: in("resp/timeouts.go", "left >= full/leastPart {", "left > 0 {"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
@@ -80,19 +80,19 @@ func respMutants() []*mutant {
 		{
 			name:    "event-before-its-order",
 			breaks:  "a command that tells others of something takes effect after the earlier writes of its connection",
-			changes: in("resp/news.go", "case len(n.open) > 0 && n.open[0].number <= max(c.behind, n.past):", "case false:"),
-			killers: by(resp, "TestNewsComesLast"),
+			changes: in("resp/wakeups.go", "case len(w.open) > 0 && w.open[0].number <= max(c.behind, w.past):", "case false:"),
+			killers: by(resp, "TestWakeupsComeLast"),
 		},
 		{
 			name:    "commands-overtake-held-ones",
 			breaks:  "commands on the same key take effect in the order in which the client has sent them",
-			changes: in("resp/news.go", "waits = waits || n.tags[tag] > 0", "waits = waits || n.tags[tag] > 1"),
+			changes: in("resp/wakeups.go", "waits = waits || w.tags[tag] > 0", "waits = waits || w.tags[tag] > 1"),
 			killers: by(resp, "TestOrder"),
 		},
 		{
 			name:    "later-write-counts-as-part-of-an-event",
-			breaks:  "a write counts as a part of a command with news only until that is answered",
-			changes: in("resp/news.go", "if n.telling == 0 && len(n.held) == 0 {", "if false {"),
+			breaks:  "a write counts as a part of a wake-up only until that is answered",
+			changes: in("resp/wakeups.go", "if w.unanswered == 0 && len(w.held) == 0 {", "if false {"),
 			killers: by(resp, "TestOrder"),
 		},
 		{

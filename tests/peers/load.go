@@ -96,13 +96,13 @@ func (s *schedule) next() (from time.Time, ok bool) {
 	return due.Add(wakeMax), true
 }
 
-// patience is how much longer than planned a measurement may take.
-const patience = 30 * time.Second
+// overtime is how much longer than planned a measurement may take.
+const overtime = 30 * time.Second
 
 // measure runs the callers for the duration. All of them share the system's one
 // client. Without a rate they go as fast as they are answered.
 func measure(ctx context.Context, o options, s *system, w workload, rate float64) (numbers, error) {
-	ctx, cancel := context.WithTimeout(ctx, o.duration+patience)
+	ctx, cancel := context.WithTimeout(ctx, o.duration+overtime)
 	defer cancel()
 	runtime.GC() // what the last measurement left is not this one's cost
 	before, err := s.servers.spent()

@@ -74,8 +74,8 @@ func (at terminal) shell(ctx context.Context, line string) *exec.Cmd {
 	return cmd
 }
 
-// patience is how long a command may take. One that compiles has only the timeout of go test.
-func (c command) patience() time.Duration {
+// timeout is how long a command may take. One that compiles has only the timeout of go test.
+func (c command) timeout() time.Duration {
 	if strings.Contains(c.text, " go ") {
 		return time.Hour
 	}
@@ -129,7 +129,7 @@ func startServer(t *testing.T, at terminal, c command) (stop func()) {
 		io.Copy(io.Discard, stdout)
 	}()
 	stop = func() { endGroup(t, cmd) }
-	deadline := time.After(c.patience())
+	deadline := time.After(c.timeout())
 	ready := false
 	for i := 0; i < len(c.shown) || !ready; i++ {
 		want := "…"
@@ -190,7 +190,7 @@ func runCommand(t *testing.T, at terminal, c command) {
 }
 
 func (c command) try(ctx context.Context, at terminal) error {
-	ctx, cancel := context.WithTimeout(ctx, c.patience())
+	ctx, cancel := context.WithTimeout(ctx, c.timeout())
 	defer cancel()
 	out, err := at.shell(ctx, c.text).CombinedOutput()
 	if err != nil && (ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {

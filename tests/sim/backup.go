@@ -24,9 +24,9 @@ import (
 // has read all keys at the time of its cut. So all checks of transactions apply to it.
 
 const (
-	backupEvery  = 20 * time.Millisecond  // turns of a backup under way
-	markPatience = 200 * time.Millisecond // until a group is asked again
-	cutAhead     = 200 * time.Millisecond // as in internal/ops/backup
+	backupEvery = 20 * time.Millisecond  // turns of a backup under way
+	markTimeout = 200 * time.Millisecond // until a group is asked again
+	cutAhead    = 200 * time.Millisecond // as in internal/ops/backup
 )
 
 // backup is a backup under way.
@@ -182,7 +182,7 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 // mark asks some node for the group's moment, or to mark the cut. The answer comes later, if at all.
 func (b *backup) mark(id raft.GroupID, c *groupCopy) bool {
 	n, cut := b.replica(id), b.cut
-	if n == nil || b.w.now < c.asked+markPatience {
+	if n == nil || b.w.now < c.asked+markTimeout {
 		return false
 	}
 	c.asked = b.w.now

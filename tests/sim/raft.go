@@ -291,28 +291,28 @@ func (c *raftChecker) heard(m *raft.Message) {
 // call: an entry of the leader's own term (section 5.4.2) which a majority,
 // without suspect replicas, has acknowledged.
 func (c *raftChecker) counted() {
-	news := c.commits
+	commits := c.commits
 	c.commits = nil
-	for _, news := range news {
-		g := c.group(news.group)
-		if !news.n.up() || news.n.host == nil {
-			g.top = max(g.top, news.through)
+	for _, commit := range commits {
+		g := c.group(commit.group)
+		if !commit.n.up() || commit.n.host == nil {
+			g.top = max(g.top, commit.through)
 			continue
 		}
-		s, ok := news.n.host.Status(news.group)
-		if !ok || s.Role != raft.Leader || s.Term != news.term || s.Commit <= g.top {
-			g.top = max(g.top, news.through) // no longer leader, so it cannot be checked
+		s, ok := commit.n.host.Status(commit.group)
+		if !ok || s.Role != raft.Leader || s.Term != commit.term || s.Commit <= g.top {
+			g.top = max(g.top, commit.through) // no longer leader, so it cannot be checked
 			continue
 		}
 		g.top = s.Commit
 		v := g.log(s.Key.Replica)
 		if i := s.Commit - v.base; i > 0 && i <= raft.Index(len(v.terms)) && v.terms[i-1] != s.Term {
-			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d of term %d by counting", news.n.place, news.group, s.Term, s.Commit, v.terms[i-1])
+			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d of term %d by counting", commit.n.place, commit.group, s.Term, s.Commit, v.terms[i-1])
 		}
 		// The status is the current one: a membership change may have started in
 		// the meantime.
-		if !g.quorum(news.n, s, s.Membership.Voters) && !(s.Membership.Joint() && g.quorum(news.n, s, s.Membership.Outgoing)) {
-			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d, which no majority has acknowledged: %+v", news.n.place, news.group, s.Term, s.Commit, g.acks)
+		if !g.quorum(commit.n, s, s.Membership.Voters) && !(s.Membership.Joint() && g.quorum(commit.n, s, s.Membership.Outgoing)) {
+			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d, which no majority has acknowledged: %+v", commit.n.place, commit.group, s.Term, s.Commit, g.acks)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (n *node) ping() {
 		}
 		l := n.life(o.id)
 		l.Expire(n.clock(), suspectAfter)
-		n.news(o.id, l)
+		n.tellChanges(o.id, l)
 		if stuck || !pings {
 			continue
 		}
@@ -60,7 +60,7 @@ func (n *node) pinged(from greeting, p transport.Ping) {
 	}
 	l := n.life(from.from)
 	l.Heard(n.clock(), p, suspectAfter)
-	n.news(from.from, l)
+	n.tellChanges(from.from, l)
 	n.settle()
 }
 
@@ -80,13 +80,13 @@ func (n *node) lateness() (most time.Duration) {
 func (n *node) reset(o *node) {
 	if l := n.lives[o.id]; l != nil && n.host != nil {
 		l.Broken()
-		n.news(o.id, l)
+		n.tellChanges(o.id, l)
 		n.settle()
 	}
 }
 
-// news tells the host what has changed about another node.
-func (n *node) news(id raft.NodeID, l *transport.Liveness) {
+// tellChanges tells the host what has changed about another node.
+func (n *node) tellChanges(id raft.NodeID, l *transport.Liveness) {
 	down, up, boot := l.News()
 	if down {
 		delete(n.admitted, id) // the connection is closed

@@ -104,8 +104,8 @@ type Refusals struct {
 
 type refusal struct{ who, why string }
 
-// News records a refusal and reports whether it is new.
-func (r *Refusals) News(who, why string) bool {
+// Record records a refusal and reports whether it is new.
+func (r *Refusals) Record(who, why string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.said[refusal{who, why}] {

@@ -34,22 +34,22 @@ func TestSilenceIsProtocolOne(t *testing.T) {
 	}
 }
 
-func TestRefusalsAreNewsOnce(t *testing.T) {
+func TestRefusalsAreNewOnce(t *testing.T) {
 	var r Refusals
 	for i, c := range []struct {
 		who, why string
-		news     bool
+		isNew    bool
 	}{{"a", "x", true}, {"a", "x", false}, {"a", "y", true}, {"b", "x", true}, {"a", "x", false}} {
-		if r.News(c.who, c.why) != c.news {
+		if r.Record(c.who, c.why) != c.isNew {
 			t.Errorf("%d: %+v", i, c)
 		}
 	}
 	r.Forget("a")
-	if r.News("b", "x") || !r.News("a", "x") || !r.News("a", "y") {
+	if r.Record("b", "x") || !r.Record("a", "x") || !r.Record("a", "y") {
 		t.Error("what was forgotten is not that of a, or not all of it")
 	}
 	for i := range 10 * refusalsMax {
-		r.News(fmt.Sprint(i), "x")
+		r.Record(fmt.Sprint(i), "x")
 		if len(r.said) > refusalsMax {
 			t.Fatalf("%d refusals are remembered", len(r.said))
 		}

@@ -15,12 +15,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A node has one watch of the names of all virtual etcds. It only says which one has changed, or in which shard it may have missed
-// that. The feed of that etcd then reads the new revisions, and keeps them for a moment. Watchers that are further
-// behind get the history; see history.go. So nothing waits for a slow client, and nothing is buffered for it.
+// A node with watchers has one watch of the names of all virtual etcds. It only says which one has changed, or in which
+// shard it may have missed that. The feed of that etcd then reads the new revisions, and keeps them for a moment.
+// Watchers that are further behind get the history; see history.go. So nothing waits for a slow client, and nothing is
+// buffered for it.
 
 // What a feed keeps besides its last piece, and how long it waits after a failure.
 const (
@@ -73,6 +75,8 @@ func (s signal) raise() {
 
 // feeds are the feeds of a node.
 type feeds struct {
+	names *follow.Follower // each feed is a user
+
 	mu      sync.Mutex // guards what follows; it is taken before that of a feed
 	byName  map[string]*feed
 	byShard map[int][]*feed
@@ -102,7 +106,12 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		}
 		all.byName[e.Name], all.byShard[f.shard] = f, append(all.byShard[f.shard], f)
 		f.changed.raise() // it may have changed since info was read
-		s.running.Go(func() { f.run(ctx); all.remove(f) })
+		all.names.Join()
+		s.running.Go(func() {
+			defer all.names.Leave()
+			defer all.remove(f)
+			f.run(ctx)
+		})
 		s.running.Go(func() { f.readHistory(ctx) })
 	}
 	f.mu.Lock()
@@ -136,32 +145,21 @@ func (all *feeds) removeLocked(f *feed) {
 	}
 }
 
-// followNames wakes the feeds whose virtual etcds change, until the server closes.
-func (s *Server) followNames() {
-	for {
-		w, err := s.options.Client.WatchNamesWithPrefix(s.ctx, store.KeyPrefix)
-		if err == nil {
-			err = s.feeds.follow(s.ctx, w)
-			w.Close()
-		}
-		if tick.Sleep(s.ctx, time.Second) != nil {
-			return
-		}
-		s.options.Logger.Debug("the etcd port cannot watch yet", "error", err)
-	}
-}
-
-func (all *feeds) follow(ctx context.Context, w *client.Watcher) error {
-	for {
-		e, err := w.Next(ctx)
+// newNames returns what wakes the feeds whose virtual etcds change. Its watch begins with an event for each shard, so
+// a feed misses nothing that happens before.
+func (s *Server) newNames() *follow.Follower {
+	watch := func(ctx context.Context, _ func()) error {
+		w, err := s.options.Client.WatchNamesWithPrefix(ctx, store.KeyPrefix)
 		if err != nil {
 			return err
 		}
-		all.wake(&e)
+		return follow.Each(ctx, w, s.feeds.wake)
 	}
+	failed := func(err error) { s.options.Logger.Debug("the etcd port cannot watch yet", "error", err) }
+	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, Failed: failed, Pause: time.Second, Linger: time.Minute})
 }
 
-func (all *feeds) wake(e *client.Event) {
+func (all *feeds) wake(e client.Event) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	switch e.Kind {

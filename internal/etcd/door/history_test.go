@@ -196,7 +196,7 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 				p.add(size, names...)
 				p.add(0, "z")
 			})
-			c.server.feeds.wake(&client.Event{Kind: client.EventReset, Shard: 1})
+			c.server.feeds.wake(client.Event{Kind: client.EventReset, Shard: 1})
 			time.Sleep(time.Minute)
 			events, whole, compacted := 0, 0, int64(0)
 			for len(s.responses) > 0 {

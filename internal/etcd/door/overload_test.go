@@ -260,7 +260,7 @@ func (c *stuckCluster) watch() (*stream[pb.WatchRequest, pb.WatchResponse], <-ch
 	s := newStream[pb.WatchRequest, pb.WatchResponse](c.caller(busyGroup, "a"))
 	ended := c.start(func() error { return (&watchService{s: c.server}).Watch(s) })
 	c.jam()
-	c.server.feeds.wake(&client.Event{Kind: client.EventReset})
+	c.server.feeds.wake(client.Event{Kind: client.EventReset})
 	return s, ended
 }
 

@@ -95,6 +95,7 @@ func Serve(o Options) *Server {
 		room: newRoom(), outbox: newOutbox(), roster: roster{seen: make(map[string]time.Time)}}
 	s.census.turn = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.feeds.names = s.newNames()
 	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
 	s.turns, s.leaseTurns = virtual.NewTurns(turns, s.groupOf), virtual.NewTurns(turns, s.groupOf)
 	s.grpc = grpc.NewServer(
@@ -124,7 +125,6 @@ func Serve(o Options) *Server {
 	s.running.Go(func() { _ = s.grpc.Serve(forGRPC) }) // a branch only fails when it is closed
 	s.running.Go(func() { _ = s.http.Serve(forHTTP) })
 	s.running.Go(func() { s.split(forGRPC, forHTTP) })
-	s.running.Go(s.followNames)
 	s.running.Go(s.followNodes)
 	s.running.Go(func() { s.tenants.forgetIdle(s.ctx) })
 	return s

@@ -80,7 +80,7 @@ type waiter struct {
 type turn struct {
 	share *share
 	calls int // in progress
-	seats int // for further calls
+	room  int // how many further calls may join it
 }
 
 // take waits for a turn, which the call must end once. If all is nil, there is no limit.
@@ -124,8 +124,8 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 	if s = q.byName[etcd]; s == nil {
 		s = &share{queue: q, name: etcd}
 	}
-	if t := s.latest; t != nil && t.calls > 0 && t.seats > 0 && len(q.order) == 0 { // waiting would only make the leader's batches smaller
-		w.turn, t.calls, t.seats = t, t.calls+1, t.seats-1
+	if t := s.latest; t != nil && t.calls > 0 && t.room > 0 && len(q.order) == 0 { // waiting would only make the leader's batches smaller
+		w.turn, t.calls, t.room = t, t.calls+1, t.room-1
 		return s, false
 	}
 	if !s.hasRoom(w.bytes) {
@@ -185,7 +185,7 @@ func (all *Turns) admit(q *queue) {
 		}
 		s := q.order[i]
 		t := &turn{share: s, calls: min(len(s.waiters), turnCallsMax)}
-		s.latest, t.seats = t, turnCallsMax-t.calls
+		s.latest, t.room = t, turnCallsMax-t.calls
 		for _, w := range s.waiters[:t.calls] {
 			w.turn = t
 			s.addBytes(-w.bytes)

@@ -177,7 +177,7 @@ func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 		for _, test := range []struct {
 			lasts time.Duration
 			ends  bool
-		}{{patience - 5*time.Second, true}, {patience + 5*time.Second, false}} {
+		}{{groupTimeout - 5*time.Second, true}, {groupTimeout + 5*time.Second, false}} {
 			s := series{cluster: &away{twoNodes(), time.Now().Add(test.lasts)}, ctx: t.Context()}
 			if err := s.newMap(); (err == nil) != test.ends {
 				t.Errorf("after %v: %v", test.lasts, err)

@@ -20,11 +20,11 @@ import (
 
 // Times of calls to nodes.
 const (
-	callTimeout = 5 * time.Second
-	retryPause  = 100 * time.Millisecond
-	goneAfter   = 30 * time.Second // until a log is given up that some replicas do not have any more, while others do not answer
-	patience    = 2 * time.Minute  // for a group that does not answer
-	longCalls   = 5                // that may fail before patience ends. A state may take hours to copy, and its node may restart meanwhile
+	callTimeout  = 5 * time.Second
+	retryPause   = 100 * time.Millisecond
+	goneAfter    = 30 * time.Second // until a log is given up that some replicas do not have any more, while others do not answer
+	groupTimeout = 2 * time.Minute  // for a group that does not answer
+	longCalls    = 5                // that may fail before groupTimeout ends. A state may take hours to copy, and its node may restart meanwhile
 )
 
 // Cluster finds the nodes of a cluster.
@@ -39,7 +39,7 @@ type Cluster interface {
 type replicas struct {
 	cluster Cluster
 	id      raft.GroupID
-	waits   *waiting // of an archive, which never gives up; nil: see patience
+	waits   *waiting // of an archive, which never gives up; nil: see groupTimeout
 
 	mu      sync.Mutex // guards what follows
 	current *shardmap.Map
@@ -87,7 +87,7 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 	long := 0
 	var unreadySince, goneSince time.Time // all nodes, some nodes
 	defer r.waits.over(r)
-	for began, anew := time.Now(), false; r.waits != nil || time.Since(began) < patience; anew = true {
+	for began, anew := time.Now(), false; r.waits != nil || time.Since(began) < groupTimeout; anew = true {
 		if time.Since(began) > waitsAfter {
 			r.waits.note(r, fmt.Errorf("group %d does not answer: %w", r.id, last))
 		}
@@ -144,7 +144,7 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 			return err
 		}
 	}
-	return fmt.Errorf("group %d has not answered for %v: %w", r.id, patience, last)
+	return fmt.Errorf("group %d has not answered for %v: %w", r.id, groupTimeout, last)
 }
 
 // final reports whether no other replica can do better.

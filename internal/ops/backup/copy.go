@@ -235,7 +235,7 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 		to.Close()
 	}()
 	var (
-		asked  time.Time // for the last news
+		asked  time.Time // for the last entries
 		all    bool      // they had everything until then
 		empty  bool      // the group had no shards then; otherwise the replica lags, or more has followed
 		looked uint64    // what was wanted then
@@ -256,7 +256,7 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 			to = c.to.NewOwnStream(ctx)
 		}
 		began := time.Now()
-		news, err := c.news(ctx, after, term, wants)
+		answer, err := c.entriesAfter(ctx, after, term, wants)
 		if errors.Is(err, errGroupGone) && c.archive && all && empty && after >= wants && began.Sub(asked) < keptFor {
 			return c.conclude(to, after, term)
 		}
@@ -265,13 +265,13 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 		}
 		asked, looked = began, wants
 		c.resume = nil
-		for _, e := range news.GetEntries() {
+		for _, e := range answer.GetEntries() {
 			if _, err := protodelim.MarshalTo(to, e); err != nil {
 				return err
 			}
 			after, term = e.GetIndex(), e.GetTerm()
 		}
-		all, empty = after >= news.GetApplied(), !news.GetHasShards()
+		all, empty = after >= answer.GetApplied(), !answer.GetHasShards()
 		if all {
 			select {
 			case <-time.After(c.rest):
@@ -315,19 +315,19 @@ func (c *copier) endPart(part *repository.StreamWriter, last, term uint64) error
 	return nil
 }
 
-// news asks for the entries after an index, at a replica that has applied those through wants.
-func (c *copier) news(ctx context.Context, after, term, wants uint64) (news *flotillav1.ReadLogResponse, err error) {
+// entriesAfter asks for the entries after an index, at a replica that has applied those through wants.
+func (c *copier) entriesAfter(ctx context.Context, after, term, wants uint64) (answer *flotillav1.ReadLogResponse, err error) {
 	err = c.ask(ctx, func(from flotillav1.BackupClient) (err error) {
-		news, err = c.readLog(ctx, from, after, term)
+		answer, err = c.readLog(ctx, from, after, term)
 		switch {
 		case err != nil:
 			return err
-		case news.GetGone():
+		case answer.GetGone():
 			return errLogGone
-		case news.GetApplied() < wants:
-			return fmt.Errorf("the replica lags: it has applied %d entries of %d", news.GetApplied(), wants)
+		case answer.GetApplied() < wants:
+			return fmt.Errorf("the replica lags: it has applied %d entries of %d", answer.GetApplied(), wants)
 		}
 		return nil
 	})
-	return news, err
+	return answer, err
 }

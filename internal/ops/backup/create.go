@@ -180,7 +180,7 @@ func (s *series) newMap() error {
 			return nil
 		case s.ctx.Err() != nil:
 			return context.Cause(s.ctx)
-		case s.waits == nil && time.Since(began) > patience:
+		case s.waits == nil && time.Since(began) > groupTimeout:
 			return err
 		case time.Since(began) > waitsAfter:
 			s.waits.note(s, err)

@@ -30,11 +30,11 @@ type logKeeper struct {
 	archive string     // see KeepLogRequest
 	m       *shardmap.Map
 	record  *Record       // the last one of the archive; nil: none yet
-	news    chan struct{} // has room for one
+	changed chan struct{} // has room for one
 }
 
 func newLogKeeper(cluster Cluster, every time.Duration) *logKeeper {
-	return &logKeeper{cluster: cluster, every: every, news: make(chan struct{}, 1)}
+	return &logKeeper{cluster: cluster, every: every, changed: make(chan struct{}, 1)}
 }
 
 // is notes which archive it is.
@@ -50,7 +50,7 @@ func (k *logKeeper) has(r *Record, m *shardmap.Map) {
 	defer k.mu.Unlock()
 	k.record, k.m = r, m
 	select {
-	case k.news <- struct{}{}:
+	case k.changed <- struct{}{}:
 	default:
 	}
 }
@@ -61,7 +61,7 @@ func (k *logKeeper) run(ctx context.Context) {
 	defer ticker.Stop()
 	for {
 		select {
-		case <-k.news:
+		case <-k.changed:
 		case <-ticker.C:
 		case <-ctx.Done():
 			return

@@ -389,7 +389,7 @@ func (l *loader) askOwner(ctx context.Context, shard shardmap.ShardID, do func(c
 		if !moved && !errors.Is(err, errGroupGone) {
 			return err
 		}
-		if time.Since(began) > patience {
+		if time.Since(began) > groupTimeout {
 			return fmt.Errorf("shard %d is in no group that serves it", shard)
 		}
 		if err := tick.Sleep(ctx, retryPause); err != nil {

@@ -111,22 +111,22 @@ func (f *feed) leave(who audience) {
 	}
 }
 
-// news is what a listener has to get: the whole state, or changes, or nothing.
-type news struct {
+// update is what a listener has to get: the whole state, or changes, or nothing.
+type update struct {
 	whole   func() []byte
 	changes [][]byte
 	last    uint64 // edition that they lead to
 }
 
-// since returns the news after an edition, and a channel that is closed when there are more.
-func (f *feed) since(last uint64, who audience) (news, <-chan struct{}) {
+// since returns the update after an edition, and a channel that is closed when there is another.
+func (f *feed) since(last uint64, who audience) (update, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.editions) == 0 {
-		return news{last: last}, f.next
+		return update{last: last}, f.next
 	}
 	latest := f.editions[len(f.editions)-1]
-	n := news{last: latest.number}
+	n := update{last: latest.number}
 	for _, e := range f.editions {
 		if e.number > last {
 			n.changes = append(n.changes, e.changes[who])

@@ -26,10 +26,10 @@ func historyFrom(before map[int64]Sample) int64 {
 }
 
 // historyOf adds up the samples of all nodes for the same ten seconds.
-func historyOf(news []*flotillav1.Requests, before map[int64]Sample, now time.Time) map[int64]Sample {
+func historyOf(recent []*flotillav1.Requests, before map[int64]Sample, now time.Time) map[int64]Sample {
 	oldest := now.UnixMilli() - historyMs
 	sums := make(map[int64]*flotillav1.Requests)
-	for _, r := range news {
+	for _, r := range recent {
 		at := (r.EndMs + sampleMs/2) / sampleMs * sampleMs
 		if sums[at] == nil {
 			sums[at] = new(flotillav1.Requests)

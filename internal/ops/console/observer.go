@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	askTimeout  = 2 * time.Second // for one look
-	newsTimeout = 500 * time.Millisecond
-	loadsEvery  = 3 * time.Second // loads are means of ten seconds, and finding the hottest keys costs something
-	eventsMax   = 200
-	movesMax    = 200
-	shownMax    = 300 // bytes of a reason or another text
+	askTimeout    = 2 * time.Second // for one look
+	eventsTimeout = 500 * time.Millisecond
+	loadsEvery    = 3 * time.Second // loads are means of ten seconds, and finding the hottest keys costs something
+	eventsMax     = 200
+	movesMax      = 200
+	shownMax      = 300 // bytes of a reason or another text
 )
 
 // observer makes States of what the cluster answers. One goroutine at a time uses it.
@@ -79,7 +79,7 @@ func (o *observer) look(ctx context.Context, before *State) *State {
 	return s
 }
 
-// ask asks for everything at the same time. If the config group cannot answer, there are no news of events and moves.
+// ask asks for everything at the same time. If the config group cannot answer, events and moves stay as they were.
 func (o *observer) ask(ctx context.Context, before *State) (a answers) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -96,7 +96,7 @@ func (o *observer) ask(ctx context.Context, before *State) (a answers) {
 		}
 	})
 	asking.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, newsTimeout) // without a leader, the config group takes all the time that it gets
+		ctx, cancel := context.WithTimeout(ctx, eventsTimeout) // without a leader, the config group takes all the time that it gets
 		defer cancel()
 		last := uint64(0)
 		for id := range before.Events {
@@ -286,15 +286,15 @@ func percent(done, total int64) int {
 	return int(100 * min(done, total) / total)
 }
 
-func eventsOf(news []*flotillav1.Event, before map[uint64]Event) map[uint64]Event {
-	if len(news) == 0 {
+func eventsOf(recent []*flotillav1.Event, before map[uint64]Event) map[uint64]Event {
+	if len(recent) == 0 {
 		return before
 	}
 	events := make(map[uint64]Event)
 	for id, e := range before {
 		events[id] = e
 	}
-	for _, e := range news {
+	for _, e := range recent {
 		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: cut(e.Subject), Name: e.Name, Reason: cut(reasonOf(e)), User: cut(e.User), Decision: e.Decision}
 	}
 	return newest(events, eventsMax)

@@ -89,8 +89,8 @@ func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time)
 	return told
 }
 
-// news returns the interest for a node that was woken, nil if it was told already.
-func (s *grants) news(g *grant) *flotillav1.Interest {
+// untold returns the interest for a node that was woken, nil if it was told already.
+func (s *grants) untold(g *grant) *flotillav1.Interest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if g.number >= s.grown {

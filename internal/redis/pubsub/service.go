@@ -95,7 +95,7 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 			}
 			answer.Interest = s.hub.grants.answer(g, batch, time.Now())
 		case <-g.wake:
-			answer = &flotillav1.PublishReply{Interest: s.hub.grants.news(g)}
+			answer = &flotillav1.PublishReply{Interest: s.hub.grants.untold(g)}
 		case err := <-failed:
 			if errors.Is(err, io.EOF) {
 				return nil

@@ -246,10 +246,10 @@ func (r *Relay) thirds(to raft.NodeID) []shardmap.Node {
 // found remembers which node has connected this one with another.
 func (r *Relay) found(to, through raft.NodeID) {
 	r.mu.Lock()
-	news := r.through[to] != through
+	changed := r.through[to] != through
 	r.through[to] = through
 	r.mu.Unlock()
-	if news {
+	if changed {
 		r.options.Logger.Info("a node does not respond directly, reaching it through another one", slog.Uint64("peer", uint64(to)), slog.Uint64("through", uint64(through)))
 	}
 }

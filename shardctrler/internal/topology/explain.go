@@ -83,7 +83,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	if m, moving := s.moveOf(shard); moving {
 		x.fact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, m.Reason)
 		if m.Stalled {
-			x.fact("the move has made no progress for %v: see `flotilla move list` for what it waits for", StallPatience)
+			x.fact("the move has made no progress for %v: see `flotilla move list` for what it waits for", StalledAfter)
 		}
 	} else if stalled := s.stalledGroups(); at.Group != assigned && (stalled[at.Group] || stalled[assigned]) {
 		x.fact("its move waits, because another move from or to one of its groups makes no progress: see `flotilla move list`")

@@ -285,7 +285,7 @@ func (d *draft) stallMove(c StallMove) error {
 	m.Stalled = c.Stalled
 	d.putMove(m)
 	if c.Stalled {
-		d.addMoveEvent(m, "move-stalled", fmt.Sprintf("no progress for %v", StallPatience))
+		d.addMoveEvent(m, "move-stalled", fmt.Sprintf("no progress for %v", StalledAfter))
 	} else {
 		d.addMoveEvent(m, "move-goes-on", "it makes progress again")
 	}

@@ -176,7 +176,7 @@ type Move struct {
 	// group knows the move.
 	Begun bool
 	Turn  int64 // unix milliseconds
-	// Stalled: it has made no progress for StallPatience. It then holds up only other
+	// Stalled: it has made no progress for StalledAfter. It then holds up only other
 	// moves of its two groups.
 	Stalled bool
 	// Pinned: the shard was pinned to the source, and is so again if the move is cancelled.
@@ -212,9 +212,9 @@ func (s MoveState) String() string {
 // Active reports whether the move has not ended. A shard has at most one active move.
 func (m *Move) Active() bool { return m.State == MoveOrdered || m.State == MoveServed }
 
-// StallPatience is how long a move may make no progress until it counts as stalled. It is
+// StalledAfter is how long a move may make no progress until it counts as stalled. It is
 // stored in events, so it must not change.
-const StallPatience = time.Minute
+const StalledAfter = time.Minute
 
 // Event is a line of the event log, which says what was decided and why.
 type Event struct {

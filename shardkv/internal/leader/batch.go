@@ -47,7 +47,7 @@ type Batch struct {
 	shared    bool
 	bytes     int                   // of the programs, if it is shared
 	entry     *machine.ProgramBatch // after Ran
-	tidying   []byte                // its command, if that may be proposed again for lack of disk space
+	ifFull    []byte                // its command, if that may be proposed again for lack of disk space
 	inquiries int                   // under way
 }
 
@@ -190,15 +190,15 @@ func (g *Group) ran(in Ran) {
 		p.Request.advance(proposed)
 	}
 	switch {
-	case in.Hopeless && len(b.Done) > 1:
+	case in.Permanent && len(b.Done) > 1:
 		g.repeatApart(b)
 	case in.Err != nil || len(b.Done) == 0:
 		g.failBatch(b, in.Err)
 	case in.Conflict:
 		g.conflictElsewhere(b)
 	case in.Command != nil:
-		if in.Tidies {
-			b.tidying = in.Command
+		if in.Urgent {
+			b.ifFull = in.Command
 		}
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: in.Command, Subject: b})
 	default:
@@ -226,9 +226,9 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 			g.onHeld(p.Request, nil)
 		}
 		g.endBatch(b)
-	case a.NoSpace && b.tidying != nil:
-		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.tidying, Urgent: true, Subject: b})
-		b.tidying = nil
+	case a.NoSpace && b.ifFull != nil:
+		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.ifFull, Urgent: true, Subject: b})
+		b.ifFull = nil
 	case a.Split || refused && several: // what is said of one does not hold for the others
 		g.repeatApart(b)
 	case a.Refused == machine.CodeMoved && a.Shard != first.Shard: // a key has gone to another group

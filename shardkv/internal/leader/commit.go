@@ -55,8 +55,9 @@ func (g *Group) commit(r *Request) {
 	x, exporting := g.replica.Moves().Exporting(r.Shard)
 	handedOff := exporting && x.Record.State == machine.ShardHandedOff
 	leaving := exporting && !handedOff && g.replica.IsLeaving(r.Shard)
+	wouldBeRefused := r.Kind == Write && (handedOff || leaving)
 	switch {
-	case r.Kind != Write || !g.now.Leads || !handedOff && !leaving:
+	case !wouldBeRefused || !g.now.Leads:
 		g.propose(r)
 	case leaving || x.Export.HandedIn == g.now.Term:
 		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, x.Record)})

@@ -107,13 +107,13 @@ type (
 	// transaction of several groups, or without any entry.
 	Ran struct {
 		input
-		Batch    *Batch
-		Entry    *machine.ProgramBatch // what Batch.Done have read, changed and replied
-		Command  []byte                // Entry, encoded, if it belongs into this group's log
-		Tidies   bool                  // Command must take effect even if the disks are full
-		Conflict bool                  // a transaction of several groups has found that a key has changed
-		Err      error
-		Hopeless bool // Err would come again, but perhaps only because of one of the programs
+		Batch     *Batch
+		Entry     *machine.ProgramBatch // what Batch.Done have read, changed and replied
+		Command   []byte                // Entry, encoded, if it belongs into this group's log
+		Urgent    bool                  // Command must take effect even if the disks are full
+		Conflict  bool                  // a transaction of several groups has found that a key has changed
+		Err       error
+		Permanent bool // Err would come again, but perhaps only because of one of the programs
 	}
 
 	// Resumed brings a program back that has been Suspended, or a read that turns out to need other groups.

@@ -19,12 +19,12 @@ type TxnStep struct {
 	Wait    bool // Prepare: wait for locked keys
 	Results bool // Decide: answer with the participants' results
 	Runs    bool // Prepare: the home runs Redis commands on the keys
-	// Patience of a Prepare is how much longer than usual the group waits for the client's next message.
-	Patience time.Duration
+	// Grace of a Prepare is how much longer than usual the group waits for the client's next message.
+	Grace time.Duration
 }
 
-// patienceMax limits TxnStep.Patience. If the client has failed, the keys stay locked for so long.
-const patienceMax = 30 * time.Second
+// graceMax limits TxnStep.Grace. If the client has failed, the keys stay locked for so long.
+const graceMax = 30 * time.Second
 
 // PartRead is what a step reads in one shard. If Check is set, it only says whether the keys may
 // have changed after so many writes.
@@ -36,9 +36,6 @@ type PartRead struct {
 	// Writes are at most as many as the shard had had in the state that was read.
 	Writes uint64
 }
-
-// Changes reports whether the step may have an effect.
-func (t *TxnStep) Changes() bool { return t != nil && t.Command != nil }
 
 // LocksElsewhere reports whether other groups keep keys locked until this step is decided.
 func (t *TxnStep) LocksElsewhere() bool {
@@ -92,7 +89,7 @@ func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
 	}
 	t := q.Txn
 	c := txnChecker{checker: checker{shards: shards}, leads: r.Shard}
-	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs, Patience: min(time.Duration(t.PatienceMs)*time.Millisecond, patienceMax)}
+	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs, Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
 	case flotillav1.Txn_PREPARE:
 		p := &machine.Prepare{Shard: r.Shard, Session: c.session(q.Session), Home: c.number("home", t.Home), Moment: q.Moment}

@@ -165,8 +165,8 @@ func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error)
 }
 
 // touch writes the lock's file, which shows that its holder lives.
-func (r *Repository) touch(ctx context.Context, l *lock, patience time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (r *Repository) touch(ctx context.Context, l *lock, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	began := time.Now().Unix()
 	err := r.files.put(ctx, l.path, l.data, true)

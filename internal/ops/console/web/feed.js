@@ -3,10 +3,10 @@
 import {update} from './state.js';
 
 // The node sends its clock every ten seconds. If that fails to come three times, the node is gone.
-const patience = 30e3;
+const silenceMax = 30e3;
 const retryAfter = [500, 1000, 2000, 4000];
 
-// follow calls changed(state, patch) for each news, and lost(since) when the node does not answer: since is 0 when it is
+// follow calls changed(state, patch) for each update, and lost(since) when the node does not answer: since is 0 when it is
 // back. There is no stream while nobody can see the page.
 export function follow(changed, lost) {
   let stream, watchdog, retry, state, heard = Date.now(), failures = 0, gone;
@@ -16,18 +16,18 @@ export function follow(changed, lost) {
     stream = new EventSource('console/live');
     stream.addEventListener('state', event => {
       state = update(undefined, JSON.parse(event.data));
-      news(state);
+      received(state);
     });
     stream.addEventListener('change', event => {
       const patch = JSON.parse(event.data);
       state = update(state, patch);
-      news(patch);
+      received(patch);
     });
     stream.onerror = failed;
-    watchdog = setTimeout(watch, patience);
+    watchdog = setTimeout(watch, silenceMax);
   }
 
-  function news(patch) {
+  function received(patch) {
     heard = Date.now();
     failures = 0;
     if (gone !== false) lost(0);
@@ -36,7 +36,7 @@ export function follow(changed, lost) {
   }
 
   function watch() {
-    const rest = heard + patience - Date.now();
+    const rest = heard + silenceMax - Date.now();
     if (rest > 0) watchdog = setTimeout(watch, rest);
     else failed();
   }

@@ -1,4 +1,4 @@
-// Starts the page: gives news of the cluster to the parts that they concern.
+// Starts the page: gives updates of the cluster to the parts that they concern.
 
 import {follow} from './feed.js';
 import {parts as charts} from './traffic.js';

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// newsCalls tell others of the order that %s names.
-var newsCalls = [][]string{
+// wakingCalls tell others of the order that %s names.
+var wakingCalls = [][]string{
 	{"XADD", "events", "*", "id", "%s"},
 	{"RPUSH", "queue", "%s"},
 	{"ZADD", "due", "1", "%s"},
@@ -21,9 +21,9 @@ var newsCalls = [][]string{
 	{"MULTI"}, {"INCR", "orders"}, {"PUBLISH", "channel", "%s"}, {"EXEC"},
 }
 
-// TestNewsComesLast sends orders, and commands that tell others of them, in one pipeline. Whoever hears of an order must
+// TestWakeupsComeLast sends orders, and commands that tell others of them, in one pipeline. Whoever hears of an order must
 // find it.
-func TestNewsComesLast(t *testing.T) {
+func TestWakeupsComeLast(t *testing.T) {
 	const orders = 300
 	s, m := startModel(t, 64, nil)
 	told := 0
@@ -53,7 +53,7 @@ func TestNewsComesLast(t *testing.T) {
 		order := fmt.Sprint("order:", i)
 		all.WriteString(array("SET", order, "paid"))
 		replies++
-		for _, call := range newsCalls {
+		for _, call := range wakingCalls {
 			args := strings.Split(strings.ReplaceAll(strings.Join(call, "\n"), "%s", order), "\n")
 			all.WriteString(array(args...))
 			replies++
@@ -71,26 +71,26 @@ func TestNewsComesLast(t *testing.T) {
 	}
 }
 
-// TestARunWaitsOnce: commands with the same news do not wait for each other, even if there are other writes between. So
-// a long pipeline takes few rounds of requests. During a bulk load that also holds for different news.
+// TestARunWaitsOnce: wake-ups of the same kind do not wait for each other, even if there are other writes between. So
+// a long pipeline takes few rounds of requests. During a bulk load that also holds for other kinds of wake-ups.
 func TestARunWaitsOnce(t *testing.T) {
 	const commands, shards = 60_000, 256
-	for name, news := range map[string][]string{
+	for name, wakeup := range map[string][]string{
 		"events": {"", "xadd"}, "bulk load": {"", "lpush", "", "", "zadd", ""}, "lists that expire": {"rpush", "its expire"},
 	} {
-		o := order{patience: patience{full: time.Second}, queues: make(map[shardmap.ShardID]*queue)}
+		o := order{timeouts: timeouts{full: time.Second}, queues: make(map[shardmap.ShardID]*queue)}
 		rounds, added := 0, 0
 		for flying := []*request(nil); added < commands || len(flying) > 0; rounds++ {
 			for ; added < commands && o.ops < opsMax; added++ {
 				key := fmt.Append(nil, "key", added)
-				what := news[added%len(news)]
+				what := wakeup[added%len(wakeup)]
 				switch what {
 				case "xadd":
 					key = []byte("events")
 				case "its expire":
 					key, what = fmt.Append(nil, "key", added-1), ""
 				}
-				o.add(&part{shard: shardmap.Shard(key, shards), write: true, news: what, op: newGet(key, true), item: item{slot: new(slot)}}, 100, arrival{})
+				o.add(&part{shard: shardmap.Shard(key, shards), write: true, wakeup: what, op: newGet(key, true), item: item{slot: new(slot)}}, 100, arrival{})
 			}
 			flying = append(flying, o.startFresh()...)
 			var next []*request
@@ -106,18 +106,18 @@ func TestARunWaitsOnce(t *testing.T) {
 	}
 }
 
-// TestDifferentNewsDuringAnOutage: after one command of a pipeline has been given up, the others wait together. One that
-// is received later waits for different news again.
-func TestDifferentNewsDuringAnOutage(t *testing.T) {
+// TestDifferentWakeupsDuringAnOutage: after one command of a pipeline has been given up, the others wait together. One that
+// is received later waits for other kinds of wake-ups again.
+func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	const full = 3 * time.Second
 	received := time.Now()
-	o := order{patience: patience{full: full}, queues: make(map[shardmap.ShardID]*queue)}
+	o := order{timeouts: timeouts{full: full}, queues: make(map[shardmap.ShardID]*queue)}
 	add := func(shard int, at time.Time) {
 		key := fmt.Append(nil, "key", shard)
-		news := []string{"lpush", "zadd"}[shard%2]
-		o.add(&part{shard: shardmap.ShardID(shard), write: true, news: news, op: newGet(key, true), item: item{slot: new(slot)}}, 100, arrival{received: at})
+		wakeup := []string{"lpush", "zadd"}[shard%2]
+		o.add(&part{shard: shardmap.ShardID(shard), write: true, wakeup: wakeup, op: newGet(key, true), item: item{slot: new(slot)}}, 100, arrival{received: at})
 	}
-	const commands = bulkNewsOps / 2
+	const commands = bulkWakeupOps / 2
 	for shard := range commands {
 		add(shard, received)
 	}
@@ -125,7 +125,7 @@ func TestDifferentNewsDuringAnOutage(t *testing.T) {
 	if len(first) != 1 {
 		t.Fatalf("%d requests are submitted at first", len(first))
 	}
-	o.patience.learn(received.Add(full), first[0].shards, false, flotillav1.Code_NO_QUORUM)
+	o.timeouts.learn(received.Add(full), first[0].shards, false, flotillav1.Code_NO_QUORUM)
 	others := o.remove(first[0], nil)
 	if len(others) != commands-1 {
 		t.Errorf("%d of %d other commands are submitted", len(others), commands-1)

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// patience decides how long the commands of a connection wait for their shards.
+// timeouts decides how long the commands of a connection wait for their shards.
 //
 // A command has the full time from when it is the first in its queues, because a busy cluster may need long for each
 // command. There is one exception: the time that it has waited for a request that was then given up counts. So a
@@ -17,7 +17,7 @@ import (
 //
 // A command that is received later has the full time, whatever has failed before. So after an outage has
 // ended, the first new command succeeds. input tells which commands of a long pipeline are later ones.
-type patience struct {
+type timeouts struct {
 	full time.Duration
 	lost map[lostKey]time.Time // when the last request was given up, if none was answered since
 }
@@ -41,14 +41,14 @@ const (
 	bulkOps   = opsMax * 3 / 4
 	bulkTimes = 4
 
-	// 1/newsPart of the full time is a short attempt. Each shard that is down may cost one, if a pipeline has different
-	// news for all of them.
-	newsPart = 8
+	// 1/shortPart of the full time is a short attempt. Each shard that is down may cost one, if a pipeline has another kind of
+	// wake-up for all of them.
+	shortPart = 8
 )
 
 // left is how long a command may still take when it is the first in its queues. If it is 0, the command fails.
 // crosses means that it has keys in all of these shards. Otherwise there are several commands, each with one shard.
-func (p *patience) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
+func (p *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
 	full, waited := p.full, p.waited(shards, crosses, received)
 	switch {
 	case bulk && waited == 0:
@@ -62,18 +62,18 @@ func (p *patience) left(shards []shardmap.ShardID, crosses bool, received time.T
 	return 0
 }
 
-// leftForNews is how long a command may still take that has waited for earlier writes in all shards; see news. If one
+// leftForWakeup is how long a command may still take that has waited for earlier writes in all shards; see wakeups. If one
 // of them was given up, a short attempt shows whether the command's own shard is down, too.
-func (p *patience) leftForNews(received time.Time) time.Duration {
+func (p *timeouts) leftForWakeup(received time.Time) time.Duration {
 	waited := p.lostAfter(received)
 	if waited == 0 {
 		return math.MaxInt64
 	}
-	return max(p.full-waited, p.full/newsPart)
+	return max(p.full-waited, p.full/shortPart)
 }
 
 // lostAfter is how long after a command was received the last request was given up, in any shard, 0 if none was.
-func (p *patience) lostAfter(received time.Time) (waited time.Duration) {
+func (p *timeouts) lostAfter(received time.Time) (waited time.Duration) {
 	for _, at := range p.lost {
 		waited = max(waited, at.Sub(received))
 	}
@@ -81,7 +81,7 @@ func (p *patience) lostAfter(received time.Time) (waited time.Duration) {
 }
 
 // waited is how long a command had been waiting when the last request that it waited for was given up.
-func (p *patience) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
+func (p *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
 	if len(p.lost) == 0 {
 		return 0
 	}
@@ -96,7 +96,7 @@ func (p *patience) waited(shards []shardmap.ShardID, crosses bool, received time
 }
 
 // learn records the result of a request.
-func (p *patience) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
+func (p *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
 	switch {
 	case gaveUp(code):
 		if p.lost == nil {
@@ -114,7 +114,7 @@ func (p *patience) learn(now time.Time, shards []shardmap.ShardID, crosses bool,
 }
 
 // forget drops what no longer matters, because all commands that were received before are answered.
-func (p *patience) forget(received time.Time) {
+func (p *timeouts) forget(received time.Time) {
 	for at, since := range p.lost {
 		if received.After(since) {
 			delete(p.lost, at)
