@@ -295,8 +295,36 @@ func moveMutants() []*mutant {
 		{
 			name:    "learners-not-waited-for",
 			breaks:  "a replica becomes a voter only when it has the log",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return m.Lag < 0 || m.Lag > LearnerLagMax })", "return len(learners) > 0"),
+			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !m.caughtUp() || !p.isLive(m.Node) })", "return false })"),
 			killers: by(topology, "TestConfigGroupGrowsLearnersFirst"),
+		},
+		{
+			name:   "silent-learner-given-up",
+			breaks: "a copy outlasts a silence of its node",
+			changes: in("shardctrler/internal/topology/plan_replicas.go",
+				"p.keeps(m.Node) && canStall", "false && canStall"),
+			killers: by("./shardctrler/internal/topology", "TestACopyOutlastsASilenceOfItsNode"),
+		},
+		{
+			name:   "leader-moves-during-a-copy",
+			breaks: "the leader that keeps the log for a copy stays",
+			changes: in("shardctrler/internal/topology/plan_leaders.go",
+				"return m.Learner && !m.caughtUp()", "return false"),
+			killers: by("./shardctrler/internal/topology", "TestAGroupKeepsItsLeaderDuringACopy"),
+		},
+		{
+			name:   "config-group-keeps-five-voters",
+			breaks: "the config group survives any zone if three voters can",
+			changes: in("shardctrler/internal/topology/plan_zones.go",
+				"else if p.allLive(g) &&", "else if false &&"),
+			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
+		},
+		{
+			name:   "silent-zone-lets-the-config-group-grow",
+			breaks: "a short silence does not give one zone the majority",
+			changes: in("shardctrler/internal/topology/plan_zones.go",
+				"if p.keeps(n.ID) {", "if p.isLive(n.ID) {"),
+			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{
 			name:    "replaced-in-a-large-failure",

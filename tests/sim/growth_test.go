@@ -49,7 +49,7 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	return g
 }
 
-// pass lets time pass.
+// pass lets time pass. No disk may be full afterwards.
 func (g *growth) pass(d time.Duration) {
 	g.t.Helper()
 	paused := false
@@ -59,6 +59,11 @@ func (g *growth) pass(d time.Duration) {
 		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
 	}
 	g.done = !paused
+	for _, n := range g.upNodes() {
+		if n.host != nil && g.machines.stored(n) > g.machines.disks[n] {
+			g.t.Fatalf("seed %d: after %v the disk of node %d is full", g.options.Seed, g.now, n.id)
+		}
+	}
 }
 
 func (g *growth) until(what string, holds func() bool) {

@@ -66,7 +66,9 @@ func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
 			for _, zone := range stoppers {
 				weak[zone] = true
 			}
-			v.mendable = v.mendable || len(stoppers) > 0 && zones.Fit(n.voters, c.upIn)
+			mayShrink := i == 0 && s.GetReplicas() <= configReplicas // the config group
+			fits := zones.Fit(n.voters, c.upIn) || mayShrink && zones.Fit(configReplicas, c.upIn)
+			v.mendable = v.mendable || len(stoppers) > 0 && fits
 		}
 		if n.copies >= n.wanted {
 			continue

@@ -111,4 +111,11 @@ func TestAWeakZoneIsAProblemIfItCanBeMended(t *testing.T) {
 	check("with a spare node", true)
 	s.Level = 3
 	check("during an upgrade", false)
+
+	s = clusterOf(3, "up a", "up b", "up c", "up a", "up a")
+	s.Level = 4
+	for _, g := range s.Groups[1:] {
+		g.Replicas = g.Replicas[:3]
+	}
+	check("if the config group would be safe with three voters", true)
 }

@@ -38,6 +38,9 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 	if !p.isLive(g.Preferred) || !p.heard(g.Preferred).Ready {
 		return false
 	}
+	if slices.ContainsFunc(seen.Members, func(m ObservedMember) bool { return m.Learner && !m.caughtUp() }) {
+		return false // only this leader keeps the log that the copy will need
+	}
 	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {
 		return m.Node == g.Preferred && !m.Learner && m.Lag >= 0 && m.Lag <= transferLagMax
 	})

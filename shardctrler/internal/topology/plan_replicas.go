@@ -102,7 +102,7 @@ func (p *planner) groupReplicas(g Group) {
 	}
 	voters, learners := splitMembers(seen.Members)
 	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keeps(m.Node) })
-	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return m.Stalled || !p.isLive(m.Node) || g.gone(m.Replica) })
+	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return !p.staysLearner(g, m) })
 	size := p.wantedSize(g, voters)
 	if len(voters) == 0 || size == 0 {
 		return // no healthy voter is left: an operator has to recover the group
@@ -112,7 +112,7 @@ func (p *planner) groupReplicas(g Group) {
 	case need > 0:
 		p.fill(g, seen, voters, kept, usable[:min(len(usable), need)], size)
 	case need < 0 && g.ID != raft.ConfigGroup:
-		p.shrink(g, seen, kept, size)
+		p.shrink(g, seen, kept, size, fmt.Sprintf("groups should have %d replicas", size))
 	case len(usable) > 0 && g.ID != raft.ConfigGroup:
 		p.swap(g, seen, kept, usable[0])
 	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
@@ -121,10 +121,23 @@ func (p *planner) groupReplicas(g Group) {
 		p.lacking = true
 		p.replaceVoters(g, seen, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
 	case g.ID == raft.ConfigGroup:
-		p.rezoneConfig(quietGroup{g, voters, seen.Leader})
+		p.rezoneConfig(g, seen, voters)
 	case !g.Leaving:
 		p.quiet = append(p.quiet, quietGroup{g, voters, seen.Leader})
 	}
+}
+
+// staysLearner reports whether a learner may yet become a voter. A copy can take hours, so it outlasts a silence
+// of its node, until it has stalled.
+func (p *planner) staysLearner(g Group, m ObservedMember) bool {
+	switch {
+	case m.Stalled || g.gone(m.Replica):
+		return false
+	case p.isLive(m.Node):
+		return true
+	}
+	canStall := !m.caughtUp() || p.heard(m.Node).Silent < StalledAfter // one that lacks nothing never stalls
+	return g.ID != raft.ConfigGroup && p.keeps(m.Node) && canStall
 }
 
 // mayEndFirst reports whether a group lacks replicas only because nodes are drained, and may be removed
@@ -140,7 +153,7 @@ func (p *planner) hasLost(voters []ObservedMember) bool {
 
 // shrink removes the voters that a group has too many: first those that do not respond, then those in the
 // zone with the most, then those on the fullest nodes. The leader stays if it can.
-func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int) {
+func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int, why string) {
 	p.lacking = true
 	if p.changes >= changesMax {
 		return
@@ -158,7 +171,7 @@ func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, siz
 		p.release(g.ID, out.Node)
 		kept = without(kept, out)
 	}
-	p.replaceVoters(g, seen, kept, nil, fmt.Sprintf("groups should have %d replicas", size))
+	p.replaceVoters(g, seen, kept, nil, why)
 }
 
 // wantedSize returns how many voters a group should have.
@@ -169,7 +182,7 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	if size := nextConfigSize(len(voters), len(p.live)); size > 0 && !p.weakensZones(len(voters), size) {
 		return size
 	}
-	// The config group shrinks only if an operator drains or removes nodes and no others
+	// Except for its zones, the config group shrinks only if an operator drains or removes nodes and no others
 	// are free. A node that is merely down may come back with its log.
 	kept, free := 0, 0
 	for _, m := range voters {
@@ -195,7 +208,7 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 }
 
 // fill takes the next step for a group that has too few healthy voters. usable are its
-// learners on live nodes, no more than it needs.
+// learners that stay, no more than it needs.
 func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
 	takers := p.takers(g.ID, seen.Members)
@@ -222,7 +235,7 @@ func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []Obser
 		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
 		return
 	}
-	if len(usable) == 0 || !caughtUp(usable) {
+	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
 	// While there are too few healthy voters, some of the others stay.
@@ -333,6 +346,9 @@ func (p *planner) pickNow(takers, taken []Site, n int) []Site {
 // busy reports whether a node receives as many replicas as it may.
 func (p *planner) busy(s Site) bool { return p.at(s.ID).incoming >= incomingMax }
 
-func caughtUp(learners []ObservedMember) bool {
-	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return m.Lag < 0 || m.Lag > LearnerLagMax })
+// mayVote reports whether all these learners can become voters now.
+func (p *planner) mayVote(learners ...ObservedMember) bool {
+	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return !m.caughtUp() || !p.isLive(m.Node) })
 }
+
+func (m ObservedMember) caughtUp() bool { return m.Lag >= 0 && m.Lag <= LearnerLagMax }

@@ -460,3 +460,63 @@ func TestZonesAreMendedWhileBalancingIsOff(t *testing.T) {
 	f.settle()
 	f.checkZones("with balancing off")
 }
+
+// TestTheConfigGroupSurvivesAnyZoneWithThreeVoters: with five it would not, however nodes join or fall silent.
+func TestTheConfigGroupSurvivesAnyZoneWithThreeVoters(t *testing.T) {
+	f := newFleet(t, fixed(4), gb, machines(5, "a", 2, 100*gb))
+	f.join(machines(2, "bc", 2, 100*gb)...)
+	f.settle()
+	f.checkZones("after zone a was complete")
+	f.silence(3*time.Second, inZone("c"))
+	if f.settle(); len(f.state.Groups[0].Members) != 3 {
+		t.Errorf("while zone c is silent, the config group becomes %s", membersText(f.state.Groups[0].Members))
+	}
+}
+
+// copying returns a cluster in which a learner of group 2 is far behind, and the node of that learner.
+func copying(t *testing.T) (f *fleet, target func(Node) bool) {
+	f = newFleet(t, fixed(1), gb, machines(4, "a", 2, 100*gb))
+	f.spoil = func(o *Observed) {
+		for i, m := range o.Groups[1].Members {
+			if m.Learner {
+				o.Groups[1].Members[i].Lag = -1
+			}
+		}
+	}
+	g := f.state.Groups[1]
+	follower := g.Members[slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node != g.Preferred })]
+	f.must(DrainNode{Node: follower.Node})
+	f.settle()
+	members := f.state.Groups[1].Members
+	at := slices.IndexFunc(members, func(m shardmap.Member) bool { return m.Learner })
+	if at < 0 {
+		t.Fatalf("there is no learner: %s", membersText(members))
+	}
+	return f, func(n Node) bool { return n.ID == members[at].Node }
+}
+
+func TestACopyOutlastsASilenceOfItsNode(t *testing.T) {
+	f, target := copying(t)
+	before := membersText(f.state.Groups[1].Members)
+	f.silence(40*time.Second, target)
+	if f.settle(); membersText(f.state.Groups[1].Members) != before {
+		t.Errorf("the members %s became %s", before, membersText(f.state.Groups[1].Members))
+	}
+	f.silence(time.Hour, target)
+	if f.settle(); len(f.state.Groups[1].Members) != 3 {
+		t.Errorf("after an hour the members are %s", membersText(f.state.Groups[1].Members))
+	}
+}
+
+func TestAGroupKeepsItsLeaderDuringACopy(t *testing.T) {
+	f, _ := copying(t)
+	g := f.state.Groups[1]
+	other := g.Members[slices.IndexFunc(g.Members, func(m shardmap.Member) bool {
+		n, _ := f.state.node(m.Node)
+		return !m.Learner && !n.Drain && m.Node != g.Preferred
+	})].Node
+	f.leaders[g.ID] = other
+	if f.settle(); f.leader(g.ID) != other {
+		t.Errorf("node %d leads instead of node %d", f.leader(g.ID), other)
+	}
+}

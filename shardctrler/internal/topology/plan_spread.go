@@ -102,8 +102,8 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in Ob
 		return
 	}
 	p.release(g.ID, out.Node)
-	if promoted := []ObservedMember{in}; caughtUp(promoted) {
-		p.replaceVoters(g, seen, without(kept, out), promoted, "the learner has caught up")
+	if p.mayVote(in) {
+		p.replaceVoters(g, seen, without(kept, out), []ObservedMember{in}, "the learner has caught up")
 	}
 }
 

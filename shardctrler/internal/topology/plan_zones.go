@@ -70,17 +70,25 @@ func (p *planner) addForZone(q quietGroup, from, to Site) {
 
 // rezoneConfig is rezone for the config group. That is small, and all others need it, so it
 // does not wait until they are whole.
-func (p *planner) rezoneConfig(q quietGroup) {
+func (p *planner) rezoneConfig(g Group, seen ObservedGroup, voters []ObservedMember) {
+	q := quietGroup{g, voters, seen.Leader}
 	if from, to, ok := p.betterZone(q); ok {
 		p.addForZone(q, from, to)
+	} else if p.allLive(g) && p.weakensZones(ConfigReplicasMin, len(voters)) {
+		p.shrink(g, seen, voters, ConfigReplicasMin, "only with fewer voters the config group survives the loss of any zone")
 	}
 }
 
-// weakensZones reports whether a group could survive the loss of any zone with the voters that it has, but not
-// with more.
+// weakensZones reports whether the config group could survive the loss of any zone with some voters, but not with
+// more. That does not count if other groups have as many. A node that is silent for a moment changes nothing.
 func (p *planner) weakensZones(voters, more int) bool {
-	nodes := zonesOf(p.live)
-	return zones.Fit(voters, nodes) && !zones.Fit(more, nodes)
+	nodes := make(map[string]int)
+	for _, n := range p.state.Nodes {
+		if p.keeps(n.ID) {
+			nodes[n.Zone]++
+		}
+	}
+	return int(p.state.Policy.Replicas) < more && zones.Fit(voters, nodes) && !zones.Fit(more, nodes)
 }
 
 // crowded returns the voter that a learner of the config group replaces: one in the zone
@@ -109,7 +117,7 @@ func (p *planner) evensZones(in ObservedMember, voters []ObservedMember) bool {
 
 // swapConfig completes what rezoneConfig began.
 func (p *planner) swapConfig(g Group, seen ObservedGroup, kept []ObservedMember, in ObservedMember) {
-	if !caughtUp([]ObservedMember{in}) {
+	if !p.mayVote(in) {
 		return
 	}
 	still := without(kept, p.crowded(kept, seen.Leader))

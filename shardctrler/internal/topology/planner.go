@@ -114,8 +114,7 @@ func (p *planner) isLive(id raft.NodeID) bool {
 // of a node.
 const ConfigReplicasMin = 3
 
-// configSizes are the sizes that the config group grows to if there are enough nodes. It
-// shrinks only if an operator drains or removes nodes.
+// configSizes are the sizes that the config group grows to if there are enough nodes.
 var configSizes = [...]int{ConfigReplicasMin, 5}
 
 // nextConfigSize returns the next size of the config group, given its voters and the
