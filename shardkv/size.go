@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -29,7 +30,8 @@ const (
 // measuredSize is the last estimate of a group's size. An estimate takes time for each shard and each file that
 // has a part of it, which is seconds while compactions are behind. So it is made in the background.
 type measuredSize struct {
-	size atomic.Pointer[flotillav1.GroupSize]
+	size   atomic.Pointer[flotillav1.GroupSize]
+	shards atomic.Pointer[[]machine.ShardBytes] // ascending
 
 	mu        sync.Mutex // guards what follows
 	began     time.Time  // the last estimate
@@ -57,6 +59,17 @@ func (m *measuredSize) end(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.took, m.measuring = now.Sub(m.began), false
+}
+
+// ofShard returns the last estimate of a shard's bytes, -1 if there is none.
+func (m *measuredSize) ofShard(shard shardmap.ShardID) int64 {
+	if all := m.shards.Load(); all != nil {
+		byShard := func(s machine.ShardBytes, id shardmap.ShardID) int { return cmp.Compare(s.Shard, id) }
+		if i, found := slices.BinarySearchFunc(*all, shard, byShard); found {
+			return (*all)[i].Bytes
+		}
+	}
+	return -1
 }
 
 // Size estimates what the replica of a group takes on the disk; nil if that is not known. The result must not
@@ -98,8 +111,9 @@ func (g *group) measureSize() error {
 		return err
 	}
 	m.whole, m.moves = whole, moves
+	m.shards.Store(&served)
 	bytes := uint64(max(0, whole-others))
-	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(served)})
+	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(slices.Clone(served))})
 	return nil
 }
 
