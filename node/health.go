@@ -52,7 +52,7 @@ func (h *healthService) follow(ctx context.Context) {
 	for {
 		began := time.Now()
 		h.update()
-		if tick.Sleep(ctx, max(healthInterval, healthRest*time.Since(began))) != nil {
+		if tick.Sleep(ctx, max(tick.Until(healthInterval), healthRest*time.Since(began))) != nil {
 			return
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -73,11 +74,12 @@ func (n *Node) watchRoom() {
 	// Writers that wait for room must end even while this goroutine waits for a worker, which
 	// may be one of them.
 	context.AfterFunc(n.life.ctx, r.space.Close)
-	ticker := time.NewTicker(disk.SpaceEvery)
+	ticker := tick.New(disk.SpaceEvery)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
+			ticker.Again()
 		case <-n.life.ctx.Done():
 			return
 		}

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -316,7 +317,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan s
 			if m := s.Current(); m != known {
 				known, since = m, time.Now()
 			}
-			look, kick := freshCheck, s.kick
+			look, kick := tick.Until(freshCheck), s.kick
 			if left := w.silence - time.Since(since); left > 0 {
 				look, kick = min(look, left), nil
 			}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
 // Times of the progress checks.
@@ -115,12 +117,13 @@ func (g *progress) watchLog(p *logPulse) {
 // loop runs turns until close.
 func (g *progress) loop() {
 	defer close(g.stopped)
-	ticker := time.NewTicker(watchEvery)
+	ticker := tick.New(watchEvery)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
 			g.check()
+			ticker.Again()
 		case <-g.stop:
 			return
 		}

@@ -25,14 +25,14 @@ import (
 const restWithin = 20 * time.Minute
 
 // foundInZones makes a cluster of three nodes in three zones with a plain flotilla init, so it owns its groups.
-func foundInZones(t *testing.T, prepare func(*processes.Cluster)) *processes.Cluster {
+func foundInZones(t *testing.T, prepare func(*processes.Cluster), flags ...string) *processes.Cluster {
 	c := processes.New(t, 0)
 	addInZones(c, 3)
 	if prepare != nil {
 		prepare(c)
 	}
 	c.StartAll()
-	c.Must("init", "--wait")
+	c.Must(append([]string{"init", "--wait"}, flags...)...)
 	c.Settle()
 	return c
 }

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -105,6 +106,10 @@ func askOperatorsQuestions(t *testing.T, c *processes.Cluster) {
 		}
 		t.Logf("%s took %v", command, time.Since(began).Round(time.Millisecond))
 	}
+	s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
+	if err != nil || slices.ContainsFunc(s.Shards, func(s *flotillav1.ShardStatus) bool { return s.Bytes < 0 }) {
+		t.Errorf("some shards have no size: %v", err)
+	}
 	began := time.Now()
 	info, err := c.Redis(0).Info(t.Context(), "keyspace").Result()
 	t.Logf("INFO took %v: %q, %v", time.Since(began).Round(time.Millisecond), info, err)
@@ -146,8 +151,8 @@ func TestRealSizeKeys(t *testing.T) {
 // its own clients, at the same rate in each cluster.
 func TestRealSizeCosts(t *testing.T) {
 	needRealSize(t)
-	const each, lasts = 100, 15 * time.Second // requests a second at a node; two cores carry that at 24 nodes
-	c := foundInZones(t, nil)
+	const each, lasts = 30, 30 * time.Second     // requests a second at a node; two cores carry that at 24 nodes
+	c := foundInZones(t, nil, "--shards", "256") // growing takes as long as its moves, and those share one disk here
 	cpu := func(during func()) time.Duration {
 		before := cpuOfNodes(t, processesOf(c))
 		during()

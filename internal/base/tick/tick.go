@@ -7,11 +7,15 @@ import (
 	"time"
 )
 
-// began is the start of the process, from which the ticks are counted. It differs between the
-// processes of a cluster, so that they do not all send at the same time.
-var began = time.Now()
+// began is the whole minute before the start of the process, from which the ticks are counted. So the nodes of a
+// cluster tick together if their clocks agree, and the pings of a node's partners find it awake. It has a monotonic
+// reading: setting the clock later shifts no tick.
+var began = func() time.Time {
+	now := time.Now()
+	return now.Add(-now.Sub(now.Truncate(time.Minute)))
+}()
 
-// Ticker ticks at multiples of its interval since the start of the process, so the first tick comes
+// Ticker ticks at multiples of its interval, so the first tick comes
 // early. The receiver must call Again after each tick.
 type Ticker struct {
 	C     <-chan time.Time
@@ -21,16 +25,19 @@ type Ticker struct {
 
 // New starts a Ticker.
 func New(every time.Duration) *Ticker {
-	t := &Ticker{timer: time.NewTimer(untilNext(time.Since(began), every)), every: every}
+	t := &Ticker{timer: time.NewTimer(Until(every)), every: every}
 	t.C = t.timer.C
 	return t
 }
 
 // Again schedules the next tick.
-func (t *Ticker) Again() { t.timer.Reset(untilNext(time.Since(began), t.every)) }
+func (t *Ticker) Again() { t.timer.Reset(Until(t.every)) }
 
 // Stop stops the Ticker.
 func (t *Ticker) Stop() { t.timer.Stop() }
+
+// Until returns the time until the next tick of a Ticker with this interval.
+func Until(every time.Duration) time.Duration { return untilNext(time.Since(began), every) }
 
 // Sleep waits for d. It returns the error of ctx if that ends first.
 func Sleep(ctx context.Context, d time.Duration) error {
