@@ -17,21 +17,25 @@ import (
 // etcdTempDir is where the data dir has the snapshots of virtual etcds while they are sent.
 const etcdTempDir = "etcd-snapshots"
 
+// etcdRosterFile has the addresses of the etcd ports that the node has seen.
+const etcdRosterFile = "etcd-addresses"
+
 // serveEtcd serves the etcd port, if the node has one. clients limits its connections.
 func (n *Node) serveEtcd(clients int) error {
 	if n.listeners.etcd == nil {
 		return nil
 	}
 	o := door.Options{
-		Listener:  &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, logger: n.logger},
-		Client:    n.servers.client,
-		Users:     n.users,
-		Passwords: access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
-		TempDir:   filepath.Join(n.options.DataDir, etcdTempDir),
-		Nodes:     n.etcdAddresses,
-		Ready:     n.serves,
-		Observe:   n.etcdCallMetrics(),
-		Logger:    n.logger,
+		Listener:   &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, logger: n.logger},
+		Client:     n.servers.client,
+		Users:      n.users,
+		Passwords:  access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
+		TempDir:    filepath.Join(n.options.DataDir, etcdTempDir),
+		RosterFile: filepath.Join(n.options.DataDir, etcdRosterFile),
+		Nodes:      n.etcdAddresses,
+		Ready:      n.serves,
+		Observe:    n.etcdCallMetrics(),
+		Logger:     n.logger,
 	}
 	if n.security.files != nil {
 		o.TLS = n.security.files.AskingConfig(door.Protocols)

@@ -119,5 +119,73 @@ func etcdMutants() []*mutant {
 			changes: in("internal/etcd/door/caller.go", "\tif t.Provisional {\n", "\tif false {\n"),
 			killers: by("./node", "TestEtcdPortWaitsForTheUsers"),
 		},
+		{
+			name:    "etcd-sweep-stops-one-short",
+			breaks:  "a full etcd has room again after its keys are deleted and compacted",
+			changes: in("internal/etcd/store/compact.go", "historyPosition{revision: e.sweepTo + 1}.key()", "historyPosition{revision: e.sweepTo}.key()"),
+			killers: by(store, "TestAFullEtcdTakesWritesAgain"),
+		},
+		{
+			name:   "etcd-members-name-one-node",
+			breaks: "the list of members has the addresses of several nodes",
+			changes: in("internal/etcd/door/cluster.go",
+				"addrs = addressesFor(c.endpoints, m.Name, up, v.s.roster.former(up, v.s.options.Client.Map()))", "_ = up"),
+			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeIsToldTheOthers"),
+				by("./node", "TestEtcdClientsOfSeveralNodes")...),
+		},
+		{
+			name:    "etcd-stop-fails-calls",
+			breaks:  "a node that stops answers the calls in progress",
+			changes: in("internal/etcd/door/server.go", "\ts.drain(ctx)\n", "\tclose(s.stopping)\n"),
+			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
+		},
+		{
+			name:    "etcd-keep-alives-one-by-one",
+			breaks:  "the waiting keep-alives of a stream share a write",
+			changes: in("internal/etcd/door/lease.go", "store.RenewalsMax) {", "1) {"),
+			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
+		},
+		{
+			name:    "etcd-full-disks-refuse-keep-alives",
+			breaks:  "leases are kept while disks are full",
+			changes: in("internal/etcd/store/op.go", `define("keepalive", quick|tidies,`, `define("keepalive", quick,`),
+			killers: by("./node", "TestEtcdForItsClients"),
+		},
+		{
+			name:    "etcd-each-watcher-reads-the-history",
+			breaks:  "watchers that resume read the history together",
+			changes: in("internal/etcd/door/history.go", "if l.live == first.live && l.from >= first.from {", "if l == first {"),
+			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
+		},
+		{
+			name:    "etcd-header-is-ahead-of-events",
+			breaks:  "a watcher that resumes from a header misses no event",
+			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, last)", "return r.w.send(r.w.feed.now().revision, last)"),
+			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
+		},
+		{
+			name:    "etcd-tenants-share-default",
+			breaks:  "a client that names no etcd gets the only one of its user",
+			changes: in("internal/etcd/door/default.go", "\t\tc.etcd = name\n", "\t\t_ = name\n"),
+			killers: by("./node", "TestEtcdForItsClients"),
+		},
+		{
+			name:    "etcd-probe-creates-default",
+			breaks:  "a probe leaves the cluster without keys",
+			changes: in("internal/etcd/door/default.go", "if a.need != needsEtcd {", "if false {"),
+			killers: by("./node", "TestEtcdForItsClients"),
+		},
+		{
+			name:    "etcd-restore-does-not-compact",
+			breaks:  "a watcher that resumes after a restore learns that it must read again",
+			changes: in("internal/etcd/store/apart.go", "\te.compacted = e.revision\n", ""),
+			killers: by(store, "TestARestoreRaisesAndCompacts"),
+		},
+		{
+			name:    "etcd-flush-deletes-etcds",
+			breaks:  "from level 4 on, FLUSHALL and FLUSHDB spare virtual etcds",
+			changes: in("shardkv/internal/machine/flush.go", "if flush && !o.withEtcds &&", "if false && flush && !o.withEtcds &&"),
+			killers: append(by("./shardkv/internal/machine", "TestAFlushSparesEtcds"), by("./node", "TestEtcdForItsClients")...),
+		},
 	}
 }

@@ -34,16 +34,26 @@ func (g *guard) decode(data mem.BufferSlice, into any, unmarshal func([]byte) er
 	if !is || !g.looksAt(data) {
 		return unmarshal(b)
 	}
-	left := partsBytesMax
-	weigh(b, m.ProtoReflect().Descriptor(), nestingMax, &left)
-	if left < 0 {
-		return fmt.Errorf("the message has too many parts: they would take more than %d MiB", partsBytesMax>>20)
+	bytes, err := PartsBytes(b, m, partsBytesMax)
+	if err != nil {
+		return err
 	}
-	if partsBytesMax-left > heavyBytes {
+	if bytes > heavyBytes {
 		g.heavy.Lock()
 		defer g.heavy.Unlock()
 	}
 	return unmarshal(b)
+}
+
+// PartsBytes estimates the memory that the parts of an encoded message would take in m. It returns an error if that is
+// more than limit.
+func PartsBytes(encoded []byte, m proto.Message, limit int) (int, error) {
+	left := limit
+	weigh(encoded, m.ProtoReflect().Descriptor(), nestingMax, &left)
+	if left < 0 {
+		return 0, fmt.Errorf("the message has too many parts: they would take more than %d MiB", limit>>20)
+	}
+	return limit - left, nil
 }
 
 // weigh subtracts from left what the parts of a message take in memory. It ends where the message is malformed,

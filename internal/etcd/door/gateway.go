@@ -1,6 +1,7 @@
 package door
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -192,6 +193,9 @@ func (x *exchange) RecvMsg(m any) error {
 	var text json.RawMessage
 	x.body.N = bodyBytesMax
 	err := x.requests.Decode(&text)
+	if parts := bytes.Count(text, []byte("{")); parts*partBytes > partsBytesMax { // keys and values are in base64
+		return status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", parts)
+	}
 	if err == nil {
 		err = fromJSON.Unmarshal(text, m.(proto.Message))
 	}

@@ -9,6 +9,8 @@ import (
 	protocodec "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
 // gRPC queues a message of any size at once, and a call ends when its last message is queued. Only the buffers tell
@@ -22,6 +24,25 @@ type outbox struct {
 }
 
 func newOutbox() *outbox { return &outbox{CodecV2: encoding.GetCodecV2(protocodec.Name)} }
+
+// Limits of the parts of a request, such as compares. An empty one takes two bytes on the wire, and partBytes in memory.
+const (
+	partBytes     = 128
+	partsBytesMax = 8 << 20 // far more than the largest transaction that is allowed
+)
+
+// Unmarshal implements encoding.CodecV2. It refuses a request with very many parts before it makes them.
+func (o *outbox) Unmarshal(data mem.BufferSlice, v any) error {
+	m, is := v.(proto.Message)
+	if !is || data.Len()/2*partBytes <= partsBytesMax {
+		return o.CodecV2.Unmarshal(data, v)
+	}
+	encoded := data.Materialize()
+	if _, err := wire.PartsBytes(encoded, m, partsBytesMax); err != nil {
+		return err
+	}
+	return proto.Unmarshal(encoded, m)
+}
 
 // parcel is a large response on its way.
 type parcel struct {

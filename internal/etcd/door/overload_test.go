@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
@@ -58,7 +59,7 @@ func withPort(t *testing.T, test func(*stuckCluster)) {
 		c.users.Follow(c.shards)
 		c.server = Serve(Options{
 			Listener: newBranch(t.Context(), new(net.TCPAddr)), Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
-			Nodes: c.up, Observe: func(string, time.Duration, error) {},
+			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.up, Observe: func(string, time.Duration, error) {},
 		})
 		t.Cleanup(func() { // t.Context has ended all calls by now
 			c.calls.Wait()

@@ -20,9 +20,13 @@ func TestAClientThatNamesAFailedNodeIsToldTheOthers(t *testing.T) {
 		time.Sleep(rosterEvery + time.Second)
 		c.change(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.3:1"} })
 		time.Sleep(time.Minute)
+		o := c.server.options // it starts again
+		c.server.Close(c.Context())
+		o.Listener = newBranch(c.Context(), o.Listener.Addr())
+		c.server = Serve(o)
 		for called, want := range map[string]string{
 			"10.0.0.1:5": "10.0.0.1:5 10.0.0.2:1 10.0.0.3:1",
-			"10.0.0.4:1": "10.0.0.2:1 10.0.0.3:1 10.0.0.4:1", // it has failed before this node started
+			"10.0.0.4:1": "10.0.0.2:1 10.0.0.3:1 10.0.0.4:1", // it has failed before this node joined
 			"10.0.0.2:1": "10.0.0.2:1 10.0.0.3:1",
 			"10.9.9.9:1": "10.9.9.9:1", // a load balancer
 		} {

@@ -45,6 +45,8 @@ type Options struct {
 	Users     *access.Users
 	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
+	// RosterFile keeps the addresses that Nodes has returned.
+	RosterFile string
 	// Nodes returns the addresses of the etcd ports of all nodes that are up, this one first. It must not block.
 	Nodes func() []string
 	// Ready reports whether the node serves, and is not about to stop.
@@ -93,6 +95,7 @@ const (
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
 		room: newRoom(), outbox: newOutbox(), roster: roster{seen: make(map[string]time.Time)}}
+	s.roster.load(o.RosterFile)
 	s.census.turn = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.feeds.names = s.newNames()
