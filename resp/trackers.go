@@ -204,12 +204,14 @@ func (all *trackers) forgetIfDue() {
 		return
 	}
 	all.forget.Stop()
-	names, sizes := make(map[uint64][][]byte), make(map[uint64]int)
+	names, sizes := make(map[uint64][][]byte), make(map[*mailbox]int) // several may redirect to one connection
 	for key, ids := range all.readers {
 		name := []byte(key)
 		for _, id := range ids {
-			if sizes[id] += len(key) + nameBytes; sizes[id] <= forgottenBytesMax {
-				names[id] = append(names[id], name)
+			if t := all.byID[id]; t != nil {
+				if sizes[t.to] += len(key) + nameBytes; sizes[t.to] <= forgottenBytesMax {
+					names[id] = append(names[id], name)
+				}
 			}
 		}
 		all.setReaders(key, slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool {
@@ -217,7 +219,7 @@ func (all *trackers) forgetIfDue() {
 		}))
 	}
 	for id, t := range all.byID {
-		if all.cleared || t.bcast || sizes[id] > forgottenBytesMax { // the keys of bcast are not noted
+		if all.cleared || t.bcast || sizes[t.to] > forgottenBytesMax { // the keys of bcast are not noted
 			t.tell()
 			continue
 		}
