@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -14,6 +15,7 @@ import (
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -39,6 +41,11 @@ func setUserRequest(name, rule string) *v1.ChangeAccessRequest {
 }
 
 func setUser(name, rule string) order { return changeAccess(setUserRequest(name, rule)) }
+
+func noteRestore(abandoned bool) order {
+	note := &v1.RestoreNote{Backup: "backup", Abandoned: abandoned}
+	return changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Restore{Restore: note}})
+}
 
 func setSetting(name, value string) order {
 	return orderOf(v1.NewSettingsClient, v1.SettingsClient.SetSetting, &v1.SetSettingRequest{Name: name, Value: value})
@@ -94,6 +101,7 @@ func ordersScene(c *nodetest.Cluster) []orderKind {
 		{"set a user as it is", setUser("app", "off"), setUser("app", "on"), false},
 		{"delete a user", deleteUser, setUser("app", "on"), false},
 		{"stop enforcing", relax, setUser("other", "on"), false},
+		{"note a restore", noteRestore(false), noteRestore(true), false},
 		{"change a setting", setSetting("copy-rate", "1MiB"), setSetting("copy-rate", "2MiB"), false},
 		{"transfer a leader", transferLeader(own, leader), transferLeader(own, leader), false},
 		{"move a shard", moveShard(0, other), moveShard(0, 0), false},
@@ -154,6 +162,32 @@ func TestLateCopiesOfOrders(t *testing.T) {
 			if after := ordered(t, c); len(after) != len(before) {
 				t.Errorf("%s: late copies have caused %q", kind.name, after[len(before):])
 			}
+		}
+	})
+}
+
+// TestALateRegistrationBringsNoOldAddressBack: the node has started twice more, each time at another address.
+func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+		register := func(addr string) (again func()) {
+			q := &v1.RegisterRequest{RandomId: strings.Repeat("0", 32), Name: "other", Addr: addr,
+				Protocol: protocol.Level4, OldestProtocol: protocol.Level1}
+			o, last := orderOf(v1.NewClusterClient, v1.ClusterClient.Register, q), t.Context()
+			if _, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
+				last = ctx
+				return o(ctx, c.Conn(0))
+			}); err != nil {
+				t.Fatal(err)
+			}
+			return func() { o(last, c.Conn(0)) }
+		}
+		register("10.9.0.1:1")
+		late := register("10.9.0.2:1")
+		register("10.9.0.3:1")
+		if late(); c.Map().Nodes[1].Addr != "10.9.0.3:1" {
+			t.Errorf("the node is %v", c.Map().Nodes[1])
 		}
 	})
 }
