@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -137,6 +138,7 @@ func newBackupRestoreCommand(g *globals) *cobra.Command {
 		at   backupLocation
 		to   moment
 		only backup.Keys
+		bump revisionBump = store.RestoreRaises
 	)
 	command := &cobra.Command{
 		Use:   "restore DEST",
@@ -183,10 +185,11 @@ writes nothing.`,
 					return err
 				}
 				return to.rebuild(ctx, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+					b.RaiseRevisions(int64(bump))
 					return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.LoadKeys(ctx, only, nodes, p) })
 				})
 			}
-			if err := restoreAll(c, to.temp, from, name, p, nodes); err != nil {
+			if err := restoreAll(c, to.temp, from, name, p, nodes, bump); err != nil {
 				return err
 			}
 			tellOwner(c, from, nodes, args[0])
@@ -195,6 +198,7 @@ writes nothing.`,
 	}
 	at.addFlags(command)
 	to.addFlags(command)
+	command.Flags().Var(&bump, "bump-revision", "raise the revisions of virtual etcds by `N`; each further restore of a backup needs more")
 	command.Flags().StringVar(&only.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
 	command.Flags().IntVar(&only.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
 	return command
@@ -239,7 +243,8 @@ func shellWord(text string) string {
 }
 
 // restoreAll restores the whole backup. The cluster is closed when the backup has been read, because that may show that it is damaged.
-func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name string, p *backup.Plan, nodes *clusterNodes) error {
+func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name string, p *backup.Plan, nodes *clusterNodes,
+	bump revisionBump) error {
 	ctx := c.Context()
 	dir, remove, err := tempDir(temp)
 	if err != nil {
@@ -255,6 +260,7 @@ func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name
 		return nil
 	}
 	return rebuildIn(ctx, dir, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+		b.RaiseRevisions(int64(bump))
 		return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.Load(ctx, nodes, p) })
 	})
 }

@@ -18,7 +18,7 @@ import (
 // TestAWrongTempClosesNothing: if there is no room for temporary files, the cluster is not even asked.
 func TestAWrongTempClosesNothing(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
-	if err := restoreAll(new(cobra.Command), missing, nil, "monday", nil, nil); !errors.Is(err, os.ErrNotExist) {
+	if err := restoreAll(new(cobra.Command), missing, nil, "monday", nil, nil, 1); !errors.Is(err, os.ErrNotExist) {
 		t.Error(err)
 	}
 }

@@ -169,6 +169,8 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.expect("etcd import new whole --max-bytes 2MiB", exitFailed, "raise --max-bytes")
 	e.expect("etcd import old whole", exitFailed, "exists already")
 	e.expect("etcd import other bare", exitOK, "has no checksum")
+	e.expect("etcd import later whole --bump-revision -1", exitUsage, "want a number from 1")
+	e.expect("etcd import later whole --bump-revision 1000", exitOK, "at revision 1014")
 	e.expect("etcd import new whole", exitOK, "imported new: 8 keys and 2 leases at revision 14")
 
 	anySize := func(int) error { return nil }

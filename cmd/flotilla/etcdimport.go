@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -34,6 +36,8 @@ the etcd is removed again.`,
 	}
 	limits.add(command, true)
 	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write the etcd")
+	var bump revisionBump
+	command.Flags().Var(&bump, "bump-revision", "raise the revision by `N`, if clients have seen later ones than the file has")
 	g.addOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		name, path, out, notes := args[0], args[1], cmd.OutOrStdout(), cmd.ErrOrStderr()
@@ -49,6 +53,7 @@ the etcd is removed again.`,
 			return err
 		}
 		defer file.Close()
+		file.Revision += int64(bump)
 		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			info, err := file.Load(ctx, virtual.Etcd{Cluster: c, Name: name}, settings)
 			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
@@ -75,3 +80,22 @@ the etcd is removed again.`,
 	}
 	return command
 }
+
+// revisionBump is the value of --bump-revision.
+type revisionBump int64
+
+// Set implements pflag.Value.
+func (b *revisionBump) Set(text string) error {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || n < 1 || n > store.RaiseMax {
+		return fmt.Errorf("want a number from 1 to %d", int64(store.RaiseMax))
+	}
+	*b = revisionBump(n)
+	return nil
+}
+
+// String implements pflag.Value.
+func (b *revisionBump) String() string { return strconv.FormatInt(int64(*b), 10) }
+
+// Type implements pflag.Value.
+func (*revisionBump) Type() string { return "revisions" }

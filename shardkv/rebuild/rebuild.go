@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -26,6 +27,7 @@ type Cluster struct {
 	failed atomic.Pointer[error] // of the disk
 	cut    int64
 	limits shardkv.Limits
+	raise  int64   // the revisions of virtual etcds
 	owners []owner // of each shard, after Settle
 
 	mu     sync.Mutex // guards groups, until Settle
@@ -54,7 +56,7 @@ func Open(dir string, cut int64) (*Cluster, error) {
 // New is Open for a store that the caller has opened. The limits must be those of the cluster, because they decide
 // which writes were refused.
 func New(store *statestore.Store, cut int64, limits shardkv.Limits) *Cluster {
-	return &Cluster{store: store, cut: cut, limits: limits, groups: make(map[raft.GroupID]*group)}
+	return &Cluster{store: store, cut: cut, limits: limits, raise: etcd.RestoreRaises, groups: make(map[raft.GroupID]*group)}
 }
 
 // Close closes the store. The directory can then be deleted.

@@ -189,14 +189,15 @@ func TestEtcdSurvivesBackup(t *testing.T) {
 		t.Errorf("a watcher that resumes after the backup gets %s%s", stdout, stderr)
 	}
 	from.Must("etcd", "delete", "default", "--accept-loss")
-	runBackup(t, from, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir())
+	runBackup(t, from, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir(), "--bump-revision", "90")
+	want = strings.Replace(want, fmt.Sprintf("revision %d,", 10+store.RestoreRaises), "revision 100,", 1)
 	before.expect(t, "the etcd that was restored by itself", want)
 
 	lease := before.grant(t, "6")
 	processes.Launch(t, "etcdctl", "keep-alive", append(before, "lease", "keep-alive", lease)...)
 	before.run(t, "put", "short", "x", "--lease", lease)
 	after = restored()
-	if got := after.run(t, "get", "short", fmt.Sprint("--rev=", 11+2*store.RestoreRaises),
+	if got := after.run(t, "get", "short", fmt.Sprint("--rev=", 101+store.RestoreRaises),
 		"--print-value-only"); got != "x\n" {
 		t.Fatalf("the key with a short lease is %q after the restore", got)
 	}

@@ -41,16 +41,19 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 	return Run(env, args)
 }
 
-// RestoreRaises is how far a restore raises the revision. Clients may know later revisions than a backup has.
+// RestoreRaises is how far a restore raises the revision by default. Clients may know later revisions than a backup has.
 //
 // It is a constant, because a restore that is resumed must write what it wrote before. So it does not get past the
 // revisions that were given after another restore, unless the backup was made after that restore.
 const RestoreRaises = 10_000_000_000
 
-// Restored returns the type and value with which a key of a backup is restored. A virtual etcd gets a higher revision,
-// and all earlier ones count as compacted. So watchers that resume learn that they have to read everything again, within
-// the limit that RestoreRaises describes. Other keys stay as they are.
-func Restored(kind byte, value []byte) (byte, []byte) {
+// RaiseMax limits how far an operator can raise a revision at once. It stays far from an overflow.
+const RaiseMax = 1_000_000_000_000_000
+
+// Restored returns the type and value with which a key of a backup is restored. The revision of a virtual etcd is
+// raised, and all earlier ones count as compacted. So watchers that resume learn that they have to read everything
+// again. Other keys stay as they are.
+func Restored(kind byte, value []byte, raise int64) (byte, []byte) {
 	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
 		return kind, value
 	}
@@ -60,7 +63,7 @@ func Restored(kind byte, value []byte) (byte, []byte) {
 	if e.open(); e.loading != 0 {
 		return kind, value
 	}
-	e.revision += RestoreRaises
+	e.revision += raise
 	e.compacted = e.revision
 	e.planSweep()
 	e.save()

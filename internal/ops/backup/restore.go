@@ -59,6 +59,9 @@ func Rebuild(ctx context.Context, from *repository.Repository, name string, p *P
 	return r, nil
 }
 
+// RaiseRevisions says how far the revisions of virtual etcds are raised. Call it before anything else.
+func (b *Rebuilt) RaiseRevisions(by int64) { b.cluster.RaiseRevisions(by) }
+
 // Close frees what Rebuild has stored. The directory can then be deleted.
 func (b *Rebuilt) Close() error { return b.cluster.Close() }
 
