@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
 // usageError marks an error of the command line; the exit code is exitUsage.
@@ -99,6 +101,8 @@ func wanted(flagType string) string {
 		return "a number, 0 or higher"
 	case "int", "int64":
 		return "a whole number"
+	case "revisions":
+		return fmt.Sprintf("a number from 1 to %d", int64(store.RaiseMax))
 	case "bool":
 		return "true or false"
 	}
