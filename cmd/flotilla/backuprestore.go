@@ -147,7 +147,8 @@ func newBackupRestoreCommand(g *globals) *cobra.Command {
 groups and shards. Expiries keep their time.
 
 Until all keys are there and have been compared with the backup, the cluster does
-not serve clients. If the command breaks off, run it again: it continues.
+not serve clients. If the command breaks off, run it again with the same flags:
+it continues.
 
 With --prefix or --database only some keys are written, and the cluster keeps
 serving. If it has such keys that are not as in the backup, the command refuses and

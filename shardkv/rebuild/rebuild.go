@@ -27,7 +27,7 @@ type Cluster struct {
 	failed atomic.Pointer[error] // of the disk
 	cut    int64
 	limits shardkv.Limits
-	raise  int64   // the revisions of virtual etcds
+	raise  int64   // how far the revisions of virtual etcds are raised
 	owners []owner // of each shard, after Settle
 
 	mu     sync.Mutex // guards groups, until Settle

@@ -309,14 +309,14 @@ func moveMutants() []*mutant {
 			name:   "leader-moves-during-a-copy",
 			breaks: "the leader that keeps the log for a copy stays",
 			changes: in("shardctrler/internal/topology/plan_leaders.go",
-				"return m.Learner && !m.caughtUp()", "return false"),
+				"return m.Learner && !m.caughtUp()", "return false && !m.caughtUp()"),
 			killers: by("./shardctrler/internal/topology", "TestAGroupKeepsItsLeaderDuringACopy"),
 		},
 		{
 			name:   "config-group-keeps-five-voters",
 			breaks: "the config group survives any zone if three voters can",
 			changes: in("shardctrler/internal/topology/plan_zones.go",
-				"else if p.allLive(g) &&", "else if false &&"),
+				"else if fewerSurvive &&", "else if false && fewerSurvive &&"),
 			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{

@@ -38,7 +38,8 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 	if !p.isLive(g.Preferred) || !p.heard(g.Preferred).Ready {
 		return false
 	}
-	if slices.ContainsFunc(seen.Members, func(m ObservedMember) bool { return m.Learner && !m.caughtUp() }) {
+	copies := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
+	if slices.ContainsFunc(seen.Members, copies) {
 		return false // only this leader keeps the log that the copy will need
 	}
 	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {

@@ -72,9 +72,10 @@ func (p *planner) addForZone(q quietGroup, from, to Site) {
 // does not wait until they are whole.
 func (p *planner) rezoneConfig(g Group, seen ObservedGroup, voters []ObservedMember) {
 	q := quietGroup{g, voters, seen.Leader}
+	fewerSurvive := p.allLive(g) && zones.Fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
 	if from, to, ok := p.betterZone(q); ok {
 		p.addForZone(q, from, to)
-	} else if p.allLive(g) && p.weakensZones(ConfigReplicasMin, len(voters)) {
+	} else if fewerSurvive && p.weakensZones(ConfigReplicasMin, len(voters)) {
 		p.shrink(g, seen, voters, ConfigReplicasMin, "only with fewer voters the config group survives the loss of any zone")
 	}
 }
