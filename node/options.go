@@ -76,7 +76,7 @@ type Options struct {
 	ports []Port // the last result of Ports
 }
 
-// CacheBytesDefault is the size of the block cache if Options.Cache is nil.
+// CacheBytesDefault is the memory for what is read if Options.Cache is nil: half for blocks, and half for single keys.
 const CacheBytesDefault = 256 << 20
 
 // nameBytesMax keeps names short enough for tables and gossip.

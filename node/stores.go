@@ -26,8 +26,10 @@ type stores struct {
 func (n *Node) openStores(filesMax int) error {
 	s := &n.stores
 	s.cache = n.options.Cache
+	hotBytes := 0 // nodes that share a process have the store's small default
 	if s.cache == nil {
-		s.cache = NewCache(CacheBytesDefault, 1)
+		hotBytes = CacheBytesDefault / 2
+		s.cache = NewCache(CacheBytesDefault-int64(hotBytes), 1)
 	} else {
 		s.cache.Ref()
 	}
@@ -53,6 +55,7 @@ func (n *Node) openStores(filesMax int) error {
 		Logger:  n.logger,
 		OnFatal: n.fail,
 
+		HotBytes:     hotBytes,
 		OpenFilesMax: filesMax,
 		OnFlushed: func() {
 			if host := n.host.Load(); host != nil {

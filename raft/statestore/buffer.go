@@ -45,6 +45,7 @@ type buffer struct {
 	older   *table       // being drained; nil if there is none
 	drained chan struct{}
 	commit  uint64 // number of the last commit
+	stored  stored
 }
 
 // buffers are the buffers of a store.
@@ -60,6 +61,7 @@ type buffers struct {
 	slots     chan struct{} // limits the background drains
 	drains    sync.WaitGroup
 	spares    spares
+	hot       *hotTable
 	closed    atomic.Bool
 	broken    atomic.Bool // a drain has failed
 
@@ -70,9 +72,9 @@ type buffers struct {
 // ingestFunc is pebbleEngine.ingest.
 type ingestFunc func(prefix []byte, t *table, sorted []ref) (done bool, err error)
 
-func newBuffers(db *pebble.DB, bytes uint64, ingest ingestFunc, fail func(error)) *buffers {
+func newBuffers(db *pebble.DB, bytes uint64, hot *hotTable, ingest ingestFunc, fail func(error)) *buffers {
 	return &buffers{
-		db: db, ingest: ingest, fail: fail, budget: int(bytes), flushAt: int64(bytes),
+		db: db, hot: hot, ingest: ingest, fail: fail, budget: int(bytes), flushAt: int64(bytes),
 		flushDue: make(chan struct{}, 1), slots: make(chan struct{}, drainsAtOnce), spares: spares{room: int(bytes)},
 		all: make(map[[prefixBytes]byte]*buffer),
 	}
@@ -92,6 +94,7 @@ func (s *buffers) of(key []byte) *buffer {
 	b = s.all[id]
 	if b == nil {
 		b = &buffer{set: s, prefix: id, spread: 70 + int(hashKey(id[:])%61)}
+		b.stored.edition = edition{space: s.hot.spaces.Add(1), drains: 1}
 		s.all[id] = b
 	}
 	return b
@@ -180,15 +183,20 @@ func (s *buffers) close() error {
 	return nil
 }
 
-// get looks up a key. found is false if the buffer has no information about it.
-// The value is a copy.
-func (b *buffer) get(key []byte) (value []byte, there, found bool) {
+// get returns a copy of the latest value of a key, which has the replica's prefix.
+func (b *buffer) get(key []byte) ([]byte, bool, error) {
 	b.mu.RLock()
-	defer b.mu.RUnlock()
-	return lookUp(key, b.table, b.older, b.commit)
+	value, there, found := lookUp(key[prefixBytes:], b.table, b.older, b.commit)
+	stored := b.stored.edition
+	b.mu.RUnlock()
+	if found {
+		return value, there, nil
+	}
+	return b.read(stored, key[prefixBytes:], func() ([]byte, bool, error) { return getCopy(b.set.db, key) })
 }
 
-// lookUp looks up a key in table, as of a commit, and then in older.
+// lookUp looks up a key in table, as of a commit, and then in older. found is false if neither has information about
+// it. The value is a copy.
 func lookUp(key []byte, table, older *table, commit uint64) (value []byte, there, found bool) {
 	if table == nil && older == nil {
 		return nil, false, false
@@ -219,7 +227,7 @@ func (b *buffer) add(batch *table) error {
 		if err := b.drainLocked(); err != nil {
 			return err
 		}
-		return b.apply(batch)
+		return b.bypass(func() error { return b.apply(batch) })
 	}
 	if b.table != nil && b.table.bytes()+batch.bytes() > room {
 		if err := b.change(); err != nil {
@@ -260,7 +268,7 @@ func (b *buffer) addRanges(batch *pebble.Batch) error {
 	if err := b.drainLocked(); err != nil {
 		return err
 	}
-	return b.set.db.Apply(batch, pebble.NoSync)
+	return b.bypass(func() error { return b.set.db.Apply(batch, pebble.NoSync) })
 }
 
 // change starts to drain the table in the background. The caller holds order.
@@ -285,7 +293,7 @@ func (b *buffer) drainOlder() {
 	defer close(b.drained)
 	b.set.slots <- struct{}{}
 	defer func() { <-b.set.slots }()
-	if err := b.apply(b.older); err != nil {
+	if err := b.write(b.older); err != nil {
 		b.set.fail(fmt.Errorf("drain: %w", err)) // before broken is set, so that the cause is reported first
 		b.set.broken.Store(true)
 		return // the table stays readable, and further commits are refused
@@ -294,6 +302,7 @@ func (b *buffer) drainOlder() {
 	defer b.mu.Unlock()
 	b.set.spares.give(b.older)
 	b.older = nil
+	b.written()
 }
 
 // awaitDrain waits for the background drain. The caller holds order.
@@ -358,7 +367,7 @@ func (b *buffer) drainLocked() error {
 	if b.table == nil {
 		return nil
 	}
-	if err := b.apply(b.table); err != nil {
+	if err := b.write(b.table); err != nil {
 		return err
 	}
 	b.mu.Lock()
@@ -366,6 +375,7 @@ func (b *buffer) drainLocked() error {
 	b.set.used.Add(-1)
 	b.set.spares.give(b.table)
 	b.table = nil
+	b.written()
 	return nil
 }
 
@@ -418,6 +428,7 @@ type bufferView struct {
 	table  *table
 	older  *table
 	commit uint64
+	stored edition // of Pebble
 }
 
 // view keeps the buffer's current content for a reader and calls open, which
@@ -434,7 +445,7 @@ func (b *buffer) view(frozen bool, open func() (*pebble.Iterator, error)) (buffe
 	if err != nil {
 		return bufferView{}, nil, err
 	}
-	v := bufferView{buffer: b, table: b.table, older: b.older, commit: math.MaxUint64}
+	v := bufferView{buffer: b, table: b.table, older: b.older, commit: math.MaxUint64, stored: b.stored.edition}
 	if frozen {
 		v.commit = b.commit
 		for seen := b.seen.Load(); seen < b.commit && !b.seen.CompareAndSwap(seen, b.commit); seen = b.seen.Load() {
@@ -454,7 +465,7 @@ func (v bufferView) pin(by int32) {
 
 func (v bufferView) release() { v.pin(-1) }
 
-// get looks up a key like buffer.get.
+// get is lookUp in the view.
 func (v bufferView) get(key []byte) (value []byte, there, found bool) {
 	v.buffer.mu.RLock()
 	defer v.buffer.mu.RUnlock()

@@ -44,6 +44,12 @@
 // is flushed, because until then the Raft log must keep these entries. Reads look
 // into the buffer first. See docs/decisions/0007.
 //
+// # The hot table
+//
+// What a read finds in Pebble stays in a hash table that all replicas share, up to
+// Options.HotBytes. Drains bring its entries up to date, so a key that is read often
+// is looked up in Pebble once. Entries that are not read are dropped.
+//
 // # Bulk data
 //
 // A buffer with commits that have the hint Batch.Bulk bypasses the memtable. It is

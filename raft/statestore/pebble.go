@@ -66,12 +66,16 @@ type Options struct {
 	// is held in memory, and again as much while it is flushed. Default 64 MiB,
 	// minimum 256 KiB.
 	MemTableBytes uint64
+	// HotBytes is the memory for keys that are read, beside the block cache. It is taken when it is needed.
+	// Default 32 MiB.
+	HotBytes int
 	// OpenFilesMax limits the number of open files. Default 4096.
 	OpenFilesMax int
 }
 
 const (
 	cacheBytesDefault    = 64 << 20
+	hotBytesDefault      = 32 << 20
 	memTableBytesDefault = 64 << 20
 	memTableBytesMin     = 256 << 10
 	openFilesMaxDefault  = 4096
@@ -115,6 +119,7 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	o.MemTableBytes = cmp.Or(o.MemTableBytes, memTableBytesDefault)
 	o.MemTableBytes = max(o.MemTableBytes, memTableBytesMin)
+	o.HotBytes = cmp.Or(o.HotBytes, hotBytesDefault)
 	o.OpenFilesMax = cmp.Or(o.OpenFilesMax, openFilesMaxDefault)
 	return o, nil
 }
@@ -223,7 +228,7 @@ func openPebble(options Options, claim *disk.Claim) (*pebbleEngine, error) {
 		}
 		return nil, &DamagedError{Dir: options.Dir, Err: err}
 	}
-	e.db, e.buffers = db, newBuffers(db, options.MemTableBytes, e.ingest, e.stop.Fail)
+	e.db, e.buffers = db, newBuffers(db, options.MemTableBytes, newHotTable(options.HotBytes), e.ingest, e.stop.Fail)
 	go e.flushLoop(options.OnFlushed)
 	return e, nil
 }
@@ -265,10 +270,7 @@ func (e *pebbleEngine) flushLoop(onFlushed func()) {
 }
 
 func (e *pebbleEngine) get(key []byte) ([]byte, bool, error) {
-	if value, there, found := e.buffers.of(key).get(key[prefixBytes:]); found {
-		return value, there, nil
-	}
-	return getCopy(e.db, key)
+	return e.buffers.of(key).get(key)
 }
 
 func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
@@ -328,13 +330,18 @@ func (e *pebbleEngine) excise(lo, hi []byte) error {
 		return err
 	}
 	defer e.buffers.forget(lo)
-	err := e.stop.Try(func() error {
+	err := e.replace(lo, func() error {
 		return e.db.Excise(context.Background(), pebble.KeyRange{Start: lo, End: hi})
 	})
 	if err != nil {
 		return e.failed(err)
 	}
 	return e.settle(func() (bool, error) { return e.durablyEmpty(lo, hi) })
+}
+
+// replace runs a change of all data of a replica, whose buffer is drained.
+func (e *pebbleEngine) replace(prefix []byte, change func() error) error {
+	return e.buffers.of(prefix).bypass(func() error { return e.stop.Try(change) })
 }
 
 func (e *pebbleEngine) durablyEmpty(lo, hi []byte) (empty bool, err error) {

@@ -126,7 +126,7 @@ func (in *pebbleInstall) finish() error {
 		return err
 	}
 	span := pebble.KeyRange{Start: in.lo, End: in.hi}
-	err := in.engine.stop.Try(func() error {
+	err := in.engine.replace(in.lo, func() error {
 		_, err := in.engine.db.IngestAndExcise(context.Background(), in.files, nil, nil, span)
 		return err
 	})

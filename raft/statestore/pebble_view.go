@@ -32,6 +32,11 @@ func (v *pebbleView) get(key []byte) ([]byte, bool, error) {
 	if value, there, found := v.buffer.get(key[prefixBytes:]); found {
 		return value, there, nil
 	}
+	return v.buffer.buffer.read(v.buffer.stored, key[prefixBytes:], func() ([]byte, bool, error) { return v.seek(key) })
+}
+
+// seek returns a copy of a value in Pebble.
+func (v *pebbleView) seek(key []byte) ([]byte, bool, error) {
 	// In this store the prefix of a key, in Pebble's sense, is the whole key. So
 	// this call uses the bloom filters.
 	if !v.iter.SeekPrefixGE(key) || !bytes.Equal(v.iter.Key(), key) {

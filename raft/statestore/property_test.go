@@ -44,6 +44,7 @@ func (p *pair) open() {
 	}
 	real.engine.(*pebbleEngine).rangeFew = rapid.SampledFrom([]int{0, 1, 3, rangeFew}).Draw(p.t, "range is few")
 	real.engine.(*pebbleEngine).runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "run is long")
+	real.engine.(*pebbleEngine).buffers.hot.partBytes = rapid.SampledFrom([]int{1, 300, 1 << 20}).Draw(p.t, "hot bytes")
 	p.real, p.ms = real, OpenModel(p.model, nil)
 }
 

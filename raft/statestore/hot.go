@@ -1,0 +1,198 @@
+package statestore
+
+import (
+	"encoding/binary"
+	"sync"
+	"sync/atomic"
+)
+
+// Limits of the hot table.
+const (
+	hotParts         = 64       // each has a lock of its own
+	hotEntryBytesMax = 12 << 10 // of a key and its value. For a larger one, finding it in Pebble is the lesser cost
+	hotKeyBytes      = 128      // of a name that is built without an allocation
+)
+
+// hotTable keeps what reads have found in Pebble, for all replicas of a store. That includes keys that do not exist.
+// It has nothing that Pebble does not have, so it may forget any entry.
+//
+// A drain brings the entries of its keys up to date, and so they stay through flushes. It adds none: keys that are only
+// written take no room.
+type hotTable struct {
+	parts     [hotParts]hotPart
+	partBytes int
+	spaces    atomic.Uint64 // the last one that was given
+}
+
+// hotPart has two generations of entries. When the young one is full, the old one is dropped. An entry that is read in
+// the old one is copied to the young one, and there it hides the original.
+type hotPart struct {
+	mu         sync.Mutex // guards the tables
+	young, old *table     // nil until the first entry
+}
+
+// edition names a state of a replica's data in Pebble.
+type edition struct {
+	// space comes before the keys of its entries. It changes if Pebble is changed in a way that entries do not follow,
+	// and is 0 meanwhile. Entries of former spaces are forgotten like any that are not read.
+	space uint64
+	// drains counts the drains of the replica, from 1 on. An entry has the count since which its value is known to hold.
+	drains uint64
+}
+
+func newHotTable(bytes int) *hotTable { return &hotTable{partBytes: bytes / hotParts} }
+
+// find returns the name of a key's entry, its hash, and its part. The name may use the memory of to.
+func (h *hotTable) find(to []byte, e edition, key []byte) ([]byte, uint32, *hotPart) {
+	name := append(binary.BigEndian.AppendUint64(to, e.space), key...)
+	hash := hashKey(name)
+	return name, hash, &h.parts[uint64(hash)*hotParts>>32] // a table uses the low bits
+}
+
+// get returns a copy of the value that a key has in an edition. found is false if that is not known.
+func (h *hotTable) get(e edition, key []byte) (value []byte, there, found bool) {
+	if e.space == 0 {
+		return nil, false, false
+	}
+	var room [hotKeyBytes]byte
+	name, hash, p := h.find(room[:0], e, key)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t, entry := p.newest(hash, name)
+	if entry == nil || entry.commit > e.drains {
+		return nil, false, false
+	}
+	if there = !entry.deleted; there {
+		value = append(make([]byte, 0, entry.valueLen), t.valueOf(entry)...)
+	}
+	if t == p.old {
+		p.put(hash, name, value, there, entry.commit, h.partBytes)
+	}
+	return value, there, true
+}
+
+// add keeps what a read has found in an edition, which must be the latest.
+func (h *hotTable) add(e edition, key, value []byte, there bool) {
+	var room [hotKeyBytes]byte
+	name, hash, p := h.find(room[:0], e, key)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.put(hash, name, value, there, e.drains, h.partBytes)
+}
+
+// update gives a key its value in a new edition, if it has an entry.
+func (h *hotTable) update(e edition, key, value []byte, there bool) {
+	var room [hotKeyBytes]byte
+	name, hash, p := h.find(room[:0], e, key)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t, entry := p.newest(hash, name)
+	switch {
+	case entry == nil:
+	case len(key)+len(value) > hotEntryBytesMax:
+		entry.commit = unknown
+	case len(value) <= int(entry.valueCap): // it stays in its generation, because a write does not make it hot
+		entry.commit, entry.deleted, entry.valueLen = e.drains, !there, uint32(len(value))
+		copy(t.valueOf(entry), value)
+	default:
+		p.put(hash, name, value, there, e.drains, h.partBytes)
+	}
+}
+
+// unknown marks an entry whose value holds in no edition.
+const unknown = 1<<64 - 1
+
+// newest returns the entry of a name and its table, or nil.
+func (p *hotPart) newest(hash uint32, name []byte) (*table, *tableEntry) {
+	for _, t := range [...]*table{p.young, p.old} {
+		if t == nil {
+			break
+		}
+		if n := t.find(hash, name); n != 0 {
+			return t, t.entry(n)
+		}
+	}
+	return nil, nil
+}
+
+// put sets an entry in the young generation. Both generations together have up to limit bytes.
+func (p *hotPart) put(hash uint32, name, value []byte, there bool, since uint64, limit int) {
+	if p.young == nil {
+		p.young, p.old = new(table), new(table)
+	}
+	if p.young.bytes()+len(name)+len(value) > limit/2 {
+		p.young, p.old = p.old, p.young
+		p.young.reset()
+	}
+	const noViews = 0
+	if there {
+		p.young.set(hash, name, value, nil, since, noViews)
+	} else {
+		p.young.remove(hash, name, since, noViews)
+	}
+}
+
+// stored is how a buffer keeps the hot table true to Pebble. The buffer's mu guards it.
+type stored struct {
+	edition
+	changing bool        // a drain is under way, so a value that a reader has found may be outdated before it is added
+	kept     atomic.Bool // the space has had entries
+}
+
+// read returns what Pebble has for a key in an edition. It calls find if the hot table does not know that.
+func (b *buffer) read(e edition, key []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
+	if value, there, found := b.set.hot.get(e, key); found {
+		return value, there, nil
+	}
+	value, there, err := find()
+	if err != nil || e.space == 0 || len(key)+len(value) > hotEntryBytesMax {
+		return value, there, err
+	}
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	if e == b.stored.edition && !b.stored.changing {
+		b.stored.kept.Store(true)
+		b.set.hot.add(e, key, value, there)
+	}
+	return value, there, nil
+}
+
+// write writes a table of the buffer to Pebble, and updates the hot table. Readers find its keys in the table until the
+// caller has removed it, and has called written under the same lock.
+func (b *buffer) write(t *table) error {
+	b.mu.Lock()
+	b.stored.changing = true
+	next := edition{b.stored.space, b.stored.drains + 1}
+	b.mu.Unlock()
+	if err := b.apply(t); err != nil || !b.stored.kept.Load() {
+		return err
+	}
+	for _, entries := range t.entries.pieces {
+		for i := range entries {
+			if e := &entries[i]; !e.old {
+				b.set.hot.update(next, t.keyOf(e), t.valueOf(e), !e.deleted)
+			}
+		}
+	}
+	return nil
+}
+
+// written begins the edition that write has prepared. The caller holds mu.
+func (b *buffer) written() {
+	b.stored.drains++
+	b.stored.changing = false
+}
+
+// bypass changes the replica's data in Pebble directly, and makes the hot table forget it. The buffer must be drained,
+// and nothing may be committed meanwhile.
+func (b *buffer) bypass(change func() error) error {
+	enter := func(space uint64) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.stored.space = space
+		b.stored.kept.Store(false)
+	}
+	enter(0)
+	defer enter(b.set.hot.spaces.Add(1))
+	return change()
+}

@@ -1,0 +1,151 @@
+package statestore
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func flush(t testing.TB, s *Store) {
+	t.Helper()
+	if err := s.Flush(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// isHot reports whether a read of a key that is in no buffer would leave Pebble alone.
+func isHot(r *Replica, key string) bool {
+	b := r.engine.(*pebbleEngine).buffers.of(r.prefix)
+	_, _, found := b.set.hot.get(b.stored.edition, []byte(key))
+	return found
+}
+
+func TestAKeyThatIsReadStaysHotThroughFlushes(t *testing.T) {
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	put(t, r, 1, "read=1", "written=1")
+	flush(t, s)
+	wantGet(t, r.Get, "read", "1")
+	before, err := r.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer before.Close()
+	for i, value := range []string{"2", "a longer value", "3"} {
+		put(t, r, raft.Index(2+i), "read="+value, "written="+value)
+		if flush(t, s); !isHot(r, "read") || isHot(r, "written") {
+			t.Errorf("hot: the key that was read %t, the other one %t", isHot(r, "read"), isHot(r, "written"))
+		}
+		wantGet(t, before.Get, "read", "1")
+		wantGet(t, r.Get, "read", value)
+	}
+	large := strings.Repeat("v", hotEntryBytesMax)
+	put(t, r, 5, "read="+large)
+	flush(t, s)
+	wantGet(t, r.Get, "read", large)
+}
+
+func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
+	const limit = 1 << 20
+	h, e := newHotTable(limit), edition{space: 1, drains: 1}
+	h.add(e, []byte("often"), []byte("value"), true)
+	for i := range 50_000 {
+		h.add(e, fmt.Append(nil, i), make([]byte, 100), true)
+		if _, _, found := h.get(e, []byte("often")); !found {
+			t.Fatalf("a key that is read all the time is gone after %d others", i)
+		}
+	}
+	bytes := 0
+	for i := range h.parts {
+		bytes += h.parts[i].young.bytes() + h.parts[i].old.bytes()
+	}
+	if bytes > limit*21/20 || bytes < limit/2 {
+		t.Errorf("it has %d bytes, with a limit of %d", bytes, limit)
+	}
+}
+
+// TestReadersSeeNoOutdatedValue: each commit gives all keys its number, and is flushed while readers fill the hot table.
+func TestReadersSeeNoOutdatedValue(t *testing.T) {
+	o := testOptions(t, vfs.NewMem())
+	o.HotBytes = hotParts << 9 // so that entries come and go
+	s := openTest(t, o)
+	defer closeTest(t, s)
+	const keys, commits = 300, 60
+	r := s.Replica(key(2, 1))
+	var committed atomic.Int64
+	commit := func(n int) {
+		var pairs []string
+		for k := range keys {
+			pairs = append(pairs, fmt.Sprint(k, "=", n))
+		}
+		put(t, r, raft.Index(n), pairs...)
+		committed.Store(int64(n))
+		flush(t, s)
+	}
+	commit(1)
+	var readers sync.WaitGroup
+	defer readers.Wait()
+	defer committed.Store(commits)
+	for range 2 {
+		readers.Go(func() {
+			for least := committed.Load(); least < commits && !t.Failed(); least = committed.Load() {
+				view, err := r.View()
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				applied, _, _, _ := view.Applied()
+				for k := range keys {
+					seen, _, _ := view.Get(fmt.Append(nil, k))
+					latest, _, _ := r.Get(fmt.Append(nil, k))
+					if n, _ := strconv.ParseInt(string(latest), 10, 64); string(seen) != fmt.Sprint(applied) || n < least {
+						t.Errorf("after commit %d, key %d has %s, and %s in a view of commit %d", least, k, latest, seen, applied)
+						break
+					}
+				}
+				view.Close()
+			}
+		})
+	}
+	for n := 2; n <= commits; n++ {
+		commit(n)
+	}
+}
+
+// TestALateReaderAddsNothing: Pebble has got a newer value since the reader has looked.
+func TestALateReaderAddsNothing(t *testing.T) {
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	put(t, r, 1, "a=1")
+	flush(t, s)
+	late, err := r.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer late.Close()
+	put(t, r, 2, "a=2")
+	flush(t, s)
+	wantGet(t, late.Get, "a", "1")
+	wantGet(t, r.Get, "a", "2")
+}
+
+func TestAnInstallEndsWhatIsHot(t *testing.T) {
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	to, from := s.Replica(key(2, 1)), s.Replica(key(2, 2))
+	put(t, to, 1, "a=old")
+	put(t, from, 2, "a=new")
+	flush(t, s)
+	wantGet(t, to.Get, "a", "old")
+	copyTo(t, from, to)
+	wantGet(t, to.Get, "a", "new")
+}
