@@ -18,6 +18,7 @@ type batchKeys struct {
 	batch  *batchRun
 	time   int64
 	own    statestore.Reader // of the batch's group
+	basis  machine.Basis     // of what it has read there
 	key    []byte            // scratch
 }
 
@@ -66,6 +67,7 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, from batches.Orig
 		return keyspace.Stored{}, batches.Read, err
 	}
 	record, err := machine.DecodeRecord(value)
+	x.basis.Saw(&record, x.time)
 	if err != nil || record.Expires != 0 && record.Expires <= x.time {
 		return keyspace.Stored{}, batches.Read, err
 	}

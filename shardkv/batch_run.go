@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
@@ -65,6 +66,7 @@ func (b *batchRun) run() {
 		return
 	}
 	keys := &batchKeys{server: g.server, batch: b, time: g.programTime(), own: g.replica.NewReader()}
+	keys.basis = machine.NewBasis(g.machine.owned.applied())
 	b.LeadsSince = g.leadsSince(keys.time)
 	r := b.Run(g.server.interpreter, keys, keys.time, begin)
 	keys.own.Close()
@@ -77,6 +79,9 @@ func (b *batchRun) run() {
 	case len(r.Done) > 0 && b.Fetched != nil:
 		b.commitAcross(r.Entry, r.Done)
 	default:
+		if keys.Level() >= protocol.Level4 {
+			r.Entry.Basis = keys.basis
+		}
 		b.commitHere(r.Entry, r.Done)
 	}
 }

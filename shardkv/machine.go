@@ -293,6 +293,13 @@ func (o *ownedShards) any() bool {
 	return false
 }
 
+// applied is the last committed index.
+func (o *ownedShards) applied() raft.Index {
+	o.mu.RLock()
+	defer o.mu.RUnlock()
+	return o.through
+}
+
 // groupTime is the group's time at the last committed index.
 func (o *ownedShards) groupTime() int64 {
 	o.mu.RLock()

@@ -184,6 +184,7 @@ func (s *Server) NewStateMachine(id raft.GroupID) func(*statestore.Replica) mult
 		g.machine.clock = s.now
 		l := s.options.Limits
 		g.machine.state.Limits = machine.Limits{Sessions: l.Sessions, SessionYoung: l.SessionYoung, AnswerBytes: l.AnswerBytes}
+		g.machine.state.ReadsAll = s.options.Manual // so simulations check what replicas take for known
 		g.machine.state.History.Budget = &s.history
 		if before, there := s.groups.Swap(id, g); there {
 			s.forget(before.(*group))

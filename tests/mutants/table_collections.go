@@ -12,7 +12,7 @@ func collectionMutants() []*mutant {
 		{
 			name:    "pages-stay",
 			breaks:  "the pages of a collection go when its key is deleted or overwritten",
-			changes: in(file, "	if id == 0 || id == next.collection() {", "	if true {"),
+			changes: in(file, "case id == next.collection():", "case true:"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
 		},
 		{

@@ -42,19 +42,21 @@ func (r *Record) collection() uint64 {
 
 // leave must be called before a key is overwritten or deleted. Its pages go later, unless next has them.
 func (x *effects) leave(key []byte, next Record) error {
-	if !x.held.Paged || keyname.Hidden(key) {
+	if !x.held.Paged || keyname.Hidden(key) || !x.held.paged.mayHave(key) {
 		return nil
 	}
+	var old Record
 	stored, there, err := x.batch.Get(x.at(key))
-	if err != nil || !there {
-		return err
-	}
-	old, err := decodeRecord(stored)
-	if err != nil {
-		return err
+	if there {
+		old, err = decodeRecord(stored)
 	}
 	id := old.collection()
-	if id == 0 || id == next.collection() {
+	switch {
+	case err != nil:
+		return err
+	case id == 0:
+		return x.readInVain()
+	case id == next.collection():
 		return nil
 	}
 	x.machine.resting = true
@@ -172,6 +174,7 @@ func (m *Machine) removeHidden(b *statestore.Batch, sh *Shard, name []byte) (err
 		err = m.tracker.key(b, sh, at, name)
 	}
 	b.Delete(at)
+	m.writes.note(name)
 	return err
 }
 

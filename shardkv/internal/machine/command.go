@@ -30,6 +30,7 @@ const (
 	commandBackup       byte = 34
 	commandPiece        byte = 35
 	commandFold         byte = 36
+	commandBasedBatch   byte = 37
 )
 
 // Command is a committed command of a group.
@@ -270,7 +271,6 @@ func EncodeCommand(c Command) []byte {
 		e.byte(commandSettled)
 		e.uint(uint64(c.Floor))
 	case *ProgramBatch:
-		e.byte(commandProgramBatch)
 		c.encode(&e)
 	case *Piece:
 		e.byte(commandPiece)
@@ -452,8 +452,8 @@ func decodeCommand(d decoder, w *Write) (Command, error) {
 		c = &Forget{Homes: decodeTxnNumbers(&d), Moment: d.int()}
 	case commandSettled:
 		c = &Settled{Floor: raft.ReplicaID(d.uint())}
-	case commandProgramBatch:
-		c = decodeProgramBatch(&d)
+	case commandProgramBatch, commandBasedBatch:
+		c = decodeProgramBatch(&d, kind)
 	case commandPiece:
 		c = decodePiece(&d)
 	default:

@@ -85,7 +85,10 @@ func (x *effects) store(key []byte, r Record) (version uint64, err error) {
 	if !inside {
 		x.held.Writes++
 	}
-	x.held.Paged = x.held.Paged || r.Type&typeLarge != 0 || x.third && r.Type == typeReceipt
+	if r.Type&typeLarge != 0 || x.third && r.Type == typeReceipt {
+		x.held.notePages(key, &r)
+	}
+	x.machine.writes.note(key)
 	x.head = r.appendHead(x.head[:0])
 	*x.spent += len(key) + len(value)
 	at := x.at(key)
@@ -111,6 +114,7 @@ func (x *effects) remove(key []byte) (version uint64, err error) {
 		err = x.tracker.key(x.batch, x.held, at, key)
 	}
 	x.batch.Delete(at)
+	x.machine.writes.note(key)
 	if !x.first && keyname.Hidden(key) {
 		return x.held.Writes + 1, err
 	}
@@ -365,6 +369,7 @@ func (x *effects) clear(o *Op) (res Result, err error) {
 			x.batch.DeleteRange(s.lo, s.hi)
 		}
 	}
+	x.machine.writes.noteAll()
 	res.Version = x.version()
 	var cleared encoder
 	o.Span.encode(&cleared)

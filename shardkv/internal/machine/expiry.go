@@ -204,6 +204,7 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 		err = m.tracker.key(b, d.shard, at, key)
 	}
 	b.Delete(at)
+	m.writes.note(key)
 	d.shard.Writes++
 	m.save(d.shard) // no answer carries the write count
 	m.History.add(d.shard, EventExpired, key, nil, 0)

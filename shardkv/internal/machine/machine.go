@@ -39,6 +39,7 @@ type Machine struct {
 	relocked []*Shard // shards that got their first lock or lost their last one in this batch
 	sweeps   [][]byte // for the next Update
 
+	writes       lastWrites
 	tracker      changeTracker
 	History      History
 	replica      *statestore.Replica
@@ -47,6 +48,8 @@ type Machine struct {
 	moving       []*Shard // those that took part in a move when Moves was last built
 	scratch      scratch
 	Limits       Limits // must be the same at all replicas of the group
+	// ReadsAll has the machine also read the keys that it knows to be unchanged, and fail if one is not. It is for tests.
+	ReadsAll bool
 }
 
 // Entry is one entry of the group's log.
@@ -116,7 +119,7 @@ func (m *Machine) Committed(applied raft.Index) Update {
 // slot for each. After an error the node must stop: it does not understand the entry, or the
 // store is damaged.
 func (m *Machine) Apply(b *statestore.Batch, e Entry, results []any) error {
-	m.term, m.floor = e.Term, e.Floor
+	m.term, m.floor, m.writes.index = e.Term, e.Floor, e.Index
 	m.tracker.beginEntry(e.Index)
 	if err := m.advance(b, e); err != nil {
 		return err
@@ -220,6 +223,7 @@ func (m *Machine) applyCommand(b *statestore.Batch, c Command) (*Answer, error) 
 		return m.applyPiece(b, c)
 	case *MoveEntry:
 		m.movesChanged = true
+		m.writes.noteAll()
 		m.raiseMoment(c.Moment)
 		return m.applyMove(b, c)
 	case TimeOnly:

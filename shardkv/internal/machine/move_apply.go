@@ -74,7 +74,7 @@ func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	sh.sessions.leave()
 	sh.sessions = newSessions(new(tally))
 	sh.due, sh.dueKeys, sh.rests = math.MaxInt64, nil, nil
-	sh.Writes, sh.Paged = 0, false
+	sh.Writes, sh.Paged, sh.paged = 0, false, pagedKeys{}
 	m.save(sh)
 }
 

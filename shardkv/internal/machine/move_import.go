@@ -116,6 +116,7 @@ func (m *Machine) takeKey(b *statestore.Batch, sh *Shard, key, stored []byte) er
 	if r.Type == typeRest {
 		sh.rests.add(string(key))
 	}
+	sh.paged = pagedKeys{}
 	if (r.Type&typeLarge != 0 || keyname.Hidden(key)) && !sh.Paged {
 		sh.Paged = true
 		m.save(sh)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -17,6 +18,7 @@ import (
 type ProgramBatch struct {
 	Programs []ProgramAnswer
 	Parts    []TxnPart // ascending by shard; without Otherwise
+	Basis    Basis
 }
 
 // ProgramAnswer is the answer to a program of a batch. It is recorded under the program's number, as the answer
@@ -31,6 +33,14 @@ type ProgramAnswer struct {
 func (*ProgramBatch) isCommand() {}
 
 func (c *ProgramBatch) encode(e *encoder) {
+	if c.Basis.Applied == 0 {
+		e.byte(commandProgramBatch)
+	} else {
+		e.byte(commandBasedBatch)
+		e.uint(uint64(c.Basis.Applied))
+		e.int(c.Basis.From)
+		e.int(c.Basis.Until)
+	}
 	encodePrograms(e, c.Programs)
 	encodeTxnParts(e, c.Parts)
 }
@@ -49,8 +59,12 @@ func encodePrograms(e *encoder, programs []ProgramAnswer) {
 	}
 }
 
-func decodeProgramBatch(d *decoder) *ProgramBatch {
-	return &ProgramBatch{Programs: decodePrograms(d), Parts: decodeTxnParts(d)}
+func decodeProgramBatch(d *decoder, kind byte) *ProgramBatch {
+	var basis Basis
+	if kind == commandBasedBatch {
+		basis = Basis{Applied: raft.Index(d.uint()), From: d.int(), Until: d.int()}
+	}
+	return &ProgramBatch{Basis: basis, Programs: decodePrograms(d), Parts: decodeTxnParts(d)}
 }
 
 func decodePrograms(d *decoder) (programs []ProgramAnswer) {
@@ -117,7 +131,13 @@ func (m *Machine) applyProgramBatch(b *statestore.Batch, c *ProgramBatch) (*Answ
 			return refuseAhead(), nil
 		}
 	}
-	verdict, why, err := p.compare()
+	var verdict Verdict
+	var why string
+	if c.Basis.Applied != 0 && m.state.Level >= protocol.Level4 {
+		verdict, err = p.compareSince(c.Basis)
+	} else {
+		verdict, why, err = p.compare()
+	}
 	switch {
 	case err != nil:
 		return nil, err

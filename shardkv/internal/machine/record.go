@@ -112,6 +112,7 @@ type Shard struct {
 	dirty        bool            // the record goes into the current batch
 	sessions     *sessions       // of the present copy
 	due          int64           // no key expires before this time; MaxInt64 if none expires
+	paged        pagedKeys       // if Paged
 	rests        rests           // of deleted collections
 	dueKeys      []dueKey        // the first entries of the expiry index, if they were found to be due
 	changed      bool            // the current batch's history has changes of this shard

@@ -29,6 +29,7 @@ func (m *Machine) Restored(r *statestore.Replica) (Update, error) {
 	}
 	m.movesChanged = true
 	applied, _, _, err := view.Applied()
+	m.writes = lastWrites{floor: applied}
 	for _, sh := range m.order {
 		sh.historyBegin = sh.Writes
 	}

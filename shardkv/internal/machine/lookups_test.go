@@ -1,0 +1,149 @@
+package machine
+
+import (
+	"fmt"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// latest returns a replica with shard 0 at the latest feature level.
+func latest(t fataler) *rig {
+	r := newRig(t)
+	r.born(t, epoch, 1)
+	r.one(t, epoch, &RaiseLevel{Level: protocol.Highest})
+	return r
+}
+
+// forbidReading damages the record of a key in shard 0, so that an entry that reads it fails the test.
+func (r *rig) forbidReading(t fataler, key string) {
+	b := r.replica.NewBatch()
+	b.Set(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)), []byte("?"))
+	b.SetApplied(r.index, 1, raft.Membership{})
+	if err := b.Commit(); err != nil {
+		t.Fatalf("commit: %v", err)
+	}
+}
+
+func TestASetReadsNothingInAUsedShard(t *testing.T) {
+	r := latest(t)
+	receipt := Op{Kind: OpPut, Key: keyname.Receipt([]byte("a"), []byte("id")), Type: typeReceipt, Value: []byte("reply")}
+	r.one(t, epoch, plain(0, append(largeSet("large", 7, 3), receipt)...))
+	r.forbidReading(t, "a")
+	r.one(t, epoch, plain(0, put("a", "value")))
+
+	const keys = 3 * stepRecords
+	for i := range keys {
+		r.one(t, epoch, plain(0, put(fmt.Sprint(i), "value")))
+	}
+	r.restart(t)
+	for range (keys/stepRecords + 1) * readsForAStep {
+		r.one(t, epoch, plain(0, put("a", "value")))
+	}
+	r.forbidReading(t, "a")
+	r.one(t, epoch, plain(0, put("a", "value")))
+}
+
+// TestAScanFindsAllKeysWithPages: also those of other databases, one that has no page, and those that get pages while
+// the scan is under way. A replica that has restarted must store the same as one that has not.
+func TestAScanFindsAllKeysWithPages(t *testing.T) {
+	steady, restarted := latest(t), latest(t)
+	both := func(ops ...Op) {
+		steady.one(t, epoch, plain(0, ops...))
+		restarted.one(t, epoch, plain(0, ops...))
+	}
+	waste := func(steps int) {
+		for range steps * readsForAStep {
+			both(put("5", "value"))
+		}
+	}
+	for i := range 2 * stepRecords {
+		both(put(fmt.Sprint(i), "value"))
+	}
+	large := []string{"\x00", "large", string(keyname.In(3, []byte("large"))), "\xff\xff\xff"}
+	for _, key := range large {
+		both(largeSet(key, 7, 3)...)
+	}
+	both(largeSet("no page", 7, 3)[0])
+	restarted.restart(t)
+	waste(1)
+	both(largeSet("0 behind the scan", 7, 3)...)
+	if waste(3); restarted.machine.shards[0].paged.filter == nil {
+		t.Fatal("the scan has not ended")
+	}
+	for _, key := range append(large, "no page", "0 behind the scan") {
+		both(put(key, "value"))
+		want, _ := steady.contents(t)
+		if got, _ := restarted.contents(t); got != want {
+			t.Fatalf("after %q was overwritten, the replicas differ", key)
+		}
+	}
+}
+
+// readKey returns a batch that has read a key of shard 0 at a time, and writes another.
+func (r *rig) readKey(t fataler, key string, time int64) *ProgramBatch {
+	basis, version := NewBasis(r.index), uint64(0)
+	stored, there, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
+	if record, _ := decodeRecord(stored); there {
+		if basis.Saw(&record, time); record.liveAt(time) {
+			version = record.Version
+		}
+	}
+	if err != nil {
+		t.Fatalf("read: %v", err)
+	}
+	return &ProgramBatch{Basis: basis, Parts: []TxnPart{{Compares: readAt(key, version), Ops: []Op{put("result", key)}}}}
+}
+
+func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
+	r := latest(t)
+	r.one(t, epoch, plain(0, put("hash", "fields")))
+	for range 2 {
+		batch := r.readKey(t, "hash", epoch)
+		batch.Parts[0].Ops = []Op{put("hash", "more fields")}
+		r.forbidReading(t, "hash")
+		if a := r.one(t, epoch, batch); !a.Compared {
+			t.Errorf("the batch got %s", show(a))
+		}
+		r.one(t, epoch, plain(0, put("other", "value")))
+	}
+}
+
+// TestABasisChangesNoOutcome: one replica gets batches with a basis, and another one without. Between the read and the
+// entry keys are written, deleted and cleared, time passes in both directions, and the first replica restarts.
+func TestABasisChangesNoOutcome(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		with, without, now := latest(t), latest(t), int64(epoch)
+		var waiting []*ProgramBatch
+		for range 300 {
+			key := rapid.SampledFrom([]string{"a", "b"}).Draw(t, "key")
+			expiring := put(key, "value")
+			expiring.TTL = 150
+			var c, plainly Command
+			switch step := rapid.IntRange(0, 19).Draw(t, "step"); {
+			case step < 5:
+				waiting = append(waiting, with.readKey(t, key, now+rapid.Int64Range(0, 200).Draw(t, "ahead")))
+				continue
+			case step < 11 && len(waiting) > 0:
+				c, plainly, waiting = waiting[0], &ProgramBatch{Parts: waiting[0].Parts}, waiting[1:]
+			case step == 11:
+				with.restart(t)
+				continue
+			case step < 15:
+				now += rapid.SampledFrom([]int64{30, 70, 160, -3000}).Draw(t, "time")
+				c, plainly = TimeOnly{}, TimeOnly{}
+			default:
+				ops := []Op{put(key, "value"), expiring, expiring, del(key), {Kind: OpClear}}
+				c = plain(0, ops[step-15])
+				plainly = c
+			}
+			if got, want := with.one(t, now, c), without.one(t, now, plainly); show(got) != show(want) {
+				t.Fatalf("%+v got %s, and without a basis %s", c, show(got), show(want))
+			}
+		}
+	})
+}

@@ -1,0 +1,106 @@
+package main
+
+// lookupMutants returns bugs in what spares a replica its look-ups.
+func lookupMutants() []*mutant {
+	const statestore, machine = "./raft/statestore", "./shardkv/internal/machine"
+	return []*mutant{
+		{
+			name:   "hot-key-not-updated",
+			breaks: "a drain updates the hot table",
+			changes: in("raft/statestore/hot.go",
+				"err != nil || !b.stored.kept.Load() {", "true {"),
+			killers: by(statestore, "TestAKeyThatIsReadStaysHotThroughFlushes"),
+		},
+		{
+			name:   "view-sees-a-later-hot-value",
+			breaks: "a view shows one state",
+			changes: in("raft/statestore/hot.go",
+				"entry.commit > e.drains", "entry.commit == unknown"),
+			killers: by(statestore, "TestAKeyThatIsReadStaysHotThroughFlushes"),
+		},
+		{
+			name:   "late-reader-fills-the-hot-table",
+			breaks: "only the latest value enters the hot table",
+			changes: in("raft/statestore/hot.go",
+				"e == b.stored.edition && !b.stored.changing", "!b.stored.changing"),
+			killers: by(statestore, "TestALateReaderAddsNothing"),
+		},
+		{
+			name:   "hot-table-outlives-an-install",
+			breaks: "the hot table forgets what an install or a range replaces",
+			changes: in("raft/statestore/hot.go",
+				"defer enter(b.set.hot.spaces.Add(1))", "defer enter(1)"),
+			killers: by(statestore, "TestAnInstallEndsWhatIsHot"),
+		},
+		{
+			name:   "set-reads-in-a-used-shard",
+			breaks: "a SET does not read the record that it replaces",
+			changes: in("shardkv/internal/machine/collection.go",
+				" || !x.held.paged.mayHave(key) {", " {"),
+			killers: by(machine, "TestASetReadsNothingInAUsedShard"),
+		},
+		{
+			name:   "scan-misses-new-pages",
+			breaks: "a key that gets pages during a scan is in the filter",
+			changes: in("shardkv/internal/machine/paged_keys.go",
+				"\tp.filter.add(key)\n\tp.next.add(key)\n", "\tp.filter.add(key)\n"),
+			killers: by(machine, "TestAScanFindsAllKeysWithPages"),
+		},
+		{
+			name:   "scan-misses-other-databases",
+			breaks: "the filter has the keys of all databases",
+			changes: in("shardkv/internal/machine/paged_keys.go",
+				"x.withoutPages(p.from)", "x.shown(Span{Start: p.from})"),
+			killers: by(machine, "TestAScanFindsAllKeysWithPages"),
+		},
+		{
+			name:   "batch-always-reads",
+			breaks: "an undisturbed batch needs no look-up",
+			changes: in("shardkv/internal/machine/last_writes.go",
+				"known && !m.ReadsAll", "false"),
+			killers: by(machine, "TestAnUndisturbedBatchReadsNothing"),
+		},
+		{
+			name:   "basis-ignores-deletions",
+			breaks: "a deleted key is compared",
+			changes: in("shardkv/internal/machine/effects.go",
+				"\tx.batch.Delete(at)\n\tx.machine.writes.note(key)\n", "\tx.batch.Delete(at)\n"),
+			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+		},
+		{
+			name:   "basis-ignores-clears",
+			breaks: "a cleared key is compared",
+			changes: in("shardkv/internal/machine/effects.go",
+				"\tx.machine.writes.noteAll()\n", ""),
+			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+		},
+		{
+			name:   "basis-ignores-time",
+			breaks: "a key that has expired meanwhile is compared",
+			changes: in("shardkv/internal/machine/last_writes.go",
+				" && m.state.Time < basis.Until", ""),
+			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+		},
+		{
+			name:   "basis-ignores-an-early-leader",
+			breaks: "a key that has not expired yet is compared",
+			changes: in("shardkv/internal/machine/last_writes.go",
+				"basis.From <= m.state.Time && ", ""),
+			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+		},
+		{
+			name:   "basis-ignores-a-restart",
+			breaks: "a replica knows no writes from before its start",
+			changes: in("shardkv/internal/machine/restore.go",
+				"lastWrites{floor: applied}", "lastWrites{}"),
+			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+		},
+		{
+			name:   "basis-ignores-writes",
+			breaks: "a written key is compared, also in a whole cluster",
+			changes: in("shardkv/internal/machine/last_writes.go",
+				"*w.slot(key) = w.index", "_ = key"),
+			killers: by("./tests/sim", "TestLongSeeds"),
+		},
+	}
+}
