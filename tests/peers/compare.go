@@ -21,6 +21,7 @@ func compare(ctx context.Context, o options) error {
 		return fmt.Errorf("-workloads: %w", err)
 	}
 	r := newReport()
+	systems = slices.DeleteFunc(systems, func(p peer) bool { return p.earlier && o.before == "" })
 	systems = slices.DeleteFunc(systems, func(p peer) bool { return !r.installed(p.name, p.needs) })
 	todo = slices.DeleteFunc(todo, func(w workload) bool { return !r.installed(w.name, w.needs) })
 	dir, err := os.MkdirTemp("", "flotilla-peers-")

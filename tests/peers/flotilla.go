@@ -31,10 +31,15 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 
 // startFlotilla starts three nodes and one client of theirs.
 func startFlotilla(ctx context.Context, o options, dir string, s *system) error {
-	nodes := startNodes(o, dir, s, func(*processes.Cluster, int) []string { return nil })
+	_, err := connect(ctx, startNodes(o, dir, s, func(*processes.Cluster, int) []string { return nil }), s)
+	return err
+}
+
+// connect makes the client of a system.
+func connect(ctx context.Context, nodes *processes.Cluster, s *system) (*client.Client, error) {
 	c, err := client.New(client.Options{Servers: nodes.Servers()}) // with the defaults, unlike the harness's
 	if err != nil {
-		return err
+		return nil, err
 	}
 	s.close = func() { c.Close() }
 	s.resp = nodes.RESP(0)
@@ -48,5 +53,5 @@ func startFlotilla(ctx context.Context, o options, dir string, s *system) error 
 		}
 		return nil
 	}
-	return until(ctx, "the first write", func(ctx context.Context) error { return s.put(ctx, "warm-up", []byte("x")) })
+	return c, until(ctx, "the first write", func(ctx context.Context) error { return s.put(ctx, "warm-up", []byte("x")) })
 }

@@ -27,6 +27,7 @@ import (
 // options of a run.
 type options struct {
 	binary    string
+	before    string
 	hashiraft string
 	duration  time.Duration
 	rounds    int
@@ -73,6 +74,7 @@ func exit(err error) {
 func parseOptions() (options, error) {
 	var o options
 	flag.StringVar(&o.binary, "flotilla", "../../bin/flotilla", "the binary to measure")
+	flag.StringVar(&o.before, "before", "", "an earlier binary to measure in turn with it, as the systems before and before-used")
 	flag.StringVar(&o.hashiraft, "hashiraft", "hashiraft", "the folder with the source of the hashicorp-raft nodes")
 	flag.DurationVar(&o.duration, "duration", 8*time.Second, "of each measurement")
 	flag.IntVar(&o.rounds, "rounds", 3, "how often each is repeated; the medians count")
@@ -95,7 +97,9 @@ func parseOptions() (options, error) {
 	}
 	// Some servers are started in folders of their own.
 	var err error
-	o.binary, err = filepath.Abs(o.binary)
+	if o.binary, err = filepath.Abs(o.binary); err == nil && o.before != "" {
+		o.before, err = filepath.Abs(o.before)
+	}
 	return o, err
 }
 
@@ -105,7 +109,7 @@ func flagsOf(all *flag.FlagSet) map[string]string {
 	flags := make(map[string]string)
 	all.VisitAll(func(f *flag.Flag) {
 		switch f.Name {
-		case "flotilla", "hashiraft", "json":
+		case "flotilla", "before", "hashiraft", "json":
 		default:
 			flags[f.Name] = f.Value.String()
 		}

@@ -14,15 +14,19 @@ const ours = "flotilla"
 
 // peer is a system that can be measured.
 type peer struct {
-	name string
-	does []kind
-	// start fills in the system. What it has started by then is there after an
-	// error too.
-	start   func(ctx context.Context, o options, dir string, s *system) error
+	name    string
+	does    []kind
+	start   starter
+	earlier bool            // it needs -before
 	needs   string          // a program that must be installed
 	caveats map[kind]string // what it promises less than the others, in a few words
 	note    string          // how it is set up
 }
+
+// starter fills in a system. What it has started by then is there after an error too.
+type starter func(ctx context.Context, o options, dir string, s *system) error
+
+var allKinds = []kind{put, get, respSet, respGet, respOther}
 
 var peers = []peer{
 	{name: "etcd", does: []kind{put, get, list}, start: startEtcd,
@@ -44,8 +48,13 @@ var peers = []peer{
 		note:    "1 master and 2 replicas, all with appendfsync always; the master does not wait for the replicas"},
 	{name: "bare", does: []kind{put, get}, start: startBare, caveats: map[kind]string{put: "no database", get: "no database"},
 		note: "3 processes with gRPC streams, a log that is synced and a map, and nothing that makes them a database: what the machine allows"},
-	{name: ours, does: []kind{put, get, respSet, respGet, respOther}, start: startFlotilla,
+	{name: ours, does: allKinds, start: startFlotilla,
 		note: "3 nodes, defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
+	{name: "flotilla-used", does: allKinds, start: startUsed, needs: benchmarkProgram,
+		note: "the same with ten times the keys, receipts, large hashes, expiries and a watcher, after a restart"},
+	{name: "before", does: allKinds, start: withEarlier(startFlotilla), earlier: true, note: "as flotilla, with -before"},
+	{name: "before-used", does: allKinds, start: withEarlier(startUsed), earlier: true, needs: benchmarkProgram,
+		note: "as flotilla-used, with -before"},
 }
 
 // todo is those of the workloads that the peer can do.

@@ -1,0 +1,52 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// startUsed starts Flotilla, and gives it what a cluster has after some months. An empty one hides what that costs.
+func startUsed(ctx context.Context, o options, dir string, s *system) error {
+	nodes := startNodes(o, dir, s, func(*processes.Cluster, int) []string { return nil })
+	s.resp = nodes.RESP(0)
+	for _, past := range []struct {
+		command  string
+		requests int
+	}{
+		{"SET old:KEY VALUE", 10 * o.keys},
+		{"SET expiring:KEY VALUE EX 86400", o.keys},
+		{"ONCE KEY 86400 INCR once:KEY", o.keys / 10},
+		{"HSET large:KEY a " + strings.Repeat("v", 6<<10) + " b " + strings.Repeat("v", 6<<10), o.keys / 50},
+	} {
+		many := o
+		many.keys, many.requests = 1<<30, max(1, past.requests)
+		if _, err := benchmarkCommand(ctx, many, s, workload{kind: respOther, command: past.command}).Output(); err != nil {
+			return fmt.Errorf("%.30s: %w", past.command, explainExit(err))
+		}
+	}
+	for i := range nodes.Nodes {
+		nodes.Stop(i)
+	}
+	nodes.StartAll()
+	nodes.Settle()
+	for i := range nodes.Nodes {
+		s.servers[i] = nodes.Process(i)
+	}
+	c, err := connect(ctx, nodes, s)
+	if err != nil {
+		return err
+	}
+	_, err = c.WatchPrefix(ctx, "watched:") // it ends with the client
+	return err
+}
+
+// withEarlier makes a start of Flotilla use the binary of -before.
+func withEarlier(start starter) starter {
+	return func(ctx context.Context, o options, dir string, s *system) error {
+		o.binary = o.before
+		return start(ctx, o, dir, s)
+	}
+}
