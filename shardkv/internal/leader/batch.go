@@ -196,6 +196,8 @@ func (g *Group) ran(in Ran) {
 		g.failBatch(b, in.Err)
 	case in.Conflict:
 		g.conflictElsewhere(b)
+	case in.Command != nil && g.closed != nil: // the node may have another replica by now, which has read nothing
+		g.failBatch(b, g.closed)
 	case in.Command != nil:
 		if in.Urgent {
 			b.ifFull = in.Command

@@ -113,6 +113,16 @@ func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
 	}
 }
 
+func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
+	r := latest(t)
+	r.one(t, epoch, plain(0, put("key", "value")))
+	batch := r.readKey(t, "key", epoch)
+	batch.Parts[0].Compares = readAt("key", 0) // as in a store that was emptied meanwhile
+	if r.terms++; r.one(t, epoch, batch).Compared {
+		t.Error("the batch has taken effect")
+	}
+}
+
 // TestABasisChangesNoOutcome: one replica gets batches with a basis, and another one without. Between the read and the
 // entry keys are written, deleted and cleared, time passes in both directions, and the first replica restarts.
 func TestABasisChangesNoOutcome(t *testing.T) {

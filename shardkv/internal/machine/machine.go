@@ -119,7 +119,10 @@ func (m *Machine) Committed(applied raft.Index) Update {
 // slot for each. After an error the node must stop: it does not understand the entry, or the
 // store is damaged.
 func (m *Machine) Apply(b *statestore.Batch, e Entry, results []any) error {
-	m.term, m.floor, m.writes.index = e.Term, e.Floor, e.Index
+	if m.writes.index = e.Index; e.Term != m.term {
+		m.writes.noteAll() // a basis of an earlier term may come from another replica, which was destroyed while it read
+	}
+	m.term, m.floor = e.Term, e.Floor
 	m.tracker.beginEntry(e.Index)
 	if err := m.advance(b, e); err != nil {
 		return err
