@@ -21,7 +21,7 @@ func lineMutants() []*mutant {
 			name:    "refused-prepare-keeps-its-keys",
 			breaks:  "a Prepare that has not locked its keys releases them",
 			changes: in("shardkv/internal/leader/wait.go", "\t}\n\tg.abandon(r)\n}", "\t}\n}"),
-			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
+			killers: by("./shardkv/internal/leader", "TestARefusedPrepareLeavesNothing"),
 		},
 		{
 			name:    "locked-batch-is-forgotten",

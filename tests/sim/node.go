@@ -34,6 +34,8 @@ type node struct {
 	random string // the random id in its data directory
 	addr   string
 
+	largestCommand int64 // bytes
+
 	log    *logstore.Model
 	states *statestore.Model
 	wiped  bool // the machine and its disks are gone
@@ -176,7 +178,7 @@ func (n *node) openHost() {
 		return
 	}
 	n.host = host
-	n.kv.Attach(host)
+	n.kv.Attach(measuredHost{host, n})
 	for _, record := range host.Recorded() {
 		if !record.Lost {
 			n.startReplica(record.ID, record.First, 0)

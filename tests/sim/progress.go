@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
@@ -21,9 +22,8 @@ const (
 	callsMost  = 30   // calls of a client
 	stepsMost  = 200  // the same with the steps of transactions, also of attempts that were given up
 
-	// commandMost is the size of the largest command in a run: the changes of several Redis commands on
-	// collections. A single command is accepted whatever its size.
-	commandMost = 4000
+	// proposalOverhead is what multiraft counts for a proposal besides its command.
+	proposalOverhead = 128
 )
 
 // phaseTurn checks whether the run can enter its next phase.
@@ -283,6 +283,18 @@ func (w *world) finish() {
 	w.done = true
 }
 
+// measuredHost notes the largest command that a node proposes.
+type measuredHost struct {
+	*multiraft.Host
+	n *node
+}
+
+// Propose implements shardkv.Host.
+func (h measuredHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
+	h.n.largestCommand = max(h.n.largestCommand, int64(len(command)))
+	h.Host.Propose(g, command, done)
+}
+
 // checkBounds: queues stay within their limits.
 func (w *world) checkBounds() {
 	for _, n := range w.nodes {
@@ -293,9 +305,10 @@ func (w *world) checkBounds() {
 			continue
 		}
 		limits, s := w.profile.limits(), n.host.Stats()
-		if s.InFlightBytes > limits.NodeBytes+commandMost || s.ReadsWaiting > limits.ReadsMax {
+		most := max(limits.NodeBytes, n.largestCommand+proposalOverhead) // a single one is accepted whatever its size
+		if s.InFlightBytes > most || s.ReadsWaiting > limits.ReadsMax {
 			w.fail("Bounded", "node %d has %d bytes of proposals and %d reads in progress; the limits are %d and %d",
-				n.place, s.InFlightBytes, s.ReadsWaiting, limits.NodeBytes, limits.ReadsMax)
+				n.place, s.InFlightBytes, s.ReadsWaiting, most, limits.ReadsMax)
 		}
 	}
 	for _, c := range w.clients {

@@ -143,3 +143,14 @@ func TestARequestMayExpireBeforeItArrives(t *testing.T) {
 		t.Error("a request that is answered goes on")
 	}
 }
+
+// TestARefusedPrepareLeavesNothing: its client may send it again at once, and nobody waits behind it.
+func TestARefusedPrepareLeavesNothing(t *testing.T) {
+	w := newWorld(t, 1)
+	w.prepare(Wait, "a")
+	w.settle()
+	refused := w.prepare(Refuse, "a", "b")
+	if why, _ := refused.reason(); why != Locked || len(w.group.txns.open) != 1 || len(w.group.keys.Waiters()) > 0 {
+		t.Errorf("it got %+v, and the group has %d transactions", refused.answer, len(w.group.txns.open))
+	}
+}

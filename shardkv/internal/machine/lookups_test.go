@@ -124,7 +124,7 @@ func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
 }
 
 // TestABasisChangesNoOutcome: one replica gets batches with a basis, and another one without. Between the read and the
-// entry keys are written, deleted and cleared, time passes in both directions, and the first replica restarts.
+// entry keys are written, deleted and cleared, time passes in both directions, and the first replica is restored.
 func TestABasisChangesNoOutcome(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		with, without, now := latest(t), latest(t), int64(epoch)
@@ -141,7 +141,9 @@ func TestABasisChangesNoOutcome(t *testing.T) {
 			case step < 11 && len(waiting) > 0:
 				c, plainly, waiting = waiting[0], &ProgramBatch{Parts: waiting[0].Parts}, waiting[1:]
 			case step == 11:
-				with.restart(t)
+				if _, err := with.machine.Restored(with.replica); err != nil { // as after a snapshot, in the same term
+					t.Fatalf("restored: %v", err)
+				}
 				continue
 			case step < 15:
 				now += rapid.SampledFrom([]int64{30, 70, 160, -3000}).Draw(t, "time")
