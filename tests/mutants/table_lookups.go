@@ -97,10 +97,10 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "basis-ignores-writes",
-			breaks: "a written key is compared, also in a whole cluster",
+			breaks: "a written key is compared",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"*w.slot(key) = w.index", "_ = key"),
-			killers: by("./tests/sim", "TestLongSeeds"),
+			killers: drawn(machine, "TestABasisChangesNoOutcome"),
 		},
 	}
 }

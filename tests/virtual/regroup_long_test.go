@@ -12,8 +12,8 @@ import (
 func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		const keys, valueBytes = 5_000, 20_000
-		e := foundElastic(t, c, 256, keys, valueBytes)
+		const shards, keys, valueBytes = 256, 5_000, 20_000
+		e := foundElastic(t, c, shards, keys, valueBytes)
 		between := func() (bytes int) {
 			for _, from := range c.Nodes {
 				for _, to := range c.Nodes {
@@ -22,12 +22,22 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 			}
 			return bytes
 		}
-		before := between()
+		// After a move, the source sends its copy once more, and the target only compares it.
+		compared := func() (bytes int) {
+			for _, at := range c.Map().Shards {
+				bytes += int(at.Generation) * keys * valueBytes / shards
+			}
+			return bytes
+		}
+		sentBefore, comparedBefore := between(), compared()
 		e.growTo(12)
 		e.awaitEven(24, 3)
-		times := float64(between()-before) / (3 * keys * valueBytes * 9 / 12)
-		t.Logf("the nodes have sent %.2f times the least that has to be copied", times)
-		if times > 1.3 {
+		const least = 3 * keys * valueBytes * 9 / 12
+		sent := float64(between() - sentBefore)
+		copied := sent - float64(compared()-comparedBefore)
+		t.Logf("the nodes have sent %.2f times the least that has to be copied, and %.2f times without what is only compared",
+			sent/least, copied/least)
+		if copied > 1.3*least {
 			t.Error("that is too much")
 		}
 		c.Set("replicas", "5")

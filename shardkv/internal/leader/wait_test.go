@@ -144,13 +144,19 @@ func TestARequestMayExpireBeforeItArrives(t *testing.T) {
 	}
 }
 
-// TestARefusedPrepareLeavesNothing: its client may send it again at once, and nobody waits behind it.
+// TestARefusedPrepareLeavesNothing: it has taken its keys in the table, and meets the lock of an earlier leader's entry.
 func TestARefusedPrepareLeavesNothing(t *testing.T) {
-	w := newWorld(t, 1)
-	w.prepare(Wait, "a")
-	w.settle()
+	w, before := newWorld(t, 1), newWorld(t, 1)
+	before.write("c") // so that its clients have other numbers and names
+	before.write("c")
+	earlier := before.prepare(Wait, "a").Command
 	refused := w.prepare(Refuse, "a", "b")
-	if why, _ := refused.reason(); why != Locked || len(w.group.txns.open) != 1 || len(w.group.keys.Waiters()) > 0 {
+	w.apply(earlier)
+	w.applyNext()
+	if why, _ := refused.reason(); why != Locked || len(w.group.txns.open) != 1 {
 		t.Errorf("it got %+v, and the group has %d transactions", refused.answer, len(w.group.txns.open))
+	}
+	if write := w.write("b"); !slices.Equal(w.subjects(), []*client{write}) {
+		t.Error("a write of its other key waits")
 	}
 }
