@@ -150,7 +150,7 @@ func shardsReported(s *topology.State, o topology.Operation, result SendResult) 
 		c.Shards = append(c.Shards, topology.Claim{Shard: shardmap.ShardID(w.GetShard()), Generation: shardmap.Generation(w.GetGeneration()),
 			Serves: w.GetState() == "owned" || w.GetState() == "exporting", HandedOff: w.GetState() == "handed-off"})
 	}
-	if !s.IsChangedBy(o, c) {
+	if !s.IsNews(o, c) {
 		return nil
 	}
 	return c

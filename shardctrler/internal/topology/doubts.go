@@ -230,8 +230,8 @@ func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, an
 	return table, u.Remake
 }
 
-// IsChangedBy reports whether the answer to a Settle would change the state.
-func (s *State) IsChangedBy(settle Operation, c ReportShards) bool {
+// IsNews reports whether the answer to a Settle would change the state.
+func (s *State) IsNews(settle Operation, c ReportShards) bool {
 	id, _ := settle.Group()
 	g, _ := s.Group(id)
 	u, _ := s.doubt(id)

@@ -97,7 +97,7 @@ func (w *wentBack) carryOut(op Operation) {
 				c.Shards = append(c.Shards, Claim{Shard: shardmap.ShardID(i), Generation: at.Generation, Serves: true})
 			}
 		}
-		if w.state.IsChangedBy(op, c) {
+		if w.state.IsNews(op, c) {
 			w.must(c)
 		}
 	case ChangeMembership:
