@@ -226,6 +226,18 @@ func (c *Client) Close() error {
 	return nil
 }
 
+// background runs f in a goroutine for which Close waits, so f must return when c.ctx ends. If the client is closed, it
+// returns false instead.
+func (c *Client) background(f func()) bool {
+	c.linksMu.Lock()
+	defer c.linksMu.Unlock()
+	if c.ctx.Err() != nil {
+		return false
+	}
+	c.wait.Go(f)
+	return true
+}
+
 // Map returns the newest shard map, nil if there is none yet. Do not change it.
 func (c *Client) Map() *shardmap.Map { return c.maps.Current() }
 

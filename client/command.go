@@ -174,13 +174,10 @@ func replyOf(r *flotillav1.Result) (Reply, error) {
 	return Reply{value}, nil
 }
 
-// errMixed and errConditions say what a transaction with Redis commands cannot have.
-var (
-	errMixed      = fmt.Errorf("%w: a transaction with a CommandOp takes no other operations, and no Else", ErrInvalid)
-	errConditions = fmt.Errorf("%w: a transaction with a CommandOp takes only the conditions VersionIs and Absent", ErrInvalid)
-)
+var errMixed = fmt.Errorf("%w: a transaction with a CommandOp takes no other operations, and no Else", ErrInvalid)
 
-// commandRequest changes the request of a transaction if it has Redis commands.
+// commandRequest changes the request of a transaction if it has Redis commands. Its conditions are then VersionIs or
+// Absent; see Txn.readsFirst.
 func commandRequest(q *flotillav1.Request) error {
 	isCommand := func(op *flotillav1.Op) bool { return op.GetRun() != nil }
 	switch {
@@ -193,9 +190,6 @@ func commandRequest(q *flotillav1.Request) error {
 	}
 	compares := make([]*flotillav1.Compare, len(q.Compares))
 	for i, cmp := range q.Compares {
-		if cmp.Target != flotillav1.Compare_VERSION && cmp.Target != flotillav1.Compare_ABSENT {
-			return errConditions
-		}
 		compares[i] = &flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: cmp.Key, Version: cmp.Version}
 	}
 	q.Compares = compares

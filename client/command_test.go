@@ -83,7 +83,6 @@ func TestInvalidCommands(t *testing.T) {
 			"with a PutOp":          commit(c.Txn().Then(PutOp("a", nil), get)),
 			"with Else":             commit(c.Txn().If(Absent("a")).Then(get).Else(get)),
 			"only in Else":          commit(c.Txn().If(Absent("a")).Else(get)),
-			"with ValueIs":          commit(c.Txn().If(ValueIs("a", nil)).Then(get)),
 		} {
 			if !errors.Is(err, ErrInvalid) {
 				t.Errorf("%s: %v", name, err)

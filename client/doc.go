@@ -9,8 +9,19 @@
 //	defer c.Close()
 //	_, err = c.Put(ctx, "greeting", []byte("hello"), client.TTL(time.Hour))
 //
-// The examples below are complete programs. A [Client] finds the node that serves a key, and
+// A [Client] finds the node that serves a key, and
 // keeps working while nodes fail and shards move. All its methods are safe for concurrent use.
+//
+// # Where to start
+//
+//   - One key: [Client.Get], [Client.Put], [Client.Incr].
+//   - Several keys, all or nothing: [Client.Update].
+//   - Locks and elections: [Client.Lock], [Client.Holder].
+//   - Keys in memory that stay current: [Client.Mirror].
+//   - A cluster for a test: package [github.com/flotilla-kv/flotilla/node/flotillatest].
+//
+// Only nodes and proxies need [Client.Submit], [Lane], [MapSource], [Target], and the types whose names end in Dialer,
+// Conn or Stream, except for [Stream] itself.
 //
 // # Consistency
 //

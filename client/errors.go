@@ -67,8 +67,12 @@ var (
 	ErrTooLarge = errors.New("value too large")
 	// ErrInternal means that a server failed because of a bug or damaged data.
 	ErrInternal = errors.New("internal error")
-	// ErrClosed means that the client or the watcher has been closed.
+	// ErrClosed means that the client has been closed, or the Watcher or Mirror.
 	ErrClosed = errors.New("client closed")
+	// ErrLocked means that TryLock has found a holder of the lock, or a waiter.
+	ErrLocked = errors.New("the lock is taken")
+	// ErrNotHeld means that a Lock has ended: it was lost or unlocked.
+	ErrNotHeld = errors.New("the lock is not held")
 )
 
 // ConditionError reports a condition that was not met. It matches ErrConditionFailed.

@@ -19,7 +19,37 @@ type Item struct {
 	Version uint64
 	// Expires is the time at which the key expires, zero if it does not.
 	Expires time.Time
+	// Type is the type of the key's value. Only a string has a Value: read the others with
+	// Client.Hash, Client.List and so on.
+	Type Type
 }
+
+// Type is the type of a key's value.
+type Type uint8
+
+// The types. The numbers are those of the gRPC API.
+const (
+	TypeString Type = iota
+	TypeHash
+	TypeList
+	TypeSet
+	TypeSortedSet
+	TypeStream
+	TypeEtcd // a virtual etcd
+)
+
+var typeNames = [...]string{"string", "hash", "list", "set", "zset", "stream", "etcd"}
+
+// String returns the name that the Redis command TYPE has for it, such as "zset".
+func (t Type) String() string {
+	if int(t) < len(typeNames) {
+		return typeNames[t]
+	}
+	return "unknown"
+}
+
+// typeOf drops the bits that say how a value is stored.
+func typeOf(wire uint32) Type { return Type(wire & 0x0f) }
 
 // PutResult is the result of Put.
 type PutResult struct {
@@ -205,7 +235,9 @@ func replaced(r *flotillav1.Result) []byte {
 }
 
 func itemOf(key string, r *flotillav1.Result) Item {
-	return Item{Key: key, Value: r.GetValue(), Version: r.GetVersion(), Expires: expiry(r.GetExpireAtMs())}
+	return Item{
+		Key: key, Value: r.GetValue(), Version: r.GetVersion(), Expires: expiry(r.GetExpireAtMs()), Type: typeOf(r.GetType()),
+	}
 }
 
 func expiry(ms int64) time.Time {

@@ -387,6 +387,7 @@ func pageOf(result *flotillav1.Result, asked *flotillav1.Scan) page {
 	p, start := page{items: make([]Item, len(result.GetPairs()))}, asked.GetStart()
 	for i, kv := range result.GetPairs() {
 		p.items[i] = Item{Key: string(plain(kv.GetKey())), Value: kv.GetValue(), Version: kv.GetVersion(), Expires: expiry(kv.GetExpireAtMs())}
+		p.items[i].Type = typeOf(kv.GetType())
 		if !asked.GetKeysOnly() {
 			p.items[i].Value = thereIs(kv.GetValue())
 		}

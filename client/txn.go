@@ -101,9 +101,11 @@ func ValueIs(key string, value []byte) Compare {
 // A transaction that only reads returns all values as of one time. Without conditions it normally
 // needs no log write.
 //
-// If one of the operations is a CommandOp, all must be. Such a transaction has no Else, and takes only the
-// conditions VersionIs and Absent. The result of a GetOp has the version of a key of any type. For other
-// decisions, use Client.Eval.
+// If one of the operations is a CommandOp, all must be. Such a transaction has no Else. With Exists,
+// ValueIs or Lock.Held it takes one more request, which reads their keys first. The result of a GetOp has the
+// version of a key of any type, for VersionIs. For other decisions, use Client.Eval.
+//
+// To compute the writes from what you read, use [Client.Update].
 type Txn struct {
 	client        *Client
 	compares      []*flotillav1.Compare
@@ -161,8 +163,8 @@ type TxnResult struct {
 // AllOrNothing was called: see TxnResult.Err.
 func (t *Txn) Commit(ctx context.Context) (TxnResult, error) {
 	commit := t.commit
-	if t.whole {
-		commit = t.commitWhole
+	if t.readsFirst() {
+		commit = t.commitAfterReading
 	}
 	result, err := commit(ctx)
 	if err != nil {

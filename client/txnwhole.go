@@ -64,25 +64,38 @@ var (
 	errUnforeseen    = fmt.Errorf("%w: with AllOrNothing it cannot follow a write of its key with ExpireAt", ErrInvalid)
 )
 
-// wholePauseMax limits the pause before a transaction with AllOrNothing begins again.
-const wholePauseMax = 50 * time.Millisecond
+// conflictPauses limit the random pause before a transaction begins again, because a key that it has read has changed.
+var conflictPauses = backoff.Backoff{First: time.Millisecond, Most: 50 * time.Millisecond}
 
-// commitWhole is Commit with AllOrNothing.
-func (t *Txn) commitWhole(ctx context.Context) (TxnResult, error) {
-	if slices.ContainsFunc(slices.Concat(t.then, t.otherwise), func(op Op) bool { return op.wire.GetRun() != nil }) {
+func (t *Txn) hasCommands() bool {
+	return slices.ContainsFunc(slices.Concat(t.then, t.otherwise), func(op Op) bool { return op.wire.GetRun() != nil })
+}
+
+// readsFirst reports whether the client has to decide what the transaction does. Beside Redis commands, nodes compare
+// only versions.
+func (t *Txn) readsFirst() bool {
+	notOfVersion := func(c *flotillav1.Compare) bool {
+		return c.GetTarget() != flotillav1.Compare_VERSION && c.GetTarget() != flotillav1.Compare_ABSENT
+	}
+	return t.whole || slices.ContainsFunc(t.compares, notOfVersion) && t.hasCommands()
+}
+
+// commitAfterReading is Commit for a transaction that reads first.
+func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
+	if t.whole && t.hasCommands() {
 		return TxnResult{}, errWholeCommands
+	}
+	if _, err := (&Txn{then: t.then, otherwise: t.otherwise}).request(); err != nil { // whichever branch will run
+		return TxnResult{}, err
 	}
 	ctx, cancel := t.client.bounded(ctx)
 	defer cancel()
-	pauses := backoff.Backoff{First: time.Millisecond, Most: wholePauseMax}
 	for tries := 0; ; tries++ {
 		keys, unchanged, err := t.readFirst(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}
-		holds := !slices.ContainsFunc(t.compares, func(c *flotillav1.Compare) bool {
-			return !keys[string(c.GetKey())].meets(c)
-		})
+		holds := firstUnmet(t.compares, keys) == nil
 		ops := t.then
 		if !holds {
 			ops = t.otherwise
@@ -102,7 +115,7 @@ func (t *Txn) commitWhole(ctx context.Context) (TxnResult, error) {
 		if result.Succeeded {
 			return TxnResult{Succeeded: holds, Results: result.Results, Shards: t.shards()}, nil
 		}
-		if err := tick.Sleep(ctx, rand.N(pauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(ctx, rand.N(conflictPauses.Wait(tries))); err != nil {
 			return TxnResult{}, errors.Join(errContended, err)
 		}
 	}
@@ -125,22 +138,19 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*foreseen, unchang
 		ask(string(c.GetKey()), c.GetTarget() == flotillav1.Compare_VALUE)
 	}
 	for _, op := range slices.Concat(t.then, t.otherwise) {
-		if mayFail(op.wire) {
+		if t.whole && mayFail(op.wire) {
 			ask(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
 		}
 	}
 	if len(gets) == 0 {
 		return nil, nil, nil
 	}
-	p, err := t.client.do(ctx, readRequest(nil, wireOps(gets)...))
-	if err == nil && len(p.GetResults()) != len(gets) {
-		err = fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(p.GetResults()), len(gets))
-	}
+	results, err := t.client.readAll(ctx, wireOps(gets))
 	if err != nil {
 		return nil, nil, err
 	}
 	keys = make(map[string]*foreseen, len(gets))
-	for i, r := range p.GetResults() {
+	for i, r := range results {
 		keys[gets[i].key] = &foreseen{
 			item:  itemOf(gets[i].key, r),
 			there: r.GetVersion() != 0,
@@ -150,6 +160,25 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*foreseen, unchang
 		unchanged = append(unchanged, VersionIs(gets[i].key, r.GetVersion()).wire)
 	}
 	return keys, unchanged, nil
+}
+
+// readAll reads keys as of one time.
+func (c *Client) readAll(ctx context.Context, gets []*flotillav1.Op) ([]*flotillav1.Result, error) {
+	p, err := c.do(ctx, readRequest(nil, gets...))
+	if err == nil && len(p.GetResults()) != len(gets) {
+		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(p.GetResults()), len(gets))
+	}
+	return p.GetResults(), err
+}
+
+// firstUnmet returns the key of the first condition that is false, nil if all are true.
+func firstUnmet(compares []*flotillav1.Compare, keys map[string]*foreseen) *foreseen {
+	for _, c := range compares {
+		if k := keys[string(c.GetKey())]; !k.meets(c) {
+			return k
+		}
+	}
+	return nil
 }
 
 // mayFail reports whether the success of an operation depends on what its key has.
@@ -216,7 +245,7 @@ func (t *Txn) foresee(op Op, k *foreseen) error {
 	put, del := op.wire.GetPut(), op.wire.GetDelete()
 	previous := put.GetPrevious() || del.GetPrevious()
 	switch {
-	case k == nil:
+	case k == nil || !t.whole:
 		return nil
 	case k.unknown && mayFail(op.wire):
 		return errUnforeseen

@@ -90,15 +90,24 @@ func (c *Client) runToEnd(ctx context.Context, op Op) (Reply, error) {
 	if ctx.Err() != nil {
 		return Reply{}, nothingCame(ctx)
 	}
-	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	longer, cancel := withGrace(ctx, answerGrace)
 	defer cancel()
-	if deadline, ok := ctx.Deadline(); ok {
-		longer, cancel = context.WithDeadline(longer, deadline.Add(answerGrace))
-		defer cancel()
-	}
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(answerGrace, cancel) })
-	defer stop()
 	return c.run(longer, op, nil)
+}
+
+// withGrace returns a context that ends so much later than ctx. If ctx has ended, the time counts from now.
+func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
+	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	release := func() {}
+	if deadline, ok := ctx.Deadline(); ok {
+		longer, release = context.WithTimeout(longer, max(time.Until(deadline), 0)+grace)
+	}
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
+	return longer, func() {
+		stop()
+		release()
+		cancel()
+	}
 }
 
 // fixLastIDs replaces "$" in an XREAD by the last ID that the stream has now.

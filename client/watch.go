@@ -62,6 +62,8 @@ type Event struct {
 	End, Prefix string
 	// Database is that of the key. Only WatchNames reports others than the client's.
 	Database int
+	// Type is that of the value after an EventPut.
+	Type Type
 }
 
 // WatchOption says where a watch begins. By default it begins with the first change after
@@ -226,19 +228,16 @@ func (c *Client) newWatcher(ctx context.Context, about watchSpec, options []Watc
 
 // runWatcher starts the watcher's goroutine, unless the client is closed.
 func (c *Client) runWatcher(w *Watcher, shards []*watchShard) bool {
-	c.linksMu.Lock() // Close waits for what was started under it
-	defer c.linksMu.Unlock()
-	if c.ctx.Err() != nil {
-		w.stop()
-		return false
-	}
-	closing := context.AfterFunc(c.ctx, func() { w.fail(ErrClosed) })
-	c.wait.Go(func() {
+	started := c.background(func() {
+		closing := context.AfterFunc(c.ctx, func() { w.fail(ErrClosed) })
 		defer closing()
 		defer close(w.ended)
 		(&watchPlacer{Watcher: w, streams: make(map[*watchStream]struct{})}).run(shards)
 	})
-	return true
+	if !started {
+		w.stop()
+	}
+	return started
 }
 
 func (w *Watcher) waitReady(ctx context.Context) error {
@@ -447,7 +446,7 @@ func eventOf(shard shardmap.ShardID, p *flotillav1.WatchEvent) (Event, error) {
 	e.Database, _ = keyname.Split(p.GetKey())
 	switch p.GetKind() {
 	case flotillav1.WatchEvent_PUT:
-		e.Value = thereIs(e.Value)
+		e.Value, e.Type = thereIs(e.Value), typeOf(p.GetType())
 	case flotillav1.WatchEvent_DELETE:
 		e.Kind = EventDelete
 	case flotillav1.WatchEvent_EXPIRED:

@@ -1,0 +1,113 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+// lead waits until this process is the leader, and works until it no longer is.
+func lead(ctx context.Context, c *client.Client, self string, work func(context.Context, *client.Lock) error) error {
+	lock, err := c.Lock(ctx, "leader", client.LockValue([]byte(self)))
+	if err != nil {
+		return err
+	}
+	defer lock.Unlock(ctx)
+	return work(lock.Context(), lock)
+}
+
+// configure calls apply with all settings, at first and after each change, until that returns false.
+func configure(ctx context.Context, c *client.Client, apply func([]client.Item) bool) error {
+	m, err := c.Mirror(ctx, "config/")
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+	for m.Err() == nil {
+		changed := m.Changed()
+		if !apply(m.Items()) {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return m.Err()
+}
+
+// transfer moves an amount between two accounts, or changes nothing.
+func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+	add := func(tx *client.Tx, key string, amount int) error {
+		item, err := tx.Get(key)
+		if err != nil {
+			return err
+		}
+		balance, err := strconv.Atoi(string(item.Value))
+		if err != nil || balance+amount < 0 {
+			return fmt.Errorf("%s has %s", key, item.Value)
+		}
+		tx.Put(key, []byte(strconv.Itoa(balance+amount)))
+		return nil
+	}
+	return c.Update(ctx, func(tx *client.Tx) error { return errors.Join(add(tx, from, -amount), add(tx, to, amount)) })
+}
+
+func exampleClient(ops ...client.Op) *client.Client {
+	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
+	if err == nil && len(ops) > 0 {
+		_, err = c.Batch(context.Background(), ops...)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+	return c
+}
+
+// Elect a leader, whose write takes effect only while it leads.
+func ExampleClient_Lock() {
+	c := exampleClient()
+	defer c.Close()
+	fmt.Println(lead(context.Background(), c, "worker 1", func(ctx context.Context, lock *client.Lock) error {
+		holder, err := c.Holder(ctx, "leader")
+		if err != nil {
+			return err
+		}
+		result, err := c.Txn().If(lock.Held()).Then(client.PutOp("report", []byte("done"))).Commit(ctx)
+		fmt.Println(string(holder.Value), result.Succeeded)
+		return err
+	}))
+	// Output:
+	// worker 1 true
+	// <nil>
+}
+
+// Keep settings in memory.
+func ExampleClient_Mirror() {
+	c := exampleClient(client.PutOp("config/colour", []byte("blue")))
+	defer c.Close()
+	fmt.Println(configure(context.Background(), c, func(settings []client.Item) bool {
+		fmt.Println(settings[0].Key, string(settings[0].Value))
+		return false
+	}))
+	// Output:
+	// config/colour blue
+	// <nil>
+}
+
+// Transfer money between two accounts, which may be in different shards.
+func ExampleClient_Update() {
+	c := exampleClient(client.PutOp("checking", []byte("100")), client.PutOp("savings", []byte("20")))
+	defer c.Close()
+	fmt.Println(transfer(context.Background(), c, "checking", "savings", 30))
+	fmt.Println(transfer(context.Background(), c, "checking", "savings", 80))
+	// Output:
+	// <nil>
+	// checking has 70
+}

@@ -1,0 +1,259 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+// LockOption sets the TTL or the value of a lock.
+type LockOption func(*lockSpec)
+
+type lockSpec struct {
+	name  string
+	ttl   time.Duration
+	value []byte
+	waits bool
+}
+
+const (
+	lockTTLDefault = 10 * time.Second
+	lockTTLMin     = 100 * time.Millisecond
+	// lockValueBytesMax keeps the queue small, which each waiter reads.
+	lockValueBytesMax = 4 << 10
+	// unlockGrace is how long Unlock goes on after its context has ended.
+	unlockGrace = time.Second
+)
+
+// lockPauses are the pauses after requests of a lock that have failed.
+var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Most: 250 * time.Millisecond}
+
+// LockTTL sets how long others have to wait if the holder dies. The default is 10 s, and the minimum 100 ms.
+//
+// The client renews a lock after a quarter of its TTL, and gives it up after four fifths. So a lock outlasts an outage
+// of half its TTL. With less than 5 s it may be lost when a node fails.
+func LockTTL(ttl time.Duration) LockOption { return func(s *lockSpec) { s.ttl = ttl } }
+
+// LockValue sets what Client.Holder tells others about the holder, such as its address. The limit is 4 KiB.
+func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = value } }
+
+// Lock is a lock that was acquired. The client renews it until Unlock. All methods are safe for concurrent use.
+//
+// A lock cannot stop its holder. A process may stand still after it has looked at Context, and write when another one
+// has long had the lock. Only a check at the receiver protects a write: Held for keys of the cluster, and Token for
+// anything else.
+type Lock struct {
+	client *Client
+	spec   lockSpec
+	key    string // of its place in the queue; no other Lock ever has it
+	token  uint64
+	ctx    context.Context // its cause matches ErrNotHeld
+	end    context.CancelCauseFunc
+
+	mu      sync.Mutex // guards renewed
+	renewed time.Time  // when the last write of key that has succeeded was sent. Its TTL counts from a later time
+}
+
+var (
+	errUnlocked    = fmt.Errorf("%w: it was unlocked", ErrNotHeld)
+	errLockLapsed  = fmt.Errorf("%w: it was not renewed in time", ErrNotHeld)
+	errLockDeleted = fmt.Errorf("%w: its key has expired or was deleted", ErrNotHeld)
+	errLockClosed  = fmt.Errorf("%w: %w", ErrNotHeld, ErrClosed)
+)
+
+// Lock waits until it has the lock with the given name, or until ctx ends. Callers get the lock in the order of their
+// arrival, and a release wakes only the next one. The lock is not reentrant.
+//
+// ctx limits only the wait, and Options.Timeout does not. Once the client has reached its cluster, Lock also waits
+// through outages. The lock then lasts until Unlock, or until it cannot be renewed; see Lock.Context. After
+// Client.Close it expires.
+//
+// To elect a leader, let all candidates call Lock. The holder leads, and the others find it with Client.Holder.
+//
+// Each holder or waiter has a key that begins with name, and is in the shard of the key name. That key itself is not
+// used, so a lock may have the name of the key that it guards.
+func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
+	return c.lock(ctx, lockSpec{name: name, waits: true}, options)
+}
+
+// TryLock is like Lock, but fails with ErrLocked if it would have to wait for another caller. It does not wait through
+// outages either: Options.Timeout applies.
+func (c *Client) TryLock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
+	ctx, cancel := c.bounded(ctx)
+	defer cancel()
+	return c.lock(ctx, lockSpec{name: name}, options)
+}
+
+func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) (*Lock, error) {
+	spec.ttl = lockTTLDefault
+	for _, o := range options {
+		o(&spec)
+	}
+	err := spec.check()
+	if err == nil {
+		_, err = c.WaitMap(ctx)
+	}
+	for tries := 0; err == nil; tries++ {
+		var l *Lock
+		if l, err = c.acquire(ctx, spec); err == nil {
+			return l, nil
+		}
+		if ctx.Err() == nil && passing(err) {
+			err = tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
+		}
+	}
+	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+		err = unknown.Cause // a place that may exist expires, so the caller has nothing to find out
+	}
+	return nil, fmt.Errorf("lock %q: %w", clip(spec.name), err)
+}
+
+func (s *lockSpec) check() error {
+	switch {
+	case s.ttl < lockTTLMin:
+		return fmt.Errorf("%w: the TTL is %v, the minimum is %v", ErrInvalid, s.ttl, lockTTLMin)
+	case len(s.value) > lockValueBytesMax:
+		return fmt.Errorf("%w: the value has %d bytes, the limit is %d", ErrInvalid, len(s.value), lockValueBytesMax)
+	}
+	_, err := queuePrefix(s.name)
+	return err
+}
+
+// passing reports whether an error may go away if the call is repeated.
+func passing(err error) bool {
+	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+		return !errors.Is(unknown.Cause, ErrClosed)
+	}
+	lasting := []error{ErrClosed, ErrInvalid, ErrDenied, ErrNoSpace, ErrOtherCluster, ErrInternal, ErrLocked}
+	return !slices.ContainsFunc(lasting, func(target error) bool { return errors.Is(err, target) })
+}
+
+// Token returns the fencing token. It is greater than that of every earlier holder of this lock, and never 0. Send it
+// with each write to another system, and let that system refuse a token that is lower than one it has seen.
+//
+// Tokens may begin lower again in a cluster that was restored from a backup, or recovered with a loss of data.
+func (l *Lock) Token() uint64 { return l.token }
+
+// Held returns a condition for Txn.If and Tx.Require. It is true if the holder still has the lock at the moment when
+// the transaction takes effect, whatever any clock says.
+func (l *Lock) Held() Compare { return Exists(l.key) }
+
+// Context returns a context for the work that needs the lock. It ends at Unlock, at Client.Close, and a fifth of the
+// TTL before the lock can expire. context.Cause then tells the same as Err. It has the values of the context that was
+// given to Client.Lock, but does not end with that one.
+//
+// Its methods Err and Done look at the clock. So a process that was paused learns at once that it has lost the lock.
+// A context that is derived from it learns that a moment later.
+func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
+
+type lockContext struct {
+	context.Context
+	lock *Lock
+}
+
+// Done implements context.Context.
+func (c lockContext) Done() <-chan struct{} {
+	c.lock.left()
+	return c.Context.Done()
+}
+
+// Err implements context.Context.
+func (c lockContext) Err() error {
+	c.lock.left()
+	return c.Context.Err()
+}
+
+// Err returns nil while the lock is held, and looks at the clock for that. Afterwards the error matches ErrNotHeld,
+// and says why. A lock that has ended never comes back.
+func (l *Lock) Err() error {
+	l.left()
+	return context.Cause(l.ctx)
+}
+
+// left returns how long the lock lasts without a renewal. It ends the lock if that time is up.
+func (l *Lock) left() time.Duration {
+	now := l.client.options.Clock()
+	l.mu.Lock()
+	// The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
+	age := max(now.Sub(l.renewed), now.Round(0).Sub(l.renewed))
+	l.mu.Unlock()
+	left := l.spec.ttl - l.spec.ttl/5 - age
+	switch {
+	case l.client.ctx.Err() != nil:
+		l.end(errLockClosed)
+	case left <= 0:
+		l.end(errLockLapsed)
+	}
+	return left
+}
+
+// keep renews the lock until it ends.
+func (l *Lock) keep() {
+	closing := context.AfterFunc(l.client.ctx, func() { l.end(errLockClosed) })
+	defer closing()
+	lapse := time.AfterFunc(l.left(), func() { l.end(errLockLapsed) })
+	defer lapse.Stop()
+	period := l.spec.ttl / 4
+	for sent, failures := l.renewed, 0; ; {
+		pause := period - l.client.options.Clock().Sub(sent)
+		if failures > 0 {
+			pause = min(period, lockPauses.Jittered(failures-1, l.client.options.Rand()))
+		}
+		if tick.Sleep(l.ctx, min(pause, period)) != nil || l.Err() != nil {
+			return
+		}
+		sent = l.client.options.Clock()
+		// The condition keeps a late renewal from bringing the key back.
+		_, err := l.client.Put(l.ctx, l.key, encodePlace(l.token, l.spec.value), IfPresent(), TTL(l.spec.ttl))
+		switch {
+		case errors.Is(err, ErrConditionFailed):
+			l.end(errLockDeleted)
+		case err != nil:
+			failures++
+		default:
+			failures = 0
+			l.mu.Lock()
+			l.renewed = sent
+			l.mu.Unlock()
+			lapse.Reset(l.left())
+		}
+	}
+}
+
+// Unlock ends Context, and then lets the next waiter have the lock. It goes on for a second after ctx has ended, so
+// that a deferred call also works while the program shuts down. It may be called more than once.
+//
+// The error matches ErrNotHeld if the lock was lost before: another caller may then have had it meanwhile. After any
+// other error the lock expires by itself.
+func (l *Lock) Unlock(ctx context.Context) error {
+	l.left()
+	l.end(errUnlocked)
+	err := l.leave(ctx)
+	if cause := context.Cause(l.ctx); cause != errUnlocked {
+		err = cause
+	}
+	if err != nil {
+		return fmt.Errorf("unlock %q: %w", clip(l.spec.name), err)
+	}
+	return nil
+}
+
+// leave deletes the lock's key. Repeating that does no harm.
+func (l *Lock) leave(ctx context.Context) error {
+	ctx, stop := l.client.bounded(ctx)
+	defer stop()
+	ctx, cancel := withGrace(ctx, unlockGrace)
+	defer cancel()
+	for tries := 0; ; tries++ {
+		_, err := l.client.Delete(ctx, l.key)
+		if err == nil || !passing(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,205 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Mirror is a copy in memory of all keys with a prefix, which follows the cluster. Make it with Client.Mirror. All
+// methods are safe for concurrent use.
+//
+// A mirror usually lags by a few milliseconds, so it may not have a write that has just returned. While it cannot reach
+// the cluster, it keeps its keys and lags further. It never goes back in time, and never shows a shard that is half
+// loaded. Changes of one shard arrive in order, but shards are independent of each other: put a tag in braces into the
+// prefix, as in "config{app}/", if the order of all changes matters.
+//
+// Collections have their Type but no Value. Virtual etcds are left out.
+type Mirror struct {
+	watcher  *Watcher
+	database int
+	loading  map[int]shardItems // shards between an EventReset and its EventComplete. Only advance uses it
+	ended    chan struct{}      // closed when follow has returned
+
+	mu      sync.RWMutex       // guards what follows
+	shards  map[int]shardItems // those that have been loaded
+	changed chan struct{}
+	err     error
+}
+
+// shardItems are the keys of a shard. It may be nil if there are none.
+type shardItems map[string]Item
+
+// Mirror loads all keys with a prefix, which must fit into memory, and returns when it has them. They include every
+// write that was acknowledged before the call. The mirror then follows the cluster through failures and moves of
+// shards, until it or the client is closed.
+//
+// ctx limits only the loading. If it has no deadline, Mirror fails when nothing has arrived for Options.Timeout.
+func (c *Client) Mirror(ctx context.Context, prefix string) (*Mirror, error) {
+	m, err := c.mirror(ctx, prefix)
+	if err != nil {
+		return nil, fmt.Errorf("mirror %q: %w", clip(prefix), err)
+	}
+	return m, nil
+}
+
+func (c *Client) mirror(ctx context.Context, prefix string) (*Mirror, error) {
+	if _, err := c.WaitMap(ctx); err != nil { // the watch would not heed ctx
+		return nil, err
+	}
+	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix)}, []WatchOption{WithState()})
+	if err != nil {
+		return nil, err
+	}
+	m := &Mirror{
+		watcher: w, database: c.database, loading: make(map[int]shardItems), ended: make(chan struct{}),
+		shards: make(map[int]shardItems), changed: make(chan struct{}),
+	}
+	if err = m.load(ctx); err == nil && !c.background(m.follow) {
+		err = ErrClosed
+	}
+	if err != nil {
+		w.Close()
+		return nil, err
+	}
+	return m, nil
+}
+
+// load returns when each shard of the watch has sent its keys.
+func (m *Mirror) load(ctx context.Context) error {
+	for len(m.shards) < len(m.watcher.delivered) {
+		next, cancel := m.watcher.client.bounded(ctx)
+		err := m.advance(next)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) {
+			return interrupted(err, "the keys could not be loaded"+m.watcher.lastTrouble(), ErrUnavailable)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// follow applies changes until the watch ends.
+func (m *Mirror) follow() {
+	defer close(m.ended)
+	var err error
+	for err == nil {
+		err = m.advance(context.Background())
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.err = err
+	close(m.changed)
+}
+
+// advance waits for a message of the watch, and applies its events together.
+func (m *Mirror) advance(ctx context.Context) error {
+	e, err := m.watcher.Next(ctx)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	changed := m.apply(e)
+	for len(m.watcher.batch.events) > 0 {
+		changed = m.apply(m.watcher.pop()) || changed
+	}
+	if changed {
+		close(m.changed)
+		m.changed = make(chan struct{})
+	}
+	return nil
+}
+
+// apply carries out an event, and reports whether readers see a difference.
+func (m *Mirror) apply(e Event) (changed bool) {
+	into := m.shards
+	_, loading := m.loading[e.Shard]
+	if loading {
+		into = m.loading
+	}
+	items := into[e.Shard]
+	before := len(items)
+	switch {
+	case e.Kind == EventReset:
+		m.loading[e.Shard] = nil
+	case e.Kind == EventComplete:
+		changed = !maps.EqualFunc(m.shards[e.Shard], items, func(a, b Item) bool { return a.Version == b.Version })
+		m.shards[e.Shard] = items
+		delete(m.loading, e.Shard)
+		return changed
+	case e.Kind == EventClear:
+		maps.DeleteFunc(items, func(key string, _ Item) bool {
+			return strings.HasPrefix(key, e.Prefix) && key >= e.Key && (e.End == "" || key < e.End)
+		})
+	case e.Kind == EventPut && e.Type != TypeEtcd: // a clear does not say whether it has spared an etcd
+		if items == nil {
+			items = make(shardItems)
+			into[e.Shard] = items
+		}
+		items[e.Key] = Item{Key: e.Key, Value: e.Value, Version: e.Version, Expires: e.Expires, Type: e.Type}
+		return !loading
+	default:
+		delete(items, e.Key)
+	}
+	return !loading && len(items) != before
+}
+
+// Get returns a key, given with its prefix, and whether it exists. It sends no request. Do not change the item's Value.
+func (m *Mirror) Get(key string) (Item, bool) {
+	shard := shardmap.Shard(keyname.In(m.database, []byte(key)), m.watcher.shards)
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	item, found := m.shards[int(shard)][key]
+	return item, found
+}
+
+// Items returns all keys that the mirror has at one moment, in ascending order. Do not change their Values.
+func (m *Mirror) Items() []Item {
+	var all []Item
+	m.mu.RLock()
+	for _, items := range m.shards {
+		all = slices.AppendSeq(all, maps.Values(items))
+	}
+	m.mu.RUnlock()
+	slices.SortFunc(all, func(a, b Item) int { return strings.Compare(a.Key, b.Key) })
+	return all
+}
+
+// Changed returns a channel that is closed at the next change, or when the mirror has ended. To miss no change, call it
+// before you read:
+//
+//	for m.Err() == nil {
+//		changed := m.Changed()
+//		configure(m.Items())
+//		<-changed
+//	}
+func (m *Mirror) Changed() <-chan struct{} {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.changed
+}
+
+// Err returns nil while the mirror follows the cluster, or tries to. Afterwards it returns why the mirror has ended:
+// ErrClosed, or a lasting error such as ErrDenied. The mirror then keeps its last keys.
+func (m *Mirror) Err() error {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.err
+}
+
+// Close ends the mirror, and waits for its goroutines.
+func (m *Mirror) Close() error {
+	m.watcher.Close()
+	<-m.ended
+	return nil
+}

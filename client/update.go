@@ -1,0 +1,262 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+// Update runs f as a serializable transaction on any keys. If f returns nil, all its writes take effect in one step.
+// If it returns an error or panics, none does, and Update returns that error as it is.
+//
+// All reads of f see the keys as of one time. If another client changes one of them before the writes take effect,
+// Update calls f again. So f must have no effects besides those on tx, and must begin anew with what it stores outside.
+// Update fails with ErrBusy if that goes on until ctx ends, or for Options.Timeout if ctx has no deadline. For a key
+// that many clients change at once, Incr or Eval is quicker.
+//
+// If the answer to the writes is lost, Update asks the cluster what has happened, for up to Options.Timeout and even
+// if ctx has ended. So nil means that the writes took effect once, and an error means that they did not. Only if that
+// question gets no answer either does the error match ErrUnknownOutcome.
+func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
+	if f == nil {
+		return fmt.Errorf("update: %w: the function is nil", ErrInvalid)
+	}
+	ctx, cancel := c.bounded(ctx)
+	defer cancel()
+	var expected []string
+	for tries := 0; ; tries++ {
+		tx := &Tx{client: c, ctx: ctx, expected: expected, keys: make(map[string]*txKey)}
+		err := tx.run(f)
+		switch {
+		case errors.Is(tx.err, errConflict):
+		case tries > 0 && errors.Is(tx.err, context.DeadlineExceeded) && !errors.Is(tx.err, ErrUnknownOutcome):
+			return fmt.Errorf("update: %w: %w", errContended, tx.err)
+		default:
+			return err
+		}
+		if err := tick.Sleep(ctx, rand.N(conflictPauses.Wait(tries))); err != nil {
+			return fmt.Errorf("update: %w: %w", errContended, err)
+		}
+		expected = tx.readKeys()
+	}
+}
+
+var (
+	errConflict  = errors.New("another client has changed a key, so the transaction begins again")
+	errTxEnded   = fmt.Errorf("%w: the function of this Tx has returned", ErrInvalid)
+	errTxOptions = fmt.Errorf("%w: Tx.Put takes no condition, and no Previous: use Tx.Get", ErrInvalid)
+)
+
+// Tx is one attempt of Client.Update. Only its function may use it, and not concurrently.
+type Tx struct {
+	client     *Client
+	ctx        context.Context
+	expected   []string          // keys that the last attempt has read; the first read takes them along
+	keys       map[string]*txKey // all that were read or written
+	writes     []Op
+	conditions []*flotillav1.Compare
+	err        error // why the attempt must not commit, even if the function ignores it
+}
+
+// txKey is what an attempt knows of a key.
+type txKey struct {
+	read    *flotillav1.Result // nil if it was not read. All results of an attempt held at the time of the last one
+	used    bool               // the function has seen read, so the attempt depends on it
+	written *Item              // the last write, nil if there is none. Its Value is nil after a delete
+}
+
+func (tx *Tx) key(name string) *txKey {
+	if tx.keys[name] == nil {
+		tx.keys[name] = new(txKey)
+	}
+	return tx.keys[name]
+}
+
+// Get reads a key. The error matches ErrNotFound if the key does not exist, and ErrWrongType if it holds no string.
+// After any other error the attempt has failed, and the function should return that error.
+//
+// Get sees the earlier writes of the transaction. Such an item has no Version and no Expires yet.
+func (tx *Tx) Get(key string) (Item, error) {
+	if err := tx.Prefetch(key); err != nil {
+		return Item{}, err
+	}
+	k := tx.keys[key]
+	var item Item
+	var err error
+	switch {
+	case k.written == nil:
+		k.used = true
+		item, err = itemOf(key, k.read), statusError(key, k.read)
+	case k.written.Value == nil:
+		err = ErrNotFound
+	default:
+		item = *k.written
+	}
+	if err != nil {
+		return Item{}, fmt.Errorf("get %q: %w", clip(key), err)
+	}
+	item.Value = thereIs(bytes.Clone(item.Value))
+	return item, nil
+}
+
+// Prefetch reads keys with one request, so that Get has them at hand. Use it for more than a few keys: otherwise each
+// Get takes a request, which also checks all keys that were read before. After an error the attempt has failed.
+func (tx *Tx) Prefetch(keys ...string) error {
+	missing := tx.missing(keys)
+	if tx.err != nil || len(missing) == 0 {
+		return tx.err
+	}
+	expected := tx.expected
+	tx.expected = nil
+	err := tx.read(tx.missing(slices.Concat(missing, expected)))
+	if errors.Is(err, ErrInvalid) && len(expected) > 0 { // together they may be too large for one answer
+		err = tx.read(missing)
+	}
+	if err != nil {
+		tx.err = fmt.Errorf("get %q: %w", clip(missing[0]), err)
+	}
+	return tx.err
+}
+
+// missing returns the keys that have to be read, each once.
+func (tx *Tx) missing(keys []string) []string {
+	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(keys))), func(name string) bool {
+		k := tx.keys[name]
+		return k != nil && (k.read != nil || k.written != nil)
+	})
+}
+
+// readKeys returns the keys that the attempt has read.
+func (tx *Tx) readKeys() []string {
+	unread := func(name string) bool { return tx.keys[name].read == nil }
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(tx.keys)), unread)
+}
+
+// read reads new keys, and the versions of the known ones as of the same time.
+func (tx *Tx) read(fresh []string) error {
+	known := tx.readKeys()
+	names := slices.Concat(known, fresh)
+	ops := make([]*flotillav1.Op, len(names))
+	for i, name := range names {
+		ops[i] = getOp([]byte(name))
+		ops[i].GetGet().NoValue = i < len(known)
+	}
+	results, err := tx.client.readAll(tx.ctx, ops)
+	if err != nil {
+		return err
+	}
+	for i, r := range results {
+		k := tx.key(names[i])
+		switch {
+		case i >= len(known):
+			k.read = r
+		case r.GetVersion() == k.read.GetVersion():
+		case k.used:
+			err = errConflict
+		default:
+			k.read = nil
+		}
+	}
+	return err
+}
+
+// Put writes a key when the transaction commits. It takes the options TTL, ExpireAt and KeepTTL, and copies value.
+func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
+	value = thereIs(bytes.Clone(value))
+	op := PutOp(key, value, options...)
+	if tx.err == nil && mayFail(op.wire) {
+		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
+	}
+	tx.writes, tx.key(key).written = append(tx.writes, op), &Item{Key: key, Value: value}
+}
+
+// Delete deletes a key of any type when the transaction commits. It is not an error if the key does not exist.
+func (tx *Tx) Delete(key string) {
+	tx.writes, tx.key(key).written = append(tx.writes, DeleteOp(key)), &Item{Key: key}
+}
+
+// Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They do not see its writes.
+// If one is false, nothing is written, and Update fails with a *ConditionError instead of trying again.
+func (tx *Tx) Require(conditions ...Compare) {
+	for _, c := range conditions {
+		tx.conditions = append(tx.conditions, c.wire)
+	}
+}
+
+// run makes the attempt. If another one should follow, tx.err matches errConflict afterwards.
+func (tx *Tx) run(f func(*Tx) error) error {
+	err := f(tx)
+	if err != nil {
+		return err
+	}
+	if tx.err == nil {
+		tx.err = tx.commit()
+	}
+	if tx.err != nil {
+		return fmt.Errorf("update: %w", tx.err)
+	}
+	tx.err = errTxEnded
+	return nil
+}
+
+func (tx *Tx) commit() error {
+	var unchanged []*flotillav1.Compare
+	for _, name := range tx.readKeys() {
+		if k := tx.keys[name]; k.used {
+			unchanged = append(unchanged, VersionIs(name, k.read.GetVersion()).wire)
+		}
+	}
+	if len(tx.writes) == 0 { // its reads held together at the time of the last one
+		return tx.check(unchanged)
+	}
+	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, unchanged), then: tx.writes}
+	result, err := txn.SkipVersions().commit(tx.ctx)
+	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+		result.Succeeded, err = tx.client.tookEffect(tx.ctx, unknown)
+	}
+	if err != nil || result.Succeeded {
+		return err
+	}
+	if err := tx.check(nil); err != nil {
+		return err
+	}
+	return errConflict
+}
+
+// check reads whether the conditions of Require hold, together with the given versions.
+func (tx *Tx) check(unchanged []*flotillav1.Compare) error {
+	if len(tx.conditions) == 0 {
+		return nil
+	}
+	keys, _, err := (&Txn{client: tx.client, compares: slices.Concat(tx.conditions, unchanged)}).readFirst(tx.ctx)
+	if err != nil {
+		return err
+	}
+	if k := firstUnmet(tx.conditions, keys); k != nil {
+		return &ConditionError{Found: k.item, Present: k.there}
+	}
+	if firstUnmet(unchanged, keys) != nil {
+		return errConflict
+	}
+	return nil
+}
+
+// tookEffect finds out the outcome of a write, even if ctx has ended. If the write had no effect and ctx has ended, the
+// error says why the write was given up.
+func (c *Client) tookEffect(ctx context.Context, unknown *UnknownOutcomeError) (bool, error) {
+	outcome, err := c.Outcome(context.WithoutCancel(ctx), unknown.Write)
+	switch {
+	case err != nil || outcome == Expired:
+		return false, unknown
+	case outcome != Applied && ctx.Err() != nil:
+		return false, unknown.Cause
+	}
+	return outcome == Applied, nil
+}
