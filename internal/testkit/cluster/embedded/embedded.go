@@ -67,7 +67,7 @@ type Cluster[N Node] struct {
 	ending  sync.WaitGroup   // nodes that were killed, and still close their stores
 }
 
-// OnLoopback returns a cluster without nodes, in real time. Its nodes cannot be killed.
+// OnLoopback returns a cluster without nodes, in real time. A node that is killed there still closes its stores.
 func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
 	c := &Cluster[N]{t: t, start: start, log: new(tail), lives: make(map[int]*life[N])}
 	c.Cluster = cluster.New(t, backend[N]{c})

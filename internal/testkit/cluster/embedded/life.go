@@ -72,16 +72,19 @@ func (l *life[N]) end() {
 // Kill takes no virtual time. Goroutines cannot be killed, so the node loses its network, and goes on
 // in a directory that nobody will use again. Its next start gets a copy of that directory, made while
 // every goroutine waits. That is what the kernel keeps of a killed process.
+//
+// On loopback the node stops without handing anything over. The caller may take its network first.
 func (l *life[N]) Kill() {
 	t := l.c.t
 	t.Helper()
 	if !l.Runs() {
 		return
 	}
-	if l.host == nil {
-		t.Fatal("only nodes in virtual time can be killed")
-	}
 	l.checkHealth()
+	if l.host == nil {
+		l.end()
+		return
+	}
 	old, kept := l.place.DataDir, filepath.Join(t.TempDir(), l.place.Name)
 	synctest.Wait()
 	if err := copyDir(kept, old); err != nil {

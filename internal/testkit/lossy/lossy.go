@@ -1,0 +1,82 @@
+// Package lossy makes a Go client lose the answers to writes that have taken effect.
+package lossy
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// DialOption returns an option for client.GRPCDialer. It calls lose for each answer to a write or to the decision of a
+// transaction, from any goroutine. If lose returns true, the call fails at once with client.ErrUnknownOutcome.
+//
+// Dropping the answer would not do that: the client would send the write again, and get the recorded answer. So the
+// answer is replaced by one after which the client gives up.
+func DialOption(lose func() bool) grpc.DialOption {
+	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
+		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		inner, err := open(ctx, desc, cc, method, options...)
+		if err != nil || method != flotillav1.KV_Batch_FullMethodName {
+			return inner, err
+		}
+		return &stream{ClientStream: inner, lose: lose, writes: make(map[uint64]bool)}, nil
+	})
+}
+
+// stream is a Batch stream.
+type stream struct {
+	grpc.ClientStream
+	lose func() bool
+
+	mu     sync.Mutex      // guards writes
+	writes map[uint64]bool // the IDs of those without an answer
+}
+
+// SendMsg implements grpc.ClientStream.
+func (s *stream) SendMsg(m any) error {
+	s.mu.Lock()
+	for _, q := range m.(*flotillav1.BatchRequest).GetRequests() {
+		if q.GetSession() != nil && decides(q) {
+			s.writes[q.GetId()] = true
+		}
+	}
+	s.mu.Unlock()
+	return s.ClientStream.SendMsg(m)
+}
+
+// decides reports whether a request is the one with which a write takes effect.
+func decides(q *flotillav1.Request) bool {
+	ops := slices.Concat(q.GetOps(), q.GetOtherwise())
+	return q.GetTxn().GetStep() == flotillav1.Txn_DECIDE || slices.ContainsFunc(ops, wire.Writes)
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (s *stream) RecvMsg(m any) error {
+	if err := s.ClientStream.RecvMsg(m); err != nil {
+		return err
+	}
+	responses := m.(*flotillav1.BatchResponse).GetResponses()
+	for i, p := range responses {
+		decided := p.GetCode() == flotillav1.Code_OK && p.GetVerdict() != flotillav1.Txn_ABORTED
+		if s.answered(p.GetId()) && decided && s.lose() {
+			responses[i] = &flotillav1.Response{Id: p.GetId(), Code: flotillav1.Code_INTERNAL, Message: lost}
+		}
+	}
+	return nil
+}
+
+const lost = "the test has lost the answer on purpose"
+
+// answered forgets a request, and reports whether it was a write.
+func (s *stream) answered(id uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	write := s.writes[id]
+	delete(s.writes, id)
+	return write
+}

@@ -1,0 +1,141 @@
+package flotillatest
+
+import (
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/lossy"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// Option changes the cluster that Start makes.
+type Option func(*options)
+
+type options struct{ nodes int }
+
+// Nodes sets the number of nodes, from 1 to 9. The default is 1. It takes 3 to go on serving after Kill.
+func Nodes(n int) Option { return func(o *options) { o.nodes = n } }
+
+const (
+	nodesMax = 9
+	// The cluster is small, so that it starts quickly. Two groups let shards move, and transactions cross groups.
+	shards = 16
+	groups = 2
+)
+
+// Cluster is a cluster for one test and its subtests. Its nodes are numbered from 0.
+//
+// A method that cannot do its work fails the test that was given to Start. So call the methods from that test's
+// goroutine. Any goroutine may call Client, Servers and LoseNextAnswer, and use the clients.
+type Cluster struct {
+	t       testing.TB
+	harness *nodetest.Cluster
+	plugs   []*plug      // of each node's last start
+	losses  atomic.Int64 // answers that are still to be lost
+}
+
+// Start starts an empty cluster, and returns when it serves. Each key has three replicas, or one on each node if there
+// are fewer nodes.
+func Start(t testing.TB, with ...Option) *Cluster {
+	t.Helper()
+	o := options{nodes: 1}
+	for _, set := range with {
+		set(&o)
+	}
+	if o.nodes < 1 || o.nodes > nodesMax {
+		t.Fatalf("flotillatest: Nodes(%d): want 1 to %d", o.nodes, nodesMax)
+	}
+	c := &Cluster{t: t, harness: nodetest.OnLoopback(t), plugs: make([]*plug, o.nodes)}
+	c.harness.Adjust = func(i int, n *node.Options) {
+		c.plugs[i] = newPlug()
+		n.Network = c.plugs[i]
+	}
+	c.harness.Found(o.nodes, cluster.Shape{Shards: shards, Groups: groups})
+	return c
+}
+
+// Client returns a new client of the cluster. It is closed when the test ends.
+func (c *Cluster) Client() *client.Client {
+	c.t.Helper()
+	dialer := &client.GRPCDialer{Options: []grpc.DialOption{lossy.DialOption(c.takeLoss)}}
+	kv, err := client.New(client.Options{Servers: c.Servers(), Dialer: dialer})
+	if err != nil {
+		c.t.Fatalf("flotillatest: %v", err)
+	}
+	c.t.Cleanup(func() { kv.Close() })
+	return kv
+}
+
+// Servers returns the gRPC addresses of all nodes in their order, for client.Options.Servers. They never change.
+func (c *Cluster) Servers() []string { return c.harness.Servers() }
+
+// RedisAddr returns the address of the Redis port of the first node that runs. It needs no password.
+func (c *Cluster) RedisAddr() string {
+	c.t.Helper()
+	running := c.harness.Running()
+	if len(running) == 0 {
+		c.t.Fatalf("flotillatest: RedisAddr: no node runs")
+	}
+	return c.harness.RESP(running[0])
+}
+
+// LeaderOf returns the node that leads the group of a key of database 0. It waits until there is one.
+func (c *Cluster) LeaderOf(key string) int {
+	c.t.Helper()
+	return c.harness.LeaderOf(key)
+}
+
+// Kill ends a node. To clients and other nodes it looks like kill -9: all its connections break at once, and it hands
+// nothing over. Its data stays for Restart. Kill does not wait for new leaders, and does nothing if the node is down.
+func (c *Cluster) Kill(node int) {
+	c.t.Helper()
+	c.check("Kill", node)
+	c.plugs[node].pull()
+	c.harness.Kill(node)
+}
+
+// Restart starts a node again, with its data and its addresses. It kills the node first if that runs. If all nodes run
+// afterwards, it waits until the cluster has recovered, so that the test may kill another one.
+func (c *Cluster) Restart(node int) {
+	c.t.Helper()
+	c.check("Restart", node)
+	c.Kill(node)
+	c.harness.Start(node)
+	if len(c.harness.Running()) == len(c.plugs) {
+		c.harness.Settle()
+	}
+}
+
+func (c *Cluster) check(method string, node int) {
+	c.t.Helper()
+	if node < 0 || node >= len(c.plugs) {
+		c.t.Fatalf("flotillatest: %s(%d): the nodes are numbered from 0 to %d", method, node, len(c.plugs)-1)
+	}
+}
+
+// MoveShardOf moves the shard of a key of database 0 to another group, and returns when the move is done.
+func (c *Cluster) MoveShardOf(key string) {
+	c.t.Helper()
+	c.harness.MoveShardOf(key)
+}
+
+// LoseNextAnswer makes the next write or transaction fail with client.ErrUnknownOutcome, although the cluster has
+// carried it out. Each call loses one answer. It affects all clients that Client has returned, and no others.
+//
+// client.Client.Update finds out what happened, and returns no such error. A client.Lock writes in the background, so
+// it may be the one to lose the answer.
+func (c *Cluster) LoseNextAnswer() { c.losses.Add(1) }
+
+func (c *Cluster) takeLoss() bool {
+	for {
+		n := c.losses.Load()
+		if n == 0 || c.losses.CompareAndSwap(n, n-1) {
+			return n > 0
+		}
+	}
+}
