@@ -4,7 +4,13 @@ import "slices"
 
 // allMutants returns the whole table.
 func allMutants() []*mutant {
-	return slices.Concat(coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(), txnMutants(), batchMutants(), spreadMutants(), lineMutants(), collectionMutants(), fieldMutants(), stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(), etcdMutants(), chaosMutants(), pingMutants())
+	return slices.Concat(
+		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
+		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
+		txnMutants(), batchMutants(), spreadMutants(), lineMutants(), collectionMutants(), fieldMutants(),
+		stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
+		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(),
+	)
 }
 
 // by returns a list with one killer.

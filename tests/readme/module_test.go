@@ -57,12 +57,14 @@ func TestOutsideTheCheckout(t *testing.T) {
 	defer startServer(t, terminal{dir: home}, dev)()
 
 	o.run("go", "mod", "init", "example.com/shop")
-	examples, err := os.ReadFile(filepath.Join(root, "client/example_test.go"))
-	if err == nil {
-		err = os.WriteFile(filepath.Join(o.folder, "shop_test.go"), examples, 0o644)
-	}
-	if err != nil {
-		t.Fatal(err)
+	for _, name := range []string{"example_test.go", "example_coordination_test.go"} {
+		examples, err := os.ReadFile(filepath.Join(root, "client", name))
+		if err == nil {
+			err = os.WriteFile(filepath.Join(o.folder, name), examples, 0o644)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 	o.run("go", "get", gotPackage(t, root)+"@"+commit)
 	o.run("go", "build", module+"/client")
