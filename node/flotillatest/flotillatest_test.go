@@ -57,6 +57,12 @@ func TestALockLooksAtTheClock(t *testing.T) {
 	if _, err := c.TryLock(t.Context(), "job"); !errors.Is(err, client.ErrLocked) {
 		t.Errorf("TryLock: %v", err)
 	}
+	for holder, err := range c.WatchHolder(t.Context(), "job") {
+		if err != nil || holder.Token != lock.Token() {
+			t.Errorf("the holder is %+v, %v, want token %d", holder, err, lock.Token())
+		}
+		break
+	}
 	fenced := func() bool {
 		result, err := c.Txn().If(lock.Held()).Then(client.CommandOp("RPUSH", "list", "x")).Commit(t.Context())
 		if err != nil {
