@@ -229,7 +229,7 @@ func (l *Lock) keep() {
 // Unlock ends Context, and then lets the next waiter have the lock. It goes on for a second after ctx has ended, so
 // that a deferred call also works while the program shuts down. It may be called more than once.
 //
-// The error matches ErrNotHeld if the lock was lost before: another caller may then have had it meanwhile. After any
+// The error matches ErrNotHeld if the lock's context had ended before: another caller may then have had it meanwhile. After any
 // other error the lock expires by itself.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.left()

@@ -16,7 +16,8 @@ import (
 
 // A lock is a queue of keys with a TTL, in one shard. Each holder or waiter has one, its place:
 //
-//	key    name ["{" name "}"] "/lock/" 26 random letters     the tag is added if the name has none
+//	key    name "/lock/" 26 random letters                   if the name has a tag
+//	       name "{" name "}.lock/" 26 random letters         otherwise
 //	value  token in decimal " " value of LockValue
 //
 // The token is the version with which the key was created, so it is greater than those of all earlier places. The first
@@ -47,13 +48,13 @@ func queuePrefix(name string) (string, error) {
 	if name == "" || len(name) > lockNameBytesMax {
 		return "", fmt.Errorf("%w: the name has %d bytes, want 1 to %d", ErrInvalid, len(name), lockNameBytesMax)
 	}
-	if !namesRoutingKey([]byte(name)) {
-		name += "{" + name + "}"
+	if namesRoutingKey([]byte(name)) {
+		return name + "/lock/", nil
 	}
-	if !namesRoutingKey([]byte(name)) {
+	if name += "{" + name + "}"; !namesRoutingKey([]byte(name)) {
 		return "", fmt.Errorf("%w: the name has braces without a tag between them", ErrInvalid)
 	}
-	return name + "/lock/", nil
+	return name + ".lock/", nil // not the keys of a lock that has this tag in its name
 }
 
 // placeIDBytes is the length of the random end of a place's key.

@@ -21,6 +21,7 @@ import (
 // loaded. Changes of one shard arrive in order, but shards are independent of each other: put a tag in braces into the
 // prefix, as in "config{app}/", if the order of all changes matters.
 //
+// A string of more than 4 MiB that changes while its shard loads may go back for a moment; see Event.
 // Collections have their Type but no Value. Virtual etcds are left out.
 type Mirror struct {
 	watcher  *Watcher

@@ -34,9 +34,10 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 	for tries := 0; ; tries++ {
 		tx := &Tx{client: c, ctx: ctx, expected: expected, keys: make(map[string]*txKey)}
 		err := tx.run(f)
+		outage := errors.Is(tx.err, ErrUnknownOutcome) || errors.Is(tx.err, ErrNoQuorum)
 		switch {
 		case errors.Is(tx.err, errConflict):
-		case tries > 0 && errors.Is(tx.err, context.DeadlineExceeded) && !errors.Is(tx.err, ErrUnknownOutcome):
+		case tries > 0 && errors.Is(tx.err, context.DeadlineExceeded) && !outage:
 			return fmt.Errorf("update: %w: %w", errContended, tx.err)
 		default:
 			return err

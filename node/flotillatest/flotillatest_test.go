@@ -78,7 +78,7 @@ func TestALockLooksAtTheClock(t *testing.T) {
 		t.Error("the context is alive after the pause")
 	}
 	paused.Store(0)
-	if err := lock.Unlock(lock.Context()); !errors.Is(err, client.ErrNotHeld) || fenced() {
+	if err := lock.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) || fenced() {
 		t.Errorf("Unlock has returned %v, or the former holder can write", err)
 	}
 	err = c.Update(t.Context(), func(tx *client.Tx) error { tx.Require(lock.Held()); tx.Delete("list"); return nil })

@@ -18,23 +18,45 @@ import (
 // Dropping the answer would not do that: the client would send the write again, and get the recorded answer. So the
 // answer is replaced by one after which the client gives up.
 func DialOption(lose func() bool) grpc.DialOption {
+	losses := &losses{lose: lose, lost: make(map[number]bool)}
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
 		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 		inner, err := open(ctx, desc, cc, method, options...)
 		if err != nil || method != flotillav1.KV_Batch_FullMethodName {
 			return inner, err
 		}
-		return &stream{ClientStream: inner, lose: lose, writes: make(map[uint64]bool)}, nil
+		return &stream{ClientStream: inner, losses: losses, writes: make(map[uint64]number)}, nil
 	})
+}
+
+// number identifies a write in all its attempts.
+type number struct{ client, seq uint64 }
+
+// losses are the writes whose answers are lost. The client ignores the answer to an attempt that it has given up, so
+// later attempts lose theirs too.
+type losses struct {
+	lose func() bool
+
+	mu   sync.Mutex // guards lost
+	lost map[number]bool
+}
+
+func (l *losses) has(write number) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.lost[write] && l.lose() {
+		l.lost[write] = true
+	}
+	return l.lost[write]
 }
 
 // stream is a Batch stream.
 type stream struct {
 	grpc.ClientStream
-	lose func() bool
+	losses *losses
 
-	mu     sync.Mutex      // guards writes
-	writes map[uint64]bool // the IDs of those without an answer
+	mu     sync.Mutex        // guards writes
+	writes map[uint64]number // those without an answer, by their IDs
 }
 
 // SendMsg implements grpc.ClientStream.
@@ -42,7 +64,7 @@ func (s *stream) SendMsg(m any) error {
 	s.mu.Lock()
 	for _, q := range m.(*flotillav1.BatchRequest).GetRequests() {
 		if q.GetSession() != nil && decides(q) {
-			s.writes[q.GetId()] = true
+			s.writes[q.GetId()] = number{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
 		}
 	}
 	s.mu.Unlock()
@@ -63,7 +85,7 @@ func (s *stream) RecvMsg(m any) error {
 	responses := m.(*flotillav1.BatchResponse).GetResponses()
 	for i, p := range responses {
 		decided := p.GetCode() == flotillav1.Code_OK && p.GetVerdict() != flotillav1.Txn_ABORTED
-		if s.answered(p.GetId()) && decided && s.lose() {
+		if write, is := s.answered(p.GetId()); is && decided && s.losses.has(write) {
 			responses[i] = &flotillav1.Response{Id: p.GetId(), Code: flotillav1.Code_INTERNAL, Message: lost}
 		}
 	}
@@ -73,10 +95,10 @@ func (s *stream) RecvMsg(m any) error {
 const lost = "the test has lost the answer on purpose"
 
 // answered forgets a request, and reports whether it was a write.
-func (s *stream) answered(id uint64) bool {
+func (s *stream) answered(id uint64) (write number, is bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	write := s.writes[id]
+	write, is = s.writes[id]
 	delete(s.writes, id)
-	return write
+	return write, is
 }
