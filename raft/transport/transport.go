@@ -293,6 +293,18 @@ func (t *Transport) withoutTooLarge(to raft.NodeID, ms []raft.Message) []raft.Me
 	return kept
 }
 
+// Conn returns the connection that carries the messages to a peer, so that another service of the two
+// nodes can share it; false: the node is not a peer. The transport closes the connection if the peer's
+// address changes, and breaks its calls if the peer is silent for long.
+func (t *Transport) Conn(node raft.NodeID) (grpc.ClientConnInterface, bool) {
+	if p := t.peer(node); p != nil {
+		if l := p.currentLine(); l != nil {
+			return l.conn, true
+		}
+	}
+	return nil, false
+}
+
 func (t *Transport) peer(node raft.NodeID) *peer { return (*t.peers.Load())[node] }
 
 func (t *Transport) envelopeTo(node raft.NodeID) *flotillav1.Envelope {

@@ -18,6 +18,7 @@ const module = "github.com/flotilla-kv/flotilla/"
 // its subpackages aside. A package that is not named here is refused: a new
 // one is placed first.
 var arrows = map[string][]string{
+	"examples/bank":                {"raft", "raft/rsm"},
 	"examples/jobs":                {},
 	"api/flotilla/v1":              {},
 	"internal/base/backoff":        {},
@@ -71,6 +72,7 @@ var arrows = map[string][]string{
 	"raft/statestore":              {"raft", "internal/base/disk", "internal/base/assert", "internal/base/limits"},
 	"raft/transport":               {"internal/base/backoff", "internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
 	"raft/multiraft":               {"internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
+	"raft/rsm":                     {"gossip", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "raft/transport", "internal/base/backoff", "internal/base/disk", "internal/base/hosts", "internal/base/tick"},
 	"shardctrler/shardmap":         {"internal/base/keyname", "raft"},
 	"shardctrler":                  {"internal/base/tick", "internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "internal/base/bytesize", "internal/base/orders", "shardctrler/internal/topology", "internal/base/backoff"},
 	"shardkv":                      {"internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol", "shardkv/internal/leader"},

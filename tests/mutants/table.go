@@ -9,7 +9,7 @@ func allMutants() []*mutant {
 		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), lineMutants(), collectionMutants(), fieldMutants(),
 		stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
-		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(),
+		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
 	)
 }
 

@@ -1,0 +1,41 @@
+package rsm
+
+import (
+	"errors"
+	"slices"
+)
+
+// Errors that callers can act on. Test for them with errors.Is.
+var (
+	// ErrUnknownOutcome means that a command may have taken effect, or may still do so. The error also
+	// wraps the reason why Propose stopped waiting, such as the error of its context.
+	ErrUnknownOutcome = errors.New("rsm: outcome unknown")
+	// ErrClosed means that the host was closed, or has failed.
+	ErrClosed = errors.New("rsm: the host is closed")
+	// ErrNotMember means that this node has no replica of the group to read from.
+	ErrNotMember = errors.New("rsm: this node is not a member of the group")
+	// ErrTooLarge means that a command, or a key, the changes or the result of it, exceed a limit.
+	ErrTooLarge = errors.New("rsm: too large")
+)
+
+// RejectedError is what Propose returns if the ApplyFunc has returned an error. The command has
+// changed nothing.
+//
+// The error may come from another process, so only its text is left. errors.Is finds a sentinel error
+// by comparing texts. errors.As does not find your own types: put details into a result instead.
+type RejectedError struct {
+	texts []string // of the error, and of those that it wraps
+}
+
+// Error returns the text of the ApplyFunc's error.
+func (e *RejectedError) Error() string {
+	if len(e.texts) == 0 {
+		return "rsm: the command was rejected"
+	}
+	return e.texts[0]
+}
+
+// Is reports whether target has the text of the ApplyFunc's error, or of one that it wraps.
+func (e *RejectedError) Is(target error) bool {
+	return target != nil && slices.Contains(e.texts, target.Error())
+}

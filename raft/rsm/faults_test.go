@@ -1,0 +1,227 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestFaults(t *testing.T) { runFaults(t, 1, 2) }
+
+// runFaults has five nodes add to a counter of each group and read it, while each fault happens so many
+// times. The seed decides the faults, but not the order of goroutines.
+func runFaults(t *testing.T, seed uint64, rounds int) {
+	inWorld(t, 2, func(t *testing.T, w *world) {
+		w.tune = trimEarly
+		w.start(1, 2, 3, 4, 5)
+		histories := []*history{new(history), new(history)}
+		ctx, stop := context.WithCancel(t.Context())
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		defer stop()
+		for i := range uint64(10) {
+			node, id, random := raft.NodeID(i%5+1), raft.GroupID(i%2+1), rand.New(rand.NewPCG(seed, i+1))
+			clients.Go(func() {
+				for ctx.Err() == nil {
+					histories[id-1].call(ctx, t, w.node(node).groups[id], random)
+					time.Sleep(time.Duration(random.IntN(100)) * time.Millisecond)
+				}
+			})
+		}
+		f := faults{world: w, random: rand.New(rand.NewPCG(seed, 0))}
+		for range rounds {
+			for _, fault := range []func(){f.killLeader, f.loseAnswers, f.isolateLeader, f.replaceMember} {
+				f.pause()
+				fault()
+			}
+		}
+		stop()
+		clients.Wait()
+		for i, h := range histories {
+			sum, err := add(w.within(4*callMax), w.node(1).groups[raft.GroupID(i+1)], "k")
+			w.must(err)
+			w.must(h.check(sum - 1))
+		}
+		for _, p := range w.nodes {
+			w.must(p.Err())
+			f.snapshots += p.raft.Stats().SnapshotsInstalled
+		}
+		if calls := len(histories[0].calls); f.snapshots == 0 || calls < 50*rounds {
+			t.Errorf("too little has happened: %d snapshots, %d calls", f.snapshots, calls)
+		}
+	})
+}
+
+type faults struct {
+	*world
+	random    *rand.Rand
+	snapshots uint64 // installed by nodes that were killed
+}
+
+func (f *faults) pause() { time.Sleep(time.Duration(300+f.random.IntN(1500)) * time.Millisecond) }
+
+func (f *faults) anyNode() raft.NodeID { return raft.NodeID(1 + f.random.IntN(5)) }
+
+// status returns that of a group at its leader.
+func (f *faults) status() (raft.GroupID, Status) {
+	id := raft.GroupID(1 + f.random.IntN(f.groups))
+	for range 100 {
+		for node := raft.NodeID(1); node <= 5; node++ {
+			if s := f.node(node).groups[id].Status(); s.Leader == node {
+				return id, s
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	f.t.Fatalf("group %d has no leader", id)
+	return 0, Status{}
+}
+
+func (f *faults) restart(node raft.NodeID) {
+	f.snapshots += f.node(node).raft.Stats().SnapshotsInstalled
+	f.kill(node)
+	f.pause()
+	f.start(node)
+}
+
+func (f *faults) killLeader() {
+	_, s := f.status()
+	f.restart(s.Leader)
+}
+
+// loseAnswers lets requests reach a leader, but not its answers. Then it may die with them.
+func (f *faults) loseAnswers() {
+	_, s := f.status()
+	for range 2 {
+		if node := f.anyNode(); node != s.Leader {
+			f.net.Cut(ipOf(s.Leader), ipOf(node))
+		}
+	}
+	f.pause()
+	if f.random.IntN(2) == 0 {
+		f.restart(s.Leader)
+	}
+	f.net.HealAll()
+}
+
+func (f *faults) isolateLeader() {
+	_, s := f.status()
+	f.isolate(s.Leader)
+	f.pause()
+	f.net.HealAll() // now the requests arrive that were given up
+}
+
+// replaceMember adds a node and removes another, while any node restarts.
+func (f *faults) replaceMember() {
+	id, s := f.status()
+	added, caller, victim := f.anyNode(), f.anyNode(), f.anyNode()
+	for slices.Contains(s.Members, added) {
+		added = f.anyNode()
+	}
+	removed := s.Members[f.random.IntN(len(s.Members))]
+	g, ctx := f.node(caller).groups[id], f.within(30*time.Second)
+	done := make(chan error, 1)
+	go func() { done <- errors.Join(g.AddMember(ctx, added), g.RemoveMember(ctx, removed)) }()
+	time.Sleep(time.Duration(f.random.IntN(10_000)) * time.Microsecond)
+	if victim != caller {
+		f.restart(victim)
+	}
+	f.must(<-done)
+}
+
+// history has the calls on one counter.
+type history struct {
+	mu    sync.Mutex // guards all below
+	clock int        // counts the beginnings and ends of calls
+	calls []call
+}
+
+type call struct {
+	begin, end int // end is math.MaxInt if the outcome is unknown
+	adds       bool
+	sum        int // that the call has returned
+}
+
+func (h *history) tick() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.clock++
+	return h.clock
+}
+
+// call adds or reads. Some calls give up early, so that their slots are used again.
+func (h *history) call(ctx context.Context, t *testing.T, g *Group, random *rand.Rand) {
+	ctx, cancel := context.WithTimeout(ctx, []time.Duration{100 * time.Millisecond, time.Minute}[random.IntN(2)])
+	defer cancel()
+	c, do := call{begin: h.tick()}, read
+	if random.IntN(3) > 0 {
+		c.adds, do = true, add
+	}
+	var err error
+	c.sum, err = do(ctx, g, "k")
+	c.end = h.tick()
+	switch {
+	case err != nil && ctx.Err() == nil && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrNotMember):
+		t.Errorf("a call has failed: %v", err)
+	case errors.Is(err, ErrUnknownOutcome):
+		c.end = math.MaxInt
+	case err != nil:
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.calls = append(h.calls, c)
+}
+
+// check returns an error unless the history is linearizable, with each addition counted at most once. The
+// sums give the order, so no search is needed. A sum that no addition has returned belongs to one with an
+// unknown outcome; the earliest that is left fits best.
+func (h *history) check(final int) error {
+	adds, reads := make(map[int]call), make(map[int][]call)
+	var unknown []call
+	slices.SortFunc(h.calls, func(a, b call) int { return a.begin - b.begin })
+	for _, c := range h.calls {
+		_, twice := adds[c.sum]
+		switch {
+		case c.end == math.MaxInt:
+			unknown = append(unknown, c)
+		case c.sum > final:
+			return fmt.Errorf("%+v is lost: the final sum is %d", c, final)
+		case !c.adds:
+			reads[c.sum] = append(reads[c.sum], c)
+		case twice:
+			return fmt.Errorf("%+v and %+v have the same sum", c, adds[c.sum])
+		default:
+			adds[c.sum] = c
+		}
+	}
+	var latest call // which begins last, among those that are already ordered
+	for sum := range final + 1 {
+		ordered := reads[sum]
+		if c, known := adds[sum]; known {
+			ordered = slices.Insert(ordered, 0, c)
+		} else if sum > 0 {
+			if len(unknown) == 0 {
+				return fmt.Errorf("no call is left for the sum %d: a command has counted twice", sum)
+			}
+			ordered, unknown = slices.Insert(ordered, 0, unknown[0]), unknown[1:]
+		}
+		for _, c := range ordered {
+			if c.end < latest.begin {
+				return fmt.Errorf("at the sum %d, %+v has ended before %+v began", sum, c, latest)
+			}
+			if c.begin > latest.begin {
+				latest = c
+			}
+		}
+	}
+	return nil
+}

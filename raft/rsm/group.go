@@ -1,0 +1,196 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+// Group is one Raft group, as this node sees it. It stays valid until the host is closed, whether or
+// not the node is a member.
+type Group struct {
+	host     *Host
+	id       raft.GroupID
+	founders founders
+	apply    ApplyFunc
+	slots    slots
+
+	local      atomic.Pointer[local] // never nil
+	lastLeader atomic.Uint64         // the node that has last answered a search; 0: none
+	replacing  sync.Mutex            // held while the replica is started or removed
+}
+
+// Group opens the group with this id, which must not be 0. Call it once after each Open, at every node
+// that uses the group. It does not wait for other nodes.
+//
+// The group begins with a replica at each of the founders, and works once a majority of them has opened
+// it. All nodes must name the same founders, for ever: later changes of the members do not alter this
+// list. Any other node has no replica until [Group.AddMember] gives it one.
+func (h *Host) Group(id raft.GroupID, founders []raft.NodeID, apply ApplyFunc) (*Group, error) {
+	if err := h.life.enter(); err != nil {
+		return nil, err
+	}
+	defer h.life.leave()
+	g, err := h.openGroup(id, founders, apply)
+	if err != nil {
+		return nil, fmt.Errorf("rsm: open group %d: %w", id, err)
+	}
+	return g, nil
+}
+
+func (h *Host) openGroup(id raft.GroupID, nodes []raft.NodeID, apply ApplyFunc) (*Group, error) {
+	founders, err := newFounders(nodes)
+	switch {
+	case err != nil:
+		return nil, err
+	case id == 0:
+		return nil, errors.New("group ids begin at 1")
+	case apply == nil:
+		return nil, errors.New("the ApplyFunc is nil")
+	}
+	g := &Group{host: h, id: id, founders: founders, apply: apply, slots: slots{taken: make(chan struct{}, slotsMax)}}
+	g.local.Store(&local{changed: make(chan struct{})})
+	g.replacing.Lock()
+	defer g.replacing.Unlock()
+	if _, open := h.groups.LoadOrStore(id, g); open {
+		return nil, errors.New("it is already open")
+	}
+	if err := g.resume(); err != nil {
+		h.groups.Delete(id)
+		return nil, err
+	}
+	return g, nil
+}
+
+func (h *Host) find(id raft.GroupID) (*Group, bool) {
+	g, ok := h.groups.Load(id)
+	if !ok {
+		return nil, false
+	}
+	return g.(*Group), true
+}
+
+// Propose has the group apply a command of up to 8 MiB, and returns the result. It works at any node,
+// member or not. It finds the leader, and tries again until ctx ends. The command takes effect at most
+// once, however often that happens. Another call is another command.
+//
+// After an error that matches [ErrUnknownOutcome] the command may have taken effect, or may still do
+// so. After any other error it has none. An error of the ApplyFunc is returned as a [*RejectedError].
+func (g *Group) Propose(ctx context.Context, command []byte) (result []byte, err error) {
+	if len(command) > commandBytesMax {
+		return nil, fmt.Errorf("%w: the command has %d bytes, at most %d", ErrTooLarge, len(command), commandBytesMax)
+	}
+	t := ticket{node: g.host.options.Self, boot: g.host.stores.boot}
+	if t.slot, t.number, err = g.slots.take(ctx); err != nil {
+		return nil, fmt.Errorf("rsm: group %d: %w: %d other proposals are waiting", g.id, err, slotsMax)
+	}
+	defer g.slots.release(t.slot)
+	a, unsure, err := g.askLeader(ctx, opPropose, encodeCommand(t, command))
+	switch {
+	case err == nil:
+		return decodeOutcome(a.body)
+	case unsure:
+		return nil, fmt.Errorf("%w: group %d: %w", ErrUnknownOutcome, g.id, err)
+	}
+	return nil, fmt.Errorf("rsm: group %d: %w", g.id, err)
+}
+
+// Read calls read once, with a view of this node's replica, and returns its error. The view includes
+// all commands that had taken effect when Read was called, at any node. Commands go on meanwhile.
+//
+// Read needs the leader and a majority, and tries again until ctx ends. It writes nothing to a disk.
+// At a node without a replica it returns [ErrNotMember].
+func (g *Group) Read(ctx context.Context, read func(*View) error) error {
+	if read == nil {
+		return errors.New("rsm: Read needs a function")
+	}
+	var reason error
+	for r := g.retries(ctx); ; {
+		l := g.local.Load()
+		if err := r.ended(reason); err != nil {
+			return fmt.Errorf("rsm: read group %d: %w", g.id, err)
+		}
+		if l.replica == 0 {
+			return fmt.Errorf("read group %d: %w", g.id, ErrNotMember)
+		}
+		index, err := g.readIndex(ctx, l)
+		if err == nil {
+			var called bool
+			if called, err = g.readAt(l.replica, index, read); called {
+				return err
+			}
+		}
+		reason = err
+		r.pause(l.changed)
+	}
+}
+
+// readIndex returns an index that the replica has applied, and that includes all that was committed
+// before the call.
+func (g *Group) readIndex(ctx context.Context, l *local) (raft.Index, error) {
+	if l.leader == 0 {
+		return 0, errNoLeader
+	}
+	var index raft.Index
+	done := make(chan error, 1)
+	g.host.raft.ReadIndex(g.id, multiraft.ReadOptions{Follower: true}, func(i raft.Index, err error) {
+		index = i
+		done <- err
+	})
+	select {
+	case err := <-done:
+		return index, err
+	case <-l.changed:
+	case <-ctx.Done():
+	case <-g.host.Done():
+	}
+	return 0, fmt.Errorf("the leader, node %d, has not confirmed the read", l.leader)
+}
+
+// readAt calls read with a view of a replica, if that includes index.
+func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View) error) (called bool, err error) {
+	h := g.host
+	if err := h.life.enter(); err != nil {
+		return false, err
+	}
+	defer h.life.leave()
+	stored, err := h.stores.states.Replica(g.key(replica)).View()
+	if err != nil {
+		return false, err
+	}
+	v := &View{get: stored.Get, newIter: stored.NewIter}
+	defer func() {
+		v.get = nil
+		err = cmp.Or(v.err, stored.Close(), err)
+	}()
+	if applied, err := stored.Index(); err != nil || applied < index {
+		return false, cmp.Or(err, errors.New("the replica was removed"))
+	}
+	return true, read(v)
+}
+
+// Status is what a node knows about a group. It may be out of date.
+type Status struct {
+	Leader  raft.NodeID   // 0 if unknown
+	Members []raft.NodeID // the nodes that vote, ascending
+	Joining []raft.NodeID // those that AddMember has begun to add, ascending
+	Applied raft.Index    // how far this node has applied the log
+}
+
+// Status describes the group without asking other nodes. It is zero if this node has no replica.
+func (g *Group) Status() Status {
+	s, ok := g.host.raft.Status(g.id)
+	if !ok {
+		return Status{}
+	}
+	m := s.Membership
+	return Status{
+		Leader: s.Leader.Node, Members: nodesOf(m.Voters, m.Outgoing), Joining: nodesOf(m.Learners), Applied: s.Applied,
+	}
+}

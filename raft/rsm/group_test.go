@@ -1,0 +1,161 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestEveryNodeProposesAndEveryMemberReads(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3, 4)
+		for node := raft.NodeID(1); node <= 4; node++ {
+			w.wantAdd(node, int(node))
+			w.wantRead(node%3+1, int(node))
+			_, err := w.at(node).Propose(w.within(callMax), []byte("refuse k"))
+			wantError(t, err, "k: refused", errRefused)
+			if _, rejected := errors.AsType[*RejectedError](err); !rejected || errors.Is(err, ErrUnknownOutcome) {
+				t.Fatalf("got %#v, want a rejection", err)
+			}
+		}
+		_, err := read(t.Context(), w.at(4), "k")
+		wantError(t, err, "group 1", ErrNotMember)
+		wantError(t, w.at(1).Read(t.Context(), func(*View) error { return errRefused }), "", errRefused)
+		_, err = w.at(1).Propose(t.Context(), make([]byte, commandBytesMax+1))
+		wantError(t, err, "at most 8388608", ErrTooLarge)
+	})
+}
+
+func TestALostAnswerIsRepeated(t *testing.T) {
+	for _, proposer := range []raft.NodeID{1, 4} { // a follower, and a node without a replica
+		inWorld(t, 1, func(t *testing.T, w *world) {
+			w.start(1, 2, 3, 4)
+			leader, _, third := w.roles()
+			w.wantAdd(proposer, 1)
+			w.net.Cut(ipOf(leader), ipOf(proposer))
+			var proposing sync.WaitGroup
+			defer proposing.Wait()
+			proposing.Go(func() {
+				if got, err := add(w.within(2*callMax), w.at(proposer), "k"); got != 2 || err != nil {
+					t.Errorf("node %d got %d, %v, want the result of its first attempt", proposer, got, err)
+				}
+			})
+			time.Sleep(100 * time.Millisecond)
+			w.wantAdd(third, 3) // so the command has taken effect
+			w.kill(leader)
+			proposing.Wait()
+			w.wantRead(third, 3)
+		})
+	}
+}
+
+func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1)
+		_, err := add(w.within(time.Second), w.at(1), "k")
+		wantError(t, err, "no leader is known", context.DeadlineExceeded)
+		if errors.Is(err, ErrUnknownOutcome) {
+			t.Fatalf("a command that was never sent has an unknown outcome: %v", err)
+		}
+		w.start(2, 3)
+		leader, follower, third := w.roles()
+		w.wantAdd(follower, 1)
+		w.net.Cut(ipOf(leader), ipOf(follower))
+		_, err = add(w.within(100*time.Millisecond), w.at(follower), "k")
+		wantError(t, err, "node 2 has not answered", ErrUnknownOutcome, context.DeadlineExceeded)
+		w.wantRead(third, 2)
+	})
+}
+
+func TestAMemberThatIsCutOffDoesNotRead(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		leader, follower, _ := w.roles()
+		w.wantAdd(leader, 1)
+		w.wantRead(leader, 1)
+		w.isolate(leader)
+		_, err := read(w.within(100*time.Millisecond), w.at(leader), "k")
+		wantError(t, err, "has not confirmed", context.DeadlineExceeded)
+		w.wantAdd(follower, 2)
+		w.net.HealAll()
+		w.wantRead(leader, 2)
+	})
+}
+
+func TestAllSurviveALossOfPower(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		for round := range 2 { // the slots and numbers of the second round are those of the first
+			w.wantAdd(1, round+1)
+			for _, node := range w.founders {
+				w.kill(node)
+			}
+			w.start(1, 2, 3)
+		}
+		w.wantRead(3, 2)
+	})
+}
+
+func TestMoreProposalsThanSlots(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		const proposals = slotsMax + 100
+		w.start(1, 2, 3)
+		_, follower, _ := w.roles()
+		ctx, g := w.within(callMax), w.at(follower)
+		var proposing sync.WaitGroup
+		var seen sync.Map
+		for range proposals {
+			proposing.Go(func() {
+				n, err := add(ctx, g, "k")
+				if _, twice := seen.LoadOrStore(n, true); twice || err != nil {
+					t.Errorf("got %d, %v, want a new sum", n, err)
+				}
+			})
+		}
+		proposing.Wait()
+		w.wantRead(follower, proposals)
+		if g.slots.made > slotsMax {
+			t.Errorf("%d slots were used, want at most %d", g.slots.made, slotsMax)
+		}
+	})
+}
+
+func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
+	inWorld(t, 6, func(t *testing.T, w *world) {
+		leads := func(want int) {
+			t.Helper()
+			wait.Promised(t, 5*time.Second, func() error {
+				got := 0
+				for _, g := range w.node(1).groups {
+					if leader := g.Status().Leader; leader == 0 {
+						return fmt.Errorf("group %d has no leader", g.id)
+					} else if leader == 2 {
+						got++
+					}
+				}
+				if got != want {
+					return fmt.Errorf("node 2 leads %d groups, want %d", got, want)
+				}
+				return nil
+			})
+		}
+		w.start(1, 2, 3)
+		leads(2)
+		w.kill(2)
+		leads(0)
+		w.start(2)
+		leads(2)
+		time.Sleep(2 * upkeepEvery)
+		before := w.node(2).transport.Stats().MessagesReceived
+		time.Sleep(2 * upkeepEvery)
+		if got := w.node(2).transport.Stats().MessagesReceived - before; got != 0 {
+			t.Errorf("idle groups have sent %d messages", got)
+		}
+	})
+}

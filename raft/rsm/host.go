@@ -1,0 +1,244 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// Host is one node: a directory, a port, and the groups that share them.
+type Host struct {
+	options Options
+	life    life
+
+	listener  net.Listener
+	stores    stores
+	transport *transport.Transport
+	raft      *multiraft.Host
+	server    *grpc.Server
+	gossip    *gossip.Gossip // nil: off
+	peers     peers
+
+	recorded map[raft.GroupID]raft.ReplicaID // the replicas that Open has found; never modified
+	groups   sync.Map                        // raft.GroupID -> *Group
+	changed  chan struct{}                   // has an element if follow has work
+	tasks    chan struct{}                   // has an element for each goroutine that serves a request
+
+	closed   chan struct{} // closed when all parts are
+	closeErr error         // valid after that
+}
+
+// Open opens the directory and the port. It does not wait for other nodes. The host runs no group
+// until [Host.Group] is called, also after a restart.
+func Open(options Options) (*Host, error) {
+	options, err := options.withDefaults()
+	if err != nil {
+		return nil, fmt.Errorf("rsm: %w", err)
+	}
+	h := &Host{
+		options: options,
+		changed: make(chan struct{}, 1),
+		tasks:   make(chan struct{}, tasksMax),
+		closed:  make(chan struct{}),
+	}
+	h.life.ctx, h.life.cancel = context.WithCancelCause(context.Background())
+	if err := h.open(); err != nil {
+		h.life.cancel(ErrClosed)
+		return nil, fmt.Errorf("rsm: %w", errors.Join(err, h.closeParts()))
+	}
+	// A failed host must close at once: while it answers pings, idle groups elect no other leader.
+	context.AfterFunc(h.life.ctx, func() {
+		h.closeErr = h.closeParts()
+		close(h.closed)
+	})
+	return h, nil
+}
+
+func (h *Host) open() error {
+	secured := insecure.NewCredentials()
+	if h.options.TLS != nil {
+		secured = credentials.NewTLS(h.options.TLS)
+	}
+	if err := h.listen(); err != nil {
+		return err
+	}
+	if err := h.openRaft(secured); err != nil {
+		return err
+	}
+	if err := h.peers.open(h); err != nil {
+		return err
+	}
+	if err := h.openGossip(); err != nil {
+		return err
+	}
+	h.server = grpc.NewServer(append(transport.ServerOptions(), grpc.Creds(secured))...)
+	h.transport.Register(h.server)
+	h.server.RegisterService(service(), h)
+	h.life.spawn(func() {
+		if err := h.server.Serve(h.transport.Listener(h.listener)); err != nil {
+			h.life.fail(err)
+		}
+	})
+	h.life.spawn(h.follow)
+	h.life.spawn(h.upkeep)
+	return nil
+}
+
+// listen opens the port, and completes an address with port 0.
+func (h *Host) listen() (err error) {
+	o := &h.options
+	listen := new(net.ListenConfig).Listen
+	if o.Network != nil {
+		listen = o.Network.Listen
+	}
+	if h.listener, err = listen(h.life.ctx, "tcp", o.Listen); err != nil {
+		return err
+	}
+	if host, port, _ := net.SplitHostPort(o.Addr); port == "0" {
+		_, port, err = net.SplitHostPort(h.listener.Addr().String())
+		o.Addr = net.JoinHostPort(host, port)
+	}
+	return err
+}
+
+// openRaft opens the stores and the transport, and multiraft between them.
+func (h *Host) openRaft(secured credentials.TransportCredentials) error {
+	o := &h.options
+	var opened atomic.Pointer[multiraft.Host] // the state store may flush before there is one
+	err := h.stores.open(*o, h.life.fail, func() {
+		if host := opened.Load(); host != nil {
+			host.Flushed()
+		}
+	})
+	if err != nil {
+		return err
+	}
+	over := transport.Options{Logger: o.Logger, Credentials: secured, ReuseChunks: true, OnTwin: h.life.fail}
+	if o.Network != nil {
+		over.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			return o.Network.DialContext(ctx, "tcp", addr)
+		}
+	}
+	if h.transport, err = transport.New(over); err != nil {
+		return err
+	}
+	h.transport.SetPartners(nil) // until there are groups
+	h.raft, err = multiraft.Open(multiraft.Options{
+		Self: o.Self, Log: h.stores.log, States: h.stores.states, Transport: h.transport, Logger: o.Logger,
+		OnLeader:   h.leaderChanged,
+		OnRemoved:  h.replicaRemoved,
+		OnPartners: func() { signal(h.changed) },
+		OnFatal:    h.life.fail,
+		Lateness:   h.transport.Lateness,
+		Limits:     o.limits,
+	})
+	if err != nil {
+		return err
+	}
+	opened.Store(h.raft)
+	h.recorded = make(map[raft.GroupID]raft.ReplicaID)
+	for _, record := range h.raft.Recorded() {
+		h.recorded[record.ID.Group] = record.ID.Replica
+	}
+	return h.transport.Start(transport.Identity{ClusterID: o.Cluster, Self: o.Self, Boot: h.stores.boot}, h.raft)
+}
+
+func (h *Host) openGossip() (err error) {
+	o := &h.options
+	if o.GossipListen == "" {
+		return nil
+	}
+	advertise, _, _ := net.SplitHostPort(o.Addr)
+	h.gossip, err = gossip.Start(gossip.Options{
+		RandomID: h.stores.randomID, Listen: o.GossipListen, Advertise: advertise, Join: o.Join, Key: o.GossipKey,
+		Meta:     gossip.Meta{Boot: h.stores.boot, Node: o.Self, ClusterID: o.Cluster, Addr: o.Addr},
+		Logger:   o.Logger,
+		Network:  o.Network,
+		OnChange: func() { signal(h.changed) },
+	})
+	return err
+}
+
+// follow tells the transport whom to ping, and which addresses gossip has found, until the host ends.
+func (h *Host) follow() {
+	for {
+		select {
+		case <-h.changed:
+		case <-h.life.ctx.Done():
+			return
+		}
+		h.transport.SetPartners(h.raft.Partners())
+		if h.gossip == nil {
+			continue
+		}
+		for _, m := range h.gossip.Members() {
+			if m.ClusterID == h.options.Cluster {
+				h.peers.learn(m.Node, m.Addr, m.Boot)
+			}
+		}
+	}
+}
+
+// Addr returns the address at which other nodes reach this one.
+func (h *Host) Addr() string { return h.options.Addr }
+
+// Done is closed when the host ends: by Close, or by itself, for example because its disk has failed or
+// is full. After a failure the program should exit.
+func (h *Host) Done() <-chan struct{} { return h.life.ctx.Done() }
+
+// Err returns nil until Done is closed. Then it returns ErrClosed, together with the failure if there
+// was one.
+func (h *Host) Err() error { return h.life.err() }
+
+// handOverMax limits how long Close waits for other nodes to take over.
+const handOverMax = 2 * time.Second
+
+// Close hands this node's leaderships to other nodes, ends the calls that wait, and closes the port and
+// the directory. The node stays a member of its groups. Close waits for the functions that Read and
+// the groups are running, so these must not call it. Further calls return the same result.
+func (h *Host) Close() error {
+	if h.life.enter() == nil {
+		ctx, cancel := context.WithTimeout(h.life.ctx, handOverMax)
+		h.life.leaving.Store(true)
+		h.transport.Leave()
+		_ = h.raft.Drain(ctx) // the groups that are left hold an election
+		cancel()
+		h.life.leave()
+	}
+	h.life.cancel(ErrClosed)
+	<-h.closed
+	return h.closeErr
+}
+
+// closeParts closes the parts that are open: first those that bring work, and the stores last.
+func (h *Host) closeParts() (err error) {
+	if h.server != nil {
+		h.server.Stop()
+	} else if h.listener != nil {
+		err = h.listener.Close()
+	}
+	if h.transport != nil {
+		h.transport.Close()
+	}
+	h.life.wait()
+	if h.gossip != nil {
+		err = errors.Join(err, h.gossip.Stop())
+	}
+	if h.raft != nil {
+		h.raft.Close()
+	}
+	return errors.Join(err, h.stores.close())
+}

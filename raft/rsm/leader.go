@@ -1,0 +1,173 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// The pause before a call tries again. It ends early if the replica learns of a leader.
+	pauseFirst = 2 * time.Millisecond
+	pauseMost  = 250 * time.Millisecond
+
+	// How long a node without a replica waits for an answer, because nothing tells it of an election.
+	// The time grows, so that a slow leader gets through.
+	searchWaitFirst = 2 * time.Second
+	searchWaitMost  = 30 * time.Second
+)
+
+var errNoLeader = errors.New("no leader is known: a majority of the members must be up and have opened the group")
+
+// retries paces the attempts of one call.
+type retries struct {
+	ctx    context.Context
+	life   *life
+	pauses int
+}
+
+func (g *Group) retries(ctx context.Context) retries { return retries{ctx: ctx, life: &g.host.life} }
+
+// ended returns an error if the call must give up. reason is why the last attempt has failed, or nil.
+func (r *retries) ended(reason error) error {
+	err := cmp.Or(r.life.err(), r.ctx.Err())
+	if err == nil || reason == nil {
+		return err
+	}
+	return fmt.Errorf("%w: %v", err, reason)
+}
+
+// pause waits before the next attempt, at most until wake is closed.
+func (r *retries) pause(wake <-chan struct{}) {
+	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMost}.Jittered(r.pauses, rand.Uint64()))
+	defer timer.Stop()
+	r.pauses++
+	select {
+	case <-timer.C:
+	case <-wake:
+	case <-r.ctx.Done():
+	case <-r.life.ctx.Done():
+	}
+}
+
+func (g *Group) request(op operation, body []byte) request {
+	return request{op: op, group: g.id, founders: g.founders.hash, body: body}
+}
+
+// askLeader repeats a request until the leader has carried it out. After an error, unsure reports whether
+// an attempt may have had an effect.
+func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a answer, unsure bool, err error) {
+	var reason error
+	wait := searchWaitFirst
+	for r := g.retries(ctx); ; {
+		if err := r.ended(reason); err != nil {
+			return answer{}, unsure, err
+		}
+		l := g.local.Load()
+		a, lost := g.tryLeader(ctx, l, wait, g.request(op, body))
+		if lost {
+			unsure, wait = true, min(2*wait, searchWaitMost)
+		}
+		switch a.status {
+		case statusOK:
+			return a, false, nil
+		case statusRefused:
+			return answer{}, unsure, a.err()
+		}
+		reason = a.err()
+		r.pause(l.changed)
+	}
+}
+
+// tryLeader makes one attempt. A member asks the leader that its replica knows, until that changes. Any
+// other node searches. lost reports whether a node may have got the request without telling the outcome.
+func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r request) (a answer, lost bool) {
+	switch {
+	case l.replica == 0:
+		return g.search(ctx, wait, r)
+	case l.leader == 0:
+		return failure(statusRetry, errNoLeader), false
+	}
+	a = g.host.call(ctx, l.changed, l.leader, r)
+	return a, a.status == statusUnknown
+}
+
+// search asks one node after another, until one answers as the leader. It waits for each at most so long.
+func (g *Group) search(ctx context.Context, wait time.Duration, r request) (a answer, lost bool) {
+	a = failure(statusRetry, errNoLeader)
+	for node := range g.candidates() {
+		if ctx.Err() != nil {
+			break
+		}
+		if node == g.host.options.Self || g.host.transport.Silent(node) {
+			continue
+		}
+		switch got := g.host.callWithin(ctx, wait, node, r); got.status {
+		case statusElsewhere:
+		case statusUnknown:
+			a, lost = got, true
+			g.host.transport.Ask(node) // so that further searches pass it by, if it is silent
+		default:
+			g.lastLeader.Store(uint64(node))
+			return got, lost
+		}
+	}
+	return a, lost
+}
+
+// candidates yields all known nodes, first those that are likely to lead.
+func (g *Group) candidates() iter.Seq[raft.NodeID] {
+	return func(yield func(raft.NodeID) bool) {
+		last := raft.NodeID(g.lastLeader.Load())
+		if last != 0 && !yield(last) {
+			return
+		}
+		others := slices.DeleteFunc(g.host.peers.nodes(), func(node raft.NodeID) bool {
+			return slices.Contains(g.founders.nodes, node)
+		})
+		for _, node := range slices.Concat(g.founders.nodes, others) {
+			if node != last && !yield(node) {
+				return
+			}
+		}
+	}
+}
+
+// call sends a request to a node, which may be this one. It waits for the answer until abandon is closed.
+func (h *Host) call(ctx context.Context, abandon <-chan struct{}, node raft.NodeID, r request) answer {
+	answers := make(chan answer, 1)
+	var over *stream
+	if node == h.options.Self {
+		h.serve(r, func(a answer) { answers <- a })
+	} else if over = h.peers.stream(node); over == nil {
+		return failure(statusElsewhere, fmt.Errorf("node %d is not connected", node))
+	} else if r.id = over.send(r, answers); r.id == 0 {
+		return failure(statusRetry, fmt.Errorf("the connection to node %d is busy or broken", node))
+	}
+	select {
+	case a := <-answers:
+		return a
+	case <-abandon:
+	case <-ctx.Done():
+	case <-h.Done():
+	}
+	if over != nil {
+		over.take(r.id)
+	}
+	return failure(statusUnknown, fmt.Errorf("node %d has not answered", node))
+}
+
+// callWithin is call with a limit on the time.
+func (h *Host) callWithin(ctx context.Context, wait time.Duration, node raft.NodeID, r request) answer {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	return h.call(ctx, nil, node, r)
+}

@@ -1,0 +1,191 @@
+package rsm
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// ApplyFunc is a state machine. It applies one command to the state of a group, and returns a result of
+// up to 1 MiB for the proposer. If it returns an error, its changes are discarded, and the proposer gets
+// a [RejectedError].
+//
+// Each replica calls it for each command, in the same order and one at a time, and again for recent
+// commands after a crash. Different groups call it concurrently. So it must
+//
+//   - depend only on the state and the command: not on a clock, on chance or on the order of a map;
+//   - keep all that it has to remember in the state, and have no other effect;
+//   - neither change nor keep command;
+//   - return soon, and not call the group;
+//   - not panic, because every replica would, also after a restart.
+type ApplyFunc func(state *State, command []byte) (result []byte, err error)
+
+// The package comment shows the formats.
+const (
+	commandVersion = 1
+	slotBytes      = 4  // node and slot
+	serialBytes    = 16 // boot and number
+	headerBytes    = 1 + slotBytes + serialBytes
+
+	dataPrefix = 'd'
+	slotPrefix = 's'
+
+	outcomeResult     = 0
+	outcomeRejected   = 1
+	outcomeSuperseded = 2
+)
+
+const (
+	commandBytesMax = 8 << 20
+	resultBytesMax  = 1 << 20 // a slot keeps it until its next proposal
+	// A rejection keeps so many errors of a chain, and so much of each text.
+	wrappedMax   = 8
+	textBytesMax = 4 << 10
+)
+
+// ticket identifies a proposal.
+type ticket struct {
+	node         raft.NodeID
+	slot         uint16
+	boot, number uint64
+}
+
+// encodeCommand returns a command as the log has it.
+func encodeCommand(t ticket, command []byte) []byte {
+	b := append(make([]byte, 0, headerBytes+len(command)), commandVersion)
+	b = binary.BigEndian.AppendUint16(b, uint16(t.node))
+	b = binary.BigEndian.AppendUint16(b, t.slot)
+	b = binary.BigEndian.AppendUint64(b, t.boot)
+	b = binary.BigEndian.AppendUint64(b, t.number)
+	return append(b, command...)
+}
+
+// checkCommand refuses what encodeCommand cannot have returned.
+func checkCommand(b []byte) error {
+	switch {
+	case len(b) > 0 && b[0] > commandVersion:
+		return fmt.Errorf("a command was %w: it has version %d", raft.ErrNewerVersion, b[0])
+	case len(b) < headerBytes || len(b) > headerBytes+commandBytesMax || b[0] != commandVersion:
+		return fmt.Errorf("cannot decode a command of %d bytes", len(b))
+	}
+	return nil
+}
+
+// machine implements multiraft.StateMachine. It keeps nothing in memory between entries, so a snapshot
+// needs no work.
+type machine struct {
+	apply ApplyFunc
+	state State
+	key   []byte // scratch
+}
+
+func (m *machine) Finish(*statestore.Batch)           {}
+func (m *machine) Restored(*statestore.Replica) error { return nil }
+func (m *machine) Committed(raft.Index)               {}
+
+// Apply gives each command its outcome as the result.
+func (m *machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
+	s := &m.state
+	s.get, s.newIter, s.stamp = b.Get, b.Iter, e.Stamp
+	defer func() { s.get, s.newIter = nil, nil }()
+	for i, command := range e.Commands {
+		outcome, err := m.applyOnce(b, command)
+		if err != nil {
+			return err
+		}
+		if e.Waited {
+			results[i] = outcome
+		}
+	}
+	return nil
+}
+
+// applyOnce applies a command, unless its slot has seen it or a later one.
+func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte, err error) {
+	if err := checkCommand(command); err != nil {
+		return nil, err
+	}
+	slot, serial := command[1:1+slotBytes], command[1+slotBytes:headerBytes]
+	m.key = append(append(m.key[:0], slotPrefix), slot...)
+	last, used, err := b.Get(m.key)
+	if err != nil {
+		return nil, err
+	}
+	if used {
+		if len(last) <= serialBytes {
+			return nil, fmt.Errorf("the record of slot %x is damaged: it has %d bytes", slot, len(last))
+		}
+		switch bytes.Compare(serial, last[:serialBytes]) {
+		case 0:
+			return last[serialBytes:], nil
+		case -1:
+			return []byte{outcomeSuperseded}, nil
+		}
+	}
+	outcome = m.run(b, command[headerBytes:])
+	b.SetJoined(m.key, serial, outcome)
+	return outcome, m.state.err
+}
+
+// run calls the ApplyFunc, and keeps its changes if it succeeds.
+func (m *machine) run(b *statestore.Batch, command []byte) (outcome []byte) {
+	s := &m.state
+	s.reset()
+	result, err := m.apply(s, command)
+	if err == nil && len(result) > resultBytesMax {
+		err = fmt.Errorf("%w: the result has %d bytes, at most %d", ErrTooLarge, len(result), resultBytesMax)
+	}
+	if err := cmp.Or(s.exceeded, err); err != nil {
+		return encodeRejection(err)
+	}
+	s.writeTo(b)
+	return append(append(make([]byte, 0, 1+len(result)), outcomeResult), result...)
+}
+
+func encodeRejection(err error) []byte {
+	b := []byte{outcomeRejected}
+	chain := []error{err}
+	for i := 0; i < min(len(chain), wrappedMax); i++ {
+		text := chain[i].Error()
+		text = text[:min(len(text), textBytesMax)]
+		b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
+		if several, ok := chain[i].(interface{ Unwrap() []error }); ok {
+			chain = append(chain, several.Unwrap()...)
+		} else if one := errors.Unwrap(chain[i]); one != nil {
+			chain = append(chain, one)
+		}
+	}
+	return b
+}
+
+var (
+	errOutcome    = fmt.Errorf("%w: cannot decode the leader's answer", ErrUnknownOutcome)
+	errSuperseded = fmt.Errorf("%w: a later process with this node's id has used the group", ErrUnknownOutcome)
+)
+
+// decodeOutcome returns what Propose returns. The result shares the memory of b.
+func decodeOutcome(b []byte) (result []byte, err error) {
+	switch {
+	case len(b) == 0 || b[0] > outcomeSuperseded:
+		return nil, errOutcome
+	case b[0] == outcomeSuperseded:
+		return nil, errSuperseded
+	case b[0] == outcomeResult:
+		return b[1:], nil
+	}
+	rejected := new(RejectedError)
+	for b = b[1:]; len(b) > 0; {
+		size, n := binary.Uvarint(b)
+		if n <= 0 || size > uint64(len(b)-n) {
+			return nil, errOutcome
+		}
+		rejected.texts, b = append(rejected.texts, string(b[n:][:size])), b[n:][size:]
+	}
+	return nil, rejected
+}

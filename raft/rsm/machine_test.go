@@ -1,0 +1,198 @@
+package rsm
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// alone is a machine without a group.
+type alone struct {
+	machine
+	replica *statestore.Replica
+	index   raft.Index
+}
+
+func newAlone(apply ApplyFunc) *alone {
+	store := statestore.OpenModel(statestore.NewModel(), nil)
+	return &alone{machine: machine{apply: apply}, replica: store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})}
+}
+
+// do applies a command in an entry of its own.
+func (a *alone) do(t ticket, command string) (string, error) {
+	b := a.replica.NewBatch()
+	defer b.Close()
+	a.index++
+	results := make([]any, 1)
+	entry := multiraft.Applied{Stamp: 1500, Commands: [][]byte{encodeCommand(t, []byte(command))}, Waited: true}
+	err := a.Apply(b, entry, results)
+	b.SetApplied(a.index, 1, raft.Membership{})
+	if err := errors.Join(err, b.Commit()); err != nil {
+		return "", err
+	}
+	result, err := decodeOutcome(results[0].([]byte))
+	return string(result), err
+}
+
+func (a *alone) next(command string) (string, error) {
+	return a.do(ticket{node: 1, number: uint64(a.index)}, command)
+}
+
+func TestASlotAppliesEachSerialOnce(t *testing.T) {
+	a := newAlone(counters)
+	for _, step := range []struct {
+		what          string
+		ticket        ticket
+		command, want string
+		err           error
+	}{
+		{"a first command", ticket{1, 0, 5, 7}, "add k", "1", nil},
+		{"another slot", ticket{1, 1, 5, 6}, "add k", "2", nil},
+		{"another node", ticket{2, 0, 5, 7}, "add k", "3", nil},
+		{"the first again", ticket{1, 0, 5, 7}, "add k", "1", nil},
+		{"a rejection", ticket{1, 0, 5, 256}, "refuse k", "", errRefused},
+		{"that again", ticket{1, 0, 5, 256}, "add k", "", errRefused},
+		{"the first, late", ticket{1, 0, 5, 7}, "add k", "", ErrUnknownOutcome},
+		{"the next process", ticket{1, 0, 6, 1}, "add k", "4", nil},
+		{"the earlier process, late", ticket{1, 0, 5, 300}, "add k", "", ErrUnknownOutcome},
+		{"the next command", ticket{1, 0, 6, 2}, "add k", "5", nil},
+	} {
+		if got, err := a.do(step.ticket, step.command); got != step.want || !errors.Is(err, step.err) {
+			t.Fatalf("%s: got %q, %v, want %q, %v", step.what, got, err, step.want, step.err)
+		}
+	}
+}
+
+func TestLimitsRejectACommand(t *testing.T) {
+	a := newAlone(func(s *State, command []byte) ([]byte, error) {
+		if string(command) == "count" {
+			return fmt.Append(nil, len(maps.Collect(s.Prefix(""))), " ", s.Time().Format(time.StampMilli)), nil
+		}
+		s.Set("k", nil)
+		switch string(command) {
+		case "key":
+			s.Set(strings.Repeat("k", keyBytesMax+1), nil)
+		case "changes":
+			for value := make([]byte, 1<<20); s.bytes <= changesBytesMax; {
+				s.Set("v", value)
+			}
+		case "result":
+			return make([]byte, resultBytesMax+1), nil
+		}
+		return nil, nil
+	})
+	for _, what := range []string{"key", "changes", "result"} {
+		_, err := a.next(what)
+		wantError(t, err, what, ErrTooLarge)
+	}
+	if got, err := a.next("count"); got != "0 Jan  1 00:00:01.500" {
+		t.Errorf("got %q, %v, want no keys and the entry's time", got, err)
+	}
+}
+
+func TestStateIsLikeAMap(t *testing.T) {
+	keys := rapid.Map(rapid.SliceOfN(rapid.SampledFrom([]byte{0, 'a', 0xff}), 0, 2), func(b []byte) string {
+		return string(b)
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		kept := map[string]string{}
+		a := newAlone(func(s *State, _ []byte) ([]byte, error) {
+			model := maps.Clone(kept)
+			for range rapid.IntRange(0, 12).Draw(t, "steps") {
+				key, value := keys.Draw(t, "key"), keys.Draw(t, "value")
+				switch rapid.IntRange(0, 5).Draw(t, "step") {
+				case 0:
+					s.Delete(key)
+					delete(model, key)
+				case 1:
+					in := func(k string) bool { return k >= key && (value == "" || k < value) }
+					wantKeys(t, s.Range(key, value), model, in)
+				case 2:
+					in := func(k string) bool { return strings.HasPrefix(k, key) }
+					wantKeys(t, func(yield func(string, []byte) bool) {
+						for k, v := range s.Prefix(key) {
+							s.Set(k+"a", v) // the loop must not see it
+							defer func() { model[k+"a"] = string(v) }()
+							yield(k, v)
+						}
+					}, maps.Clone(model), in)
+				default:
+					s.Set(key, []byte(value))
+					model[key] = value
+				}
+				got, ok := s.Get(key)
+				if want, exists := model[key]; string(got) != want || ok != exists {
+					t.Fatalf("key %q has %q, %t, want %q, %t", key, got, ok, want, exists)
+				}
+			}
+			if rapid.IntRange(0, 3).Draw(t, "reject") == 0 {
+				return nil, errRefused
+			}
+			kept = model
+			return nil, nil
+		})
+		for range 10 {
+			if _, err := a.next(""); err != nil && !errors.Is(err, errRefused) {
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
+func wantKeys(t *rapid.T, keys func(func(string, []byte) bool), model map[string]string, in func(string) bool) {
+	var got, want []string
+	for key, value := range keys {
+		got = append(got, key, string(value))
+	}
+	for _, key := range slices.Sorted(maps.Keys(model)) {
+		if in(key) {
+			want = append(want, key, model[key])
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("got %q, want %q", got, want)
+	}
+}
+
+func TestBadRequestsChangeNothing(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		leader, follower, _ := w.roles()
+		w.wantAdd(follower, 1)
+		newer := encodeCommand(ticket{node: 1}, []byte("add k"))
+		newer[0]++
+		for op := range opLead + 2 {
+			for _, body := range [][]byte{nil, {1}, []byte("8 bytes."), newer} {
+				a := w.node(follower).callWithin(t.Context(), callMax, leader, w.at(follower).request(op, body))
+				if op != opMembership && a.status != statusRefused && a.status != statusRetry {
+					t.Errorf("operation %d with %q got the answer %d %q", op, body, a.status, a.body)
+				}
+			}
+		}
+		w.wantAdd(follower, 2)
+	})
+}
+
+func FuzzRecords(f *testing.F) {
+	f.Add(request{id: 1, op: opPropose, group: 2, founders: 3, body: []byte("body")}.appendTo(nil))
+	f.Add(answer{id: 1, body: encodeRejection(errRefused)}.appendTo(nil))
+	f.Add(answer{id: 1, body: []byte{outcomeRejected, 9, 'x'}}.appendTo([]byte{}))
+	f.Fuzz(func(t *testing.T, message []byte) {
+		var again []byte
+		err := eachRequest(message, func(r request) { again = r.appendTo(again) })
+		if err == nil && !slices.Equal(again, message) {
+			t.Errorf("the requests of %x are encoded as %x", message, again)
+		}
+		_ = eachAnswer(message, func(a answer) { _, _ = decodeOutcome(a.body) })
+	})
+}

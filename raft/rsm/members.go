@@ -1,0 +1,139 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// AddMember gives a node a replica of the group, and returns when that has caught up and votes. The node
+// must run, and must have opened the group. Any node may call it, also the new one. It does nothing if
+// the node is a member.
+//
+// If ctx ends first, the node may be left as joining: it gets the log, but does not vote. Call AddMember
+// again, or RemoveMember.
+func (g *Group) AddMember(ctx context.Context, node raft.NodeID) error {
+	if err := g.changeMembers(ctx, node, g.stepToAdd); err != nil {
+		return fmt.Errorf("rsm: add node %d to group %d: %w", node, g.id, err)
+	}
+	return nil
+}
+
+// RemoveMember takes a node out of the group. The node deletes its replica, now or when it is back. Any
+// node may call it. It does nothing if the node is not a member, and refuses to remove the last one.
+// It waits while the others would have no majority that is up.
+//
+// If ctx ends first, the node may still be removed.
+func (g *Group) RemoveMember(ctx context.Context, node raft.NodeID) error {
+	if err := g.changeMembers(ctx, node, g.stepToRemove); err != nil {
+		return fmt.Errorf("rsm: remove node %d from group %d: %w", node, g.id, err)
+	}
+	return nil
+}
+
+// memberStep takes one step from a committed membership. It returns done if none is left. Otherwise the
+// answer is that to the step.
+type memberStep func(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool)
+
+// changeMembers takes steps until none is left. Each change names the epoch that it was planned for, so
+// one that is repeated or late has no effect.
+func (g *Group) changeMembers(ctx context.Context, node raft.NodeID, step memberStep) error {
+	if err := checkNode(node); err != nil {
+		return err
+	}
+	var reason error
+	for r := g.retries(ctx); ; r.pause(nil) {
+		if err := r.ended(reason); err != nil {
+			return err
+		}
+		a, _, err := g.askLeader(ctx, opMembership, nil)
+		if err != nil && reason != nil && r.ended(nil) != nil {
+			return r.ended(reason) // which says more than the question that was cut short
+		} else if err != nil {
+			return err
+		}
+		m, err := raft.DecodeMembership(a.body)
+		if err != nil {
+			return err
+		}
+		if m.Joint() {
+			reason = raft.ErrMembershipPending
+			continue
+		}
+		a, done := step(ctx, m, node)
+		switch {
+		case done:
+			return nil
+		case a.status == statusRefused:
+			return a.err()
+		case a.status == statusOK:
+			r, reason = g.retries(ctx), nil
+		case a.status == statusRetry || reason == nil:
+			reason = a.err()
+		}
+	}
+}
+
+// stepToAdd adds the node as a learner, or else starts its replica and lets it vote.
+func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool) {
+	if slices.ContainsFunc(m.Voters, on(node)) {
+		return answer{}, true
+	}
+	var learner raft.Member // zero: only ask whether the node is ready, so that a wrong id changes nothing
+	if i := slices.IndexFunc(m.Learners, on(node)); i >= 0 {
+		learner = m.Learners[i]
+	}
+	join := g.request(opJoin, binary.BigEndian.AppendUint64(nil, uint64(learner.Replica)))
+	if a := g.host.callWithin(ctx, searchWaitFirst, node, join); a.status != statusOK {
+		return a, false
+	}
+	if learner.Replica == 0 {
+		m.Learners = append(m.Learners, g.founders.member(m.Epoch+1, node))
+	} else {
+		m.Voters, m.Learners = append(m.Voters, learner), slices.DeleteFunc(m.Learners, on(node))
+	}
+	return g.change(ctx, m), false
+}
+
+func (g *Group) stepToRemove(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool) {
+	if !slices.ContainsFunc(m.All(), on(node)) {
+		return answer{}, true
+	}
+	m.Voters, m.Learners = slices.DeleteFunc(m.Voters, on(node)), slices.DeleteFunc(m.Learners, on(node))
+	if len(m.Voters) == 0 {
+		return failure(statusRefused, errors.New("it is the last member")), false
+	}
+	return g.change(ctx, m), false
+}
+
+// change asks the leader once to replace the members of m's epoch by those of m.
+func (g *Group) change(ctx context.Context, m raft.Membership) answer {
+	if m.Epoch >= epochMax {
+		return failure(statusRefused, errors.New("the group has had too many changes of members"))
+	}
+	slices.SortFunc(m.Voters, byReplica)
+	slices.SortFunc(m.Learners, byReplica)
+	a, _ := g.tryLeader(ctx, g.local.Load(), searchWaitFirst, g.request(opChange, m.Encode()))
+	return a
+}
+
+func byReplica(a, b raft.Member) int { return cmp.Compare(a.Replica, b.Replica) }
+
+// on returns a function that reports whether a member is on the node.
+func on(node raft.NodeID) func(raft.Member) bool {
+	return func(m raft.Member) bool { return m.Node == node }
+}
+
+// nodesOf returns the nodes of members, ascending and each once.
+func nodesOf(lists ...[]raft.Member) (nodes []raft.NodeID) {
+	for _, m := range slices.Concat(lists...) {
+		nodes = append(nodes, m.Node)
+	}
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
+}

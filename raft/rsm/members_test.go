@@ -1,0 +1,140 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func (w *world) wantMembers(at raft.NodeID, want ...raft.NodeID) {
+	w.t.Helper()
+	wait.Promised(w.t, time.Second, func() error {
+		if s := w.at(at).Status(); !slices.Equal(s.Members, want) || len(s.Joining) > 0 {
+			return fmt.Errorf("node %d has the status %+v, want the members %v", at, s, want)
+		}
+		return nil
+	})
+}
+
+// wantNoReplica waits until a node has deleted its replica of group 1.
+func (w *world) wantNoReplica(node raft.NodeID, limit time.Duration) {
+	w.t.Helper()
+	wait.Promised(w.t, limit, func() error {
+		if records := w.node(node).raft.Recorded(); len(records) > 0 {
+			return fmt.Errorf("node %d still has %v", node, records)
+		}
+		return nil
+	})
+	_, err := read(w.t.Context(), w.at(node), "k")
+	wantError(w.t, err, "", ErrNotMember)
+}
+
+// trimEarly makes the log so small that members that lag get a snapshot.
+func trimEarly(_ raft.NodeID, o *Options) { o.limits.LogKeepBytes = 1 }
+
+func TestAGroupMovesToOtherNodes(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.tune = trimEarly
+		w.start(1, 2, 3)
+		w.wantAdd(1, 1)
+		time.Sleep(3 * time.Second)
+		w.start(4, 5) // the founders do not list them
+		w.must(w.at(4).AddMember(w.within(callMax), 4))
+		w.wantRead(4, 1)
+		if got := w.node(4).raft.Stats().SnapshotsInstalled; got != 1 {
+			t.Errorf("the new member has installed %d snapshots, want 1", got)
+		}
+		w.must(w.at(1).AddMember(w.within(callMax), 5))
+		w.must(w.at(1).AddMember(w.within(callMax), 5))
+		w.wantMembers(1, 1, 2, 3, 4, 5)
+		for _, node := range w.founders {
+			w.must(w.at(node).RemoveMember(w.within(2*callMax), node))
+			w.wantNoReplica(node, 2*upkeepEvery)
+		}
+		w.wantMembers(4, 4, 5)
+
+		w.kill(1)
+		w.start(1) // a founder that has left does not found the group again
+		w.wantNoReplica(1, 0)
+		w.wantAdd(1, 2)
+		w.must(w.at(1).AddMember(w.within(callMax), 1))
+		w.wantRead(1, 2)
+	})
+}
+
+func TestAMemberThatWasAwayLearnsOfItsRemoval(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		w.wantAdd(3, 1)
+		removeWhileAway := func() {
+			w.kill(3)
+			w.must(w.at(1).RemoveMember(w.within(callMax), 3))
+			time.Sleep(time.Second)
+			w.start(3)
+		}
+		removeWhileAway()
+		w.must(w.at(1).AddMember(w.within(upkeepEvery-1), 3)) // before it has noticed
+		w.wantRead(3, 1)
+		removeWhileAway()
+		w.wantNoReplica(3, 2*upkeepEvery)
+		w.wantAdd(3, 2)
+	})
+}
+
+func TestAMemberThatAsksKeepsItsReplica(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		leader, follower, _ := w.roles()
+		w.wantAdd(follower, 1)
+		g := w.at(follower)
+		g.checkRemoved(t.Context(), g.local.Load().replica)
+		w.kill(leader)
+		w.wantRead(follower, 1)
+	})
+}
+
+func TestChangesThatWouldStopAGroupAreRefused(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		w.roles()
+		wantError(t, w.at(1).AddMember(t.Context(), 0), "want 1 to 65535")
+		wantError(t, w.at(1).AddMember(w.within(time.Second), 9), "node 9 is not connected", context.DeadlineExceeded)
+		w.kill(3)
+		time.Sleep(time.Second)
+		wantError(t, w.at(1).RemoveMember(w.within(time.Second), 1), "only 1 of the nodes [2 3] are up")
+		w.wantMembers(1, 1, 2, 3)
+		w.must(w.at(1).RemoveMember(w.within(callMax), 3))
+		w.must(w.at(1).RemoveMember(w.within(callMax), 2))
+		wantError(t, w.at(1).RemoveMember(w.within(callMax), 1), "it is the last member")
+		w.wantAdd(1, 1)
+	})
+}
+
+func TestOtherFoundersAreKeptApart(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2)
+		w.wantAdd(1, 1)
+		w.founders = []raft.NodeID{1, 2, 3, 4}
+		w.start(3, 4)
+		_, err := add(w.within(time.Second), w.at(3), "k")
+		if err == nil || errors.Is(err, ErrUnknownOutcome) || w.at(3).Status().Applied != 0 {
+			t.Fatalf("a node with other founders takes part: %v, %+v", err, w.at(3).Status())
+		}
+		wantError(t, w.at(1).AddMember(w.within(time.Second), 4), "other founders: [1 2 3 4]")
+
+		w.kill(1)
+		h, err := Open(w.options(1))
+		w.must(err)
+		defer h.Close()
+		_, err = h.Group(1, w.founders, counters)
+		wantError(t, err, "founded by other nodes than [1 2 3 4]")
+		_, err = h.Group(1, []raft.NodeID{3, 2, 1}, counters)
+		w.must(err)
+	})
+}

@@ -1,0 +1,151 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"net/netip"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+// Options of a Host. Dir and Self are required, and an address in Peers or Addr.
+type Options struct {
+	// Dir holds the log and the state of all groups. Open creates it if necessary.
+	Dir string
+	// Self is this node's id, from 1 to 65535. It belongs to Dir for ever. If a node loses Dir, it must
+	// come back under a new id, because it has forgotten its votes.
+	Self raft.NodeID
+	// Peers has the HOST:PORT of the nodes, and may include this one. A node introduces itself to its
+	// peers, so the nodes that already run need not list a new one.
+	Peers map[raft.NodeID]string
+	// Addr is the HOST:PORT at which the others reach this node. Default: Peers[Self]. Port 0 takes a
+	// free one.
+	Addr string
+	// Listen is the address to listen at, if that is not Addr: for example ":7000" in a container.
+	Listen string
+	// Cluster is a name of up to 48 bytes. Nodes with different names refuse each other. Set it if
+	// several clusters share a network. It cannot change later.
+	Cluster string
+
+	// GossipListen turns gossip on, at this HOST:PORT with TCP and UDP. Nodes then find each other
+	// without Peers, also after their addresses have changed.
+	GossipListen string
+	// Join has the gossip addresses of some other nodes.
+	Join []string
+	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes, and is required if both TLS and gossip are on.
+	GossipKey []byte
+
+	// TLS secures the connections between nodes. It needs this node's certificate, for both server and
+	// client use, and RootCAs. Unless ClientAuth is set, only nodes with a certificate from these
+	// authorities are admitted. Without TLS, anyone who reaches Addr can change the data.
+	TLS *tls.Config
+	// Logger gets the host's log. Default: only warnings and errors, to slog.Default.
+	Logger *slog.Logger
+	// Network replaces the network of the operating system, for tests.
+	Network gossip.Network
+
+	fs     vfs.FS // for tests
+	limits multiraft.Limits
+}
+
+const (
+	nodeMax         = math.MaxUint16 // the formats have two bytes for it
+	clusterBytesMax = 48             // what gossip carries
+	clusterDefault  = "rsm"
+)
+
+func (o Options) withDefaults() (Options, error) {
+	o.Addr = cmp.Or(o.Addr, o.Peers[o.Self])
+	o.Listen = cmp.Or(o.Listen, o.Addr)
+	o.Cluster = cmp.Or(o.Cluster, clusterDefault)
+	o.Logger = cmp.Or(o.Logger, slog.New(warningsOnly{slog.Default().Handler()}))
+	if o.fs == nil {
+		o.fs = disk.Private(vfs.Default)
+	}
+	if o.TLS != nil && o.TLS.ClientAuth == tls.NoClientCert {
+		o.TLS = o.TLS.Clone()
+		o.TLS.ClientAuth, o.TLS.ClientCAs = tls.RequireAndVerifyClientCert, cmp.Or(o.TLS.ClientCAs, o.TLS.RootCAs)
+		if o.TLS.ClientCAs == nil {
+			return o, errors.New("option TLS needs RootCAs, or any public certificate would be admitted")
+		}
+	}
+	return o, o.check()
+}
+
+func (o Options) check() error {
+	if err := checkNode(o.Self); err != nil {
+		return fmt.Errorf("option Self: %w", err)
+	}
+	switch {
+	case o.Dir == "":
+		return errors.New("option Dir is required")
+	case o.Addr == "":
+		return fmt.Errorf("node %d has no address: add it to option Peers, or set Addr", o.Self)
+	case len(o.Cluster) > clusterBytesMax:
+		return fmt.Errorf("option Cluster has %d bytes, at most %d", len(o.Cluster), clusterBytesMax)
+	case o.GossipListen == "" && len(o.Join)+len(o.GossipKey) > 0:
+		return errors.New("options Join and GossipKey need GossipListen")
+	case o.GossipListen != "" && o.TLS != nil && len(o.GossipKey) == 0:
+		return errors.New("option TLS does not secure gossip: set GossipKey too")
+	}
+	if err := checkAddr(o.Addr); err != nil {
+		return fmt.Errorf("the address of this node: %w", err)
+	}
+	owners := map[string]raft.NodeID{o.Addr: o.Self}
+	for node, addr := range o.Peers {
+		if err := cmp.Or(checkNode(node), checkAddr(addr)); err != nil {
+			return fmt.Errorf("option Peers: %w", err)
+		}
+		if other := owners[addr]; other != 0 && other != node {
+			return fmt.Errorf("option Peers: nodes %d and %d both have the address %s", other, node, addr)
+		}
+		owners[addr] = node
+	}
+	return nil
+}
+
+func checkNode(node raft.NodeID) error {
+	if node == 0 || node > nodeMax {
+		return fmt.Errorf("node id %d: want 1 to %d", node, nodeMax)
+	}
+	return nil
+}
+
+// checkAddr refuses an address that another node cannot connect to.
+func checkAddr(addr string) error {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil || port == "" {
+		return hosts.NotHostPort(addr)
+	}
+	if ip, _ := netip.ParseAddr(host); host == "" || ip.IsUnspecified() {
+		return fmt.Errorf("%q: want a host that other nodes can reach; option Listen is for all interfaces", addr)
+	}
+	return nil
+}
+
+// warningsOnly drops the records below slog.LevelWarn.
+type warningsOnly struct{ slog.Handler }
+
+func (w warningsOnly) Enabled(ctx context.Context, level slog.Level) bool {
+	return level >= slog.LevelWarn && w.Handler.Enabled(ctx, level)
+}
+
+func (w warningsOnly) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return warningsOnly{w.Handler.WithAttrs(attrs)}
+}
+
+func (w warningsOnly) WithGroup(name string) slog.Handler {
+	return warningsOnly{w.Handler.WithGroup(name)}
+}

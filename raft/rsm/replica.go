@@ -1,0 +1,175 @@
+package rsm
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+const (
+	// membersMax is the limit of package raft.
+	membersMax = 32
+
+	// The parts of a replica id; see the package comment.
+	hashShift  = 16
+	hashMask   = 1<<24 - 1
+	epochShift = 40
+	epochMax   = 1<<24 - 1
+)
+
+// founders are the first members of a group.
+type founders struct {
+	nodes []raft.NodeID // ascending
+	hash  uint32
+}
+
+func newFounders(nodes []raft.NodeID) (founders, error) {
+	if len(nodes) == 0 || len(nodes) > membersMax {
+		return founders{}, fmt.Errorf("it has %d founders, want 1 to %d", len(nodes), membersMax)
+	}
+	nodes = slices.Sorted(slices.Values(nodes))
+	hash := fnv.New32a()
+	for i, node := range nodes {
+		if err := checkNode(node); err != nil {
+			return founders{}, err
+		}
+		if i > 0 && node == nodes[i-1] {
+			return founders{}, fmt.Errorf("node %d is a founder twice", node)
+		}
+		hash.Write(binary.BigEndian.AppendUint16(nil, uint16(node)))
+	}
+	return founders{nodes, hash.Sum32() & hashMask}, nil
+}
+
+// member returns the member that the membership of an epoch adds on a node. So its id is higher than that
+// of any earlier replica of the group.
+func (f founders) member(epoch uint64, node raft.NodeID) raft.Member {
+	return raft.Member{Replica: raft.ReplicaID(epoch<<epochShift | uint64(f.hash)<<hashShift | uint64(node)), Node: node}
+}
+
+// owns reports whether member can have returned this replica for the node.
+func (f founders) owns(replica raft.ReplicaID, node raft.NodeID) bool {
+	return epochOf(replica) > 0 && f.member(epochOf(replica), node).Replica == replica
+}
+
+// epochOf returns the epoch of the membership that has added a replica.
+func epochOf(replica raft.ReplicaID) uint64 { return uint64(replica) >> epochShift }
+
+func (f founders) membership() raft.Membership {
+	m := raft.Membership{Epoch: 1}
+	for _, node := range f.nodes {
+		m.Voters = append(m.Voters, f.member(1, node))
+	}
+	return m
+}
+
+// local is what this node has of a group. It is never modified, only replaced.
+type local struct {
+	replica raft.ReplicaID // 0: none
+	leader  raft.NodeID    // as the replica knows it; 0: unknown
+	changed chan struct{}  // closed when this value is replaced
+}
+
+func (g *Group) key(replica raft.ReplicaID) raft.ReplicaKey {
+	return raft.ReplicaKey{Group: g.id, Replica: replica}
+}
+
+// setReplica publishes a new replica, or none. The caller holds replacing.
+func (g *Group) setReplica(replica raft.ReplicaID) {
+	close(g.local.Swap(&local{replica: replica, changed: make(chan struct{})}).changed)
+}
+
+// leaderChanged is multiraft's OnLeader.
+func (h *Host) leaderChanged(c multiraft.LeaderChange) {
+	g, ok := h.find(c.Group)
+	if !ok {
+		return
+	}
+	old, next := g.local.Load(), &local{replica: c.Replica, leader: c.Leader.Node, changed: make(chan struct{})}
+	if old.replica == c.Replica && g.local.CompareAndSwap(old, next) { // otherwise the replica is being removed
+		close(old.changed)
+	}
+}
+
+// replicaRemoved is multiraft's OnRemoved.
+func (h *Host) replicaRemoved(key raft.ReplicaKey) {
+	if g, ok := h.find(key.Group); ok {
+		h.life.spawn(func() { g.retire(key.Replica) })
+	}
+}
+
+// resume starts the replica that the directory has, or the first one of a founder. The caller holds
+// replacing.
+func (g *Group) resume() error {
+	self := g.host.options.Self
+	if replica, ok := g.host.recorded[g.id]; ok {
+		if !g.founders.owns(replica, self) {
+			return fmt.Errorf("it was founded by other nodes than %v", g.founders.nodes)
+		}
+		return g.start(replica, raft.Membership{})
+	}
+	if !slices.Contains(g.founders.nodes, self) {
+		return nil
+	}
+	err := g.start(g.founders.member(1, self).Replica, g.founders.membership())
+	if errors.Is(err, logstore.ErrOldReplica) {
+		return nil // the node has left the group
+	}
+	return err
+}
+
+// start starts a replica. The caller holds replacing.
+func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
+	g.setReplica(replica) // first, because it may learn of a leader before Start returns
+	err := g.host.raft.Start(multiraft.ReplicaSpec{
+		Group: g.id, Replica: replica, First: first,
+		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine { return &machine{apply: g.apply} },
+	})
+	if err != nil {
+		g.setReplica(0)
+	}
+	return err
+}
+
+// join starts an empty replica that the group has added. A node has one member at a time, so an earlier
+// replica here was removed without learning of it.
+func (g *Group) join(replica raft.ReplicaID) error {
+	g.replacing.Lock()
+	defer g.replacing.Unlock()
+	if g.local.Load().replica >= replica {
+		return nil
+	}
+	if err := g.remove(); err != nil {
+		return err
+	}
+	return g.start(replica, raft.Membership{})
+}
+
+// retire deletes a replica that the group has removed, if it is still here.
+func (g *Group) retire(replica raft.ReplicaID) {
+	g.replacing.Lock()
+	defer g.replacing.Unlock()
+	if g.local.Load().replica != replica {
+		return
+	}
+	if err := g.remove(); err != nil {
+		g.host.life.fail(err)
+	}
+}
+
+// remove deletes the replica, if there is one. The caller holds replacing.
+func (g *Group) remove() error {
+	replica := g.local.Load().replica
+	if replica == 0 {
+		return nil
+	}
+	g.setReplica(0)
+	return g.host.raft.Remove(g.key(replica))
+}

@@ -1,0 +1,241 @@
+package rsm
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	grpcstatus "google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+const (
+	serviceName = "flotilla.rsm.v1.Groups"
+	streamName  = "Requests"
+
+	// The metadata of a stream.
+	keyCluster = "rsm-cluster-bin"
+	keyFrom    = "rsm-from"
+	keyTo      = "rsm-to"
+	keyBoot    = "rsm-boot"
+	keyAddr    = "rsm-addr-bin"
+)
+
+// tasksMax limits the requests other than proposals that a host works on. Further ones are told to retry.
+const tasksMax = 256
+
+func service() *grpc.ServiceDesc {
+	return &grpc.ServiceDesc{
+		ServiceName: serviceName,
+		HandlerType: (*any)(nil),
+		Streams: []grpc.StreamDesc{{
+			StreamName: streamName, ClientStreams: true, ServerStreams: true,
+			Handler: func(h any, s grpc.ServerStream) error { return h.(*Host).serveStream(s) },
+		}},
+	}
+}
+
+// serveStream answers the requests of another node until the stream breaks.
+func (h *Host) serveStream(s grpc.ServerStream) error {
+	if err := h.admit(s.Context()); err != nil {
+		return grpcstatus.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err := s.SendMsg(new(wrapperspb.BytesValue)); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(s.Context())
+	defer cancel(nil)
+	out := newOutbox[answer]()
+	serve := func(r request) {
+		h.serve(r, func(a answer) {
+			if a.id = r.id; !out.push(a) {
+				cancel(errors.New("rsm: too many answers are waiting")) // the caller asks again
+			}
+		})
+	}
+	receiving := h.life.spawn(func() {
+		for ctx.Err() == nil {
+			message, err := receive(s)
+			if err == nil {
+				err = eachRequest(message, serve)
+			}
+			if err != nil {
+				cancel(err)
+			}
+		}
+	})
+	if !receiving {
+		return ErrClosed
+	}
+	return out.drain(ctx, s)
+}
+
+// admit refuses a stream that is meant for another node, and learns the caller's address.
+func (h *Host) admit(ctx context.Context) error {
+	text := func(key string) string {
+		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {
+			return values[0]
+		}
+		return ""
+	}
+	number := func(key string) uint64 {
+		n, _ := strconv.ParseUint(text(key), 10, 64) // after an error it is not a valid id
+		return n
+	}
+	if o := &h.options; text(keyCluster) != o.Cluster || raft.NodeID(number(keyTo)) != o.Self {
+		return fmt.Errorf("this is node %d of cluster %q", o.Self, o.Cluster)
+	}
+	h.peers.learn(raft.NodeID(number(keyFrom)), text(keyAddr), number(keyBoot))
+	return nil
+}
+
+// serve carries out a request of any node, without blocking. It calls done at most once, which must not
+// block either. Only if the host ends may there be no call.
+func (h *Host) serve(r request, done func(answer)) {
+	g, ok := h.find(r.group)
+	switch {
+	case !ok:
+		done(failure(statusElsewhere, fmt.Errorf("node %d has not opened the group", h.options.Self)))
+	case r.founders != g.founders.hash:
+		reason := fmt.Errorf("node %d has opened the group with other founders: %v", h.options.Self, g.founders.nodes)
+		done(failure(statusElsewhere, reason))
+	case r.op == opPropose:
+		g.serveProposal(r.body, done)
+	default:
+		select {
+		case h.tasks <- struct{}{}:
+			h.life.spawn(func() {
+				defer func() { <-h.tasks }()
+				done(g.serveTask(r))
+			})
+		default:
+			done(answerTo(multiraft.ErrBusy, nil))
+		}
+	}
+}
+
+// answerTo returns the answer after an error of multiraft, or body after none.
+func answerTo(err error, body []byte) answer {
+	switch {
+	case err == nil:
+		return answer{body: body}
+	case errors.Is(err, multiraft.ErrUnknown):
+		return failure(statusUnknown, err)
+	case errors.Is(err, multiraft.ErrNotLeader), errors.Is(err, multiraft.ErrNoGroup),
+		errors.Is(err, multiraft.ErrStopped):
+		return failure(statusElsewhere, err)
+	case errors.Is(err, raft.ErrMembership):
+		return failure(statusRefused, err)
+	}
+	return failure(statusRetry, err)
+}
+
+func (g *Group) serveProposal(command []byte, done func(answer)) {
+	if err := checkCommand(command); err != nil { // in the log it would stop every replica
+		done(failure(statusRefused, err))
+		return
+	}
+	g.host.raft.Propose(g.id, command, func(r multiraft.Result) {
+		outcome, _ := r.Value.([]byte)
+		done(answerTo(r.Err, outcome))
+	})
+}
+
+// serveTask carries out a request that has to wait.
+func (g *Group) serveTask(r request) answer {
+	switch {
+	case r.op == opMembership:
+		return g.serveMembership()
+	case r.op == opChange:
+		return g.serveChange(r.body)
+	case r.op == opJoin && len(r.body) == 8:
+		return g.serveJoin(raft.ReplicaID(binary.BigEndian.Uint64(r.body)))
+	case r.op == opLead && len(r.body) == 8:
+		return g.serveLead(raft.ReplicaID(binary.BigEndian.Uint64(r.body)))
+	}
+	return failure(statusRefused, fmt.Errorf("cannot decode a request with operation %d", r.op))
+}
+
+// await starts a call of multiraft, and waits for its error.
+func (h *Host) await(start func(done func(error))) error {
+	result := make(chan error, 1)
+	start(func(err error) { result <- err })
+	select {
+	case err := <-result:
+		return err
+	case <-h.Done():
+		return multiraft.ErrUnknown
+	}
+}
+
+func (g *Group) serveMembership() answer {
+	h, replica := g.host, g.local.Load().replica
+	var index raft.Index
+	err := h.await(func(done func(error)) {
+		h.raft.ReadIndex(g.id, multiraft.ReadOptions{}, func(i raft.Index, err error) {
+			index = i
+			done(err)
+		})
+	})
+	if err != nil {
+		return answerTo(err, nil)
+	}
+	applied, _, m, err := h.stores.states.Replica(g.key(replica)).Applied()
+	if err == nil && applied < index {
+		err = multiraft.ErrNoGroup // it was removed meanwhile
+	}
+	return answerTo(err, m.Encode())
+}
+
+func (g *Group) serveChange(body []byte) answer {
+	h := g.host
+	m, err := raft.DecodeMembership(body)
+	if err != nil {
+		return failure(statusRefused, err)
+	}
+	if g.local.Load().leader != h.options.Self {
+		return answerTo(multiraft.ErrNotLeader, nil)
+	}
+	up := 0
+	for _, voter := range m.Voters {
+		if h.transport.Alive(voter.Node) {
+			up++
+		}
+	}
+	if up <= len(m.Voters)/2 { // the group would stop, and could not take the change back
+		return failure(statusRetry, fmt.Errorf("only %d of the nodes %v are up", up, nodesOf(m.Voters)))
+	}
+	err = h.await(func(done func(error)) { h.raft.ChangeMembership(g.id, m.Epoch, m.Voters, m.Learners, done) })
+	return answerTo(err, nil)
+}
+
+func (g *Group) serveJoin(replica raft.ReplicaID) answer {
+	switch {
+	case replica == 0:
+		return answer{}
+	case !g.founders.owns(replica, g.host.options.Self):
+		return failure(statusRefused, fmt.Errorf("replica %d cannot be on node %d", replica, g.host.options.Self))
+	}
+	return answerTo(g.join(replica), nil)
+}
+
+// leadLagMax is by how many entries a replica may lag that takes over. Proposals wait while it gets them.
+const leadLagMax = 64
+
+func (g *Group) serveLead(replica raft.ReplicaID) answer {
+	s, _ := g.host.raft.Status(g.id)
+	for _, m := range s.Members {
+		if m.Replica == replica && m.MatchKnown && m.Match+leadLagMax >= s.Commit {
+			return answerTo(g.host.raft.Transfer(g.id, replica), nil)
+		}
+	}
+	return answerTo(raft.ErrNotCaughtUp, nil)
+}

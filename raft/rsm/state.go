@@ -1,0 +1,185 @@
+package rsm
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// Limits of one command. They decide its outcome, so all replicas must have the same.
+const (
+	keyBytesMax     = 64<<10 - 1
+	changesBytesMax = 64 << 20
+	// changeOverheadBytes counts for each change, so that their number is limited too.
+	changeOverheadBytes = 32
+)
+
+// View shows the keys and values of a group at one moment. It is valid only in the function that has
+// got it, and in one goroutine at a time. Values are copies, which the caller may keep and change.
+//
+// Its methods return no errors. If the disk fails, they return nothing, and the function's work is
+// discarded: Read returns the error, and a host that applies a command stops.
+type View struct {
+	get     func(key []byte) ([]byte, bool, error) // nil: the view is no longer valid
+	newIter func(lo, hi []byte) *statestore.Iter
+	changes map[string][]byte // of the command that is being applied; a nil value deletes
+	key     []byte            // scratch
+	err     error             // the first of the store
+}
+
+// State is what a command reads and changes. It sees its own changes. The rules of View apply.
+type State struct {
+	View
+	stamp    int64 // unix ms
+	bytes    int   // of the changes
+	exceeded error // the first limit that the command has exceeded
+}
+
+func (v *View) mustBeValid() {
+	if v.get == nil {
+		panic("rsm: a View or State is used outside the function that has got it")
+	}
+}
+
+// stored returns the key in the store, which is valid until the next call.
+func (v *View) stored(key string) []byte {
+	v.key = append(append(v.key[:0], dataPrefix), key...)
+	return v.key
+}
+
+// Get returns the value of a key, and whether the key exists.
+func (v *View) Get(key string) (value []byte, ok bool) {
+	v.mustBeValid()
+	if value, changed := v.changes[key]; changed {
+		return bytes.Clone(value), value != nil
+	}
+	value, ok, err := v.get(v.stored(key))
+	v.err = cmp.Or(v.err, err)
+	return value, ok
+}
+
+// Prefix iterates over the keys that begin with prefix, as Range does.
+func (v *View) Prefix(prefix string) iter.Seq2[string, []byte] {
+	end := []byte(prefix)
+	for len(end) > 0 && end[len(end)-1] == 0xff {
+		end = end[:len(end)-1]
+	}
+	if len(end) > 0 {
+		end[len(end)-1]++
+	}
+	return v.Range(prefix, string(end))
+}
+
+// Range iterates in byte order over the keys from start up to, but not including, end. An empty end
+// means no end. A command may change keys in the loop, which still sees them as they were when it began.
+func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		v.mustBeValid()
+		hi := []byte{dataPrefix + 1}
+		if end != "" {
+			if end <= start {
+				return
+			}
+			hi = bytes.Clone(v.stored(end))
+		}
+		stored := v.newIter(v.stored(start), hi)
+		defer func() { v.err = cmp.Or(v.err, stored.Close()) }()
+		merge(stored, v.changesIn(start, end), yield)
+	}
+}
+
+// change is an element of View.changes.
+type change struct {
+	key   string
+	value []byte
+}
+
+// changesIn returns the changes in a range, sorted.
+func (v *View) changesIn(start, end string) (changes []change) {
+	for key, value := range v.changes {
+		if key >= start && (end == "" || key < end) {
+			changes = append(changes, change{key, value})
+		}
+	}
+	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.key, b.key) })
+	return changes
+}
+
+// merge yields the stored keys as the changes leave them.
+func merge(stored *statestore.Iter, changes []change, yield func(string, []byte) bool) {
+	for more := stored.First(); more || len(changes) > 0; {
+		var key string
+		if more {
+			key = string(stored.Key()[1:])
+		}
+		if len(changes) == 0 || more && key < changes[0].key {
+			if !yield(key, bytes.Clone(stored.Value())) {
+				return
+			}
+			more = stored.Next()
+			continue
+		}
+		c := changes[0]
+		changes = changes[1:]
+		if more && key == c.key {
+			more = stored.Next()
+		}
+		if c.value != nil && !yield(c.key, bytes.Clone(c.value)) {
+			return
+		}
+	}
+}
+
+// Set sets a key to a copy of value. Keys have up to 65,535 bytes, and the changes of a command up to
+// 64 MiB. Beyond that the command is rejected with ErrTooLarge.
+func (s *State) Set(key string, value []byte) { s.change(key, append([]byte{}, value...)) }
+
+// Delete removes a key, if it exists.
+func (s *State) Delete(key string) { s.change(key, nil) }
+
+func (s *State) change(key string, value []byte) {
+	s.mustBeValid()
+	s.bytes += len(key) + len(value) + changeOverheadBytes
+	switch {
+	case s.exceeded != nil:
+	case len(key) > keyBytesMax:
+		s.exceeded = fmt.Errorf("%w: a key has %d bytes, at most %d", ErrTooLarge, len(key), keyBytesMax)
+	case s.bytes > changesBytesMax:
+		s.exceeded = fmt.Errorf("%w: the command changes more than %d bytes", ErrTooLarge, changesBytesMax)
+	}
+	s.changes[key] = value // also beyond a limit, because a loop of the command may wait to see it
+}
+
+// Time returns when the leader put the command into the log, in UTC and whole milliseconds. Use it in
+// place of time.Now, because it is the same at all replicas. It is the median of the members' clocks,
+// and goes back if they do.
+func (s *State) Time() time.Time { return time.UnixMilli(s.stamp).UTC() }
+
+// changesKeptMax is the largest map of changes that the next command reuses.
+const changesKeptMax = 64
+
+// reset forgets the changes.
+func (s *State) reset() {
+	if s.changes == nil || len(s.changes) > changesKeptMax {
+		s.changes = make(map[string][]byte)
+	}
+	clear(s.changes)
+	s.bytes, s.exceeded = 0, nil
+}
+
+// writeTo adds the changes to a batch.
+func (s *State) writeTo(b *statestore.Batch) {
+	for key, value := range s.changes {
+		if value == nil {
+			b.Delete(s.stored(key))
+		} else {
+			b.Set(s.stored(key), value)
+		}
+	}
+}

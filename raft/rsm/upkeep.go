@@ -1,0 +1,58 @@
+package rsm
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+const (
+	upkeepEvery = 2 * time.Second
+	upkeepWait  = 500 * time.Millisecond // for an answer
+)
+
+// upkeep looks at the replicas now and then, until the host ends. It wakes no group that is in order.
+func (h *Host) upkeep() {
+	ctx := h.life.ctx
+	for tick.Sleep(ctx, upkeepEvery) == nil {
+		for _, s := range h.raft.Statuses() {
+			g, ok := h.find(s.Key.Group)
+			switch {
+			case !ok || h.life.leaving.Load():
+			case s.Leader.Node == 0 || !s.Membership.IsVoter(s.Key.Replica):
+				g.checkRemoved(ctx, s.Key.Replica)
+			case h.shouldLead(s):
+				lead := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
+				h.callWithin(ctx, upkeepWait, s.Leader.Node, lead) // the next round sees whether it has worked
+			}
+		}
+	}
+}
+
+// shouldLead reports whether this node should take over a group. Each group prefers the voter that
+// multiraft lets stand for election first, so groups with consecutive ids prefer different nodes.
+func (h *Host) shouldLead(s multiraft.GroupStatus) bool {
+	voters := s.Membership.Voters
+	preferred := voters[uint64(s.Key.Group)%uint64(len(voters))]
+	// A member that this node does not reach may still be served by the present leader.
+	unreached := slices.ContainsFunc(s.Members, func(m multiraft.MemberStatus) bool { return !m.Alive })
+	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !unreached && !h.raft.SlowDisk()
+}
+
+// checkRemoved deletes the replica if the group has removed it. No leader tells that to a replica that
+// was away at the time.
+func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
+	a, _ := g.search(ctx, upkeepWait, g.request(opMembership, nil))
+	if a.status != statusOK {
+		return
+	}
+	m, err := raft.DecodeMembership(a.body)
+	if _, member := m.Member(replica); err == nil && !member && m.Epoch > epochOf(replica) {
+		g.retire(replica)
+	}
+}
