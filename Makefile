@@ -121,7 +121,7 @@ race-rest: $(GATE) ## the race detector on the other concurrent packages
 api: $(GATE) ## Go programs that were written for a release still compile; needs the git history
 	$(call timed,api,$(TEST) -C tests/compat/goapi -count=1 -timeout 15m .)
 
-PROCESS := ./tests/process/... ./tests/internal/processes ./tests/upgrade
+PROCESS := ./tests/process/... ./tests/internal/processes ./tests/upgrade ./examples/bank
 
 process: test-build ## real processes: kill -9, disks, signals, and a rolling upgrade from the last release
 	$(call timed,process,$(TEST) -count=1 -p 1 -timeout 25m -tags process $(PROCESS))

@@ -30,7 +30,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 			"at most 48":                   func(o *Options) { o.Cluster = strings.Repeat("c", 49) },
 			"need GossipListen":            func(o *Options) { o.Join = []string{"10.0.0.1:7001"} },
 			"needs RootCAs":                func(o *Options) { o.TLS = new(tls.Config) },
-			"a key has 16, 24 or 32 bytes": func(o *Options) { o.GossipListen, o.GossipKey = "10.0.0.2:7001", []byte("k") },
+			"a key has 16, 24 or 32 bytes": func(o *Options) { o.GossipListen, o.GossipKey = "10.0.0.2:1", []byte{1} },
 			"belongs to node 1 of cluster": func(o *Options) { o.fs = w.node(1).disk.CrashClone(vfs.CrashCloneCfg{}) },
 			"in use":                       func(o *Options) { o.fs = w.node(1).disk },
 		} {

@@ -51,7 +51,8 @@ func newFounders(nodes []raft.NodeID) (founders, error) {
 // member returns the member that the membership of an epoch adds on a node. So its id is higher than that
 // of any earlier replica of the group.
 func (f founders) member(epoch uint64, node raft.NodeID) raft.Member {
-	return raft.Member{Replica: raft.ReplicaID(epoch<<epochShift | uint64(f.hash)<<hashShift | uint64(node)), Node: node}
+	id := epoch<<epochShift | uint64(f.hash)<<hashShift | uint64(node)
+	return raft.Member{Replica: raft.ReplicaID(id), Node: node}
 }
 
 // owns reports whether member can have returned this replica for the node.
