@@ -1,0 +1,199 @@
+// Package bank measures the durable transfers per second of a replicated bank on three processes.
+//
+//	go run -C tests/peers/bank/flotilla . -groups 64
+//	go run -C tests/peers/bank/others . -groups 64
+//
+// The callers run in the process that leads their group, because hashicorp/raft passes no proposals on.
+// All libraries sync their logs. Flotilla keeps the balances on disk and applies each command at most
+// once; the others keep them in memory, and do not.
+//
+// The programs are modules of their own, because the libraries want versions of go-metrics that exclude
+// each other.
+package bank
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Nodes is the number of processes.
+const Nodes = 3
+
+// Accounts is the number of accounts in each group.
+const Accounts = 1000
+
+// Transfer is a command.
+type Transfer struct{ From, To, Amount uint16 }
+
+// Decode returns the transfer of a command.
+func Decode(b []byte) Transfer {
+	return Transfer{binary.BigEndian.Uint16(b), binary.BigEndian.Uint16(b[2:]), binary.BigEndian.Uint16(b[4:])}
+}
+
+func randomCommand() (b []byte) {
+	for range 3 {
+		b = binary.BigEndian.AppendUint16(b, uint16(rand.IntN(Accounts)))
+	}
+	return b
+}
+
+// Place says where a process runs. Nodes and groups are numbered from 0.
+type Place struct {
+	Dir          string
+	Self, Groups int
+	addrs        []string
+}
+
+// Addr returns a node's address for a group. A library with one port uses that of group 0.
+func (p Place) Addr(node, group int) string { return p.addrs[node*p.Groups+group] }
+
+// Group is a replica in this process.
+type Group struct {
+	Leads   func() bool
+	Propose func(ctx context.Context, command []byte) error
+}
+
+// Open starts the replicas of a process. They end with it.
+type Open func(Place) ([]Group, error)
+
+type options struct {
+	groups, callers  int
+	warmUp, duration time.Duration
+}
+
+// Main measures each library in turn.
+func Main(libraries map[string]Open) {
+	var o options
+	flag.IntVar(&o.groups, "groups", 1, "number of Raft groups")
+	flag.IntVar(&o.callers, "callers", 256, "concurrent callers, over all groups")
+	flag.DurationVar(&o.warmUp, "warm-up", 8*time.Second, "time for elections and load before the measurement")
+	flag.DurationVar(&o.duration, "duration", 10*time.Second, "of the measurement")
+	flag.Parse()
+	if o.groups < 1 || o.callers < o.groups || o.duration <= 0 {
+		log.Fatal("want at least one group, a caller for each, and a duration")
+	}
+	if args := flag.Args(); len(args) > 4 { // one of the processes that measure starts
+		self, _ := strconv.Atoi(args[2])
+		from, _ := strconv.ParseInt(args[3], 10, 64)
+		groups, err := libraries[args[0]](Place{Dir: args[1], Self: self, Groups: o.groups, addrs: args[4:]})
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(load(groups, o, time.Unix(0, from)))
+		return
+	}
+	for _, name := range slices.Sorted(maps.Keys(libraries)) {
+		if err := measure(name, o); err != nil {
+			log.Fatalf("%s: %v", name, err)
+		}
+	}
+}
+
+// measure runs the processes of one library, and prints their sum.
+func measure(name string, o options) error {
+	dir, err := os.MkdirTemp("", "bank")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	addrs, err := freeAddrs(Nodes * o.groups)
+	if err != nil {
+		return err
+	}
+	from := time.Now().Add(o.warmUp)
+	ctx, cancel := context.WithDeadline(context.Background(), from.Add(o.duration+time.Minute))
+	defer cancel()
+	var done, failed atomic.Int64
+	var running sync.WaitGroup
+	errs := make([]error, Nodes)
+	for node := range Nodes {
+		self := strconv.Itoa(node)
+		args := []string{name, filepath.Join(dir, self), self, fmt.Sprint(from.UnixNano())}
+		cmd := exec.CommandContext(ctx, os.Args[0], slices.Concat(os.Args[1:], args, addrs)...)
+		var complaints strings.Builder
+		cmd.Stderr = &complaints
+		running.Go(func() {
+			var d, f int64
+			out, err := cmd.Output()
+			if err == nil {
+				_, err = fmt.Sscan(string(out), &d, &f)
+			}
+			if err != nil {
+				errs[node] = fmt.Errorf("process %d: %w\n%s", node, err, &complaints)
+			}
+			done.Add(d)
+			failed.Add(f)
+		})
+	}
+	running.Wait()
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	fmt.Printf("%-15s %3d groups %4d callers %8.0f transfers/s %d failed\n",
+		name, o.groups, o.callers, float64(done.Load())/o.duration.Seconds(), failed.Load())
+	return nil
+}
+
+func freeAddrs(n int) (addrs []string, err error) {
+	for range n {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		defer l.Close()
+		addrs = append(addrs, l.Addr().String())
+	}
+	return addrs, nil
+}
+
+// load proposes to the groups that this process leads, and counts the outcomes of the measurement.
+func load(groups []Group, o options, from time.Time) (done, failed int64) {
+	const lookEvery = 200 * time.Millisecond
+	var dones, failures atomic.Int64
+	leads := make([]atomic.Bool, len(groups))
+	ctx, cancel := context.WithDeadline(context.Background(), from.Add(o.duration+time.Second))
+	defer cancel()
+	for caller := range o.callers {
+		go func() {
+			for g := caller % len(groups); ctx.Err() == nil; {
+				if !leads[g].Load() {
+					time.Sleep(lookEvery)
+				} else if groups[g].Propose(ctx, randomCommand()) == nil {
+					dones.Add(1)
+				} else {
+					failures.Add(1)
+					time.Sleep(time.Millisecond)
+				}
+			}
+		}()
+	}
+	go func() {
+		for ; ctx.Err() == nil; time.Sleep(lookEvery) {
+			for i, g := range groups {
+				leads[i].Store(g.Leads())
+			}
+		}
+	}()
+	time.Sleep(time.Until(from))
+	done, failed = dones.Load(), failures.Load()
+	time.Sleep(time.Until(from.Add(o.duration)))
+	done, failed = dones.Load()-done, failures.Load()-failed
+	<-ctx.Done() // the other processes may still need this one
+	return done, failed
+}

@@ -1,0 +1,3 @@
+module github.com/flotilla-kv/flotilla/tests/peers/bank
+
+go 1.26.0
