@@ -39,11 +39,15 @@ const (
 	outcomeResult     = 0
 	outcomeRejected   = 1
 	outcomeSuperseded = 2
+	outcomeLater      = 3 // is not stored, and not sent
 )
 
 const (
 	commandBytesMax = 8 << 20
 	resultBytesMax  = 1 << 20 // a slot keeps it until its next proposal
+	// entryBytesMax limits the changes and results of the commands that share an entry, so that the store takes them.
+	// Further commands of the entry are proposed again.
+	entryBytesMax = 64 << 20
 	// A rejection keeps so many errors of a chain, and so much of each text.
 	wrappedMax   = 8
 	textBytesMax = 4 << 10
@@ -81,8 +85,9 @@ func checkCommand(b []byte) error {
 // needs no work.
 type machine struct {
 	apply ApplyFunc
-	state State
+	state State  // has no changes between commands
 	key   []byte // scratch
+	bytes int    // of the present entry
 }
 
 func (m *machine) Finish(*statestore.Batch)           {}
@@ -94,6 +99,7 @@ func (m *machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any)
 	s := &m.state
 	s.get, s.newIter, s.stamp = b.Get, b.Iter, e.Stamp
 	defer func() { s.get, s.newIter = nil, nil }()
+	m.bytes = 0
 	for i, command := range e.Commands {
 		outcome, err := m.applyOnce(b, command)
 		if err != nil {
@@ -128,7 +134,12 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 			return []byte{outcomeSuperseded}, nil
 		}
 	}
+	if m.bytes > entryBytesMax {
+		return []byte{outcomeLater}, nil
+	}
 	outcome = m.run(b, command[headerBytes:])
+	m.bytes += len(outcome) + m.state.bytes
+	m.state.reset()
 	b.SetJoined(m.key, serial, outcome)
 	return outcome, m.state.err
 }
@@ -136,7 +147,7 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 // run calls the ApplyFunc, and keeps its changes if it succeeds.
 func (m *machine) run(b *statestore.Batch, command []byte) (outcome []byte) {
 	s := &m.state
-	s.reset()
+	s.reset() // the first command needs a map
 	result, err := m.apply(s, command)
 	if err == nil && len(result) > resultBytesMax {
 		err = fmt.Errorf("%w: the result has %d bytes, at most %d", ErrTooLarge, len(result), resultBytesMax)

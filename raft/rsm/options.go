@@ -74,12 +74,10 @@ func (o Options) withDefaults() (Options, error) {
 	if o.fs == nil {
 		o.fs = disk.Private(vfs.Default)
 	}
-	if o.TLS != nil && o.TLS.ClientAuth == tls.NoClientCert {
+	if o.TLS != nil {
 		o.TLS = o.TLS.Clone()
-		o.TLS.ClientAuth, o.TLS.ClientCAs = tls.RequireAndVerifyClientCert, cmp.Or(o.TLS.ClientCAs, o.TLS.RootCAs)
-		if o.TLS.ClientCAs == nil {
-			return o, errors.New("option TLS needs RootCAs, or any public certificate would be admitted")
-		}
+		o.TLS.ClientAuth = cmp.Or(o.TLS.ClientAuth, tls.RequireAndVerifyClientCert)
+		o.TLS.ClientCAs = cmp.Or(o.TLS.ClientCAs, o.TLS.RootCAs)
 	}
 	return o, o.check()
 }
@@ -89,6 +87,10 @@ func (o Options) check() error {
 		return fmt.Errorf("option Self: %w", err)
 	}
 	switch {
+	case o.TLS != nil && o.TLS.ClientAuth >= tls.VerifyClientCertIfGiven && o.TLS.ClientCAs == nil:
+		return errors.New("option TLS needs RootCAs, or any public certificate would be admitted")
+	case o.TLS != nil && o.TLS.GetConfigForClient != nil:
+		return errors.New("option TLS cannot have GetConfigForClient: reload certificates with GetCertificate")
 	case o.Dir == "":
 		return errors.New("option Dir is required")
 	case o.Addr == "":

@@ -145,6 +145,9 @@ func (g *Group) serveProposal(command []byte, done func(answer)) {
 	}
 	g.host.raft.Propose(g.id, command, func(r multiraft.Result) {
 		outcome, _ := r.Value.([]byte)
+		if len(outcome) > 0 && outcome[0] == outcomeLater {
+			r.Err = multiraft.ErrBusy
+		}
 		done(answerTo(r.Err, outcome))
 	})
 }

@@ -1,0 +1,29 @@
+package rsm
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// TestAnEntryTakesOnlyWhatFits: the other commands have no effect, and can come again.
+func TestAnEntryTakesOnlyWhatFits(t *testing.T) {
+	const fit = entryBytesMax / resultBytesMax
+	calls, result := 0, make([]byte, resultBytesMax)
+	m := &machine{apply: func(*State, []byte) ([]byte, error) { calls++; return result, nil }}
+	b := statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 1}).NewBatch()
+	defer b.Close()
+	e, results := multiraft.Applied{Waited: true}, make([]any, fit+1)
+	for slot := range uint16(fit + 1) {
+		e.Commands = append(e.Commands, encodeCommand(ticket{node: 1, slot: slot, number: 1}, nil))
+	}
+	if err := m.Apply(b, e, results); err != nil || calls != fit || results[fit].([]byte)[0] != outcomeLater {
+		t.Fatalf("%d commands were applied, %v", calls, err)
+	}
+	e.Commands = e.Commands[fit:]
+	if err := m.Apply(b, e, results); err != nil || calls != fit+1 {
+		t.Errorf("after the next entry %d commands were applied, %v", calls, err)
+	}
+}
