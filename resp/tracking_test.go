@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -282,6 +283,19 @@ func TestNotifications(t *testing.T) {
 	}
 	gets("__keyevent@3__:expired c,")
 	everything.expect(array("pong", ""), "ping")
+}
+
+func TestTheFeedEndsWithItsLastUser(t *testing.T) {
+	s, _, names := startNames(t)
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	withoutLinger := follow.Options{Watch: s.feed.watch, Failed: func(err error) { t.Error(err) }}
+	s.feed.Follower = follow.New(t.Context(), &running, withoutLinger)
+	c := dial(t, s.Addr().String())
+	c.do("psubscribe", "__key*__:*")
+	wait.For(t, "changes are followed", func() bool { return names.running.Load() == 1 })
+	c.do("punsubscribe")
+	wait.For(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
 }
 
 func TestWhatNeedsTheUpgrade(t *testing.T) {
