@@ -1,0 +1,81 @@
+package frame
+
+import "encoding/binary"
+
+// Limits of the answers to a frame. Commands beyond them are refused.
+const (
+	ReadAnswersMax  = 4 << 20
+	WriteAnswersMax = 256 << 10 // they are recorded
+)
+
+const answerHead = 4
+
+// Result is what an operation or a program returns. The fields mean the same as in kv.proto.
+type Result struct {
+	Status, Type    byte
+	Existed         bool
+	Version         uint64
+	Value           []byte
+	Number, Expires int64
+}
+
+const existed = 1
+
+// Append appends the result to an answer.
+func (r *Result) Append(to []byte) []byte {
+	flags := byte(0)
+	if r.Existed {
+		flags = existed
+	}
+	if r.Type == 0 && r.Number|r.Expires == 0 {
+		return appendBytes(binary.AppendUvarint(append(to, r.Status, flags), r.Version), r.Value)
+	}
+	to = appendBytes(binary.AppendUvarint(append(to, r.Status, flags|hasMore), r.Version), r.Value)
+	return binary.AppendVarint(binary.AppendVarint(append(to, r.Type), r.Number), r.Expires)
+}
+
+// Cut sets r to the first result of an answer, and shares its memory. ok is false if that is malformed.
+func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
+	d := decoder{b: answer}
+	status, flags := d.byte(), d.byte()
+	*r = Result{Status: status, Existed: flags&existed != 0, Version: d.uint(), Value: d.bytes()}
+	if flags&hasMore != 0 {
+		r.Type, r.Number, r.Expires = d.byte(), d.int(), d.int()
+	}
+	return d.b, !d.failed
+}
+
+// BeginAnswer appends a refusal. To make it an answer, the caller appends results, and calls EndAnswer with the length
+// that to had.
+func BeginAnswer(to []byte) []byte { return append(to, 0, 0, 0, 0) }
+
+// EndAnswer completes the answer that begins at from.
+func EndAnswer(answers []byte, from int) []byte {
+	binary.LittleEndian.PutUint32(answers[from:], uint32(len(answers)-from-answerHead))
+	return answers
+}
+
+// Refusals returns the answers to n commands that are all refused.
+func Refusals(n int) []byte { return make([]byte, n*answerHead) }
+
+// CutAnswer returns the results of the first command, which are empty if it was refused. ok is false if the answer is
+// cut off.
+func CutAnswer(answers []byte) (results, rest []byte, ok bool) {
+	if len(answers) < answerHead {
+		return nil, nil, false
+	}
+	d := decoder{b: answers[answerHead:]}
+	results = d.take(uint64(binary.LittleEndian.Uint32(answers)))
+	return results, d.b, !d.failed
+}
+
+// CutAnswers separates the answers to the first n commands from the others. ok is false if there are fewer.
+func CutAnswers(answers []byte, n int) (first, rest []byte, ok bool) {
+	rest = answers
+	for range n {
+		if _, rest, ok = CutAnswer(rest); !ok {
+			return nil, nil, false
+		}
+	}
+	return answers[:len(answers)-len(rest)], rest, true
+}

@@ -1,0 +1,25 @@
+// Package frame is the format of frames. A frame has small commands of many callers for one group. They share one
+// request, one number, and one log command or one read index. Clients, leaders and the state machine work on its bytes,
+// so that a command needs no objects of its own.
+//
+// Each command takes effect as a whole, or is refused by itself. That happens whenever anything is unusual: a key is
+// locked, its shard has moved, its value is large, its user may not do it. The refusal has no reason. The caller sends
+// the command again in a request of its own, which waits or gets the right error.
+//
+// # Format
+//
+// Frames are in logs and their answers are recorded, from feature level 4 on. uv is an unsigned varint and v a signed
+// one. Other numbers are little-endian, and bytes begin with their length as uv.
+//
+//	frame    command ...
+//	command  flags 1 | shard 4 | size 2 | body
+//	flags    1 it writes, 2 it is a program, 4 it follows, 8 it is skipped
+//	body     operation ...; of a program: a flotillav1.Run, encoded as protobuf
+//	operation  kind 1 | flags 1 | key bytes | value bytes |
+//	           with flag 128: condition 1 | version uv | expected bytes | ttl v | expiry v | increment v
+//
+//	answers  for each command: size 4 | result ...; a refused command has size 0
+//	result   status 1 | flags 1 | version uv | value bytes | with flag 128: type 1 | number v | expiry v
+//
+// All commands of a frame have the same [Kind]. All keys of a command are in its shard.
+package frame

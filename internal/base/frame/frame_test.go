@@ -1,0 +1,110 @@
+package frame
+
+import (
+	"bytes"
+	"reflect"
+	"slices"
+	"testing"
+)
+
+func commandOf(to []byte, h Head, ops ...Op) []byte {
+	from := len(to)
+	to = Begin(to, h)
+	for _, o := range ops {
+		to = o.Append(to)
+	}
+	return End(to, from)
+}
+
+// TestTheFormatStays has bytes that logs and recorded answers hold.
+func TestTheFormatStays(t *testing.T) {
+	ops := []Op{
+		{Kind: Put, Flags: Previous, Key: []byte("k"), Value: []byte("v")},
+		{Kind: Put, Key: []byte("k"), Condition: 4, Version: 300, Expected: []byte("e"), TTL: 1, ExpireAt: 2, By: -3},
+	}
+	const wantFrame = "\x05\x02\x01\x00\x00\x13\x00" + "\x02\x08\x01k\x01v" +
+		"\x02\x80\x01k\x00\x04\xac\x02\x01e\x02\x04\x05"
+	head := Head{Kind: Writes, Shard: 258, Follows: true}
+	if got := commandOf(nil, head, ops...); string(got) != wantFrame {
+		t.Errorf("the frame is %q", got)
+	}
+	for _, c := range All([]byte(wantFrame)) {
+		var first, second Op
+		rest, _ := first.Cut(c.Body)
+		if rest, ok := second.Cut(rest); !ok || len(rest) > 0 || c.Head != head ||
+			!reflect.DeepEqual([]Op{first, second}, ops) {
+			t.Errorf("it is decoded as %+v: %+v, %+v", c.Head, first, second)
+		}
+	}
+	result := Result{Status: 2, Type: 1, Existed: true, Version: 7, Value: []byte("v"), Number: -1, Expires: 5}
+	const wantAnswers = "\x00\x00\x00\x00" + "\x08\x00\x00\x00" + "\x02\x81\x07\x01v\x01\x01\x0a"
+	if got := EndAnswer(result.Append(BeginAnswer(Refusals(1))), 4); string(got) != wantAnswers {
+		t.Errorf("the answers are %q", got)
+	}
+	var got Result
+	answer, _, _ := CutAnswer([]byte(wantAnswers[4:]))
+	if _, ok := got.Cut(answer); !ok || !reflect.DeepEqual(got, result) {
+		t.Errorf("the result is decoded as %+v", got)
+	}
+}
+
+// TestARefusalConcernsOneCallerAndOneShard: each caller has commands for shards 1, 2 and 1.
+func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
+	var own []byte
+	for _, shard := range []uint32{1, 2, 1} {
+		own = commandOf(own, Head{Shard: shard, Follows: true}, Op{Kind: Get, Key: []byte("k")})
+	}
+	var order Order
+	var allowed []int
+	for i, c := range All(Join(Join(nil, own), own)) {
+		if order.Allows(c.Head) && i != 0 {
+			allowed = append(allowed, i)
+		} else {
+			order.Refuse(c.Head, nil)
+		}
+	}
+	if !slices.Equal(allowed, []int{1, 3, 4, 5}) {
+		t.Errorf("the commands %v may run", allowed)
+	}
+}
+
+func TestCheckRefuses(t *testing.T) {
+	one := commandOf(nil, Head{Shard: 3}, Op{Kind: Get, Key: []byte("k")})
+	if kind, n := Check(bytes.Repeat(one, CommandsMax), 4); kind != 0 || n != CommandsMax {
+		t.Errorf("a full frame has kind %d and %d commands", kind, n)
+	}
+	for name, b := range map[string][]byte{
+		"cut off":       one[:len(one)-1],
+		"a byte behind": append(slices.Clone(one), 0),
+		"two kinds":     commandOf(slices.Clone(one), Head{Kind: Writes}),
+		"no such shard": commandOf(nil, Head{Shard: 4}),
+		"too many":      bytes.Repeat(one, CommandsMax+1),
+		"too large":     bytes.Repeat(commandOf(nil, Head{}, Op{Kind: Put, Value: make([]byte, 16<<10)}), 64),
+	} {
+		if _, n := Check(b, 4); n != 0 {
+			t.Errorf("%s: %d commands are accepted", name, n)
+		}
+	}
+}
+
+// FuzzCut: no bytes cause a panic, and what is decoded stays the same if it is encoded again.
+func FuzzCut(f *testing.F) {
+	f.Add((&Op{Kind: Incr, Key: []byte("k"), By: -1}).Append(nil))
+	f.Add((&Result{Value: []byte("v"), Expires: 1}).Append(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		Check(b, 4)
+		CutAnswers(b, 2)
+		var o, sameOp Op
+		if _, ok := o.Cut(b); ok {
+			if sameOp.Cut(o.Append(nil)); !reflect.DeepEqual(o, sameOp) {
+				t.Errorf("%+v has become %+v", o, sameOp)
+			}
+		}
+		var r, sameResult Result
+		if _, ok := r.Cut(b); ok {
+			if sameResult.Cut(r.Append(nil)); !reflect.DeepEqual(r, sameResult) {
+				t.Errorf("%+v has become %+v", r, sameResult)
+			}
+		}
+	})
+}

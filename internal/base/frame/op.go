@@ -1,0 +1,132 @@
+package frame
+
+import "encoding/binary"
+
+// OpKind is the kind of an operation.
+type OpKind byte
+
+// The kinds of operations.
+const (
+	Get OpKind = 1 + iota
+	Put
+	Delete
+	Append
+	Incr
+	Expire
+)
+
+// Flags are the options of an operation.
+type Flags byte
+
+// The options, as in kv.proto.
+const (
+	NoValue Flags = 1 << iota
+	AnyType
+	KeepTTL
+	Previous
+)
+
+// hasMore marks an operation or a result that has its rare fields.
+const hasMore = 128
+
+// The bits in the condition of an Expire.
+const (
+	IfNone = 1 << iota
+	IfAny
+	IfLater
+	IfSooner
+)
+
+// conditionMax is the highest condition of a Put; see flotillav1.Put_Condition.
+const conditionMax = 4
+
+// Op is an operation on one key. The fields mean the same as in kv.proto.
+type Op struct {
+	Kind       OpKind
+	Flags      Flags
+	Condition  byte
+	Key, Value []byte
+
+	Version           uint64
+	Expected          []byte
+	TTL, ExpireAt, By int64
+}
+
+// Append appends the operation to the body of a command.
+func (o *Op) Append(to []byte) []byte {
+	if o.Condition == 0 && o.Version == 0 && len(o.Expected) == 0 && o.TTL|o.ExpireAt|o.By == 0 {
+		return appendBytes(appendBytes(append(to, byte(o.Kind), byte(o.Flags)), o.Key), o.Value)
+	}
+	to = appendBytes(appendBytes(append(to, byte(o.Kind), byte(o.Flags)|hasMore), o.Key), o.Value)
+	to = appendBytes(binary.AppendUvarint(append(to, o.Condition), o.Version), o.Expected)
+	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(to, o.TTL), o.ExpireAt), o.By)
+}
+
+// Cut sets o to the first operation of a body, and shares its memory. ok is false if that is malformed.
+func (o *Op) Cut(body []byte) (rest []byte, ok bool) {
+	d := decoder{b: body}
+	kind, flags := OpKind(d.byte()), d.byte()
+	*o = Op{Kind: kind, Flags: Flags(flags &^ hasMore), Key: d.bytes(), Value: d.bytes()}
+	if flags&hasMore != 0 {
+		o.Condition, o.Version, o.Expected = d.byte(), d.uint(), d.bytes()
+		o.TTL, o.ExpireAt, o.By = d.int(), d.int(), d.int()
+	}
+	return d.b, !d.failed && kind >= Get && kind <= Expire
+}
+
+// IsUsual reports whether a frame may have the operation, apart from its key and its size.
+func (o *Op) IsUsual() bool {
+	if o.Kind == Put && (o.Condition > conditionMax || o.TTL != 0 && o.ExpireAt != 0) {
+		return false
+	}
+	return o.TTL >= 0 && o.ExpireAt >= 0
+}
+
+func appendBytes(to, b []byte) []byte { return append(binary.AppendUvarint(to, uint64(len(b))), b...) }
+
+// decoder reads fields. After the first failure it returns zero values.
+type decoder struct {
+	b      []byte
+	failed bool
+}
+
+// take returns the next n bytes.
+func (d *decoder) take(n uint64) []byte {
+	if n > uint64(len(d.b)) {
+		d.b, d.failed = nil, true
+		return nil
+	}
+	v := d.b[:n:n]
+	d.b = d.b[n:]
+	return v
+}
+
+func (d *decoder) byte() byte {
+	if v := d.take(1); v != nil {
+		return v[0]
+	}
+	return 0
+}
+
+func (d *decoder) uint() uint64 {
+	v, n := binary.Uvarint(d.b)
+	if n <= 0 {
+		d.b, d.failed = nil, true
+		return 0
+	}
+	d.b = d.b[n:]
+	return v
+}
+
+func (d *decoder) int() int64 {
+	v := d.uint()
+	return int64(v>>1) ^ -int64(v&1)
+}
+
+// bytes returns nil for none.
+func (d *decoder) bytes() []byte {
+	if n := d.uint(); n > 0 {
+		return d.take(n)
+	}
+	return nil
+}
