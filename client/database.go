@@ -24,6 +24,9 @@ func (c *Client) Database(n int) *Client {
 
 // stored returns a request with the names under which the client's database stores keys.
 func (c *Client) stored(q *flotillav1.Request) (*flotillav1.Request, error) {
+	if c.database != 0 && len(q.GetFrame()) > 0 {
+		return nil, fmt.Errorf("%w: a frame names its keys as they are stored", ErrInvalid)
+	}
 	if c.database != 0 {
 		q = proto.Clone(q).(*flotillav1.Request)
 	}

@@ -46,7 +46,8 @@ func (o Outcome) String() string {
 // If it has not taken effect by then, it never will, so the caller can safely repeat it.
 //
 // Ask soon. The shard remembers the write for less than an hour, and only until this client has
-// sent 256 more writes to the same shard.
+// sent 256 more writes to the shard that w names. If the write has shared a request with others,
+// that can be another shard of its group.
 func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
 	p, err := c.do(ctx, &flotillav1.Request{
 		Shard:   uint64(w.Shard),

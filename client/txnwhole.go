@@ -108,7 +108,8 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 		if len(ops) == 0 && len(t.compares) > 0 {
 			return TxnResult{Succeeded: holds, Results: []OpResult{}, Shards: t.shards()}, nil
 		}
-		result, err := (&Txn{client: t.client, compares: unchanged, then: ops, skipsVersions: t.skipsVersions}).commit(ctx)
+		result, err := (&Txn{client: t.client, compares: unchanged, then: ops,
+			skipsVersions: t.skipsVersions}).commit(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}

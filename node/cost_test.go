@@ -27,7 +27,8 @@ type cost struct {
 }
 
 func (c cost) String() string {
-	return fmt.Sprintf("%.0f objects, %.0f bytes, %.1f hand-overs and %.2f commands", c.objects, c.bytes, c.handOvers, c.commands)
+	return fmt.Sprintf("%.1f objects, %.0f bytes, %.1f hand-overs and %.3f commands", c.objects, c.bytes, c.handOvers,
+		c.commands)
 }
 
 // valueBytes is the size of values in these tests.
@@ -91,7 +92,7 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 	const pipelines, pipelined = 200, 16
 	nodes := onLoopback(t).found(3)
 	for _, w := range []struct {
-		command string // # stands for a number, and VALUE for a value
+		command string
 		most    cost
 	}{
 		{"SET string-# VALUE", cost{55, 16_000, 28, 0.35}},
@@ -99,45 +100,88 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 		{"HSET hash-# field VALUE", cost{105, 22_000, 28, 0.35}},
 		{"HGET hash-# field", cost{62, 9_000, 17, 0.01}},
 		{"ZINCRBY sorted-# 1 member", cost{115, 19_000, 28, 0.35}},
-		{`EVAL "return redis.call('incr', KEYS[1])" 1 counter-#`, cost{145, 26_000, 28, 0.35}},
+		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", cost{145, 26_000, 28, 0.35}},
 	} {
-		var pipeline []byte
-		for i := range pipelined {
-			pipeline = append(pipeline, strings.NewReplacer("#", fmt.Sprint(i), "VALUE", strings.Repeat("v", valueBytes)).Replace(w.command)+"\r\n"...)
-		}
 		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
-			conn, err := net.Dial("tcp", nodes[0].Addresses().RESP)
-			if err != nil {
-				t.Fatal(err)
+			wantCost(t, nodes, pipelines*pipelined, w.most, pipelining(t, nodes[0], w.command, 0, pipelined, pipelines))
+		})
+	}
+}
+
+// TestLongWhatFramesCost has 64 connections, whose pipelines share frames. A GET or SET then needs no objects of its
+// own. What is left is its share of those of the pipeline and the frame.
+func TestLongWhatFramesCost(t *testing.T) {
+	const connections, commands = 64, 320
+	nodes := onLoopback(t).found(3)
+	for _, w := range []struct {
+		command   string
+		pipelined int
+		most      cost
+	}{
+		{"SET string-# VALUE", 64, cost{2, 6_000, 2, 0.05}},
+		{"GET string-#", 64, cost{1, 2_000, 1, 0.01}},
+		{"HSET hash-# field VALUE", 64, cost{15, 9_000, 2, 0.05}},
+		{"SET string-# VALUE", 16, cost{4, 6_000, 3, 0.05}},
+		{"GET string-#", 16, cost{3, 2_000, 2, 0.01}},
+	} {
+		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.pipelined), func(t *testing.T) {
+			var all []func()
+			for i := range connections {
+				all = append(all, pipelining(t, nodes[0], w.command, i*w.pipelined, w.pipelined, commands/w.pipelined))
 			}
-			defer conn.Close()
-			replies := bufio.NewReader(conn)
-			wantCost(t, nodes, pipelines*pipelined, w.most, func() {
-				for range pipelines {
-					conn.SetDeadline(time.Now().Add(time.Minute))
-					if _, err := conn.Write(pipeline); err != nil {
-						t.Fatal(err)
-					}
-					for range pipelined {
-						skipReply(t, replies)
-					}
+			wantCost(t, nodes, connections*commands, w.most, func() {
+				var running sync.WaitGroup
+				for _, send := range all {
+					running.Go(send)
 				}
+				running.Wait()
 			})
 		})
 	}
 }
 
+// pipelining connects to a node. The function that it returns sends some pipelines, each after the replies to the last.
+// In the command, # stands for the numbers from first on, and VALUE for a value.
+func pipelining(t *testing.T, n testNode, command string, first, pipelined, pipelines int) (send func()) {
+	var pipeline []byte
+	for i := range pipelined {
+		words := strings.NewReplacer("#", fmt.Sprint(first+i), "VALUE", strings.Repeat("v", valueBytes))
+		args := strings.Split(words.Replace(command), " ")
+		pipeline = fmt.Appendf(pipeline, "*%d\r\n", len(args))
+		for _, arg := range args {
+			pipeline = fmt.Appendf(pipeline, "$%d\r\n%s\r\n", len(arg), arg)
+		}
+	}
+	conn, err := net.Dial("tcp", n.Addresses().RESP)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	replies := bufio.NewReader(conn)
+	return func() {
+		conn.SetDeadline(time.Now().Add(5 * time.Minute))
+		for range pipelines {
+			_, err := conn.Write(pipeline)
+			for i := 0; i < pipelined && err == nil; i++ {
+				err = skipReply(replies)
+			}
+			if err != nil {
+				t.Error(err)
+				return
+			}
+		}
+	}
+}
+
 // skipReply reads a status, a number or a string without line ends.
-func skipReply(t *testing.T, replies *bufio.Reader) {
+func skipReply(replies *bufio.Reader) error {
 	line, err := replies.ReadSlice('\n')
 	if err == nil && line[0] == '$' && line[1] != '-' {
 		_, err = replies.ReadSlice('\n')
 	} else if err == nil && line[0] == '-' {
-		t.Fatalf("the reply is %q", line)
+		err = fmt.Errorf("the reply is %q", line)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	return err
 }
 
 // wantCost counts what work costs, which does ops operations. A flush or an election can fall into any run and adds to its

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
@@ -95,6 +96,7 @@ type clientCalls struct {
 type openCall struct {
 	since   time.Time
 	kind    requests.Kind
+	n       int // 1, or the commands of a frame
 	command string
 	key     []byte // its first bytes
 	run     uint32 // the database, if the request is a Redis command; otherwise the key names it
@@ -117,7 +119,9 @@ func (c *clientCalls) arrived(now time.Time, all []*flotillav1.Request) {
 	for _, q := range all {
 		o := openCall{since: now, shard: q.GetShard(), group: q.GetGroup()}
 		var key []byte
-		o.kind, o.command, key = describe(q)
+		asked, n := firstOf(q)
+		o.n = n
+		o.kind, o.command, key = describe(asked)
 		if len(q.GetOps()) > 0 {
 			o.run = q.GetOps()[0].GetRun().GetDatabase()
 		}
@@ -142,9 +146,13 @@ func (c *clientCalls) answered(now time.Time, all []*flotillav1.Response) {
 			continue
 		}
 		took := now.Sub(o.since)
-		c.all.byKind[o.kind].Add(took, 1, wrong, failed)
+		n := o.n - refusedIn(r) // those are sent again
+		if n <= 0 {
+			continue
+		}
+		c.all.byKind[o.kind].Add(took, n, n*wrong, n*failed)
 		if took >= requests.SlowTime {
-			c.all.slowN.Add(1)
+			c.all.slowN.Add(uint64(n))
 			c.all.slow.Add(o.slow(c.client, now, r, wrong+failed > 0))
 		}
 	}
@@ -172,6 +180,28 @@ func outcomeOf(r *flotillav1.Response) (wrong, failed int, elsewhere bool) {
 		}
 	}
 	return 0, 1, false
+}
+
+// firstOf returns the first command of a frame as a request, and how many it has. Any other request stands for itself.
+func firstOf(q *flotillav1.Request) (first *flotillav1.Request, n int) {
+	first = q
+	for i, c := range frame.All(q.GetFrame()) {
+		if n++; i == 0 {
+			ops, _ := wire.AppendOps(nil, c)
+			first = &flotillav1.Request{Ops: ops}
+		}
+	}
+	return first, max(n, 1)
+}
+
+// refusedIn counts the commands of a frame that were refused.
+func refusedIn(r *flotillav1.Response) (n int) {
+	for answer, left, ok := frame.CutAnswer(r.GetFrame()); ok; answer, left, ok = frame.CutAnswer(left) {
+		if len(answer) == 0 {
+			n++
+		}
+	}
+	return n
 }
 
 // describe returns the kind of a request, the name of its first operation, and its first key.

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -84,6 +86,23 @@ func BenchmarkClientCalls(b *testing.B) {
 	for i := 0; i < b.N; i += batch {
 		c.arrived(time.Now(), requests)
 		c.answered(time.Now(), responses)
+	}
+}
+
+func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
+	c := &clientCalls{all: new(grpcCalls), open: make(map[uint64]openCall)}
+	q, r, done := &flotillav1.Request{Id: 1}, &flotillav1.Response{Id: 1, Frame: frame.Refusals(1)}, frame.Result{}
+	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
+	for range 3 {
+		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes}, put)
+	}
+	for range 2 {
+		r.Frame = frame.EndAnswer(done.Append(frame.BeginAnswer(r.Frame)), len(r.Frame))
+	}
+	c.arrived(time.Now(), []*flotillav1.Request{q})
+	c.answered(time.Now(), []*flotillav1.Response{r})
+	if n := c.all.byKind[requests.Write].Count(); n.All() != 2 {
+		t.Errorf("two of three writes were carried out, and the count is %+v", n)
 	}
 }
 

@@ -68,8 +68,8 @@ func (c *cluster) requestMax() (ops, bytes int) { return limits.OfRequest(c.leve
 // crosses reports whether a request may have keys in several shards.
 func (c *cluster) crosses() bool { return c.level() >= protocol.Level2 }
 
-// spreadGroup is the group of a shard, 0 if the cluster takes no spread requests.
-func (c *cluster) spreadGroup(shard shardmap.ShardID) raft.GroupID {
+// frameGroup is the group of a shard, 0 if the cluster takes neither frames nor spread requests.
+func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
 	if m := c.backend.Map(); m != nil && m.Level >= protocol.Level3 {
 		return m.Shards[shard].Group
 	}

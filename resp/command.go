@@ -39,7 +39,8 @@ func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
 func (c *command) wakeup(args [][]byte) string {
 	stores := func(arg []byte) bool { return syntax.IsWord(arg, "store") || syntax.IsWord(arg, "storedist") }
 	switch {
-	case !c.is(wakesOthers), (c.Name == "sort" || strings.HasPrefix(c.Name, "georadius")) && !slices.ContainsFunc(args, stores):
+	case !c.is(wakesOthers),
+		(c.Name == "sort" || strings.HasPrefix(c.Name, "georadius")) && !slices.ContainsFunc(args, stores):
 		return ""
 	}
 	return c.Name

@@ -33,6 +33,7 @@
 //	          pipe.go, postponed.go      How do reader, writer and cluster work at once? What if values are too large?
 //	order     order.go, timeouts.go      Which operations travel in one request? When, and for how long?
 //	          wakeups.go                 Which commands wait until earlier ones have taken effect?
+//	          frames.go                  How do small commands become the bytes of a frame, and operations again?
 //	replies   results.go                 How does an answer of the cluster become a reply?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go                   What is counted?
@@ -51,8 +52,9 @@
 //
 // Each connection has two goroutines, a reader and a writer. The reader parses all commands of one read. For each it adds
 // a slot to the replies, and passes the command's operations to the order. The order decides which operations travel in
-// one request: those of one read that go to the same group. A connection has one request in flight per shard, and
-// operations that arrive meanwhile are merged into the next one.
+// one request: those of one read that go to the same group. Small ones are encoded as a frame, which the lane joins
+// with those of other connections. A connection has one request in flight per shard, and operations that arrive
+// meanwhile are merged into the next one.
 //
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
 // connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot

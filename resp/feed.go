@@ -65,7 +65,8 @@ func newFeed(s *Server) *feed {
 			f.trackers.forgetSoon(false)
 		}
 	}
-	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: failed, Pause: feedPause, Linger: feedKept})
+	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: failed, Pause: feedPause,
+		Linger: feedKept})
 	return f
 }
 

@@ -12,11 +12,11 @@ const (
 	inboxBytesMax  = 32 << 20
 	inboxBytesSoft = 8 << 20 // only for inboxSoftTime
 	inboxSoftTime  = time.Minute
-	frameBytes     = 64 // of a frame in an inbox, without its bytes
+	messageBytes   = 64 // of a message in an inbox, without its bytes
 )
 
-// frame is an encoded message. The inboxes of all its receivers share it, so the pool counts it once.
-type frame struct {
+// message is an encoded message. The inboxes of all its receivers share it, so the pool counts it once.
+type message struct {
 	bytes   []byte
 	holders atomic.Int32
 }
@@ -24,28 +24,28 @@ type frame struct {
 // inbox has the messages that wait for a client. Messages may overtake replies that are not complete, but not
 // those that were announced. The pipe's lock guards it.
 type inbox struct {
-	pool   *pool
-	frames []waitingFrame
-	bytes  int       // of these frames and those that the writer has taken
-	above  time.Time // since when bytes are above inboxBytesSoft; zero if they are not
-	over   bool      // the client is being disconnected, because it reads too slowly
+	pool     *pool
+	messages []waitingMessage
+	bytes    int       // of these messages and those that the writer has taken
+	above    time.Time // since when bytes are above inboxBytesSoft; zero if they are not
+	over     bool      // the client is being disconnected, because it reads too slowly
 
 	announced uint64 // confirmations that the reader has begun
 	confirmed uint64 // confirmations that the writer has taken
 }
 
-// waitingFrame waits until the writer has taken a number of confirmations.
-type waitingFrame struct {
-	*frame
+// waitingMessage waits until the writer has taken a number of confirmations.
+type waitingMessage struct {
+	*message
 	behind uint64
 }
 
 // add adds a message. It returns false once if the client has to be disconnected, because it reads too slowly.
-func (in *inbox) add(f *frame) bool {
+func (in *inbox) add(f *message) bool {
 	if in.over {
 		return true
 	}
-	size := len(f.bytes) + frameBytes
+	size := len(f.bytes) + messageBytes
 	in.over = in.tooSlow(in.bytes+size, min(inboxBytesMax, in.pool.share()), time.Now())
 	if in.over {
 		return false
@@ -54,7 +54,7 @@ func (in *inbox) add(f *frame) bool {
 	if f.holders.Add(1) == 1 {
 		in.pool.held.Add(int64(len(f.bytes)))
 	}
-	in.frames = append(in.frames, waitingFrame{f, in.announced})
+	in.messages = append(in.messages, waitingMessage{f, in.announced})
 	return true
 }
 
@@ -73,26 +73,26 @@ func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 
 // due reports whether the writer may take a message.
 func (in *inbox) due() bool {
-	return in != nil && len(in.frames) > 0 && in.frames[0].behind <= in.confirmed
+	return in != nil && len(in.messages) > 0 && in.messages[0].behind <= in.confirmed
 }
 
 // popDue removes and returns all messages that the writer may take.
-func (in *inbox) popDue() (frames []*frame) {
+func (in *inbox) popDue() (messages []*message) {
 	for in.due() {
-		frames = append(frames, in.frames[0].frame)
-		in.frames[0].frame = nil
-		in.frames = in.frames[1:]
+		messages = append(messages, in.messages[0].message)
+		in.messages[0].message = nil
+		in.messages = in.messages[1:]
 	}
-	if len(in.frames) == 0 {
-		in.frames = nil
+	if len(in.messages) == 0 {
+		in.messages = nil
 	}
-	return frames
+	return messages
 }
 
 // release stops counting messages that were written or dropped.
-func (in *inbox) release(frames []*frame) {
-	for _, f := range frames {
-		in.bytes -= len(f.bytes) + frameBytes
+func (in *inbox) release(messages []*message) {
+	for _, f := range messages {
+		in.bytes -= len(f.bytes) + messageBytes
 		if f.holders.Add(-1) == 0 {
 			in.pool.held.Add(-int64(len(f.bytes)))
 		}
@@ -104,15 +104,15 @@ func (in *inbox) close() {
 	if in == nil {
 		return
 	}
-	for _, f := range in.frames {
-		in.release([]*frame{f.frame})
+	for _, f := range in.messages {
+		in.release([]*message{f.message})
 	}
-	in.frames = nil
+	in.messages = nil
 }
 
-// writeFrames writes messages, and copies the small ones into one write.
-func writeFrames(w *reply.Writer, frames []*frame) {
-	for _, f := range frames {
+// writeMessages writes messages, and copies the small ones into one write.
+func writeMessages(w *reply.Writer, messages []*message) {
+	for _, f := range messages {
 		if len(w.Buf)+len(f.bytes) > reply.WriteBytesMax {
 			w.Flush()
 		}

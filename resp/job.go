@@ -45,6 +45,7 @@ type job struct {
 	dst   *reply.Reply // the reply in slot, or an element of EXEC's reply
 	exec  *execute     // set while EXEC runs its commands
 	parts []part
+	spare spareOps
 
 	request  *request // set by EXEC: the request that is the whole command
 	selected int      // likewise: the database that it selects
@@ -192,7 +193,8 @@ func (j *job) each(keys [][]byte, s shape, write bool, before reply.Reply, newOp
 // read adds a read of one key, whose reply has the given shape.
 func (j *job) read(key []byte, s shape) {
 	if shard, ok := j.shard(key); ok {
-		j.add(part{shard: shard, bytes: len(key) + opBytes, op: newGet(key, !s.hasValue()), item: item{shape: s}})
+		op := reuse(&j.spare.get).set(key, !s.hasValue())
+		j.add(part{shard: shard, bytes: len(key) + opBytes, op: op, item: item{shape: s}})
 	}
 }
 
@@ -212,8 +214,9 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, more ...*f
 // runAtLeader sends the command as it is to the leader of its keys, which runs it (see package commands)
 // and answers with the encoded reply.
 func runAtLeader(j *job) {
-	at, _ := j.cmd.KeysOf(j.args) // if the arguments are wrong, the leader answers with the error
-	j.sendToLeader(slices.Clone(j.args), at, j.cmd.Reads(), j.cmd.wakeup(j.args))
+	var space [2]int
+	at, _ := j.cmd.AppendKeysOf(space[:0], j.args) // if the arguments are wrong, the leader answers with the error
+	j.sendToLeader(j.args, at, j.cmd.Reads(), j.cmd.wakeup(j.args))
 }
 
 // sendToLeader adds a command that the leader of its keys runs. at are the positions of the keys, and wakeup is what it
@@ -227,26 +230,37 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 		receipt = j.receipt()
 	}
 	reads = reads && (j.exec == nil || !j.exec.watches) // conditions on keys in several shards are for writes only
-	op := newRun(j.c.session.database, args, at, reads)
+	op := reuse(&j.spare.run).set(j.c.session.database, args, at, reads)
 	j.c.mailbox.login.sign(op)
 	op.GetRun().Others, op.GetRun().Once = j.cmd.Others(args), receipt
-	shards, ok := j.shardsOf(opKeys(op))
-	if !ok || !j.mayCross(shards) {
+	op.GetRun().Quick = j.cmd.IsQuick() || j.slot.script != nil && j.exec == nil && j.slot.script.MayShare()
+	p, ok := j.partFor(op)
+	if !ok {
 		return
 	}
-	if len(shards) == 0 {
-		shards, ok = j.anyShard()
-		if !ok {
-			return
-		}
-	}
-	p := j.on(shards)
-	p.run, p.write, p.wakeup, p.bytes, p.op, p.item.shape = true, !reads, wakeup, argsBytes(args)+receipt.SizeVT(), op, shapeRun
+	p.run, p.write, p.wakeup = true, !reads, wakeup
+	p.bytes, p.op, p.item.shape = argsBytes(args)+receipt.SizeVT(), op, shapeRun
 	if j.cmd.Group == "scripting" { // its source is neither data nor memory of this command
 		p.source = len(args[1])
 		p.bytes -= p.source
 	}
 	j.add(p)
+}
+
+// partFor returns a part without operations for the shards of a Run. If it returns false, the reply is an error.
+func (j *job) partFor(run *flotillav1.Op) (p part, ok bool) {
+	if key := onlyKey(run); key != nil {
+		p.shard, ok = j.shard(key)
+		return p, ok
+	}
+	shards, ok := j.shardsOf(opKeys(run))
+	if ok && len(shards) == 0 {
+		shards, ok = j.anyShard()
+	}
+	if !ok || !j.mayCross(shards) {
+		return p, false
+	}
+	return j.on(shards), true
 }
 
 // receipt returns what makes the job's command take effect once, nil without ONCE.
@@ -266,30 +280,17 @@ func (j *job) add(p part) {
 		j.exec.commands = append(j.exec.commands, cmp.Or(p.wakeup, j.cmd.Name))
 		j.exec.wakesOthers = j.exec.wakesOthers || p.wakeup != ""
 		j.exec.add(&p)
+		j.spare = spareOps{}
 		return
 	}
-	if j.maySpread(&p) {
-		p.group = j.c.server.spreadGroup(p.shard)
+	if p.fitsFrame() {
+		p.group = j.c.server.frameGroup(p.shard)
 	}
 	j.parts = append(j.parts, p)
 	if len(j.parts) >= partsMax {
 		j.push(false)
 		j.c.pipe.submitAndWait()
 	}
-}
-
-// maySpread reports whether a part may share a request with those of other shards. Scripts do not, nor do writes that may take
-// long, because other clients would wait for all keys of the request.
-func (j *job) maySpread(p *part) bool {
-	if len(p.also) > 0 || p.compares != nil {
-		return false
-	}
-	run := p.op.GetRun()
-	if run == nil {
-		return true
-	}
-	mayTakeLong := j.cmd.Group == "scripting" || p.write && !j.cmd.Has("fast")
-	return len(run.Keys) > 0 && !mayTakeLong
 }
 
 // execute collects the operations of a transaction in one request.
@@ -326,6 +327,11 @@ func (j *job) push(last bool) {
 		return
 	}
 	j.c.pipe.push(j.slot, j.parts, last)
+	for i := range j.parts {
+		if !j.parts[i].copied {
+			j.spare = spareOps{}
+		}
+	}
 	clear(j.parts)
 	j.parts = j.parts[:0]
 	if cap(j.parts) > partsKept && last {

@@ -19,7 +19,7 @@ type mailbox struct {
 }
 
 // put adds a message to the client's inbox.
-func (m *mailbox) put(f *frame) {
+func (m *mailbox) put(f *message) {
 	if !m.pipe.deliver(f) {
 		go m.giveUp() // closing the connection may take long
 	}

@@ -68,7 +68,7 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	f := &frame{bytes: monitorLine(time.Now(), c.session.database, c.nc.RemoteAddr().String(), cmd, args)}
+	f := &message{bytes: monitorLine(time.Now(), c.session.database, c.nc.RemoteAddr().String(), cmd, args)}
 	for to := range m.conns {
 		if to == c && cmd.Name == "reset" {
 			continue // it is no monitor any more

@@ -11,27 +11,63 @@ import (
 // opBytes is the approximate size of an operation without its key and value.
 const opBytes = 24
 
-// Operations are allocated together with their oneof, because a pipeline needs very many.
-
-func newGet(key []byte, noValue bool) *flotillav1.Op {
-	o := &struct {
+// Operations are allocated together with their oneof.
+type (
+	getOp struct {
 		op  flotillav1.Op
 		as  flotillav1.Op_Get
 		get flotillav1.Get
-	}{}
+	}
+	putOp struct {
+		op  flotillav1.Op
+		as  flotillav1.Op_Put
+		put flotillav1.Put
+	}
+	incrOp struct {
+		op   flotillav1.Op
+		as   flotillav1.Op_Incr
+		incr flotillav1.Incr
+	}
+	runOp struct {
+		op   flotillav1.Op
+		as   flotillav1.Op_Run
+		run  flotillav1.Run
+		keys [2]uint32
+		args [8][]byte
+	}
+)
+
+// spareOps are operations that the next command of a connection may use again, because they were copied into a frame.
+// So most commands allocate nothing.
+type spareOps struct {
+	get  *getOp
+	put  *putOp
+	incr *incrOp
+	run  *runOp
+}
+
+// reuse returns a spare operation, or a new one that becomes the spare.
+func reuse[T any](spare **T) *T {
+	if *spare == nil {
+		*spare = new(T)
+	} else {
+		var empty T
+		**spare = empty
+	}
+	return *spare
+}
+
+func newGet(key []byte, noValue bool) *flotillav1.Op { return new(getOp).set(key, noValue) }
+
+func (o *getOp) set(key []byte, noValue bool) *flotillav1.Op {
 	o.get.Key, o.get.NoValue = key, noValue
 	o.as.Get = &o.get
 	o.op.Op = &o.as
 	return &o.op
 }
 
-// newPut also returns the Put, to which the caller may add options.
-func newPut(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
-	o := &struct {
-		op  flotillav1.Op
-		as  flotillav1.Op_Put
-		put flotillav1.Put
-	}{}
+// set also returns the Put, to which the caller may add options.
+func (o *putOp) set(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
 	o.put.Key, o.put.Value = key, value
 	o.as.Put = &o.put
 	o.op.Op = &o.as
@@ -46,12 +82,7 @@ func newAppend(key, value []byte) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: value}}}
 }
 
-func newIncr(key []byte, by int64) *flotillav1.Op {
-	o := &struct {
-		op   flotillav1.Op
-		as   flotillav1.Op_Incr
-		incr flotillav1.Incr
-	}{}
+func (o *incrOp) set(key []byte, by int64) *flotillav1.Op {
 	o.incr.Key, o.incr.By = key, by
 	o.as.Incr = &o.incr
 	o.op.Op = &o.as
@@ -64,19 +95,31 @@ func newExpire(key []byte, e expiry) *flotillav1.Op {
 }
 
 func newRun(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
-	o := &struct {
-		op   flotillav1.Op
-		as   flotillav1.Op_Run
-		run  flotillav1.Run
-		keys [2]uint32
-	}{}
-	o.run.Args, o.run.Keys, o.run.Reads, o.run.Database = args, o.keys[:0], reads, uint32(db)
+	return new(runOp).set(db, args, keys, reads)
+}
+
+// set copies the list of arguments.
+func (o *runOp) set(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
+	o.run.Args, o.run.Keys, o.run.Reads, o.run.Database = append(o.args[:0], args...), o.keys[:0], reads, uint32(db)
 	for _, at := range keys {
 		o.run.Keys = append(o.run.Keys, uint32(at))
 	}
 	o.as.Run = &o.run
 	o.op.Op = &o.as
 	return &o.op
+}
+
+// onlyKey is the key of an operation as it is stored, nil if it has none or several.
+func onlyKey(op *flotillav1.Op) []byte {
+	run := op.GetRun()
+	if run == nil {
+		key, _ := wire.Key(op)
+		return key
+	}
+	if len(run.Keys) != 1 || len(run.Others) > 0 {
+		return nil
+	}
+	return keyname.In(int(run.Database), run.Args[run.Keys[0]])
 }
 
 // opKeys are the keys of an operation, as they are stored.

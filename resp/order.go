@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -30,9 +31,8 @@ const (
 // shard. Its first request is in flight, and later commands are merged into the last one, so that a long pipeline needs
 // few requests. Commands that tell others of earlier ones enter their queue later; see wakeups.
 //
-// Commands that need not wait for anything share a request with others of their group, whatever their shards are. Such a
-// request is spread; see flotillav1.Request. So one read of the socket makes one request for each group. If the group
-// refuses it, each command gets a request of its own.
+// Small commands that need not wait for anything share a request with others of their group, whatever their shards are.
+// So one read of the socket makes one request for each group. It has a frame; see frames.go.
 //
 // A request with keys in several shards waits in the queues of all of them. It is submitted when it is the first
 // everywhere. There is no deadlock, because all queues have their requests in the same order.
@@ -40,20 +40,22 @@ type order struct {
 	timeouts timeouts
 	wakeups  wakeups
 	queues   map[shardmap.ShardID]*queue
-	fresh    []*queue               // new since the last startFresh; nothing of them has been submitted
-	open     map[spreadKey]*request // that commands of further shards may join, as long as they are not submitted
-	crossing *request               // the last one with keys in several shards, until it is answered
-	ops      int                    // operations in all requests
-	started  int                    // requests that are the first in all their queues
+	fresh    []*queue              // new since the last startFresh; nothing of them has been submitted
+	open     map[frameKey]*request // that commands of further shards may join, as long as they are not submitted
+	crossing *request              // the last one with keys in several shards, until it is answered
+	ops      int                   // operations in all requests
+	started  int                   // requests that are the first in all their queues
 	free     []*queue
+	spare    []*request // for reuse
 }
 
 func newOrder(timeout time.Duration) order {
-	return order{timeouts: timeouts{full: timeout}, queues: make(map[shardmap.ShardID]*queue), open: make(map[spreadKey]*request)}
+	return order{timeouts: timeouts{full: timeout}, queues: make(map[shardmap.ShardID]*queue),
+		open: make(map[frameKey]*request)}
 }
 
-// spreadKey is what the commands in a spread request have in common.
-type spreadKey struct {
+// frameKey is what the commands in a frame have in common.
+type frameKey struct {
 	group      raft.GroupID
 	write, run bool
 }
@@ -72,7 +74,7 @@ type part struct {
 	shard    shardmap.ShardID
 	also     []shardmap.ShardID // further shards, if the keys lie in several
 	groups   []raft.GroupID     // of all these shards; not set if the part must be a request of its own
-	group    raft.GroupID       // of shard; not set if the part must not be in a spread request
+	group    raft.GroupID       // of shard; not set if the part must not be in a frame
 	write    bool
 	run      bool   // the operation is a Run
 	wakeup   string // what it tells others, "" for nothing; equal for commands that need not wait for each other
@@ -82,6 +84,7 @@ type part struct {
 	op       *flotillav1.Op
 	more     []*flotillav1.Op      // operations after the first; mostly none
 	compares []*flotillav1.Compare // if one does not hold, the part has no effect
+	copied   bool                  // into a frame, so that nothing refers to its operations
 }
 
 // item says where the results of a part go.
@@ -100,7 +103,10 @@ type item struct {
 type request struct {
 	shards []shardmap.ShardID
 	groups []raft.GroupID // of these shards, if other parts with keys in several shards may join
-	group  raft.GroupID   // of all its commands, if it is spread or may become that
+	group  raft.GroupID   // of all its commands, if they may have several shards
+	spread bool           // they have
+	framed bool           // they are in req.Frame
+	ops    int            // of all commands
 	behind int            // queues in which it is not the first yet
 	write  bool
 	run    bool // all operations are Runs
@@ -125,7 +131,7 @@ type request struct {
 const requestSpace = 4
 
 // crosses reports whether a single command in the request may have keys in several shards.
-func (r *request) crosses() bool { return len(r.shards) > 1 && !r.req.Spread }
+func (r *request) crosses() bool { return len(r.shards) > 1 && !r.spread }
 
 // sending is what happens to a request after order has released it.
 type sending struct {
@@ -163,19 +169,25 @@ func (r *request) accepts(part *part, bytes int) bool {
 		limit = mergeWriteBytesMax
 	}
 	return !r.sealed && r.write == part.write && r.run == part.run && r.wakeup == part.wakeup && part.compares == nil &&
-		len(r.req.Ops)+1+len(part.more) <= mergeOpsMax && r.bytes+bytes <= limit &&
+		r.ops+1+len(part.more) <= mergeOpsMax && r.bytes+bytes <= limit && len(r.req.Frame) <= frame.BytesMax/2 &&
 		r.source+part.source <= mergeSourceBytesMax
 }
 
 func (r *request) add(part *part, bytes int) {
 	it := part.item
-	it.first, it.n = int32(len(r.req.Ops)), int32(1+len(part.more))
+	it.first, it.n = int32(r.ops), int32(1+len(part.more))
 	if part.group != r.group {
 		r.group = 0
 	}
-	r.items = append(r.items, it)
-	r.req.Ops = append(r.req.Ops, part.op)
-	r.req.Ops = append(r.req.Ops, part.more...)
+	if part.group == 0 {
+		r.unframe()
+	}
+	if r.framed {
+		r.encode(part)
+	} else {
+		r.req.Ops = append(append(r.req.Ops, part.op), part.more...)
+	}
+	r.items, r.ops = append(r.items, it), r.ops+int(it.n)
 	r.bytes += bytes
 	r.source += part.source
 	if part.compares != nil {
@@ -205,7 +217,7 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 		return
 	}
 	q := o.queue(part.shard)
-	idle, key := q.tail() == nil, spreadKey{part.group, part.write, part.run}
+	idle, key := q.tail() == nil, frameKey{part.group, part.write, part.run}
 	r := q.last()
 	if idle && part.group != 0 {
 		r = o.open[key]
@@ -214,15 +226,15 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 		r.add(part, bytes)
 		r.latest = at.received
 		if idle {
-			r.shards, r.req.Spread = append(r.shards, part.shard), true
+			r.shards, r.spread = append(r.shards, part.shard), true
 			r.behind++
 			o.append(q, r)
 		}
 		return
 	}
-	r = newRequest(part.write, part.run)
-	r.wakeup, r.group = part.wakeup, part.group
-	r.shards = append(r.shardSpace[:0], part.shard)
+	r = o.reuseRequest(part.write, part.run)
+	r.wakeup, r.group, r.framed = part.wakeup, part.group, part.group != 0
+	r.shards = append(r.shards, part.shard)
 	r.add(part, bytes)
 	o.enqueue(r, at)
 	if idle && part.group != 0 && len(o.timeouts.lost) == 0 { // otherwise the shards may have different times left
@@ -232,7 +244,7 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 
 // takes reports whether a part of one shard may join a request. further means that the request does not have that shard yet.
 func (r *request) takes(part *part, bytes int, further bool) bool {
-	if further || r.req.Spread {
+	if further || r.spread {
 		return r.behind > 0 && part.group != 0 && part.group == r.group && r.accepts(part, bytes)
 	}
 	return len(r.shards) == 1 && r.accepts(part, bytes)
@@ -264,7 +276,7 @@ func (o *order) addCrossing(part *part, bytes int, at arrival) {
 
 // addRequest adds a command that is a request of its own.
 func (o *order) addRequest(r *request, at arrival) {
-	o.ops += len(r.req.Ops)
+	o.ops += r.ops
 	if r.wakeup != "" {
 		o.wakeups.latest = latestWakeup{}
 	}
@@ -278,8 +290,8 @@ func (o *order) addRequest(r *request, at arrival) {
 	o.enqueue(r, at)
 }
 
-// isBulk reports whether a command does not wait for other kinds of wake-ups: during a bulk load, or because a shard is down and
-// each wait could take long.
+// isBulk reports whether a command does not wait for other kinds of wake-ups: during a bulk load, or because a shard is
+// down and each wait could take long.
 func (o *order) isBulk(at arrival) bool {
 	return o.ops >= bulkWakeupOps || o.timeouts.lostAfter(at.received) > 0
 }
@@ -371,13 +383,9 @@ func (q *queue) tail() *request {
 	return q.inFlight
 }
 
-// startFresh returns the requests to submit of the queues that are new since the last call.
-func (o *order) startFresh() []*request {
-	if len(o.fresh) == 0 {
-		return nil
-	}
+// startFresh appends the requests to submit of the queues that are new since the last call.
+func (o *order) startFresh(requests []*request) []*request {
 	clear(o.open)
-	requests := make([]*request, 0, min(len(o.fresh), 8))
 	for i, q := range o.fresh {
 		if r := o.next(q); r != nil {
 			requests = append(requests, r)
@@ -412,7 +420,7 @@ func (o *order) next(q *queue) *request {
 
 // remove removes a request that was answered, and appends the requests to submit now to ready.
 func (o *order) remove(r *request, ready []*request) []*request {
-	o.ops -= len(r.req.Ops)
+	o.ops -= r.ops
 	o.started--
 	for _, shard := range r.shards {
 		q := o.queues[shard]
@@ -444,18 +452,18 @@ func (o *order) remove(r *request, ready []*request) []*request {
 // A refused request had no effect, and may have been refused only for its size, for example if the answer would be too
 // large.
 func (o *order) replace(r *request, shards int) bool {
-	if r.sealed || len(r.items) == 1 && !r.items[0].divisible() {
+	if r.unframe(); r.sealed || len(r.items) == 1 && !r.items[0].divisible() {
 		return false
 	}
 	o.replaceBy(r, r.split(shards))
 	return true
 }
 
-// replaceBy puts requests with the same operations in front of those that wait for r.
+// replaceBy puts requests with operations of r in front of those that wait for r.
 func (o *order) replaceBy(r *request, parts []*request) {
-	o.ops += len(r.req.Ops)
 	first := make(map[shardmap.ShardID][]*request)
 	for _, one := range parts {
+		o.ops += one.ops
 		one.since, one.latest, one.behind = r.since, r.latest, len(one.shards)
 		one.req.Shard = uint64(one.shards[0])
 		o.wakeups.replaced(r, one)
@@ -467,6 +475,26 @@ func (o *order) replaceBy(r *request, parts []*request) {
 		q := o.queues[shard]
 		q.waiting = append(requests, q.waiting...)
 	}
+}
+
+// byShard returns a request with operations for each shard that has some of these commands of a frame.
+func (r *request) byShard(items []item) (requests []*request) {
+	r.unframe()
+	ofShard := make(map[shardmap.ShardID]*request)
+	for _, it := range items {
+		if s := it.slot.script; s != nil {
+			s.WasRefused()
+		}
+		to := ofShard[it.shard]
+		if to == nil {
+			to = newRequest(r.write, r.run)
+			to.shards = append(to.shardSpace[:0], it.shard)
+			ofShard[it.shard], requests = to, append(requests, to)
+		}
+		ops := r.req.Ops[it.first : it.first+it.n]
+		to.add(&part{op: ops[0], more: ops[1:], item: it}, r.bytes/len(r.items))
+	}
+	return requests
 }
 
 func (r *request) split(shards int) []*request {
@@ -539,6 +567,42 @@ func (it *item) divisible() bool {
 func distinct(shards []shardmap.ShardID) []shardmap.ShardID {
 	slices.Sort(shards)
 	return slices.Compact(shards)
+}
+
+// A connection keeps so many requests for reuse, if their frames are small.
+const (
+	requestsKept   = 16
+	frameBytesKept = 4 << 10
+)
+
+// recycle keeps a request whose frame was answered. The lane has copied that, so nothing refers to the request.
+func (o *order) recycle(r *request) {
+	if !r.framed || len(o.spare) == requestsKept || cap(r.req.Frame) > frameBytesKept {
+		return
+	}
+	for key, open := range o.open {
+		if open == r {
+			delete(o.open, key)
+		}
+	}
+	clear(r.items)
+	o.spare = append(o.spare, r)
+}
+
+// reuseRequest is newRequest with the memory of an earlier one.
+func (o *order) reuseRequest(write, run bool) *request {
+	last := len(o.spare) - 1
+	if last < 0 {
+		r := newRequest(write, run)
+		r.shards = r.shardSpace[:0]
+		return r
+	}
+	r := o.spare[last]
+	o.spare = o.spare[:last]
+	encoded, done := r.req.Frame[:0], r.attempt.done
+	*r = request{write: write, run: run, items: r.items[:0], shards: r.shards[:0]}
+	r.req.Frame, r.req.Ops, r.attempt.done = encoded, r.opSpace[:0], done
+	return r
 }
 
 // arrival says when the current commands of a connection have arrived.

@@ -37,7 +37,8 @@ func TestOrder(t *testing.T) {
 							break
 						}
 						if wakeupOf[earlier] == "" || wakeupOf[earlier] != wakeupOf[it.slot] && r.wakeup != bulkWakeup {
-							t.Fatalf("seed %d: %q was told before an earlier write was answered", seed, wakeupOf[it.slot])
+							t.Fatalf("seed %d: %q was told before an earlier write was answered", seed,
+								wakeupOf[it.slot])
 						}
 					}
 					for _, key := range keysOf[it.slot] {
@@ -65,7 +66,7 @@ func TestOrder(t *testing.T) {
 		for range 200 {
 			switch random.IntN(4) {
 			case 0:
-				submit(o.startFresh())
+				submit(o.startFresh(nil))
 			case 1:
 				if len(flying) > 0 {
 					answer()
@@ -96,19 +97,22 @@ func TestOrder(t *testing.T) {
 				if p.write {
 					p.wakeup = []string{"", "", "lpush", "xadd"}[random.IntN(4)]
 					wakeupOf[s] = o.wakeups.of(&p)
-					if wakeupOf[s] != p.wakeup && !slices.ContainsFunc(writes, func(earlier *slot) bool { return wakeupOf[earlier] != "" }) {
-						t.Fatalf("seed %d: a write on %q counts as %s, although the client has all replies", seed, keysOf[s], wakeupOf[s])
+					if wakeupOf[s] != p.wakeup &&
+						!slices.ContainsFunc(writes, func(earlier *slot) bool { return wakeupOf[earlier] != "" }) {
+						t.Fatalf("seed %d: a write on %q counts as %s, although the client has all replies", seed,
+							keysOf[s], wakeupOf[s])
 					}
 					writes = append(writes, s)
 				}
 				o.add(&p, 1, arrival{})
 			}
 		}
-		submit(o.startFresh())
+		submit(o.startFresh(nil))
 		for len(flying) > 0 {
 			answer()
 		}
-		if o.ops != 0 || len(o.queues) != 0 || o.crossing != nil || len(o.wakeups.held)+len(o.wakeups.open)+len(o.wakeups.tags)+o.wakeups.unanswered != 0 {
+		if o.ops != 0 || len(o.queues) != 0 || o.crossing != nil ||
+			len(o.wakeups.held)+len(o.wakeups.open)+len(o.wakeups.tags)+o.wakeups.unanswered != 0 {
 			t.Fatalf("seed %d: %d operations and %d queues are left", seed, o.ops, len(o.queues))
 		}
 	}

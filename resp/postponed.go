@@ -34,7 +34,7 @@ func (it *item) surplus(results []*flotillav1.Result) (bytes int) {
 
 // postpone postpones the commands of a request if there is no room for its answer. It reports whether it has.
 func (p *pipe) postpone(r *request, results []*flotillav1.Result) bool {
-	if r.write || len(results) != len(r.req.Ops) {
+	if r.write || len(results) != r.ops {
 		return false
 	}
 	surplus := 0
@@ -44,6 +44,7 @@ func (p *pipe) postpone(r *request, results []*flotillav1.Result) bool {
 	if surplus <= r.surplus || !p.replies.isFlooded(surplus) || r.single() && r.first() == p.replies.ring.first() {
 		return false
 	}
+	r.unframe()
 	for _, result := range results {
 		p.replies.estimate(len(result.GetValue()))
 	}

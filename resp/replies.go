@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	slotBytes     = 368 // memory of a slot
+	slotBytes     = 376 // memory of a slot
 	freeKept      = 64  // slots and queues kept for reuse
 	writeSlotsMax = 256 // replies that the writer takes at once
 
@@ -121,7 +121,7 @@ func (r *replies) appendReady(slots []*slot) []*slot {
 	for len(slots) < writeSlotsMax {
 		if r.inbox.due() {
 			s := r.newSlot()
-			s.frames = r.inbox.popDue()
+			s.messages = r.inbox.popDue()
 			slots = append(slots, s)
 		}
 		if !r.ring.complete() {
@@ -156,8 +156,8 @@ func (r *replies) drop(s *slot) {
 	if s.surplus > 0 {
 		r.holdSurplus(-s.surplus)
 	}
-	if s.frames != nil {
-		r.inbox.release(s.frames)
+	if s.messages != nil {
+		r.inbox.release(s.messages)
 	}
 	if len(r.free) < freeKept+writeSlotsMax {
 		*s = slot{}

@@ -68,21 +68,16 @@ func statusText(s flotillav1.Result_Status) string {
 func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Response, err error) {
 	fault := faultText(resp, err)
 	unmet := fault == "" && len(r.req.Compares) > 0 && !resp.Compared
-	if fault == "" && !unmet && len(resp.Results) != len(r.req.Ops) {
+	if fault == "" && !unmet && len(resp.Results) != r.ops {
 		fault = errMisfit
 	}
 	if fault == "" && !unmet {
 		r.state = requestApplied
 	}
-	way := path{true, uint32(r.shards[0]), uint32(r.delayed.Microseconds()), uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())}
 	for i := range r.items {
 		it := &r.items[i]
 		s := it.slot
-		s.applied = s.applied || r.write && r.state == requestApplied
-		s.asked.path = way
-		if r.req.Spread {
-			s.asked.path.shard = uint32(it.shard)
-		}
+		r.noteWay(it, resp)
 		switch {
 		case s.fault != "":
 		case fault != "":
@@ -98,8 +93,24 @@ func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Respon
 		replies.partDone(s)
 	}
 	if !r.write && r.state == requestApplied {
-		replies.recorder.countKeys(r.items, resp.Results)
+		var found keysFound
+		for i := range r.items {
+			it := &r.items[i]
+			found.add(it, resp.Results[it.first:it.first+it.n])
+		}
+		replies.recorder.countKeys(found)
 	}
+}
+
+// noteWay notes where a command went, and whether it has written something.
+func (r *request) noteWay(it *item, resp *flotillav1.Response) {
+	s, shard := it.slot, r.shards[0]
+	if r.spread {
+		shard = it.shard
+	}
+	s.applied = s.applied || r.write && r.state == requestApplied
+	spent, logged := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
+	s.asked.path = path{true, uint32(shard), uint32(r.delayed.Microseconds()), spent, logged}
 }
 
 // fail answers all commands in a request with an error.

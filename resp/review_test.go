@@ -304,7 +304,10 @@ func TestAClientThatCameBeforeTheUsers(t *testing.T) {
 
 func TestTheSlowLogHidesKeys(t *testing.T) {
 	w := startUsers(t, "")
-	w.stats.slowLog.Add(slowCommand{asked: asked{cmd: w.commands.find([]byte("get")), args: 2, first: []byte("other")}})
+	w.stats.slowLog.Add(slowCommand{
+		asked:  asked{cmd: w.commands.find([]byte("get")), args: 2, first: []byte("other")},
+		client: &net.TCPAddr{},
+	})
 	for rules, sees := range map[string]bool{"+@all ~app:*": false, "+@all ~* db=1": false, "+slowlog %R~*": true} {
 		if got := w.login("app", rules).do("slowlog", "get", "-1"); strings.Contains(got, "other") != sees {
 			t.Errorf("with %s the log is %q", rules, got)

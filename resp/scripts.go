@@ -90,6 +90,7 @@ func runEval(j *job) {
 			return
 		}
 	}
+	j.slot.script = s
 	at, _ := j.cmd.KeysOf(args)
 	reads, wakeup := j.cmd.Reads() || s.ReadOnly(), s.SHA // a script may contain any command
 	if reads {

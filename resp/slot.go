@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
 // slot holds the reply to a command.
@@ -25,8 +26,10 @@ type slot struct {
 	pending bool   // it waits for something other than requests; see pipe.addPending
 	number  uint32 // in the order of the commands
 
-	frames   []*frame // messages instead of a reply
-	confirms bool     // messages that arrive later must come after it; see pipe.announce
+	script *script.Script // that the command runs
+
+	messages []*message // messages instead of a reply
+	confirms bool       // messages that arrive later must come after it; see pipe.announce
 }
 
 // asked is what statistics need to know of the command for which a slot waits.
@@ -68,8 +71,8 @@ func (s *slot) errorText() string {
 
 func (s *slot) write(w *reply.Writer) {
 	switch {
-	case s.frames != nil:
-		writeFrames(w, s.frames)
+	case s.messages != nil:
+		writeMessages(w, s.messages)
 	case s.packed != nil:
 		w.Flush()
 		w.Write(s.packed)

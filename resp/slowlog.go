@@ -22,8 +22,9 @@ func (e *slowCommand) request() *flotillav1.SlowRequest {
 	if key == nil && e.asked.cmd.Keys[0] == 1 {
 		key = e.asked.first
 	}
-	r := &flotillav1.SlowRequest{EndMs: e.at.UnixMilli(), TookUs: e.took.Microseconds(), Door: "redis", Client: e.client, ClientName: e.name,
-		Command: e.asked.cmd.Name, Key: key, Database: uint32(e.asked.database), Failed: e.failed}
+	r := &flotillav1.SlowRequest{EndMs: e.at.UnixMilli(), TookUs: e.took.Microseconds(), Door: "redis",
+		Client: e.client.String(), ClientName: e.name, Command: e.asked.cmd.Name, Key: key,
+		Database: uint32(e.asked.database), Failed: e.failed}
 	if p := e.asked.path; p.went {
 		shard := uint64(p.shard)
 		r.Shard, r.DelayedUs, r.SpentUs, r.LogUs = &shard, int64(p.delayedUs), int64(p.spentUs), int64(p.logUs)
@@ -71,7 +72,7 @@ func runSlowLogGet(j *job) {
 			args.Elems = append(args.Elems, reply.Text(a))
 		}
 		r.Elems = append(r.Elems, reply.Array(reply.Int(int64(last)-1-int64(i)), reply.Int(e.at.Unix()), reply.Int(e.took.Microseconds()),
-			args, reply.Text(e.client), reply.Text(e.name)))
+			args, reply.Text(e.client.String()), reply.Text(e.name)))
 	}
 	j.reply(r)
 }

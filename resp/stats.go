@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"bytes"
 	"fmt"
 	"net"
 	"strings"
@@ -166,24 +165,22 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 	}
 }
 
-// countKeys counts the keys that a request has found, and those that it has not.
-func (r *recorder) countKeys(items []item, results []*flotillav1.Result) {
-	hits, misses := 0, 0
-	for i := range items {
-		it := &items[i]
-		if it.shape == shapeRun { // only the leader knows
-			continue
-		}
-		for _, result := range results[it.first : it.first+it.n] {
-			if result.GetStatus() == flotillav1.Result_ABSENT {
-				misses++
-			} else {
-				hits++
-			}
+// keysFound counts the keys that reads have found, and those that they have not.
+type keysFound struct{ hits, misses int64 }
+
+func (k *keysFound) add(it *item, results []*flotillav1.Result) {
+	for i := 0; i < len(results) && it.shape != shapeRun; i++ { // of a Run only the leader knows
+		if results[i].GetStatus() == flotillav1.Result_ABSENT {
+			k.misses++
+		} else {
+			k.hits++
 		}
 	}
-	r.stats.hits.Add(int64(hits))
-	r.stats.misses.Add(int64(misses))
+}
+
+func (r *recorder) countKeys(found keysFound) {
+	r.stats.hits.Add(found.hits)
+	r.stats.misses.Add(found.misses)
 }
 
 // isFailure reports whether an error says that the cluster could not carry a command out. Otherwise something is wrong
@@ -255,18 +252,32 @@ type slowCommand struct {
 	firstBytes int       // that the first one had
 	at         time.Time // when the reply was complete
 	took       time.Duration
-	client     string
+	client     net.Addr
 	name       string // of the client
 	failed     bool
 }
 
 // addSlow adds commands to the slow log that have taken equally long.
 func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
-	client, name := r.nc.RemoteAddr().String(), r.profile.get().name
-	for _, s := range slots[max(0, len(slots)-requests.LatestMax):] {
-		a := s.asked
-		a.first, a.key = bytes.Clone(a.first[:min(len(a.first), slowArgBytes)]), bytes.Clone(a.key[:min(len(a.key), slowArgBytes)])
-		r.stats.slowLog.Add(slowCommand{asked: a, firstBytes: len(s.asked.first), at: now, took: took, client: client, name: name, failed: s.errorText() != ""})
+	slots = slots[max(0, len(slots)-requests.LatestMax):]
+	size := 0
+	for _, s := range slots {
+		size += min(len(s.asked.first), slowArgBytes) + min(len(s.asked.key), slowArgBytes)
+	}
+	kept := make([]byte, 0, size) // under overload every command comes here
+	keep := func(arg []byte) []byte {
+		if arg == nil {
+			return nil
+		}
+		from := len(kept)
+		kept = append(kept, arg[:min(len(arg), slowArgBytes)]...)
+		return kept[from:len(kept):len(kept)]
+	}
+	e := slowCommand{at: now, took: took, client: r.nc.RemoteAddr(), name: r.profile.get().name}
+	for _, s := range slots {
+		e.asked, e.firstBytes, e.failed = s.asked, len(s.asked.first), s.errorText() != ""
+		e.asked.first, e.asked.key = keep(s.asked.first), keep(s.asked.key)
+		r.stats.slowLog.Add(e)
 	}
 }
 

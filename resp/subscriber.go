@@ -105,7 +105,7 @@ func (s *subscriber) refuses(names [][]byte) (fault string) {
 }
 
 // encodings are a message in RESP 2 and 3. Subscribers make them when they are needed.
-type encodings [2]*frame
+type encodings [2]*message
 
 // Deliver implements pubsub.Subscriber.
 func (s *subscriber) Deliver(m *pubsub.Message) bool {
@@ -122,7 +122,7 @@ func (s *subscriber) Deliver(m *pubsub.Message) bool {
 		i = 1
 	}
 	if all[i] == nil {
-		all[i] = &frame{bytes: encodeMessage(m, resp3)}
+		all[i] = &message{bytes: encodeMessage(m, resp3)}
 	}
 	s.put(all[i])
 	return true

@@ -41,8 +41,8 @@ const (
 	bulkOps   = opsMax * 3 / 4
 	bulkTimes = 4
 
-	// 1/shortPart of the full time is a short attempt. Each shard that is down may cost one, if a pipeline has another kind of
-	// wake-up for all of them.
+	// 1/shortPart of the full time is a short attempt. Each shard that is down may cost one, if a pipeline has another
+	// kind of wake-up for all of them.
 	shortPart = 8
 )
 
@@ -62,8 +62,8 @@ func (p *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.T
 	return 0
 }
 
-// leftForWakeup is how long a command may still take that has waited for earlier writes in all shards; see wakeups. If one
-// of them was given up, a short attempt shows whether the command's own shard is down, too.
+// leftForWakeup is how long a command may still take that has waited for earlier writes in all shards; see wakeups. If
+// one of them was given up, a short attempt shows whether the command's own shard is down, too.
 func (p *timeouts) leftForWakeup(received time.Time) time.Duration {
 	waited := p.lostAfter(received)
 	if waited == 0 {

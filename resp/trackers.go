@@ -239,7 +239,7 @@ func (t *tracker) tell(keys ...[]byte) {
 	case t.to.closed.Load():
 		if t.own.resp3.Load() {
 			b = appendBulk(appendPush(b, true, 2), []byte("tracking-redir-broken"))
-			t.own.put(&frame{bytes: append(b, ":"+itoa(int64(t.redirect))+"\r\n"...)})
+			t.own.put(&message{bytes: append(b, ":"+itoa(int64(t.redirect))+"\r\n"...)})
 		}
 		return
 	case resp3:
@@ -257,5 +257,5 @@ func (t *tracker) tell(keys ...[]byte) {
 	for _, key := range keys {
 		b = appendBulk(b, key)
 	}
-	t.to.put(&frame{bytes: b})
+	t.to.put(&message{bytes: b})
 }

@@ -195,7 +195,8 @@ func (all *waitQueues) open(key string) *waitQueue {
 	all.byKey[key] = q
 	if all.changes != nil && all.following < followedMax {
 		all.following++
-		q.watch = follow.New(all.ctx, &all.running, follow.Options{Watch: q.follow, Failed: q.pollInstead, Pause: checkPause})
+		q.watch = follow.New(all.ctx, &all.running,
+			follow.Options{Watch: q.follow, Failed: q.pollInstead, Pause: checkPause})
 		q.watch.Join()
 	}
 	return q

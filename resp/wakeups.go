@@ -17,9 +17,9 @@ import (
 // those that are held, unless their keys have a tag in common.
 
 const (
-	// A connection with bulkWakeupOps operations in progress is loading data in bulk. Then wake-ups of different kinds do
-	// not wait for each other either. Otherwise, if lists and sorted sets alternate, each command would take as long as a
-	// commit.
+	// A connection with bulkWakeupOps operations in progress is loading data in bulk. Then wake-ups of different kinds
+	// do not wait for each other either. Otherwise, if lists and sorted sets alternate, each command would take as long
+	// as a commit.
 	bulkWakeupOps = 64
 	bulkWakeup    = "bulk"
 )
@@ -28,6 +28,7 @@ const (
 type wakeups struct {
 	writes     uint64       // requests that write and are no wake-ups, since the beginning
 	open       []*openWrite // those that are not answered, and some that are; the first one is not
+	spare      []*openWrite // for reuse
 	unanswered int          // wake-ups that are not answered
 	kind       string       // their kind; that of the latest, if they differ
 	latest     latestWakeup
@@ -62,8 +63,8 @@ type held struct {
 	tags    []shardmap.ShardID
 }
 
-// tagsN is the number of different tags. Keys with the same text between braces have the same tag. If other keys have it
-// too, commands only wait longer.
+// tagsN is the number of different tags. Keys with the same text between braces have the same tag. If other keys have
+// it too, commands only wait longer.
 const (
 	tagsN     = 1 << 24
 	tagOfNone = shardmap.ShardID(tagsN) // of commands without keys, which stay in order
@@ -92,8 +93,8 @@ func (w *wakeups) of(p *part) string {
 		return p.wakeup
 	}
 	var key []byte
-	if keys := opKeys(p.op); len(keys) == 1 && len(p.more) == 0 {
-		key = keys[0]
+	if len(p.more) == 0 {
+		key = onlyKey(p.op)
 	}
 	if p.wakeup != "" {
 		w.latest = latestWakeup{key, p.wakeup}
@@ -103,8 +104,8 @@ func (w *wakeups) of(p *part) string {
 	return p.wakeup
 }
 
-// hold returns false if a command need not wait. Otherwise it keeps the command until release. bulk says that it does not
-// wait for other kinds of wake-ups. A command that is no wake-up need not ask as long as none is held.
+// hold returns false if a command need not wait. Otherwise it keeps the command until release. bulk says that it does
+// not wait for other kinds of wake-ups. A command that is no wake-up need not ask as long as none is held.
 func (w *wakeups) hold(c held, bulk bool) bool {
 	c.behind = w.writes
 	if len(w.held) == 0 && w.mayGo(&c, bulk) {
@@ -113,7 +114,8 @@ func (w *wakeups) hold(c held, bulk bool) bool {
 	if c.request != nil {
 		c.tags = tagsOf(&c.request.req)
 	} else {
-		c.tags = tagsOf(&flotillav1.Request{Ops: append([]*flotillav1.Op{c.part.op}, c.part.more...), Compares: c.part.compares})
+		c.tags = tagsOf(&flotillav1.Request{Ops: append([]*flotillav1.Op{c.part.op}, c.part.more...),
+			Compares: c.part.compares})
 	}
 	waits := c.wakeup != ""
 	for _, tag := range c.tags {
@@ -162,8 +164,8 @@ func (w *wakeups) release(bulk bool) (c held, ok bool) {
 	return c, true
 }
 
-// now is what a command tells, as far as others have to wait for it. In a bulk load it does not wait for other kinds of wake-ups,
-// and shares their requests.
+// now is what a command tells, as far as others have to wait for it. In a bulk load it does not wait for other kinds of
+// wake-ups, and shares their requests.
 func (w *wakeups) now(what string, bulk bool) string {
 	if what != "" && bulk && w.unanswered > 0 && w.kind != what {
 		return bulkWakeup
@@ -179,7 +181,12 @@ func (w *wakeups) made(r *request) {
 		w.kind = r.wakeup
 	case r.write:
 		w.writes++
-		r.place = &openWrite{number: w.writes, requests: 1}
+		if last := len(w.spare) - 1; last >= 0 {
+			r.place, w.spare = w.spare[last], w.spare[:last]
+		} else {
+			r.place = new(openWrite)
+		}
+		*r.place = openWrite{number: w.writes, requests: 1}
 		w.open = append(w.open, r.place)
 	}
 }
@@ -205,7 +212,13 @@ func (w *wakeups) answered(r *request) {
 		w.latest = latestWakeup{}
 	}
 	for len(w.open) > 0 && w.open[0].requests == 0 {
-		w.open[0] = nil
-		w.open = w.open[1:]
+		if len(w.spare) < requestsKept {
+			w.spare = append(w.spare, w.open[0])
+		}
+		if w.open[0] = nil; len(w.open) > requestsKept {
+			w.open = w.open[1:]
+		} else {
+			w.open = slices.Delete(w.open, 0, 1) // which keeps its memory
+		}
 	}
 }

@@ -21,8 +21,8 @@ var wakingCalls = [][]string{
 	{"MULTI"}, {"INCR", "orders"}, {"PUBLISH", "channel", "%s"}, {"EXEC"},
 }
 
-// TestWakeupsComeLast sends orders, and commands that tell others of them, in one pipeline. Whoever hears of an order must
-// find it.
+// TestWakeupsComeLast sends orders, and commands that tell others of them, in one pipeline. Whoever hears of an order
+// must find it.
 func TestWakeupsComeLast(t *testing.T) {
 	const orders = 300
 	s, m := startModel(t, 64, nil)
@@ -90,9 +90,10 @@ func TestARunWaitsOnce(t *testing.T) {
 				case "its expire":
 					key, what = fmt.Append(nil, "key", added-1), ""
 				}
-				o.add(&part{shard: shardmap.Shard(key, shards), write: true, wakeup: what, op: newGet(key, true), item: item{slot: new(slot)}}, 100, arrival{})
+				o.add(&part{shard: shardmap.Shard(key, shards), write: true, wakeup: what, op: newGet(key, true),
+					item: item{slot: new(slot)}}, 100, arrival{})
 			}
-			flying = append(flying, o.startFresh()...)
+			flying = append(flying, o.startFresh(nil)...)
 			var next []*request
 			for _, r := range flying {
 				next = o.remove(r, next)
@@ -106,8 +107,8 @@ func TestARunWaitsOnce(t *testing.T) {
 	}
 }
 
-// TestDifferentWakeupsDuringAnOutage: after one command of a pipeline has been given up, the others wait together. One that
-// is received later waits for other kinds of wake-ups again.
+// TestDifferentWakeupsDuringAnOutage: after one command of a pipeline has been given up, the others wait together. One
+// that is received later waits for other kinds of wake-ups again.
 func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	const full = 3 * time.Second
 	received := time.Now()
@@ -115,13 +116,14 @@ func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	add := func(shard int, at time.Time) {
 		key := fmt.Append(nil, "key", shard)
 		wakeup := []string{"lpush", "zadd"}[shard%2]
-		o.add(&part{shard: shardmap.ShardID(shard), write: true, wakeup: wakeup, op: newGet(key, true), item: item{slot: new(slot)}}, 100, arrival{received: at})
+		o.add(&part{shard: shardmap.ShardID(shard), write: true, wakeup: wakeup, op: newGet(key, true),
+			item: item{slot: new(slot)}}, 100, arrival{received: at})
 	}
 	const commands = bulkWakeupOps / 2
 	for shard := range commands {
 		add(shard, received)
 	}
-	first := o.startFresh()
+	first := o.startFresh(nil)
 	if len(first) != 1 {
 		t.Fatalf("%d requests are submitted at first", len(first))
 	}
@@ -132,7 +134,7 @@ func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	}
 	add(commands, received.Add(2*full))
 	add(commands+1, received.Add(2*full))
-	if later := o.startFresh(); len(later) > 0 {
+	if later := o.startFresh(nil); len(later) > 0 {
 		t.Errorf("%d later commands do not wait", len(later))
 	}
 }

@@ -126,7 +126,8 @@ func final(err error) bool {
 
 // forwardOnce tries here and then on each node that may know better. Each gets the time
 // timeout.
-func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duration, local func(context.Context) (A, error),
+func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duration,
+	local func(context.Context) (A, error),
 	remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
 	v, err := local(ctx)
 	if err == nil || !errors.Is(err, errElsewhere) {

@@ -114,8 +114,8 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 	return err
 }
 
-// reconcile does a turn, unless nothing has happened since the last one. It returns how long to wait for a change; 0: the new
-// state may need more.
+// reconcile does a turn, unless nothing has happened since the last one. It returns how long to wait for a change; 0:
+// the new state may need more.
 func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, config GroupStatus) time.Duration {
 	now := time.Now()
 	l.askReports(ctx, now, state)

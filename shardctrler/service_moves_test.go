@@ -36,7 +36,8 @@ func TestMovesStallAndGoOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		move := func() topology.Move { m, _ := a.machine.State().Move(topology.OperationID(answer.MoveId)); return m }
-		if took := waitFor(t, "it is stalled", 2*topology.StalledAfter, func() bool { return move().Stalled }); took < topology.StalledAfter/2 {
+		if took := waitFor(t, "it is stalled", 2*topology.StalledAfter,
+			func() bool { return move().Stalled }); took < topology.StalledAfter/2 {
 			t.Errorf("it was given up after %v", took)
 		}
 		f.mu.Lock()

@@ -34,6 +34,11 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	case ok && (a.Ran || c.program == nil):
 		r.Group = uint64(c.group.goesTo(c.Shard))
 	}
+	if c.IfHeld == leader.Skip {
+		requests.AsFrame(r)
+	} else if c.command > 0 {
+		requests.OfCommand(r, c.command)
+	}
 	if a.Ran { // it may have used other groups
 		r.Moment = c.server.latestMoment.Load()
 	}

@@ -141,7 +141,8 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 	for i, result := range a.GetResults() {
 		if result.GetStatus() != flotillav1.Result_ABSENT {
 			f.batch.Fetched[string(keys[i])] = keyspace.Stored{
-				Version: result.Version, Expires: result.ExpireAtMs, Kind: keyspace.Kind(result.Type), Body: result.Value,
+				Version: result.Version, Expires: result.ExpireAtMs, Kind: keyspace.Kind(result.Type),
+				Body: result.Value,
 			}
 			f.bytes += len(result.Value)
 		}

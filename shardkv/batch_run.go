@@ -28,20 +28,15 @@ func (b *batchRun) start() {
 	case s.options.Manual:
 		s.runners.push(b)
 	case !s.runners.run(b.run):
-		b.seal()
+		b.takePrograms()
 		b.fail(stopping())
 	}
 }
 
-// seal fixes the programs of the batch, before its first run.
-func (b *batchRun) seal() {
+// takePrograms takes over the programs of the batch, before its first run.
+func (b *batchRun) takePrograms() {
 	if b.Programs != nil {
 		return
-	}
-	if g := b.group; b.of.IsShared() {
-		g.mu.Lock()
-		g.leader.Seal(b.of)
-		g.mu.Unlock()
 	}
 	b.Programs = make([]*batches.Program, len(b.of.Programs))
 	for i, p := range b.of.Programs {
@@ -51,6 +46,9 @@ func (b *batchRun) seal() {
 
 // lock gives the batch another key. It returns false if another batch has it.
 func (b *batchRun) lock(key []byte) bool {
+	if b.Frames.Names(key) {
+		return true
+	}
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -59,7 +57,7 @@ func (b *batchRun) lock(key []byte) bool {
 
 func (b *batchRun) run() {
 	g := b.group
-	b.seal()
+	b.takePrograms()
 	b.Memory.Of = g.server.memory
 	b.Memory.Wait(g.server.ctx, b.LacksMemory())
 	if b.Crosses() && b.Fetched == nil && b.fetch() {
@@ -68,7 +66,7 @@ func (b *batchRun) run() {
 	keys := &batchKeys{server: g.server, batch: b, time: g.programTime(), own: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
 	b.LeadsSince = g.leadsSince(keys.time)
-	r := b.Run(g.server.interpreter, keys, keys.time, begin)
+	r := b.Run(g.server.interpreter, keys, keys.time)
 	keys.own.Close()
 	b.interrupt(r.Unfinished)
 	switch {
@@ -84,12 +82,6 @@ func (b *batchRun) run() {
 		}
 		b.commitHere(r.Entry, r.Done)
 	}
-}
-
-// begin notes that a program begins. It returns false if its time is up.
-func begin(p *batches.Program) bool {
-	callOf(p.Request).begun.Store(true)
-	return p.Begin()
 }
 
 // with returns programs that have run, and behind them those that have to run again.
@@ -193,7 +185,7 @@ func (g *group) publish(b *leader.Batch) {
 // resume lets a program run again.
 func (c *call) resume() {
 	c.stepped = true
-	c.group.step(leader.Resumed{Request: &c.Request, Program: &c.program.Program})
+	c.group.step(leader.Resumed{Request: &c.Request})
 }
 
 // countReceivers counts who would get the messages of a program that looks at these numbers, and then resumes it.
@@ -232,28 +224,6 @@ func (c *call) listKeys(prefix []byte) {
 		c.group.raiseMoment(s.latestMoment.Load())
 		c.resume()
 	})
-}
-
-// sharedBatches are those that start when any message of requests has been read.
-type sharedBatches struct {
-	mu  sync.Mutex // guards all
-	all []*batchRun
-}
-
-func (q *sharedBatches) add(b *batchRun) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.all = append(q.all, b)
-}
-
-func (q *sharedBatches) start() {
-	q.mu.Lock()
-	all := q.all
-	q.all = nil
-	q.mu.Unlock()
-	for _, b := range all {
-		b.start()
-	}
 }
 
 // batchRunners are the goroutines of batches and of slow reads. Manual servers have none, and RunOnce runs the batches.

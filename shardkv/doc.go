@@ -38,13 +38,11 @@
 //	STALE         answered at once, if this replica asked the leader within the allowed
 //	              staleness and has applied the index that it got; otherwise as a follower read.
 //
-// A read of a single key needs no view; lookup.go explains why that is safe.
-//
 // A key can have expired by the leader's clock but not yet by the group's time. The leader
 // then commits the time before it answers. See "Time" in package machine.
 //
-// A read of a key that a transaction has locked may have to wait; see read_locked.go. read_parts.go has reads of
-// several shards, and read_further.go scans that go on in further shards.
+// A read of a key that a transaction has locked may have to wait; package leader decides that. read_frame.go has
+// frames of reads, read_parts.go reads of several shards, and read_further.go scans that go on in further shards.
 //
 // If a group does not answer, the keys that its transactions have locked in other groups stay locked.
 // [Server.TxnWaits] says who waits for whom.

@@ -60,6 +60,8 @@ func adds(encoded []byte) bool {
 		return c.Adds
 	case *machine.Write:
 		return slices.ContainsFunc(c.Ops, addsData) || slices.ContainsFunc(c.Otherwise, addsData)
+	case *machine.Frame:
+		return c.AddsData()
 	case *machine.Load:
 		return slices.ContainsFunc(c.Ops, addsData)
 	case *machine.Prepare:

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -79,6 +80,8 @@ func (m *meter) part() float64 { return max(1-faded(m.at.Sub(m.since)), 1e-9) }
 // returns.
 func (m *meter) count(r *requests.Request, shards int) {
 	switch {
+	case r.Frame != nil:
+		m.countFrame(r, shards)
 	case r.Txn != nil:
 		m.countTxn(r.Txn, shards)
 	case r.Program != nil: // each key that it names counts as an operation
@@ -117,6 +120,21 @@ func (m *meter) add(shard shardmap.ShardID, shards int, writes bool, ops []machi
 				k.note(ops[i].Key)
 			}
 		}
+	}
+}
+
+// countFrame counts the commands of a frame, each as an operation on its first key.
+func (m *meter) countFrame(r *requests.Request, shards int) {
+	var first frame.Op
+	var ops [1]machine.Op
+	for i, c := range frame.All(r.Frame.Commands) {
+		if r.Program == nil {
+			first.Cut(c.Body)
+			ops[0].Key = first.Key
+		} else if keys := r.Program.Parts[i].Keys; len(keys) > 0 {
+			ops[0].Key = keys[0]
+		}
+		m.add(shardmap.ShardID(c.Shard), shards, c.Kind&frame.Writes != 0, ops[:], len(c.Body))
 	}
 }
 

@@ -259,7 +259,8 @@ func TestWhoComesEarlyWaits(t *testing.T) {
 		name   string
 		closed time.Duration // how long the source does not hand off
 		code   flotillav1.Code
-	}{{"soon", leader.ArrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * leader.ArrivalWaitMax, flotillav1.Code_MOVED}} {
+	}{{"soon", leader.ArrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * leader.ArrivalWaitMax,
+		flotillav1.Code_MOVED}} {
 		t.Run(x.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)

@@ -17,7 +17,7 @@ func TestAProgramHasItsOwnMemory(t *testing.T) {
 			for _, arg := range []string{"eval", "return 'answer ' .. #KEYS[1]", "1", keyIn(0)} {
 				run.Args = append(run.Args, []byte(arg))
 			}
-			r, err := requests.Decode(ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), 4)
+			r, err := requests.Decode(ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), 4, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

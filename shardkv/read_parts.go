@@ -89,7 +89,7 @@ func (p *partView) answer() (told *flotillav1.TxnAnswer, soonest int64, refused 
 		}
 		if locked {
 			switch lock := r.group.lockOn(p.Shard, name, p.applied); {
-			// See read_locked.go. With several keys, others may have been locked for longer.
+			// See reads.go of package leader. With several keys, others may have been locked for longer.
 			case lock != nil && lock.Since > r.index && p.Query.IsGet() && (p.Check || r.isGet()):
 				p.state.Time = lock.Time
 			case p.Check:

@@ -140,7 +140,8 @@ func TestAKeyThatIsAlwaysLocked(t *testing.T) {
 		locked := w.participant.host.rig.index
 		begun := func(at raft.Index, keys ...string) <-chan *flotillav1.Response {
 			answer := make(chan *flotillav1.Response, 1)
-			r := &read{call: &call{server: s, group: s.group(rigGroup), done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(rigGroup), index: at, exact: true}
+			r := &read{call: &call{server: s, group: s.group(rigGroup),
+				done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(rigGroup), index: at, exact: true}
 			r.call.Caller, r.call.read, r.asked = r.call, r, true
 			for _, key := range keys {
 				r.request.Ops = append(r.request.Ops, get(key))

@@ -17,12 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// permitted checks the rights of a request's caller. If it returns false, it has taken care of the answer.
-func (c *call) permitted(q *flotillav1.Request) bool {
-	if c.caller == nil {
-		return true
-	}
-	u := c.caller.User()
+// permitted checks the rights of the caller's user, who is nil for a node. If it returns false, it has taken care of
+// the answer. The commands of a frame are checked when it is decoded.
+func (c *call) permitted(u *access.User, q *flotillav1.Request) bool {
 	if u == nil {
 		return true
 	}

@@ -11,8 +11,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -109,7 +111,9 @@ func (d *drawnRequest) run(shard shardmap.ShardID) *flotillav1.Op {
 // send sends a random request, or the steps of a transaction. It returns the last answer.
 func (d *drawnRequest) send() (q *flotillav1.Request, r *flotillav1.Response) {
 	shard := shardmap.ShardID(d.IntN(4))
-	switch d.IntN(12) {
+	switch d.IntN(14) {
+	case 12, 13:
+		return d.sendFrame(shard)
 	case 0:
 		prepare, decide := d.steps(d.part(shard%2), d.part(2+shard/2))
 		if r = d.asUser(prepare); r.Code != flotillav1.Code_OK {
@@ -143,6 +147,30 @@ func (d *drawnRequest) send() (q *flotillav1.Request, r *flotillav1.Response) {
 		q = inShard(shard, p.Ops...)
 		q.Compares, q.Otherwise = p.Compares, p.Otherwise
 	}
+	return q, d.asUser(q)
+}
+
+// sendFrame sends a command in a frame, and by itself if that refuses it.
+func (d *drawnRequest) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request, r *flotillav1.Response) {
+	op, head := d.op(shard), frame.Head{Shard: uint32(shard)}
+	if d.maybe() {
+		*d = drawnRequest{tenancy: d.tenancy}
+		op, head.Kind = d.run(shard), frame.Programs
+		op.GetRun().Quick = true
+	}
+	if wire.Writes(op) {
+		head.Kind |= frame.Writes
+	}
+	if wire.FitsFrame(op) {
+		q = d.numbered(shard)
+		q.Frame = wire.AppendCommand(nil, head, op)
+		r = d.asUser(q)
+		answer, _, _ := frame.CutAnswer(r.Frame)
+		if r.Results, _ = wire.AppendResults(nil, answer); len(answer) > 0 {
+			return q, r
+		}
+	}
+	q = d.numbered(shard, op)
 	return q, d.asUser(q)
 }
 

@@ -562,7 +562,9 @@ func TestCloseAnswersWhatWaits(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.server.Close()
 		b.want(b.do(ask(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
-		c := &call{server: b.server, id: 1, done: func(r *flotillav1.Response) { b.want(r, flotillav1.Code_UNAVAILABLE) }}
+		c := &call{server: b.server, id: 1, done: func(r *flotillav1.Response) {
+			b.want(r, flotillav1.Code_UNAVAILABLE)
+		}}
 		(&read{call: c, group: b.server.group(rigGroup)}).queue()
 		if !c.answered.Load() {
 			t.Fatal("the read was not answered")

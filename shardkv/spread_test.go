@@ -4,10 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -123,58 +121,6 @@ func TestASpreadRequestWithAShardThatDoesNotArrive(t *testing.T) {
 		}
 		if r := w.do(w.spread(3, wireRun("rpush", string(keyIn(0)), "x"), wireRun("rpush", string(keyIn(3)), "x"))); r.Code == flotillav1.Code_MOVED {
 			t.Errorf("commands get %v", r)
-		}
-	})
-}
-
-// together sends requests in one message, and returns the replies that arrive without a wait.
-func (w *pair) together(requests ...*flotillav1.Request) map[uint64]int64 {
-	answers := make(chan *flotillav1.Response, len(requests))
-	for i, q := range requests {
-		q.Id = uint64(i)
-	}
-	w.participant.server.Submit(w.Context(), requests, func(r *flotillav1.Response) { answers <- r })
-	synctest.Wait()
-	replies := make(map[uint64]int64)
-	for len(answers) > 0 {
-		r := w.want(<-answers, flotillav1.Code_OK)
-		got, _ := reply.Decode(r.Results[0].Value)
-		replies[r.Id] = got.N
-	}
-	return replies
-}
-
-// TestCommandsOfAMessageShareABatch: also on different keys, unless they may take long.
-func TestCommandsOfAMessageShareABatch(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		host := w.participant.host
-		entries := host.committed()
-		var requests []*flotillav1.Request
-		for i := range 20 {
-			requests = append(requests, w.numbered(1, wireRun("rpush", fmt.Sprintf("{%s}%d", keyIn(1), i%10), "x")))
-		}
-		for id, length := range w.together(requests...) {
-			if length != 1+int64(id)/10 {
-				t.Errorf("request %d has found %d elements", id, length-1)
-			}
-		}
-		if n := host.committed() - entries; n != 1 {
-			t.Errorf("%d entries for 20 quick commands", n)
-		}
-		w.together(w.numbered(0, wireRun("rpush", keyIn(0), "x")), w.numbered(1, wireRun("lrem", keyIn(1), "0", "x")))
-		if n := host.committed() - entries; n != 3 {
-			t.Errorf("%d entries for a quick command and a slow one", n-1)
-		}
-	})
-}
-
-// TestALockDelaysNoOtherKeyOfASharedBatch: other clients must not fail because a transaction is stuck.
-func TestALockDelaysNoOtherKeyOfASharedBatch(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		w.lock()
-		replies := w.together(w.numbered(0, wireRun("incr", keyIn(0))), w.numbered(1, wireRun("incr", keyIn(1))))
-		if len(replies) != 1 || replies[1] != 1 {
-			t.Errorf("the replies are %v, want only that on the free key", replies)
 		}
 	})
 }

@@ -18,25 +18,21 @@ import (
 var outputs = sync.Pool{New: func() any { return new(leader.Output) }}
 
 // step steps the group's leader, and does what it says.
-func (g *group) step(in leader.Input) { g.stepAt(g.now(), in, false) }
-
-// stepInMessage is step while a message of requests is read. Shared batches do not start before the end of a message,
-// so that its later requests can join them.
-func (g *group) stepInMessage(in leader.Input) { g.stepAt(g.now(), in, true) }
+func (g *group) step(in leader.Input) { g.stepAt(g.now(), in) }
 
 func (g *group) now() leader.Now {
 	term, leads := g.leadership()
 	return leader.Now{Time: g.server.now(), Term: term, Leads: leads}
 }
 
-func (g *group) stepAt(now leader.Now, in leader.Input, inMessage bool) {
+func (g *group) stepAt(now leader.Now, in leader.Input) {
 	out := outputs.Get().(*leader.Output)
 	g.mu.Lock()
 	g.leader.Step(now, in, out)
 	g.busy.Store(g.leader.Busy())
 	g.slows.Store(g.leader.Slows())
 	g.mu.Unlock()
-	g.carryOut(out, inMessage)
+	g.carryOut(out)
 	out.Reset()
 	outputs.Put(out)
 }
@@ -44,13 +40,13 @@ func (g *group) stepAt(now leader.Now, in leader.Input, inMessage bool) {
 // committed tells the leader what a commit has changed. The state machine calls it, so it must not ask the host.
 func (g *group) committed(n *machine.TxnChanges) {
 	if n.Anew || len(n.Prepared)+len(n.Resolved)+len(n.Decided)+len(n.Forgotten) > 0 {
-		g.stepAt(leader.Now{}, leader.Committed{Changes: n}, false)
+		g.stepAt(leader.Now{}, leader.Committed{Changes: n})
 	}
 }
 
 // close refuses the requests that wait, and those that would later.
 func (g *group) close(why *flotillav1.Response) {
-	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{why}}, false)
+	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{why}})
 }
 
 // inspect lets look read the state of the leader.
@@ -60,7 +56,13 @@ func (g *group) inspect(look func(*leader.Group)) {
 	look(g.leader)
 }
 
-func (g *group) carryOut(out *leader.Output, inMessage bool) {
+// lockOn is leader.Group.LockOn.
+func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (lock *machine.Intent) {
+	g.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
+	return lock
+}
+
+func (g *group) carryOut(out *leader.Output) {
 	for _, p := range out.Proposals {
 		g.propose(p)
 	}
@@ -87,11 +89,8 @@ func (g *group) carryOut(out *leader.Output, inMessage bool) {
 	}
 	for _, b := range out.Runs {
 		run := &batchRun{group: g, of: b}
-		if b.Caller = run; inMessage && b.IsShared() {
-			g.server.shared.add(run)
-		} else {
-			run.start()
-		}
+		b.Caller = run
+		run.start()
 	}
 	if out.Ticks != leader.AsBefore {
 		g.server.ticker.add(g, out.Ticks == leader.AtOnce)

@@ -41,8 +41,10 @@ func TestACheckLooksAtAllLocks(t *testing.T) {
 			w.want(w.do(second), flotillav1.Code_OK)
 			answer := make(chan *flotillav1.Response, 1)
 			s := w.participant.server
-			(&read{call: &call{server: s, group: s.group(rigGroup), done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(rigGroup), index: begun,
-				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{get(keys[0]), get(keys[1])}}, Check: true}}}).queue()
+			(&read{call: &call{server: s, group: s.group(rigGroup), done: func(r *flotillav1.Response) { answer <- r }},
+				group: s.group(rigGroup), index: begun,
+				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{get(keys[0]), get(keys[1])}},
+					Check: true}}}).queue()
 			if r := w.want(<-answer, flotillav1.Code_OK); !r.Parts[0].Changed {
 				t.Errorf("%s was locked before the read began, but nothing may have changed", old)
 			}

@@ -13,8 +13,9 @@ const unackedMax = 64 << 10
 // acknowledge sends a shard the message that it may forget the answers to a session's writes. The
 // next write does that anyway, so a message of its own is sent only if the answers are
 // large and no write is in flight.
-func (r *Router) acknowledge(now time.Time, n number, results []*flotillav1.Result) {
+func (r *Router) acknowledge(now time.Time, n number, results []*flotillav1.Result, ofFrame []byte) {
 	of := n.session.shards[n.shard]
+	of.unacked += len(ofFrame)
 	for _, result := range results {
 		of.unacked += len(result.GetValue())
 	}

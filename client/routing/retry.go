@@ -64,6 +64,10 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 		r.finish(now, c, nil, r.failure(c, reasonStep))
 		return
 	}
+	if c.isFrame() && rule.next == stepFollowMove && !h.possible { // most of its commands have not moved
+		r.dissolve(now, c)
+		return
+	}
 	r.curtail(now, c)
 	switch rule.next {
 	case stepGiveUp:
@@ -154,12 +158,12 @@ func (r *Router) jitter(least, most time.Duration, before int) time.Duration {
 	return backoff.Backoff{First: least, Most: most}.Jittered(before, r.options.Rand())
 }
 
-// giveUp ends a call that no further attempt can help. If the call is a merged one
+// giveUp ends a call that no further attempt can help. If the call is a carrier
 // and was refused, its parts are tried one by one instead.
 func (r *Router) giveUp(now time.Time, c *Call, cause Cause) {
 	invalid := flotillav1.Code(cause) == flotillav1.Code_INVALID || cause == CauseNoSpace
-	if invalid && len(c.merging.parts) > 0 && !c.history.possible {
-		r.unmerge(now, c)
+	if invalid && len(c.carrying.parts) > 0 && !c.history.possible {
+		r.dissolve(now, c)
 		return
 	}
 	reason := ReasonInternal
@@ -179,8 +183,8 @@ func (r *Router) renumber(now time.Time, c *Call) {
 		return
 	}
 	c.number.finish()
-	c.numbered = false
-	if len(c.merging.parts) > 0 && !r.removeParts(now, c, func(p *Call) bool { return p.state == stateDone }) {
+	c.numbered, c.framing.inDoubt = false, false
+	if len(c.carrying.parts) > 0 && !r.removeParts(now, c, func(p *Call) bool { return p.state == stateDone }) {
 		return
 	}
 	r.start(now, c)

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -15,6 +17,26 @@ type WriteID struct {
 	BirthMS int64 // unix milliseconds; part of the client's ID
 	Shard   shardmap.ShardID
 	Seq     uint64
+}
+
+// The writes in a frame share its number. Their IDs have inFrame in the highest bits of Seq, which no session reaches,
+// and below that the index of their command. So a program that stores the fields of an ID has all of it.
+const (
+	inFrame      = 0x1f << 59
+	commandShift = 48
+)
+
+func (w WriteID) ofCommand(index int) WriteID {
+	w.Seq |= inFrame | uint64(index)<<commandShift
+	return w
+}
+
+// askAboutCommand turns a question about a write in a frame into the form that groups know.
+func (c *Call) askAboutCommand() {
+	if seq := c.Request.GetOutcome().GetSeq(); seq&inFrame == inFrame {
+		c.Request = proto.CloneOf(c.Request)
+		c.Request.Outcome.Seq, c.Request.Outcome.Command = seq%(1<<commandShift), uint32(seq&^inFrame>>commandShift)+1
+	}
 }
 
 // session is an identity of the client, under which it numbers its writes. A shard
@@ -65,6 +87,8 @@ type number struct {
 	session *session
 	shard   shardmap.ShardID
 	seq     uint64
+	// borrowed says that it is the number of a frame. Other callers may still need its answer.
+	borrowed bool
 }
 
 func (n number) id() WriteID {
@@ -81,7 +105,12 @@ func (n number) fill(s *flotillav1.Session) {
 	}
 }
 
-func (n number) finish()  { n.session.shards[n.shard].setState(n.seq, numberFinished) }
+func (n number) finish() {
+	if !n.borrowed {
+		n.session.shards[n.shard].setState(n.seq, numberFinished)
+	}
+}
+
 func (n number) abandon() { n.session.shards[n.shard].setState(n.seq, numberAbandoned) }
 
 // newNumber returns the next number for a shard. ok is false while the shard's window is full.

@@ -139,7 +139,8 @@ func (a *archiver) waits(reason error, waited time.Duration) {
 	fmt.Fprintf(a.out, "The archive waits, and goes on as soon as it can: %v\n", reason)
 }
 
-// archiveReport says what an archive has, now that it has saved r, and what it lacks. own are the records of the cluster.
+// archiveReport says what an archive has, now that it has saved r, and what it lacks. own are the records of the
+// cluster.
 func archiveReport(own []*backup.Record, r *backup.Record) string {
 	before := int64(0) // how far the archive was
 	for _, other := range own {

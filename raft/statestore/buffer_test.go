@@ -55,7 +55,7 @@ func TestValuesThatGrowTakeWhatTheyNeed(t *testing.T) {
 		value = append(value, byte(n))
 		table.set(hashKey(key), key, value[:n/2], value[n/2:], batchCommit, batchSeen)
 	}
-	if got, _, _ := table.get(hashKey(key), key, batchCommit); !bytes.Equal(got, value) {
+	if got, _, _ := table.get(hashKey(key), key, nil, batchCommit); !bytes.Equal(got, value) {
 		t.Fatal("the value is another")
 	}
 	if most := 8 * len(value); table.arena.capacity() > most {

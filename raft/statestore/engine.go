@@ -5,7 +5,8 @@ package statestore
 // upper bound, and a nil bound means no bound.
 type engine interface {
 	// get returns a copy of the value.
-	get(key []byte) (value []byte, ok bool, err error)
+	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of into.
+	get(key, into []byte) (value []byte, ok bool, err error)
 	newIter(lo, hi []byte) (rawIter, error)
 	// newDurableIter shows what would be left after a crash now.
 	newDurableIter(lo, hi []byte) (rawIter, error)
@@ -64,7 +65,7 @@ type rawBatch interface {
 	// once.
 	changes() int
 	bytes() int
-	get(key []byte) (value []byte, ok bool, err error)
+	get(key, into []byte) (value []byte, ok bool, err error)
 	newIter(lo, hi []byte) (rawIter, error)
 	commit() error
 	close()
@@ -72,7 +73,7 @@ type rawBatch interface {
 
 // rawView is the state of a range at one moment.
 type rawView interface {
-	get(key []byte) (value []byte, ok bool, err error)
+	get(key, into []byte) (value []byte, ok bool, err error)
 	newIter(lo, hi []byte) (rawIter, error)
 	close() error
 }

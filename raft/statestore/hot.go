@@ -50,7 +50,7 @@ func (h *hotTable) find(to []byte, e edition, key []byte) ([]byte, uint32, *hotP
 }
 
 // get returns a copy of the value that a key has in an edition. found is false if that is not known.
-func (h *hotTable) get(e edition, key []byte) (value []byte, there, found bool) {
+func (h *hotTable) get(e edition, key, into []byte) (value []byte, there, found bool) {
 	if e.space == 0 {
 		return nil, false, false
 	}
@@ -63,7 +63,7 @@ func (h *hotTable) get(e edition, key []byte) (value []byte, there, found bool) 
 		return nil, false, false
 	}
 	if there = !entry.deleted; there {
-		value = append(make([]byte, 0, entry.valueLen), t.valueOf(entry)...)
+		value = copyInto(into, t.valueOf(entry))
 	}
 	if t == p.old {
 		p.put(hash, name, value, there, entry.commit, h.partBytes)
@@ -140,8 +140,8 @@ type stored struct {
 }
 
 // read returns what Pebble has for a key in an edition. It calls find if the hot table does not know that.
-func (b *buffer) read(e edition, key []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
-	if value, there, found := b.set.hot.get(e, key); found {
+func (b *buffer) read(e edition, key, into []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
+	if value, there, found := b.set.hot.get(e, key, into); found {
 		return value, there, nil
 	}
 	value, there, err := find()

@@ -23,7 +23,7 @@ func flush(t testing.TB, s *Store) {
 // isHot reports whether a read of a key that is in no buffer would leave Pebble alone.
 func isHot(r *Replica, key string) bool {
 	b := r.engine.(*pebbleEngine).buffers.of(r.prefix)
-	_, _, found := b.set.hot.get(b.stored.edition, []byte(key))
+	_, _, found := b.set.hot.get(b.stored.edition, []byte(key), nil)
 	return found
 }
 
@@ -59,7 +59,7 @@ func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 	h.add(e, []byte("often"), []byte("value"), true)
 	for i := range 50_000 {
 		h.add(e, fmt.Append(nil, i), make([]byte, 100), true)
-		if _, _, found := h.get(e, []byte("often")); !found {
+		if _, _, found := h.get(e, []byte("often"), nil); !found {
 			t.Fatalf("a key that is read all the time is gone after %d others", i)
 		}
 	}

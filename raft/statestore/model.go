@@ -181,7 +181,7 @@ type modelEngine struct {
 	generation uint64
 }
 
-func (e modelEngine) get(key []byte) ([]byte, bool, error) {
+func (e modelEngine) get(key, _ []byte) ([]byte, bool, error) {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	value, ok := treeGet(e.model.newest(), key)
@@ -312,7 +312,7 @@ func (b *modelBatch) read() *modelTree {
 	return b.scratch
 }
 
-func (b *modelBatch) get(key []byte) ([]byte, bool, error) {
+func (b *modelBatch) get(key, _ []byte) ([]byte, bool, error) {
 	value, ok := treeGet(b.read(), slices.Concat(b.prefix, key))
 	return value, ok, nil
 }
@@ -329,7 +329,7 @@ func (b *modelBatch) close() {}
 
 type modelView struct{ tree *modelTree }
 
-func (v modelView) get(key []byte) ([]byte, bool, error) {
+func (v modelView) get(key, _ []byte) ([]byte, bool, error) {
 	value, ok := treeGet(v.tree, key)
 	return value, ok, nil
 }

@@ -43,7 +43,7 @@ func (r *Replica) Get(key []byte) (value []byte, ok bool, err error) {
 	if len(key) == 0 {
 		return nil, false, ErrEmptyKey
 	}
-	return r.engine.get(r.key(key))
+	return r.engine.get(r.key(key), nil)
 }
 
 // NewIter iterates over the current keys in [lo, hi). A nil bound means no bound.
@@ -87,7 +87,7 @@ func (r *Replica) Applied() (raft.Index, raft.Term, raft.Membership, error) {
 // Index returns the current applied index. It is 0 if nothing was applied or the
 // state was destroyed.
 func (r *Replica) Index() (raft.Index, error) {
-	value, ok, err := r.engine.get(r.prefix)
+	value, ok, err := r.engine.get(r.prefix, nil)
 	if err != nil || !ok {
 		return 0, err
 	}
@@ -105,7 +105,7 @@ func (r *Replica) SnapshotMark() (raft.SnapshotMark, bool, error) {
 }
 
 func (r *Replica) applied() (a appliedRecord, ok bool, err error) {
-	value, ok, err := r.engine.get(r.prefix)
+	value, ok, err := r.engine.get(r.prefix, nil)
 	if err != nil || !ok {
 		return appliedRecord{}, false, err
 	}
@@ -151,12 +151,15 @@ type View struct {
 }
 
 // Get returns a copy of the value. ok is false if the key does not exist.
-func (v *View) Get(key []byte) (value []byte, ok bool, err error) {
+func (v *View) Get(key []byte) (value []byte, ok bool, err error) { return v.GetInto(key, nil) }
+
+// GetInto is Get, but the value may use the memory of into.
+func (v *View) GetInto(key, into []byte) (value []byte, ok bool, err error) {
 	if len(key) == 0 {
 		return nil, false, ErrEmptyKey
 	}
 	v.key = append(append(v.key[:0], v.replica.prefix...), key...)
-	return v.raw.get(v.key)
+	return v.raw.get(v.key, into)
 }
 
 // NewIter iterates over the keys in [lo, hi). A nil bound means no bound. The
@@ -165,7 +168,7 @@ func (v *View) NewIter(lo, hi []byte) *Iter { return newIter(v.replica, lo, hi, 
 
 // Applied returns the applied record of this state.
 func (v *View) Applied() (raft.Index, raft.Term, raft.Membership, error) {
-	value, ok, err := v.raw.get(v.replica.prefix)
+	value, ok, err := v.raw.get(v.replica.prefix, nil)
 	if err != nil || !ok {
 		return 0, 0, raft.Membership{}, err
 	}
@@ -175,7 +178,7 @@ func (v *View) Applied() (raft.Index, raft.Term, raft.Membership, error) {
 
 // Index returns the applied index of this state.
 func (v *View) Index() (raft.Index, error) {
-	value, ok, err := v.raw.get(v.replica.prefix)
+	value, ok, err := v.raw.get(v.replica.prefix, nil)
 	if err != nil || !ok {
 		return 0, err
 	}

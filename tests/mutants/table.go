@@ -7,7 +7,8 @@ func allMutants() []*mutant {
 	return slices.Concat(
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
 		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
-		txnMutants(), batchMutants(), spreadMutants(), lineMutants(), collectionMutants(), fieldMutants(),
+		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
+		lineMutants(), collectionMutants(), fieldMutants(),
 		stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
 	)

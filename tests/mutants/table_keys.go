@@ -89,30 +89,6 @@ func keyMutants() []*mutant {
 			killers: by(shardkv, "TestAReadChecksOwnershipInItsOwnState"),
 		},
 		{
-			name:    "lookup-not-checked-again",
-			breaks:  "a read without a view checks afterwards that the shard was owned throughout",
-			changes: in("shardkv/machine.go", "o.shards[shard] == was && was.since <= applied && applied <= o.through", "true"),
-			killers: by(shardkv, "TestWhatHappensInTheMiddleOfALookup"),
-		},
-		{
-			name:    "lookup-of-a-state-not-told",
-			breaks:  "the same, if the store is newer than the published ownership",
-			changes: in("shardkv/machine.go", "was.since <= applied && applied <= o.through", "was.since <= applied"),
-			killers: by(shardkv, "TestWhatHappensInTheMiddleOfALookup"),
-		},
-		{
-			name:    "lookup-in-a-removed-replica",
-			breaks:  "the same, if the replica was removed in the meantime",
-			changes: in("shardkv/machine.go", "was.since <= applied && applied <= o.through", "applied <= o.through"),
-			killers: by(shardkv, "TestWhatHappensInTheMiddleOfALookup"),
-		},
-		{
-			name:    "lookup-expires-by-a-later-time",
-			breaks:  "a key that is overwritten before it expires never disappears",
-			changes: in("shardkv/internal/machine/query.go", "if r.liveAt(from) != r.liveAt(to) ||", "if"),
-			killers: by(shardkv, "TestWhatHappensInTheMiddleOfALookup"),
-		},
-		{
 			name:    "follower-answers-before-its-index",
 			breaks:  "a follower answers a read only after it has applied the index from the leader",
 			changes: in("raft/multiraft/reads.go", "if !r.outcomes.addReads(rs.Index, reads) {", "if true {"),

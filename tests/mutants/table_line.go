@@ -44,20 +44,14 @@ func lineMutants() []*mutant {
 		{
 			name:    "read-of-a-locked-key",
 			breaks:  "a read of a key that was locked when it began waits for the end of the lock",
-			changes: in("shardkv/read_locked.go", "r.isGet() && lock.Since > r.index:", "r.isGet():"),
+			changes: in("shardkv/internal/leader/reads.go", "r.OneKey && lock.Since > r.Index:", "r.OneKey:"),
 			killers: by(shardkv, "TestWhoMeetsALockWaits"),
 		},
 		{
 			name:    "reader-waits-for-younger-locks",
 			breaks:  "a read of several keys waits for younger locks too",
-			changes: in("shardkv/read_locked.go", "r.isGet() && lock.Since > r.index:", "lock.Since > r.index:"),
+			changes: in("shardkv/internal/leader/reads.go", "r.OneKey && lock.Since > r.Index:", "lock.Since > r.Index:"),
 			killers: by(shardkv, "TestAKeyThatIsAlwaysLocked"),
-		},
-		{
-			name:    "lookup-of-a-locked-key",
-			breaks:  "a read without a view looks for the mark of a lock",
-			changes: in("shardkv/lookup.go", "\t\tif locked {\n", "\t\tif locked && false {\n"),
-			killers: by(shardkv, "TestWhoMeetsALockWaits"),
 		},
 		{
 			name:    "absent-key-not-checked",

@@ -205,7 +205,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "writes-wait-for-activate",
 			breaks:  "waiting writes directly follow Activate in the log",
-			changes: in("shardkv/internal/leader/moves.go", "g.keys.Releasing(&a.Holder, a.activating)", "nil"),
+			changes: in("shardkv/internal/leader/moves.go", "g.keys.Releasing(&a.holder, a.activating)", "nil"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{

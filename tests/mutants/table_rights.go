@@ -43,7 +43,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-open-unguarded",
 			breaks:  "the guard is asked before a key is opened",
-			changes: in(guard, "if err := s.guard.Open(name); err != nil {", "if err := s.guard.Open(name); false {"),
+			changes: in(guard, "err = s.guard.Open(name)", "_ = s.guard.Open(name)"),
 			killers: programs,
 		},
 		{

@@ -1,6 +1,6 @@
 package main
 
-// spreadMutants returns bugs in requests to several shards of a group, and in batches that clients share.
+// spreadMutants returns bugs in requests to several shards of a group.
 func spreadMutants() []*mutant {
 	const routing, server = "./client/routing", "./shardkv"
 	return []*mutant{
@@ -63,12 +63,6 @@ func spreadMutants() []*mutant {
 			breaks:  "a command with an unknown outcome cannot take effect after a later one on any of its keys",
 			changes: in("client/routing/router.go", "if c.Lane != nil && runs(c.Request) {", "if false {"),
 			killers: by(routing, "TestAnUnknownRequestIsClosedInAllItsShards"),
-		},
-		{
-			name:    "shared-batch-waits-for-a-lock",
-			breaks:  "a locked key delays no other key",
-			changes: in("shardkv/internal/leader/batch.go", "case b.shared && several &&", "case false &&"),
-			killers: by(server, "TestALockDelaysNoOtherKeyOfASharedBatch"),
 		},
 		{
 			name:    "spread-request-waits-for-another-shard",

@@ -51,12 +51,6 @@ func stringMutants() []*mutant {
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},
 		{
-			name:    "lookup-answers-a-large-string-by-its-head",
-			breaks:  "a read of a large string has its pages",
-			changes: in("shardkv/internal/machine/query.go", "|| r.Type == typeLargeString && !q.Ops[0].NoValue && !q.Ops[0].AnyType {", "{"),
-			killers: by("./shardkv", "TestLargeStringsAreRead"),
-		},
-		{
 			name:    "watch-shows-the-head-of-a-large-string",
 			breaks:  "a watch tells the string that was written",
 			changes: in("shardkv/internal/watches/events.go", "machine.ReadString(", "machine.ReadKey("),

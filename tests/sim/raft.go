@@ -307,12 +307,16 @@ func (c *raftChecker) counted() {
 		g.top = s.Commit
 		v := g.log(s.Key.Replica)
 		if i := s.Commit - v.base; i > 0 && i <= raft.Index(len(v.terms)) && v.terms[i-1] != s.Term {
-			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d of term %d by counting", commit.n.place, commit.group, s.Term, s.Commit, v.terms[i-1])
+			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d of term %d by counting",
+				commit.n.place, commit.group, s.Term, s.Commit, v.terms[i-1])
 		}
 		// The status is the current one: a membership change may have started in
 		// the meantime.
-		if !g.quorum(commit.n, s, s.Membership.Voters) && !(s.Membership.Joint() && g.quorum(commit.n, s, s.Membership.Outgoing)) {
-			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d, which no majority has acknowledged: %+v", commit.n.place, commit.group, s.Term, s.Commit, g.acks)
+		if !g.quorum(commit.n, s, s.Membership.Voters) &&
+			!(s.Membership.Joint() && g.quorum(commit.n, s, s.Membership.Outgoing)) {
+			c.w.fail("Quorum Commit",
+				"node %d leads group %d in term %d and commits entry %d, which no majority has acknowledged: %+v",
+				commit.n.place, commit.group, s.Term, s.Commit, g.acks)
 		}
 	}
 }

@@ -41,6 +41,7 @@ func (o *op) runOnList() *flotillav1.Op {
 	if o.kind == opAppend {
 		run = &flotillav1.Run{Keys: []uint32{3, 4}, Args: [][]byte{[]byte("eval"), []byte(appendAndCopy), []byte("2"), []byte(o.key), []byte("{" + o.key + "}copy"), []byte(o.value)}}
 	}
+	run.Quick = true
 	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}
 }
 
@@ -57,7 +58,7 @@ func (o *op) run(named bool) *flotillav1.Op {
 		opIncr:   {"incrby", o.key, strconv.FormatInt(o.by, 10)},
 		opAppend: {"append", o.key, o.value},
 	}[o.kind]
-	run := &flotillav1.Run{Reads: o.kind == opGet}
+	run := &flotillav1.Run{Reads: o.kind == opGet, Quick: true}
 	if named {
 		run.Keys = []uint32{1}
 	}

@@ -28,6 +28,9 @@ func TestSmallSeeds(t *testing.T) {
 		t.Errorf("%d steps of transactions, %d with a fault, %d local reads: the test tests nothing",
 			total.Steps, total.Aimed, total.Nearby)
 	}
+	if total.RefusedInFrames == 0 || total.Framed < 2*total.RefusedInFrames {
+		t.Errorf("%d of %d commands in frames were refused", total.RefusedInFrames, total.Framed)
+	}
 }
 
 func runSeeds(t *testing.T, o Options, called string) (total Counts) {

@@ -312,8 +312,8 @@ func (n *node) serve(q *flotillav1.Request, answer func(*flotillav1.Response)) {
 		}
 		answer(r)
 	})
-	if len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil && q.GetId()%2 == 0 {
-		n.w.after(2*time.Millisecond, n.settleLife(life)) // so that further commands may share its batch
+	if len(q.GetFrame()) > 0 && q.GetId()%2 == 0 {
+		n.w.after(2*time.Millisecond, n.settleLife(life)) // so that other requests come before its programs run
 		return
 	}
 	n.settle()

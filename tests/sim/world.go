@@ -49,6 +49,7 @@ type Counts struct {
 	Finishes, Finished                  int // attempts to raise the feature level, and successful ones
 	Spread                              int // transactions that were sent as spread requests
 	Nearby                              int // local reads that a replica has answered
+	Framed, RefusedInFrames             int // commands in frames, and those that were refused
 	Backups                             int // that were completed
 	Unchecked                           int // keys for which the search for a valid order took too long
 }
@@ -92,6 +93,8 @@ func (c *Counts) Add(o Counts) {
 	c.Backups += o.Backups
 	c.Spread += o.Spread
 	c.Nearby += o.Nearby
+	c.Framed += o.Framed
+	c.RefusedInFrames += o.RefusedInFrames
 	c.Unchecked += o.Unchecked
 }
 

@@ -25,6 +25,7 @@ const (
 	//   - settings of the cluster, and receipts of orders
 	//   - scans of several shards in one request
 	//   - folded sessions
+	//   - frames, and batches of programs with a basis
 	//   - a planner that knows bytes and owns the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
 	Level4 = 4

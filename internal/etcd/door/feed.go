@@ -156,7 +156,8 @@ func (s *Server) newNames() *follow.Follower {
 		return follow.Each(ctx, w, s.feeds.wake)
 	}
 	failed := func(err error) { s.options.Logger.Debug("the etcd port cannot watch yet", "error", err) }
-	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, Failed: failed, Pause: time.Second, Linger: time.Minute})
+	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, Failed: failed, Pause: time.Second,
+		Linger: time.Minute})
 }
 
 func (all *feeds) wake(e client.Event) {

@@ -124,7 +124,8 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 	if s = q.byName[etcd]; s == nil {
 		s = &share{queue: q, name: etcd}
 	}
-	if t := s.latest; t != nil && t.calls > 0 && t.room > 0 && len(q.order) == 0 { // waiting would only make the leader's batches smaller
+	if t := s.latest; t != nil && t.calls > 0 && t.room > 0 && len(q.order) == 0 {
+		// Waiting would only make the leader's batches smaller.
 		w.turn, t.calls, t.room = t, t.calls+1, t.room-1
 		return s, false
 	}

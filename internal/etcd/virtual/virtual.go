@@ -91,7 +91,7 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	if err != nil {
 		return nil, err
 	}
-	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads()}
+	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)}
 	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
 		TimeoutMs: uint32(TimeoutMax.Milliseconds())}
 	var response *flotillav1.Response

@@ -1,6 +1,10 @@
 package keyspace
 
-import "github.com/flotilla-kv/flotilla/internal/base/keyname"
+import (
+	"errors"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+)
 
 // Guard says which keys a command may use. Names are those under which keys are stored.
 type Guard interface {
@@ -12,15 +16,32 @@ type Guard interface {
 // Guard makes the space ask g about each key from now on. nil allows all.
 func (s *Space) Guard(g Guard) { s.guard = g }
 
-// Denied is the guard's first error in the current program. If there is one, no results of the program count.
+// Confine is for programs that others wait for. From now on a program is denied if it names a key that is not allowed,
+// or if it takes long.
+func (s *Space) Confine(allows func(name []byte) bool) { s.allows = allows }
+
+var errConfined = errors.New("the program has to run by itself")
+
+// TakesLong says that the current program takes more than microseconds.
+func (s *Space) TakesLong() {
+	if s.allows != nil {
+		s.deny(errConfined)
+	}
+}
+
+// Denied is the first error of the guard or of Confine in the current program.
+// If there is one, no results of the program count.
 func (s *Space) Denied() error { return s.denied }
 
 // guarded returns a key that a command names. If the guard refuses it, that is an absent key of another space.
 func (s *Space) guarded(name []byte) *Key {
-	if s.guard == nil {
-		return s.Stored(name)
+	var err error
+	if s.allows != nil && !s.allows(name) {
+		err = errConfined
+	} else if s.guard != nil {
+		err = s.guard.Open(name)
 	}
-	if err := s.guard.Open(name); err != nil {
+	if err != nil {
 		s.deny(err)
 		return New(Empty{}, s.now).Stored(name)
 	}

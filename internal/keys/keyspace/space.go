@@ -65,8 +65,9 @@ type Space struct {
 	largeStrings bool            // see AllowLargeStrings
 	newTexts     map[uint64]bool // IDs of large strings that programs have made: the source has no pages of them
 
-	guard  Guard // nil: all keys may be used
-	denied error // see Denied
+	guard  Guard                  // nil: all keys may be used
+	denied error                  // see Denied
+	allows func(name []byte) bool // nil unless the space is confined
 
 	torn     bool   // see Torn
 	unlisted []byte // see Unlisted
@@ -174,7 +175,10 @@ type Change struct {
 }
 
 // Changes returns what the program has changed so far, one change for each key.
-func (s *Space) Changes() (changes []Change) {
+func (s *Space) Changes() []Change { return s.AppendChanges(nil) }
+
+// AppendChanges is Changes with memory of the caller.
+func (s *Space) AppendChanges(changes []Change) []Change {
 	for _, k := range s.changed {
 		if c, any := k.result(); any {
 			changes = append(changes, c)

@@ -22,9 +22,9 @@ import (
 const (
 	callTimeout  = 5 * time.Second
 	retryPause   = 100 * time.Millisecond
-	goneAfter    = 30 * time.Second // until a log is given up that some replicas do not have any more, while others do not answer
+	goneAfter    = 30 * time.Second // until a log is given up that some replicas lack while others are silent
 	groupTimeout = 2 * time.Minute  // for a group that does not answer
-	longCalls    = 5                // that may fail before groupTimeout ends. A state may take hours to copy, and its node may restart meanwhile
+	longCalls    = 5                // that may fail before groupTimeout ends: nodes may restart during a long copy
 )
 
 // Cluster finds the nodes of a cluster.

@@ -316,7 +316,9 @@ func (c *copier) endPart(part *repository.StreamWriter, last, term uint64) error
 }
 
 // entriesAfter asks for the entries after an index, at a replica that has applied those through wants.
-func (c *copier) entriesAfter(ctx context.Context, after, term, wants uint64) (answer *flotillav1.ReadLogResponse, err error) {
+func (c *copier) entriesAfter(
+	ctx context.Context, after, term, wants uint64,
+) (answer *flotillav1.ReadLogResponse, err error) {
 	err = c.ask(ctx, func(from flotillav1.BackupClient) (err error) {
 		answer, err = c.readLog(ctx, from, after, term)
 		switch {

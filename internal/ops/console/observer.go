@@ -96,7 +96,8 @@ func (o *observer) ask(ctx context.Context, before *State) (a answers) {
 		}
 	})
 	asking.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, eventsTimeout) // without a leader, the config group takes all the time that it gets
+		// Without a leader, the config group takes all the time that it gets.
+		ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
 		defer cancel()
 		last := uint64(0)
 		for id := range before.Events {

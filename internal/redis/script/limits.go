@@ -98,6 +98,7 @@ func (in *interpreter) grow(bytes int) {
 func (in *interpreter) review() {
 	in.left -= reviewSteps - in.steps
 	in.steps = reviewSteps
+	in.env.Space.TakesLong()
 	if in.env.Space.Guesses() {
 		in.guesses += reviewGuesses
 	}

@@ -34,6 +34,7 @@ type Script struct {
 	header   header
 	bytes    int
 	slowRuns atomic.Int32 // see IsQuick
+	apart    atomic.Int32 // so many further calls are not put into frames
 }
 
 // Options say how a script runs.
@@ -83,6 +84,12 @@ const (
 
 // IsQuick reports whether the latest runs of the script have taken only a few thousand steps, and found all their keys.
 func (s *Script) IsQuick() bool { return s.slowRuns.Load() <= 0 }
+
+// WasRefused notes that a call of the script was refused in a frame. The next calls had better travel by themselves.
+func (s *Script) WasRefused() { s.apart.Store(quickAfter) }
+
+// MayShare reports whether the next call should be in a frame.
+func (s *Script) MayShare() bool { return s.apart.Load() <= 0 || s.apart.Add(-1) < 0 }
 
 // noteRun notes whether a run was quick.
 func (s *Script) noteRun(quick bool) {

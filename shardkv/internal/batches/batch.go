@@ -27,9 +27,10 @@ const (
 // Batch is a set of programs that take effect together.
 type Batch struct {
 	Programs   []*Program
-	LeadsSince int64 // see Env
-	Memory     Claim // its owner releases it when the batch has ended
-	Across           // if a program uses keys of other groups
+	LeadsSince int64   // see Env
+	Memory     Claim   // its owner releases it when the batch has ended
+	Across             // if a program uses keys of other groups
+	Frames     *Frames // if its programs are frames, and they run
 }
 
 // LacksMemory returns how much memory the batch has to wait for before it runs.
@@ -95,15 +96,14 @@ const (
 	ReadFailed                    // the store cannot be read; it is answered
 )
 
-// Run runs the programs of a batch, each on what those before it leave. start is called before each
-// program. If it returns false, the program's time is up, and it is skipped.
-func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) bool) (r Result) {
-	source := &source{batch: b, keys: keys, busy: make(map[string]struct{})}
-	env := x.Env(source, now, &b.Memory)
-	env.Level, env.LeadsSince = keys.Level(), b.LeadsSince
-	if env.Level >= protocol.Level3 {
-		env.Space.AllowLargeStrings()
+// Run runs the programs of a batch, each on what those before it leave. It leaves out those whose time is up.
+func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
+	if len(b.Programs) > 0 && b.Programs[0].IsFrame() {
+		return b.runFrames(x, keys, now)
 	}
+	source := &source{batch: b, keys: keys}
+	env := x.Env(source, now, &b.Memory)
+	b.prepare(env, keys)
 	defer func() { b.Mixed = b.Mixed || source.here }()
 	size := 0
 	for i, p := range b.Programs {
@@ -111,7 +111,7 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 			r.leave(b.Programs[i:])
 			break
 		}
-		if !start(p) {
+		if !p.Begin() {
 			continue
 		}
 		source.program = p
@@ -151,6 +151,14 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 	}
 	r.Entry = b.entry(env.Space, r.Done, keys)
 	return r
+}
+
+// prepare tells commands what they may know of the group.
+func (b *Batch) prepare(env *Env, keys Keys) {
+	env.Level, env.LeadsSince = keys.Level(), b.LeadsSince
+	if env.Level >= protocol.Level3 {
+		env.Space.AllowLargeStrings()
+	}
 }
 
 // leave leaves programs to the next batch.
@@ -217,6 +225,9 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 	stored, from, err := x.keys.Read(name)
 	x.here = true
 	if from == Busy {
+		if x.busy == nil {
+			x.busy = make(map[string]struct{})
+		}
 		x.busy[string(name)] = struct{}{}
 	}
 	return stored, err != nil || from == Read, err

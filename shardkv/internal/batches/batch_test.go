@@ -108,7 +108,10 @@ func TestBatchesCountRight(t *testing.T) {
 					}
 				}
 			}
-			r := b.Run(interpreter, x, 1, func(*Program) bool { return true })
+			for _, p := range b.Programs {
+				p.Rewind()
+			}
+			r := b.Run(interpreter, x, 1)
 			if len(r.Done)+len(r.Unfinished) != n {
 				t.Fatalf("seed %d: of %d programs, %d are done and %d are not", seed, n, len(r.Done), len(r.Unfinished))
 			}
@@ -192,7 +195,8 @@ func TestEndlessChannels(t *testing.T) {
 	code := "return redis.call('PUBLISH', tostring(math.random(1e9)), 'message') + 1"
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(code), []byte("0")}}}}
 	for range 2 * countsMax {
-		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1, func(*Program) bool { return true })
+		p.Rewind()
+		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1)
 		if len(r.Done) == 1 {
 			return
 		}
@@ -209,7 +213,7 @@ func TestAnEndedScriptSaysWhy(t *testing.T) {
 	source := `local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) .. i end`
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(source), []byte("0")}}}}
 	x := &store{stored: make(map[string]keyspace.Stored)}
-	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), x, 1, func(*Program) bool { return true })
+	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), x, 1)
 	if text := p.Answer.Message; !strings.HasPrefix(text, "not enough memory, so it was ended") {
 		t.Errorf("the text is %q", text)
 	}
@@ -229,7 +233,7 @@ func TestFlushWhileOthersWrite(t *testing.T) {
 	for _, command := range []string{"dbsize", "keys *", "flushdb"} {
 		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(command))})
 	}
-	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1, func(*Program) bool { return true })
+	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1)
 	x.put("a3", "another value")
 	if len(r.Done) != 1 || !x.apply(t, r.Entry) || len(x.stored) != 0 {
 		t.Errorf("%d programs are done, and %d keys are left", len(r.Done), len(x.stored))

@@ -10,5 +10,5 @@
 //  3. The group commits the entry, or the node's client commits it as a transaction of several groups.
 //
 // If a program does not get to its end, the others are committed. [Unfinished] says why, and what has to happen
-// before it runs again.
+// before it runs again. A frame is a program whose commands are independent: such a command is refused; see frames.go.
 package batches

@@ -2,7 +2,6 @@ package leader
 
 import (
 	"slices"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -29,11 +28,11 @@ const (
 
 // programs are those of a group that run or wait for their turn.
 type programs struct {
-	keys  locks.Table
-	homes shardmap.Homes // of programs that other groups run on keys of this one
-
-	shared     *Batch    // that programs can still join; nil if there is none
-	shareAfter time.Time // no batch is shared before
+	keys    table
+	homes   shardmap.Homes // of programs that other groups run on keys of this one
+	lengthy int            // how many batches are
+	// lengthyMayWait is true from when a lengthy program enters a queue until all queues are empty.
+	lengthyMayWait bool
 }
 
 // Batch is a set of programs that take effect together. While it runs, its lists belong to the caller.
@@ -43,9 +42,8 @@ type Batch struct {
 	Done     []*Program // they take effect with the entry, or were refused; set by the caller
 	Again    []*Program // they run again in a later batch
 
-	holder    locks.Holder
-	shared    bool
-	bytes     int                   // of the programs, if it is shared
+	holder    holder
+	lengthy   bool                  // one of its programs is, or uses other groups
 	entry     *machine.ProgramBatch // after Ran
 	ifFull    []byte                // its command, if that may be proposed again for lack of disk space
 	inquiries int                   // under way
@@ -53,18 +51,26 @@ type Batch struct {
 
 func newBatch() *Batch {
 	b := new(Batch)
-	b.holder.Owner = b
+	b.holder.Owner.batch = b
 	return b
 }
 
 // add makes a program part of a batch that has not begun. The first one starts it.
 func (g *Group) add(b *Batch, r *Request) {
 	r.state = running
-	r.Program.claim.Store(unclaimed)
-	if b.Programs = append(b.Programs, r.Program); len(b.Programs) == 1 {
+	p := r.Program
+	p.hasRun = p.claim.Swap(unclaimed) == begun || p.hasRun
+	if p.isLengthy() && !b.lengthy {
+		b.lengthy = true
+		g.programs.lengthy++
+	}
+	if b.Programs = append(b.Programs, p); len(b.Programs) == 1 {
 		g.out.Runs = append(g.out.Runs, b)
 	}
 }
+
+// ofFrames keeps frames and other programs in different batches, because they take effect in different ways.
+const ofFrames locks.Class = 1
 
 // queue lets a program lock the keys that it names, for a batch of its own or for one that can take it. A program that
 // runs again keeps its position, and is not refused for lack of room.
@@ -73,15 +79,24 @@ func (g *Group) queue(r *Request, again bool) {
 	if p.waiter == nil {
 		p.waiter = newWaiter(r, locks.Lock)
 	}
+	if waiting, _ := g.programs.keys.Size(); p.isLengthy() || waiting == 0 {
+		g.programs.lengthyMayWait = p.isLengthy()
+	}
+	if p.IsFrame() {
+		g.skipParts(p)
+	}
 	w := p.waiter
 	w.Locks, w.Alone, w.Keys = &b.holder, p.Alone, locks.Once(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
 	b.holder.Keys = slices.Clone(w.Keys)
+	if p.IsFrame() {
+		w.Class, b.holder.Class = ofFrames, ofFrames
+	}
 	if !p.Alone {
 		b.holder.Vacancies, b.holder.VacantBytes = programsAtOnce-1, programBytesAtOnce-r.Bytes
 	}
-	switch outcome, _ := g.programs.keys.Enter(&w.Waiter, again || hasRoom(&g.programs.keys, w)); outcome {
+	switch outcome, _ := g.programs.keys.Enter(&w.queued, again || hasRoom(&g.programs.keys, w)); outcome {
 	case locks.Admitted:
-		g.add(w.Locks.Owner.(*Batch), r)
+		g.add(w.Locks.Owner.batch, r)
 		w.Locks.Vacancies = 0
 	case locks.Refused:
 		g.fail(r, refusal(Busy, "too many commands wait for the same keys"))
@@ -96,52 +111,12 @@ func appendKeys(keys []locks.Key, p *Program) []locks.Key {
 }
 
 // startBatches starts the batches of programs that the table has admitted together.
-func (g *Group) startBatches(admitted []*locks.Waiter) {
+func (g *Group) startBatches(admitted []*queued) {
 	for _, w := range admitted {
-		g.add(w.Locks.Owner.(*Batch), waiterOf(w).request)
+		g.add(w.Locks.Owner.batch, w.Owner.request)
 	}
 	for _, w := range admitted {
 		w.Locks.Vacancies = 0
-	}
-}
-
-// Quick programs on different keys share a batch, because most of what a batch costs does not depend on its size. They
-// join it until the caller begins to run it, so no program waits for later ones.
-//
-// Sharing must not make one client fail because of another one's keys. If a shared batch is refused, each of its
-// programs gets into the line for its own keys.
-
-// sharePause is how long a group shares no batches after one was refused. Otherwise a key that others write all the
-// time would make most programs run twice.
-const sharePause = 100 * time.Millisecond
-
-// share adds a program to the shared batch, if it can.
-func (g *Group) share(r *Request) bool {
-	if r.Program.Crosses || g.now.Time.Before(g.programs.shareAfter) {
-		return false
-	}
-	b := g.programs.shared
-	if b == nil || len(b.Programs) == programsAtOnce || b.bytes+r.Bytes > programBytesAtOnce {
-		b = newBatch()
-		b.shared = true
-	}
-	var few [4]locks.Key
-	if !g.programs.keys.Join(&b.holder, appendKeys(few[:0], r.Program)) {
-		return false
-	}
-	g.programs.shared = b
-	b.bytes += r.Bytes
-	g.add(b, r)
-	return true
-}
-
-// IsShared reports whether programs may join a batch until it is sealed. It needs no lock.
-func (b *Batch) IsShared() bool { return b.shared }
-
-// Seal keeps further programs out of a shared batch. The caller calls it before it runs one.
-func (g *Group) Seal(b *Batch) {
-	if g.programs.shared == b {
-		g.programs.shared = nil
 	}
 }
 
@@ -217,9 +192,6 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	refused, first := a.Refused != machine.CodeOK || a.Replayed, b.Done[0].Request
 	conflict := !refused && !a.Compared
 	switch several := len(b.Done) > 1; {
-	case b.shared && several && (a.Locked || conflict):
-		g.programs.shareAfter = g.now.Time.Add(sharePause)
-		g.repeat(b)
 	case a.Locked:
 		keys := new(waiter).needs(b.entry.Parts).Keys
 		for _, p := range b.Done {
@@ -242,6 +214,9 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		b.noteConflict()
 		g.repeat(b)
 	default:
+		for i := 0; b.entry.OfFrames && i < len(b.Done); i++ { // the state machine may have refused further commands
+			b.Done[i].Answer.Results[0] = a.Results[i]
+		}
 		g.succeeded(b)
 	}
 }
@@ -322,6 +297,9 @@ func (g *Group) endBatch(b *Batch) {
 			g.fence(p)
 		}
 		g.queue(p.Request, true)
+	}
+	if b.lengthy {
+		g.programs.lengthy--
 	}
 	g.out.Ended = append(g.out.Ended, b)
 	g.startBatches(g.programs.keys.Release(&b.holder))

@@ -32,6 +32,9 @@ func partsOf(command machine.Command, one *[1]machine.TxnPart) []machine.TxnPart
 
 // commitWhenFree commits a request when none of its keys is held. At a follower the proposal fails.
 func (g *Group) commitWhenFree(r *Request, command machine.Command) {
+	if r.IfHeld == Skip {
+		g.skipWrites(r)
+	}
 	var one [1]machine.TxnPart
 	if parts := partsOf(r.decoded(command), &one); g.now.Leads && g.isAnyHeld(parts) {
 		r.waiter = newWaiter(r, r.mode).needs(parts)
@@ -96,7 +99,7 @@ func (g *Group) confirmed(r *Request, err error) {
 	case err != nil:
 		g.fail(r, err)
 	case state.Serves():
-		g.schedule(r, false)
+		g.schedule(r)
 	default:
 		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, machine.ShardRecord{Peer: peer})})
 	}

@@ -17,7 +17,8 @@
 //	whether they wait        [Request.IfHeld]; Group.onHeld carries it out
 //	how the entry is made    it comes with the request, or a batch of programs makes it when it runs; see batch.go
 //
-// A read has no entry. The caller answers it from the store, and comes back only if it finds a locked key.
+// A read has no entry. The caller answers it from the store, and comes back only if it finds a locked key; see
+// reads.go. A frame is one request. Its commands that would have to wait are skipped; see frames.go.
 //
 // A group may be bypassed. If no shard moves and [Group.Busy] is false, the caller can propose a write without a step.
 // It steps [Applied] only if [Request.IsSettledBy] says so. That is safe because the tables here only order requests.
@@ -38,6 +39,8 @@
 //	or is refused
 //	a key has moved to another group      its programs run again
 //	the proposal has failed               its programs are answered with that error
+//
+// A batch of frames does not fail for a key. The state machine refuses the commands of that key's shard.
 //
 // # Transactions on several shards
 //

@@ -63,6 +63,6 @@ func (g *Group) homeReplied(x *openTxn, r *Reply) {
 func (g *Group) resetDoubts() {
 	for _, x := range g.holding() {
 		x.doubt = doubt{grace: x.doubt.grace}
-		g.keys.Releasing(&x.Holder, false)
+		g.keys.Releasing(&x.holder, false)
 	}
 }

@@ -29,10 +29,10 @@ type Group struct {
 	id      raft.GroupID
 	replica Replica
 
-	keys      locks.Table // held by transactions, fences, and shards that move
-	ready     []*Request  // they have left it, and go on with this step or the next
-	postponed []*Request  // reads that proceed with the next tick
-	closed    error       // the answer to requests that would wait; see Closed
+	keys      table      // held by transactions, fences, and shards that move
+	ready     []*Request // they have left it, and go on with this step or the next
+	postponed []*Request // reads that proceed with the next tick
+	closed    error      // the answer to requests that would wait; see Closed
 
 	txns      transactions
 	decisions decisions
@@ -45,8 +45,8 @@ type Group struct {
 
 // New makes a group without requests.
 func New(id raft.GroupID, replica Replica) *Group {
-	g := &Group{id: id, replica: replica, keys: locks.NewTable()}
-	g.programs.keys = locks.NewTable()
+	g := &Group{id: id, replica: replica, keys: locks.NewTable[owner, *waiter]()}
+	g.programs.keys = locks.NewTable[owner, *waiter]()
 	g.txns.open = make(map[machine.TxnNumber]*openTxn)
 	return g
 }
@@ -94,7 +94,7 @@ func (g *Group) take(in Input) {
 	case Ran:
 		g.ran(in)
 	case Resumed:
-		g.resumed(in.Request, in.Program)
+		g.resumed(in.Request)
 	case Sent:
 		g.endBatch(in.Batch)
 	case Published:
@@ -131,7 +131,7 @@ func (g *Group) begin(r *Request, command machine.Command) {
 	case Txn:
 		g.transact(r, command)
 	case Run:
-		g.schedule(r, r.Program.Quick)
+		g.schedule(r)
 	case Drain:
 		g.drain(r)
 	}
@@ -158,7 +158,7 @@ func (g *Group) end(r *Request) {
 	was := r.state
 	r.state = answered
 	if r.waiter != nil {
-		g.markReady(g.keys.Leave(&r.waiter.Waiter))
+		g.markReady(g.keys.Leave(&r.waiter.queued))
 		g.forgetPrepare(r)
 	}
 	if r.Kind == Run {
@@ -179,7 +179,7 @@ func (g *Group) expired(in Expired) {
 	case r.state == answered:
 	case g.isInTable(r):
 		g.fail(r, g.blockedBy(r.waiter.WaitsFor()))
-	case in.Extend:
+	case in.HasGrace && in.HasQuorum && r.Program != nil && r.Program.hasBegun():
 	case r.state == collecting:
 		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.missing())))
 	case r.Kind == Run && r.withdraw():

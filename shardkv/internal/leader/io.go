@@ -39,7 +39,7 @@ type (
 		input
 		Request   *Request
 		HasQuorum bool
-		Extend    bool // its program has begun, and its client waits for it: it is answered only if it waits for a lock
+		HasGrace  bool // its client waits longer for a program that has begun, unless that waits for a lock
 	}
 
 	// Ended says that the caller has answered a request that the group knows.
@@ -120,7 +120,6 @@ type (
 	Resumed struct {
 		input
 		Request *Request
-		Program *Program
 	}
 
 	// Sent says that the messages of a batch are on their way; see Output.Publish.

@@ -110,7 +110,8 @@ func (w *world) checkAnswer(c *client) {
 		w.t.Errorf("%s of kind %d is never answered; its state is %d", c.name, c.Kind, c.state)
 	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), refused && why == Unknown:
 	case (version > 0) != (a.Err == nil && a.Result.Refused == machine.CodeOK):
-		w.t.Errorf("%s of kind %d has written version %d, and is answered %+v, %v", c.name, c.Kind, version, a.Result, a.Err)
+		w.t.Errorf("%s of kind %d has written version %d, and is answered %+v, %v", c.name, c.Kind, version, a.Result,
+			a.Err)
 	case a.Err == nil && version > 0 && c.Txn != nil && c.Txn.Results && len(a.Parts) != 1:
 		w.t.Errorf("%s has the results %v", c.name, a.Parts)
 	}

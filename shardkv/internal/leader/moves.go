@@ -30,7 +30,7 @@ type moves struct {
 
 // arrival is a shard that is being imported.
 type arrival struct {
-	locks.Holder
+	holder
 	shard      shardmap.ShardID
 	activating bool // Activate is being proposed
 }
@@ -43,8 +43,8 @@ func (g *Group) arrivalOf(shard shardmap.ShardID) *arrival {
 		}
 	}
 	a := &arrival{shard: shard}
-	a.Owner = a
-	g.keys.Hold(&a.Holder)
+	a.Owner.other = fmt.Sprintf("shard %d is moving here, and is not served yet", shard)
+	g.keys.Hold(&a.holder)
 	g.moves.arrivals = append(g.moves.arrivals, a)
 	return a
 }
@@ -79,13 +79,15 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	}
 	shard, now := g.shardToWaitFor(r, others), g.now.Time
 	p, until := g.paceOf(shard), now
-	var holder *locks.Holder
+	var by *holder
 	switch {
-	case p != nil && p.slows(now):
-		holder, until = &p.Holder, p.nextStart(now)
-		g.keys.Hold(holder)
+	case p != nil && p.slows(now) && r.IfHeld != Skip:
+		by, until = &p.holder, p.nextStart(now)
+		g.keys.Hold(by)
+	case r.IfHeld == Skip && !r.mayChange(): // it has no number, so it needs no shard
+		return false
 	case g.isArriving(shard) && (g.now.Leads || !r.mayChange()):
-		holder, p = &g.arrivalOf(shard).Holder, nil
+		by, p = &g.arrivalOf(shard).holder, nil
 	default:
 		return false
 	}
@@ -94,8 +96,8 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	if !r.mayChange() {
 		w.Mode, w.anyReplica = locks.Read, true
 	}
-	w.Until, w.forShard, w.since, w.until = holder, true, now, until
-	switch outcome, _ := g.keys.Enter(&w.Waiter, hasRoom(&g.keys, w) && until.Sub(now) <= paceAhead); outcome {
+	w.Until, w.forShard, w.since, w.until = by, true, now, until
+	switch outcome, _ := g.keys.Enter(&w.queued, hasRoom(&g.keys, w) && until.Sub(now) <= paceAhead); outcome {
 	case locks.Admitted: // a write that follows Activate in the log
 		return false
 	case locks.Refused:
@@ -113,24 +115,24 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 func (g *Group) checkMoves() {
 	g.moves.arrivals = slices.DeleteFunc(g.moves.arrivals, func(a *arrival) bool {
 		if !g.isArriving(a.shard) {
-			g.markReady(g.keys.Release(&a.Holder))
+			g.markReady(g.keys.Release(&a.holder))
 			return true
 		}
-		for _, w := range g.keys.WaitersFor(&a.Holder) {
-			if w := waiterOf(w); g.now.Time.Sub(w.since) >= ArrivalWaitMax {
+		for _, w := range g.keys.WaitersFor(&a.holder) {
+			if w := w.Owner; g.now.Time.Sub(w.since) >= ArrivalWaitMax {
 				g.answer(Answer{Request: w.request, Result: g.notYetServed(a.shard)})
 			}
 		}
 		return false
 	})
 	for _, p := range g.moves.paces {
-		for _, w := range g.keys.WaitersFor(&p.Holder) {
-			if p.interval == 0 || !g.now.Time.Before(waiterOf(w).until) {
+		for _, w := range g.keys.WaitersFor(&p.holder) {
+			if p.interval == 0 || !g.now.Time.Before(w.Owner.until) {
 				g.markReady(g.keys.Pass(w))
 			}
 		}
 		if !p.IsWaitedFor() {
-			g.keys.Release(&p.Holder)
+			g.keys.Release(&p.holder)
 		}
 	}
 	g.moves.paces = slices.DeleteFunc(g.moves.paces, func(p *pace) bool { return p.isOver(g.now.Time) })
@@ -161,10 +163,10 @@ func (g *Group) NextMovesCheck() time.Duration {
 // waitingForShards counts the requests that wait for a shard.
 func (g *Group) waitingForShards() (n int) {
 	for _, a := range g.moves.arrivals {
-		n += len(g.keys.WaitersFor(&a.Holder))
+		n += len(g.keys.WaitersFor(&a.holder))
 	}
 	for _, p := range g.moves.paces {
-		n += len(g.keys.WaitersFor(&p.Holder))
+		n += len(g.keys.WaitersFor(&p.holder))
 	}
 	return n
 }
@@ -188,7 +190,7 @@ func (g *Group) activation(shard shardmap.ShardID, stage Stage) {
 	for _, a := range g.moves.arrivals { // it may have arrived already
 		if a.shard == shard {
 			a.activating = a.activating && stage == ActivateProposed
-			g.markReady(g.keys.Releasing(&a.Holder, a.activating))
+			g.markReady(g.keys.Releasing(&a.holder, a.activating))
 		}
 	}
 	if stage == ActivateProposed {
@@ -207,7 +209,7 @@ func (g *Group) drain(r *Request) {
 	for _, x := range g.holding() {
 		old := !x.doubt.since.IsZero() && g.now.Time.Sub(x.doubt.since) > drainOld
 		if old && slices.ContainsFunc(x.Keys, func(k locks.Key) bool { return k.Shard == r.Shard }) {
-			g.fail(r, g.blockedBy(&x.Holder))
+			g.fail(r, g.blockedBy(&x.holder))
 			return
 		}
 	}

@@ -1,11 +1,11 @@
 package leader
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -30,7 +30,7 @@ const (
 
 // pace is how the requests for a shard are slowed down. They wait for it as for a lock.
 type pace struct {
-	locks.Holder
+	holder
 	shard    shardmap.ShardID
 	move     machine.MigrationID
 	behind   time.Time     // when the target fell behind; zero if it has caught up
@@ -62,7 +62,7 @@ func (g *Group) copied(in Copied) {
 	p := g.paceOf(in.Shard)
 	if p == nil {
 		p = &pace{shard: in.Shard}
-		p.Owner = p
+		p.Owner.other = fmt.Sprintf("shard %d is moving, and other requests for it come first", in.Shard)
 		g.moves.paces = append(g.moves.paces, p)
 	}
 	if p.move != in.Move {

@@ -14,9 +14,10 @@ import (
 type Program struct {
 	Request *Request
 	Session machine.Session
-	Keys    [][]byte // that it is known to use, each once
+	Keys    [][]byte // that it is known to use; each once, unless it is a frame
+	Parts   []Part   // of a frame; nil for other programs
 	Reads   bool     // it never changes anything
-	Quick   bool     // it takes microseconds, and uses only keys that it names; see share
+	Lengthy bool     // it may take so long that no frame should wait for it
 
 	Crosses bool                // it uses keys of other groups
 	Alone   bool                // it must not share a batch
@@ -29,8 +30,9 @@ type Program struct {
 
 	used   map[string]struct{} // Keys, if there are many
 	claim  atomic.Uint32       // the only field that a step and the run of a batch use at the same time
+	hasRun bool                // in an earlier batch
 	waiter *waiter             // in the table of programs
-	fence  *locks.Holder
+	fence  *holder
 }
 
 // The values of Program.claim while it is in a batch.
@@ -45,6 +47,9 @@ func (p *Program) Begin() bool { return p.claim.CompareAndSwap(unclaimed, begun)
 
 // Rewind undoes Begin, if nothing of the run counts.
 func (p *Program) Rewind() { p.claim.CompareAndSwap(begun, unclaimed) }
+
+// hasBegun reports whether the program runs or has run, perhaps in vain.
+func (p *Program) hasBegun() bool { return p.hasRun || p.claim.Load() == begun }
 
 // withdraw keeps a program from ever having an effect. It returns false if it may have one.
 func (r *Request) withdraw() bool {
@@ -98,7 +103,7 @@ const triesMax = 2
 // fence makes writes of a program's keys wait until the program is answered.
 func (g *Group) fence(p *Program) {
 	if p.fence == nil {
-		p.fence = &locks.Holder{Owner: p, Fence: true}
+		p.fence = &holder{Owner: owner{other: "commands on the same keys come first"}, Fence: true}
 		g.keys.Hold(p.fence)
 	}
 	for _, key := range p.Keys {
@@ -111,7 +116,7 @@ func (g *Group) fence(p *Program) {
 // endProgram takes a program that is answered out of the table of programs, and ends its fence.
 func (g *Group) endProgram(p *Program) {
 	if p.waiter != nil {
-		g.startBatches(g.programs.keys.Leave(&p.waiter.Waiter))
+		g.startBatches(g.programs.keys.Leave(&p.waiter.queued))
 	}
 	if p.fence != nil {
 		g.markReady(g.keys.Release(p.fence))
@@ -120,7 +125,7 @@ func (g *Group) endProgram(p *Program) {
 }
 
 // schedule puts a program into a batch, or into the line for one, if this group can run it.
-func (g *Group) schedule(r *Request, mayShare bool) {
+func (g *Group) schedule(r *Request) {
 	r.state = waiting
 	state, _ := g.replica.State(r.Shard)
 	switch {
@@ -130,20 +135,15 @@ func (g *Group) schedule(r *Request, mayShare bool) {
 		g.fail(r, g.closed)
 	case !state.Serves():
 		g.confirm(r, false)
-	default:
-		if g.findsOtherGroups(r.Program) && !g.becomeHome(r) {
-			return
-		}
-		if !mayShare || !g.share(r) {
-			g.queue(r, false)
-		}
+	case r.Program.IsFrame() || !g.findsOtherGroups(r.Program) || g.becomeHome(r):
+		g.queue(r, false)
 	}
 }
 
-func (g *Group) resumed(r *Request, p *Program) {
+func (g *Group) resumed(r *Request) {
 	if r.state != answered {
-		r.Kind, r.Program, r.locksFound = Run, p, 0
-		g.schedule(r, false)
+		r.Kind, r.locksFound = Run, 0
+		g.schedule(r)
 	}
 }
 

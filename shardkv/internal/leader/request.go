@@ -10,7 +10,7 @@ import (
 )
 
 // Request is what a client asks of a group. The caller sets the exported fields before the first step. Steps change
-// only Kind and Program, if a read is Resumed as a program.
+// only Kind, if a read is Resumed as a program, and what a frame skips.
 type Request struct {
 	Caller  any // for the caller
 	Kind    Kind
@@ -18,7 +18,7 @@ type Request struct {
 	Shard   shardmap.ShardID
 	Bytes   int         // memory that it takes while it waits
 	Command []byte      // encoded; of a Write or a Txn
-	Program *Program    // of a Run
+	Program *Program    // of a Run, and of a Read that runs one
 	Txn     *TxnOptions // of a Txn
 
 	state      state
@@ -48,6 +48,7 @@ const (
 	Refuse           // it is refused as Locked
 	Split            // it is refused as Apart, also if one of its shards has moved
 	AskLeader        // it is refused as LeaderOnly
+	Skip             // it is a frame: only the commands that need the key are refused; see frames.go
 )
 
 // state is how far a request has come.

@@ -18,7 +18,7 @@ type transactions struct {
 
 // openTxn is one of them.
 type openTxn struct {
-	locks.Holder
+	holder
 	number  machine.TxnNumber
 	intent  *machine.Intent // nil until this replica has committed its Prepare
 	prepare *Request        // nil if another leader has proposed that
@@ -30,7 +30,7 @@ func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key) *openTxn {
 	x := g.txns.open[number]
 	if x == nil {
 		x = &openTxn{number: number}
-		x.Owner, x.Keys = x, keys
+		x.Owner.txn, x.Keys = x, keys
 		g.txns.open[number] = x
 	}
 	return x
@@ -39,7 +39,7 @@ func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key) *openTxn {
 // holding returns the transactions that hold keys, the oldest first.
 func (g *Group) holding() (all []*openTxn) {
 	for _, h := range g.keys.Holders() {
-		if x, is := h.Owner.(*openTxn); is {
+		if x := h.Owner.txn; x != nil {
 			all = append(all, x)
 		}
 	}
@@ -47,11 +47,11 @@ func (g *Group) holding() (all []*openTxn) {
 }
 
 // holderOf returns the holder of a lock, nil if the lock has ended.
-func (g *Group) holderOf(lock *machine.Intent) *locks.Holder {
+func (g *Group) holderOf(lock *machine.Intent) *holder {
 	if lock == nil || g.txns.open[lock.Number] == nil {
 		return nil
 	}
-	return &g.txns.open[lock.Number].Holder
+	return &g.txns.open[lock.Number].holder
 }
 
 // transact carries out a step of a transaction.
@@ -97,7 +97,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	default:
 		r.mode, r.waiter = locks.Lock, newWaiter(r, locks.Lock).needs(c.Parts)
 		x = g.openTxn(numberIn(c.Shard, c.Session), r.waiter.Keys)
-		x.prepare, x.doubt.grace, r.waiter.Locks = r, r.Txn.Grace, &x.Holder
+		x.prepare, x.doubt.grace, r.waiter.Locks = r, r.Txn.Grace, &x.holder
 		g.enter(r)
 	}
 }
@@ -105,7 +105,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 // abandon releases the keys of a Prepare that will not be proposed again. If it has locked them, they stay held.
 func (g *Group) abandon(r *Request) {
 	if r.mode == locks.Lock {
-		g.markReady(g.keys.Abandon(&r.waiter.Waiter))
+		g.markReady(g.keys.Abandon(&r.waiter.queued))
 		g.forgetPrepare(r)
 	}
 }
@@ -115,7 +115,7 @@ func (g *Group) forgetPrepare(r *Request) {
 	if r.mode != locks.Lock {
 		return
 	}
-	x := r.waiter.Locks.Owner.(*openTxn)
+	x := r.waiter.Locks.Owner.txn
 	if g.txns.open[x.number] == x && x.prepare == r && !x.Held() && !g.isWaiting(x) {
 		delete(g.txns.open, x.number)
 	}
@@ -123,7 +123,7 @@ func (g *Group) forgetPrepare(r *Request) {
 
 // isWaiting reports whether the Prepare of a transaction is in line for its keys.
 func (g *Group) isWaiting(x *openTxn) bool {
-	return x != nil && x.prepare != nil && g.keys.Has(&x.prepare.waiter.Waiter)
+	return x != nil && x.prepare != nil && g.keys.Has(&x.prepare.waiter.queued)
 }
 
 // decided answers a Decide. If its client wants the participants' results, it waits until they have confirmed.
@@ -158,7 +158,7 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 	g.proposeOwn(c, true, &resolution{c.Number, r})
 	x, aborts := g.txns.open[c.Number], c.Verdict == machine.VerdictAborted
 	if x != nil && x.intent != nil && !x.IsReleasing() {
-		g.markReady(g.keys.Releasing(&x.Holder, true))
+		g.markReady(g.keys.Releasing(&x.holder, true))
 		if aborts {
 			g.out.Counts.TxnsAborted++
 		}
@@ -170,7 +170,7 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 
 func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
 	if x := g.txns.open[s.number]; x != nil && (err != nil || a.Refused != machine.CodeOK) {
-		g.keys.Releasing(&x.Holder, false)
+		g.keys.Releasing(&x.holder, false)
 	}
 	if s.request != nil {
 		g.answer(Answer{Request: s.request, Result: a, Err: err})
@@ -192,7 +192,7 @@ func (g *Group) committed(n *machine.TxnChanges) {
 		if x == nil {
 			x = g.openTxn(in.Number, new(waiter).needs(in.Parts).Keys)
 		}
-		g.keys.Hold(&x.Holder)
+		g.keys.Hold(&x.holder)
 		x.intent, x.Committed = in, true
 	}
 	for _, home := range n.Forgotten {
@@ -214,9 +214,9 @@ func (g *Group) endTxn(x *openTxn) {
 	delete(g.txns.open, x.number)
 	if g.isWaiting(x) { // the client has repeated it at this leader
 		again := g.openTxn(x.number, x.Keys)
-		again.prepare, x.prepare.waiter.Locks = x.prepare, &again.Holder
+		again.prepare, x.prepare.waiter.Locks = x.prepare, &again.holder
 	}
-	g.markReady(g.keys.Release(&x.Holder))
+	g.markReady(g.keys.Release(&x.holder))
 }
 
 // dropAllBut drops what a restored replica does not have.
@@ -242,7 +242,7 @@ func (g *Group) tick() {
 	}
 	g.txns.led = g.now.Leads
 	if !g.now.Leads {
-		deposed := slices.DeleteFunc(g.keys.Waiters(), func(w *locks.Waiter) bool { return waiterOf(w).anyReplica })
+		deposed := slices.DeleteFunc(g.keys.Waiters(), func(w *queued) bool { return w.Owner.anyReplica })
 		g.refuseAll(deposed, notLeader())
 		g.decisions.confirmed = nil // the next leader sends all decisions again
 		return

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
-	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -18,9 +16,23 @@ const (
 	waiterBytesMax = 2 * limits.CommandBytesMax
 )
 
+// The types of the group's lock tables.
+type (
+	table  = locks.Table[owner, *waiter]
+	holder = locks.Holder[owner, *waiter]
+	queued = locks.Waiter[owner, *waiter]
+)
+
+// owner is what a holder stands for. One field is set.
+type owner struct {
+	txn   *openTxn
+	batch *Batch
+	other string // of a fence or a shard that moves: what a request is told that has waited in vain
+}
+
 // waiter is the place of a request in a lock table.
 type waiter struct {
-	locks.Waiter
+	queued
 	request *Request
 
 	anyReplica bool      // a follower may answer it
@@ -34,8 +46,6 @@ func newWaiter(r *Request, mode locks.Mode) *waiter {
 	w.Owner, w.Mode, w.Bytes = w, mode, r.Bytes
 	return w
 }
-
-func waiterOf(w *locks.Waiter) *waiter { return w.Owner.(*waiter) }
 
 // needs notes the keys and ranges that parts name. It copies them.
 func (w *waiter) needs(parts []machine.TxnPart) *waiter {
@@ -94,7 +104,7 @@ func (g *Group) enter(r *Request) {
 		g.fail(r, g.closed)
 		return
 	}
-	if outcome, by := g.keys.Enter(&r.waiter.Waiter, false); outcome != locks.Admitted {
+	if outcome, by := g.keys.Enter(&r.waiter.queued, false); outcome != locks.Admitted {
 		g.onHeld(r, by)
 		return
 	}
@@ -108,8 +118,9 @@ const followerLocksMax = 3
 // onHeld decides what becomes of a request that needs a key which is held. It has had no effect. The table may have
 // said so, the state machine when it applied the request or its batch, or the store to a read.
 //
-// r.waiter has the keys. by is their holder, if that is known.
-func (g *Group) onHeld(r *Request, by *locks.Holder) {
+// r.waiter has the keys. by is their holder, if that is known. A frame never gets here, because it leaves such commands
+// out. They come again as requests of their own.
+func (g *Group) onHeld(r *Request, by *holder) {
 	switch {
 	case r.state == answered:
 	case r.IfHeld == Split:
@@ -124,8 +135,8 @@ func (g *Group) onHeld(r *Request, by *locks.Holder) {
 		g.fail(r, g.blockedBy(by))
 	default:
 		r.state = waiting
-		admitted := g.keys.Retry(&r.waiter.Waiter) // if it has waited before, it keeps its position
-		if g.markReady(admitted); !slices.Contains(admitted, &r.waiter.Waiter) {
+		admitted := g.keys.Retry(&r.waiter.queued) // if it has waited before, it keeps its position
+		if g.markReady(admitted); !slices.Contains(admitted, &r.waiter.queued) {
 			g.out.Counts.LockWaits++
 			g.needsTicks(Regularly)
 		}
@@ -135,21 +146,21 @@ func (g *Group) onHeld(r *Request, by *locks.Holder) {
 }
 
 // hasRoom reports whether a request may wait in a table.
-func hasRoom(t *locks.Table, w *waiter) bool {
+func hasRoom(t *table, w *waiter) bool {
 	requests, size := t.Size()
 	fits := requests < waitersMax && size+w.Bytes <= waiterBytesMax
-	return fits || requests == 0 || t.Has(&w.Waiter)
+	return fits || requests == 0 || t.Has(&w.queued)
 }
 
 // isInTable reports whether a request waits in the table of keys.
 func (g *Group) isInTable(r *Request) bool {
-	return r.state == waiting && r.waiter != nil && g.keys.Has(&r.waiter.Waiter)
+	return r.state == waiting && r.waiter != nil && g.keys.Has(&r.waiter.queued)
 }
 
 // markReady notes requests that the table of keys has admitted.
-func (g *Group) markReady(admitted []*locks.Waiter) {
+func (g *Group) markReady(admitted []*queued) {
 	for _, w := range admitted {
-		g.ready = append(g.ready, waiterOf(w).request)
+		g.ready = append(g.ready, w.Owner.request)
 	}
 }
 
@@ -170,7 +181,7 @@ func (g *Group) goOn(r *Request) {
 		r.waiter = nil
 		g.begin(r, nil)
 	case r.Kind == Run:
-		g.schedule(r, false)
+		g.schedule(r)
 	case r.Kind == Read || r.Kind == Drain:
 		g.proceed(r)
 	default:
@@ -179,75 +190,23 @@ func (g *Group) goOn(r *Request) {
 }
 
 // refuseAll refuses requests that wait. None of them goes on because an earlier one has left.
-func (g *Group) refuseAll(all []*locks.Waiter, why error) {
+func (g *Group) refuseAll(all []*queued, why error) {
 	for _, w := range all {
 		g.keys.Refuse(w) // it only marks the request, so it does not matter in which table that is
 	}
 	for _, w := range all {
-		g.fail(waiterOf(w).request, why)
+		g.fail(w.Owner.request, why)
 	}
 }
 
-// blockedBy refuses a request because of what it waits for. holder is nil if that is another request, or not known.
-func (g *Group) blockedBy(holder *locks.Holder) *Refusal {
-	if holder != nil {
-		switch x := holder.Owner.(type) {
-		case *Program:
-			return refusal(Busy, "commands on the same keys come first")
-		case *arrival:
-			return refusal(Busy, "shard %d is moving here, and is not served yet", x.shard)
-		case *pace:
-			return refusal(Busy, "shard %d is moving, and other requests for it come first", x.shard)
-		case *openTxn:
-			if x.intent != nil {
-				const text = "a transaction on several shards has locked a key, and waits for %s"
-				return refusal(Locked, text, g.nameOfOwner(x.intent.Home.Shard))
-			}
-		}
+// blockedBy refuses a request because of what it waits for. h is nil if that is another request, or not known.
+func (g *Group) blockedBy(h *holder) *Refusal {
+	switch {
+	case h != nil && h.Owner.other != "":
+		return &Refusal{Reason: Busy, Text: h.Owner.other}
+	case h != nil && h.Owner.txn != nil && h.Owner.txn.intent != nil:
+		const text = "a transaction on several shards has locked a key, and waits for %s"
+		return refusal(Locked, text, g.nameOfOwner(h.Owner.txn.intent.Home.Shard))
 	}
 	return refusal(Locked, "other transactions on several shards need the same keys")
-}
-
-// LockOn finds the transaction that has locked a key which is locked in a view of the store. applied is the index of
-// the view. It returns nil if that lock has ended since, or if the view is newer than what is Committed.
-func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *machine.Intent {
-	for _, h := range g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
-		if x, is := h.Owner.(*openTxn); is && x.intent != nil && x.intent.Since <= applied {
-			return x.intent
-		}
-	}
-	return nil
-}
-
-// foundLocked makes a read wait until a lock has ended. At the leader, a read of several keys also holds up later
-// locks of them. Otherwise it might never find all of them free.
-func (g *Group) foundLocked(in FoundLocked) {
-	r := in.Request
-	if r.state == answered {
-		return
-	}
-	if in.Lock == nil && r.IfHeld != Split {
-		g.postpone(r)
-		return
-	}
-	if !in.OneKey {
-		r.locksFound = min(r.locksFound, followerLocksMax) + 1
-	}
-	if r.waiter == nil {
-		r.waiter = newWaiter(r, locks.Read)
-	}
-	switch w := r.waiter; {
-	case in.OneKey || in.Keys == nil || !g.now.Leads:
-		w.anyReplica, w.Until = true, g.holderOf(in.Lock)
-	case w.Mode != locks.Barrier:
-		w.Mode, w.anyReplica, w.Until = locks.Barrier, false, nil
-		w.needs(in.Keys)
-	}
-	g.onHeld(r, g.holderOf(in.Lock))
-}
-
-// postpone lets a read proceed with the next tick. At once, it would only find the same again.
-func (g *Group) postpone(r *Request) {
-	g.postponed = append(g.postponed, r)
-	g.needsTicks(AtOnce)
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 )
 
 // subjects returns the clients whose own commands are proposed, in the order of the log.
@@ -48,7 +50,12 @@ func TestWritesWaitForAFence(t *testing.T) {
 	if !slices.Equal(w.subjects(), []*client{other}) {
 		t.Errorf("the log has %v", w.subjects())
 	}
-	if w.settle(); p.answer == nil || !p.answer.Ran || fenced.answer == nil || w.group.Busy() {
+	framed := w.frame("a", "b")
+	w.settle()
+	if first, rest, _ := frame.CutAnswer(framed.answer.Result.Results[0].Value); len(first) > 0 || len(rest) <= 4 {
+		t.Errorf("of a frame, not exactly the command on the fenced key is refused: %q, %q", first, rest)
+	}
+	if p.answer == nil || !p.answer.Ran || fenced.answer == nil || w.group.Busy() {
 		t.Errorf("the program is answered %+v, and the write %+v", p.answer, fenced.answer)
 	}
 }

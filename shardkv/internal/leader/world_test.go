@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -120,7 +121,8 @@ func (w *world) step(in Input) {
 func (w *world) apply(command []byte) *machine.Answer {
 	w.index++
 	b, results := w.replica.NewBatch(), make([]any, 1)
-	e := machine.Entry{Index: w.index, Term: 1, Stamp: w.now.Time.UnixMilli(), Commands: [][]byte{command}, Waited: true}
+	e := machine.Entry{Index: w.index, Term: 1, Stamp: w.now.Time.UnixMilli(), Commands: [][]byte{command},
+		Waited: true}
 	w.must(w.machine.Apply(b, e, results))
 	w.machine.Finish(b)
 	b.SetApplied(w.index, 1, raft.Membership{})
@@ -182,7 +184,6 @@ func (w *world) read(c *client) {
 
 // run runs a batch: each program reads its keys and writes them. The result comes later.
 func (w *world) run(b *Batch) {
-	w.group.Seal(b)
 	var done []*Program
 	entry := &machine.ProgramBatch{Parts: make([]machine.TxnPart, 1)}
 	for _, p := range b.Programs {
@@ -251,6 +252,17 @@ func (w *world) write(keys ...string) *client {
 	return w.send(c, &machine.Write{Session: c.session, Ops: c.part().Ops})
 }
 
+// frame sends a frame with a put for each key.
+func (w *world) frame(keys ...string) *client {
+	c := w.newClient(Write, Skip, keys...)
+	var commands []byte
+	for _, key := range keys {
+		put := frame.Op{Kind: frame.Put, Key: []byte(key)}
+		commands = frame.End(put.Append(frame.Begin(commands, frame.Head{Kind: frame.Writes})), len(commands))
+	}
+	return w.send(c, &machine.Frame{Session: c.session, Commands: commands})
+}
+
 // decide sends a Decide: a write that may be split, or the home's step of a transaction with another group.
 func (w *world) decide(kind Kind, ifHeld Policy, keys ...string) *client {
 	c := w.newClient(kind, ifHeld, keys...)
@@ -276,9 +288,9 @@ func (w *world) resolve(prepared *client) *client {
 	return w.send(c, &machine.Resolve{Number: numberIn(0, prepared.session), Verdict: machine.VerdictCompared})
 }
 
-func (w *world) program(ifHeld Policy, quick bool, keys ...string) *client {
+func (w *world) program(ifHeld Policy, lengthy bool, keys ...string) *client {
 	c := w.newClient(Run, ifHeld, keys...)
-	c.Program = &Program{Request: &c.Request, Session: c.session, Quick: quick, Publishes: w.random.IntN(4) == 0}
+	c.Program = &Program{Request: &c.Request, Session: c.session, Lengthy: lengthy, Publishes: w.random.IntN(4) == 0}
 	for _, key := range keys {
 		c.Program.Use([]byte(key))
 	}

@@ -13,17 +13,18 @@ func TestLocksShareAHolder(t *testing.T) {
 	const vacancies = 3
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 2))
-		l := NewTable()
-		running := make(map[*Holder][]*Waiter)
+		l := NewTable[int, int]()
+		running := make(map[*holder][]*waiter)
 		came, ran, again := 0, 0, 0
 		last := make(map[Key]uint64) // the latest arrival that has run, by key
-		start := func(going []*Waiter) {
+		start := func(going []*waiter) {
 			for _, w := range going {
-				if running[w.Locks] = append(running[w.Locks], w); len(running[w.Locks]) > vacancies+1 || w.Alone && len(running[w.Locks]) > 1 {
+				running[w.Locks] = append(running[w.Locks], w)
+				if n := len(running[w.Locks]); n > vacancies+1 || w.Alone && n > 1 {
 					t.Fatalf("seed %d: a batch has %d programs", seed, len(running[w.Locks]))
 				}
 				for _, k := range w.Keys {
-					if holders := l.HoldersOf(k); !slices.Equal(holders, []*Holder{w.Locks}) {
+					if holders := l.HoldersOf(k); !slices.Equal(holders, []*holder{w.Locks}) {
 						t.Fatalf("seed %d: key %v has %d holders", seed, k, len(holders))
 					}
 					if w.arrival < last[k] {
@@ -36,13 +37,13 @@ func TestLocksShareAHolder(t *testing.T) {
 				w.Locks.Vacancies = 0
 			}
 		}
-		enter := func(w *Waiter) {
-			w.Locks = &Holder{Keys: slices.Clone(w.Keys), Vacancies: vacancies, VacantBytes: 10}
+		enter := func(w *waiter) {
+			w.Locks = &holder{Keys: slices.Clone(w.Keys), Vacancies: vacancies, VacantBytes: 10}
 			if w.Alone {
 				w.Locks.Vacancies = 0
 			}
 			if o, _ := l.Enter(w, true); o == Admitted {
-				start([]*Waiter{w})
+				start([]*waiter{w})
 			}
 		}
 		end := func() {
@@ -70,7 +71,7 @@ func TestLocksShareAHolder(t *testing.T) {
 				continue
 			}
 			came++
-			w := &Waiter{Mode: Lock, Bytes: random.IntN(5), Alone: random.IntN(8) == 0}
+			w := &waiter{Mode: Lock, Bytes: random.IntN(5), Alone: random.IntN(8) == 0}
 			for range 1 + random.IntN(3) {
 				w.Keys = append(w.Keys, Key{Name: fmt.Sprint(random.IntN(5))})
 			}
@@ -86,22 +87,16 @@ func TestLocksShareAHolder(t *testing.T) {
 	}
 }
 
-// TestJoin: a request joins a holder only if that overtakes no other one.
-func TestJoin(t *testing.T) {
-	table := NewTable()
-	a, b, c := Key{Name: "a"}, Key{Name: "b"}, Key{Name: "c"}
-	shared, other := new(Holder), new(Holder)
-	if !table.Join(shared, []Key{a}) || !table.Join(shared, []Key{a, b}) || len(shared.Keys) != 2 {
-		t.Fatalf("the holder has %v", shared.Keys)
+// TestClassesShareNoHolder: Locks that wait for the same key go on together only as far as they are of one class.
+func TestClassesShareNoHolder(t *testing.T) {
+	table, keys := NewTable[int, int](), []Key{{Name: "a"}}
+	first := &holder{Keys: keys}
+	table.Hold(first)
+	for _, class := range []Class{1, 1, 0, 1} {
+		own := &holder{Keys: keys, Class: class, Vacancies: 8}
+		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, Locks: own}, true)
 	}
-	if table.Join(other, []Key{c, b}) || other.Held() || len(table.HoldersOf(c)) > 0 {
-		t.Error("a key has two holders, or a refused request has left something")
-	}
-	waiting := &Waiter{Mode: Lock, Keys: []Key{a, c}, Locks: &Holder{Keys: []Key{a, c}}}
-	if o, _ := table.Enter(waiting, true); o != Waits || table.Join(shared, []Key{a}) || table.Join(shared, []Key{c}) {
-		t.Error("a request has overtaken one that waits")
-	}
-	if going := table.Release(shared); len(going) != 1 || len(table.HoldersOf(b)) > 0 {
-		t.Errorf("%d requests go on", len(going))
+	if going := table.Release(first); len(going) != 2 || going[0].Locks != going[1].Locks {
+		t.Errorf("%d requests go on, want the first two with one holder", len(going))
 	}
 }

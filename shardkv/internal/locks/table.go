@@ -26,25 +26,29 @@ func (s Span) has(k Key) bool { return s.Shard == k.Shard && s.Contains([]byte(k
 
 // blocker is something that requests wait for: a holder, or an earlier request. A request waits for one
 // blocker at a time.
-type blocker struct {
-	blocked []*Waiter
-	holder  *Holder // nil if it is a request
+type blocker[H, W any] struct {
+	blocked []*Waiter[H, W]
+	holder  *Holder[H, W] // nil if it is a request
 }
 
 // Holder keeps requests off its keys. After Hold, the caller may change only Committed and Vacancies.
-type Holder struct {
-	blocker
-	Owner     any // for the caller
+type Holder[H, W any] struct {
+	blocker[H, W]
+	Owner     H // for the caller
 	Keys      []Key
 	Fence     bool // only Writes wait for it
 	Committed bool // its lock is in the log
 	// Vacancies and VacantBytes are how many further Locks may share the holder with the first one, and the memory
 	// that they may take together. The caller sets Vacancies to 0 to end that.
 	Vacancies, VacantBytes int
+	Class                  Class // of the Locks that may share it
 
 	since     uint64 // the latest arrival when it began to hold keys
 	releasing bool   // its release is proposed, so Writes, Decides and Locks may follow it in the log
 }
+
+// Class divides Locks into those that may share a holder. The caller gives it its meaning.
+type Class byte
 
 // Mode is what a request does with its keys.
 type Mode byte
@@ -59,19 +63,20 @@ const (
 )
 
 // Waiter is a request that waits, or did. Fields in capitals may change while it is not in the table.
-type Waiter struct {
-	blocker
+type Waiter[H, W any] struct {
+	blocker[H, W]
 	Mode  Mode
 	Keys  []Key // each once
 	Spans []Span
-	Until *Holder // the request waits for this one too
-	Locks *Holder // of a Lock: holds the keys from its admission on; the table replaces it if the Lock shares another one
-	Alone bool    // the Lock must not share a holder
-	Bytes int     // memory that the request takes while it waits
-	Owner any     // for the caller
+	Until *Holder[H, W] // the request waits for this one too
+	Locks *Holder[H, W] // of a Lock: holds the keys once it is admitted; replaced if the Lock shares another
+	Alone bool          // the Lock must not share a holder
+	Class Class         // it shares only a holder of the same one
+	Bytes int           // memory that the request takes while it waits
+	Owner W             // for the caller
 
 	arrival uint64
-	behind  *blocker // nil if it does not wait
+	behind  *blocker[H, W] // nil if it does not wait
 	state   state
 }
 
@@ -86,50 +91,53 @@ const (
 )
 
 // Over reports whether the request must not go on any more.
-func (w *Waiter) Over() bool { return w.state == over }
+func (w *Waiter[H, W]) Over() bool { return w.state == over }
 
-// Table orders the requests of one group. It is not safe for concurrent use.
-type Table struct {
-	keys     map[Key]*queue
-	holders  []*Holder // the oldest first
-	spans    []*Waiter // those in queues that name spans, in the order of arrival
-	queued   map[*Waiter]struct{}
+// Table orders the requests of one group. H and W are the types of the owners of holders and waiters. It is not safe
+// for concurrent use.
+type Table[H, W any] struct {
+	keys     map[Key]*queue[H, W]
+	holders  []*Holder[H, W] // the oldest first
+	spans    []*Waiter[H, W] // those in queues that name spans, in the order of arrival
+	queued   map[*Waiter[H, W]]struct{}
 	bytes    int
 	arrivals uint64
 }
 
 // queue has the holders of a key, and the requests that name it, in the order of arrival. A key can have
 // several holders: fences, and a lock that follows the release of another one in the log.
-type queue struct {
-	holders []*Holder
-	waiters []*Waiter
-	only    [1]*Holder // memory for holders; usually there is one
+type queue[H, W any] struct {
+	holders []*Holder[H, W]
+	waiters []*Waiter[H, W]
+	only    [1]*Holder[H, W] // memory for holders; usually there is one
 }
 
 // NewTable makes an empty table.
-func NewTable() Table {
-	return Table{keys: make(map[Key]*queue), queued: make(map[*Waiter]struct{})}
+func NewTable[H, W any]() Table[H, W] {
+	return Table[H, W]{keys: make(map[Key]*queue[H, W]), queued: make(map[*Waiter[H, W]]struct{})}
 }
 
 // Idle reports whether there are neither holders nor requests.
-func (t *Table) Idle() bool { return len(t.holders) == 0 && len(t.queued) == 0 }
+func (t *Table[H, W]) Idle() bool { return len(t.holders) == 0 && len(t.queued) == 0 }
 
 // Size is how many requests are in the table, and the memory that they take.
-func (t *Table) Size() (requests, bytes int) { return len(t.queued), t.bytes }
+func (t *Table[H, W]) Size() (requests, bytes int) { return len(t.queued), t.bytes }
 
 // Has reports whether a request is in the table.
-func (t *Table) Has(w *Waiter) bool {
+func (t *Table[H, W]) Has(w *Waiter[H, W]) bool {
 	_, has := t.queued[w]
 	return has
 }
 
 // Holders are all holders, the oldest first.
-func (t *Table) Holders() []*Holder { return t.holders }
+func (t *Table[H, W]) Holders() []*Holder[H, W] { return t.holders }
 
 // Waiters are all requests in the table, in the order of arrival.
-func (t *Table) Waiters() []*Waiter { return slices.SortedFunc(maps.Keys(t.queued), byArrival) }
+func (t *Table[H, W]) Waiters() []*Waiter[H, W] {
+	return slices.SortedFunc(maps.Keys(t.queued), byArrival)
+}
 
-func byArrival(a, b *Waiter) int { return cmp.Compare(a.arrival, b.arrival) }
+func byArrival[H, W any](a, b *Waiter[H, W]) int { return cmp.Compare(a.arrival, b.arrival) }
 
 // Outcome is what Enter does with a request.
 type Outcome byte
@@ -143,7 +151,7 @@ const (
 
 // Enter admits a request, or makes it wait if it may. If the request was in the table before, it keeps its
 // position. by is what it would have to wait for, nil if that is another request.
-func (t *Table) Enter(w *Waiter, mayWait bool) (o Outcome, by *Holder) {
+func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (o Outcome, by *Holder[H, W]) {
 	t.number(w)
 	b := t.blockerOf(w)
 	if b != nil && !mayWait {
@@ -162,7 +170,7 @@ func (t *Table) Enter(w *Waiter, mayWait bool) (o Outcome, by *Holder) {
 
 // Retry makes an admitted request wait again, because it has found a key locked after all. It returns the
 // requests that can go on, perhaps this one among them.
-func (t *Table) Retry(w *Waiter) (going []*Waiter) {
+func (t *Table[H, W]) Retry(w *Waiter[H, W]) (going []*Waiter[H, W]) {
 	t.number(w)
 	t.enqueue(w) // before its own keys are released, so that requests behind it stay behind it
 	going = t.Abandon(w)
@@ -178,7 +186,7 @@ func (t *Table) Retry(w *Waiter) (going []*Waiter) {
 
 // Abandon releases the keys of an admitted Lock, unless the lock is in the log. It returns the requests that
 // can go on.
-func (t *Table) Abandon(w *Waiter) (going []*Waiter) {
+func (t *Table[H, W]) Abandon(w *Waiter[H, W]) (going []*Waiter[H, W]) {
 	if w.Mode != Lock || w.Locks.Committed {
 		return nil
 	}
@@ -186,7 +194,7 @@ func (t *Table) Abandon(w *Waiter) (going []*Waiter) {
 }
 
 // WaitsFor is the holder that a request waits for, nil if it waits for another request.
-func (w *Waiter) WaitsFor() *Holder {
+func (w *Waiter[H, W]) WaitsFor() *Holder[H, W] {
 	if w.behind == nil {
 		return nil
 	}
@@ -195,26 +203,26 @@ func (w *Waiter) WaitsFor() *Holder {
 
 // Pass ends a request's wait for its Until. The request goes on unless something else blocks it. Pass returns
 // the requests that can go on.
-func (t *Table) Pass(w *Waiter) (going []*Waiter) {
+func (t *Table[H, W]) Pass(w *Waiter[H, W]) (going []*Waiter[H, W]) {
 	if w.state != waiting || w.Until == nil || w.behind != &w.Until.blocker {
 		return nil
 	}
 	w.behind.blocked = Remove(w.behind.blocked, w)
-	passed := blocker{blocked: []*Waiter{w}}
+	passed := blocker[H, W]{blocked: []*Waiter[H, W]{w}}
 	w.Until = nil
 	return t.unblock(&passed)
 }
 
 // WaitersFor are the requests that wait for a holder, in the order of arrival.
-func (t *Table) WaitersFor(h *Holder) []*Waiter {
-	waiting := slices.DeleteFunc(slices.Clone(h.blocked), func(w *Waiter) bool { return w.state != waiting })
+func (t *Table[H, W]) WaitersFor(h *Holder[H, W]) []*Waiter[H, W] {
+	waiting := slices.DeleteFunc(slices.Clone(h.blocked), func(w *Waiter[H, W]) bool { return w.state != waiting })
 	slices.SortFunc(waiting, byArrival)
 	return waiting
 }
 
 // Refuse decides that a waiting request does not go on any more. It returns false if the request does not
 // wait. The request stays in the table until Leave.
-func (t *Table) Refuse(w *Waiter) bool {
+func (t *Table[H, W]) Refuse(w *Waiter[H, W]) bool {
 	if w.state != waiting {
 		return false
 	}
@@ -223,7 +231,7 @@ func (t *Table) Refuse(w *Waiter) bool {
 }
 
 // Leave removes a request that is answered. It returns the requests that can go on.
-func (t *Table) Leave(w *Waiter) (going []*Waiter) {
+func (t *Table[H, W]) Leave(w *Waiter[H, W]) (going []*Waiter[H, W]) {
 	w.state = over
 	if !t.dequeue(w) {
 		return nil
@@ -232,7 +240,7 @@ func (t *Table) Leave(w *Waiter) (going []*Waiter) {
 }
 
 // Hold adds a holder, unless it is there.
-func (t *Table) Hold(h *Holder) {
+func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 	if h.holder != nil {
 		return
 	}
@@ -245,7 +253,7 @@ func (t *Table) Hold(h *Holder) {
 }
 
 // Extend gives a holder another key, unless another holder has it. It says whether the holder has the key now.
-func (t *Table) Extend(h *Holder, k Key) bool {
+func (t *Table[H, W]) Extend(h *Holder[H, W], k Key) bool {
 	if others := t.HoldersOf(k); len(others) > 0 {
 		return others[0] == h
 	}
@@ -253,23 +261,8 @@ func (t *Table) Extend(h *Holder, k Key) bool {
 	return true
 }
 
-// Join gives a holder keys for one more request, and adds the holder if it is new. It returns false and changes nothing if
-// another holder has one of the keys, or a request waits for one.
-func (t *Table) Join(h *Holder, keys []Key) bool {
-	for _, k := range keys {
-		if q := t.keys[k]; q != nil && (len(q.waiters) > 0 || len(q.holders) > 1 || q.holders[0] != h) {
-			return false
-		}
-	}
-	t.Hold(h)
-	for _, k := range keys {
-		t.Widen(h, k)
-	}
-	return true
-}
-
 // Widen gives a holder another key, even if other holders have it.
-func (t *Table) Widen(h *Holder, k Key) {
+func (t *Table[H, W]) Widen(h *Holder[H, W], k Key) {
 	q := t.queueOf(k)
 	if !slices.Contains(q.holders, h) {
 		q.holders = append(q.holders, h)
@@ -279,7 +272,7 @@ func (t *Table) Widen(h *Holder, k Key) {
 
 // Releasing notes that the release of a holder is proposed, or that this has failed. It returns the requests
 // that can go on.
-func (t *Table) Releasing(h *Holder, proposed bool) (going []*Waiter) {
+func (t *Table[H, W]) Releasing(h *Holder[H, W], proposed bool) (going []*Waiter[H, W]) {
 	h.releasing = proposed
 	if !proposed {
 		return nil
@@ -288,10 +281,10 @@ func (t *Table) Releasing(h *Holder, proposed bool) (going []*Waiter) {
 }
 
 // IsReleasing reports whether the release of a holder is proposed.
-func (h *Holder) IsReleasing() bool { return h.releasing }
+func (h *Holder[H, W]) IsReleasing() bool { return h.releasing }
 
 // Release removes a holder, if it is there. It returns the requests that can go on.
-func (t *Table) Release(h *Holder) (going []*Waiter) {
+func (t *Table[H, W]) Release(h *Holder[H, W]) (going []*Waiter[H, W]) {
 	if h.holder == nil {
 		return nil
 	}
@@ -306,13 +299,13 @@ func (t *Table) Release(h *Holder) (going []*Waiter) {
 }
 
 // IsWaitedFor reports whether requests wait for the holder.
-func (h *Holder) IsWaitedFor() bool { return len(h.blocked) > 0 }
+func (h *Holder[H, W]) IsWaitedFor() bool { return len(h.blocked) > 0 }
 
 // Held reports whether a holder is in the table.
-func (h *Holder) Held() bool { return h.holder != nil }
+func (h *Holder[H, W]) Held() bool { return h.holder != nil }
 
 // HoldersOf are the holders of a key.
-func (t *Table) HoldersOf(k Key) []*Holder {
+func (t *Table[H, W]) HoldersOf(k Key) []*Holder[H, W] {
 	q := t.keys[k]
 	if q == nil {
 		return nil
@@ -320,26 +313,34 @@ func (t *Table) HoldersOf(k Key) []*Holder {
 	return q.holders
 }
 
+// WaitersOf are the requests in the queue of a key.
+func (t *Table[H, W]) WaitersOf(k Key) []*Waiter[H, W] {
+	if q := t.keys[k]; q != nil {
+		return q.waiters
+	}
+	return nil
+}
+
 // IsHeldIn reports whether a key in a span has a holder.
-func (t *Table) IsHeldIn(s Span) bool {
-	return slices.ContainsFunc(t.holders, func(h *Holder) bool { return slices.ContainsFunc(h.Keys, s.has) })
+func (t *Table[H, W]) IsHeldIn(s Span) bool {
+	return slices.ContainsFunc(t.holders, func(h *Holder[H, W]) bool { return slices.ContainsFunc(h.Keys, s.has) })
 }
 
 // number gives a request its position in the order of arrival, unless it has one.
-func (t *Table) number(w *Waiter) {
+func (t *Table[H, W]) number(w *Waiter[H, W]) {
 	if w.arrival == 0 {
 		t.arrivals++
 		w.arrival = t.arrivals
 	}
 }
 
-func (w *Waiter) waitFor(b *blocker) {
+func (w *Waiter[H, W]) waitFor(b *blocker[H, W]) {
 	w.behind, w.state = b, waiting
 	b.blocked = append(b.blocked, w)
 }
 
 // admit lets a request go on. Only a Barrier stays in the table until it is answered.
-func (t *Table) admit(w *Waiter) {
+func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	w.state = admitted
 	if w.Mode == Barrier {
 		return
@@ -361,7 +362,7 @@ func (t *Table) admit(w *Waiter) {
 }
 
 // sharedBy is a holder of one of the keys, if the Lock can share it.
-func (t *Table) sharedBy(w *Waiter) *Holder {
+func (t *Table[H, W]) sharedBy(w *Waiter[H, W]) *Holder[H, W] {
 	for _, k := range w.Keys {
 		for _, h := range t.HoldersOf(k) {
 			if h.canShare(w) {
@@ -373,13 +374,13 @@ func (t *Table) sharedBy(w *Waiter) *Holder {
 }
 
 // canShare reports whether a Lock can share the holder.
-func (h *Holder) canShare(w *Waiter) bool {
-	return h.Vacancies > 0 && h.VacantBytes >= w.Bytes && !w.Alone
+func (h *Holder[H, W]) canShare(w *Waiter[H, W]) bool {
+	return h.Vacancies > 0 && h.VacantBytes >= w.Bytes && h.Class == w.Class && !w.Alone
 }
 
 // unblock returns the requests that can go on now that a blocker is gone, or blocks less than before.
-func (t *Table) unblock(b *blocker) (going []*Waiter) {
-	gone := []*blocker{b}
+func (t *Table[H, W]) unblock(b *blocker[H, W]) (going []*Waiter[H, W]) {
+	gone := []*blocker[H, W]{b}
 	for len(gone) > 0 {
 		blocked := gone[0].blocked
 		gone[0].blocked = nil
@@ -408,11 +409,11 @@ func (t *Table) unblock(b *blocker) (going []*Waiter) {
 }
 
 // blockerOf finds something that the request has to wait for, nil if there is nothing.
-func (t *Table) blockerOf(w *Waiter) *blocker {
+func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 	if h := w.Until; h != nil && h.Held() && h.blocks(w) {
 		return &h.blocker
 	}
-	var shared *Holder
+	var shared *Holder[H, W]
 	for _, k := range w.Keys {
 		q := t.keys[k]
 		if q == nil {
@@ -442,7 +443,8 @@ func (t *Table) blockerOf(w *Waiter) *blocker {
 		return nil
 	}
 	for _, other := range t.spans {
-		if other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(other.Spans, func(s Span) bool { return slices.ContainsFunc(w.Keys, s.has) }) {
+		overlaps := func(s Span) bool { return slices.ContainsFunc(w.Keys, s.has) }
+		if other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(other.Spans, overlaps) {
 			return &other.blocker
 		}
 	}
@@ -451,13 +453,13 @@ func (t *Table) blockerOf(w *Waiter) *blocker {
 
 // isFenced reports whether a request waits for a fence. No Lock waits behind it: the fenced command may itself
 // wait for that Lock's transaction.
-func (w *Waiter) isFenced() bool {
+func (w *Waiter[H, W]) isFenced() bool {
 	return w.behind != nil && w.behind.holder != nil && w.behind.holder.Fence
 }
 
 // blocks reports whether a request for a holder's keys has to wait for it. A Lock does not wait for itself: an
 // earlier attempt may have been committed in the meantime.
-func (h *Holder) blocks(w *Waiter) bool {
+func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 	switch {
 	case h.Fence:
 		return w.Mode == Write && w.arrival > h.since
@@ -468,7 +470,7 @@ func (h *Holder) blocks(w *Waiter) bool {
 }
 
 // enqueue puts a request into the queues of its keys, unless it is there.
-func (t *Table) enqueue(w *Waiter) {
+func (t *Table[H, W]) enqueue(w *Waiter[H, W]) {
 	if _, there := t.queued[w]; there {
 		return
 	}
@@ -485,7 +487,7 @@ func (t *Table) enqueue(w *Waiter) {
 }
 
 // dequeue undoes enqueue. It returns false if the request was not there.
-func (t *Table) dequeue(w *Waiter) bool {
+func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
 	if _, there := t.queued[w]; !there {
 		return false
 	}
@@ -508,22 +510,22 @@ func (t *Table) dequeue(w *Waiter) bool {
 }
 
 // earlier counts the requests that have arrived earlier.
-func (q *queue) earlier(w *Waiter) int {
+func (q *queue[H, W]) earlier(w *Waiter[H, W]) int {
 	at, _ := slices.BinarySearchFunc(q.waiters, w, byArrival)
 	return at
 }
 
-func (t *Table) queueOf(k Key) *queue {
+func (t *Table[H, W]) queueOf(k Key) *queue[H, W] {
 	q := t.keys[k]
 	if q == nil {
-		q = new(queue)
+		q = new(queue[H, W])
 		q.holders = q.only[:0]
 		t.keys[k] = q
 	}
 	return q
 }
 
-func (t *Table) tidy(k Key, q *queue) {
+func (t *Table[H, W]) tidy(k Key, q *queue[H, W]) {
 	if len(q.holders)+len(q.waiters) == 0 {
 		delete(t.keys, k)
 	}
@@ -546,7 +548,9 @@ func Remove[T comparable](all []T, one T) []T {
 // Once sorts keys, and removes those that are there twice.
 func Once(keys []Key) []Key {
 	if len(keys) > 1 {
-		slices.SortFunc(keys, func(a, b Key) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), strings.Compare(a.Name, b.Name)) })
+		slices.SortFunc(keys, func(a, b Key) int {
+			return cmp.Or(cmp.Compare(a.Shard, b.Shard), strings.Compare(a.Name, b.Name))
+		})
 		keys = slices.Compact(keys)
 	}
 	return keys

@@ -7,12 +7,17 @@ import (
 	"testing"
 )
 
+type (
+	holder = Holder[int, int]
+	waiter = Waiter[int, int]
+)
+
 // run adds and removes random requests, and checks after each step which of them go on.
 type run struct {
 	*testing.T
-	Table
+	Table[int, int]
 	rand  *rand.Rand
-	going []*Waiter // that go on and have not ended
+	going []*waiter // that go on and have not ended
 	gone  int
 }
 
@@ -20,7 +25,7 @@ type run struct {
 // arrival, and that all requests go on in the end.
 func TestNoRequestStarves(t *testing.T) {
 	for seed := range uint64(200) {
-		r := &run{T: t, Table: NewTable(), rand: rand.New(rand.NewPCG(seed, 1))}
+		r := &run{T: t, Table: NewTable[int, int](), rand: rand.New(rand.NewPCG(seed, 1))}
 		came := 0
 		for range 400 {
 			if r.rand.IntN(2) == 0 {
@@ -43,14 +48,14 @@ func TestNoRequestStarves(t *testing.T) {
 
 // comes adds a new request.
 func (r *run) comes() {
-	w := &Waiter{Bytes: 1, Mode: Mode(r.rand.IntN(5))}
+	w := &waiter{Bytes: 1, Mode: Mode(r.rand.IntN(5))}
 	for range 1 + r.rand.IntN(3) {
 		w.Keys = append(w.Keys, Key{Name: fmt.Sprint(r.rand.IntN(4))})
 	}
 	w.Keys = Once(w.Keys)
 	switch {
 	case w.Mode == Lock:
-		w.Locks = &Holder{Keys: w.Keys, Fence: r.rand.IntN(8) == 0}
+		w.Locks = &holder{Keys: w.Keys, Fence: r.rand.IntN(8) == 0}
 	case w.Mode == Barrier && r.rand.IntN(2) == 0: // a hand-off
 		w.Keys, w.Spans = nil, []Span{{}}
 	case w.Mode == Read && len(r.holders) > 0 && r.rand.IntN(2) == 0:
@@ -62,15 +67,15 @@ func (r *run) comes() {
 }
 
 // names reports whether a request names a key, or all keys.
-func names(w *Waiter, k Key) bool { return len(w.Spans) > 0 || slices.Contains(w.Keys, k) }
+func names(w *waiter, k Key) bool { return len(w.Spans) > 0 || slices.Contains(w.Keys, k) }
 
 // goOn checks that requests may go on.
-func (r *run) goOn(all ...*Waiter) {
+func (r *run) goOn(all ...*waiter) {
 	for i, w := range all {
 		r.gone++
 		r.going = append(r.going, w)
 		for _, h := range r.holders {
-			follows := slices.ContainsFunc(all[i:], func(other *Waiter) bool { return other.Locks == h })
+			follows := slices.ContainsFunc(all[i:], func(other *waiter) bool { return other.Locks == h })
 			late := w.Mode == Read || w.Mode == Barrier
 			waits := !h.releasing || late
 			if h.Fence {
@@ -135,18 +140,18 @@ func (r *run) check(seed uint64) {
 func TestNoLockWaitsForAFence(t *testing.T) {
 	keys := []Key{{Name: "k"}}
 	for _, held := range []bool{false, true} {
-		l := NewTable()
-		h, fence := &Holder{Keys: keys}, &Holder{Keys: keys, Fence: true}
+		l := NewTable[int, int]()
+		h, fence := &holder{Keys: keys}, &holder{Keys: keys, Fence: true}
 		if held {
 			l.Hold(h)
 		}
 		l.Hold(fence)
-		write, lock := &Waiter{Keys: keys}, &Waiter{Mode: Lock, Keys: keys, Locks: &Holder{Keys: keys}}
+		write, lock := &waiter{Keys: keys}, &waiter{Mode: Lock, Keys: keys, Locks: &holder{Keys: keys}}
 		if o, _ := l.Enter(write, true); o != Waits {
 			t.Fatal("the write does not wait")
 		}
 		o, _ := l.Enter(lock, true)
-		if going := l.Release(h); o != Admitted && !slices.Equal(going, []*Waiter{lock}) {
+		if going := l.Release(h); o != Admitted && !slices.Equal(going, []*waiter{lock}) {
 			t.Errorf("held before: %v: the lock waits for the fence", held)
 		}
 	}
@@ -155,11 +160,11 @@ func TestNoLockWaitsForAFence(t *testing.T) {
 // TestARefusedRequestDoesNotGoOn releases a key after a request that waits for it got the answer that it has had no
 // effect, and before the request has left.
 func TestARefusedRequestDoesNotGoOn(t *testing.T) {
-	l := NewTable()
+	l := NewTable[int, int]()
 	keys := []Key{{Name: "k"}}
-	h := &Holder{Keys: keys}
+	h := &holder{Keys: keys}
 	l.Hold(h)
-	w := &Waiter{Keys: keys}
+	w := &waiter{Keys: keys}
 	if o, by := l.Enter(w, true); o != Waits || by != h {
 		t.Fatal("it does not wait")
 	}

@@ -424,7 +424,7 @@ func TestNewerIsNotDamaged(t *testing.T) {
 	_, recordErr := decodeGroupRecord(record)
 	_, versionErr := decodeGroupRecord(newer)
 	_, levelErr := DecodeCommand(EncodeCommand(&RaiseLevel{Level: protocol.Highest + 1}), nil)
-	_, kindErr := DecodeCommand([]byte{commandVersion, commandBasedBatch + 1}, nil)
+	_, kindErr := DecodeCommand([]byte{commandVersion, 200}, nil)
 	for _, err := range []error{recordErr, versionErr, levelErr, kindErr} {
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(err.Error(), "malformed") {
 			t.Errorf("refused with %v", err)

@@ -21,6 +21,7 @@
 //	txn.go, txn_parts.go, txn_lock.go                           transactions on several shards, and the keys that they lock
 //	txn_command.go, txn_record.go                               their log entries and stored records
 //	program_batch.go                                            Redis programs that share an entry
+//	frame.go, frame_read.go, frame_programs.go                  frames of writes, of reads and of programs
 //	last_writes.go, paged_keys.go                               which records need not be read
 //	pieces.go                                                   commands that are too large for one entry
 //	expiry.go, fields.go                                        removal of expired keys, and of expired fields of hashes
@@ -268,7 +269,8 @@
 //	version  1   1
 //	kind     1   1 write, 2 birth, 3 time, 4 outcome, 5 to 21 entries of a move, 22 level, 23 end,
 //	             24 prepare, 25 decide, 26 resolve, 27 ask, 28 forget, 29 settled, 30 batch of programs,
-//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 fold, 37 batch with a basis
+//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 fold, 37 batch with a basis,
+//	             38 frame, 39 batch of frames
 //
 //	write    shard uv | client 8 | birth v | seq uv | lowest uv (seq 0: not numbered)
 //	         | compares | ops | otherwise, each a uv count followed by that many of
@@ -320,6 +322,8 @@
 //	35 piece     number of the command uv | it begins at uv | flags 1 (1 last, 2 the command adds data) | data bytes (from level 3 on)
 //	36 fold      client 8 | birth v | watermark uv (from level 4 on)
 //	37 batch     index that the leader had applied uv | from v | until v | as a batch of programs (from level 4 on)
+//	38 frame     shard uv | client 8 | birth v | seq uv | lowest uv | commands bytes (from level 4 on)
+//	39 frames    as 37 | for each program: a uv count and the shards of its commands, each uv (from level 4 on)
 //	number   shard uv | client 8 | birth v | seq uv
 //	numbers  a uv count followed by that many numbers
 //	parts    a uv count followed by that many of: shard uv | compares | ops | otherwise

@@ -7,6 +7,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // The compares of a batch of programs say what the leader has read. A replica that knows that a key was not written
@@ -65,27 +66,31 @@ func (w *lastWrites) unchanged(key []byte, since raft.Index) bool {
 	return max(w.floor, *w.slot(key)) <= since
 }
 
-// compareSince is compare for a batch with a basis. What it reads counts for no limit, because that differs between
-// replicas. The leader has limited it.
+// compareSince is compare for a batch with a basis.
 func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
-	m := p.m
-	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
 	for i, sh := range p.shards {
-		v := &m.scratch.effectsOn(p.b, sh, m.state.Time, m).shardView
-		for _, c := range p.parts[i].Compares {
-			known := m.writes.unchanged(c.Key, basis.Applied) && sameExpiries
-			if known && !m.ReadsAll {
-				continue
-			}
-			switch holds, _, err := v.holds(c); {
-			case err != nil:
-				return VerdictNone, err
-			case !holds && known:
-				return VerdictNone, fmt.Errorf("%q is not as the leader has read it at index %d", c.Key, basis.Applied)
-			case !holds:
-				return VerdictNotCompared, nil
-			}
+		if holds, err := p.m.holdSince(p.b, sh, p.parts[i].Compares, basis); !holds || err != nil {
+			return VerdictNotCompared, err
 		}
 	}
 	return VerdictCompared, nil
+}
+
+// holdSince reports whether the compares in a shard hold. What it reads counts for no limit, because that differs
+// between replicas. The leader has limited it.
+func (m *Machine) holdSince(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
+	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
+	for _, c := range compares {
+		known := m.writes.unchanged(c.Key, basis.Applied) && sameExpiries
+		if known && !m.ReadsAll {
+			continue
+		}
+		switch holds, _, err := m.scratch.effectsOn(b, sh, m.state.Time, m).holds(c); {
+		case err == nil && !holds && known:
+			return false, fmt.Errorf("%q is not as the leader has read it at index %d", c.Key, basis.Applied)
+		case err != nil || !holds:
+			return false, err
+		}
+	}
+	return true, nil
 }

@@ -98,24 +98,3 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 	}
 	return a, soonest, nil
 }
-
-// AnswerGet answers a query that IsGet from the record that the store has for its key. The
-// group's time when the record was read is not known exactly; it was between from and to. If
-// the key expires in between, or has a large string, holds is false and there is no answer.
-func (q *Query) AnswerGet(stored []byte, there bool, from, to int64) (a *Answer, soonest int64, holds bool, err error) {
-	var r Record
-	if there {
-		r, err = decodeRecord(stored)
-		if err != nil {
-			return nil, 0, false, err
-		}
-		if r.liveAt(from) != r.liveAt(to) || r.Type == typeLargeString && !q.Ops[0].NoValue && !q.Ops[0].AnyType {
-			return nil, 0, false, nil
-		}
-	}
-	v := shardView{third: true}
-	sole := &singleAnswer{Answer: Answer{Compared: true}}
-	sole.Results = sole.result[:]
-	sole.result[0], soonest = v.found(&q.Ops[0], r, there && r.liveAt(to))
-	return &sole.Answer, soonest, true, nil
-}

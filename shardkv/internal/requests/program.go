@@ -19,7 +19,7 @@ func runs(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun
 // decodeProgram validates a request with Redis commands. The result has its own memory, because programs
 // wait for each other.
 func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error) {
-	p := &batches.Program{Shard: r.Shard, Fast: true, Spread: q.Spread}
+	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
 	p.Reads, p.Commands = true, make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
@@ -103,7 +103,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
 		p.Reads = p.Reads && run.GetReads() && command.Once == nil && !traits.Writes
-		p.Fast, p.Slow = p.Fast && traits.Fast, p.Slow || traits.Slow
+		p.Slow = p.Slow || traits.Slow
 	}
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)

@@ -6,6 +6,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -19,6 +20,7 @@ type Request struct {
 	Ask     *machine.Outcome // nil unless the request asks for an outcome
 	Txn     *TxnStep         // nil unless the request is a step of a transaction
 	Program *batches.Program // nil unless the request has Redis commands
+	Frame   *Frame           // nil unless the request has one. If it has Redis commands, Program is set too
 	Read    machine.Query
 	Spread  Spread   // of Read or Txn, if the request has Spread
 	Further *Further // of Read, nil if it has none
@@ -26,8 +28,8 @@ type Request struct {
 }
 
 // Decode validates a request and decodes it. The result shares memory with q. An error tells
-// the client what is wrong.
-func Decode(q *flotillav1.Request, shards int) (Request, error) {
+// the client what is wrong. u is the caller's user, nil for a node. It decides only about the commands of a frame.
+func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) {
 	if q.Shard >= uint64(shards) {
 		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, shards)
 	}
@@ -36,6 +38,9 @@ func Decode(q *flotillav1.Request, shards int) (Request, error) {
 		return Request{}, err
 	}
 	r := Request{Shard: shardmap.ShardID(q.Shard), Further: further}
+	if len(q.Frame) > 0 {
+		return decodeFrame(q, r, shards, u)
+	}
 	if q.Txn != nil {
 		return decodeTxn(q, r, shards)
 	}
@@ -289,6 +294,8 @@ func (r *Request) Command() machine.Command {
 		return r.Ask
 	case r.Txn != nil:
 		return r.Txn.Command
+	case r.Frame != nil && r.Frame.Write != nil:
+		return r.Frame.Write
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 		Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}},
 		Otherwise: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, End: end, Prefix: prefix}}}},
 	}
-	r, err := Decode(q, 1)
+	r, err := Decode(q, 1, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func TestACommandRepeatsAScript(t *testing.T) {
 	}
 	source := "return redis.call('incr', KEYS[1])"
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{eval("eval", source), eval("evalsha", batches.ScriptName([]byte(source))), eval("eval", "return 1")}}
-	r, err := Decode(q, 1)
+	r, err := Decode(q, 1, nil)
 	if err != nil || r.Program.Commands[1].Repeats != 1 || r.Program.Commands[2].Repeats != 0 {
 		t.Fatalf("%+v, %v", r.Program, err)
 	}
@@ -94,7 +94,7 @@ func TestACommandRepeatsAScript(t *testing.T) {
 		t.Errorf("the second command runs %q", got)
 	}
 	q.Ops = q.Ops[1:]
-	if _, err := Decode(q, 1); err == nil {
+	if _, err := Decode(q, 1, nil); err == nil {
 		t.Error("a script that the request does not have was accepted")
 	}
 }

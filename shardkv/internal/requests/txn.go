@@ -89,7 +89,8 @@ func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
 	}
 	t := q.Txn
 	c := txnChecker{checker: checker{shards: shards}, leads: r.Shard}
-	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs, Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
+	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs,
+		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
 	case flotillav1.Txn_PREPARE:
 		p := &machine.Prepare{Shard: r.Shard, Session: c.session(q.Session), Home: c.number("home", t.Home), Moment: q.Moment}

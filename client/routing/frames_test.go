@@ -1,0 +1,251 @@
+package routing
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// busyBench has a frame of writes in flight to group 2, which it returns.
+func busyBench(t *testing.T) (*bench, *flotillav1.Request) {
+	b, m := emptyBench(t), testMap(10)
+	m.Level, b.r.options.FrameCalls = protocol.Level4, 1
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	b.submit(put(0))
+	return b, b.sent(1)
+}
+
+// nextFrame answers the frame of a busyBench, and returns the one that has filled meanwhile.
+func (b *bench) nextFrame(first *flotillav1.Request) *flotillav1.Request {
+	b.t.Helper()
+	b.answer(first, flotillav1.Code_OK, answeredWith(1))
+	b.succeeds()
+	return b.sent(1)
+}
+
+// answeredWith answers each command of a frame with a version, or refuses it if that is 0.
+func answeredWith(all ...uint64) func(*flotillav1.Response) {
+	return func(p *flotillav1.Response) {
+		for _, v := range all {
+			from, result := len(p.Frame), frame.Result{Version: v}
+			if p.Frame = frame.BeginAnswer(p.Frame); v != 0 {
+				p.Frame = frame.EndAnswer(result.Append(p.Frame), from)
+			}
+		}
+	}
+}
+
+// toRun returns the shards of a frame's commands, and -1 for those that are skipped.
+func toRun(q *flotillav1.Request) (shards []int) {
+	for _, c := range frame.All(q.Frame) {
+		if shards = append(shards, int(c.Shard)); c.IsSkipped() {
+			shards[len(shards)-1] = -1
+		}
+	}
+	return shards
+}
+
+// framed is a request of a caller that encodes its puts itself.
+func framed(shards ...shardmap.ShardID) *flotillav1.Request {
+	q := new(flotillav1.Request)
+	for _, s := range shards {
+		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes, Shard: uint32(s), Follows: true},
+			put(s).Ops...)
+	}
+	return q
+}
+
+func TestCallsShareTheNextFrame(t *testing.T) {
+	b, first := busyBench(t)
+	b.submit(put(2))
+	b.submit(framed(0, 2))
+	b.submit(put(0))
+	b.quiet()
+	q := b.nextFrame(first)
+	if !slices.Equal(toRun(q), []int{2, 0, 2, 0}) || q.Shard != 2 || q.Session.GetSeq() == 0 {
+		t.Fatalf("sent %v", q)
+	}
+	b.answer(q, flotillav1.Code_OK, answeredWith(5, 6, 0, 7))
+	var own flotillav1.Response
+	answeredWith(6, 0)(&own)
+	if e := b.ended; len(e) != 3 || e[0].Response.Results[0].Version != 5 || e[2].Response.Results[0].Version != 7 ||
+		string(e[1].Response.Frame) != string(own.Frame) {
+		t.Errorf("the calls end with %v", e)
+	}
+}
+
+func TestFewCallsNeedNoFrame(t *testing.T) {
+	b, m := emptyBench(t), testMap(10)
+	m.Level = protocol.Level4
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	for range 3 {
+		for range frameCallsDefault - 1 {
+			b.submit(put(0))
+		}
+		sends := b.sends
+		b.sends = nil
+		for _, s := range sends {
+			if b.answer(s.Request, flotillav1.Code_OK); len(s.Request.Ops) != 1 {
+				t.Fatalf("sent %v", s.Request)
+			}
+			b.succeeds()
+		}
+	}
+	b = spreadBench(t) // nodes of release 0.3.0 do not know frames
+	for range 2 * frameCallsDefault {
+		b.submit(put(0))
+		if q := b.sent(1); len(q.Frame) > 0 {
+			t.Fatal("a frame is sent below level 4")
+		}
+	}
+}
+
+func TestAFrameWaitsOnlyBriefly(t *testing.T) {
+	b, _ := busyBench(t)
+	began := b.now
+	b.submit(put(2))
+	b.pass()
+	if b.sent(1); b.now.Sub(began) != frameWaitMax {
+		t.Errorf("it has waited for %v", b.now.Sub(began))
+	}
+}
+
+func TestFramesOfSeveralGroupsLeaveTogether(t *testing.T) {
+	b, first := busyBench(t)
+	b.submit(put(1)) // of another group
+	b.submit(put(2))
+	b.quiet()
+	b.answer(first, flotillav1.Code_OK, answeredWith(1))
+	if b.succeeds(); len(b.sends) != 2 {
+		t.Errorf("the next round has %v", b.sends)
+	}
+
+	b, _ = busyBench(t) // its group stays silent
+	began := b.now
+	b.submit(put(1))
+	b.pass()
+	if b.sent(2); b.now.Sub(began) != roundWaitMax {
+		t.Errorf("the other group has waited for %v", b.now.Sub(began))
+	}
+}
+
+func TestARefusedCommandTravelsByItself(t *testing.T) {
+	b, first := busyBench(t)
+	b.submit(put(0))
+	b.submit(put(2))
+	q := b.nextFrame(first)
+	b.answer(q, flotillav1.Code_OK, answeredWith(0, 3))
+	b.succeeds()
+	alone := b.sent(1)
+	if len(alone.Ops) != 1 || alone.Shard != 0 || alone.Session.Seq <= q.Session.Seq {
+		t.Fatalf("sent %v", alone)
+	}
+	b.answer(alone, flotillav1.Code_OK)
+	b.succeeds()
+}
+
+// TestAFrameFollowsItsShardOnlyInDoubt: if an attempt may have had an effect, only the new owner of the shard can tell.
+func TestAFrameFollowsItsShardOnlyInDoubt(t *testing.T) {
+	for _, inDoubt := range []bool{false, true} {
+		b, first := busyBench(t)
+		b.submit(put(0))
+		b.submit(put(2))
+		q := b.nextFrame(first)
+		if inDoubt {
+			b.answer(q, flotillav1.Code_UNKNOWN)
+			b.pass()
+			q = b.sent(1)
+		}
+		b.answer(q, flotillav1.Code_MOVED, ownerIs(3))
+		if inDoubt {
+			sameNumber(t, q, b.sent(2))
+		} else if s := b.sends; len(s) != 2 || s[0].Request.Group != 2 || s[1].Request.Group != 3 ||
+			len(s[1].Request.Ops) != 1 {
+			t.Errorf("sent %v", s)
+		}
+	}
+}
+
+// TestACallThatHasEndedKeepsItsPlaceInTheFrame: one that got "no effect" must have none, and one that got "unknown"
+// must find its own outcome.
+func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
+	b, first := busyBench(t)
+	unsent, dropped, unknown := b.submit(put(0)), b.submit(put(0)), b.submit(put(2))
+	b.submit(put(0))
+	cancel := func(c *Call, possible bool) *Failure {
+		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
+		return b.fails(ReasonCancelled, possible)
+	}
+	cancel(unsent, false)
+	q := b.nextFrame(first)
+	w := cancel(unknown, true).Write
+	b.answer(q, flotillav1.Code_BUSY)
+	cancel(dropped, false)
+	b.r.Forget(w) // the last call still needs the number
+	b.pass()
+	again := b.sent(1)
+	sameNumber(t, q, again)
+	if !slices.Equal(toRun(again), []int{-1, -1, 0}) || toRun(q)[0] != 0 {
+		t.Fatalf("the write is %+v, and the frame has %v", w, toRun(again))
+	}
+	b.answer(again, flotillav1.Code_OK, answeredWith(0, 4, 5))
+	b.succeeds()
+	b.submit(put(0))
+	if lowest := b.sent(1).Session.Lowest; lowest > q.Session.Seq {
+		t.Errorf("the shard may forget the answers below %d, but a caller may ask for %d", lowest, q.Session.Seq)
+	}
+	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
+	b.submit(&flotillav1.Request{Shard: uint64(w.Shard), Outcome: question})
+	if asked := b.sent(1); asked.Shard != q.Shard || asked.Outcome.Seq != q.Session.Seq || asked.Outcome.Command != 2 {
+		t.Errorf("the question about the second command of number %d is %v", q.Session.Seq, asked)
+	}
+}
+
+// TestALaneClosesTheNumberOfAFrame: the other callers of the frame then learn that they have had no effect.
+func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
+	b, first := busyBench(t)
+	lane := &Lane{Serial: true}
+	b.submit(put(0))
+	late := &Call{Request: framed(2), Deadline: b.now.Add(time.Second), Lane: lane}
+	b.do(func() { b.r.Submit(b.now, late) })
+	q := b.nextFrame(first)
+	b.pass()
+	b.fails(ReasonDeadline, true)
+	b.submitIn(lane, framed(2))
+	closing := b.sent(1)
+	if closing.Outcome.GetSeq() != q.Session.Seq || closing.Shard != q.Shard {
+		t.Fatalf("sent %v", closing)
+	}
+	b.answer(q, flotillav1.Code_UNKNOWN)
+	b.answer(closing, flotillav1.Code_OK)
+	b.pass() // the pause after a failure is shorter than the wait of the lane's next frame
+	again := b.sent(1)
+	sameNumber(t, q, again)
+	if again.Session.Lowest > again.Session.Seq {
+		t.Fatalf("the frame has lost its number: %v", again.Session)
+	}
+	b.answer(again, flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Replayed = true })
+	if s := b.sends; len(s) != 2 || len(s[0].Request.Frame) == 0 || len(s[1].Request.Ops) != 1 {
+		t.Errorf("sent %v, want the lane's next frame and the other call by itself", s)
+	}
+}
+
+func TestClosingSendsNoFrame(t *testing.T) {
+	b, _ := busyBench(t)
+	waiting := b.submit(put(2))
+	b.do(func() { b.r.CancelAll(b.now, ReasonClosed) })
+	for _, d := range b.ended {
+		if d.Failure.Possible == (d.Call == waiting) {
+			t.Errorf("a call ends with %+v", d.Failure)
+		}
+	}
+	if len(b.sends) > 0 || len(b.ended) != 2 {
+		t.Errorf("%d requests were sent, and %d calls have ended", len(b.sends), len(b.ended))
+	}
+}

@@ -1,0 +1,51 @@
+package resp
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// A request with small commands has them as the bytes of a frame. The lane joins that with the frames of other
+// connections. The group answers or refuses each command by itself, and those that it refuses are sent again as
+// operations. Below feature level 4, the whole frame becomes a spread request.
+
+// fitsFrame reports whether a part may be a command of a frame.
+func (p *part) fitsFrame() bool {
+	var space [frame.OpsMax]*flotillav1.Op
+	return len(p.also) == 0 && p.compares == nil && len(p.more) < len(space) &&
+		wire.FitsFrame(append(append(space[:0], p.op), p.more...)...)
+}
+
+// encode appends a part to the request's frame.
+func (r *request) encode(p *part) {
+	head := frame.Head{Shard: uint32(p.shard), Follows: true}
+	if r.write {
+		head.Kind = frame.Writes
+	}
+	if r.run {
+		head.Kind |= frame.Programs
+	}
+	var space [frame.OpsMax]*flotillav1.Op
+	r.req.Frame = wire.AppendCommand(r.req.Frame, head, append(append(space[:0], p.op), p.more...)...)
+	p.copied = true
+}
+
+// unframe turns the commands of the request's frame into operations, if it has one.
+func (r *request) unframe() {
+	for _, c := range frame.All(r.req.Frame) {
+		r.req.Ops, _ = wire.AppendOps(r.req.Ops, c)
+	}
+	r.req.Frame, r.framed = nil, false
+}
+
+// resultsIn returns a result for each operation of the request. It is nil if its command was refused.
+func (r *request) resultsIn(answers []byte) []*flotillav1.Result {
+	results := make([]*flotillav1.Result, r.ops)
+	for _, it := range r.items {
+		var answer []byte
+		answer, answers, _ = frame.CutAnswer(answers)
+		wire.AppendResults(results[it.first:it.first:it.first+it.n], answer)
+	}
+	return results
+}

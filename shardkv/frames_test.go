@@ -1,0 +1,310 @@
+package shardkv
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// commandsOf encodes the commands of one caller. Each has one operation.
+func commandsOf(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
+	for _, op := range ops {
+		key, _ := wire.Key(op)
+		if run := op.GetRun(); run != nil {
+			key = run.Args[run.Keys[0]]
+		}
+		head := frame.Head{Kind: kind, Shard: uint32(shardmap.Shard(key, 4)), Follows: true}
+		encoded = wire.AppendCommand(encoded, head, op)
+	}
+	return encoded
+}
+
+// frame is a request with the commands of several callers.
+func (w *pair) frame(home shardmap.ShardID, callers ...[]byte) *flotillav1.Request {
+	q := w.numbered(home)
+	for _, commands := range callers {
+		q.Frame = frame.Join(q.Frame, commands)
+	}
+	return q
+}
+
+// answers describes the answers to a frame: a value, a number or a reply for each command, or "-" if it was refused.
+func (w *pair) answers(q *flotillav1.Request) string {
+	w.Helper()
+	return describeAnswers(q, w.want(w.do(q), flotillav1.Code_OK))
+}
+
+func describeAnswers(q *flotillav1.Request, r *flotillav1.Response) string {
+	var all []string
+	kind, _ := frame.Check(q.Frame, 4)
+	for one, rest, ok := frame.CutAnswer(r.Frame); ok; one, rest, ok = frame.CutAnswer(rest) {
+		var result frame.Result
+		result.Cut(one)
+		if got, _ := reply.Decode(result.Value); kind&frame.Programs != 0 {
+			result.Value, result.Number = got.Data, got.N
+		}
+		switch {
+		case len(one) == 0:
+			all = append(all, "-")
+		case len(result.Value) > 0:
+			all = append(all, string(result.Value))
+		default:
+			all = append(all, fmt.Sprint(result.Number))
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+func (w *pair) wantAnswers(q *flotillav1.Request, want string) {
+	w.Helper()
+	if got := w.answers(q); got != want {
+		w.Errorf("the answers are %q, want %q", got, want)
+	}
+}
+
+// counter makes frames that count or read, as operations or as programs.
+type counter struct{ programs frame.Kind }
+
+func (c counter) incr(keys ...string) []byte { return c.each(frame.Writes, "incr", wireIncr, keys) }
+func (c counter) get(keys ...string) []byte  { return c.each(0, "get", wireGet, keys) }
+
+func (c counter) each(kind frame.Kind, name string, plain func(string) *flotillav1.Op, keys []string) []byte {
+	var ops []*flotillav1.Op
+	for _, key := range keys {
+		if ops = append(ops, plain(key)); c.programs != 0 {
+			ops[len(ops)-1] = wireRun(name, key)
+		}
+	}
+	return commandsOf(kind|c.programs, ops...)
+}
+
+func atLevel4(t *testing.T, test func(*testing.T, *pair)) {
+	inPair(t, func(t *testing.T, w *pair) {
+		w.participant.level.Store(protocol.Level4)
+		w.home.level.Store(protocol.Level4)
+		time.Sleep(time.Second)
+		test(t, w)
+	})
+}
+
+func inBothKinds(t *testing.T, test func(*testing.T, *pair, counter)) {
+	for name, c := range map[string]counter{"operations": {}, "programs": {frame.Programs}} {
+		t.Run(name, func(t *testing.T) { atLevel4(t, func(t *testing.T, w *pair) { test(t, w, c) }) })
+	}
+}
+
+// beside is another key in the same shard.
+func beside(key string) string { return "{" + key + "}beside" }
+
+func TestAFrameIsOneCommand(t *testing.T) {
+	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+		a, b, host := keyIn(0), keyIn(1), w.participant.host
+		entries, q := host.committed(), w.frame(1, c.incr(a, b, a), c.incr(a))
+		w.wantAnswers(q, "1 1 2 3")
+		w.wantAnswers(q, "1 1 2 3") // a retry
+		asked := len(host.asked)
+		w.wantAnswers(w.frame(1, c.get(b, a, beside(a))), "1 3 0")
+		if n := host.committed() - entries; n != 2 || len(host.asked) != asked+1 {
+			t.Errorf("two frames of writes took %d entries, and one of reads %d read indexes", n, len(host.asked)-asked)
+		}
+	})
+}
+
+// TestAFrameWaitsForNoLock: the refusal concerns no other shard. It is recorded, and the outcome tells it.
+func TestAFrameWaitsForNoLock(t *testing.T) {
+	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+		locked, free := keyIn(0), keyIn(1)
+		w.lock()
+		q := w.frame(0, c.incr(free, locked, beside(locked), free))
+		w.wantAnswers(q, "1 - - 2")
+		w.wantAnswers(w.frame(0, c.get(locked, beside(locked), free), c.get(beside(locked))), "- - 2 0")
+		for command, want := range map[uint32]flotillav1.OutcomeState{
+			1: flotillav1.OutcomeState_APPLIED, 2: flotillav1.OutcomeState_NOT_APPLIED,
+			4: flotillav1.OutcomeState_APPLIED,
+		} {
+			s := q.Session
+			outcome := &flotillav1.Outcome{ClientId: s.ClientId, BirthMs: s.BirthMs, Seq: s.Seq, Command: command}
+			if r := w.do(&flotillav1.Request{Group: q.Group, Outcome: outcome}); r.Outcome != want {
+				t.Errorf("the outcome of command %d is %v", command, r)
+			}
+		}
+	})
+}
+
+func TestAFrameWithAShardOfAnotherGroup(t *testing.T) {
+	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+		w.wantAnswers(w.frame(0, c.incr(keyIn(2), keyIn(1))), "- 1")
+		w.wantAnswers(w.frame(0, c.get(keyIn(2), keyIn(1))), "- 1")
+		q := w.frame(2, c.incr(keyIn(1)))
+		q.Group = uint64(w.participant.id)
+		w.want(w.participant.do(q), flotillav1.Code_MOVED)
+	})
+}
+
+// TestWhatIsWrongIsRefusedByItself: it must not reach the log in a form that takes effect.
+func TestWhatIsWrongIsRefusedByItself(t *testing.T) {
+	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+		elsewhere := c.incr(keyIn(0))
+		elsewhere[1] = 1 // its shard
+		garbage := frame.End(append(frame.Begin(nil, frame.Head{Kind: frame.Writes | c.programs}), 0xff, 0xff), 0)
+		disguised := c.incr(keyIn(0))
+		disguised[0] &^= byte(frame.Writes)
+		w.wantAnswers(w.frame(0, elsewhere, garbage, c.incr(""), c.incr(keyIn(0))), "- - - 1")
+		w.wantAnswers(w.frame(0, disguised, c.get(keyIn(0))), "- 1")
+		w.want(w.do(w.frame(0, c.incr(keyIn(0)), c.get(keyIn(0)))), flotillav1.Code_INVALID)
+		unnumbered := w.frame(0, c.incr(keyIn(0)))
+		unnumbered.Session = nil
+		w.want(w.do(unnumbered), flotillav1.Code_INVALID)
+	})
+}
+
+func TestLargeValuesStayOutOfFrames(t *testing.T) {
+	atLevel4(t, func(t *testing.T, w *pair) {
+		paged, large := keyIn(0), keyIn(1)
+		w.want(w.do(w.numbered(0, wirePut(paged, strings.Repeat("v", 300<<10)))), flotillav1.Code_OK)
+		w.want(w.do(w.numbered(1, wirePut(large, strings.Repeat("v", 20<<10)))), flotillav1.Code_OK)
+		w.wantAnswers(w.frame(0, counter{}.get(paged, beside(large))), "- 0")
+		swap := wirePut(large, "small")
+		swap.GetPut().Previous = true
+		w.wantAnswers(w.frame(0, commandsOf(frame.Writes, swap, wireIncr(beside(paged)))), "- 1")
+	})
+}
+
+func wireScript(code, key string) *flotillav1.Op {
+	op := wireRun("eval", code, "1", key)
+	op.GetRun().Keys = []uint32{3}
+	return op
+}
+
+// TestScriptsInAFrameAreConfined: none of them delays the others, and nothing stays of one that is refused.
+func TestScriptsInAFrameAreConfined(t *testing.T) {
+	atLevel4(t, func(t *testing.T, w *pair) {
+		const incr = "local n = redis.call('incr', KEYS[1]) "
+		var callers [][]byte
+		for _, code := range []string{
+			"while true do end",
+			"redis.call('get', '" + keyIn(1) + "')", // the space has that key already
+			"redis.call('publish', 'channel', 'message')",
+			"return n",
+		} {
+			callers = append(callers, commandsOf(frame.Writes|frame.Programs, wireScript(incr+code, keyIn(0))))
+		}
+		first := counter{frame.Programs}.incr(keyIn(1))
+		w.wantAnswers(w.frame(0, append([][]byte{first}, callers...)...), "1 - - - 1")
+	})
+}
+
+// heldLog keeps proposals until it is released.
+type heldLog struct {
+	Host
+	held chan func()
+}
+
+func (h heldLog) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
+	h.held <- func() { h.Host.Propose(g, command, done) }
+}
+
+// whileTheLogIsHeld submits requests one after another, and then commits their entries. It returns their answers.
+func (w *pair) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.Response {
+	b, answers := w.participant, make([]*flotillav1.Response, len(requests))
+	log := heldLog{b.host, make(chan func(), 16)}
+	b.server.Attach(log)
+	defer b.server.Attach(b.host)
+	for i := range requests {
+		b.server.Submit(w.Context(), requests[i:i+1], func(r *flotillav1.Response) { answers[i] = r })
+		synctest.Wait()
+	}
+	for len(log.held) > 0 {
+		(<-log.held)()
+		synctest.Wait()
+	}
+	return answers
+}
+
+// TestAConflictConcernsOneShard: a plain write comes between the run of a frame of programs and its entry.
+func TestAConflictConcernsOneShard(t *testing.T) {
+	atLevel4(t, func(t *testing.T, w *pair) {
+		q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
+		answers := w.whileTheLogIsHeld(w.numbered(1, wirePut(keyIn(1), "10")), q)
+		if got := describeAnswers(q, answers[1]); got != "1 -" || w.value(1) != "10" {
+			t.Errorf("the answers are %q, and the key has %q", got, w.value(1))
+		}
+		w.wantAnswers(q, "1 -") // as recorded
+	})
+}
+
+// TestAFrameWaitsOnlyForQuickPrograms: others have one of its keys.
+func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
+	unknown := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // it may take long
+	for first, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", unknown: "1 -"} {
+		atLevel4(t, func(t *testing.T, w *pair) {
+			q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
+			if got := describeAnswers(q, w.whileTheLogIsHeld(w.numbered(1, first), q)[1]); got != want {
+				t.Errorf("after %v the answers are %q", first, got)
+			}
+		})
+	}
+}
+
+func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
+	atLevel4(t, func(t *testing.T, w *pair) {
+		quick, unknown := wireRun("incr", keyIn(1)), wireScript("return redis.call('incr', KEYS[1])", keyIn(1))
+		requests := []*flotillav1.Request{w.numbered(1, quick), w.numbered(1, unknown)}
+		q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
+		if got := describeAnswers(q, w.whileTheLogIsHeld(append(requests, q)...)[2]); got != "1 -" {
+			t.Errorf("the answers are %q", got)
+		}
+	})
+}
+
+func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
+	atLevel4(t, func(t *testing.T, w *pair) {
+		ahead := wireRun("incr", keyIn(0))
+		ahead.GetRun().User, ahead.GetRun().UserRevision = "app", 1<<40
+		ofUser := commandsOf(frame.Writes|frame.Programs, ahead)
+		w.wantAnswers(w.frame(0, ofUser, counter{frame.Programs}.incr(keyIn(0))), "- 1")
+	})
+}
+
+// TestFramesThatWaitShareAnEntry: so a key that all nodes use costs two entries a round, and not one for each node.
+func TestFramesThatWaitShareAnEntry(t *testing.T) {
+	atLevel4(t, func(t *testing.T, w *pair) {
+		entries, incr := w.participant.host.committed(), counter{frame.Programs}.incr(keyIn(0))
+		requests := []*flotillav1.Request{w.frame(0, incr), w.frame(1, incr), w.frame(0, incr)}
+		for i, r := range w.whileTheLogIsHeld(requests...) {
+			if got := describeAnswers(requests[i], r); got != fmt.Sprint(i+1) {
+				t.Errorf("frame %d has counted %q", i, got)
+			}
+		}
+		if n := w.participant.host.committed() - entries; n != 2 {
+			t.Errorf("three frames took %d entries", n)
+		}
+	})
+}
+
+// TestAFrameReadsNoKeyThatHasExpiredByTheClock: only the leader can commit the time first.
+func TestAFrameReadsNoKeyThatHasExpiredByTheClock(t *testing.T) {
+	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+		put := wirePut(keyIn(0), "v")
+		put.GetPut().TtlMs = 1
+		w.want(w.do(w.numbered(0, put)), flotillav1.Code_OK)
+		w.wantAnswers(w.frame(0, c.get(keyIn(0))), "v")
+		w.participant.server.Attach(aheadClock{w.participant.host})
+		w.wantAnswers(w.frame(0, c.get(keyIn(0)), c.get(keyIn(0), keyIn(1))), "- - 0")
+	})
+}
+
+type aheadClock struct{ Host }
+
+func (h aheadClock) GroupClock(g raft.GroupID) int64 { return h.Host.GroupClock(g) + 2 }

@@ -1,0 +1,75 @@
+package leader
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// A frame is one request with the commands of many callers. Its policy is Skip: a command that would have to wait is
+// refused, and the others go on. The state machine refuses those that meet a lock or a shard that has moved. The group
+// skips those that only it knows to be held up.
+
+// Part is a command of a frame of programs.
+type Part struct {
+	frame.Head
+	Keys    [][]byte
+	Skipped bool // it must not run
+}
+
+// IsFrame reports whether a program is a frame.
+func (p *Program) IsFrame() bool { return p.Parts != nil }
+
+// skipWrites skips the commands in a frame of writes whose keys are held, or whose shard is slowed down.
+func (g *Group) skipWrites(r *Request) {
+	if !g.now.Leads || g.keys.Idle() && !g.Slows() {
+		return
+	}
+	isHeld := func(h *holder) bool { return !h.IsReleasing() }
+	var ops []machine.Op
+	for _, c := range frame.All(r.decoded(nil).(*machine.Frame).Commands) { // in the memory of r.Command
+		shard := shardmap.ShardID(c.Shard)
+		waits := g.isSlowed(shard)
+		ops, _ = machine.AppendOps(ops[:0], c)
+		for i := 0; i < len(ops) && !waits; i++ {
+			waits = slices.ContainsFunc(g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(ops[i].Key)}), isHeld)
+		}
+		if waits {
+			c.Skip()
+		}
+	}
+}
+
+func (p *Program) isLengthy() bool { return p.Lengthy || p.Crosses }
+
+// skipParts skips the commands in a frame of programs whose keys a lengthy program has or waits for, or whose shard is
+// slowed down. The frame waits for other batches, because it would otherwise never get a key that all clients use.
+func (g *Group) skipParts(p *Program) {
+	isLengthy := func(key []byte) bool {
+		k := locks.Key{Name: string(key)}
+		holders, waiters := g.programs.keys.HoldersOf(k), g.programs.keys.WaitersOf(k)
+		return len(holders) > 0 && holders[0].Owner.batch.lengthy ||
+			slices.ContainsFunc(waiters, func(w *queued) bool { return w.Owner.request.Program.isLengthy() })
+	}
+	if g.programs.lengthy == 0 && !g.programs.lengthyMayWait && !g.Slows() {
+		return
+	}
+	p.Keys = nil
+	for i := range p.Parts {
+		part := &p.Parts[i]
+		if g.isSlowed(shardmap.ShardID(part.Shard)) || slices.ContainsFunc(part.Keys, isLengthy) {
+			part.Skipped = true
+		}
+		if !part.Skipped {
+			p.Keys = append(p.Keys, part.Keys...)
+		}
+	}
+}
+
+func (g *Group) isSlowed(shard shardmap.ShardID) bool {
+	p := g.paceOf(shard)
+	return p != nil && p.slows(g.now.Time)
+}

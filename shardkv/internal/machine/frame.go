@@ -1,0 +1,177 @@
+package machine
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Frame has writes of many callers, as their client has sent them; see package frame. It needs level 4.
+//
+// Its answer has one result, whose value has the answers to the commands. That is recorded in the shard of its number,
+// and moves with that shard. So an attempt at another group finds it, wherever the shards of the commands are.
+type Frame struct {
+	Shard    shardmap.ShardID // of its number
+	Session  Session
+	Commands []byte
+}
+
+func (*Frame) isCommand() {}
+
+func (c *Frame) encode(e *encoder) {
+	e.uint(uint64(c.Shard))
+	c.Session.encode(e)
+	e.bytes(c.Commands)
+}
+
+func decodeFrame(d *decoder) *Frame {
+	return &Frame{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Commands: d.bytes()}
+}
+
+// AppendOps appends the operations of a frame's command. ok is false if it is malformed.
+func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
+	var o frame.Op
+	for body, n := c.Body, 0; len(body) > 0; n++ {
+		if body, ok = o.Cut(body); !ok || !o.IsUsual() || n == frame.OpsMax {
+			return ops, false
+		}
+		ops = append(ops, Op{})
+		to := &ops[len(ops)-1]
+		to.Kind, to.Key, to.Value, to.Version, to.Expected = frameOps[o.Kind], o.Key, o.Value, o.Version, o.Expected
+		to.TTL, to.ExpireAt, to.By = o.TTL, o.ExpireAt, o.By
+		to.NoValue, to.AnyType = o.Flags&frame.NoValue != 0, o.Flags&frame.AnyType != 0
+		to.KeepTTL, to.Previous = o.Flags&frame.KeepTTL != 0, o.Flags&frame.Previous != 0
+		if o.Kind == frame.Expire {
+			to.ExpireIf = ExpireIf(o.Condition)
+		} else {
+			to.Condition = Condition(o.Condition)
+		}
+	}
+	return ops, ok
+}
+
+var frameOps = [...]opKind{
+	frame.Get: OpGet, frame.Put: OpPut, frame.Delete: OpDelete, frame.Append: OpAppend, frame.Incr: OpIncr,
+	frame.Expire: OpExpire,
+}
+
+// AddsData reports whether a command of the frame may add data.
+func (c *Frame) AddsData() bool {
+	var ops []Op
+	for _, one := range frame.All(c.Commands) {
+		if ops, _ = AppendOps(ops[:0], one); slices.ContainsFunc(ops, func(o Op) bool { return o.AddsData() }) {
+			return true
+		}
+	}
+	return false
+}
+
+// appendTo appends the result to the answer to a frame's command.
+func (r *Result) appendTo(answers []byte) []byte {
+	flat := frame.Result{
+		Status: byte(r.Status), Type: r.Type, Existed: r.Existed, Version: r.Version, Value: r.Value, Number: r.Number,
+		Expires: r.Expires,
+	}
+	return flat.Append(answers)
+}
+
+// frameMemory is what the commands of a frame use one after another. Groups share it, because a node has thousands.
+type frameMemory struct {
+	ops     [frame.OpsMax]Op
+	results [frame.OpsMax]Result
+	answers []byte
+	stored  []byte // a record that was read
+}
+
+var frameMemories = sync.Pool{New: func() any { return new(frameMemory) }}
+
+// release drops references to the frame, and gives the memory to the next one.
+func (f *frameMemory) release() {
+	*f = frameMemory{answers: f.answers[:0], stored: f.stored}
+	frameMemories.Put(f)
+}
+
+// frameWorkMax is how many bytes of values a frame may read and write. Later commands are refused.
+const frameWorkMax = 8 << 20
+
+func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
+	if m.state.Level < protocol.Level4 {
+		return Refuse(CodeUnavailable, fmt.Sprintf("group %d has not got the feature level for frames", m.group)), nil
+	}
+	home, refused := m.serving(c.Shard)
+	if refused != nil {
+		return refused, nil
+	}
+	n := number{shard: home, id: c.Session.ID, seq: c.Session.Seq, lowest: min(c.Session.Lowest, c.Session.Seq)}
+	s, a, err := m.open(b, n)
+	if s == nil {
+		return a, err
+	}
+	f := frameMemories.Get().(*frameMemory)
+	defer f.release()
+	var order frame.Order
+	workMax := m.scratch.spent + frameWorkMax
+	for _, one := range frame.All(c.Commands) {
+		hasRoom, ran := m.scratch.spent < workMax && len(f.answers) < frame.WriteAnswersMax, false
+		if order.Allows(one.Head) && !one.IsSkipped() && hasRoom {
+			if ran, err = m.applyFramed(b, one, f); err != nil {
+				return nil, err
+			}
+		}
+		if !ran {
+			f.answers = order.Refuse(one.Head, f.answers)
+		}
+	}
+	a = m.scratch.newAnswer(1)
+	a.Compared, a.Results[0] = true, Result{Value: bytes.Clone(f.answers)}
+	return a, m.record(b, s, n, a)
+}
+
+// applyFramed carries out a command of a frame and appends its answer, or returns false.
+func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, f *frameMemory) (ran bool, err error) {
+	sh := m.shards[shardmap.ShardID(c.Shard)]
+	ops, ok := AppendOps(f.ops[:0], c)
+	if !ok || !m.mayWrite(sh, nil, ops) {
+		return false, nil
+	}
+	if large, err := m.answersLargeValue(b, sh, ops); large || err != nil {
+		return false, err
+	}
+	results := f.results[:len(ops)]
+	if err := m.runIn(b, sh, m.state.Time, ops, results); err != nil {
+		return false, err
+	}
+	from := len(f.answers)
+	f.answers = frame.BeginAnswer(f.answers)
+	for i := range results {
+		f.answers = results[i].appendTo(f.answers)
+	}
+	frame.EndAnswer(f.answers, from)
+	return true, nil
+}
+
+// mayWrite reports whether nothing keeps a write off a shard. sh is nil if the group does not know it.
+func (m *Machine) mayWrite(sh *Shard, compares []Compare, ops []Op) bool {
+	return sh != nil && sh.State.Serves() && !sh.meetsLock(compares, ops) && !(m.ahead() && m.expiresAhead(ops))
+}
+
+// answersLargeValue reports whether the result of an operation may have a value that is too large for a frame.
+func (m *Machine) answersLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (bool, error) {
+	for i := range ops {
+		if !ops[i].answersValue() {
+			continue
+		}
+		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
+		r, there, err := x.get(ops[i].Key)
+		if m.scratch.spent += x.looked; err != nil || there && x.size(&r) > frame.CommandBytesMax {
+			return true, err
+		}
+	}
+	return false, nil
+}

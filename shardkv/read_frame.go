@@ -1,0 +1,63 @@
+package shardkv
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// answerFrame answers a frame of reads from the view. It never waits: a command that would have to is refused.
+func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
+	clock := max(state.Time, r.group.host().GroupClock(r.group.id))
+	var answers []byte
+	var err error
+	if r.program != nil {
+		answers, err = r.runFrame(r.newViewSource(view, state, applied), clock)
+	} else {
+		shard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
+		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: shard}).Answers(r.frame)
+	}
+	if err != nil {
+		r.call.answer(r.group.readFailed(r.shard, err))
+		return
+	}
+	left := answers
+	for _, c := range frame.All(r.frame) {
+		var answer []byte
+		answer, left, _ = frame.CutAnswer(left)
+		r.group.meter.answered(shardmap.ShardID(c.Shard), len(answer))
+	}
+	r.call.answer(&flotillav1.Response{Compared: true, Frame: answers})
+}
+
+// runFrame runs a frame of programs that change nothing.
+func (r *read) runFrame(source *viewSource, clock int64) ([]byte, error) {
+	s := r.group.server
+	memory := &batches.Claim{Of: s.memory}
+	defer memory.Release()
+	frames := s.interpreter.NewFrames(currentSource{source, clock}, s.shardOf, clock, memory)
+	frames.Env.Level, source.space = r.group.machine.level.Load(), frames.Env.Space
+	frames.Run(r.program)
+	return r.program.Answer.Results[0].Value, source.space.Err()
+}
+
+// currentSource does not know keys of which something has expired by the clock, but not yet by the group's time.
+type currentSource struct {
+	*viewSource
+	clock int64
+}
+
+// Load implements keyspace.Source.
+func (x currentSource) Load(name []byte) (keyspace.Stored, bool, error) {
+	x.soonest = 0
+	stored, known, err := x.viewSource.Load(name)
+	if x.soonest != 0 && x.soonest <= x.clock {
+		return keyspace.Stored{}, false, err
+	}
+	return stored, known, err
+}

@@ -1,0 +1,172 @@
+package main
+
+// frameMutants returns bugs in frames.
+func frameMutants() []*mutant {
+	const (
+		routing, server = "./client/routing", "./shardkv"
+		frames, carry   = "client/routing/frames.go", "client/routing/carry.go"
+		machine         = "shardkv/internal/machine/"
+		keepsPlace      = "TestACallThatHasEndedKeepsItsPlaceInTheFrame"
+	)
+	seeds := func(test, n string) []killer {
+		return []killer{{pkg: "./tests/sim", test: test, args: []string{"-seeds", n}}}
+	}
+	return []*mutant{
+		{
+			name:    "frame-command-overtakes-a-refused-one",
+			breaks:  "the commands of a connection on one shard take effect in order",
+			changes: in("internal/base/frame/command.go", "return !slices.Contains(o.refused, h.Shard)", "return true"),
+			killers: by(server, "TestAFrameWaitsForNoLock"),
+		},
+		{
+			name:    "frame-refusal-concerns-other-callers",
+			breaks:  "a refused command holds up no command of another caller",
+			changes: in("internal/base/frame/command.go", "to[from] &^= follows", "to[from] |= follows"),
+			killers: by(server, "TestAFrameWaitsForNoLock"),
+		},
+		{
+			name:    "frame-writes-a-locked-key",
+			breaks:  "a locked key does not change",
+			changes: in(machine+"frame.go", " && !sh.meetsLock(compares, ops) && ", " && "),
+			killers: by(server, "TestAFrameWaitsForNoLock"),
+		},
+		{
+			name:    "frame-writes-a-shard-that-has-moved",
+			breaks:  "at most one group serves a shard",
+			changes: in(machine+"frame.go", "sh != nil && sh.State.Serves() && ", "sh != nil && "),
+			killers: seeds("TestSmallSeeds", "400"),
+		},
+		{
+			name:    "frame-applied-twice",
+			breaks:  "a frame takes effect at most once",
+			changes: in(machine+"frame.go", "return a, m.record(b, s, n, a)", "return a, nil"),
+			killers: seeds("TestSeeds", "200"),
+		},
+		{
+			name:    "frame-reads-a-locked-key",
+			breaks:  "a read returns no value that a decided transaction has replaced",
+			changes: in(machine+"frame_read.go", "\tif !free {", "\tif !free && false {"),
+			killers: by(server, "TestAFrameWaitsForNoLock"),
+		},
+		{
+			name:    "frame-answers-a-large-string-by-its-head",
+			breaks:  "a read of a large string has its pages",
+			changes: in(machine+"frame_read.go", "(hasPages || ", "(hasPages && false || "),
+			killers: by(server, "TestLargeValuesStayOutOfFrames"),
+		},
+		{
+			name:    "frame-reads-an-expired-key",
+			breaks:  "no read finds a key after its expiry",
+			changes: in(machine+"frame_read.go", " || !found.liveAt(r.Clock))", ")"),
+			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
+		},
+		{
+			name:    "frame-program-reads-an-expired-key",
+			breaks:  "the same for programs",
+			changes: in("shardkv/read_frame.go", "if x.soonest != 0 && x.soonest <= x.clock {", "if false {"),
+			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
+		},
+		{
+			name:    "frame-of-programs-compares-nothing",
+			breaks:  "a program takes effect only on the keys that it has read",
+			changes: in(machine+"frame_programs.go", "basis); !holds || err != nil {", "basis); !holds && err != nil {"),
+			killers: seeds("TestSmallSeeds", "400"),
+		},
+		{
+			name:    "frame-answers-programs-without-effect",
+			breaks:  "a command is answered only if it has taken effect",
+			changes: in("shardkv/internal/leader/batch.go", "b.Done[i].Answer.Results[0] = a.Results[i]", "_ = a"),
+			killers: by(server, "TestAConflictConcernsOneShard"),
+		},
+		{
+			name:    "frame-script-uses-another-shard",
+			breaks:  "the shards of a batch of frames do not depend on each other",
+			changes: in("shardkv/internal/batches/frames.go", "return f.Names(name) || ", "return true || "),
+			killers: by(server, "TestScriptsInAFrameAreConfined"),
+		},
+		{
+			name:    "frame-loses-a-message",
+			breaks:  "what a script publishes is delivered",
+			changes: in("shardkv/internal/batches/frames.go", " && space.Published() == 0", ""),
+			killers: by(server, "TestScriptsInAFrameAreConfined"),
+		},
+		{
+			name:    "frame-waits-for-a-slow-script",
+			breaks:  "a slow command holds up no frame",
+			changes: in("shardkv/internal/leader/frames.go", "if g.programs.lengthy == 0 && ", "if "),
+			killers: by(server, "TestAFrameWaitsOnlyForQuickPrograms"),
+		},
+		{
+			name:    "frame-passes-a-fence",
+			breaks:  "no program fails for ever because of plain writes",
+			changes: in("shardkv/internal/leader/commit.go", "\t\tg.skipWrites(r)\n", ""),
+			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
+		},
+		{
+			name:    "frame-ignores-rights",
+			breaks:  "no request reaches a key that its user may not touch",
+			changes: in("shardkv/internal/requests/frame.go", " || !permits(u, c) {", " {"),
+			killers: by(server, "TestRandomRequestsKeepToTheirRights"),
+		},
+		{
+			name:    "frame-program-ignores-rights",
+			breaks:  "the same for programs",
+			changes: in("shardkv/internal/requests/frame.go", " || permitRun(u, &run) == nil)", " || true)"),
+			killers: by(server, "TestRandomRequestsKeepToTheirRights"),
+		},
+		{
+			name:    "frame-believes-the-shard-of-a-command",
+			breaks:  "a key is stored only in its shard",
+			changes: in("shardkv/internal/requests/frame.go", " && shardmap.Shard(key, shards) == shardmap.ShardID(shard)", ""),
+			killers: by(server, "TestWhatIsWrongIsRefusedByItself"),
+		},
+		{
+			name:    "frame-sends-a-dropped-call",
+			breaks:  `a call that was answered "no effect" has none`,
+			changes: in("client/routing/attempt.go", "\tc.skipDropped()\n", ""),
+			killers: by(routing, keepsPlace),
+		},
+		{
+			name:    "frame-repeats-an-abandoned-write",
+			breaks:  "a write is not sent again after its caller has given up",
+			changes: in(carry, "mayHaveArrived && !carrier.isFrame()", "mayHaveArrived"),
+			killers: by(routing, keepsPlace),
+		},
+		{
+			name:    "frame-queues-behind-a-slow-script",
+			breaks:  "a slow command holds up no other of a frame",
+			changes: in("shardkv/internal/leader/batch.go", "lengthyMayWait = p.isLengthy()", "lengthyMayWait = false"),
+			killers: by(server, "TestAFrameQueuesBehindNoSlowProgram"),
+		},
+		{
+			name:    "frame-outcome-of-another-command",
+			breaks:  "a caller finds the outcome of its own write",
+			changes: in(carry, "ofCommand(c.framing.first)", "ofCommand(0)"),
+			killers: by(routing, keepsPlace),
+		},
+		{
+			name:    "frame-forgotten-while-in-doubt",
+			breaks:  "the outcome of a write can be asked for",
+			changes: in("client/routing/router.go", " || c.framing.inDoubt {", " {"),
+			killers: by(routing, keepsPlace),
+		},
+		{
+			name:    "frame-in-doubt-is-dissolved",
+			breaks:  "a write takes effect at most once, also through a move",
+			changes: in("client/routing/retry.go", "stepFollowMove && !h.possible {", "stepFollowMove {"),
+			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
+		},
+		{
+			name:    "frame-number-ended-by-one-lane",
+			breaks:  "one caller's timeout makes no other outcome unknown",
+			changes: in("client/routing/lane.go", "c.number.borrowed = true", "c.number.borrowed = false"),
+			killers: by(routing, "TestALaneClosesTheNumberOfAFrame"),
+		},
+		{
+			name:    "frame-below-its-level",
+			breaks:  "nodes of release 0.3.0 get no frames",
+			changes: in(frames, "Level < protocol.Level4 {", "Level < protocol.Level3 {"),
+			killers: by(routing, "TestFewCallsNeedNoFrame"),
+		},
+	}
+}
