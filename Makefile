@@ -41,7 +41,7 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-links chaos-archive chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
@@ -163,6 +163,9 @@ chaos-links: $(GATE) ## one link between two nodes at a time cut, and all links 
 
 chaos-archive: $(GATE) ## an archive of backups during random faults: make chaos-archive DURATION=10m SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestArchive$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
+
+chaos-upgrade: $(GATE) ## a rolling upgrade from the last release during random faults: make chaos-upgrade DURATION=10m SEED=7
+	$(CHAOS) -v -timeout 24h -run '^TestUpgrade$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
 chaos-short: test-build ## all tests of tests/chaos: each fault once, on real processes, and half a minute of drawn ones
 	$(call timed,chaos-short,$(TEST) -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 1h -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))

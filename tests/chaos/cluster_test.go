@@ -39,6 +39,7 @@ type faultyCluster struct {
 	network  network
 	problem  func(error)      // called if a process ends unexpectedly
 	settings []chaos.Settings // by node
+	binaries []string         // by node, for its next start
 	lives    [][]*life        // by node, the oldest first
 }
 
@@ -65,9 +66,11 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 	t.Helper()
 	c := &faultyCluster{Cluster: processes.New(t, o.nodes), t: t, dir: o.dir, problem: problem, lives: make([][]*life, o.nodes)}
 	c.Binary = cmp.Or(o.binary, binary)
+	c.binaries = slices.Repeat([]string{c.Binary}, o.nodes)
 	c.network = newNetwork(t, cmp.Or(o.network, *networkKind), c.Servers())
 	c.Adjust = func(i int, line []string) []string {
-		return slices.Concat(c.network.place(i).under, []string{"env", chaos.Environment + "=" + c.control(i)}, line, []string{"--insecure"})
+		program := []string{"env", chaos.Environment + "=" + c.control(i), c.binaries[i]}
+		return slices.Concat(c.network.place(i).under, program, line[1:], []string{"--insecure"})
 	}
 	t.Cleanup(c.saveLogs)
 	for i, n := range c.Nodes {

@@ -11,6 +11,7 @@
 //	make chaos SEED=7                       the faults of seed 7
 //	make chaos-links DURATION=30m           one link at a time cut, and all links slow
 //	make chaos-archive DURATION=10m         an archive of backups during random faults
+//	make chaos-upgrade DURATION=10m         a rolling upgrade from the last release during random faults
 //	go test -tags chaos ./tests/chaos -v -run TestFaults
 //	                                        each scenario by itself
 //

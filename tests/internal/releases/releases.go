@@ -41,18 +41,18 @@ var All = []Release{
 var building sync.Mutex
 
 // Binary returns the path of the release's flotilla. It skips the test if the release cannot be
-// had from here.
-func (r Release) Binary(t testing.TB) string {
+// had from here. tags are build tags.
+func (r Release) Binary(t testing.TB, tags ...string) string {
 	t.Helper()
 	building.Lock()
 	defer building.Unlock()
-	path := filepath.Join(r.Source(t), "bin", "flotilla")
+	path := filepath.Join(r.Source(t), "bin", strings.Join(append([]string{"flotilla"}, tags...), "-"))
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
 	// Another process may build it at the same time. Each renames a complete binary.
 	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
-	compile(t, r.Source(t), "-o", fresh, "./cmd/flotilla")
+	compile(t, r.Source(t), "-tags="+strings.Join(tags, ","), "-o", fresh, "./cmd/flotilla")
 	if err := os.Rename(fresh, path); err != nil {
 		t.Fatal(err)
 	}
