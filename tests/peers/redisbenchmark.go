@@ -29,6 +29,9 @@ func measureRESP(ctx context.Context, o options, s *system, w workload, _ float6
 		return numbers{}, err
 	}
 	o.requests = max(1, o.requests/max(1, w.fewer))
+	if w.command == mixedCommands {
+		return measureMixed(ctx, o, s, before)
+	}
 	cmd := benchmarkCommand(ctx, o, s, w)
 	begin := time.Now()
 	out, err := cmd.Output()

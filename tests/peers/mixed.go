@@ -1,0 +1,89 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// mixedCommands stands for pipelines with SET and GET in turn, which redis-benchmark cannot send.
+const mixedCommands = "SET and GET"
+
+// measureMixed sends them as redis-benchmark would, and to its keys.
+func measureMixed(ctx context.Context, o options, s *system, before spent) (numbers, error) {
+	const connections, pipelined = 64, 16
+	callers := make([]caller, connections)
+	begin := time.Now()
+	var group sync.WaitGroup
+	for i := range callers {
+		group.Go(func() {
+			c := &callers[i]
+			if c.err = c.mix(ctx, o, s.resp, max(1, o.requests/connections/pipelined), pipelined); c.err != nil {
+				c.failed++
+			}
+		})
+	}
+	group.Wait()
+	took := time.Since(begin)
+	after, err := s.servers.spent()
+	if err != nil {
+		return numbers{}, err
+	}
+	n, err := summarise(callers, took)
+	n.charge(before, after, took)
+	return n, err
+}
+
+// mix sends pipelines on one connection, each after the replies to the last.
+func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pipelined int) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	replies, values := bufio.NewReader(conn), newValues(o.valueSize)
+	var out []byte
+	for range pipelines {
+		out = out[:0]
+		for range pipelined / 2 {
+			out = fmt.Appendf(out, "*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$%d\r\n%s\r\n",
+				rand.IntN(o.keys), o.valueSize, values.next())
+			out = fmt.Appendf(out, "*2\r\n$3\r\nGET\r\n$16\r\nkey:%012d\r\n", rand.IntN(o.keys))
+		}
+		sent := time.Now()
+		if _, err := conn.Write(out); err != nil {
+			return err
+		}
+		for range pipelined {
+			if err := skipReply(replies); err != nil {
+				return err
+			}
+			c.latencies = append(c.latencies, time.Since(sent))
+		}
+	}
+	return nil
+}
+
+// skipReply reads a status or a string.
+func skipReply(replies *bufio.Reader) error {
+	line, err := replies.ReadSlice('\n')
+	switch {
+	case err != nil:
+		return err
+	case line[0] == '+' || string(line) == "$-1\r\n":
+		return nil
+	case line[0] != '$' || len(line) < len("$0\r\n"):
+		return fmt.Errorf("the reply is %q", line)
+	}
+	size, err := strconv.Atoi(string(line[1 : len(line)-2]))
+	if err == nil {
+		_, err = replies.Discard(size + 2)
+	}
+	return err
+}
