@@ -179,16 +179,19 @@ func (w *watcher) follow(ctx context.Context) {
 	s := w.source
 	viewChanged := s.view.News()
 	machine, fresh := s.view.local()
+	var changed <-chan struct{}
+	if machine != nil {
+		changed = machine.Changed()
+	}
 	if fresh {
 		w.waits = 0
-		changed := machine.Changed()
 		s.offer(machine.Map())
 		sleep(ctx, freshCheck, changed, viewChanged, s.kick)
 		return
 	}
 	addr := w.address()
 	if addr == "" {
-		sleep(ctx, freshCheck, viewChanged, s.kick)
+		sleep(ctx, freshCheck, changed, viewChanged, s.kick) // the first entry of a new cluster makes the replica fresh
 		return
 	}
 	if w.stream(ctx, addr) {
