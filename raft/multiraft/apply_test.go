@@ -12,7 +12,7 @@ import (
 func TestAJumpDropsWhatTheSnapshotHolds(t *testing.T) {
 	var q applyQueue
 	q.init(1)
-	if !q.push([]raft.Entry{{Index: 2}, {Index: 3}, {Index: 4}}) {
+	if q.push([]raft.Entry{{Index: 2}, {Index: 3}, {Index: 4}}); !q.start() {
 		t.Fatal("nobody has to apply what was pushed")
 	}
 	q.pause()

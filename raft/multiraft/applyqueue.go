@@ -32,8 +32,8 @@ func (q *applyQueue) init(applied raft.Index) {
 	q.applied = applied
 }
 
-// push queues entries. If it returns true, the caller has to put the replica into the pool.
-func (q *applyQueue) push(entries []raft.Entry) (schedule bool) {
+// push queues entries. An applier that is at work takes them, otherwise they wait for start.
+func (q *applyQueue) push(entries []raft.Entry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.entries) == 0 {
@@ -41,6 +41,12 @@ func (q *applyQueue) push(entries []raft.Entry) (schedule bool) {
 	} else {
 		q.entries = append(q.entries, entries...)
 	}
+}
+
+// start returns true if the caller has to put the replica into the pool.
+func (q *applyQueue) start() (schedule bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	return q.claim()
 }
 

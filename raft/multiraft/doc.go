@@ -51,6 +51,8 @@
 // and its term. After the commit, the applier delivers the results, answers reads and informs the
 // worker.
 //
+// A follower with ReplicaSpec.Lazy collects its entries until its next tick, unless a read waits for them.
+//
 // The core hands out at most UnappliedBytes of entries that are not applied yet; the rest waits in
 // the log. So the applier wakes the worker only if the core may be waiting for that limit.
 // Otherwise the worker learns of the applied index in its next turn.

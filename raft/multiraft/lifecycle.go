@@ -155,7 +155,8 @@ func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
 		MaxAppendBytes:    h.opts.Limits.AppendBytes,
 		MaxUnappliedBytes: h.opts.Limits.UnappliedBytes,
 		LeaseReads:        spec.LeaseReads,
-		LateCommits:       spec.Group != raft.ConfigGroup, // every node must learn the config group's commits at once
+		// Every node must learn the config group's commits at once.
+		LateCommits: spec.Lazy || spec.Group != raft.ConfigGroup,
 	}
 }
 

@@ -51,6 +51,10 @@ type ReplicaSpec struct {
 	// LeaseReads lets the group's leader serve reads under a lease. It must be the same for all
 	// replicas of a group.
 	LeaseReads bool
+	// Lazy lets a follower apply its entries once in each tick, which costs less CPU under load. It does not wait
+	// for the tick if a read or a proposal waits for it. With Lazy, group 1 is like all other groups. Otherwise it
+	// counts as raft.ConfigGroup, whose leader tells the followers of each commit at once.
+	Lazy bool
 	// NewStateMachine is called once, by Start.
 	NewStateMachine func(*statestore.Replica) StateMachine
 }

@@ -180,7 +180,7 @@ type Status struct {
 	Leader  raft.NodeID   // 0 if unknown
 	Members []raft.NodeID // the nodes that vote, ascending
 	Joining []raft.NodeID // those that AddMember has begun to add, ascending
-	Applied raft.Index    // how far this node has applied the log
+	Applied raft.Index    // how far this node has applied the log. Followers do that a little later
 }
 
 // Status describes the group without asking other nodes. It is zero if this node has no replica.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -157,5 +158,53 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 		if got := w.node(2).transport.Stats().MessagesReceived - before; got != 0 {
 			t.Errorf("idle groups have sent %d messages", got)
 		}
+	})
+}
+
+// TestGroupOneIsLikeTheOthers: in a node of Flotilla it is the config group, which sends more messages.
+func TestGroupOneIsLikeTheOthers(t *testing.T) {
+	inWorld(t, 4, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		leader, follower, _ := w.roles() // also of group 4
+		sent := func(id raft.GroupID) int {
+			time.Sleep(5 * time.Second)
+			before := w.net.Sent(ipOf(leader), ipOf(follower))
+			for range 50 {
+				_, err := add(w.within(callMax), w.node(leader).groups[id], "k")
+				w.must(err)
+				time.Sleep(time.Millisecond)
+			}
+			return w.net.Sent(ipOf(leader), ipOf(follower)) - before
+		}
+		if one, four := sent(1), sent(4); one > four*12/10 {
+			t.Errorf("the leader has sent %d bytes for group 1, and %d for group 4", one, four)
+		}
+	})
+}
+
+// TestFollowersApplyLazily: they collect entries until a tick, but no read waits for that.
+func TestFollowersApplyLazily(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		leader, follower, third := w.roles()
+		const commands = 40
+		batches := make(map[raft.Index]bool)
+		for n := 1; n <= commands; n++ {
+			w.wantAdd(leader, n)
+			began := time.Now()
+			if w.wantRead(follower, n); time.Since(began) > 5*memnet.Latency {
+				t.Fatalf("a read at a follower has taken %v", time.Since(began))
+			}
+			batches[w.at(third).Status().Applied] = true
+		}
+		if len(batches) > commands/4 {
+			t.Errorf("a follower without reads has applied %d commands in %d batches", commands, len(batches))
+		}
+		wait.Promised(t, 200*time.Millisecond, func() error {
+			if got, want := w.at(third).Status().Applied, w.at(leader).Status().Applied; got != want {
+				return fmt.Errorf("it has applied %d entries of %d", got, want)
+			}
+			return nil
+		})
 	})
 }

@@ -30,6 +30,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 			"at most 48":                   func(o *Options) { o.Cluster = strings.Repeat("c", 49) },
 			"need GossipListen":            func(o *Options) { o.Join = []string{"10.0.0.1:7001"} },
 			"needs RootCAs":                func(o *Options) { o.TLS = new(tls.Config) },
+			"any public certificate":       func(o *Options) { o.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven} },
 			"a key has 16, 24 or 32 bytes": func(o *Options) { o.GossipListen, o.GossipKey = "10.0.0.2:1", []byte{1} },
 			"belongs to node 1 of cluster": func(o *Options) { o.fs = w.node(1).disk.CrashClone(vfs.CrashCloneCfg{}) },
 			"in use":                       func(o *Options) { o.fs = w.node(1).disk },
@@ -157,11 +158,17 @@ func TestStrangersAreRefused(t *testing.T) {
 		"another authority": func(t *testing.T, o *Options) {
 			o.TLS.Certificates[0] = tlstest.NewCA(t, "other").Node(t, ipOf(4)).TLS(t)
 		},
+		"ClientAuth without ClientCAs": func(t *testing.T, o *Options) {
+			o.TLS.Certificates[0] = tlstest.NewCA(t, "other").Node(t, ipOf(4)).TLS(t)
+		},
 	} {
 		inWorld(t, 1, func(t *testing.T, w *world) {
 			ca := tlstest.NewCA(t, "ours")
 			w.tune = func(node raft.NodeID, o *Options) {
 				o.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Node(t, ipOf(node)).TLS(t)}}
+				if strings.HasPrefix(name, "ClientAuth") { // the system's authorities would refuse the members
+					o.TLS.ClientAuth = tls.RequireAndVerifyClientCert
+				}
 				if node == 4 {
 					estrange(t, o)
 					if name == "wrong addresses" { // the certificates must not be what refuses it

@@ -96,7 +96,7 @@ func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r r
 	case l.leader == 0:
 		return failure(statusRetry, errNoLeader), false
 	}
-	a = g.host.call(ctx, l.changed, l.leader, r)
+	a = g.call(ctx, l.changed, l.leader, r)
 	return a, a.status == statusUnknown
 }
 
@@ -110,7 +110,7 @@ func (g *Group) search(ctx context.Context, wait time.Duration, r request) (a an
 		if node == g.host.options.Self || g.host.transport.Silent(node) {
 			continue
 		}
-		switch got := g.host.callWithin(ctx, wait, node, r); got.status {
+		switch got := g.callWithin(ctx, wait, node, r); got.status {
 		case statusElsewhere:
 		case statusUnknown:
 			a, lost = got, true
@@ -142,11 +142,11 @@ func (g *Group) candidates() iter.Seq[raft.NodeID] {
 }
 
 // call sends a request to a node, which may be this one. It waits for the answer until abandon is closed.
-func (h *Host) call(ctx context.Context, abandon <-chan struct{}, node raft.NodeID, r request) answer {
-	answers := make(chan answer, 1)
+func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.NodeID, r request) answer {
+	h, answers := g.host, make(chan answer, 1)
 	var over *stream
 	if node == h.options.Self {
-		h.serve(r, func(a answer) { answers <- a })
+		g.serve(r, func(a answer) { answers <- a })
 	} else if over = h.peers.stream(node); over == nil {
 		return failure(statusElsewhere, fmt.Errorf("node %d is not connected", node))
 	} else if r.id = over.send(r, answers); r.id == 0 {
@@ -166,8 +166,8 @@ func (h *Host) call(ctx context.Context, abandon <-chan struct{}, node raft.Node
 }
 
 // callWithin is call with a limit on the time.
-func (h *Host) callWithin(ctx context.Context, wait time.Duration, node raft.NodeID, r request) answer {
+func (g *Group) callWithin(ctx context.Context, wait time.Duration, node raft.NodeID, r request) answer {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	return h.call(ctx, nil, node, r)
+	return g.call(ctx, nil, node, r)
 }

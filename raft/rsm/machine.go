@@ -81,18 +81,25 @@ func checkCommand(b []byte) error {
 	return nil
 }
 
-// machine implements multiraft.StateMachine. It keeps nothing in memory between entries, so a snapshot
+// machine implements multiraft.StateMachine. All that it keeps in memory is also in the store, so a snapshot
 // needs no work.
 type machine struct {
 	apply ApplyFunc
 	state State  // has no changes between commands
 	key   []byte // scratch
 	bytes int    // of the present entry
+	// serials are those that the machine has stored since Restored, by node and slot. They save reading the record.
+	serials map[[slotBytes]byte]*[serialBytes]byte
 }
 
-func (m *machine) Finish(*statestore.Batch)           {}
-func (m *machine) Restored(*statestore.Replica) error { return nil }
-func (m *machine) Committed(raft.Index)               {}
+func (m *machine) Finish(*statestore.Batch) {}
+func (m *machine) Committed(raft.Index)     {}
+
+// Restored forgets the serials, because a snapshot may have later ones.
+func (m *machine) Restored(*statestore.Replica) error {
+	m.serials = nil
+	return nil
+}
 
 // Apply gives each command its outcome as the result.
 func (m *machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
@@ -117,21 +124,12 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	if err := checkCommand(command); err != nil {
 		return nil, err
 	}
-	slot, serial := command[1:1+slotBytes], command[1+slotBytes:headerBytes]
-	m.key = append(append(m.key[:0], slotPrefix), slot...)
-	last, used, err := b.Get(m.key)
-	if err != nil {
-		return nil, err
-	}
-	if used {
-		if len(last) <= serialBytes {
-			return nil, fmt.Errorf("the record of slot %x is damaged: it has %d bytes", slot, len(last))
-		}
-		switch bytes.Compare(serial, last[:serialBytes]) {
-		case 0:
-			return last[serialBytes:], nil
-		case -1:
-			return []byte{outcomeSuperseded}, nil
+	slot, serial := [slotBytes]byte(command[1:]), command[1+slotBytes:headerBytes]
+	m.key = append(append(m.key[:0], slotPrefix), slot[:]...)
+	last := m.serials[slot]
+	if last == nil || bytes.Compare(serial, last[:]) <= 0 {
+		if outcome, err := m.recorded(b, serial); outcome != nil || err != nil {
+			return outcome, err
 		}
 	}
 	if m.bytes > entryBytesMax {
@@ -141,13 +139,46 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	m.bytes += len(outcome) + m.state.bytes
 	m.state.reset()
 	b.SetJoined(m.key, serial, outcome)
+	if last == nil {
+		last = m.addSlot(slot)
+	}
+	copy(last[:], serial)
 	return outcome, m.state.err
+}
+
+// recorded returns the outcome that the record at m.key gives to a serial, or nil if the serial is new.
+func (m *machine) recorded(b *statestore.Batch, serial []byte) (outcome []byte, err error) {
+	record, used, err := b.Get(m.key)
+	if err != nil || !used {
+		return nil, err
+	}
+	if len(record) <= serialBytes {
+		return nil, fmt.Errorf("the record of slot %x is damaged: it has %d bytes", m.key[1:], len(record))
+	}
+	switch bytes.Compare(serial, record[:serialBytes]) {
+	case 0:
+		return record[serialBytes:], nil
+	case -1:
+		return []byte{outcomeSuperseded}, nil
+	}
+	return nil, nil
+}
+
+// serialsMax limits the serials in memory. Beyond it the machine forgets them all.
+const serialsMax = 4 * slotsMax
+
+func (m *machine) addSlot(slot [slotBytes]byte) *[serialBytes]byte {
+	if m.serials == nil || len(m.serials) >= serialsMax {
+		m.serials = make(map[[slotBytes]byte]*[serialBytes]byte)
+	}
+	serial := new([serialBytes]byte)
+	m.serials[slot] = serial
+	return serial
 }
 
 // run calls the ApplyFunc, and keeps its changes if it succeeds.
 func (m *machine) run(b *statestore.Batch, command []byte) (outcome []byte) {
 	s := &m.state
-	s.reset() // the first command needs a map
 	result, err := m.apply(s, command)
 	if err == nil && len(result) > resultBytesMax {
 		err = fmt.Errorf("%w: the result has %d bytes, at most %d", ErrTooLarge, len(result), resultBytesMax)

@@ -73,6 +73,46 @@ func TestASlotAppliesEachSerialOnce(t *testing.T) {
 	}
 }
 
+// TestASnapshotReplacesTheSerials: the machine has seen an earlier serial of the slot than the snapshot has.
+func TestASnapshotReplacesTheSerials(t *testing.T) {
+	lagging, leader := newAlone(counters), newAlone(counters)
+	first, second := ticket{1, 0, 5, 1}, ticket{1, 0, 5, 2}
+	lagging.do(first, "add k")
+	leader.do(first, "add k")
+	leader.do(second, "add k")
+	lagging.replica, lagging.index = leader.replica, leader.index
+	if err := lagging.Restored(lagging.replica); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := lagging.do(second, "add k"); got != "2" {
+		t.Errorf("the second command again: got %q, %v, want 2", got, err)
+	}
+}
+
+// TestManyChanges: beyond a few, a command's changes are kept in another way.
+func TestManyChanges(t *testing.T) {
+	const keys = 2 * changesKeptMax
+	value := func(key, round int) string { return strings.Repeat(fmt.Sprint(round), key) }
+	a := newAlone(func(s *State, command []byte) ([]byte, error) {
+		for round := range len(command) {
+			for key := range keys {
+				s.Set(fmt.Sprint(key), []byte(value(key, round)))
+			}
+		}
+		for key := range keys {
+			if got, ok := s.Get(fmt.Sprint(key)); !ok || string(got) != value(key, 1) {
+				return nil, fmt.Errorf("key %d has %q, %t", key, got, ok)
+			}
+		}
+		return fmt.Append(nil, len(maps.Collect(s.Prefix("")))), nil
+	})
+	for _, rounds := range []string{"..", ""} { // the second command reads what the first has stored
+		if got, err := a.next(rounds); got != fmt.Sprint(keys) {
+			t.Errorf("got %q, %v, want %d keys", got, err, keys)
+		}
+	}
+}
+
 func TestLimitsRejectACommand(t *testing.T) {
 	a := newAlone(func(s *State, command []byte) ([]byte, error) {
 		if string(command) == "count" {
@@ -173,7 +213,7 @@ func TestBadRequestsChangeNothing(t *testing.T) {
 		newer[0]++
 		for op := range opLead + 2 {
 			for _, body := range [][]byte{nil, {1}, []byte("8 bytes."), newer} {
-				a := w.node(follower).callWithin(t.Context(), callMax, leader, w.at(follower).request(op, body))
+				a := w.at(follower).callWithin(t.Context(), callMax, leader, w.at(follower).request(op, body))
 				if op != opMembership && a.status != statusRefused && a.status != statusRetry {
 					t.Errorf("operation %d with %q got the answer %d %q", op, body, a.status, a.body)
 				}

@@ -89,7 +89,7 @@ func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.Node
 		learner = m.Learners[i]
 	}
 	join := g.request(opJoin, binary.BigEndian.AppendUint64(nil, uint64(learner.Replica)))
-	if a := g.host.callWithin(ctx, searchWaitFirst, node, join); a.status != statusOK {
+	if a := g.callWithin(ctx, searchWaitFirst, node, join); a.status != statusOK {
 		return a, false
 	}
 	if learner.Replica == 0 {

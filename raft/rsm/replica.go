@@ -130,7 +130,7 @@ func (g *Group) resume() error {
 func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
 	g.setReplica(replica) // first, because it may learn of a leader before Start returns
 	err := g.host.raft.Start(multiraft.ReplicaSpec{
-		Group: g.id, Replica: replica, First: first,
+		Group: g.id, Replica: replica, First: first, Lazy: true,
 		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine { return &machine{apply: g.apply} },
 	})
 	if err != nil {

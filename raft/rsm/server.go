@@ -107,18 +107,25 @@ func (h *Host) serve(r request, done func(answer)) {
 	case r.founders != g.founders.hash:
 		reason := fmt.Errorf("node %d has opened the group with other founders: %v", h.options.Self, g.founders.nodes)
 		done(failure(statusElsewhere, reason))
-	case r.op == opPropose:
-		g.serveProposal(r.body, done)
 	default:
-		select {
-		case h.tasks <- struct{}{}:
-			h.life.spawn(func() {
-				defer func() { <-h.tasks }()
-				done(g.serveTask(r))
-			})
-		default:
-			done(answerTo(multiraft.ErrBusy, nil))
-		}
+		g.serve(r, done)
+	}
+}
+
+// serve is Host.serve for a request of this group.
+func (g *Group) serve(r request, done func(answer)) {
+	if r.op == opPropose {
+		g.serveProposal(r.body, done)
+		return
+	}
+	select {
+	case g.host.tasks <- struct{}{}:
+		g.host.life.spawn(func() {
+			defer func() { <-g.host.tasks }()
+			done(g.serveTask(r))
+		})
+	default:
+		done(answerTo(multiraft.ErrBusy, nil))
 	}
 }
 

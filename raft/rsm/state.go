@@ -5,8 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -28,9 +26,9 @@ const (
 type View struct {
 	get     func(key []byte) ([]byte, bool, error) // nil: the view is no longer valid
 	newIter func(lo, hi []byte) *statestore.Iter
-	changes map[string][]byte // of the command that is being applied; a nil value deletes
-	key     []byte            // scratch
-	err     error             // the first of the store
+	changes changes // of the command that is being applied
+	key     []byte  // scratch
+	err     error   // the first of the store
 }
 
 // State is what a command reads and changes. It sees its own changes. The rules of View apply.
@@ -56,8 +54,8 @@ func (v *View) stored(key string) []byte {
 // Get returns the value of a key, and whether the key exists.
 func (v *View) Get(key string) (value []byte, ok bool) {
 	v.mustBeValid()
-	if value, changed := v.changes[key]; changed {
-		return bytes.Clone(value), value != nil
+	if c := v.changes.find(key); c != nil {
+		return bytes.Clone(c.value), c.value != nil
 	}
 	value, ok, err := v.get(v.stored(key))
 	v.err = cmp.Or(v.err, err)
@@ -90,25 +88,8 @@ func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
 		}
 		stored := v.newIter(v.stored(start), hi)
 		defer func() { v.err = cmp.Or(v.err, stored.Close()) }()
-		merge(stored, v.changesIn(start, end), yield)
+		merge(stored, v.changes.within(start, end), yield)
 	}
-}
-
-// change is an element of View.changes.
-type change struct {
-	key   string
-	value []byte
-}
-
-// changesIn returns the changes in a range, sorted.
-func (v *View) changesIn(start, end string) (changes []change) {
-	for key, value := range v.changes {
-		if key >= start && (end == "" || key < end) {
-			changes = append(changes, change{key, value})
-		}
-	}
-	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.key, b.key) })
-	return changes
 }
 
 // merge yields the stored keys as the changes leave them.
@@ -138,7 +119,7 @@ func merge(stored *statestore.Iter, changes []change, yield func(string, []byte)
 
 // Set sets a key to a copy of value. Keys have up to 65,535 bytes, and the changes of a command up to
 // 64 MiB. Beyond that the command is rejected with ErrTooLarge.
-func (s *State) Set(key string, value []byte) { s.change(key, append([]byte{}, value...)) }
+func (s *State) Set(key string, value []byte) { s.change(key, s.changes.keep(value)) }
 
 // Delete removes a key, if it exists.
 func (s *State) Delete(key string) { s.change(key, nil) }
@@ -153,7 +134,7 @@ func (s *State) change(key string, value []byte) {
 	case s.bytes > changesBytesMax:
 		s.exceeded = fmt.Errorf("%w: the command changes more than %d bytes", ErrTooLarge, changesBytesMax)
 	}
-	s.changes[key] = value // also beyond a limit, because a loop of the command may wait to see it
+	s.changes.put(key, value) // also beyond a limit, because a loop of the command may wait to see it
 }
 
 // Time returns when the leader put the command into the log, in UTC and whole milliseconds. Use it in
@@ -161,25 +142,19 @@ func (s *State) change(key string, value []byte) {
 // and goes back if they do.
 func (s *State) Time() time.Time { return time.UnixMilli(s.stamp).UTC() }
 
-// changesKeptMax is the largest map of changes that the next command reuses.
-const changesKeptMax = 64
-
 // reset forgets the changes.
 func (s *State) reset() {
-	if s.changes == nil || len(s.changes) > changesKeptMax {
-		s.changes = make(map[string][]byte)
-	}
-	clear(s.changes)
+	s.changes.reset()
 	s.bytes, s.exceeded = 0, nil
 }
 
 // writeTo adds the changes to a batch.
 func (s *State) writeTo(b *statestore.Batch) {
-	for key, value := range s.changes {
-		if value == nil {
-			b.Delete(s.stored(key))
+	for _, c := range s.changes.list {
+		if c.value == nil {
+			b.Delete(s.stored(c.key))
 		} else {
-			b.Set(s.stored(key), value)
+			b.Set(s.stored(c.key), c.value)
 		}
 	}
 }

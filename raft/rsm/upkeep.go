@@ -28,7 +28,7 @@ func (h *Host) upkeep() {
 				g.checkRemoved(ctx, s.Key.Replica)
 			case h.shouldLead(s):
 				lead := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
-				h.callWithin(ctx, upkeepWait, s.Leader.Node, lead) // the next round sees whether it has worked
+				g.callWithin(ctx, upkeepWait, s.Leader.Node, lead) // the next round sees whether it has worked
 			}
 		}
 	}

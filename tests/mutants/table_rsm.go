@@ -7,8 +7,26 @@ func rsmMutants() []*mutant {
 		{
 			name:    "rsm-repeats-a-command",
 			breaks:  "a proposal takes effect at most once",
-			changes: in("raft/rsm/machine.go", "if used {", "if used && false {"),
+			changes: in("raft/rsm/machine.go", "if err != nil || !used {", "if err != nil || !used || true {"),
 			killers: by(rsm, "TestALostAnswerIsRepeated"),
+		},
+		{
+			name:    "rsm-keeps-serials-after-a-snapshot",
+			breaks:  "a proposal takes effect at most once, also at a replica that has got a snapshot",
+			changes: in("raft/rsm/machine.go", "\tm.serials = nil\n", ""),
+			killers: by(rsm, "TestASnapshotReplacesTheSerials"),
+		},
+		{
+			name:    "rsm-read-waits-for-a-tick",
+			breaks:  "a follower applies at once if a read waits for it",
+			changes: in("raft/multiraft/apply.go", "!r.core.Asleep() && !r.waits()", "!r.core.Asleep()"),
+			killers: by(rsm, "TestFollowersApplyLazily"),
+		},
+		{
+			name:    "rsm-takes-group-one-for-the-config-group",
+			breaks:  "a user's group 1 costs no more than other groups",
+			changes: in("raft/multiraft/lifecycle.go", "spec.Lazy || spec.Group", "spec.Group"),
+			killers: by(rsm, "TestGroupOneIsLikeTheOthers"),
 		},
 		{
 			name:    "rsm-forgets-its-boot",

@@ -24,11 +24,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/pprof"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -75,6 +77,7 @@ type Open func(Place) ([]Group, error)
 type options struct {
 	groups, callers  int
 	warmUp, duration time.Duration
+	profile          string
 }
 
 // Main measures each library in turn.
@@ -84,6 +87,8 @@ func Main(libraries map[string]Open) {
 	flag.IntVar(&o.callers, "callers", 256, "concurrent callers, over all groups")
 	flag.DurationVar(&o.warmUp, "warm-up", 8*time.Second, "time for elections and load before the measurement")
 	flag.DurationVar(&o.duration, "duration", 10*time.Second, "of the measurement")
+	flag.StringVar(&o.profile, "cpuprofile", "", "write a profile of each process to `FILE`.N")
+	only := flag.String("only", "", "measure only this `library`")
 	flag.Parse()
 	if o.groups < 1 || o.callers < o.groups || o.duration <= 0 {
 		log.Fatal("want at least one group, a caller for each, and a duration")
@@ -95,14 +100,32 @@ func Main(libraries map[string]Open) {
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(load(groups, o, time.Unix(0, from)))
+		if o.profile != "" {
+			defer profile(o.profile + "." + args[2])()
+		}
+		c := load(groups, o, time.Unix(0, from))
+		fmt.Println(c.done, c.failed, c.cpu)
 		return
 	}
 	for _, name := range slices.Sorted(maps.Keys(libraries)) {
+		if *only != "" && *only != name {
+			continue
+		}
 		if err := measure(name, o); err != nil {
 			log.Fatalf("%s: %v", name, err)
 		}
 	}
+}
+
+func profile(path string) (stop func()) {
+	f, err := os.Create(path)
+	if err == nil {
+		err = pprof.StartCPUProfile(f)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+	return pprof.StopCPUProfile
 }
 
 // measure runs the processes of one library, and prints their sum.
@@ -119,7 +142,7 @@ func measure(name string, o options) error {
 	from := time.Now().Add(o.warmUp)
 	ctx, cancel := context.WithDeadline(context.Background(), from.Add(o.duration+time.Minute))
 	defer cancel()
-	var done, failed atomic.Int64
+	var done, failed, cpu atomic.Int64
 	var running sync.WaitGroup
 	errs := make([]error, Nodes)
 	for node := range Nodes {
@@ -129,24 +152,26 @@ func measure(name string, o options) error {
 		var complaints strings.Builder
 		cmd.Stderr = &complaints
 		running.Go(func() {
-			var d, f int64
+			var c counts
 			out, err := cmd.Output()
 			if err == nil {
-				_, err = fmt.Sscan(string(out), &d, &f)
+				_, err = fmt.Sscan(string(out), &c.done, &c.failed, &c.cpu)
 			}
 			if err != nil {
 				errs[node] = fmt.Errorf("process %d: %w\n%s", node, err, &complaints)
 			}
-			done.Add(d)
-			failed.Add(f)
+			done.Add(c.done)
+			failed.Add(c.failed)
+			cpu.Add(c.cpu)
 		})
 	}
 	running.Wait()
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	fmt.Printf("%-15s %3d groups %4d callers %8.0f transfers/s %d failed\n",
-		name, o.groups, o.callers, float64(done.Load())/o.duration.Seconds(), failed.Load())
+	fmt.Printf("%-15s %3d groups %4d callers %8.0f transfers/s %6.1f µs of CPU each %d failed\n",
+		name, o.groups, o.callers, float64(done.Load())/o.duration.Seconds(),
+		float64(cpu.Load())/1e3/float64(done.Load()), failed.Load())
 	return nil
 }
 
@@ -162,8 +187,22 @@ func freeAddrs(n int) (addrs []string, err error) {
 	return addrs, nil
 }
 
+// counts are those of one process.
+type counts struct {
+	done, failed int64
+	cpu          int64 // nanoseconds
+}
+
+func cpuTime() int64 {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		log.Fatal(err)
+	}
+	return usage.Utime.Nano() + usage.Stime.Nano()
+}
+
 // load proposes to the groups that this process leads, and counts the outcomes of the measurement.
-func load(groups []Group, o options, from time.Time) (done, failed int64) {
+func load(groups []Group, o options, from time.Time) counts {
 	const lookEvery = 200 * time.Millisecond
 	var dones, failures atomic.Int64
 	leads := make([]atomic.Bool, len(groups))
@@ -191,9 +230,9 @@ func load(groups []Group, o options, from time.Time) (done, failed int64) {
 		}
 	}()
 	time.Sleep(time.Until(from))
-	done, failed = dones.Load(), failures.Load()
+	before := counts{dones.Load(), failures.Load(), cpuTime()}
 	time.Sleep(time.Until(from.Add(o.duration)))
-	done, failed = dones.Load()-done, failures.Load()-failed
+	during := counts{dones.Load() - before.done, failures.Load() - before.failed, cpuTime() - before.cpu}
 	<-ctx.Done() // the other processes may still need this one
-	return done, failed
+	return during
 }

@@ -1,0 +1,93 @@
+package rsm
+
+import (
+	"slices"
+	"strings"
+)
+
+const (
+	// changesSearchedMax is up to how many keys a search is quicker than a map.
+	changesSearchedMax = 8
+	// changesKeptMax is the longest list that the next command reuses.
+	changesKeptMax = 64
+	// smallValuesBytes is the memory that the values of a command share. Further ones are allocated.
+	smallValuesBytes = 512
+)
+
+// change is the last write of a key. A nil value deletes.
+type change struct {
+	key   string
+	value []byte
+}
+
+// changes are those of one command. A few small ones need no allocation. A value stays as it is until reset.
+type changes struct {
+	list   []change
+	places map[string]int // in list; nil while that is short
+	small  []byte
+}
+
+// find returns the change of a key, or nil. It is valid until the next put.
+func (c *changes) find(key string) *change {
+	if c.places != nil {
+		if at, found := c.places[key]; found {
+			return &c.list[at]
+		}
+		return nil
+	}
+	for i := range c.list {
+		if c.list[i].key == key {
+			return &c.list[i]
+		}
+	}
+	return nil
+}
+
+// keep returns a copy of a value, which is not nil.
+func (c *changes) keep(value []byte) []byte {
+	if c.small == nil {
+		c.small = make([]byte, 0, smallValuesBytes)
+	}
+	from := len(c.small)
+	if from+len(value) > cap(c.small) {
+		return slices.Clone(value)
+	}
+	c.small = append(c.small, value...)
+	return c.small[from:]
+}
+
+func (c *changes) put(key string, value []byte) {
+	if earlier := c.find(key); earlier != nil {
+		earlier.value = value
+		return
+	}
+	c.list = append(c.list, change{key, value})
+	if len(c.list) <= changesSearchedMax {
+		return
+	}
+	if c.places == nil {
+		c.places = make(map[string]int)
+	}
+	for at := len(c.places); at < len(c.list); at++ {
+		c.places[c.list[at].key] = at
+	}
+}
+
+// within returns the changes in a range, sorted. An empty end means no end.
+func (c *changes) within(start, end string) (found []change) {
+	for _, one := range c.list {
+		if one.key >= start && (end == "" || one.key < end) {
+			found = append(found, one)
+		}
+	}
+	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.key, b.key) })
+	return found
+}
+
+func (c *changes) reset() {
+	if len(c.list) > changesKeptMax {
+		c.list = nil
+	}
+	clear(c.list)
+	c.list, c.places, c.small = c.list[:0], nil, c.small[:0]
+}
