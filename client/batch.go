@@ -169,7 +169,7 @@ func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
 func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []answer {
 	answers := make([]answer, len(requests))
 	calls := make([]*pending, 0, len(requests))
-	deadline, _ := ctx.Deadline()
+	deadline, _ := c.deadlineOf(ctx)
 	var lane routing.Lane
 	var left sync.WaitGroup
 	for i, q := range requests {

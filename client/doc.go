@@ -18,6 +18,7 @@
 //   - Several keys, all or nothing: [Client.Update].
 //   - Locks and elections: [Client.Lock], [Client.Holder].
 //   - Keys in memory that stay current: [Client.Mirror].
+//   - Messages on channels: [Client.Publish], [Client.Subscribe].
 //   - A cluster for a test: package [github.com/flotilla-kv/flotilla/node/flotillatest].
 //
 // Only nodes and proxies need [Client.Submit], [Lane], [MapSource], [Target], and the types whose names end in Dialer,

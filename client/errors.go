@@ -42,8 +42,8 @@ var (
 	ErrSessionExpired = errors.New("session expired")
 	// ErrInvalid means that the request is wrong, for example too large.
 	ErrInvalid = errors.New("invalid request")
-	// ErrDenied means that the user may not do this. The text names the rule that is missing. The user is the
-	// common name of the client's certificate, or default without TLS.
+	// ErrDenied means that the user may not do this. The text names the rule that is missing. The user is
+	// Options.User, or else the common name of the client's certificate, or default without TLS.
 	ErrDenied = errors.New("permission denied")
 	// ErrWrongType means that the key holds a value of another type than the operation needs, such as
 	// a hash instead of a string.
@@ -67,12 +67,14 @@ var (
 	ErrTooLarge = errors.New("value too large")
 	// ErrInternal means that a server failed because of a bug or damaged data.
 	ErrInternal = errors.New("internal error")
-	// ErrClosed means that the client has been closed, or the Watcher or Mirror.
+	// ErrClosed means that the client has been closed, or the Watcher, Mirror or Subscription.
 	ErrClosed = errors.New("client closed")
 	// ErrLocked means that TryLock has found a holder of the lock, or a waiter.
 	ErrLocked = errors.New("the lock is taken")
 	// ErrNotHeld means that a Lock has ended: it was lost or unlocked.
 	ErrNotHeld = errors.New("the lock is not held")
+	// ErrMissed means that a Subscription was interrupted, and works again. Messages may have been lost meanwhile.
+	ErrMissed = errors.New("the subscription was interrupted, so messages may be missing")
 )
 
 // ConditionError reports a condition that was not met. It matches ErrConditionFailed.

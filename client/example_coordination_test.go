@@ -59,6 +59,19 @@ func transfer(ctx context.Context, c *client.Client, from, to string, amount int
 	return c.Update(ctx, func(tx *client.Tx) error { return errors.Join(add(tx, from, -amount), add(tx, to, amount)) })
 }
 
+// listen calls handle with each message on a channel, until that returns false.
+func listen(ctx context.Context, s *client.Subscription, handle func(client.Message) bool) error {
+	defer s.Close()
+	for {
+		switch m, err := s.Next(ctx); {
+		case errors.Is(err, client.ErrMissed):
+			log.Print(err) // the subscription goes on
+		case err != nil || !handle(m):
+			return err
+		}
+	}
+}
+
 func exampleClient(ops ...client.Op) *client.Client {
 	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
 	if err == nil && len(ops) > 0 {
@@ -110,4 +123,23 @@ func ExampleClient_Update() {
 	// Output:
 	// <nil>
 	// checking has 70
+}
+
+// Get the messages of a channel.
+func ExampleClient_Subscribe() {
+	c, ctx := exampleClient(), context.Background()
+	defer c.Close()
+	s, err := c.Subscribe(ctx, "orders")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(c.Publish(ctx, "orders", []byte("7 is paid")))
+	fmt.Println(listen(ctx, s, func(m client.Message) bool {
+		fmt.Println(m.Channel, string(m.Payload))
+		return false
+	}))
+	// Output:
+	// 1 <nil>
+	// orders 7 is paid
+	// <nil>
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
@@ -43,7 +44,8 @@ func LockTTL(ttl time.Duration) LockOption { return func(s *lockSpec) { s.ttl = 
 // LockValue sets what Client.Holder tells others about the holder, such as its address. The limit is 4 KiB.
 func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = value } }
 
-// Lock is a lock that was acquired. The client renews it until Unlock. All methods are safe for concurrent use.
+// Lock is a named lock that was acquired. The client renews it until Unlock. It locks no key: it binds only those who
+// ask for the same name. All methods are safe for concurrent use.
 //
 // A lock cannot stop its holder. A process may stand still after it has looked at Context, and write when another one
 // has long had the lock. Only a check at the receiver protects a write: Held for keys of the cluster, and Token for
@@ -55,6 +57,9 @@ type Lock struct {
 	token  uint64
 	ctx    context.Context // its cause matches ErrNotHeld
 	end    context.CancelCauseFunc
+
+	unlocks  atomic.Int64 // calls of Unlock
+	vanished atomic.Bool  // the first has found no key
 
 	mu      sync.Mutex // guards renewed
 	renewed time.Time  // when the last write of key that has succeeded was sent. Its TTL counts from a later time
@@ -140,8 +145,8 @@ func passing(err error) bool {
 // Tokens may begin lower again in a cluster that was restored from a backup, or recovered with a loss of data.
 func (l *Lock) Token() uint64 { return l.token }
 
-// Held returns a condition for Txn.If and Tx.Require. It is true if the holder still has the lock at the moment when
-// the transaction takes effect, whatever any clock says.
+// Held returns a condition for Txn.If and Tx.Require, in the lock's database. It is true if the holder still has the
+// lock at the moment when the transaction takes effect, whatever any clock says.
 func (l *Lock) Held() Compare { return Exists(l.key) }
 
 // Context returns a context for the work that needs the lock. It ends at Unlock, at Client.Close, and a fifth of the
@@ -229,14 +234,21 @@ func (l *Lock) keep() {
 // Unlock ends Context, and then lets the next waiter have the lock. It goes on for a second after ctx has ended, so
 // that a deferred call also works while the program shuts down. It may be called more than once.
 //
-// The error matches ErrNotHeld if the lock's context had ended before: another caller may then have had it meanwhile. After any
-// other error the lock expires by itself.
+// The error matches ErrNotHeld if the lock was lost before: its context had ended, or its key was gone. Another caller
+// may then have had it meanwhile. If an answer is lost, a missing key goes unnoticed. After any other error the lock
+// expires by itself.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.left()
 	l.end(errUnlocked)
-	err := l.leave(ctx)
+	l.unlocks.Add(1)
+	missing, err := l.leave(ctx)
+	if missing && l.unlocks.Load() == 1 { // otherwise another call may have deleted it
+		l.vanished.Store(true)
+	}
 	if cause := context.Cause(l.ctx); cause != errUnlocked {
 		err = cause
+	} else if l.vanished.Load() {
+		err = errLockDeleted
 	}
 	if err != nil {
 		return fmt.Errorf("unlock %q: %w", clip(l.spec.name), err)
@@ -244,16 +256,21 @@ func (l *Lock) Unlock(ctx context.Context) error {
 	return nil
 }
 
-// leave deletes the lock's key. Repeating that does no harm.
-func (l *Lock) leave(ctx context.Context) error {
+// leave deletes the lock's key. Repeating that does no harm. missing says that the key is gone, and that no attempt of
+// this call can have deleted it.
+func (l *Lock) leave(ctx context.Context) (missing bool, err error) {
 	ctx, stop := l.client.bounded(ctx)
 	defer stop()
 	ctx, cancel := withGrace(ctx, unlockGrace)
 	defer cancel()
-	for tries := 0; ; tries++ {
-		_, err := l.client.Delete(ctx, l.key)
-		if err == nil || !passing(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
-			return err
+	for tries, sure := 0, true; ; tries++ {
+		result, err := l.client.Delete(ctx, l.key)
+		if err == nil {
+			return sure && !result.Existed, nil
+		}
+		sure = sure && !errors.Is(err, ErrUnknownOutcome)
+		if !passing(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+			return false, err
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -32,6 +33,7 @@ const (
 type mapWatch struct {
 	servers []string
 	dialer  *GRPCDialer
+	logsIn  bool
 	logger  *slog.Logger
 	behind  chan struct{}
 	first   timeLimit // for the first map of a watch
@@ -55,6 +57,7 @@ func newMapWatch(options Options) *mapWatch {
 	return &mapWatch{
 		servers: slices.Clone(options.Servers),
 		dialer:  dialer,
+		logsIn:  options.logsIn(),
 		logger:  options.Logger,
 		behind:  make(chan struct{}, 1),
 		first:   timeLimit{least: mapFirstTimeout},
@@ -236,6 +239,9 @@ func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (map
 	defer w.mu.Unlock()
 	if w.current != nil && v.Map.ClusterID != w.current.ClusterID {
 		return v, errOtherCluster
+	}
+	if w.logsIn && v.Map.Level < protocol.Level4 {
+		return v, errNoLogins
 	}
 	if w.current != nil && v.Map.Revision <= w.current.Revision {
 		return v, nil

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -25,7 +26,8 @@ const clientsSaved = time.Minute
 // newGuard returns what checks the callers of the gRPC port and of the page.
 func (n *Node) newGuard() *guard.Guard {
 	g := guard.New(guard.Options{Users: n.users, TLS: n.security.files != nil, Name: n.options.Name, Moved: n.heardAddresses, Cluster: n.ctrl,
-		HasRedisPassword: n.options.RespPassword != "", HasPagePassword: n.options.HTTPPassword != ""})
+		RedisPasswords:  access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
+		HasPagePassword: n.options.HTTPPassword != ""})
 	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, clientsFile))
 	if err == nil {
 		err = g.DecodeClients(encoded)

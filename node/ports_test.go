@@ -77,6 +77,7 @@ func rpcs(n testNode) []rpc {
 		{"KV/Batch", &v1.BatchRequest{Requests: []*v1.Request{get("other")}}, admins},
 		{"KV/Watch", watch("app:1"), "app admin"},
 		{"KV/Watch", watch("other"), admins},
+		{"Channels/Subscribe", &v1.SubscribeRequest{Channels: [][]byte{[]byte("other")}}, admins},
 
 		{"Cluster/GetMap", nil, everybody},
 		{"Cluster/GetMap", &v1.GetMapRequest{Linearizable: true}, everybody},

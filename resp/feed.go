@@ -3,11 +3,13 @@ package resp
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
 // Names tells which keys of the cluster change, for client-side caching and keyspace notifications.
@@ -53,6 +55,9 @@ type feed struct {
 	notifier *notifier
 	stop     context.CancelFunc
 	running  sync.WaitGroup
+
+	mu     sync.Mutex // guards closed, and is held while a user from outside the server joins
+	closed bool
 }
 
 func newFeed(s *Server) *feed {
@@ -86,8 +91,36 @@ func (f *feed) wait(gone <-chan struct{}) {
 	}
 }
 
-// close stops the feed for good. It must have no users.
+// addListener follows the changes for a subscriber at the gRPC port, if it wants notifications. That port outlasts the
+// server.
+func (f *feed) addListener(names [][]byte, gone <-chan struct{}) (end func()) {
+	wants := func(name []byte) bool { return wantsNotifications(pubsub.Channels, string(name)) }
+	if !slices.ContainsFunc(names, wants) || !f.joinUnlessClosed() {
+		return func() {}
+	}
+	f.notifier.subscriptions.Add(1)
+	f.wait(gone)
+	return func() {
+		f.notifier.subscriptions.Add(-1)
+		f.Leave()
+	}
+}
+
+// joinUnlessClosed is Join for a user that may come after close.
+func (f *feed) joinUnlessClosed() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.closed {
+		f.Join()
+	}
+	return !f.closed
+}
+
+// close stops the feed for good. The server's connections must have ended.
 func (f *feed) close() {
+	f.mu.Lock()
+	f.closed = true
+	f.mu.Unlock()
 	f.stop()
 	f.running.Wait()
 	f.trackers.forgetIfDue()

@@ -59,12 +59,21 @@ func (n *notifier) changed(c *Change) {
 	tell := func(kind, channel, name, payload string) {
 		if strings.Contains(classes, class) && strings.Contains(classes, kind) {
 			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(who pubsub.Subscriber, name []byte) bool {
-				s, is := who.(*subscriber)
-				return is && bytes.HasPrefix(name, []byte(notificationPrefix)) &&
-					s.login.sees(c.Database, []byte(c.Key)) && s.tellsOf([]byte(c.Key))
+				return bytes.HasPrefix(name, []byte(notificationPrefix)) && isToldOf(who, c)
 			})
 		}
 	}
 	tell("K", "__keyspace@", c.Key, event)
 	tell("E", "__keyevent@", event, c.Key)
+}
+
+// isToldOf reports whether a subscriber gets the notifications of a key.
+func isToldOf(who pubsub.Subscriber, c *Change) bool {
+	switch s := who.(type) {
+	case *subscriber:
+		return s.login.sees(c.Database, []byte(c.Key)) && s.tellsOf([]byte(c.Key))
+	case *pubsub.Listener:
+		return s.Sees(c.Database, []byte(c.Key))
+	}
+	return false
 }

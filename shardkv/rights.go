@@ -27,7 +27,7 @@ func (c *call) permitted(q *flotillav1.Request) bool {
 		return true
 	}
 	if !u.On {
-		return c.deny(&access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "request"})
+		return c.deny(u.RefuseOff("request"))
 	}
 	if u.Unrestricted() {
 		for _, op := range q.Ops {

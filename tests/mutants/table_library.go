@@ -1,6 +1,6 @@
 package main
 
-// libraryMutants returns bugs in the locks, updates and mirrors of the Go client.
+// libraryMutants returns bugs in the locks, updates, mirrors, subscriptions and logins of the Go client.
 func libraryMutants() []*mutant {
 	return []*mutant{
 		{
@@ -14,6 +14,54 @@ func libraryMutants() []*mutant {
 			breaks:  "an Update whose answer is lost takes effect once",
 			changes: in("client/update.go", "return outcome == Applied, nil", "return false, nil"),
 			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
+		},
+		{
+			name:    "lock-wakes-all-waiters",
+			breaks:  "a release wakes only the next waiter",
+			changes: in("client/lockqueue.go", "queue[at-1].key", "queue[0].key"),
+			killers: by("./tests/virtual", "TestWaitersTakeTurns"),
+		},
+		{
+			name:    "lock-context-trusts-its-timer",
+			breaks:  "a holder that was paused learns at once that it has lost the lock",
+			changes: in("client/lock.go", "\tc.lock.left()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
+			killers: by("./tests/virtual", "TestAPausedHolder"),
+		},
+		{
+			name:    "unlock-hides-a-loss",
+			breaks:  "Unlock tells that the lock was lost",
+			changes: in("client/lock.go", "l.vanished.Store(true)", "l.vanished.Store(false)"),
+			killers: by("./tests/virtual", "TestUnlockTellsOfALoss"),
+		},
+		{
+			name:    "mirror-shows-half-a-shard",
+			breaks:  "a mirror replaces the keys of a shard in one step",
+			changes: in("client/mirror.go", "m.loading[e.Shard] = nil", "_ = e.Shard"),
+			killers: by("./tests/virtual", "TestAMirrorSurvivesAReset"),
+		},
+		{
+			name:    "subscription-hides-a-gap",
+			breaks:  "a subscriber is told when it may have missed messages",
+			changes: in("client/subscribe.go", "\t\ts.deliver(delivery{err: ErrMissed})\n", ""),
+			killers: by("./tests/virtual", "TestASubscriptionOutlastsItsNode"),
+		},
+		{
+			name:    "subscription-outlives-its-rights",
+			breaks:  "a change of a user counts for open subscriptions",
+			changes: in("internal/redis/pubsub/listener.go", "u == l.permitted", "l.permitted != nil"),
+			killers: by("./node", "TestALoginEndsWithItsPassword"),
+		},
+		{
+			name:    "login-takes-any-password",
+			breaks:  "only its password opens a user at the gRPC port",
+			changes: in("node/internal/guard/login.go", "!given.Accepts(t, u, l.password)", "u == nil"),
+			killers: by("./node", "TestALoginDecides"),
+		},
+		{
+			name:    "login-takes-nopass",
+			breaks:  "a restricted certificate cannot become a user that has no password",
+			changes: in("node/internal/guard/login.go", "g.options.TLS && u.NoPass", "false && u.NoPass"),
+			killers: by("./node", "TestALoginDecides"),
 		},
 	}
 }

@@ -1,11 +1,9 @@
 package virtual
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"reflect"
 	"strconv"
 	"sync"
@@ -13,25 +11,16 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/lossy"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // lossyClient returns a client at a host of its own that loses one answer in ten.
 func (s *scene) lossyClient(ip string) *client.Client {
-	host := s.Net.Host(ip)
-	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
-	options := []grpc.DialOption{grpc.WithContextDialer(dial), lossy.DialOption(func() bool { return rand.N(10) == 0 })}
-	dialer := &client.GRPCDialer{Options: options}
-	c, err := client.New(client.Options{Servers: s.Servers(), Timeout: recoveryMax, Dialer: dialer})
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() { c.Close(); host.Kill() })
-	return c
+	return clientAt(s.t, s.Cluster, ip, client.Options{}, lossy.DialOption(func() bool { return rand.N(10) == 0 }))
 }
 
 // TestLocksUpdatesAndMirrors runs three workloads through each fault.
@@ -172,4 +161,50 @@ func (s *scene) mirror() (check func()) {
 		}
 		wait.Promised(s.t, recoveryMax, func() error { return equals(first) })
 	}
+}
+
+// TestAMirrorSurvivesAReset: it has missed more changes than the group remembers. It loads the shard again, drops the
+// keys that were deleted meanwhile, and never shows a part of them.
+func TestAMirrorSurvivesAReset(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		writer, reader, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
+		const keys = 40
+		write := func(first int, value []byte) {
+			for i := range keys {
+				_, err := writer.Put(ctx, fmt.Sprint("{m}", first+i), value)
+				noError(t, err)
+			}
+		}
+		write(0, nil)
+		m, err := reader.Mirror(ctx, "{m}")
+		noError(t, err)
+		witness, err := reader.WatchPrefix(ctx, "{m}")
+		noError(t, err)
+		changed := m.Changed()
+		cutOff(c, "10.2.0.1")
+		time.Sleep(5 * time.Second) // the client gives up its streams
+		_, err = writer.Delete(ctx, "{m}0")
+		noError(t, err)
+		write(1, make([]byte, 60<<10))
+		c.Net.Limit(c.Nodes[0].Host, "10.2.0.1", 8<<20) // the keys arrive in parts
+		c.Net.HealAll()
+		if e, err := witness.Next(ctx); e.Kind != client.EventReset {
+			t.Fatalf("a watch got %v, %v, so the test proves too little", e.Kind, err)
+		}
+		select {
+		case <-changed:
+		case <-time.After(recoveryMax):
+		}
+		items := m.Items()
+		if _, kept := m.Get("{m}0"); kept || len(items) != keys {
+			t.Errorf("after its first change the mirror has %d keys, and the deleted one: %v", len(items), kept)
+		}
+		for _, item := range items {
+			if len(item.Value) == 0 {
+				t.Errorf("%s has its old value", item.Key)
+			}
+		}
+	})
 }

@@ -38,6 +38,12 @@ type Refusal struct {
 	option    string      // of SORT, that needs all keys
 	forNodes  bool        // no rule allows it
 	suspended bool        // the rules of the user do not count now
+	password  bool        // the caller has given one
+}
+
+// RefuseOff refuses something to a user that is not on.
+func (u *User) RefuseOff(what string) *Refusal {
+	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: what, password: u.failedLogin}
 }
 
 // ForNodes refuses a user something that only nodes may do.
@@ -105,6 +111,8 @@ func (r *Refusal) Error() string { return "NOPERM " + r.Explain() }
 // Explain says what the user may not do, and which rule would allow it.
 func (r *Refusal) Explain() string {
 	switch {
+	case r.password:
+		return fmt.Sprintf("user %q does not exist, is off, or does not have this password", r.User)
 	case r.Reason == ReasonAuth:
 		return fmt.Sprintf("user %q does not exist, or is off", r.User)
 	case r.suspended:

@@ -62,10 +62,18 @@ type User struct {
 	payload      string // a flag of Redis that has no effect here
 	unrestricted bool
 	suspended    bool // see Users.Suspend
+	failedLogin  bool
 }
 
 // Nobody returns a user without rights.
 func Nobody(name string) *User { return &User{Name: name, Selectors: []Selector{newSelector()}} }
+
+// FailedLogin is Nobody for a caller whose password has not opened the user.
+func FailedLogin(name string) *User {
+	u := Nobody(name)
+	u.failedLogin = true
+	return u
+}
 
 // Unrestricted reports whether the user may do everything, so that nothing has to be checked.
 func (u *User) Unrestricted() bool { return u.unrestricted }

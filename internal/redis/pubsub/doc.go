@@ -5,6 +5,8 @@
 // nodes that may have subscribers, over one ordered stream for each pair of nodes. Each node answers how many
 // of its clients have got the message.
 //
+// Subscribers are connections of the Redis port, and calls at the gRPC port: see [Listener].
+//
 // # Guarantees
 //
 //   - A subscriber gets a message at most once. Messages that one client publishes on one channel arrive in

@@ -43,7 +43,10 @@ type Hub struct {
 	grants   grants
 	programs publications
 
-	published, delivered, dropped atomic.Uint64
+	onListener    func(names [][]byte, gone <-chan struct{}) (end func())
+	listenerBytes atomic.Int64 // the memory of all listeners
+
+	published, delivered, dropped, slowListeners atomic.Uint64
 
 	ctx     context.Context // done when Close is called
 	stop    context.CancelFunc
@@ -160,11 +163,14 @@ type Stats struct {
 	Published uint64 // messages that clients of this node have published
 	Delivered uint64 // messages passed to clients of this node, counted for each subscription
 	Dropped   uint64 // messages that other nodes have missed, counted for each node
+
+	SlowListeners uint64 // listeners that were ended because they read too slowly
 }
 
 // Stats returns the numbers of this node.
 func (h *Hub) Stats() Stats {
 	s := Stats{Published: h.published.Load(), Delivered: h.delivered.Load(), Dropped: h.dropped.Load()}
+	s.SlowListeners = h.slowListeners.Load()
 	s.Channels, s.Patterns, s.ShardChannels = h.local.size(Channels), h.local.size(Patterns), h.local.size(ShardChannels)
 	return s
 }

@@ -24,6 +24,7 @@ type service struct {
 func (h *Hub) Register(server *grpc.Server) {
 	flotillav1.RegisterPubSubServer(server, service{hub: h})
 	flotillav1.RegisterCursorsServer(server, cursorService{hub: h})
+	flotillav1.RegisterChannelsServer(server, channelService{hub: h})
 }
 
 // senders has the current stream from each node.

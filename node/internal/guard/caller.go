@@ -22,6 +22,7 @@ type caller struct {
 	method      string
 	addr        string
 	certificate *x509.Certificate // nil without TLS
+	login       *login            // nil if it has none. Otherwise only this counts
 	saysNode    bool
 	author      []string // whom it names as the author of an order, if it does
 
@@ -40,6 +41,7 @@ type standing struct {
 
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
 	c := &caller{guard: g, method: method, saysNode: wire.FromNode(ctx), author: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
+	c.login = loginOf(ctx)
 	if from, known := peer.FromContext(ctx); known {
 		c.addr = from.Addr.String()
 		if info, is := from.AuthInfo.(credentials.TLSInfo); is && len(info.State.VerifiedChains) > 0 {
@@ -51,7 +53,10 @@ func (g *Guard) newCaller(ctx context.Context, method string) *caller {
 
 // userName is the user that the caller has unless it is a node.
 func (c *caller) userName() string {
-	if c.certificate == nil {
+	switch {
+	case c.login != nil:
+		return c.login.name
+	case c.certificate == nil:
 		return access.Default
 	}
 	return c.certificate.Subject.CommonName
@@ -65,7 +70,20 @@ func (c *caller) standing() *standing {
 	if s := c.last.Load(); s != nil && s.of == m && s.users == t {
 		return s
 	}
-	s := &standing{of: m, users: t, node: c.isNode(m)}
+	s := &standing{of: m, users: t}
+	if c.login != nil {
+		s.user = c.guard.userOf(t, c.login)
+	} else {
+		c.identify(s)
+	}
+	c.last.Store(s)
+	return s
+}
+
+// identify completes the standing of a caller without a login.
+func (c *caller) identify(s *standing) {
+	t := s.users
+	s.node = c.isNode(s.of)
 	u := t.User(c.userName())
 	if c.certificate != nil && u != nil && u.Revision == 0 {
 		u = nil // the name default gives nothing that an operator has not given it
@@ -77,8 +95,6 @@ func (c *caller) standing() *standing {
 	default:
 		s.user = u
 	}
-	c.last.Store(s)
-	return s
 }
 
 func (c *caller) isNode(m *shardmap.Map) bool {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
@@ -104,7 +105,7 @@ func TestWarnings(t *testing.T) {
 		t.Errorf("nothing is open, but: %q", all)
 	}
 	w.set("open", "on nopass")
-	w.options.HasRedisPassword = true
+	w.options.RedisPasswords = access.HashGiven("secret", "")
 	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, withUsers(t, false): {"web page"}, newWorld(t, false): {"without TLS"}} {
 		for _, word := range words {
 			if all := world.warnings(); !strings.Contains(strings.Join(all, "\n"), word) {

@@ -25,8 +25,10 @@ type Options struct {
 	Name  string // of this node
 	// Moved returns further addresses of the nodes in a map. If all nodes have new addresses, the map cannot change before they have met.
 	Moved func(*shardmap.Map) []string
-	// HasRedisPassword and HasPagePassword say that the node's flags give it one.
-	HasRedisPassword, HasPagePassword bool
+	// RedisPasswords are those of the node's flags, if any.
+	RedisPasswords access.Given
+	// HasPagePassword says that the node's flags give it one.
+	HasPagePassword bool
 	// Cluster is the node's controller.
 	Cluster Cluster
 }
@@ -108,6 +110,9 @@ func (c *caller) awaitUsers(ctx context.Context) error {
 	if n := methods[c.method]; n == needNothing || n == needJoining || n == needNode || c.standing().node {
 		return nil
 	}
+	if c.login != nil && c.guard.options.Users.Table().Provisional { // a refusal would be final
+		return status.Error(codes.Unavailable, "the node does not know the users yet")
+	}
 	select {
 	case <-c.guard.options.Users.Held():
 		return nil
@@ -121,7 +126,7 @@ func (c *caller) admit(request any) error {
 	s, n := c.standing(), needOf(c.method, request)
 	r, why := c.refusal(s, n, request)
 	// What a user's own rules refuse does not depend on whether rights are enforced, so it must not stand in the way of that.
-	if !s.node && n != needNothing && c.certificate != nil && (r == nil || s.stranger) {
+	if !s.node && n != needNothing && c.certificate != nil && c.login == nil && (r == nil || s.stranger) {
 		c.guard.clients.saw(doorGRPC, c.userName(), c.addr, c.needOfRecord(s, n))
 	}
 	if r == nil {
@@ -168,7 +173,7 @@ func (c *caller) refusal(s *standing, n need, request any) (r *access.Refusal, w
 func permit(u *access.User, n need, what string) *access.Refusal {
 	switch {
 	case !u.On:
-		return &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: what}
+		return u.RefuseOff(what)
 	case n == needKeys:
 		return nil
 	case n == needNode, n == needJoining:

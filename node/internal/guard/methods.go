@@ -13,7 +13,7 @@ type need string
 
 const (
 	needNothing need = "nothing"
-	needKeys    need = "keys"     // package shardkv checks each request
+	needKeys    need = "keys"     // the service checks each request
 	needJoining need = "register" // a node, or one that is going to register
 	needNode    need = "node"
 
@@ -38,6 +38,8 @@ var methods = map[string]need{
 	v1.KV_Batch_FullMethodName: needKeys,
 	v1.KV_Do_FullMethodName:    needKeys,
 	v1.KV_Watch_FullMethodName: needKeys,
+
+	v1.Channels_Subscribe_FullMethodName: needKeys,
 
 	// With the map, a client reaches a node that tells it at once why its requests are refused.
 	v1.Cluster_GetMap_FullMethodName:   needNothing,

@@ -99,11 +99,11 @@ func (g *Guard) warnings() (all []string) {
 		all = append(all, "without TLS, whoever reaches the gRPC port can claim to be a node, and may then do everything")
 	}
 	for _, u := range t.Users() {
-		if u.On && u.NoPass && u.Revision != 0 && (u.Name != access.Default || !g.options.HasRedisPassword) {
+		if u.On && u.NoPass && u.Revision != 0 && (u.Name != access.Default || len(g.options.RedisPasswords) == 0) {
 			all = append(all, fmt.Sprintf("any Redis client can log in as %q, which has the rule nopass", u.Name))
 		}
 	}
-	if u := t.User(access.Default); u.On && u.NoPass && g.options.HasRedisPassword && u.Unrestricted() {
+	if u := t.User(access.Default); u.On && u.NoPass && len(g.options.RedisPasswords) > 0 && u.Unrestricted() {
 		all = append(all, "the password in --resp-password-file opens the user default, which may do everything")
 	}
 	if !t.Enforced && !g.options.HasPagePassword && g.options.TLS {

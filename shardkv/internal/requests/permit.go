@@ -160,7 +160,7 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 func PermitWatch(u *access.User, q *flotillav1.WatchRequest) *access.Refusal {
 	switch db, prefix, inOne := spanOf(nil, q.GetPrefix()); {
 	case !u.On:
-		return &access.Refusal{User: u.Name, Reason: access.ReasonAuth, Object: "watch"}
+		return u.RefuseOff("watch")
 	case q.GetNames():
 		return u.PermitCommand(asScan)
 	case len(q.GetKey()) > 0:

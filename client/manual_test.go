@@ -1,0 +1,47 @@
+package client
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func fileText(t *testing.T, path string) string {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+func TestTheManualQuotesTheExamples(t *testing.T) {
+	examples := fileText(t, "example_coordination_test.go")
+	for _, block := range strings.Split(fileText(t, "../docs/client.md"), "```go\n")[1:] {
+		if code, _, _ := strings.Cut(block, "```"); strings.HasPrefix(code, "func ") && !strings.Contains(examples, code) {
+			t.Errorf("docs/client.md has a function that the examples do not have:\n%s", code)
+		}
+	}
+}
+
+// TestTheExamplesAreShort counts the lines that are neither blank nor comments.
+func TestTheExamplesAreShort(t *testing.T) {
+	function := func(name string) string {
+		_, rest, _ := strings.Cut(fileText(t, "example_coordination_test.go"), "\nfunc "+name+"(")
+		body, _, _ := strings.Cut(rest, "\n}\n")
+		return body + "\n}"
+	}
+	for code, limit := range map[string]int{
+		function("lead"): 15, function("configure"): 20, function("transfer"): 15,
+		fileText(t, "../examples/bank/main.go"): 60,
+	} {
+		lines := 0
+		for line := range strings.Lines(code) {
+			if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "//") {
+				lines++
+			}
+		}
+		if lines < 3 || lines > limit {
+			t.Errorf("%d lines, want at most %d:\n%s", lines, limit, code)
+		}
+	}
+}

@@ -1,0 +1,291 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Message is what was published on a channel.
+type Message struct {
+	Channel string
+	Payload []byte
+	Pattern string // the one that has matched, after SubscribePatterns
+}
+
+// Publish sends a message to the subscribers of a channel, and returns how many subscriptions have got it. It is the
+// Redis command PUBLISH. To publish only if a transaction takes effect, use that command with CommandOp.
+func (c *Client) Publish(ctx context.Context, channel string, payload []byte) (receivers int, err error) {
+	r, err := c.Do(ctx, "PUBLISH", channel, payload)
+	if err != nil {
+		return 0, err
+	}
+	n, err := r.Int()
+	return int(n), err
+}
+
+// Subscription gets the messages of some channels. Make it with Client.Subscribe or Client.SubscribePatterns. All
+// methods are safe for concurrent use.
+//
+// Messages arrive at most once, and those of one publisher on one channel in order. They are not stored. If the node
+// fails, or about 32 MiB wait for Next, the client subscribes again, and Next returns ErrMissed once. Messages are also
+// lost, and without notice, while the publisher's node cannot reach the subscriber's. If every message counts, use a
+// Stream or a Watcher.
+type Subscription struct {
+	client             *Client
+	channels, patterns [][]byte
+
+	ctx        context.Context // its cause is why the subscription has ended
+	end        context.CancelCauseFunc
+	begun      chan struct{} // closed when a node has confirmed it for the first time
+	deliveries chan delivery
+	ended      chan struct{} // closed when run has returned
+
+	mu      sync.Mutex // guards trouble
+	trouble error      // why the last attempt has ended
+}
+
+// delivery is a result of Next.
+type delivery struct {
+	message Message
+	err     error
+}
+
+// Subscribe subscribes to channels. They are those of PUBLISH and SUBSCRIBE at the Redis port, and belong to no
+// database. It returns when the subscription counts at all nodes, so it gets what is published from then on.
+//
+// ctx limits only this call. The subscription lasts until it or the client is closed.
+func (c *Client) Subscribe(ctx context.Context, channels ...string) (*Subscription, error) {
+	return c.subscribe(ctx, channels, nil)
+}
+
+// SubscribePatterns is Subscribe for all channels that match patterns such as "orders.*", as in PSUBSCRIBE. A message
+// arrives once for each pattern that matches.
+func (c *Client) SubscribePatterns(ctx context.Context, patterns ...string) (*Subscription, error) {
+	return c.subscribe(ctx, nil, patterns)
+}
+
+func (c *Client) subscribe(ctx context.Context, channels, patterns []string) (*Subscription, error) {
+	s := &Subscription{
+		client: c, channels: bytesOfAll(channels), patterns: bytesOfAll(patterns),
+		begun: make(chan struct{}), deliveries: make(chan delivery), ended: make(chan struct{}),
+	}
+	if err := s.begin(ctx); err != nil {
+		return nil, fmt.Errorf("subscribe: %w", err)
+	}
+	return s, nil
+}
+
+func bytesOfAll(names []string) [][]byte {
+	all := make([][]byte, len(names))
+	for i, name := range names {
+		all[i] = []byte(name)
+	}
+	return all
+}
+
+// begin starts run, and waits until a node has confirmed the subscription.
+func (s *Subscription) begin(ctx context.Context) error {
+	c := s.client
+	if _, able := c.options.Dialer.(WatchDialer); !able {
+		return errNoSubscriptions
+	}
+	ctx, cancel := c.bounded(ctx)
+	defer cancel()
+	if _, err := c.WaitMap(ctx); err != nil {
+		return err
+	}
+	s.ctx, s.end = context.WithCancelCause(context.Background())
+	if !c.background(s.run) {
+		return ErrClosed
+	}
+	select {
+	case <-s.begun:
+		return nil
+	case <-s.ended:
+		return context.Cause(s.ctx)
+	case <-ctx.Done():
+	}
+	s.Close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return interrupted(ctx.Err(), cmp.Or(s.trouble, errSilent).Error(), ErrUnavailable)
+}
+
+var (
+	errNoSubscriptions = fmt.Errorf("%w: subscriptions need a GRPCDialer", ErrInvalid)
+	errOldNode         = fmt.Errorf("%w: subscriptions need a node of release 0.4.0 or later", ErrInvalid)
+	errSilent          = errors.New("no answer")
+)
+
+// run keeps the subscription at some node until it ends.
+func (s *Subscription) run() {
+	defer close(s.ended)
+	closing := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })
+	defer closing()
+	pauses, last := backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}, ""
+	for tries := 0; ; tries++ {
+		if at := s.tryAll(last); at != "" {
+			tries, last = 0, at
+		}
+		if tick.Sleep(s.ctx, pauses.Jittered(tries, s.client.options.Rand())) != nil {
+			return
+		}
+	}
+}
+
+// tryAll asks one node after another, until one has served the subscription for a while. It returns that node's
+// address, or "". It ends the subscription if it is useless to try again.
+func (s *Subscription) tryAll(last string) (servedAt string) {
+	m := s.client.Map()
+	nodes := subscriptionNodes(m, s.client.options.PreferZone, last)
+	unfit := 0
+	for _, n := range nodes {
+		served, err := s.listen(Target{Node: n.ID, Addr: n.Addr, ClusterID: m.ClusterID})
+		if s.ctx.Err() != nil {
+			return ""
+		}
+		s.mu.Lock()
+		s.trouble = fmt.Errorf("node %d at %s: %w", n.ID, n.Addr, err)
+		s.mu.Unlock()
+		switch {
+		case errors.Is(err, errOldNode), errors.Is(err, ErrOtherCluster):
+			if unfit++; unfit == len(nodes) {
+				s.end(err)
+			}
+		case errors.Is(err, ErrDenied), errors.Is(err, ErrInvalid):
+			s.end(err)
+			return ""
+		case served:
+			return n.Addr
+		}
+	}
+	return ""
+}
+
+// subscriptionNodes returns the nodes in the order in which to try them: those that are up and in the zone first, and
+// the one that has just failed last.
+func subscriptionNodes(m *shardmap.Map, zone, failed string) []shardmap.Node {
+	nodes := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool {
+		return n.Addr == "" || n.State == shardmap.NodeRemoved
+	})
+	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	rank := func(n shardmap.Node) int {
+		switch {
+		case n.Addr == failed:
+			return 3
+		case n.State != shardmap.NodeUp:
+			return 2
+		case zone != "" && n.Zone != zone:
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(nodes, func(a, b shardmap.Node) int { return rank(a) - rank(b) })
+	return nodes
+}
+
+// listen subscribes at one node, and delivers its messages until the stream ends.
+func (s *Subscription) listen(to Target) (served bool, err error) {
+	conn, err := s.client.watchConns.acquire(s.client.options.Dialer.(WatchDialer), to)
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	defer cancel(nil)
+	defer func() { s.client.watchConns.give(conn, context.Cause(ctx) == errSilent) }()
+	over, able := conn.WatchConn.(grpcWatchConn)
+	if !able {
+		return false, errNoSubscriptions
+	}
+	silence := time.AfterFunc(watchSilence, func() { cancel(errSilent) })
+	defer silence.Stop()
+	q := &flotillav1.SubscribeRequest{ClusterId: to.ClusterID, Channels: s.channels, Patterns: s.patterns}
+	stream, err := flotillav1.NewChannelsClient(over.cc).Subscribe(ctx, q)
+	for err == nil {
+		var p *flotillav1.SubscribeResponse
+		if p, err = stream.Recv(); err != nil {
+			break
+		}
+		silence.Stop() // the code below waits for Next
+		if !served {
+			served = true
+			s.confirmed()
+		}
+		for _, m := range p.GetMessages() {
+			s.deliver(delivery{message: Message{string(m.Channel), thereIs(m.Payload), string(m.Pattern)}})
+		}
+		silence.Reset(watchSilence)
+	}
+	return served, cmp.Or(context.Cause(ctx), subscriptionError(err))
+}
+
+// confirmed ends the wait of Subscribe. Each later time it reports a gap, which is over by then: so a program that
+// reads its data again after ErrMissed misses no later change.
+func (s *Subscription) confirmed() {
+	select {
+	case <-s.begun:
+		s.deliver(delivery{err: ErrMissed})
+	default:
+		close(s.begun)
+	}
+}
+
+func (s *Subscription) deliver(d delivery) {
+	if s.ctx.Err() != nil {
+		return
+	}
+	select {
+	case s.deliveries <- d:
+	case <-s.ctx.Done():
+	}
+}
+
+// subscriptionError explains why a node has ended a stream.
+func subscriptionError(err error) error {
+	switch s := status.Convert(err); s.Code() {
+	case codes.PermissionDenied, codes.InvalidArgument:
+		return invalidOrDenied(s.Message())
+	case codes.Unimplemented:
+		return errOldNode
+	case codes.FailedPrecondition:
+		return &explained{ErrOtherCluster.Error(), []error{ErrUnavailable, ErrOtherCluster}}
+	}
+	return readable(err)
+}
+
+// Next waits for the next message, also while the cluster is out of reach. After ErrMissed, and after the error of
+// ctx, the subscription goes on. Any other error has ended it: ErrClosed, or a lasting one such as ErrDenied.
+func (s *Subscription) Next(ctx context.Context) (Message, error) {
+	if err := cmp.Or(context.Cause(s.ctx), ctx.Err()); err != nil {
+		return Message{}, err
+	}
+	select {
+	case d := <-s.deliveries:
+		return d.message, d.err
+	case <-s.ctx.Done():
+		return Message{}, context.Cause(s.ctx)
+	case <-ctx.Done():
+		return Message{}, ctx.Err()
+	}
+}
+
+// Close ends the subscription, and waits for its goroutine.
+func (s *Subscription) Close() error {
+	s.end(ErrClosed)
+	<-s.ended
+	return nil
+}

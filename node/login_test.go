@@ -1,0 +1,159 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// logIn returns a Go client with a user and a password, without TLS if config is nil.
+func (s *secured) logIn(config *tls.Config, user, password string) *client.Client {
+	s.Helper()
+	dialer := &client.GRPCDialer{Options: []grpc.DialOption{s.cl.DialOption()}}
+	if config != nil {
+		dialer.Credentials = credentials.NewTLS(config)
+	}
+	c, err := client.New(client.Options{Servers: s.cl.Servers(), Dialer: dialer, User: user, Password: password})
+	if err != nil {
+		s.Fatal(err)
+	}
+	s.Cleanup(func() { c.Close() })
+	return c
+}
+
+// expectRights checks which of the names app:1 and other a client may use, as keys and as channels.
+func (s *secured) expectRights(who string, c *client.Client, allowed string) {
+	s.Helper()
+	for _, name := range []string{"app:1", "other"} {
+		_, put := c.Put(s.Context(), name, nil)
+		_, script := c.Eval(s.Context(), "return redis.call('GET', ARGV[1])", nil, name)
+		_, mirror := c.Mirror(s.Context(), name)
+		_, publish := c.Publish(s.Context(), name, nil)
+		_, subscribe := c.Subscribe(s.Context(), name)
+		for i, err := range []error{put, script, mirror, publish, subscribe} {
+			if may := among(allowed, name); may && err != nil || !may && !errors.Is(err, client.ErrDenied) {
+				s.Errorf("%s, call %d with %s: %v", who, i, name, err)
+			}
+		}
+	}
+}
+
+// TestALoginDecides, whatever the certificate is, and whether or not rights are enforced.
+func TestALoginDecides(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		s.change(setUser("open", "on nopass ~* &* +@all"))
+		asNode := s.showing(s.ca.Node(s, hostOf(s.nodes[0])))
+		for _, enforced := range []bool{false, true} {
+			s.change(enforce(enforced))
+			for _, config := range []*tls.Config{s.as("no-user"), s.as("viewer"), asNode} {
+				for login, allowed := range map[string]string{
+					"app:app-pw": "app:1", "admin:admin-pw": "app:1 other",
+					"admin:app-pw": "", "admin:": "", "off:off-pw": "", "absent:pw": "", "open:pw": "", ":pw": "",
+				} {
+					user, password, _ := strings.Cut(login, ":")
+					s.expectRights(login, s.logIn(config, user, password), allowed)
+				}
+			}
+		}
+		_, err := s.logIn(asNode, "app", "guess").Get(t.Context(), "app:1")
+		if text := cmp.Or(err, errors.New("")).Error(); !strings.Contains(text, "password") || strings.Contains(text, "guess") {
+			t.Errorf("a wrong password: %v", err)
+		}
+	})
+}
+
+// TestEveryRPCWithALogin: a node's certificate adds nothing to it.
+func TestEveryRPCWithALogin(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		n := s.nodes[0]
+		user, password := wire.LoginUser, wire.LoginPassword
+		for _, login := range []struct {
+			kind  string
+			pairs []string
+		}{
+			{"admin", []string{user, "admin", password, "admin-pw"}},
+			{"viewer", []string{user, "viewer", password, "viewer-pw"}},
+			{"off", []string{user, "admin", password, "viewer-pw"}},
+			{"off", []string{user, "admin"}},
+			{"off", []string{user, "admin", user, "viewer", password, "admin-pw"}},
+		} {
+			conn := s.dial(n, s.showing(s.ca.Node(s, hostOf(n))), grpc.WithStreamInterceptor(func(ctx context.Context,
+				d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
+			) (grpc.ClientStream, error) {
+				return open(metadata.AppendToOutgoingContext(ctx, login.pairs...), d, cc, method, options...)
+			}))
+			s.callAll(n, strings.Join(login.pairs, " "), conn, false, func(r rpc) bool { return among(r.allowed, login.kind) })
+		}
+	})
+}
+
+// TestALoginEndsWithItsPassword, also on open connections. This cluster has no TLS.
+func TestALoginEndsWithItsPassword(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.adjust, cl.TLS = func(o *Options) { o.TLS, o.RespPassword = tlsfiles.Paths{}, "redis-pw" }, nil
+		s.found(1, 1, 1)
+		s.expectRights("default", s.logIn(nil, "", "redis-pw"), "app:1 other")
+		s.expectRights("default with a wrong password", s.logIn(nil, "", "guess"), "")
+		deletion := &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: &v1.DeleteUsers{Names: [][]byte{[]byte("app")}}}
+		c := s.logIn(nil, "app", "app-pw")
+		for _, revocation := range []*v1.ChangeAccessRequest{
+			setUser("app", "off"), setUser("app", "resetpass >new"), setUser("app", "resetkeys resetchannels"),
+			{Change: deletion},
+		} {
+			s.change(setUser("app", "reset >app-pw "+usualUsers["app"]))
+			s.expectRights("app", c, "app:1")
+			mirror, err := c.Mirror(t.Context(), "app:")
+			subscription, err2 := c.Subscribe(t.Context(), "app:news")
+			if err := cmp.Or(err, err2); err != nil {
+				t.Fatal(err)
+			}
+			s.change(revocation)
+			s.logIn(nil, "admin", "admin-pw").Publish(t.Context(), "app:news", nil)
+			if m, err := subscription.Next(t.Context()); !errors.Is(err, client.ErrDenied) {
+				t.Errorf("a subscription after %v: %v, %v", revocation, m, err)
+			}
+			s.expectRights("app after "+revocation.String(), c, "")
+			if time.Sleep(2 * time.Second); !errors.Is(mirror.Err(), client.ErrDenied) {
+				t.Errorf("a mirror after %v: %v", revocation, mirror.Err())
+			}
+		}
+	})
+}
+
+// TestNotificationsHideKeys from a Go client whose user may not read them.
+func TestNotificationsHideKeys(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		s.change(setUser("app", "allchannels"))
+		events, err := s.client(s.nodes[0], "app").Subscribe(t.Context(), "__keyevent@0__:del")
+		if err != nil {
+			t.Fatal(err)
+		}
+		admin := s.redis(s.cl.RESP(0), s.as("admin"))
+		for _, key := range []string{"other{a}", "app:{a}"} {
+			s.expect(admin, "SET "+key+" 1", "OK", "DEL "+key, "1")
+		}
+		if m, err := events.Next(t.Context()); string(m.Payload) != "app:{a}" {
+			t.Errorf("got %q, %v", m.Payload, err)
+		}
+	})
+}

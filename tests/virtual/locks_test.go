@@ -1,0 +1,183 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/lossy"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// clientAt returns a client at a host of its own.
+func clientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options, more ...grpc.DialOption) *client.Client {
+	host := c.Net.Host(ip)
+	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
+	o.Servers, o.Timeout = c.Servers(), recoveryMax
+	o.Dialer = &client.GRPCDialer{Options: append(more, grpc.WithContextDialer(dial))}
+	kv, err := client.New(o)
+	noError(t, err)
+	t.Cleanup(func() { kv.Close(); host.Kill() })
+	return kv
+}
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// cutOff lets nothing pass between a host and the nodes.
+func cutOff(c *nodetest.Cluster, ip string) {
+	for _, n := range c.Nodes {
+		c.Net.Cut(ip, n.Host)
+		c.Net.Cut(n.Host, ip)
+	}
+}
+
+// scanCounter counts the scans that a client sends. A waiter scans the queue whenever it wakes.
+type scanCounter struct {
+	grpc.ClientStream
+	scans *atomic.Int64
+}
+
+func countScans(scans *atomic.Int64) grpc.DialOption {
+	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := open(ctx, d, cc, method, options...)
+		return scanCounter{s, scans}, err
+	})
+}
+
+func (s scanCounter) SendMsg(m any) error {
+	batch, _ := m.(*flotillav1.BatchRequest)
+	for _, q := range batch.GetRequests() {
+		if len(q.Ops) > 0 && q.Ops[0].GetScan() != nil {
+			s.scans.Add(1)
+		}
+	}
+	return s.ClientStream.SendMsg(m)
+}
+
+// TestWaitersTakeTurns: they get a lock in the order of their arrival, and only the next one wakes. One gives up.
+func TestWaitersTakeTurns(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: shards, Groups: 2})
+		const waiters, quitter = 6, 3
+		var scans [waiters]atomic.Int64
+		var got [waiters]atomic.Pointer[client.Lock]
+		held, err := c.Client().Lock(t.Context(), "job", client.LockTTL(time.Second))
+		noError(t, err)
+		quitting, quit := context.WithCancel(t.Context())
+		for i := range waiters {
+			kv, ctx := clientAt(t, c, fmt.Sprint("10.2.0.", i+1), client.Options{}, countScans(&scans[i])), t.Context()
+			if i == quitter {
+				ctx = quitting
+			}
+			go func() {
+				lock, _ := kv.Lock(ctx, "job", client.LockTTL(time.Second))
+				got[i].Store(lock)
+			}()
+			time.Sleep(pace)
+		}
+		// woken returns who has looked at the queue since its last call.
+		woken := func() (all []int) {
+			time.Sleep(1500 * time.Millisecond) // longer than the TTL, so all must renew
+			for i := range scans {
+				if scans[i].Swap(0) > 0 {
+					all = append(all, i)
+				}
+			}
+			return all
+		}
+		woken()
+		quit()
+		if all := woken(); !slices.Equal(all, []int{quitter + 1}) || got[quitter+1].Load() != nil {
+			t.Errorf("waiter %d has left, and %v have woken. The next one has %v", quitter, all, got[quitter+1].Load())
+		}
+		for _, next := range []int{0, 1, 2, 4, 5} {
+			noError(t, held.Unlock(t.Context()))
+			if all := woken(); !slices.Equal(all, []int{next}) {
+				t.Errorf("%v have woken, want only %d", all, next)
+			}
+			if held = got[next].Load(); held == nil {
+				t.Fatalf("waiter %d has not got the lock", next)
+			}
+		}
+	})
+}
+
+// TestAPausedHolder: all clocks jump past the TTL, and none of the holder's timers fires. That is what a process sees
+// when it is continued.
+func TestAPausedHolder(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const ttl = 2 * time.Minute
+		var paused atomic.Int64
+		clock := func() time.Time { return time.Now().Add(time.Duration(paused.Load())) }
+		c.Adjust = func(_ int, o *node.Options) { o.Clock = clock }
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		holder := clientAt(t, c, "10.2.0.1", client.Options{Clock: clock})
+		old, err := holder.Lock(t.Context(), "job", client.LockTTL(ttl))
+		noError(t, err)
+		began, working := time.Now(), old.Context()
+		paused.Store(int64(ttl + time.Second))
+		next, err := clientAt(t, c, "10.2.0.2", client.Options{Clock: clock}).Lock(t.Context(), "job")
+		noError(t, err)
+		if took := time.Since(began); took >= ttl/4 {
+			t.Fatalf("the holder's timers have fired after %v, so the test proves too little", took)
+		}
+		if working.Err() == nil || next.Err() != nil || next.Token() <= old.Token() {
+			t.Errorf("token %d (%v) follows token %d (%v)", next.Token(), next.Err(), old.Token(), old.Err())
+		}
+		late, err := holder.Txn().If(old.Held()).Then(client.PutOp("report", nil)).Commit(t.Context())
+		if err != nil || late.Succeeded {
+			t.Errorf("a write of the former holder: %+v, %v", late, err)
+		}
+		if err := old.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) {
+			t.Errorf("Unlock of the former holder: %v", err)
+		}
+		noError(t, next.Unlock(t.Context()))
+	})
+}
+
+// TestUnlockTellsOfALoss, also if no renewal has noticed it. A lost answer or a second call is no loss.
+func TestUnlockTellsOfALoss(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		var lose atomic.Bool
+		kv := clientAt(t, c, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return lose.Swap(false) }))
+		for _, step := range []struct {
+			name   string
+			before func()
+			want   error
+		}{
+			{"nothing", func() {}, nil},
+			{"a lost answer", func() { lose.Store(true) }, nil},
+			{"a clear", func() { kv.Clear(t.Context(), client.Prefix("job")) }, client.ErrNotHeld},
+		} {
+			lock, err := kv.Lock(t.Context(), "job")
+			noError(t, err)
+			step.before()
+			for call := range 2 {
+				if err := lock.Unlock(t.Context()); !errors.Is(err, step.want) {
+					t.Errorf("call %d after %s: %v, want %v", call, step.name, err, step.want)
+				}
+			}
+		}
+	})
+}

@@ -1,0 +1,163 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// wantNext checks the next result of a subscription: "pattern channel payload", or a part of an error's text.
+func wantNext(t *testing.T, s *client.Subscription, want string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second)
+	defer cancel()
+	m, err := s.Next(ctx)
+	got := strings.TrimSpace(fmt.Sprintf("%s %s %s", m.Pattern, m.Channel, m.Payload))
+	if err == nil && got != want || err != nil && !strings.Contains(err.Error(), want) {
+		t.Fatalf("got %.80q, %v, want %q", got, err, want)
+	}
+}
+
+// TestGoAndRedisClientsShareChannels, from the moment at which Subscribe returns until Close.
+func TestGoAndRedisClientsShareChannels(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		kv, ctx := c.Client(), t.Context()
+		publish := func(node int, want string) {
+			t.Helper()
+			if got, err := connTo(c, node).do("PUBLISH", "news", fmt.Sprint(node)); fmt.Sprint(got) != want {
+				t.Fatalf("PUBLISH at node %d: %v, %v, want %s", node, got, err, want)
+			}
+		}
+		for i := range nodes {
+			publish(i, "0") // each now has leases, and leaves out what nobody wants
+		}
+		news, err := kv.Subscribe(ctx, "news", "sport", "news")
+		noError(t, err)
+		for i := range nodes {
+			publish(i, "1")
+			wantNext(t, news, fmt.Sprint("news ", i))
+		}
+
+		others, err := kv.SubscribePatterns(ctx, "*", "__keyevent@0__:*")
+		noError(t, err)
+		_, err = connTo(c, 0).do("SUBSCRIBE", "sport")
+		noError(t, err)
+		if n, err := kv.Publish(ctx, "sport", []byte("goal")); n != 3 || err != nil {
+			t.Errorf("Publish: %d, %v, want 3 receivers", n, err)
+		}
+		wantNext(t, news, "sport goal")
+		wantNext(t, others, "* sport goal")
+		_, err = kv.Put(ctx, "session", nil, client.TTL(pace))
+		noError(t, err)
+		wantNext(t, others, "__keyevent@0__:* __keyevent@0__:expired session")
+		wantNext(t, others, "deadline exceeded") // silence is no interruption
+
+		news.Close()
+		kv.Close()
+		wantNext(t, news, client.ErrClosed.Error())
+		wantNext(t, others, client.ErrClosed.Error())
+		time.Sleep(pace)
+		publish(1, "0")
+		for _, channels := range [][]string{nil, {strings.Repeat("x", 1<<20+1)}} {
+			if _, err := c.Client().Subscribe(ctx, channels...); !errors.Is(err, client.ErrInvalid) {
+				t.Errorf("Subscribe to %d channels: %v", len(channels), err)
+			}
+		}
+	})
+}
+
+// TestASubscriptionOutlastsItsNode: it tells of the gap once, and gets all that is published afterwards.
+func TestASubscriptionOutlastsItsNode(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		addInZones(c, "a", "b", "c")
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		c.LeadersRest = false
+		kv := clientAt(t, c, "10.2.0.1", client.Options{PreferZone: "a"})
+		for _, f := range []struct{ strike, mend func() }{
+			{func() { c.Kill(0) }, func() { c.Start(0) }},
+			{func() { c.Unplug(0); c.Net.Cut(c.Nodes[0].Host, "10.2.0.1") }, c.Heal},
+		} {
+			s, err := kv.Subscribe(t.Context(), "news")
+			noError(t, err)
+			f.strike()
+			wantNext(t, s, client.ErrMissed.Error())
+			publisher := connTo(c, 1)
+			for i := range 3 {
+				_, err := publisher.do("PUBLISH", "news", strconv.Itoa(i))
+				noError(t, err)
+				wantNext(t, s, fmt.Sprint("news ", i))
+			}
+			s.Close()
+			f.mend()
+			c.Settle()
+		}
+	})
+}
+
+// TestASlowSubscriberMissesMessages, and is told so. Its node keeps only so many.
+func TestASlowSubscriberMissesMessages(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		s, err := c.Client().Subscribe(t.Context(), "news")
+		noError(t, err)
+		publisher, large := goredis.At(t, c.Cluster.Cluster, 0), strings.Repeat("x", 1<<20)
+		const published = 48
+		for range published {
+			noError(t, publisher.Publish(t.Context(), "news", large).Err())
+		}
+		for got := 0; !errors.Is(err, client.ErrMissed); got++ {
+			if _, err = s.Next(t.Context()); got == published-1 {
+				t.Fatalf("all messages have waited: %v", err)
+			}
+		}
+		noError(t, publisher.Publish(t.Context(), "news", "again").Err())
+		wantNext(t, s, "news again")
+		if n := c.Metric(0, "flotilla_pubsub_slow_subscribers_total"); n != 1 {
+			t.Errorf("the metric counts %v slow subscribers", n)
+		}
+	})
+}
+
+// TestSubscribePassesOldNodesBy: those of release 0.3.0 do not have the service.
+func TestSubscribePassesOldNodesBy(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
+		var old atomic.Int64 // so many of the next calls meet one
+		kv := clientAt(t, c, "10.2.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context,
+			d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
+		) (grpc.ClientStream, error) {
+			if method == flotillav1.Channels_Subscribe_FullMethodName && old.Add(-1) >= 0 {
+				return nil, status.Error(codes.Unimplemented, "unknown service")
+			}
+			return open(ctx, d, cc, method, options...)
+		}))
+		wait.For(t, "the client knows all nodes", func() bool { return kv.Map() != nil && len(kv.Map().Nodes) == nodes })
+		for n, want := range map[int64]error{nodes - 1: nil, nodes: client.ErrInvalid} {
+			old.Store(n)
+			if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, want) {
+				t.Errorf("with %d old nodes: %v, want %v", n, err, want)
+			}
+		}
+	})
+}
