@@ -23,6 +23,7 @@ const (
 	calmAfter      = 10 * time.Second       // after so long without events, turns are rarer
 	perGroup       = 6 * time.Millisecond   // added then for each group, because a turn over thousands takes long
 	catchUpCheck   = 20 * time.Millisecond  // while the config group's own membership is being changed
+	firstNodesMax  = time.Second            // for which a new cluster waits for known nodes to register
 	proposeTimeout = 5 * time.Second
 )
 
@@ -52,6 +53,7 @@ type reconcilerLoop struct {
 	busyAt     time.Time       // when something last happened
 	asked      time.Time       // when reports were last asked for
 	awaited    time.Time       // since when the first report of a node is missing; zero: none is
+	founded    time.Time       // when this loop has first seen a cluster without groups of data
 	raised     time.Time       // when it was last tried to complete an upgrade
 	calls      sync.WaitGroup  // to other nodes
 
@@ -118,6 +120,9 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 // state may need more.
 func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, config GroupStatus) time.Duration {
 	now := time.Now()
+	if l.awaitsFirstNodes(now, state) {
+		return catchUpCheck
+	}
 	l.askReports(ctx, now, state)
 	l.completeUpgrade(ctx, now, state)
 	in, reported, asking := l.input(now, state, config)
@@ -145,6 +150,22 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 		return checkDelay(in)
 	}
 	return min(checkDelay(in), max(time.Millisecond, out.Next.Sub(now)))
+}
+
+// awaitsFirstNodes reports whether a new cluster should wait for nodes that gossip knows, and that are about to
+// register. Otherwise its first groups would crowd on the quickest nodes, and move at once.
+func (l *reconcilerLoop) awaitsFirstNodes(now time.Time, state *topology.State) bool {
+	if len(state.Configs) > 0 {
+		return false
+	}
+	if l.founded.IsZero() {
+		l.founded = now
+	}
+	comes := func(p Peer) bool {
+		registered := slices.ContainsFunc(state.Nodes, func(n topology.Node) bool { return n.Addr == p.Addr })
+		return !registered && (p.ClusterID == "" || p.ClusterID == state.ClusterID)
+	}
+	return now.Sub(l.founded) < firstNodesMax && slices.ContainsFunc(l.c.options.Peers.Peers(), comes)
 }
 
 // input collects what a turn decides from. reported: there are new reports. asking: there will be soon.

@@ -4,7 +4,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // TestStartWaitsLittle: in virtual time only timers and messages take time. The rest of a second is for CPU and disk.
@@ -19,4 +21,20 @@ func TestStartWaitsLittle(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestTheFirstGroupsAreSpread, although the first node alone would be enough for them.
+func TestTheFirstGroupsAreSpread(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, cluster.Shape{Groups: 3, Replicas: 1})
+		used := make(map[uint64]bool)
+		for _, g := range c.Map().Groups {
+			if g.Id != uint64(raft.ConfigGroup) {
+				used[g.Members[0].NodeId] = true
+			}
+		}
+		if len(used) < 2 {
+			t.Errorf("the groups are on the nodes %v", used)
+		}
+	})
 }

@@ -63,5 +63,11 @@ func libraryMutants() []*mutant {
 			changes: in("node/internal/guard/login.go", "g.options.TLS && u.NoPass", "false && u.NoPass"),
 			killers: by("./node", "TestALoginDecides"),
 		},
+		{
+			name:    "first-groups-do-not-wait",
+			breaks:  "a new cluster waits for the nodes that it knows, before it places its groups",
+			changes: in("shardctrler/reconciler_loop.go", "now.Sub(l.founded) < firstNodesMax", "false"),
+			killers: by("./node/flotillatest", "TestTheFirstGroupsAreSpread"),
+		},
 	}
 }
