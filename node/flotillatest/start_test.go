@@ -1,0 +1,40 @@
+package flotillatest
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// TestStartWaitsLittle: in virtual time only timers and messages take time. The rest of a second is for CPU and disk.
+func TestStartWaitsLittle(t *testing.T) {
+	for nodes, limit := range map[int]time.Duration{1: 400 * time.Millisecond, 3: 750 * time.Millisecond} {
+		nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+			c.LeadersRest = false // as in real time
+			began := time.Now()
+			c.Found(nodes, shape)
+			if took := time.Since(began); took > limit {
+				t.Errorf("%d nodes are ready after %v, want at most %v", nodes, took, limit)
+			}
+		})
+	}
+}
+
+// TestTheFirstGroupsAreSpread, although the first node alone would be enough for them.
+func TestTheFirstGroupsAreSpread(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, cluster.Shape{Groups: 3, Replicas: 1})
+		used := make(map[uint64]bool)
+		for _, g := range c.Map().Groups {
+			if g.Id != uint64(raft.ConfigGroup) {
+				used[g.Members[0].NodeId] = true
+			}
+		}
+		if len(used) < 2 {
+			t.Errorf("the groups are on the nodes %v", used)
+		}
+	})
+}
