@@ -50,6 +50,8 @@ var arrows = map[string][]string{
 	"internal/redis/rdb":           {"internal/keys/keyspace", "internal/keys/reply"},
 	"internal/redis/commands":      {"internal/base/limits", "internal/base/protocol", "internal/base/keyname", "internal/keys/glob", "internal/keys/keyspace", "internal/redis/rdb", "internal/keys/reply", "internal/keys/catalog", "internal/keys/syntax"},
 	"internal/redis/script":        {"internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/keys/catalog"},
+	"internal/redis/hashslot":      {},
+	"internal/redis/remote":        {"internal/keys/reply"},
 	"internal/redis/redistest":     {"internal/keys/reply"},
 	"internal/ops/report":          {"api/flotilla/v1", "internal/base/protocol", "internal/base/zones", "raft", "shardctrler"},
 	"internal/base/requests":       {"api/flotilla/v1"},
@@ -79,7 +81,7 @@ var arrows = map[string][]string{
 	"client":                       {"internal/keys/shardscan", "internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog", "internal/base/backoff"},
 	"client/routing":               {"internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire", "internal/base/backoff"},
 	"gossip":                       {"raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits", "internal/base/backoff"},
-	"resp":                         {"internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
+	"resp":                         {"internal/redis/hashslot", "internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
 
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick", "internal/base/backoff"},
 	"shardkv/rebuild":                {"internal/etcd/store", "internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},

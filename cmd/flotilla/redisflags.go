@@ -1,0 +1,50 @@
+package main
+
+import (
+	"crypto/x509"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// redisFlags are the flags of commands that connect to a Redis or Valkey.
+type redisFlags struct{ user, passwordFile, ca string }
+
+func (f *redisFlags) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&f.user, "redis-user", "", "`NAME` of the user at the Redis server (default: its default user)")
+	c.Flags().StringVar(&f.passwordFile, "redis-password-file", "", "`FILE` with the password of that user")
+	c.Flags().StringVar(&f.ca, "redis-ca", "", "PEM `FILE` with the CAs that rediss:// trusts (default: the system's)")
+}
+
+// server returns the server of a URL.
+func (f *redisFlags) server(url string) (remote.Server, error) {
+	s, err := remote.ParseURL(url)
+	if err != nil {
+		return s, usageError{err}
+	}
+	if f.ca != "" && s.TLS == nil {
+		return s, usagef("--redis-ca needs a URL that begins with rediss://")
+	}
+	if s.User = f.user; f.passwordFile != "" {
+		content, err := textfile.Read(f.passwordFile)
+		if err != nil {
+			return s, fmt.Errorf("--redis-password-file: %w", err)
+		}
+		if s.Password = textfile.NewSecret(content).Typed; s.Password == "" {
+			return s, fmt.Errorf("--redis-password-file %s is empty", f.passwordFile)
+		}
+	}
+	if f.ca != "" {
+		pem, err := textfile.Read(f.ca)
+		if err != nil {
+			return s, fmt.Errorf("--redis-ca: %w", err)
+		}
+		if s.TLS.RootCAs = x509.NewCertPool(); !s.TLS.RootCAs.AppendCertsFromPEM(pem) {
+			return s, fmt.Errorf("--redis-ca %s has no certificate in PEM format", f.ca)
+		}
+	}
+	return s, nil
+}

@@ -1,0 +1,219 @@
+package remote
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+)
+
+// Limits of replies. A server that exceeds one gets ErrProtocol.
+const (
+	lineBytesMax  = 64 << 10
+	replyBytesMax = 64 << 20 // in memory
+	elementBytes  = 128      // that an element of an array takes there
+	depthMax      = 8
+)
+
+// replyTimeout is how long a server may be silent while a reply is due.
+const replyTimeout = 15 * time.Second
+
+// ErrProtocol means that the server has sent something that is not the protocol of Redis.
+var ErrProtocol = errors.New("malformed data")
+
+// Error is an error that a server has replied.
+type Error struct{ Addr, Command, Text string }
+
+// Error names the server and the command.
+func (e *Error) Error() string { return fmt.Sprintf("%s refuses %s: %s", e.Addr, e.Command, e.Text) }
+
+// Code is the first word of the reply, such as ERR or NOAUTH.
+func (e *Error) Code() string {
+	code, _, _ := strings.Cut(e.Text, " ")
+	return code
+}
+
+// Conn is a connection. It must not be used concurrently, except for Close. After an error that is no *Error, it can
+// only be closed.
+type Conn struct {
+	addr     string
+	nc       net.Conn
+	in       *bufio.Reader
+	patience time.Duration // for each read
+}
+
+// patientReader reads from a connection, and fails if that is silent for too long.
+type patientReader struct{ c *Conn }
+
+func (r patientReader) Read(p []byte) (int, error) {
+	if err := r.c.nc.SetReadDeadline(time.Now().Add(r.c.patience)); err != nil {
+		return 0, err
+	}
+	return r.c.nc.Read(p)
+}
+
+// Close closes the connection. Calls that wait for it fail.
+func (c *Conn) Close() { c.nc.Close() }
+
+// Do runs a command. If it replies an error, that is an *Error.
+func (c *Conn) Do(ctx context.Context, args ...string) (reply.Reply, error) {
+	command := make([][]byte, len(args))
+	for i, arg := range args {
+		command[i] = []byte(arg)
+	}
+	replies, err := c.Pipeline(ctx, command)
+	if err != nil {
+		return reply.Reply{}, err
+	}
+	if replies[0].IsError() {
+		return reply.Reply{}, &Error{Addr: c.addr, Command: args[0], Text: replies[0].Text}
+	}
+	return replies[0], nil
+}
+
+// Pipeline sends commands together, and returns their replies, which may be errors.
+func (c *Conn) Pipeline(ctx context.Context, commands ...[][]byte) (replies []reply.Reply, err error) {
+	defer context.AfterFunc(ctx, c.Close)()
+	var request []byte
+	for _, args := range commands {
+		request = AppendCommand(request, args...)
+	}
+	err = c.write(request)
+	for err == nil && len(replies) < len(commands) {
+		room := replyBytesMax
+		var r reply.Reply
+		r, err = c.read(&room, 0)
+		replies = append(replies, r)
+	}
+	if err != nil {
+		return nil, c.failed(ctx, err)
+	}
+	return replies, nil
+}
+
+// failed is the error of a connection that cannot be used any more.
+func (c *Conn) failed(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+		return fmt.Errorf("%s has closed the connection", c.addr)
+	}
+	return fmt.Errorf("%s: %w", c.addr, err)
+}
+
+// writeBytes is how much must be written within replyTimeout.
+const writeBytes = 1 << 20
+
+func (c *Conn) write(b []byte) error {
+	for len(b) > 0 {
+		if err := c.nc.SetWriteDeadline(time.Now().Add(replyTimeout)); err != nil {
+			return err
+		}
+		n, err := c.nc.Write(b[:min(len(b), writeBytes)])
+		if err != nil {
+			return err
+		}
+		b = b[n:]
+	}
+	return nil
+}
+
+// line reads a line that is not empty. A master sends empty ones while it prepares a copy.
+func (c *Conn) line() (string, error) {
+	for {
+		line, err := c.in.ReadSlice('\n')
+		if errors.Is(err, bufio.ErrBufferFull) {
+			return "", malformed(line)
+		}
+		if line = bytes.TrimRight(line, "\r\n"); err != nil || len(line) > 0 {
+			return string(line), err
+		}
+	}
+}
+
+func malformed[T string | []byte](at T) error {
+	return fmt.Errorf("%w: %q", ErrProtocol, at[:min(len(at), 40)])
+}
+
+// read reads a reply. room is how much memory it may still take.
+func (c *Conn) read(room *int, depth int) (reply.Reply, error) {
+	line, err := c.line()
+	if err != nil {
+		return reply.Reply{}, err
+	}
+	*room -= len(line) + elementBytes
+	n, err := strconv.ParseInt(line[1:], 10, 64)
+	switch mark := line[0]; {
+	case *room < 0:
+	case mark == '+':
+		return reply.Status(line[1:]), nil
+	case mark == '-':
+		return reply.Error(line[1:]), nil
+	case err != nil:
+	case mark == ':':
+		return reply.Int(n), nil
+	case n == -1 && (mark == '$' || mark == '*'):
+		return reply.Null(), nil
+	case n < 0 || n > int64(*room):
+	case mark == '$':
+		*room -= int(n)
+		data := make([]byte, n+2)
+		_, err := io.ReadFull(c.in, data)
+		return reply.Bulk(data[:n]), err
+	case mark == '*' && depth < depthMax:
+		var elements []reply.Reply
+		for ; n > 0 && err == nil; n-- {
+			var e reply.Reply
+			e, err = c.read(room, depth+1)
+			elements = append(elements, e)
+		}
+		return reply.Array(elements...), err
+	}
+	return reply.Reply{}, malformed(line)
+}
+
+// Info has the fields of INFO.
+type Info map[string]string
+
+// Int returns a field as a number, 0 if it is none.
+func (i Info) Int(name string) int64 {
+	n, _ := strconv.ParseInt(i[name], 10, 64)
+	return n
+}
+
+// Info runs INFO for some sections, or for the usual ones.
+func (c *Conn) Info(ctx context.Context, sections ...string) (Info, error) {
+	r, err := c.Do(ctx, append([]string{"INFO"}, sections...)...)
+	info := make(Info)
+	for line := range strings.Lines(string(r.Data)) {
+		if name, value, found := strings.Cut(strings.TrimSpace(line), ":"); found {
+			info[name] = value
+		}
+	}
+	return info, err
+}
+
+// Time returns the server's clock.
+func (c *Conn) Time(ctx context.Context) (time.Time, error) {
+	r, err := c.Do(ctx, "TIME")
+	if err != nil {
+		return time.Time{}, err
+	}
+	if len(r.Elems) == 2 {
+		seconds, errSeconds := strconv.ParseUint(string(r.Elems[0].Data), 10, 40)
+		micros, errMicros := strconv.ParseUint(string(r.Elems[1].Data), 10, 20)
+		if errSeconds == nil && errMicros == nil {
+			return time.Unix(int64(seconds), 1000*int64(micros)), nil
+		}
+	}
+	return time.Time{}, fmt.Errorf("%s: %w in the reply to TIME", c.addr, ErrProtocol)
+}

@@ -1,0 +1,122 @@
+package remote
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// scripted returns a connection to a server that sends these pieces, whatever it gets, and then hangs up.
+func scripted(t *testing.T, pieces ...string) *Conn {
+	t.Helper()
+	c, err := Server{Addr: "redis:1", Connect: func(context.Context, string, string) (net.Conn, error) {
+		ours, _ := net.Pipe()
+		return &script{Conn: ours, pieces: pieces}, nil
+	}}.Dial(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func TestParseURL(t *testing.T) {
+	for text, want := range map[string]string{
+		"redis://a": "a:6379", "redis://a:1/": "a:1", "rediss://[::1]:2": "[::1]:2",
+		"redis://": "", "http://a": "", "redis://a:0": "", "redis://a:70000": "", "redis://a/3": "",
+		"redis://u:secret@a": "", "redis://u:secret@a:x": "",
+	} {
+		s, err := ParseURL(text)
+		if s.Addr != want || (err == nil) != (want != "") || err != nil && strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: %q, %v", text, s.Addr, err)
+		}
+	}
+}
+
+func TestMalformedReplies(t *testing.T) {
+	for _, sent := range []string{
+		"HTTP/1.1 400 Bad Request\r\n", "$-2\r\n", "$99999999999\r\n", "*99999999999\r\n", ":x\r\n",
+		strings.Repeat("*1\r\n", 100), strings.Repeat("+", 2*lineBytesMax),
+	} {
+		if _, err := scripted(t, sent).Do(t.Context(), "PING"); !errors.Is(err, ErrProtocol) {
+			t.Errorf("%.40q: %v", sent, err)
+		}
+	}
+}
+
+// TestBothKindsOfCopy cuts what a master sends at every byte, and also ends it there.
+func TestBothKindsOfCopy(t *testing.T) {
+	id, mark := strings.Repeat("a", idBytes), strings.Repeat("m", idBytes)
+	data, stream := "REDIS"+mark[1:]+"x", "*1\r\n$4\r\nPING\r\n"
+	head := "+OK\r\n\n\n+FULLRESYNC " + id + " 7\r\n\n"
+	for _, copied := range []string{head + "$45\r\n" + data, head + "$EOF:" + mark + "\r\n" + data + mark} {
+		receive := func(pieces ...string) (string, error) {
+			link, err := scripted(t, pieces...).Sync(t.Context(), Point{}, false)
+			if err != nil {
+				return "", err
+			}
+			if !link.Full || link.Point != (Point{id, 7}) {
+				t.Fatalf("%+v", link)
+			}
+			var got bytes.Buffer
+			if err := link.ReadCopy(t.Context(), &got, func(int64) {}); err != nil {
+				return "", err
+			}
+			got.WriteString("|")
+			link.ReadStream(t.Context(), &got)
+			return got.String(), nil
+		}
+		for at := 1; at < len(copied); at++ {
+			if got, err := receive(copied[:at], copied[at:]+stream); got != data+"|"+stream {
+				t.Fatalf("cut at %d: %q, %v", at, got, err)
+			}
+			if _, err := receive(copied[:at]); err == nil || !strings.Contains(err.Error(), "closed the connection") {
+				t.Fatalf("ended at %d: %v", at, err)
+			}
+		}
+	}
+}
+
+// FuzzParseCommand checks that a command is found only when all of it is there, and is what was sent.
+func FuzzParseCommand(f *testing.F) {
+	for _, seed := range []string{"*2\r\n$3\r\nDEL\r\n$0\r\n\r\n*1", "*0\r\n", "*1\r\n$1\r\nabc", "*1\r\n$-1\r\n", "\n"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		args, size, _ := ParseCommand(b)
+		if size == 0 {
+			return
+		}
+		sent := AppendCommand(nil, args...)
+		if again, n, err := ParseCommand(sent); n != len(sent) || !slices.EqualFunc(args, again, bytes.Equal) {
+			t.Fatalf("%q: %q, %v", sent, again, err)
+		}
+		for end := range min(size, 200) {
+			if _, n, err := ParseCommand(b[:end]); n != 0 || err != nil {
+				t.Fatalf("%q: %d bytes, %v", b[:end], n, err)
+			}
+		}
+	})
+}
+
+type script struct {
+	net.Conn
+	pieces []string
+}
+
+func (s *script) Write(p []byte) (int, error) { return len(p), nil }
+
+func (s *script) Read(p []byte) (int, error) {
+	if len(s.pieces) == 0 {
+		return 0, io.EOF
+	}
+	n := copy(p, s.pieces[0])
+	if s.pieces[0] = s.pieces[0][n:]; s.pieces[0] == "" {
+		s.pieces = s.pieces[1:]
+	}
+	return n, nil
+}

@@ -1,0 +1,126 @@
+package remote
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// linkTimeout is how long a master may be silent. By default it pings every 10 seconds, and replicas wait for 60.
+const linkTimeout = 60 * time.Second
+
+// idBytes is the size of a replication ID, and of the mark around a copy.
+const idBytes = 40
+
+// Point is a place in the stream of a master.
+type Point struct {
+	ID     string // the replication ID. It changes in a failover
+	Offset int64  // how many bytes come before
+}
+
+// Link is the connection of a replica to its master. One goroutine may read from it while another calls Ack.
+type Link struct {
+	Point      // at which the stream begins
+	Full  bool // a copy of the data as of that point comes first; see ReadCopy
+	conn  *Conn
+}
+
+// Sync asks a master for its stream after a point, or for a copy if that is zero. The connection belongs to the link
+// then. It announces no port, so Sentinel cannot promote the caller.
+//
+// Valkey 9 sends its own format only to replicas that claim to know it. Redis refuses such a claim.
+func (c *Conn) Sync(ctx context.Context, after Point, isValkey bool) (*Link, error) {
+	_, err := c.Do(ctx, "REPLCONF", "capa", "eof", "capa", "psync2")
+	if err == nil && isValkey { // Valkey 7 refuses, and has no format of its own
+		_, err = c.Pipeline(ctx, bytes.Fields([]byte("REPLCONF version 9.0.0")))
+	}
+	if err != nil {
+		return nil, err
+	}
+	id, next := after.ID, after.Offset+1
+	if id == "" {
+		id, next = "?", -1
+	}
+	c.patience = linkTimeout
+	r, err := c.Do(ctx, "PSYNC", id, strconv.FormatInt(next, 10))
+	if err != nil {
+		return nil, err
+	}
+	switch words := strings.Fields(r.Text); {
+	case len(words) == 2 && words[0] == "CONTINUE" && len(words[1]) == idBytes && after.ID != "":
+		return &Link{Point: Point{words[1], after.Offset}, conn: c}, nil
+	case len(words) == 3 && words[0] == "FULLRESYNC" && len(words[1]) == idBytes:
+		if offset, err := strconv.ParseUint(words[2], 10, 62); err == nil {
+			return &Link{Point: Point{words[1], int64(offset)}, Full: true, conn: c}, nil
+		}
+	}
+	return nil, c.failed(ctx, malformed(r.Text))
+}
+
+// Close ends the link.
+func (l *Link) Close() { l.conn.Close() }
+
+// Ack tells the master how much of its stream is applied. After a copy, the stream may begin only with the first Ack.
+func (l *Link) Ack(offset int64) error {
+	return l.conn.write(AppendCommand(nil, "REPLCONF", "ACK", strconv.FormatInt(offset, 10)))
+}
+
+// ReadStream passes on the master's commands until the link fails, or ctx ends.
+func (l *Link) ReadStream(ctx context.Context, to io.Writer) error {
+	defer context.AfterFunc(ctx, l.Close)()
+	_, err := io.Copy(to, l.conn.in)
+	if err == nil {
+		err = io.EOF
+	}
+	return l.conn.failed(ctx, err)
+}
+
+// ReadCopy passes on the copy of a link that is Full. It calls sized if the master tells the size beforehand.
+func (l *Link) ReadCopy(ctx context.Context, to io.Writer, sized func(bytes int64)) error {
+	defer context.AfterFunc(ctx, l.Close)()
+	line, err := l.conn.line()
+	if err != nil {
+		return l.conn.failed(ctx, err)
+	}
+	mark, isMarked := strings.CutPrefix(line, "$EOF:")
+	switch size, errSize := strconv.ParseUint(line[1:], 10, 62); {
+	case isMarked && len(mark) == idBytes:
+		err = l.copyUntil([]byte(mark), to)
+	case line[0] == '$' && errSize == nil:
+		sized(int64(size))
+		_, err = io.CopyN(to, l.conn.in, int64(size))
+	case line[0] == '-':
+		return &Error{Addr: l.conn.addr, Command: "PSYNC", Text: line[1:]}
+	default:
+		err = malformed(line)
+	}
+	if err != nil {
+		return l.conn.failed(ctx, err)
+	}
+	return nil
+}
+
+// copyUntil passes on what comes before a mark. It reads nothing behind it.
+func (l *Link) copyUntil(mark []byte, to io.Writer) error {
+	for in := l.conn.in; ; {
+		if _, err := in.Peek(len(mark)); err != nil {
+			return err
+		}
+		b, _ := in.Peek(in.Buffered())
+		data, _, found := bytes.Cut(b, mark)
+		used := len(data) + len(mark)
+		if !found { // the end may be the beginning of the mark
+			data = b[:len(b)-len(mark)+1]
+			used = len(data)
+		}
+		if _, err := to.Write(data); err != nil {
+			return err
+		}
+		if _, err := in.Discard(used); err != nil || found {
+			return err
+		}
+	}
+}

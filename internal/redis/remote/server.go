@@ -1,0 +1,101 @@
+package remote
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// dialTimeout limits how long it takes to connect, with TLS.
+const dialTimeout = 10 * time.Second
+
+// Server says how to reach a server.
+type Server struct {
+	Addr           string      // HOST:PORT
+	TLS            *tls.Config // nil: no TLS
+	User, Password string      // both empty: no AUTH
+	// Connect opens connections. nil means TCP.
+	Connect func(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+// IsURL reports whether a text is meant as a URL, and not as the name of a file.
+func IsURL(text string) bool { return strings.Contains(text, "://") }
+
+// ParseURL reads redis://HOST[:PORT], or rediss://HOST[:PORT] for TLS. Its errors do not repeat the text, which may
+// have a password.
+func ParseURL(text string) (Server, error) {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "redis" && u.Scheme != "rediss" || u.Hostname() == "" {
+		return Server{}, errors.New("want redis://HOST:PORT, or rediss://HOST:PORT for TLS")
+	}
+	port := cmp.Or(u.Port(), "6379")
+	switch n, err := strconv.ParseUint(port, 10, 16); {
+	case err != nil || n == 0:
+		return Server{}, errors.New("the port of the Redis server is out of range: want 1 to 65535")
+	case u.User != nil:
+		return Server{}, errors.New("others can see a password in a URL: use --redis-user and --redis-password-file")
+	case u.Path != "" && u.Path != "/" || u.RawQuery != "" || u.Fragment != "":
+		return Server{}, errors.New("the URL must end after the port: all databases are copied")
+	}
+	s := Server{Addr: net.JoinHostPort(u.Hostname(), port)}
+	if u.Scheme == "rediss" {
+		s.TLS = &tls.Config{MinVersion: tls.VersionTLS12}
+	}
+	return s, nil
+}
+
+// At returns a server at another address, with the same credentials.
+func (s Server) At(addr string) Server {
+	s.Addr = addr
+	return s
+}
+
+// Dial connects and logs in.
+func (s Server) Dial(ctx context.Context) (*Conn, error) {
+	nc, err := s.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c := &Conn{addr: s.Addr, nc: nc, patience: replyTimeout}
+	c.in = bufio.NewReaderSize(patientReader{c}, lineBytesMax)
+	switch {
+	case s.User != "":
+		_, err = c.Do(ctx, "AUTH", s.User, s.Password)
+	case s.Password != "":
+		_, err = c.Do(ctx, "AUTH", s.Password)
+	}
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (s Server) connect(ctx context.Context) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	connect := s.Connect
+	if connect == nil {
+		connect = new(net.Dialer).DialContext
+	}
+	nc, err := connect(ctx, "tcp", s.Addr)
+	if err != nil || s.TLS == nil {
+		return nc, err
+	}
+	config := s.TLS.Clone()
+	config.ServerName, _, _ = net.SplitHostPort(s.Addr)
+	secure := tls.Client(nc, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		nc.Close()
+		return nil, fmt.Errorf("TLS with %s: %w", s.Addr, err)
+	}
+	return secure, nil
+}
