@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
 // coverage says which keys a command on all keys tells of. Clients of the finder port add up the replies of all nodes.
@@ -36,6 +37,6 @@ func (j *job) lists(c coverage, key []byte) bool { return c != ownSlots || j.c.m
 
 // hasLiteralTag reports whether a pattern has a {tag} without wildcards.
 func hasLiteralTag(pattern []byte) bool {
-	tag := tagOf(pattern)
+	tag := hashslot.Tag(pattern)
 	return len(tag) > 0 && !bytes.ContainsAny(tag, `*?[\`)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -117,7 +118,7 @@ func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
 		}
 		share := 0
 		for _, key := range keys {
-			inShards, inSlots := shardmap.Shard([]byte(key), 16) < 16/3, slotOf([]byte(key)) <= slots/3
+			inShards, inSlots := shardmap.Shard([]byte(key), 16) < 16/3, hashslot.Of([]byte(key)) <= slots/3
 			if inShards {
 				share++
 			}

@@ -3,6 +3,8 @@ package resp
 import (
 	"net/netip"
 	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
 // mailbox is how any goroutine sends a client something that is not a reply.
@@ -32,7 +34,7 @@ func (m *mailbox) tellsOf(key []byte) bool {
 		return true
 	}
 	r := m.roster.Load()
-	return r.owner(slotOf(key)) == r.self
+	return r.owner(hashslot.Of(key)) == r.self
 }
 
 // appendPush begins a message or a confirmation with n elements.

@@ -1,7 +1,6 @@
 package resp
 
 import (
-	"bytes"
 	"encoding/binary"
 	"net/netip"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -80,7 +80,7 @@ func (r *roster) share(things int) (from, to int) {
 // that it keeps for this node to the next one, and answers MOVED there. When the node is back, the others answer MOVED for the part
 // that it keeps for itself. No node answers MOVED for its own part of its own slots, or for any other slots than these. So no
 // command goes in a circle, whatever the nodes believe.
-const slots = 16384
+const slots = hashslot.Count
 
 // place returns a slot's home, and for which node it is kept.
 func (r *roster) place(slot int) (home, keptFor int) {
@@ -159,27 +159,4 @@ func (r *roster) ranges() (ranges []slotRange) {
 		}
 	}
 	return ranges
-}
-
-// slotOf is the slot of a key in Redis Cluster: the CRC-16 (XMODEM) of the key or its {tag}.
-func slotOf(key []byte) int {
-	if tag := tagOf(key); len(tag) > 0 {
-		key = tag
-	}
-	crc := uint16(0)
-	for _, b := range key {
-		x := crc>>8 ^ uint16(b)
-		x ^= x >> 4
-		crc = crc<<8 ^ x<<12 ^ x<<5 ^ x
-	}
-	return int(crc % slots)
-}
-
-// tagOf returns what a key has between its first braces.
-func tagOf(key []byte) []byte {
-	_, rest, _ := bytes.Cut(key, []byte("{"))
-	if tag, _, closed := bytes.Cut(rest, []byte("}")); closed {
-		return tag
-	}
-	return nil
 }

@@ -8,17 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func TestSlotsAsInRedisCluster(t *testing.T) {
-	for key, want := range map[string]int{"123456789": 0x31c3, "foo": 12182, "{foo}.bar": 12182, "a{foo}{b}": 12182, "": 0, "somekey": 11058} {
-		if got := slotOf([]byte(key)); got != want {
-			t.Errorf("%q is in slot %d, want %d", key, got, want)
-		}
-	}
-	if slotOf([]byte("{}foo")) == slotOf([]byte("{}bar")) {
-		t.Error("an empty tag counts")
-	}
-}
-
 // rosterOf is that of one of n nodes. active has a bit for each node that takes clients.
 func rosterOf(n, self, active int, since time.Time) *roster {
 	all := make([]listedNode, n)

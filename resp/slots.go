@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
 // clusterCommands are the commands with which clients of Redis Cluster learn the nodes. Only the finder port has them; roster.go says
@@ -23,7 +24,7 @@ func clusterCommands() []*command {
 			own("cluster|nodes", "The same as text", 0, runClusterNodes),
 			own("cluster|info", "Count slots and nodes", 0, runClusterInfo),
 			own("cluster|myid", "ID of this node", 0, runMyID),
-			own("cluster|keyslot", "The slot of a key", 0, func(j *job) { j.reply(reply.Int(int64(slotOf(j.arg(2))))) }),
+			own("cluster|keyslot", "The slot of a key", 0, func(j *job) { j.reply(reply.Int(int64(hashslot.Of(j.arg(2))))) }),
 			own("cluster|replicas", "None: every node takes writes", 0, always(reply.Array())),
 			own("cluster|slaves", "Likewise", 0, always(reply.Array())),
 			own("cluster|help", "Describe CLUSTER's subcommands", 0, help(
@@ -49,9 +50,9 @@ func (j *job) redirection() string {
 	if len(at) == 0 {
 		return ""
 	}
-	slot := slotOf(j.args[at[0]])
+	slot := hashslot.Of(j.args[at[0]])
 	to := c.roster().moved(slot, c.since)
-	if to == nil || slices.ContainsFunc(at[1:], func(i int) bool { return slotOf(j.args[i]) != slot }) {
+	if to == nil || slices.ContainsFunc(at[1:], func(i int) bool { return hashslot.Of(j.args[i]) != slot }) {
 		return ""
 	}
 	if c.redirected.stuck(j.args, time.Now()) {

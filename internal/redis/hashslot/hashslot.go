@@ -1,0 +1,30 @@
+// Package hashslot finds the slots of keys in Redis Cluster.
+package hashslot
+
+import "bytes"
+
+// Count is the number of slots.
+const Count = 16384
+
+// Of is the slot of a key: the CRC-16 (XMODEM) of the key or its {tag}.
+func Of(key []byte) int {
+	if tag := Tag(key); len(tag) > 0 {
+		key = tag
+	}
+	crc := uint16(0)
+	for _, b := range key {
+		x := crc>>8 ^ uint16(b)
+		x ^= x >> 4
+		crc = crc<<8 ^ x<<12 ^ x<<5 ^ x
+	}
+	return int(crc % Count)
+}
+
+// Tag returns what a key has between its first braces.
+func Tag(key []byte) []byte {
+	_, rest, _ := bytes.Cut(key, []byte("{"))
+	if tag, _, closed := bytes.Cut(rest, []byte("}")); closed {
+		return tag
+	}
+	return nil
+}
