@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
@@ -71,6 +72,9 @@ func explain(f *routing.Failure) error {
 func invalidOrDenied(message string) error {
 	if strings.HasPrefix(message, wire.Denied) {
 		return &explained{message, []error{ErrDenied}}
+	}
+	if strings.HasPrefix(message, protocol.ReadOnly) {
+		return &explained{message, []error{ErrInvalid}}
 	}
 	return &explained{label(ErrInvalid.Error(), message), []error{ErrInvalid}}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
@@ -108,7 +109,7 @@ func codeText(code flotillav1.Code, message string) string {
 	case flotillav1.Code_MOVED:
 		return notApplied + cmp.Or(message, "the shard is moving")
 	case flotillav1.Code_INVALID:
-		if strings.HasPrefix(message, wire.Denied) {
+		if strings.HasPrefix(message, wire.Denied) || strings.HasPrefix(message, protocol.ReadOnly) {
 			return message
 		}
 		return unsupported + cmp.Or(message, "invalid request")

@@ -49,7 +49,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "expiry-by-the-local-clock",
 			breaks:  "keys expire by the group's time, which comes from the log",
-			changes: in("shardkv/internal/machine/time.go", "\tm.state.Time = max(m.state.Time, e.Stamp)\n", "\tm.state.Time = time.Now().UnixMilli()\n"),
+			changes: in("shardkv/internal/machine/time.go", "\tm.state.Time = max(m.state.Time, m.clock)\n", "\tm.state.Time = time.Now().UnixMilli()\n"),
 			killers: by(machine, "TestKeysGoWhenGroupTimeSaysSo"),
 		},
 		{

@@ -30,6 +30,8 @@ const (
 	CloseRequest_OPEN_CLEARED  CloseRequest_Step = 3 // the restore is given up: delete all keys
 	CloseRequest_CHECK         CloseRequest_Step = 4 // answer as CLOSE would, but change nothing
 	CloseRequest_OPEN_SOON     CloseRequest_Step = 5 // not yet, but all groups have their part of the backup. They must know that before the first one opens
+	CloseRequest_HOLD          CloseRequest_Step = 6 // let the held clock go on to until, and note the lag
+	CloseRequest_THAW          CloseRequest_Step = 7 // open a frozen group. No other step does
 )
 
 // Enum value maps for CloseRequest_Step.
@@ -41,6 +43,8 @@ var (
 		3: "OPEN_CLEARED",
 		4: "CHECK",
 		5: "OPEN_SOON",
+		6: "HOLD",
+		7: "THAW",
 	}
 	CloseRequest_Step_value = map[string]int32{
 		"CLOSE":         0,
@@ -49,6 +53,8 @@ var (
 		"OPEN_CLEARED":  3,
 		"CHECK":         4,
 		"OPEN_SOON":     5,
+		"HOLD":          6,
+		"THAW":          7,
 	}
 )
 
@@ -717,6 +723,7 @@ type MarkResponse struct {
 	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`   // entries after this one are later than the cut
 	Moment        int64                  `protobuf:"varint,5,opt,name=moment,proto3" json:"moment,omitempty"` // of the group
 	Clock         int64                  `protobuf:"varint,6,opt,name=clock,proto3" json:"clock,omitempty"`   // of the group, unix milliseconds; 0: not known
+	Frozen        bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"` // the group is frozen, and was so before its moment
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -793,12 +800,22 @@ func (x *MarkResponse) GetClock() int64 {
 	return 0
 }
 
+func (x *MarkResponse) GetFrozen() bool {
+	if x != nil {
+		return x.Frozen
+	}
+	return false
+}
+
 type CloseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	Backup        string                 `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"` // its name
 	Step          CloseRequest_Step      `protobuf:"varint,4,opt,name=step,proto3,enum=flotilla.v1.CloseRequest_Step" json:"step,omitempty"`
+	Reason        Closure_Reason         `protobuf:"varint,5,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"` // CLOSE and CHECK
+	Until         int64                  `protobuf:"varint,6,opt,name=until,proto3" json:"until,omitempty"`                                   // CLOSE, CHECK and HOLD, if the reason holds the clock; see Closure
+	LagMs         int64                  `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                      // HOLD: how far the group is behind its source
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -861,6 +878,27 @@ func (x *CloseRequest) GetStep() CloseRequest_Step {
 	return CloseRequest_CLOSE
 }
 
+func (x *CloseRequest) GetReason() Closure_Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return Closure_RESTORE
+}
+
+func (x *CloseRequest) GetUntil() int64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
+func (x *CloseRequest) GetLagMs() int64 {
+	if x != nil {
+		return x.LagMs
+	}
+	return 0
+}
+
 type LoadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -869,6 +907,11 @@ type LoadRequest struct {
 	Records       []*LoadRecord          `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
 	Backup        string                 `protobuf:"bytes,5,opt,name=backup,proto3" json:"backup,omitempty"`                                     // for which the group is closed; "": it is not
 	VersionsAfter uint64                 `protobuf:"varint,6,opt,name=versions_after,json=versionsAfter,proto3" json:"versions_after,omitempty"` // the versions of the records, and of all later writes, are higher; only with a backup
+	// The shard may have keys, and the records come in any order. Only for a follower or an import, as is what follows.
+	Changes bool `protobuf:"varint,7,opt,name=changes,proto3" json:"changes,omitempty"`
+	Clear   bool `protobuf:"varint,8,opt,name=clear,proto3" json:"clear,omitempty"` // delete all keys of the shard first
+	// The group refuses a lower round than it has seen. So a delayed request cannot overwrite those of later rounds.
+	Round         uint64 `protobuf:"varint,9,opt,name=round,proto3" json:"round,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -945,12 +988,34 @@ func (x *LoadRequest) GetVersionsAfter() uint64 {
 	return 0
 }
 
+func (x *LoadRequest) GetChanges() bool {
+	if x != nil {
+		return x.Changes
+	}
+	return false
+}
+
+func (x *LoadRequest) GetClear() bool {
+	if x != nil {
+		return x.Clear
+	}
+	return false
+}
+
+func (x *LoadRequest) GetRound() uint64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
 type LoadRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Type          uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"` // of the value, as it is stored
 	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
 	ExpireAt      int64                  `protobuf:"varint,4,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"` // unix milliseconds, 0: never
+	Deleted       bool                   `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`                   // delete the record with this name; only with LoadRequest.changes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1011,6 +1076,13 @@ func (x *LoadRecord) GetExpireAt() int64 {
 		return x.ExpireAt
 	}
 	return 0
+}
+
+func (x *LoadRecord) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
 }
 
 type SumRequest struct {
@@ -1368,6 +1440,7 @@ type LoadResponse struct {
 	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	LeaderNode    uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
 	Restored      bool                   `protobuf:"varint,4,opt,name=restored,proto3" json:"restored,omitempty"` // CLOSE and CHECK: all groups have their part of the backup, and some may be open. Only OPEN_RESTORED is left
+	Closure       *Closure               `protobuf:"bytes,5,opt,name=closure,proto3" json:"closure,omitempty"`    // of the group afterwards; absent if it is open
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1430,11 +1503,18 @@ func (x *LoadResponse) GetRestored() bool {
 	return false
 }
 
+func (x *LoadResponse) GetClosure() *Closure {
+	if x != nil {
+		return x.Closure
+	}
+	return nil
+}
+
 var File_flotilla_v1_backup_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xb3\x01\n" +
+	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xb3\x01\n" +
 	"\x0eKeepLogRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -1485,7 +1565,7 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x10\n" +
 	"\x03cut\x18\x03 \x01(\x03R\x03cut\x12\x1b\n" +
-	"\tbacked_up\x18\x04 \x01(\x03R\bbackedUp\"\xb4\x01\n" +
+	"\tbacked_up\x18\x04 \x01(\x03R\bbackedUp\"\xcc\x01\n" +
 	"\fMarkResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -1493,13 +1573,17 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"leaderNode\x12\x14\n" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06moment\x18\x05 \x01(\x03R\x06moment\x12\x14\n" +
-	"\x05clock\x18\x06 \x01(\x03R\x05clock\"\xf1\x01\n" +
+	"\x05clock\x18\x06 \x01(\x03R\x05clock\x12\x16\n" +
+	"\x06frozen\x18\a \x01(\bR\x06frozen\"\xe7\x02\n" +
 	"\fCloseRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06backup\x18\x03 \x01(\tR\x06backup\x122\n" +
-	"\x04step\x18\x04 \x01(\x0e2\x1e.flotilla.v1.CloseRequest.StepR\x04step\"`\n" +
+	"\x04step\x18\x04 \x01(\x0e2\x1e.flotilla.v1.CloseRequest.StepR\x04step\x123\n" +
+	"\x06reason\x18\x05 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x14\n" +
+	"\x05until\x18\x06 \x01(\x03R\x05until\x12\x15\n" +
+	"\x06lag_ms\x18\a \x01(\x03R\x05lagMs\"t\n" +
 	"\x04Step\x12\t\n" +
 	"\x05CLOSE\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -1507,7 +1591,9 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\rOPEN_RESTORED\x10\x02\x12\x10\n" +
 	"\fOPEN_CLEARED\x10\x03\x12\t\n" +
 	"\x05CHECK\x10\x04\x12\r\n" +
-	"\tOPEN_SOON\x10\x05\"\xca\x01\n" +
+	"\tOPEN_SOON\x10\x05\x12\b\n" +
+	"\x04HOLD\x10\x06\x12\b\n" +
+	"\x04THAW\x10\a\"\x90\x02\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1515,13 +1601,17 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x121\n" +
 	"\arecords\x18\x04 \x03(\v2\x17.flotilla.v1.LoadRecordR\arecords\x12\x16\n" +
 	"\x06backup\x18\x05 \x01(\tR\x06backup\x12%\n" +
-	"\x0eversions_after\x18\x06 \x01(\x04R\rversionsAfter\"g\n" +
+	"\x0eversions_after\x18\x06 \x01(\x04R\rversionsAfter\x12\x18\n" +
+	"\achanges\x18\a \x01(\bR\achanges\x12\x14\n" +
+	"\x05clear\x18\b \x01(\bR\x05clear\x12\x14\n" +
+	"\x05round\x18\t \x01(\x04R\x05round\"\x81\x01\n" +
 	"\n" +
 	"LoadRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\rR\x04type\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\fR\x05value\x12\x1b\n" +
-	"\texpire_at\x18\x04 \x01(\x03R\bexpireAt\"k\n" +
+	"\texpire_at\x18\x04 \x01(\x03R\bexpireAt\x12\x18\n" +
+	"\adeleted\x18\x05 \x01(\bR\adeleted\"k\n" +
 	"\n" +
 	"SumRequest\x12\x1d\n" +
 	"\n" +
@@ -1552,13 +1642,14 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\tKeyDigest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12)\n" +
 	"\x03sum\x18\x02 \x01(\v2\x17.flotilla.v1.CopyDigestR\x03sum\x12\x1b\n" +
-	"\texpire_at\x18\x03 \x01(\x03R\bexpireAt\"\x8c\x01\n" +
+	"\texpire_at\x18\x03 \x01(\x03R\bexpireAt\"\xbc\x01\n" +
 	"\fLoadResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
 	"\vleader_node\x18\x03 \x01(\x04R\n" +
 	"leaderNode\x12\x1a\n" +
-	"\brestored\x18\x04 \x01(\bR\brestored2\x97\x04\n" +
+	"\brestored\x18\x04 \x01(\bR\brestored\x12.\n" +
+	"\aclosure\x18\x05 \x01(\v2\x14.flotilla.v1.ClosureR\aclosure2\x97\x04\n" +
 	"\x06Backup\x12E\n" +
 	"\tReadState\x12\x1d.flotilla.v1.ReadStateRequest\x1a\x17.flotilla.v1.StatePiece0\x01\x12D\n" +
 	"\aReadLog\x12\x1b.flotilla.v1.ReadLogRequest\x1a\x1c.flotilla.v1.ReadLogResponse\x12;\n" +
@@ -1606,7 +1697,9 @@ var file_flotilla_v1_backup_proto_goTypes = []any{
 	(*KeyDigest)(nil),        // 19: flotilla.v1.KeyDigest
 	(*LoadResponse)(nil),     // 20: flotilla.v1.LoadResponse
 	(Code)(0),                // 21: flotilla.v1.Code
-	(*CopyDigest)(nil),       // 22: flotilla.v1.CopyDigest
+	(Closure_Reason)(0),      // 22: flotilla.v1.Closure.Reason
+	(*CopyDigest)(nil),       // 23: flotilla.v1.CopyDigest
+	(*Closure)(nil),          // 24: flotilla.v1.Closure
 }
 var file_flotilla_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: flotilla.v1.KeepLogRequest.logs:type_name -> flotilla.v1.StoredLog
@@ -1614,34 +1707,36 @@ var file_flotilla_v1_backup_proto_depIdxs = []int32{
 	9,  // 2: flotilla.v1.ReadLogResponse.entries:type_name -> flotilla.v1.LogEntry
 	21, // 3: flotilla.v1.MarkResponse.code:type_name -> flotilla.v1.Code
 	0,  // 4: flotilla.v1.CloseRequest.step:type_name -> flotilla.v1.CloseRequest.Step
-	14, // 5: flotilla.v1.LoadRequest.records:type_name -> flotilla.v1.LoadRecord
-	21, // 6: flotilla.v1.SumResponse.code:type_name -> flotilla.v1.Code
-	22, // 7: flotilla.v1.SumResponse.sum:type_name -> flotilla.v1.CopyDigest
-	21, // 8: flotilla.v1.ListKeysResponse.code:type_name -> flotilla.v1.Code
-	19, // 9: flotilla.v1.ListKeysResponse.keys:type_name -> flotilla.v1.KeyDigest
-	22, // 10: flotilla.v1.KeyDigest.sum:type_name -> flotilla.v1.CopyDigest
-	21, // 11: flotilla.v1.LoadResponse.code:type_name -> flotilla.v1.Code
-	4,  // 12: flotilla.v1.Backup.ReadState:input_type -> flotilla.v1.ReadStateRequest
-	7,  // 13: flotilla.v1.Backup.ReadLog:input_type -> flotilla.v1.ReadLogRequest
-	10, // 14: flotilla.v1.Backup.Mark:input_type -> flotilla.v1.MarkRequest
-	12, // 15: flotilla.v1.Backup.Close:input_type -> flotilla.v1.CloseRequest
-	13, // 16: flotilla.v1.Backup.Load:input_type -> flotilla.v1.LoadRequest
-	15, // 17: flotilla.v1.Backup.Sum:input_type -> flotilla.v1.SumRequest
-	17, // 18: flotilla.v1.Backup.ListKeys:input_type -> flotilla.v1.ListKeysRequest
-	1,  // 19: flotilla.v1.Backup.KeepLog:input_type -> flotilla.v1.KeepLogRequest
-	5,  // 20: flotilla.v1.Backup.ReadState:output_type -> flotilla.v1.StatePiece
-	8,  // 21: flotilla.v1.Backup.ReadLog:output_type -> flotilla.v1.ReadLogResponse
-	11, // 22: flotilla.v1.Backup.Mark:output_type -> flotilla.v1.MarkResponse
-	20, // 23: flotilla.v1.Backup.Close:output_type -> flotilla.v1.LoadResponse
-	20, // 24: flotilla.v1.Backup.Load:output_type -> flotilla.v1.LoadResponse
-	16, // 25: flotilla.v1.Backup.Sum:output_type -> flotilla.v1.SumResponse
-	18, // 26: flotilla.v1.Backup.ListKeys:output_type -> flotilla.v1.ListKeysResponse
-	3,  // 27: flotilla.v1.Backup.KeepLog:output_type -> flotilla.v1.KeepLogResponse
-	20, // [20:28] is the sub-list for method output_type
-	12, // [12:20] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	22, // 5: flotilla.v1.CloseRequest.reason:type_name -> flotilla.v1.Closure.Reason
+	14, // 6: flotilla.v1.LoadRequest.records:type_name -> flotilla.v1.LoadRecord
+	21, // 7: flotilla.v1.SumResponse.code:type_name -> flotilla.v1.Code
+	23, // 8: flotilla.v1.SumResponse.sum:type_name -> flotilla.v1.CopyDigest
+	21, // 9: flotilla.v1.ListKeysResponse.code:type_name -> flotilla.v1.Code
+	19, // 10: flotilla.v1.ListKeysResponse.keys:type_name -> flotilla.v1.KeyDigest
+	23, // 11: flotilla.v1.KeyDigest.sum:type_name -> flotilla.v1.CopyDigest
+	21, // 12: flotilla.v1.LoadResponse.code:type_name -> flotilla.v1.Code
+	24, // 13: flotilla.v1.LoadResponse.closure:type_name -> flotilla.v1.Closure
+	4,  // 14: flotilla.v1.Backup.ReadState:input_type -> flotilla.v1.ReadStateRequest
+	7,  // 15: flotilla.v1.Backup.ReadLog:input_type -> flotilla.v1.ReadLogRequest
+	10, // 16: flotilla.v1.Backup.Mark:input_type -> flotilla.v1.MarkRequest
+	12, // 17: flotilla.v1.Backup.Close:input_type -> flotilla.v1.CloseRequest
+	13, // 18: flotilla.v1.Backup.Load:input_type -> flotilla.v1.LoadRequest
+	15, // 19: flotilla.v1.Backup.Sum:input_type -> flotilla.v1.SumRequest
+	17, // 20: flotilla.v1.Backup.ListKeys:input_type -> flotilla.v1.ListKeysRequest
+	1,  // 21: flotilla.v1.Backup.KeepLog:input_type -> flotilla.v1.KeepLogRequest
+	5,  // 22: flotilla.v1.Backup.ReadState:output_type -> flotilla.v1.StatePiece
+	8,  // 23: flotilla.v1.Backup.ReadLog:output_type -> flotilla.v1.ReadLogResponse
+	11, // 24: flotilla.v1.Backup.Mark:output_type -> flotilla.v1.MarkResponse
+	20, // 25: flotilla.v1.Backup.Close:output_type -> flotilla.v1.LoadResponse
+	20, // 26: flotilla.v1.Backup.Load:output_type -> flotilla.v1.LoadResponse
+	16, // 27: flotilla.v1.Backup.Sum:output_type -> flotilla.v1.SumResponse
+	18, // 28: flotilla.v1.Backup.ListKeys:output_type -> flotilla.v1.ListKeysResponse
+	3,  // 29: flotilla.v1.Backup.KeepLog:output_type -> flotilla.v1.KeepLogResponse
+	22, // [22:30] is the sub-list for method output_type
+	14, // [14:22] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_backup_proto_init() }
@@ -1649,6 +1744,7 @@ func file_flotilla_v1_backup_proto_init() {
 	if File_flotilla_v1_backup_proto != nil {
 		return
 	}
+	file_flotilla_v1_closure_proto_init()
 	file_flotilla_v1_kv_proto_init()
 	file_flotilla_v1_migration_proto_init()
 	type x struct{}

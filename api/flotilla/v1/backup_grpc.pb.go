@@ -43,8 +43,7 @@ type BackupClient interface {
 	ReadLog(ctx context.Context, in *ReadLogRequest, opts ...grpc.CallOption) (*ReadLogResponse, error)
 	// Mark commits an entry with which the group's moment passes that of a cut. Only the leader can.
 	Mark(ctx context.Context, in *MarkRequest, opts ...grpc.CallOption) (*MarkResponse, error)
-	// Close closes a group without keys to all clients, until a backup is restored, or ends that. Only the leader
-	// can.
+	// Close closes a group to clients, holds its clock, or opens it again; see Closure. Only the leader can.
 	Close(ctx context.Context, in *CloseRequest, opts ...grpc.CallOption) (*LoadResponse, error)
 	// Load writes records of a backup into a shard. Repeated, it does the same. Only the leader can.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
@@ -168,8 +167,7 @@ type BackupServer interface {
 	ReadLog(context.Context, *ReadLogRequest) (*ReadLogResponse, error)
 	// Mark commits an entry with which the group's moment passes that of a cut. Only the leader can.
 	Mark(context.Context, *MarkRequest) (*MarkResponse, error)
-	// Close closes a group without keys to all clients, until a backup is restored, or ends that. Only the leader
-	// can.
+	// Close closes a group to clients, holds its clock, or opens it again; see Closure. Only the leader can.
 	Close(context.Context, *CloseRequest) (*LoadResponse, error)
 	// Load writes records of a backup into a shard. Repeated, it does the same. Only the leader can.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)

@@ -1572,6 +1572,7 @@ type GroupStatus struct {
 	Level         uint32                 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of its log; 0: unknown
 	BackedUp      int64                  `protobuf:"varint,10,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"` // when its last complete backup was made, unix milliseconds; 0: never, or unknown
 	Size          *GroupSize             `protobuf:"bytes,11,opt,name=size,proto3" json:"size,omitempty"`                          // absent: unknown
+	Closure       *Closure               `protobuf:"bytes,12,opt,name=closure,proto3" json:"closure,omitempty"`                    // absent: the group is open, or that is unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1679,6 +1680,13 @@ func (x *GroupStatus) GetBackedUp() int64 {
 func (x *GroupStatus) GetSize() *GroupSize {
 	if x != nil {
 		return x.Size
+	}
+	return nil
+}
+
+func (x *GroupStatus) GetClosure() *Closure {
+	if x != nil {
+		return x.Closure
 	}
 	return nil
 }
@@ -5819,7 +5827,7 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\"\xa4\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\"\xa4\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
@@ -5973,7 +5981,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x04R\tdiskTotal\x12!\n" +
 	"\fstored_bytes\x18\v \x01(\x04R\vstoredBytes\x12\x1b\n" +
 	"\tled_bytes\x18\f \x01(\x04R\bledBytes\x12\x14\n" +
-	"\x05cores\x18\r \x01(\rR\x05cores\"\xc1\x02\n" +
+	"\x05cores\x18\r \x01(\rR\x05cores\"\xf1\x02\n" +
 	"\vGroupStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
 	"\vleader_node\x18\x02 \x01(\x04R\n" +
@@ -5987,7 +5995,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05level\x18\t \x01(\rR\x05level\x12\x1b\n" +
 	"\tbacked_up\x18\n" +
 	" \x01(\x03R\bbackedUp\x12*\n" +
-	"\x04size\x18\v \x01(\v2\x16.flotilla.v1.GroupSizeR\x04size\"k\n" +
+	"\x04size\x18\v \x01(\v2\x16.flotilla.v1.GroupSizeR\x04size\x12.\n" +
+	"\aclosure\x18\f \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\"k\n" +
 	"\tGroupSize\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\x04R\x06shards\x120\n" +
@@ -6459,6 +6468,7 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ExplainRequest)(nil),        // 67: flotilla.v1.ExplainRequest
 	(*Explanation)(nil),           // 68: flotilla.v1.Explanation
 	(*Candidate)(nil),             // 69: flotilla.v1.Candidate
+	(*Closure)(nil),               // 70: flotilla.v1.Closure
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -6480,80 +6490,81 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	13, // 16: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
 	21, // 17: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
 	19, // 18: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	20, // 19: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	18, // 20: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	22, // 21: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	43, // 22: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	31, // 23: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	61, // 24: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	16, // 25: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	28, // 26: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	29, // 27: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	30, // 28: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	27, // 29: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	25, // 30: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	26, // 31: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	32, // 32: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	33, // 33: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	11, // 34: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	38, // 35: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	44, // 36: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	45, // 37: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	46, // 38: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	42, // 39: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	41, // 40: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	40, // 41: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	12, // 42: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	43, // 43: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	22, // 44: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	56, // 45: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	58, // 46: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	50, // 47: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	62, // 48: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	60, // 49: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	61, // 50: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	64, // 51: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	65, // 52: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	66, // 53: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	63, // 54: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	69, // 55: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	38, // 56: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	68, // 57: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 58: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 59: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 60: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 61: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 62: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	23, // 63: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	34, // 64: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	36, // 65: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	39, // 66: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	48, // 67: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	50, // 68: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	52, // 69: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	54, // 70: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	57, // 71: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	67, // 72: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 73: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 74: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 75: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 76: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 77: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	24, // 78: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	35, // 79: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	37, // 80: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	47, // 81: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	49, // 82: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	51, // 83: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	53, // 84: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	55, // 85: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	59, // 86: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	68, // 87: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	73, // [73:88] is the sub-list for method output_type
-	58, // [58:73] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	70, // 19: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	20, // 20: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	18, // 21: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	22, // 22: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	43, // 23: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	31, // 24: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	61, // 25: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	16, // 26: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	28, // 27: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	29, // 28: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	30, // 29: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	27, // 30: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	25, // 31: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	26, // 32: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	32, // 33: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	33, // 34: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	11, // 35: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	38, // 36: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	44, // 37: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	45, // 38: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	46, // 39: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	42, // 40: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	41, // 41: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	40, // 42: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	12, // 43: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	43, // 44: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	22, // 45: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	56, // 46: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	58, // 47: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	50, // 48: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	62, // 49: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	60, // 50: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	61, // 51: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	64, // 52: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	65, // 53: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	66, // 54: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	63, // 55: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	69, // 56: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	38, // 57: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	68, // 58: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 59: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 60: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 61: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 62: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 63: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	23, // 64: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	34, // 65: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	36, // 66: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	39, // 67: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	48, // 68: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	50, // 69: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	52, // 70: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	54, // 71: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	57, // 72: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	67, // 73: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 74: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 75: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 76: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 77: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 78: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	24, // 79: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	35, // 80: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	37, // 81: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	47, // 82: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	49, // 83: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	51, // 84: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	53, // 85: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	55, // 86: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	59, // 87: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	68, // 88: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	74, // [74:89] is the sub-list for method output_type
+	59, // [59:74] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -6561,6 +6572,7 @@ func file_flotilla_v1_cluster_proto_init() {
 	if File_flotilla_v1_cluster_proto != nil {
 		return
 	}
+	file_flotilla_v1_closure_proto_init()
 	file_flotilla_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}

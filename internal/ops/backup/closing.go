@@ -101,13 +101,8 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		err := l.replicasOf(g.ID).ask(ctx, func(leader flotillav1.BackupClient) error {
-			ctx, cancel := context.WithTimeout(ctx, callTimeout)
-			defer cancel()
-			a, err := leader.Close(ctx, &flotillav1.CloseRequest{ClusterId: l.clusterID, Group: uint64(g.ID), Backup: l.backup, Step: step})
-			restored = restored || a.GetRestored()
-			return answered(a, err)
-		})
+		a, err := l.step(ctx, g.ID, &flotillav1.CloseRequest{Step: step, Reason: l.reason, Until: l.until})
+		restored = restored || a.GetRestored()
 		if err != nil && (step == flotillav1.CloseRequest_CLOSE || !errors.Is(err, errRefused)) {
 			return restored, err
 		}
@@ -116,6 +111,24 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 		}
 	}
 	return restored, refused
+}
+
+// step sends a step to one group. A group that has been removed had no shards, and needs none.
+func (l *loader) step(ctx context.Context, id raft.GroupID, q *flotillav1.CloseRequest) (a *flotillav1.LoadResponse, err error) {
+	q.ClusterId, q.Group, q.Backup = l.clusterID, uint64(id), l.backup
+	err = l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		a, err = leader.Close(ctx, q)
+		return answered(a, err)
+	})
+	if errors.Is(err, errGroupGone) {
+		return nil, nil
+	}
+	if q.GetStep() == flotillav1.CloseRequest_CLOSE { // not later: then two processes would both go on
+		l.round.saw(a.GetClosure().GetRound())
+	}
+	return a, err
 }
 
 // Abandon ends a restore that broke off: it deletes what was written, and the cluster serves again. If everything was written, some groups

@@ -92,6 +92,9 @@ type loader struct {
 	only      *Keys  // nil: all
 	written   meter  // by slice
 	turns     *turns
+	reason    flotillav1.Closure_Reason
+	until     int64 // at which the clock is held when the cluster is closed
+	round     rounds
 
 	mu     sync.Mutex // guards what follows
 	m      *shardmap.Map

@@ -30,13 +30,24 @@ type batch struct {
 
 // add sends a record at once or later.
 func (o *outbox) add(to shardmap.ShardID, r rebuild.Record) error {
+	return o.queue(to, &flotillav1.LoadRecord{
+		Name: bytes.Clone(r.Name), Type: uint32(r.Type), Value: bytes.Clone(r.Value), ExpireAt: r.Expires,
+	})
+}
+
+// delete is add for a record that is gone.
+func (o *outbox) delete(to shardmap.ShardID, name []byte) error {
+	return o.queue(to, &flotillav1.LoadRecord{Name: bytes.Clone(name), Deleted: true})
+}
+
+func (o *outbox) queue(to shardmap.ShardID, r *flotillav1.LoadRecord) error {
 	b := o.batches[to]
 	if b == nil {
 		b = new(batch)
 		o.batches[to] = b
 	}
 	size := len(r.Name) + len(r.Value)
-	b.records = append(b.records, &flotillav1.LoadRecord{Name: bytes.Clone(r.Name), Type: uint32(r.Type), Value: bytes.Clone(r.Value), ExpireAt: r.Expires})
+	b.records = append(b.records, r)
 	b.bytes += size
 	o.bytes += size + recordBytes
 	switch {

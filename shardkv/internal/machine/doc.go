@@ -29,6 +29,7 @@
 //	change_tracker.go, export_digest.go                         what a move needs to know about changes
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
 //	contents.go, load.go                                        what a shard holds, and restoring that from a backup
+//	closure.go                                                  how a group is closed to clients, and its held clock
 //	digest.go, copy_digest.go                                   digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
@@ -268,7 +269,8 @@
 //	version  1   1
 //	kind     1   1 write, 2 birth, 3 time, 4 outcome, 5 to 21 entries of a move, 22 level, 23 end,
 //	             24 prepare, 25 decide, 26 resolve, 27 ask, 28 forget, 29 settled, 30 batch of programs,
-//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 fold, 37 batch with a basis
+//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 fold, 37 batch with a basis,
+//	             42 close for a reason, 43 hold, 44 changes
 //
 //	write    shard uv | client 8 | birth v | seq uv | lowest uv (seq 0: not numbered)
 //	         | compares | ops | otherwise, each a uv count followed by that many of
@@ -314,12 +316,16 @@
 //	forget   numbers of decides | moment v
 //	settled  floor of the membership uv
 //	31 close     name of the backup bytes | 1 if it only checks
-//	32 open      name of the backup bytes | 1 (0 if empty, 1 restored, 2 delete all keys, 3 restored, but not yet)
+//	32 open      name of the backup bytes | 1 (0 if empty, 1 restored, 2 delete all keys, 3 restored, but not yet,
+//	             4 thaw)
 //	33 load      name of the backup bytes | later versions are higher than this uv | as write
 //	34 backup    time v
 //	35 piece     number of the command uv | it begins at uv | flags 1 (1 last, 2 the command adds data) | data bytes (from level 3 on)
 //	36 fold      client 8 | birth v | watermark uv (from level 4 on)
 //	37 batch     index that the leader had applied uv | from v | until v | as a batch of programs (from level 4 on)
+//	42 close     reason 1 (1 follow, 2 import, 3 freeze) | until v | as 31 (from level 4 on)
+//	43 hold      name bytes | until v | lag v (from level 4 on)
+//	44 changes   round uv | as load (from level 4 on)
 //	number   shard uv | client 8 | birth v | seq uv
 //	numbers  a uv count followed by that many numbers
 //	parts    a uv count followed by that many of: shard uv | compares | ops | otherwise

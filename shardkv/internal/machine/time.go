@@ -18,10 +18,12 @@ const stepBackMin = time.Second
 // does so when no served shard has a key left that has expired by the old time. Otherwise the
 // key would reappear. Until then the group's time stands, and each entry removes more of these
 // keys.
+//
+// A held clock limits the stamp for the group's time. The moment and the births of sessions follow the stamp itself.
 func (m *Machine) advance(b *statestore.Batch, e Entry) error {
-	m.state.Time = max(m.state.Time, e.Stamp)
-	m.stamp = e.Stamp
-	m.raiseMoment(m.state.Time)
+	m.stamp, m.clock = e.Stamp, m.state.Closed.Limit(e.Stamp)
+	m.state.Time = max(m.state.Time, m.clock)
+	m.raiseMoment(max(m.state.Time, m.stamp))
 	ahead := m.ahead()
 	if ahead {
 		m.state.Time = fullStep(m.state.Time) // so that removeExpired finds all keys that have expired
@@ -30,13 +32,13 @@ func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 		return err
 	}
 	if ahead && m.due > m.state.Time {
-		m.state.Time = e.Stamp
+		m.state.Time = m.clock
 	}
 	return m.removeRests(b)
 }
 
 // ahead reports whether the group's time has to step back to the stamp of the present entry.
-func (m *Machine) ahead() bool { return Ahead(m.state.Level, m.state.Time, m.stamp) }
+func (m *Machine) ahead() bool { return Ahead(m.state.Level, m.state.Time, m.clock) }
 
 // Ahead reports whether an entry with this stamp has the time of a group step back.
 func Ahead(level uint32, time, stamp int64) bool {
@@ -63,7 +65,7 @@ func fullStep(time int64) int64 {
 func (m *Machine) expiresAhead(branches ...[]Op) bool {
 	for _, ops := range branches {
 		for i := range ops {
-			if at := ops[i].ExpireAt; at > m.stamp && at <= m.state.Time {
+			if at := ops[i].ExpireAt; at > m.clock && at <= m.state.Time {
 				return true
 			}
 		}

@@ -1,0 +1,24 @@
+package protocol
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+)
+
+// The writes of an import carry its name in the IDs of their sessions: the upper 40 bits are a digest of the name. So
+// the name reaches every group that decides about a write, whichever way the write takes. It guards against mistakes,
+// and grants no rights.
+const importRandomBits = 24
+
+// ImportClient returns a client ID for a session of an import. It keeps the lowest bits of random.
+func ImportClient(name string, random uint64) uint64 {
+	sum := sha256.Sum256([]byte(name))
+	const low = 1<<importRandomBits - 1
+	return binary.BigEndian.Uint64(sum[:])&^low | random&low
+}
+
+// IsImportClient reports whether a client ID belongs to an import.
+func IsImportClient(name string, client uint64) bool { return ImportClient(name, client) == client }
+
+// ReadOnly begins the message with which a group refuses the writes of other clients during an import.
+const ReadOnly = "READONLY "

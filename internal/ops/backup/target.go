@@ -1,0 +1,219 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+// ClockMargin is how far a held clock stays behind the time of the source that has been applied.
+const ClockMargin = time.Minute
+
+// changesAtOnce is how many requests with records a Writer has under way.
+const changesAtOnce = 32
+
+// Target is a cluster that is closed for an import or a follower, with a held clock. Hold may be called at any time.
+// Clear and Writers must follow one another.
+type Target struct {
+	*loader
+	closed *shardmap.Map // has all groups that were closed
+	// Complete says that an earlier attempt had called MarkComplete. Some groups may be open. Only Open is left to do.
+	Complete bool
+}
+
+// CloseForImport closes a cluster without keys, or continues with one that is closed under this name. Clients may
+// read, and only those of ImportRand may write. The clock is held at until (unix ms), or later if it was already.
+func CloseForImport(ctx context.Context, cluster Cluster, name string, until int64) (*Target, error) {
+	return closeTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, until)
+}
+
+// ImportRand returns the client.Options.Rand of a client whose writes pass during an import.
+func ImportRand(name string) func() uint64 {
+	return func() uint64 { return protocol.ImportClient(name, rand.Uint64()) }
+}
+
+func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Closure_Reason, until int64) (*Target, error) {
+	l, m, err := newCloser(ctx, name, to)
+	if err == nil {
+		err = needsLevel4(m)
+	}
+	if err != nil {
+		return nil, err
+	}
+	l.total, l.reason, l.until = len(m.Shards), why, max(until, 1)
+	t := &Target{loader: l, closed: m}
+	if t.Complete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK); t.Complete {
+		return t, nil
+	}
+	if err == nil {
+		t.closed, err = l.closeAll(ctx, m)
+	}
+	if errors.Is(err, errRefused) { // clients may have written to some groups after others were closed
+		_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
+		return nil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
+	}
+	if err == nil {
+		err = t.Hold(ctx, until, max(0, time.Since(time.UnixMilli(until))-ClockMargin))
+	}
+	return t, err
+}
+
+func needsLevel4(m *shardmap.Map) error {
+	if m.Level < protocol.Level4 {
+		return fmt.Errorf("this needs feature level %d, and the cluster has level %d: run flotilla upgrade finish first",
+			protocol.Level4, m.Level)
+	}
+	return nil
+}
+
+// closeAll closes all groups, also those that are founded meanwhile. It returns a map without others. Later ones get no
+// shards, because closed groups give none away.
+func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, error) {
+	for {
+		if _, err := l.stepAll(ctx, m, flotillav1.CloseRequest_CLOSE); err != nil {
+			return nil, err
+		}
+		next, err := l.cluster.Map(ctx)
+		if err != nil {
+			return nil, err
+		}
+		founded := false
+		for _, g := range next.Groups {
+			_, known := m.Group(g.ID)
+			founded = founded || !known
+		}
+		if m = next; !founded {
+			return m, nil
+		}
+		l.mu.Lock()
+		l.m = m
+		l.mu.Unlock()
+	}
+}
+
+// Shards is the number of shards of the cluster.
+func (t *Target) Shards() int { return t.total }
+
+// Hold lets the clock go on to until (unix ms), and reports how far the cluster is behind its source. The clock never
+// goes back. It fails if the cluster is no longer closed under this name.
+func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error {
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(marksAtOnce)
+	for _, g := range t.closed.Groups {
+		if g.ID == raft.ConfigGroup {
+			continue
+		}
+		all.Go(func() error {
+			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: until, LagMs: lag.Milliseconds()}
+			_, err := t.step(ctx, g.ID, q)
+			return err
+		})
+	}
+	return all.Wait()
+}
+
+// Clear deletes all keys of the cluster.
+func (t *Target) Clear(ctx context.Context) error {
+	shards := make([]shardmap.ShardID, t.total)
+	for i := range shards {
+		shards[i] = shardmap.ShardID(i)
+	}
+	return t.clear(ctx, shards)
+}
+
+func (t *Target) clear(ctx context.Context, shards []shardmap.ShardID) error {
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(changesAtOnce)
+	round := t.round.next()
+	for _, shard := range shards {
+		all.Go(func() error {
+			return t.load(ctx, shard, &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round})
+		})
+	}
+	return all.Wait()
+}
+
+// MarkComplete notes in all groups that the cluster has everything. From then on it cannot be abandoned, and a later
+// attempt finds Complete set. The cluster stays closed.
+func (t *Target) MarkComplete(ctx context.Context) error {
+	_, err := t.stepAll(ctx, t.closed, flotillav1.CloseRequest_OPEN_SOON)
+	return err
+}
+
+// Open marks the cluster as complete, releases its clock, and opens it to all clients.
+func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closed) }
+
+// rounds numbers the steps in which a Target is written; see flotillav1.LoadRequest.
+type rounds struct{ last atomic.Uint64 }
+
+func (r *rounds) next() uint64 { return r.last.Add(1) }
+
+// saw makes later rounds higher than one that a group has seen.
+func (r *rounds) saw(round uint64) {
+	for last := r.last.Load(); round > last && !r.last.CompareAndSwap(last, round); {
+		last = r.last.Load()
+	}
+}
+
+// Writer sends records to a Target, in any order and in large requests. A name must occur only once in a Writer.
+// Several goroutines may use it.
+type Writer struct {
+	sends  *errgroup.Group
+	shards int
+
+	mu  sync.Mutex // guards out
+	out outbox
+}
+
+// Writer begins to write records. The caller must call Close.
+func (t *Target) Writer(ctx context.Context) *Writer {
+	sends, ctx := errgroup.WithContext(ctx)
+	sends.SetLimit(changesAtOnce)
+	round := t.round.next()
+	w := &Writer{sends: sends, shards: t.total, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
+	w.out.send = func(to shardmap.ShardID, records []*flotillav1.LoadRecord) error {
+		sends.Go(func() error {
+			return t.load(ctx, to, &flotillav1.LoadRequest{Records: records, Changes: true, Round: round})
+		})
+		return context.Cause(ctx)
+	}
+	return w
+}
+
+// Put stores a record: a key or a page, under its stored name. It copies the bytes. It waits if many requests are under
+// way, and fails if one has failed.
+func (w *Writer) Put(r rebuild.Record) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.out.add(shardmap.Shard(r.Name, w.shards), r)
+}
+
+// Delete deletes a record, if the cluster has it.
+func (w *Writer) Delete(name []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.out.delete(shardmap.Shard(name, w.shards), name)
+}
+
+// Close sends the rest, and returns when the cluster has all records.
+func (w *Writer) Close() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	err := w.out.sendAll()
+	if failed := w.sends.Wait(); failed != nil {
+		return failed
+	}
+	return err
+}

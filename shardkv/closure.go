@@ -1,0 +1,53 @@
+package shardkv
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+)
+
+// refuseClosed returns the refusal of a request if its group is closed to it, and otherwise nil. The state machine
+// decides again about whatever enters the log.
+func refuseClosed(closed *machine.Closure, r *requests.Request) *machine.Answer {
+	switch {
+	case closed.For == "":
+		return nil
+	case r.Program.MayChange():
+		return closed.RefuseWrite(r.Program.Session)
+	case r.Changes():
+		return closed.Refuse(r.Command())
+	}
+	return closed.RefuseRead()
+}
+
+// heldHost is a host whose clocks do not pass the time at which a closed group holds its clock.
+type heldHost struct {
+	Host
+	server *Server
+}
+
+// GroupClock implements Host.
+func (h heldHost) GroupClock(id raft.GroupID) int64 {
+	clock := h.Host.GroupClock(id)
+	if g := h.server.group(id); g != nil {
+		return g.machine.closure().Limit(clock)
+	}
+	return clock
+}
+
+// Closure says why a group is closed, as this node's replica has applied it. It is nil if the group is open, or not on
+// this node.
+func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
+	g := s.group(id)
+	if g == nil {
+		return nil
+	}
+	c := g.machine.closure()
+	if c.For == "" {
+		return nil
+	}
+	return &flotillav1.Closure{
+		Reason: flotillav1.Closure_Reason(c.Why), Name: c.For, Until: c.Until, Reached: c.Reached, Round: c.Round,
+	}
+}

@@ -1,0 +1,103 @@
+package virtual
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+// backupNodes is a cluster as package backup needs it.
+type backupNodes struct{ c *nodetest.Cluster }
+
+func (n backupNodes) Map(ctx context.Context) (*shardmap.Map, error) {
+	err := error(nil)
+	for i := range n.c.Nodes {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		var m *flotillav1.ShardMap
+		m, err = flotillav1.NewClusterClient(n.c.Conn(i)).GetMap(ctx, new(flotillav1.GetMapRequest))
+		cancel()
+		if err == nil {
+			return mapcodec.Decode(m)
+		}
+	}
+	return nil, err
+}
+
+func (n backupNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
+	for i := range n.c.Nodes {
+		if n.c.GRPC(i) == addr {
+			return n.c.Conn(i), nil
+		}
+	}
+	return nil, fmt.Errorf("no node has the address %s", addr)
+}
+
+func succeeds(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestAnImportHasTheClusterToItself: others read but do not write, its own commands work across groups, and keys do not
+// expire before the source has been there.
+func TestAnImportHasTheClusterToItself(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, cluster.Shape{Shards: 8, Groups: 3})
+		ctx, began, redis := t.Context(), time.Now(), goredis.At(t, c.Cluster.Cluster, 0)
+		target, err := backup.CloseForImport(ctx, backupNodes{c}, "import", began.Add(-backup.ClockMargin).UnixMilli())
+		succeeds(t, err)
+		if closed, err := backup.Closed(ctx, backupNodes{c}); closed.GetReason() != flotillav1.Closure_IMPORT {
+			t.Errorf("the cluster is closed for %v: %v", closed, err)
+		}
+		w := target.Writer(ctx)
+		succeeds(t, w.Put(rebuild.Record{Name: []byte("session"), Value: []byte("1"), Expires: began.UnixMilli() + 1000}))
+		succeeds(t, w.Close())
+		time.Sleep(5 * time.Second)
+
+		importer, err := client.New(client.Options{Servers: c.Servers(), Rand: backup.ImportRand("import"),
+			Dialer: &client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}})
+		succeeds(t, err)
+		defer importer.Close()
+		args := []any{"SUNIONSTORE", "all"}
+		for i := range 12 {
+			_, err := importer.Do(ctx, "SADD", fmt.Sprint("set", i), i)
+			succeeds(t, err)
+			args = append(args, fmt.Sprint("set", i))
+		}
+		_, err = importer.Do(ctx, "SUNIONSTORE", args[1:]...)
+		succeeds(t, err)
+		_, err = importer.Do(ctx, "PEXPIREAT", "session", began.UnixMilli()+8000)
+		succeeds(t, err)
+		for _, write := range [][]any{{"SET", "k", "v"}, {"SADD", "all", "x"}, {"MSET", "a", 1, "b", 2, "c", 3, "d", 4}, args} {
+			if err := redis.Do(ctx, write...).Err(); err == nil || !strings.HasPrefix(err.Error(), "READONLY ") {
+				t.Errorf("%v of another client: %v", write[0], err)
+			}
+		}
+		if n, keys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val(); n != 12 || keys != 1 {
+			t.Errorf("the set has %d members, and %d keys exist; want 12 and 1", n, keys)
+		}
+
+		time.Sleep(5 * time.Second)
+		succeeds(t, target.Open(ctx))
+		succeeds(t, redis.Set(ctx, "k", "v", 0).Err())
+		if n := redis.Exists(ctx, "session").Val(); n != 0 {
+			t.Error("the key has not expired after the opening")
+		}
+	})
+}
