@@ -92,7 +92,7 @@ func runRestore(c *Call) {
 		return
 	}
 	k.Delete()
-	c.setValue(k, v)
+	setValue(c.Space, k, v)
 	k.Expire(expires)
 	c.answer(reply.OK())
 }
@@ -127,26 +127,26 @@ func (o *restoreOptions) parse(c *Call) {
 }
 
 // setValue gives a key that does not exist a value.
-func (c *Call) setValue(k *keyspace.Key, v rdb.Value) {
+func setValue(space *keyspace.Space, k *keyspace.Key, v rdb.Value) {
 	switch v.Kind {
 	case keyspace.String:
 		k.SetBytes(v.Items[0], 0)
 	case keyspace.KindList:
 		l := k.List()
-		for i := 0; i < len(v.Items) && !c.Space.Stopped(); i++ {
+		for i := 0; i < len(v.Items) && !space.Stopped(); i++ {
 			l.Insert(l.Len(), v.Items[i])
 		}
 	case keyspace.KindSet:
 		s := k.Set()
-		for i := 0; i < len(v.Items) && !c.Space.Stopped(); i++ {
+		for i := 0; i < len(v.Items) && !space.Stopped(); i++ {
 			s.Add(v.Items[i])
 		}
 	case keyspace.KindHash:
 		h := k.Hash()
-		for i := 0; i < len(v.Items) && !c.Space.Stopped(); i += 2 {
+		for i := 0; i < len(v.Items) && !space.Stopped(); i += 2 {
 			h.Put(v.Items[i], v.Items[i+1])
 		}
-		for i := 0; i < len(v.Expiries) && !c.Space.Stopped(); i++ {
+		for i := 0; i < len(v.Expiries) && !space.Stopped(); i++ {
 			h.Expire(v.Items[2*i], v.Expiries[i])
 		}
 	case keyspace.KindZSet:

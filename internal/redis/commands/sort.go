@@ -84,7 +84,7 @@ func runSort(c *Call) {
 	}
 	to := c.key(o.store)
 	to.Delete()
-	c.setValue(to, rdb.Value{Kind: keyspace.KindList, Items: result})
+	setValue(c.Space, to, rdb.Value{Kind: keyspace.KindList, Items: result})
 	c.answerInt(len(result))
 }
 

@@ -37,15 +37,29 @@ func Decode(payload []byte, limits Limits) (v Value, fault string) {
 		return v, unknownType(payload[0])
 	}
 	d := decoder{rest: payload[:end], left: limits}
-	v = d.value()
-	if d.fault == "" && v.Stream == nil && (len(v.Items) == 0 || repeats(v)) {
+	v = d.checkedValue(d.byte())
+	if d.refusal != "" {
+		return v, reply.Unsupported + d.refusal
+	}
+	if v.isEmpty() {
+		d.fail(errFormat)
+	}
+	return v, d.fault
+}
+
+// checkedValue reads a value of a type. It may be empty.
+func (d *decoder) checkedValue(number byte) Value {
+	v := d.value(number)
+	if d.fault == "" && repeats(v) {
 		d.fail(errFormat)
 	}
 	if !v.hasExpiries() {
 		v.Expiries = nil
 	}
-	return v, d.fault
+	return v
 }
+
+func (v *Value) isEmpty() bool { return v.Stream == nil && len(v.Items) == 0 }
 
 func unknownType(number byte) string {
 	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.Unsupported, number)
@@ -59,6 +73,8 @@ type decoder struct {
 	rest  []byte
 	left  Limits
 	fault string
+	// refusal says why a value cannot be stored although it is well-formed. Reading goes on.
+	refusal string
 }
 
 // itemBytes is the memory of an element besides its bytes.
@@ -89,8 +105,7 @@ func (d *decoder) fail(fault string) {
 	d.rest = nil
 }
 
-func (d *decoder) value() Value {
-	number := d.byte()
+func (d *decoder) value(number byte) Value {
 	switch number {
 	case typeString:
 		return Value{Kind: keyspace.String, Items: [][]byte{d.string()}}
@@ -139,7 +154,7 @@ func (d *decoder) value() Value {
 func repeats(v Value) bool {
 	step := 1
 	switch v.Kind {
-	case keyspace.String, keyspace.KindList:
+	case keyspace.String, keyspace.KindList, keyspace.KindStream:
 		return false
 	case keyspace.KindHash:
 		step = 2

@@ -1,5 +1,5 @@
 // Package rdb converts values to and from the payloads of DUMP and RESTORE, so that they can be exchanged with
-// a redis-server.
+// a redis-server. It also reads RDB files. A payload is:
 //
 //	type     1
 //	value        see below
@@ -13,4 +13,11 @@
 //
 // A length has 6, 14, 32 or 64 bits, as its first two bits say. A string stands behind its length, or is an
 // integer, or is compressed with LZF.
+//
+// A [File] is:
+//
+//	header   9   REDIS or VALKEY, and the version in digits
+//	entries      each a type, the name of a key and its value, or one of the codes in file.go and what follows it
+//	end      1   255
+//	CRC-64   8   of all bytes before it, or 0
 package rdb

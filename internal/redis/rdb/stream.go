@@ -7,7 +7,6 @@ import (
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
 // Stream is the value of a stream. In a payload it is:
@@ -126,7 +125,7 @@ func packEntries(entries []Entry) []byte {
 	return p.b
 }
 
-const errNoConsumer = reply.Unsupported + "the stream has pending entries without a consumer: claim or acknowledge them"
+const noConsumer = "the stream has pending entries without a consumer: claim or acknowledge them"
 
 // stream reads a stream of one of the types.
 func (d *decoder) stream(of byte) *Stream {
@@ -207,11 +206,11 @@ func (d *decoder) group(of byte) *keyspace.GroupValue {
 		d.fail(errFormat)
 	}
 	d.each(func() { g.Consumers = append(g.Consumers, d.consumer(g, of)) })
-	if of >= typeStream5 && d.number() > 0 {
-		d.fail(errNoConsumer)
+	if of >= typeStream5 {
+		d.each(func() { d.rawID(); d.refusal = noConsumer })
 	}
 	if !ascending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
-		slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
+		d.refusal == "" && slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
 		d.fail(errFormat)
 	}
 	return g

@@ -1,0 +1,38 @@
+package commands
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
+)
+
+// Records returns how a cluster stores a key with a value of any size: its own record, and its pages. name is the
+// stored name. There are no records if the key or all its fields expire until now, in unix ms. The records may share
+// memory with the value. The error says why the value cannot be stored.
+func Records(name []byte, v rdb.Value, expires, now int64) ([]keyspace.Change, error) {
+	if expires != 0 && expires <= now {
+		return nil, nil
+	}
+	space := keyspace.New(keyspace.Empty{}, now)
+	space.AllowLargeStrings()
+	space.LiftLimits()
+	k := space.Stored(name)
+	switch {
+	case v.Kind == keyspace.String && len(v.Items[0]) > k.BytesMax():
+		return nil, fmt.Errorf("the string has more than %d MiB", k.BytesMax()>>20)
+	case len(v.Expiries) > 0 && !k.FieldsMayExpire():
+		return nil, errors.New("the name of the hash is too long for fields that expire")
+	}
+	setValue(space, k, v)
+	k.Expire(expires)
+	records := slices.DeleteFunc(space.Changes(), func(c keyspace.Change) bool { return c.Deleted })
+	if slices.ContainsFunc(records, func(c keyspace.Change) bool { return len(c.Body) > limits.ValueBytesMax }) {
+		return nil, fmt.Errorf("it is too large: an element has at most %d MiB, and a key with a very long name %d MiB",
+			limits.ElementBytesMax>>20, limits.ValueBytesMax>>20)
+	}
+	return records, nil
+}

@@ -1,0 +1,159 @@
+package rdb_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
+)
+
+// serverFiles returns the files that real servers have saved after testdata/commands.txt.
+func serverFiles(t testing.TB) map[string][]byte {
+	t.Helper()
+	files := make(map[string][]byte)
+	for _, name := range []string{"redis-7.0", "redis-8.8", "valkey-9.1"} {
+		data, err := os.ReadFile(filepath.Join("testdata", name+".rdb"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		files[name] = data
+	}
+	return files
+}
+
+// unsummed returns a file as a server writes it without checksums.
+func unsummed(body string) []byte { return append([]byte(body), make([]byte, 8)...) }
+
+// read describes the keys of a file, in the order of their names.
+func read(data []byte) (keys []string, x rdb.Extras, err error) {
+	f, err := rdb.OpenFile(data)
+	if err != nil {
+		return nil, x, err
+	}
+	x, err = f.Walk(func(k *rdb.Key) error {
+		v := k.Value
+		if v.Kind == keyspace.KindSet {
+			slices.SortFunc(v.Items, bytes.Compare)
+		}
+		text := fmt.Sprintf("%s %d %d %v %.5s %v %v", k.Name, k.Database, k.Expires, v.Kind, v.Items, v.Scores, v.Expiries)
+		if v.Stream != nil {
+			text += fmt.Sprint(" ", len(v.Stream.Entries), len(v.Stream.Groups[0].Pending))
+		}
+		if k.Refusal != "" {
+			text = fmt.Sprintf("%s: %s", k.Name, k.Refusal)
+		}
+		keys = append(keys, text)
+		return nil
+	})
+	slices.Sort(keys)
+	return keys, x, err
+}
+
+func TestFilesOfRealServers(t *testing.T) {
+	for name, data := range serverFiles(t) {
+		keys, x, err := read(data)
+		if err != nil || !slices.Equal(x.Libraries, []string{"#!lua name=library"}) {
+			t.Fatalf("%s: %+v, %v", name, x, err)
+		}
+		const hash = 1 // the order of its fields differs
+		if name != "redis-7.0" && !strings.Contains(keys[hash], "4102444800000") {
+			t.Errorf("%s: the field does not expire: %s", name, keys[hash])
+		}
+		want := []string{
+			"compressed 0 0 string [aaaaa] [] []", keys[hash], "integers 0 0 set [1 2 3] [] []",
+			"list 0 0 list [a 1 b] [] []", "number 0 4102444800000 string [12345] [] []", "other 3 0 string [datab] [] []",
+			"set 0 0 set [a b] [] []", "stream 0 0 stream [] [] [] 2 1", "string 0 0 string [text] [] []",
+			"zset 0 0 zset [a b] [1.5 2] []",
+		}
+		if !slices.Equal(keys, want) {
+			t.Errorf("%s:\n%s", name, strings.Join(keys, "\n"))
+		}
+	}
+}
+
+func TestNoDamageGoesUnnoticed(t *testing.T) {
+	for name, data := range serverFiles(t) {
+		for at := range data {
+			flipped := slices.Clone(data)
+			flipped[at] ^= 0x10
+			ended := unsummed(string(data[:min(at, len(data)-9)]))
+			for way, damaged := range map[string][]byte{"cut": data[:at], "flipped": flipped, "cut without a sum": ended} {
+				if _, _, err := read(damaged); err == nil || at > 6 && !errors.Is(err, rdb.ErrDamaged) {
+					t.Fatalf("%s, %s at byte %d: %v", name, way, at, err)
+				}
+			}
+		}
+	}
+}
+
+// moduleID is that of the type ReJSON-RL, as a length of 64 bits. moduleData has a value of each kind.
+const (
+	moduleID   = "\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03"
+	moduleData = "\x01\x05\x02\x05\x03abcd\x04abcdefgh\x05\x02ab\x00"
+)
+
+func TestWhatCannotBeStoredIsNamed(t *testing.T) {
+	const id = "\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01"
+	const nacked = "\x1b\x01x\x00\x00\x01\x01\x00\x00\x00\x00\x01" + // a stream without entries
+		"\x01\x01g\x01\x01\x01\x01" + id + "\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x01" + id + // its group
+		"\x00\x00\x00\x00\x00"
+	keys, x, err := read(unsummed("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
+		"\x07\x01m" + moduleID + moduleData + nacked + "\x01\x05empty\x00\xfd\x01\x00\x00\x00\x00\x01z\x01v\xff"))
+	want := []string{
+		"m: it has the type ReJSON-RL of a module",
+		"x: the stream has pending entries without a consumer: claim or acknowledge them",
+		"z 0 1000 string [v] [] []",
+	}
+	if err != nil || !slices.Equal(keys, want) || !slices.Equal(x.Modules, []string{"ReJSON-RL"}) || x.Database != 7 {
+		t.Errorf("%q, %+v, %v", keys, x, err)
+	}
+	for body, want := range map[string]string{
+		"REDIS0014\x63\x01k\xff": `the key "k" of database 0 has a value of type 99`,
+		"VALKEY080\x18\x01k\xff": "type 24",
+		"REDIS0004\xff":          "too old",
+		"REDIS0009\xff\xff":      "damaged",
+		"*3\r\n$3\r\nSET\r\n":    "not an RDB file",
+	} {
+		if _, _, err := read(unsummed(body)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v", body, err)
+		}
+	}
+}
+
+// FuzzFile reads files without a checksum. Each value that it accepts must become records, and survive Encode.
+func FuzzFile(f *testing.F) {
+	for _, data := range serverFiles(f) {
+		f.Add(data[:len(data)-8])
+	}
+	f.Add([]byte("REDIS0012\xf4\x01\x01\x01\xf7" + moduleID + moduleData + "\x07\x01m" + moduleID + moduleData + "\xff"))
+	f.Fuzz(func(t *testing.T, body []byte) {
+		file, err := rdb.OpenFile(unsummed(string(body)))
+		if err != nil {
+			return
+		}
+		end := int64(0)
+		file.Walk(func(k *rdb.Key) error {
+			if k.End <= end || k.End > int64(len(body)) {
+				t.Fatalf("a key ends at byte %d, after one at %d", k.End, end)
+			}
+			if end = k.End; k.Refusal != "" {
+				return nil
+			}
+			if _, fault := rdb.Decode(rdb.Encode(k.Value), rdb.Limits{Bytes: 1 << 30}); fault != "" {
+				t.Errorf("%+v: %s", k.Value, fault)
+			}
+			if records, err := commands.Records([]byte("k"), k.Value, 0, -1); len(records) == 0 {
+				t.Errorf("%+v has no records: %v", k.Value, err)
+			}
+			return nil
+		})
+	})
+}
