@@ -143,6 +143,12 @@ type BackupTimes interface {
 	BackedUp(group raft.GroupID) int64
 }
 
+// closures may be implemented by the value in Options.Shards.
+type closures interface {
+	// Closure says why a group is closed; nil if it is open.
+	Closure(group raft.GroupID) *flotillav1.Closure
+}
+
 // GroupSizes may be implemented by the value in Options.Shards. Without it, the planner takes all shards for equal.
 type GroupSizes interface {
 	// Size estimates what this node's replica of a group takes on the disk; nil: not known. The result is not modified.

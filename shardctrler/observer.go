@@ -152,7 +152,8 @@ func (o *Observer) statusOf(g *shardmap.Group) *flotillav1.GroupStatus {
 		status = statusByMap(g)
 	} else { // a copy, because others may be reading the report
 		status = &flotillav1.GroupStatus{Id: reported.Id, LeaderNode: reported.LeaderNode, Term: reported.Term, Replicas: reported.Replicas,
-			Born: reported.Born, Epoch: reported.Epoch, Joint: reported.Joint, Level: reported.Level, BackedUp: reported.BackedUp, Size: reported.Size}
+			Born: reported.Born, Epoch: reported.Epoch, Joint: reported.Joint, Level: reported.Level, BackedUp: reported.BackedUp, Size: reported.Size,
+			Closure: reported.Closure}
 	}
 	status.Shards = o.shards[g.ID]
 	o.made[uint64(g.ID)] = madeStatus{reported, status}

@@ -43,6 +43,9 @@ func describe(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
 	if s, ok := shards.(BackupTimes); ok && st.Group != raft.ConfigGroup {
 		led.BackedUp = s.BackedUp(st.Group)
 	}
+	if s, ok := shards.(closures); ok && st.Group != raft.ConfigGroup {
+		led.Closure = s.Closure(st.Group)
+	}
 	if s, ok := shards.(GroupSizes); ok && st.Group != raft.ConfigGroup {
 		led.Size = s.Size(st.Group)
 	}

@@ -48,6 +48,7 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 		return nil
 	}
 	return &flotillav1.Closure{
-		Reason: flotillav1.Closure_Reason(c.Why), Name: c.For, Until: c.Until, Reached: c.Reached, Round: c.Round,
+		Reason: flotillav1.Closure_Reason(c.Why), Name: c.For, Until: c.Until, Round: c.Round,
+		Reached: c.Reached, Reported: c.Reported,
 	}
 }

@@ -30,6 +30,8 @@ type Stats struct {
 	LockWaiting   int    // requests that wait for one now
 
 	BackedUp int64 // time of the last complete backup, unix ms; 0 if no group on this node has one
+	// SourceLag is how far the groups on this node are behind the source of a follower or an import; 0 if there is none.
+	SourceLag time.Duration
 }
 
 // stats are the counters behind Stats.
@@ -54,6 +56,9 @@ func (s *Server) Stats() Stats {
 	s.groups.Range(func(_, g any) bool {
 		if at := g.(*group).machine.backedUp.Load(); at > 0 { // the next backup will have the group, if it is new
 			backedUp = min(backedUp, at)
+		}
+		if reached := g.(*group).machine.closure().Reached; reached != 0 {
+			all.SourceLag = max(all.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(reached)))
 		}
 		g.(*group).count(&all)
 		return true

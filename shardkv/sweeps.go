@@ -6,6 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 const (
@@ -37,17 +38,18 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 
 // leaderTerm is a term of a group, with the time of its first batch.
 type leaderTerm struct {
-	term  raft.Term
-	since int64
+	term   raft.Term
+	since  int64
+	closed *machine.Closure // of the group then
 }
 
 // leadsSince returns the time of the first batch that this node has run in the current term. A sweep spares the leases of virtual
-// etcds for a while after it, because nobody could renew them during the election.
+// etcds for a while after it, because nobody could renew them during the election. The same holds after the group was closed.
 func (g *group) leadsSince(now int64) int64 {
 	term, _ := g.leadership()
 	r := g.leaderTerm.Load()
-	if r == nil || r.term != term || r.since > now {
-		r = &leaderTerm{term, now}
+	if closed := g.machine.closure(); r == nil || r.term != term || r.since > now || r.closed != closed {
+		r = &leaderTerm{term, now, closed}
 		g.leaderTerm.Store(r)
 	}
 	return r.since

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -63,8 +62,10 @@ every day too.`,
 				return err
 			}
 			defer nodes.close()
-			a := &archiver{out: c.OutOrStdout(), keep: keep, copying: beginStage(c.ErrOrStderr(), "copied"), nodes: nodes, to: to}
+			a := &archiver{out: &lockedWriter{to: c.OutOrStdout()}, keep: keep, copying: beginStage(c.ErrOrStderr(), "copied"), nodes: nodes, to: to}
 			defer a.copying.end()
+			open := func(ctx context.Context) (*repository.Repository, error) { return at.open(ctx, args[0]) }
+			a.tidier = &tidier{out: a.out, keep: keep, open: open}
 			o.BytesPerSecond, o.Sizes, o.Progress = rate, groupSizes(ctx, g), a.copying.progress
 			return a.run(ctx, every, o)
 		},
@@ -103,14 +104,14 @@ type archiver struct {
 
 	nodes  *clusterNodes
 	to     *repository.Repository
-	groups int              // in the last record
-	small  []*backup.Record // since the last time that they were joined
-	tidied time.Time
+	groups int // in the last record
+	tidier *tidier
 	stored int64
 }
 
 func (a *archiver) run(ctx context.Context, every time.Duration, o backup.Options) error {
 	ctx, stop := context.WithCancelCause(ctx)
+	defer a.tidier.wait()
 	defer stop(nil)
 	waits := func(reason error, waited time.Duration) {
 		if isDenied(reason) {
@@ -127,7 +128,22 @@ func (a *archiver) run(ctx context.Context, every time.Duration, o backup.Option
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return nil // stopped
 	}
+	if errors.Is(err, backup.ErrOtherCluster) {
+		return a.ousted(ctx, err)
+	}
 	return err
+}
+
+// ousted is the error of an archive whose place belongs to another cluster. If a standby has taken over, it freezes this
+// cluster, so that not both take writes.
+func (a *archiver) ousted(ctx context.Context, why error) error {
+	switch replaced, err := backup.FreezeIfReplaced(ctx, a.nodes, a.to); {
+	case !replaced:
+		return why
+	case err != nil:
+		return fmt.Errorf("a standby has taken over from this cluster. Switch it off, because it could not be frozen: %w", err)
+	}
+	return errors.New("a standby has taken over from this cluster, which is frozen now")
 }
 
 // waits tells why the archive cannot go on, or that it goes on.
@@ -183,18 +199,7 @@ func (a *archiver) saved(ctx context.Context, r *backup.Record) error {
 		fmt.Fprintln(a.out, archiveReport(backup.Of(r.ClusterID, records), r))
 	}
 	a.groups = len(r.Groups)
-	if r.HasState() {
-		a.small = nil
-	} else {
-		a.small = append(a.small, r)
-	}
-	if time.Since(a.tidied) < tidyEvery {
-		return nil
-	}
-	a.tidied = time.Now()
-	if err := a.tidy(ctx); err != nil && ctx.Err() == nil {
-		fmt.Fprintf(a.out, "The archive goes on, but could not delete what is not needed any more. It tries again in %v: %v\n", tidyEvery, err)
-	}
+	a.tidier.saved(ctx, r)
 	return nil
 }
 
@@ -205,66 +210,12 @@ func (a *archiver) full(ctx context.Context) {
 	}
 	_, err := deleteOutdated(ctx, a.to, a.keep)
 	if err == nil {
-		err = a.locked(ctx, func() error { return pruneAndSay(ctx, a.out, a.to, a.keep) })
+		err = unlessInUse(ctx, a.to, func() error { return pruneAndSay(ctx, a.out, a.to, a.keep) })
 	}
 	if err != nil && ctx.Err() == nil {
 		fmt.Fprintf(a.out, "There is no room, and nothing could be deleted: %v\n", err)
 	}
 }
 
-// tidy joins records, which needs room, and deletes what is outdated.
-func (a *archiver) tidy(ctx context.Context) error {
-	return a.locked(ctx, func() error {
-		if err := a.join(ctx); err != nil || a.keep == 0 {
-			return err
-		}
-		return pruneAndSay(ctx, a.out, a.to, a.keep)
-	})
-}
-
-// locked calls do unless a backup is being made.
-func (a *archiver) locked(ctx context.Context, do func() error) error {
-	unlock, err := a.to.Lock(ctx)
-	if errors.Is(err, repository.ErrInUse) {
-		return nil // next time
-	}
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	return do()
-}
-
 // completeTimeout is how long the groups may take to note that a record is saved.
 const completeTimeout = 10 * time.Second
-
-// tidyEvery is how often an archive's records are joined, and outdated ones deleted.
-const tidyEvery = time.Hour
-
-// join replaces the records since the last time by one, because thousands would take long to read.
-func (a *archiver) join(ctx context.Context) error {
-	there, err := a.to.Names(ctx)
-	if err != nil {
-		return err
-	}
-	a.small = slices.DeleteFunc(a.small, func(r *backup.Record) bool { return !slices.Contains(there, r.Name) }) // outdated
-	runs := backup.Runs(a.small)
-	a.small = nil
-	for _, records := range runs {
-		joined := backup.Join(records)
-		if joined == nil {
-			continue
-		}
-		if err := backup.Save(ctx, a.to, joined); err != nil {
-			return err
-		}
-		var names []string
-		for _, r := range records {
-			names = append(names, r.Name)
-		}
-		if err := a.to.Delete(ctx, names...); err != nil {
-			return err
-		}
-	}
-	return nil
-}

@@ -94,9 +94,6 @@ func TestAnArchiveOnAFullDisk(t *testing.T) {
 		if err := backup.Save(t.Context(), to, r); err != nil {
 			t.Fatal(err)
 		}
-		if i >= 2 {
-			a.small = append(a.small, r)
-		}
 	}
 	unlock, err := to.Lock(t.Context())
 	if err != nil {

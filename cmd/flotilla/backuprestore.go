@@ -285,7 +285,7 @@ func newBackupAbandonCommand(g *globals) *cobra.Command {
 		Short: "End a restore that broke off, and delete what it has written",
 		Long: `End a restore that broke off, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
-name the backup.
+name the backup. A standby or an import is given up in the same way.
 
 If the restore broke off when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,

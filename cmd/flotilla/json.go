@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -25,10 +26,26 @@ type statusJSON struct {
 	// Transactions that have waited in a group for another group for a second or more.
 	TxnWaits []txnWaitJSON `json:"txn_waits"`
 	BackedUp string        `json:"backed_up"` // when the last complete backup was made; "": there is none
+	Closed   *closedJSON   `json:"closed"`    // null: the cluster is open
 	// How many more nodes may fail while each group keeps a majority, and how many when each group has all its replicas.
 	// Negative: a group has lost its majority.
 	FailuresSurvived int `json:"failures_survived"`
 	FailuresPlanned  int `json:"failures_planned"`
+}
+
+// closedJSON says why a cluster does not serve as usual.
+type closedJSON struct {
+	Reason string `json:"reason"` // restore, follow, import or freeze
+	Name   string `json:"name"`
+	LagMs  int64  `json:"lag_ms"` // of follow and import
+}
+
+func toClosedJSON(s *flotillav1.ClusterStatus) *closedJSON {
+	c, closed := report.ClosedOf(s, time.Now())
+	if !closed {
+		return nil
+	}
+	return &closedJSON{Reason: strings.ToLower(c.Reason.String()), Name: c.Name, LagMs: c.Lag.Milliseconds()}
 }
 
 type txnWaitJSON struct {
@@ -149,6 +166,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 			return txnWaitJSON{Group: w.Group, ForGroup: w.ForGroup, Decided: w.Decided, Count: w.Count, Keys: w.Keys, Since: since}
 		}),
 		BackedUp:         backedUp(s),
+		Closed:           toClosedJSON(s),
 		FailuresSurvived: survival.Failures,
 		FailuresPlanned:  survival.Planned,
 	}

@@ -80,6 +80,12 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	if at := backedUp(s); at != "" {
 		fmt.Fprintf(out, "\nlast backup: %s\n", at)
 	}
+	if closed, is := report.ClosedOf(s, time.Now()); is {
+		fmt.Fprintf(out, "\n%s\n", closed.Text())
+		if warning := closed.Warning(); warning != "" {
+			fmt.Fprintf(out, "warning: %s\n", warning)
+		}
+	}
 	for i, what := range s.WaitingFor {
 		if i == 0 {
 			fmt.Fprintln(out)

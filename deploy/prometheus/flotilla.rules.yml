@@ -128,3 +128,10 @@ groups:
         annotations:
           summary: 'The archive of {{ $labels.job }} at {{ $labels.archive }} has stored nothing for {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#an-archive-is-late
+      - alert: FlotillaSourceLag
+        expr: min by (job) (flotilla_source_lag_seconds > 0) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The standby or import {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-standby-or-an-import-lags

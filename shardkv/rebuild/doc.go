@@ -9,6 +9,9 @@
 //     their home had decided so, and otherwise never.
 //  4. Records returns what the cluster held.
 //
+// To follow an archive, put off Settle: repeat Advance and step 2 for each later cut. Changes then names the records
+// that have changed, and View reads them.
+//
 // The groups run the same state machine as in a cluster. Their states are in a store of their own on the disk, so
 // memory stays bounded.
 package rebuild

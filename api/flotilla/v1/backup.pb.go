@@ -815,7 +815,8 @@ type CloseRequest struct {
 	Step          CloseRequest_Step      `protobuf:"varint,4,opt,name=step,proto3,enum=flotilla.v1.CloseRequest_Step" json:"step,omitempty"`
 	Reason        Closure_Reason         `protobuf:"varint,5,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"` // CLOSE and CHECK
 	Until         int64                  `protobuf:"varint,6,opt,name=until,proto3" json:"until,omitempty"`                                   // CLOSE, CHECK and HOLD, if the reason holds the clock; see Closure
-	LagMs         int64                  `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                      // HOLD: how far the group is behind its source
+	LagMs         int64                  `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                      // HOLD: how far the group is behind its source; below 0: not known
+	Round         uint64                 `protobuf:"varint,8,opt,name=round,proto3" json:"round,omitempty"`                                   // OPEN_SOON: refuse if the group has seen a higher LoadRequest.round; 0: never
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -895,6 +896,13 @@ func (x *CloseRequest) GetUntil() int64 {
 func (x *CloseRequest) GetLagMs() int64 {
 	if x != nil {
 		return x.LagMs
+	}
+	return 0
+}
+
+func (x *CloseRequest) GetRound() uint64 {
+	if x != nil {
+		return x.Round
 	}
 	return 0
 }
@@ -1574,7 +1582,7 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06moment\x18\x05 \x01(\x03R\x06moment\x12\x14\n" +
 	"\x05clock\x18\x06 \x01(\x03R\x05clock\x12\x16\n" +
-	"\x06frozen\x18\a \x01(\bR\x06frozen\"\xe7\x02\n" +
+	"\x06frozen\x18\a \x01(\bR\x06frozen\"\xfd\x02\n" +
 	"\fCloseRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1583,7 +1591,8 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x04step\x18\x04 \x01(\x0e2\x1e.flotilla.v1.CloseRequest.StepR\x04step\x123\n" +
 	"\x06reason\x18\x05 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x14\n" +
 	"\x05until\x18\x06 \x01(\x03R\x05until\x12\x15\n" +
-	"\x06lag_ms\x18\a \x01(\x03R\x05lagMs\"t\n" +
+	"\x06lag_ms\x18\a \x01(\x03R\x05lagMs\x12\x14\n" +
+	"\x05round\x18\b \x01(\x04R\x05round\"t\n" +
 	"\x04Step\x12\t\n" +
 	"\x05CLOSE\x10\x00\x12\x0e\n" +
 	"\n" +

@@ -79,9 +79,10 @@ type Closure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reason        Closure_Reason         `protobuf:"varint,1,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Until         int64                  `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`     // the group's time does not pass this, unix milliseconds; 0: the clock is not held
-	Reached       int64                  `protobuf:"varint,4,opt,name=reached,proto3" json:"reached,omitempty"` // the group has all that its source had at this time, by the group's clocks; 0: not reported yet
-	Round         uint64                 `protobuf:"varint,5,opt,name=round,proto3" json:"round,omitempty"`     // the highest LoadRequest.round so far
+	Until         int64                  `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`       // the group's time does not pass this, unix milliseconds; 0: the clock is not held
+	Reached       int64                  `protobuf:"varint,4,opt,name=reached,proto3" json:"reached,omitempty"`   // the group has all that its source had at this time, by the group's clocks; 0: not reported yet
+	Round         uint64                 `protobuf:"varint,5,opt,name=round,proto3" json:"round,omitempty"`       // the highest LoadRequest.round so far
+	Reported      int64                  `protobuf:"varint,6,opt,name=reported,proto3" json:"reported,omitempty"` // when the follower or import has last reported, by the group's clocks
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -151,17 +152,25 @@ func (x *Closure) GetRound() uint64 {
 	return 0
 }
 
+func (x *Closure) GetReported() int64 {
+	if x != nil {
+		return x.Reported
+	}
+	return 0
+}
+
 var File_flotilla_v1_closure_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_closure_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/closure.proto\x12\vflotilla.v1\"\xd3\x01\n" +
+	"\x19flotilla/v1/closure.proto\x12\vflotilla.v1\"\xef\x01\n" +
 	"\aClosure\x123\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05until\x18\x03 \x01(\x03R\x05until\x12\x18\n" +
 	"\areached\x18\x04 \x01(\x03R\areached\x12\x14\n" +
-	"\x05round\x18\x05 \x01(\x04R\x05round\"9\n" +
+	"\x05round\x18\x05 \x01(\x04R\x05round\x12\x1a\n" +
+	"\breported\x18\x06 \x01(\x03R\breported\"9\n" +
 	"\x06Reason\x12\v\n" +
 	"\aRESTORE\x10\x00\x12\n" +
 	"\n" +

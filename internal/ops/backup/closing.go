@@ -101,7 +101,11 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		a, err := l.step(ctx, g.ID, &flotillav1.CloseRequest{Step: step, Reason: l.reason, Until: l.until})
+		q := &flotillav1.CloseRequest{Step: step, Reason: l.reason, Until: l.until}
+		if step == flotillav1.CloseRequest_OPEN_SOON && l.reason == flotillav1.Closure_FOLLOW {
+			q.Round = l.round.last.Load()
+		}
+		a, err := l.step(ctx, g.ID, q)
 		restored = restored || a.GetRestored()
 		if err != nil && (step == flotillav1.CloseRequest_CLOSE || !errors.Is(err, errRefused)) {
 			return restored, err
@@ -126,7 +130,7 @@ func (l *loader) step(ctx context.Context, id raft.GroupID, q *flotillav1.CloseR
 		return nil, nil
 	}
 	if q.GetStep() == flotillav1.CloseRequest_CLOSE { // not later: then two processes would both go on
-		l.round.saw(a.GetClosure().GetRound())
+		l.round.saw(a.GetClosure().GetRound() + roundsApart)
 	}
 	return a, err
 }

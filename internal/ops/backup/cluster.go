@@ -113,7 +113,10 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 				return err
 			}
 			last = fmt.Errorf("node %s: %w", n.Name, plain(err))
-			if ctx.Err() != nil || final(err) {
+			if final(err) {
+				return finalError{last}
+			}
+			if ctx.Err() != nil {
 				return last
 			}
 			if time.Since(asked) > 2*callTimeout && long < longCalls { // it has done something
@@ -155,6 +158,12 @@ func final(err error) bool {
 	}
 	return errors.Is(err, errRefused)
 }
+
+// finalError is an error of which final has said so.
+type finalError struct{ error }
+
+// Unwrap returns the cause.
+func (e finalError) Unwrap() error { return e.error }
 
 // ownError is an error of the repository. No node is to blame.
 type ownError struct{ error }

@@ -66,6 +66,7 @@ type series struct {
 	pace      pace
 	options   Options
 	clocks    reading // at the last cut
+	frozen    bool    // all groups were frozen before the last cut
 }
 
 // follow begins a series. It continues the last record of an archive of this cluster, or the last backup, as far as there is still a log.
@@ -107,7 +108,7 @@ func (s *series) next() (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.Cut, r.Ended = cut, time.Now()
+	r.Cut, r.Ended, r.Frozen = cut, time.Now(), s.frozen
 	r.Clock, r.Leap = s.clocks.shown, s.clocks.leapSince(before)
 	for _, id := range slices.Sorted(maps.Keys(s.copiers)) {
 		g, err := s.copiers[id].takeSealed(at[id].attempt)
@@ -264,8 +265,9 @@ func (s *series) mark() (cut int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	s.clocks = reading{at: time.Now()}
-	for _, r := range now {
+	s.clocks, s.frozen = reading{at: time.Now()}, len(now) > 0
+	for id, r := range now {
+		s.frozen = s.frozen && (r.GetFrozen() || !s.hasShards(id))
 		if r.GetClock() != 0 { // otherwise it is not known
 			s.clocks.shown = max(s.clocks.shown, r.GetClock()+cutAhead.Milliseconds())
 		}
@@ -283,6 +285,11 @@ func (s *series) mark() (cut int64, err error) {
 		}
 	}
 	return cut, err
+}
+
+// hasShards reports whether a group has shards. One that was founded after a freeze is open, but gets none.
+func (s *series) hasShards(id raft.GroupID) bool {
+	return slices.ContainsFunc(s.m.Shards, func(shard shardmap.Assignment) bool { return shard.Group == id })
 }
 
 // markAll asks the leaders of all groups at the same time. Groups that have been removed do not answer.

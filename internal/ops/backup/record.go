@@ -24,6 +24,7 @@ type Record struct {
 	Began     time.Time `json:"began"`
 	Ended     time.Time `json:"ended"`
 	Archived  bool      `json:"archived,omitempty"` // made by an archive
+	Frozen    bool      `json:"frozen,omitempty"`   // all groups were frozen before the cut, so it has all writes
 	Shards    int       `json:"shards"`
 	Groups    []Group   `json:"groups"`
 	Bytes     int64     `json:"bytes"`  // of all streams

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -35,36 +36,58 @@ func Save(ctx context.Context, to *repository.Repository, r *Record) error {
 	return to.Save(ctx, r.Name, r)
 }
 
-// Records loads all records, in the order of their cuts.
-func Records(ctx context.Context, from *repository.Repository) ([]*Record, error) {
-	names, err := from.Names(ctx)
-	if err != nil {
-		return nil, err
+// errNewerRecord means that a record cannot be read before the program is upgraded.
+var errNewerRecord = errors.New("this is an older version: use that one")
+
+// Records loads all records, in the order of their cuts. An archive may join records meanwhile.
+func Records(ctx context.Context, from *repository.Repository) (records []*Record, err error) {
+	tried := make(map[string]bool)
+	for deleted := true; deleted; { // the record that replaces a deleted one may not have been listed
+		names, err := from.Names(ctx)
+		if err != nil {
+			return nil, err
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { return tried[name] })
+		for _, name := range names {
+			tried[name] = true
+		}
+		var some []*Record
+		if some, deleted, err = loadRecords(ctx, from, names); err != nil {
+			return nil, err
+		}
+		records = append(records, some...)
 	}
-	records := make([]*Record, len(names))
+	slices.SortFunc(records, func(a, b *Record) int { return cmp.Compare(a.Cut, b.Cut) })
+	return records, nil
+}
+
+// loadRecords loads some records. deleted says that not all of them are there any more.
+func loadRecords(ctx context.Context, from *repository.Repository, names []string) (records []*Record, deleted bool, err error) {
+	records = make([]*Record, len(names))
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(loadsAtOnce)
 	for i, name := range names {
 		all.Go(func() error {
 			r := &Record{Name: name}
-			records[i] = r
-			if err := from.Load(ctx, name, r); err != nil {
+			switch err := from.Load(ctx, name, r); {
+			case errors.Is(err, repository.ErrMissing):
+				return nil
+			case err != nil:
 				return err
-			}
-			if r.Version > recordVersion {
-				return fmt.Errorf("backup %s was made by flotilla %s, and this is an older version: use that one", name, r.Release)
-			}
-			if r.Shards < 0 || r.Shards > shardmap.ShardsMax { // a restore allocates memory for each
+			case r.Version > recordVersion:
+				return fmt.Errorf("backup %s was made by flotilla %s, and %w", name, r.Release, errNewerRecord)
+			case r.Shards < 0 || r.Shards > shardmap.ShardsMax: // a restore allocates memory for each
 				return fmt.Errorf("backup %s has %d shards: %w", name, r.Shards, repository.ErrDamaged)
 			}
+			records[i] = r
 			return nil
 		})
 	}
 	if err := all.Wait(); err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	slices.SortFunc(records, func(a, b *Record) int { return cmp.Compare(a.Cut, b.Cut) })
-	return records, nil
+	records = slices.DeleteFunc(records, func(r *Record) bool { return r == nil })
+	return records, len(records) < len(names), nil
 }
 
 // Time is what the clocks of the nodes showed at the cut. After they were ahead, the groups are at later moments for a while.

@@ -92,14 +92,21 @@ type builder struct {
 	read meter
 }
 
+// begin gives a group the state from which its log continues.
+func (b *builder) begin(ctx context.Context, g *Group) error {
+	if g.State.Bytes == 0 {
+		return b.to.Found(raft.GroupID(g.ID))
+	}
+	if err := b.state(ctx, g); err != nil {
+		return fmt.Errorf("state of group %d: %w", g.ID, err)
+	}
+	return nil
+}
+
 func (b *builder) group(ctx context.Context, g *Group) error {
 	id := raft.GroupID(g.ID)
-	if g.State.Bytes == 0 {
-		if err := b.to.Found(id); err != nil {
-			return err
-		}
-	} else if err := b.state(ctx, g); err != nil {
-		return fmt.Errorf("state of group %d: %w", id, err)
+	if err := b.begin(ctx, g); err != nil {
+		return err
 	}
 	for _, part := range g.Log {
 		if passed, err := b.log(ctx, part, id); passed || err != nil {

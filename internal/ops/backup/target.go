@@ -65,7 +65,7 @@ func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Cl
 		return nil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
 	}
 	if err == nil {
-		err = t.Hold(ctx, until, max(0, time.Since(time.UnixMilli(until))-ClockMargin))
+		err = t.Hold(ctx, until, unknownLag)
 	}
 	return t, err
 }
@@ -105,6 +105,9 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 
 // Shards is the number of shards of the cluster.
 func (t *Target) Shards() int { return t.total }
+
+// unknownLag leaves the lag as it was reported last. If there is none, it counts from now.
+const unknownLag = -time.Millisecond
 
 // Hold lets the clock go on to until (unix ms), and reports how far the cluster is behind its source. The clock never
 // goes back. It fails if the cluster is no longer closed under this name.
@@ -154,6 +157,9 @@ func (t *Target) MarkComplete(ctx context.Context) error {
 
 // Open marks the cluster as complete, releases its clock, and opens it to all clients.
 func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closed) }
+
+// roundsApart is how far a process begins above the rounds of an earlier one, which may still run.
+const roundsApart = 1 << 20
 
 // rounds numbers the steps in which a Target is written; see flotillav1.LoadRequest.
 type rounds struct{ last atomic.Uint64 }

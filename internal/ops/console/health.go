@@ -29,6 +29,10 @@ const (
 func healthOf(s *flotillav1.ClusterStatus, now time.Time) Health {
 	survival := report.SurvivalOf(s)
 	problems := slices.Concat(cutOff(s), groupProblems(s), nodeProblems(s, now), shortGroups(survival), weakZones(survival, s), moveProblems(s, now), otherProblems(s))
+	closed, isClosed := report.ClosedOf(s, now)
+	if warning := closed.Warning(); warning != "" {
+		problems = append(problems, Problem{Level: levelWarning, Text: warning})
+	}
 	slices.SortStableFunc(problems, func(a, b Problem) int { return cmp.Compare(a.Level, b.Level) }) // "problem" before "warning"
 	h := Health{Level: levelOK, Problems: problems[:min(len(problems), problemsMax)]}
 	if len(problems) > 0 {
@@ -37,6 +41,9 @@ func healthOf(s *flotillav1.ClusterStatus, now time.Time) Health {
 	h.Summary = "There are no groups yet."
 	if len(s.Groups) > 1 {
 		h.Summary = serving(s) + absent(s, now)
+		if isClosed {
+			h.Summary = closed.Text() + absent(s, now)
+		}
 		if survival.Failures >= 0 {
 			h.Summary += " The data " + survival.Phrase() + "."
 		}

@@ -32,6 +32,13 @@ func Virtual(t *testing.T, test func(*testing.T, *Cluster)) {
 	})
 }
 
+// Another returns a further cluster without nodes, within Virtual. It cannot reach the others.
+func Another(t *testing.T) *Cluster {
+	c := new(Cluster)
+	c.Cluster = embedded.InBubble(t, c.start)
+	return c
+}
+
 // OnLoopback returns a cluster without nodes, in real time.
 func OnLoopback(t testing.TB) *Cluster {
 	c := new(Cluster)

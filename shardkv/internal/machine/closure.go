@@ -34,12 +34,13 @@ func (r Reason) holdsClock() bool { return r == ForFollow || r == ForImport }
 
 // Closure says why a group is closed. It is the zero value if the group is open.
 type Closure struct {
-	For     string // names the backup, follower or import
-	Why     Reason
-	Until   int64  // the group's time does not pass this (unix ms); 0 if the clock is not held
-	Reached int64  // the group has all that its source had at this time, by the group's clocks; 0 before the first Hold
-	Round   uint64 // the highest Load.Round so far
-	Opens   bool   // OpenSoon has come. It is kept only for ForImport
+	For      string // names the backup, follower or import
+	Why      Reason
+	Until    int64  // the group's time does not pass this (unix ms); 0 if the clock is not held
+	Reached  int64  // the group has all that its source had at this time, by the group's clocks; 0 before the first Hold
+	Reported int64  // the stamp of the last Hold
+	Round    uint64 // the highest Load.Round so far
+	Opens    bool   // OpenSoon has come. It is kept only for ForImport
 }
 
 // Close closes the group. Unless it freezes the group, the group must hold no keys. Repeated, it succeeds and changes
@@ -55,13 +56,16 @@ type Close struct {
 type Hold struct {
 	For   string
 	Until int64 // it has no effect on the clock if the group has a later one
-	Lag   int64 // ms
+	Lag   int64 // ms; below 0 if it is not known
 }
 
 // Open ends what Close has begun. How says what becomes of the keys.
 type Open struct {
 	For string
 	How Opening
+	// Round, unless it is 0, makes the group refuse if it has seen a higher Load.Round. So a follower cannot declare
+	// complete what its successor is writing. It needs level 4.
+	Round uint64
 }
 
 // Opening says when Open opens a group.
@@ -118,6 +122,11 @@ func (c *Closure) refusal() *Answer {
 		return Refuse(CodeUnavailable, c.String()+": use its successor, or run flotilla freeze --undo")
 	}
 	return Refuse(CodeUnavailable, c.String()+": the cluster serves when that is complete")
+}
+
+// superseded is the answer to a command of an earlier round.
+func (c *Closure) superseded() *Answer {
+	return refused("another process has taken over writing for %s", c.For)
 }
 
 // RefuseRead returns the refusal of a read or a watch, nil if the group serves it.
@@ -240,8 +249,10 @@ func (m *Machine) applyHold(c *Hold) *Answer {
 	if now.For != c.For || !now.Why.holdsClock() {
 		return refused("the group is not closed for %s", c.For)
 	}
-	now.Until = max(now.Until, c.Until)
-	now.Reached = max(1, m.stamp-max(0, c.Lag))
+	now.Until, now.Reported = max(now.Until, c.Until), m.stamp
+	if c.Lag >= 0 || now.Reached == 0 {
+		now.Reached = max(1, m.stamp-max(0, c.Lag))
+	}
 	return &Answer{Restored: m.state.Restored == c.For}
 }
 
@@ -251,6 +262,8 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 		return new(Answer), nil
 	case now.For != c.For, m.state.Level >= protocol.Level4 && now.Frozen() != (c.How == OpenThawed):
 		return refused("%v", now), nil
+	case c.Round != 0 && c.Round < now.Round:
+		return now.superseded(), nil
 	case c.How == OpenSoon:
 		m.state.Restored, now.Opens = c.For, now.Why == ForImport
 		return new(Answer), nil

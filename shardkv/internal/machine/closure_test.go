@@ -161,6 +161,7 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	if a, b := r.stored(t, "a"), r.stored(t, "b"); a != "" || b != "2" {
 		t.Errorf("a is %q and b is %q", a, b)
 	}
+	r.answers(t, &Open{For: "east", How: OpenSoon, Round: 1}, CodeInvalid, "another process")
 	r.answers(t, changes(3, Op{Kind: OpClear}), CodeOK, "")
 	r.answers(t, &Open{For: "east"}, CodeOK, "") // only without keys
 }

@@ -28,7 +28,7 @@
 //	move_apply.go, move_export.go, move_import.go, settle.go    moves
 //	change_tracker.go, export_digest.go                         what a move needs to know about changes
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
-//	contents.go, load.go                                        what a shard holds, and restoring that from a backup
+//	contents.go, served.go, load.go                             what a shard holds, and restoring that from a backup
 //	closure.go                                                  how a group is closed to clients, and its held clock
 //	digest.go, copy_digest.go                                   digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
@@ -317,7 +317,7 @@
 //	settled  floor of the membership uv
 //	31 close     name of the backup bytes | 1 if it only checks
 //	32 open      name of the backup bytes | 1 (0 if empty, 1 restored, 2 delete all keys, 3 restored, but not yet,
-//	             4 thaw)
+//	             4 thaw) | round uv, unless it is 0 (from level 4 on)
 //	33 load      name of the backup bytes | later versions are higher than this uv | as write
 //	34 backup    time v
 //	35 piece     number of the command uv | it begins at uv | flags 1 (1 last, 2 the command adds data) | data bytes (from level 3 on)

@@ -177,7 +177,7 @@ func (d dir) get(ctx context.Context, name string, limit int64) ([]byte, error) 
 	return data, cause(err)
 }
 
-func (d dir) list(ctx context.Context, folder string) iter.Seq2[file, error] {
+func (d dir) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
 	return func(yield func(file, error) bool) {
 		err := fs.WalkDir(d.root.FS(), path.Clean(folder), func(name string, entry fs.DirEntry, err error) error {
 			switch {
@@ -187,7 +187,7 @@ func (d dir) list(ctx context.Context, folder string) iter.Seq2[file, error] {
 				return fs.SkipDir
 			case err != nil || ctx.Err() != nil:
 				return errors.Join(err, ctx.Err())
-			case entry.IsDir():
+			case entry.IsDir(), name <= after:
 				return nil
 			}
 			info, err := entry.Info()

@@ -31,8 +31,9 @@ type files interface {
 	put(ctx context.Context, path string, data []byte, replace bool) error
 	// get returns the content of a file, ErrMissing, or ErrDamaged if it has more than limit bytes.
 	get(ctx context.Context, path string, limit int64) ([]byte, error)
-	// list yields all files below a folder, or all that there are if folder is empty.
-	list(ctx context.Context, folder string) iter.Seq2[file, error]
+	// list yields all files below a folder, or all that there are if folder is empty. It may leave out those
+	// whose paths are not later than after.
+	list(ctx context.Context, folder, after string) iter.Seq2[file, error]
 	// confirm makes the files in a folder durable that another process has stored. It may have failed
 	// to, or was killed before it could.
 	confirm(folder string) error

@@ -42,7 +42,7 @@ func nameOf(path string) string {
 func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, error) {
 	known := make(map[string]pieceState)
 	for _, folder := range []string{pieces, lists} {
-		for f, err := range r.files.list(ctx, folder) {
+		for f, err := range r.files.list(ctx, folder, "") {
 			if err != nil {
 				return nil, r.failed(folder, err)
 			}

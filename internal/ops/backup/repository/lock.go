@@ -253,7 +253,7 @@ func (r *Repository) findOther(ctx context.Context, l *lock) error {
 // lockFiles returns the server's time when l was last refreshed, and the other locks for its purpose.
 func (r *Repository) lockFiles(ctx context.Context, l *lock) (now time.Time, others []file, err error) {
 	folder := path.Join(locks, l.purpose)
-	for f, err := range r.files.list(ctx, folder) {
+	for f, err := range r.files.list(ctx, folder, "") {
 		switch {
 		case err != nil:
 			return now, nil, r.failed(folder, err)

@@ -136,9 +136,9 @@ type overtaken struct {
 	before func()
 }
 
-func (o overtaken) list(ctx context.Context, folder string) iter.Seq2[file, error] {
+func (o overtaken) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
 	o.before()
-	return o.memory.list(ctx, folder)
+	return o.memory.list(ctx, folder, after)
 }
 
 // TestThePlaceIsBegunMeanwhile: an archive and the first backup start together, and both find no repository.

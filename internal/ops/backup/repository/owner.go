@@ -18,15 +18,22 @@ var ownerPattern = regexp.MustCompile(`^owners/[0-9]{8}$`)
 
 // owner is the content of such a file.
 type owner struct {
-	ID    string    `json:"id"`
-	Place string    `json:"place"` // see Repository.ID
-	Since time.Time `json:"since"`
+	ID       string    `json:"id"`
+	Place    string    `json:"place"` // see Repository.ID
+	Since    time.Time `json:"since"`
+	Replaces string    `json:"replaces,omitempty"` // see Succeed
 }
 
 // Owner returns the ID of the cluster that has claimed the repository last; "" if none has.
 func (r *Repository) Owner(ctx context.Context) (id string, err error) {
 	_, o, err := r.lastOwner(ctx)
 	return o.ID, err
+}
+
+// Succession returns the Owner. If that has got the repository with Succeed, replaced is the owner before it.
+func (r *Repository) Succession(ctx context.Context) (id, replaced string, err error) {
+	_, o, err := r.lastOwner(ctx)
+	return o.ID, o.Replaces, err
 }
 
 // ID returns a random name that the repository keeps for ever. It is "" until a cluster has claimed it.
@@ -37,7 +44,7 @@ func (r *Repository) ID(ctx context.Context) (string, error) {
 
 func (r *Repository) lastOwner(ctx context.Context) (number int, o owner, err error) {
 	last := ""
-	for f, err := range r.files.list(ctx, owners) {
+	for f, err := range r.files.list(ctx, owners, "") {
 		if err != nil {
 			return 0, o, r.failed(owners, err)
 		}
@@ -61,12 +68,25 @@ func (r *Repository) lastOwner(ctx context.Context) (number int, o owner, err er
 
 // Claim gives the repository to id, if it still belongs to from. Otherwise it returns ErrInUse.
 func (r *Repository) Claim(ctx context.Context, id, from string) error {
+	return r.passOn(ctx, owner{ID: id}, from)
+}
+
+// Succeed is Claim for a cluster that serves in place of the other one from now on.
+func (r *Repository) Succeed(ctx context.Context, id, from string) error {
+	return r.passOn(ctx, owner{ID: id, Replaces: from}, from)
+}
+
+func (r *Repository) passOn(ctx context.Context, to owner, from string) error {
 	number, o, err := r.lastOwner(ctx)
-	if err != nil || o.ID == id {
+	if err != nil || o.ID == to.ID && (to.Replaces == "" || to.Replaces == o.Replaces) {
 		return err
 	}
+	if o.ID == to.ID { // it has claimed it before
+		from = to.ID
+	}
+	to.Place, to.Since = cmp.Or(o.Place, randomHex(8)), time.Now().UTC().Truncate(time.Second)
 	file := path.Join(owners, fmt.Sprintf("%08d", number+1))
-	text, err := encodeText(file, owner{ID: id, Place: cmp.Or(o.Place, randomHex(8)), Since: time.Now().UTC().Truncate(time.Second)})
+	text, err := encodeText(file, to)
 	if err != nil {
 		return err
 	}

@@ -57,13 +57,20 @@ func (r *Repository) has(ctx context.Context, file string, data []byte) bool {
 }
 
 // Names returns the names of all records in ascending order.
-func (r *Repository) Names(ctx context.Context) ([]string, error) {
+func (r *Repository) Names(ctx context.Context) ([]string, error) { return r.NamesAfter(ctx, "") }
+
+// NamesAfter is Names for those that are later than a name. That costs less.
+func (r *Repository) NamesAfter(ctx context.Context, after string) ([]string, error) {
 	var names []string
-	for f, err := range r.files.list(ctx, records) {
+	from := ""
+	if after != "" {
+		from = records + "/" + after
+	}
+	for f, err := range r.files.list(ctx, records, from) {
 		if err != nil {
 			return nil, r.failed(records, err)
 		}
-		if dir, name := path.Split(f.path); dir == records+"/" && namePattern.MatchString(name) {
+		if dir, name := path.Split(f.path); dir == records+"/" && name > after && namePattern.MatchString(name) {
 			names = append(names, name)
 		}
 	}

@@ -223,7 +223,7 @@ func (r *Repository) createOrJoin(ctx context.Context, key []byte) (keys, error)
 
 // create makes a repository in an empty place.
 func (r *Repository) create(ctx context.Context, key []byte) error {
-	for f, err := range r.files.list(ctx, "") {
+	for f, err := range r.files.list(ctx, "", "") {
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.dest, err)
 		}

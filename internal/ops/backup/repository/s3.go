@@ -242,13 +242,16 @@ func (b *bucket) getOnce(ctx context.Context, path string, limit int64) ([]byte,
 // pageFiles is how many files a server lists in an answer.
 const pageFiles = 1000
 
-func (b *bucket) list(ctx context.Context, folder string) iter.Seq2[file, error] {
+func (b *bucket) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
 	prefix := b.prefix
 	if folder != "" {
 		prefix += folder + "/"
 	}
 	return func(yield func(file, error) bool) {
-		after := ""
+		after := after
+		if after != "" {
+			after = b.prefix + after
+		}
 		for {
 			page, err := b.page(ctx, prefix, after)
 			if err != nil {

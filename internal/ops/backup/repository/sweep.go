@@ -117,7 +117,7 @@ func (r *Repository) removeAll(ctx context.Context, folder string, isGarbage fun
 	var freed atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(sweeping)
-	for f, err := range r.files.list(ctx, folder) {
+	for f, err := range r.files.list(ctx, folder, "") {
 		if err == nil {
 			err = r.stillLocked()
 		}

@@ -70,7 +70,7 @@ func (m *memory) get(_ context.Context, path string, limit int64) ([]byte, error
 	return bytes.Clone(f.data), nil
 }
 
-func (m *memory) list(_ context.Context, folder string) iter.Seq2[file, error] {
+func (m *memory) list(_ context.Context, folder, after string) iter.Seq2[file, error] {
 	return func(yield func(file, error) bool) {
 		for _, path := range m.paths() {
 			m.mu.Lock()

@@ -27,22 +27,27 @@ func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Clus
 	now := time.Now()
 	bubble.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(now)) // a bubble begins in the year 2000, before the process and its certificates
-		net := memnet.New()
-		clients := net.Host(ClientHost)
-		var c *Cluster[N]
-		hung := time.AfterFunc(hangsAfter, func() {
-			debug.SetTraceback("all")
-			panic(fmt.Sprintf("%s has not ended after %v of virtual time. The nodes' logs end with:\n%s", t.Name(), hangsAfter, c.log))
-		})
-		t.Cleanup(func() {
-			hung.Stop()
-			clients.Kill()
-			time.Sleep(lingerMax)
-		})
-		c = OnLoopback(t, start)
-		c.Net, c.clients, c.LeadersRest = net, clients, true
-		test(t, c)
+		test(t, InBubble(t, start))
 	})
+}
+
+// InBubble returns a cluster without nodes, for a test that runs in virtual time. It has a network of its own.
+func InBubble[N Node](t *testing.T, start Starter[N]) *Cluster[N] {
+	net := memnet.New()
+	clients := net.Host(ClientHost)
+	var c *Cluster[N]
+	hung := time.AfterFunc(hangsAfter, func() {
+		debug.SetTraceback("all")
+		panic(fmt.Sprintf("%s has not ended after %v of virtual time. The nodes' logs end with:\n%s", t.Name(), hangsAfter, c.log))
+	})
+	t.Cleanup(func() {
+		hung.Stop()
+		clients.Kill()
+		time.Sleep(lingerMax)
+	})
+	c = OnLoopback(t, start)
+	c.Net, c.clients, c.LeadersRest = net, clients, true
+	return c
 }
 
 // Cut stops all traffic between two nodes, until Heal.

@@ -1,0 +1,255 @@
+package backup
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+// ErrGap means that a Mirror cannot go on, because the archive does not continue what it has. A new one can.
+var ErrGap = errors.New("the archive has a gap")
+
+// catchUpBytes is how much log a Mirror applies at once, so that the changes fit into memory. A record may exceed it.
+const catchUpBytes = 32 << 20
+
+// backupAheadMin is by how many ms a whole backup must be later than a Mirror to be worth beginning anew.
+const backupAheadMin = 10_000
+
+// Mirror is a rebuilt cluster that keeps up with an archive. It is not settled, so transactions may be there in part.
+type Mirror struct {
+	*rebuild.Cluster
+	Last *Record // whose cut it has reached
+
+	from    *repository.Repository
+	dir     string
+	tail    *tail
+	waiting []*Record // that are later than Last, by their cuts
+	begun   int64     // the cut of the last record that it has begun to apply
+	logs    map[raft.GroupID]*mirroredLog
+}
+
+// mirroredLog is how far a Mirror has the log of a group.
+type mirroredLog struct {
+	ahead []raft.Entry // read, but later than the cut
+	last  uint64       // index of the last entry that was read
+	ended bool         // the group was removed after that entry
+}
+
+// OpenMirror rebuilds a cluster as of the latest time that a place has. It makes dir, and Close removes it.
+func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir string, progress Progress) (*Mirror, error) {
+	records, err := Records(ctx, from)
+	if err != nil {
+		return nil, err
+	}
+	own := Of(cluster, records)
+	spans := Spans(own)
+	if len(spans) == 0 {
+		return nil, fmt.Errorf("%s has no backup of cluster %s yet", from, cluster)
+	}
+	p, err := At(own, spans[len(spans)-1].To)
+	if err != nil {
+		return nil, err
+	}
+	m := &Mirror{from: from, dir: dir, begun: p.Cut, logs: make(map[raft.GroupID]*mirroredLog)}
+	m.Last = own[slices.IndexFunc(own, func(r *Record) bool { return r.Cut >= p.Cut })]
+	if n := m.Last.Shards; n == 0 || n&(n-1) != 0 {
+		return nil, fmt.Errorf("backup %s has %d shards: %w", m.Last.Name, n, repository.ErrDamaged)
+	}
+	var names []string
+	for _, r := range records {
+		names = append(names, r.Name)
+	}
+	m.tail = newTail(from, cluster, names)
+	if m.Cluster, err = rebuild.Open(dir, p.Cut); err != nil {
+		return nil, errors.Join(err, os.RemoveAll(dir))
+	}
+	if err := m.install(ctx, p, progress); err != nil {
+		return nil, errors.Join(err, m.Close())
+	}
+	return m, nil
+}
+
+// Close frees what the mirror has stored.
+func (m *Mirror) Close() error { return errors.Join(m.Cluster.Close(), os.RemoveAll(m.dir)) }
+
+func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error {
+	b := &builder{from: m.from, to: m.Cluster, read: meter{progress: progress, parts: 1}}
+	b.read.measure(p.Bytes)
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(groupsAtOnce)
+	for i := range p.groups {
+		g := &p.groups[i]
+		log := new(mirroredLog)
+		m.logs[raft.GroupID(g.ID)] = log
+		all.Go(func() error {
+			if err := b.begin(ctx, g); err != nil {
+				return err
+			}
+			return m.applyLog(ctx, g, log, &b.read)
+		})
+	}
+	return all.Wait()
+}
+
+// CatchUp applies new records, and reports whether there were any. It may leave some for the next call. With all, it
+// looks harder, and returns false only if the place has nothing later.
+//
+// After an error, the groups may be at different cuts until a call succeeds. After ErrGap none will.
+func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
+	if err := m.look(ctx, all); err != nil {
+		return false, err
+	}
+	if len(m.waiting) > 0 && !slices.ContainsFunc(m.waiting, m.continues) && !all {
+		if err := m.look(ctx, true); err != nil { // records may have been joined just now
+			return false, err
+		}
+	}
+	before := m.Last
+	for bytes := int64(0); len(m.waiting) > 0 && bytes < catchUpBytes; {
+		i := slices.IndexFunc(m.waiting, m.continues)
+		if i < 0 && m.Last != before {
+			break
+		}
+		if i < 0 {
+			return false, fmt.Errorf("%w after %s", ErrGap, TimeText(m.Last.Time().UnixMilli()))
+		}
+		r := m.waiting[i]
+		if err := m.apply(ctx, r); err != nil {
+			return false, err
+		}
+		m.Last, bytes = r, bytes+r.Bytes
+		m.waiting = slices.DeleteFunc(m.waiting, func(w *Record) bool { return w.Cut <= r.Cut || w.isBeside(r) })
+	}
+	return m.Last != before, nil
+}
+
+// IsBehind reports whether CatchUp has left records for its next call.
+func (m *Mirror) IsBehind() bool { return len(m.waiting) > 0 }
+
+// isBeside reports whether a record is a whole backup that was made while the archive was at another record.
+func (r *Record) isBeside(last *Record) bool { return !r.Archived && r.Cut < last.Cut+backupAheadMin }
+
+// look adds new records to those that wait.
+func (m *Mirror) look(ctx context.Context, all bool) error {
+	records, err := m.tail.next(ctx, all)
+	for _, r := range records {
+		if r.Cut > m.Last.Cut && !r.isBeside(m.Last) {
+			m.waiting = append(m.waiting, r)
+		}
+	}
+	slices.SortStableFunc(m.waiting, func(a, b *Record) int { return cmp.Compare(a.Cut, b.Cut) })
+	return err
+}
+
+// continues reports whether a record has the log of all groups from where the mirror is.
+func (m *Mirror) continues(r *Record) bool {
+	known := 0
+	for i := range r.Groups {
+		g, log := &r.Groups[i], m.logs[raft.GroupID(r.Groups[i].ID)]
+		switch {
+		case g.State.Bytes > 0, log == nil && g.After != 0:
+			return false
+		case log == nil:
+		case g.After > log.last, g.Last < log.last:
+			return false
+		case !log.ended:
+			known++
+		}
+	}
+	for _, log := range m.logs {
+		if !log.ended {
+			known--
+		}
+	}
+	return known == 0 && r.Cut >= m.begun && r.Shards == m.Last.Shards
+}
+
+// apply takes all groups to the cut of a record that continues. It can be repeated.
+func (m *Mirror) apply(ctx context.Context, r *Record) error {
+	m.begun = r.Cut
+	m.Advance(r.Cut)
+	groups := make(map[raft.GroupID]*Group)
+	for i := range r.Groups {
+		id := raft.GroupID(r.Groups[i].ID)
+		groups[id] = &r.Groups[i]
+		if m.logs[id] == nil {
+			if err := m.Found(id); err != nil {
+				return broken(err)
+			}
+			m.logs[id] = new(mirroredLog)
+		}
+	}
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(marksAtOnce) // most of the time goes into waiting for small files
+	for id, log := range m.logs {
+		g := cmp.Or(groups[id], &Group{ID: uint64(id), Ended: true})
+		all.Go(func() error { return m.applyLog(ctx, g, log, io.Discard) })
+	}
+	return all.Wait()
+}
+
+// broken is the error after which a mirror cannot be used any more.
+func broken(err error) error { return fmt.Errorf("%w: %w", ErrGap, err) }
+
+// applyLog applies the log of a group up to the cut, and keeps the entries after it. read gets the bytes that are read.
+func (m *Mirror) applyLog(ctx context.Context, g *Group, log *mirroredLog, read io.Writer) error {
+	id, passed := raft.GroupID(g.ID), false
+	apply := func(entries []raft.Entry) (err error) {
+		for _, e := range entries {
+			if uint64(e.Index) > log.last {
+				log.ahead, log.last = append(log.ahead, e), uint64(e.Index)
+			}
+		}
+		if passed {
+			return nil
+		}
+		if passed, err = m.Apply(id, log.ahead); err != nil {
+			return broken(err)
+		}
+		applied := m.Applied(id)
+		log.ahead = slices.DeleteFunc(log.ahead, func(e raft.Entry) bool { return e.Index <= applied })
+		return nil
+	}
+	err := apply(nil)
+	for _, part := range g.Log {
+		if err == nil {
+			err = m.eachEntries(ctx, part, read, apply)
+		}
+	}
+	log.last = max(log.last, uint64(m.Applied(id)))
+	switch log.ended = err == nil && g.Ended || log.ended; {
+	case errors.Is(err, repository.ErrMissing), errors.Is(err, repository.ErrDamaged):
+		return broken(err)
+	case err != nil, passed:
+		return err
+	case g.Ended:
+		return m.End(id)
+	}
+	return broken(fmt.Errorf("the log of group %d ends before its record's time", id))
+}
+
+// eachEntries passes on the entries of a part of a log, some at a time.
+func (m *Mirror) eachEntries(ctx context.Context, part repository.Stream, read io.Writer, do func([]raft.Entry) error) error {
+	stream := m.from.Read(ctx, part)
+	defer stream.Close()
+	for in := bufio.NewReader(io.TeeReader(stream, read)); ; {
+		entries, err := readEntries(in)
+		if err != nil || len(entries) == 0 {
+			return err
+		}
+		if err := do(entries); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,163 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// freezeTimeout is how long a take-over waits for the archive to show that the primary is frozen.
+const freezeTimeout = 30 * time.Second
+
+// followerDeadAfter is how long a follower may not report until a take-over does its work.
+const followerDeadAfter = 3 * reportEvery
+
+// ErrNotFrozen means that a take-over could lose writes.
+var ErrNotFrozen = errors.New("the archive does not show that the primary is frozen")
+
+// TakeOver makes the standby replace its primary, and returns when it serves. Unless acceptLoss is set, it changes
+// nothing before the archive has shown that the primary is frozen. If no follower runs, f does that work itself. It can
+// be repeated.
+//
+// last is the last record of the primary. What was written after it is lost, unless it is Frozen.
+func (f *Follower) TakeOver(ctx context.Context, acceptLoss bool) (last *Record, err error) {
+	m, err := f.Standby.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.own = m.ClusterID
+	if f.primary, err = primaryOf(ctx, f.Standby); err != nil {
+		return nil, err
+	}
+	owner, replaced, err := f.From.Succession(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case f.primary == "" && owner == f.own && replaced != "": // it has taken over before
+		return lastRecord(ctx, f.From, replaced)
+	case f.primary == "":
+		return nil, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
+	}
+	claimed, err := f.isTakenOver(owner, replaced)
+	if err == nil && !claimed {
+		err = f.claim(ctx, acceptLoss)
+	}
+	if err == nil {
+		err = f.awaitOpening(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return lastRecord(ctx, f.From, f.primary)
+}
+
+// claim takes the place from the primary. That ends its archive, and tells the follower to finish.
+func (f *Follower) claim(ctx context.Context, acceptLoss bool) (err error) {
+	if acceptLoss {
+		_, err = lastRecord(ctx, f.From, f.primary) // without one, the standby could never open
+	} else {
+		err = awaitFreeze(ctx, f.From, f.primary)
+	}
+	if err != nil {
+		return err
+	}
+	return f.From.Succeed(ctx, f.own, f.primary)
+}
+
+// awaitFreeze waits for a new record that is frozen. An old one proves nothing: the archive may have stopped before the
+// freeze was undone.
+func awaitFreeze(ctx context.Context, from *repository.Repository, cluster string) error {
+	names, err := from.Names(ctx)
+	if err != nil {
+		return err
+	}
+	t, why := newTail(from, cluster, names), "it has stored nothing"
+	for began := time.Now(); time.Since(began) < freezeTimeout; {
+		records, err := t.next(ctx, false)
+		if err != nil {
+			return err
+		}
+		if n := len(records); n > 0 && records[n-1].Frozen {
+			return nil
+		} else if n > 0 {
+			why = "the primary still serves"
+		}
+		if err := tick.Sleep(ctx, LookEvery); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%w after %v: %s", ErrNotFrozen, freezeTimeout, why)
+}
+
+// awaitOpening waits while a follower reports, and otherwise follows itself.
+func (f *Follower) awaitOpening(ctx context.Context) error {
+	reported, heard := int64(0), time.Now()
+	for {
+		closed, err := Closed(ctx, f.Standby)
+		if err != nil || closed == nil {
+			return err
+		}
+		if closed.GetReported() != reported {
+			reported, heard = closed.GetReported(), time.Now()
+		}
+		if time.Since(heard) > followerDeadAfter {
+			break
+		}
+		if err := tick.Sleep(ctx, LookEvery); err != nil {
+			return err
+		}
+	}
+	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
+	err := f.Run(ctx)
+	if closed, failed := Closed(ctx, f.Standby); err != nil && failed == nil && closed == nil {
+		return nil // the follower was only slow, and has opened the standby
+	}
+	return err
+}
+
+// lastRecord returns the latest record of a cluster, by the order of names. It loads only a few.
+func lastRecord(ctx context.Context, from *repository.Repository, cluster string) (last *Record, err error) {
+	names, err := from.Names(ctx)
+	if err != nil {
+		return nil, err
+	}
+	logs, _ := slices.BinarySearch(names, logPrefix)
+	for _, kind := range [][]string{names[:logs], names[logs:]} {
+		for _, name := range slices.Backward(kind) {
+			records, _, err := loadRecords(ctx, from, []string{name})
+			if err != nil {
+				return nil, err
+			}
+			if records = Of(cluster, records); len(records) == 0 {
+				continue
+			}
+			// The records of an archive come second. They count unless a backup is much later, as for a Mirror.
+			if r := records[0]; last == nil || r.Cut > last.Cut || last.isBeside(r) {
+				last = r
+			}
+			break
+		}
+	}
+	if last == nil {
+		return nil, fmt.Errorf("%s has no backup of cluster %s", from, cluster)
+	}
+	return last, nil
+}
+
+// FreezeIfReplaced freezes a cluster if a standby has taken its place over, so that not both take writes. It reports
+// whether that is so.
+func FreezeIfReplaced(ctx context.Context, cluster Cluster, at *repository.Repository) (replaced bool, err error) {
+	m, err := cluster.Map(ctx)
+	if err != nil {
+		return false, err
+	}
+	if _, id, err := at.Succession(ctx); err != nil || id != m.ClusterID {
+		return false, err
+	}
+	return true, Freeze(ctx, cluster)
+}

@@ -1,0 +1,68 @@
+package report
+
+import (
+	"fmt"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// LagMax is the lag of a standby or an import beyond which an operator should look at it.
+const LagMax = time.Minute
+
+// silentAfter is how long a follower or an import may not report until it counts as stopped.
+const silentAfter = 10 * time.Second
+
+// Closed says why a cluster does not serve as usual.
+type Closed struct {
+	Reason flotillav1.Closure_Reason
+	Name   string
+	// Lag is how far the last group is behind its source, and Silent is how long ago it has heard of the follower or
+	// import. Both are 0 for other reasons.
+	Lag, Silent time.Duration
+}
+
+// ClosedOf returns why a cluster is closed. closed is false if no group is known to be.
+func ClosedOf(s *flotillav1.ClusterStatus, now time.Time) (c Closed, closed bool) {
+	for _, g := range s.Groups {
+		has := g.GetClosure()
+		if has == nil {
+			continue
+		}
+		c.Reason, c.Name, closed = has.GetReason(), has.GetName(), true
+		if has.GetReached() != 0 {
+			c.Lag = max(c.Lag, now.Sub(time.UnixMilli(has.GetReached())))
+			c.Silent = max(c.Silent, now.Sub(time.UnixMilli(has.GetReported())))
+		}
+	}
+	return c, closed
+}
+
+// Text says in a sentence what the cluster does.
+func (c Closed) Text() string {
+	lag := c.Lag.Round(100 * time.Millisecond)
+	switch c.Reason {
+	case flotillav1.Closure_FOLLOW:
+		return fmt.Sprintf("The cluster is a standby (%s), %v behind its primary", c.Name, lag)
+	case flotillav1.Closure_IMPORT:
+		return fmt.Sprintf("The cluster imports a Redis (%s), is %v behind it, and serves only reads", c.Name, lag)
+	case flotillav1.Closure_FREEZE:
+		return "The cluster is frozen, and serves no clients until flotilla freeze --undo"
+	}
+	return fmt.Sprintf("The cluster serves no clients until backup %s is restored", c.Name)
+}
+
+// Warning says what is wrong with a standby or an import, "" if nothing is.
+func (c Closed) Warning() string {
+	command := "flotilla follow"
+	if c.Reason == flotillav1.Closure_IMPORT {
+		command = "flotilla import"
+	}
+	switch {
+	case c.Silent > silentAfter:
+		return fmt.Sprintf("%s has not reported for %v: run it again", command, c.Silent.Round(time.Second))
+	case c.Lag > LagMax:
+		return fmt.Sprintf("%s is %v behind: see its output", command, c.Lag.Round(time.Second))
+	}
+	return ""
+}

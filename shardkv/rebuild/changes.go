@@ -1,0 +1,150 @@
+package rebuild
+
+import (
+	"math"
+	"sync"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// changedBytesMax limits the memory for names of changed records. Beyond it, a shard counts as changed as a whole.
+const changedBytesMax = 256 << 20
+
+// nameBytes is the memory that a name takes in a set beside its bytes, about.
+const nameBytes = 48
+
+// Changes says what has changed in a cluster that is still being rebuilt. It may name records that are as before.
+type Changes struct {
+	// Names has the keys and pages that were written or deleted, by shard.
+	Names map[shardmap.ShardID]map[string]struct{}
+	// Whole has the shards of which anything may have changed, for example because keys were cleared.
+	Whole map[shardmap.ShardID]bool
+	// Time is the earliest time (unix ms) at which a write may still run. It may renew a key that expires later.
+	Time int64
+}
+
+// tracker collects Changes from all groups.
+type tracker struct {
+	on bool // Changes has been called
+
+	mu      sync.Mutex // guards what follows
+	changes Changes
+	bytes   int
+}
+
+// take returns the changes, and begins anew.
+func (t *tracker) take() Changes {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	taken := t.changes
+	t.changes.Names, t.changes.Whole = map[shardmap.ShardID]map[string]struct{}{}, map[shardmap.ShardID]bool{}
+	t.on, t.bytes = true, 0
+	return taken
+}
+
+// note notes that a record has changed, or a range of records from there on.
+func (t *tracker) note(shard shardmap.ShardID, name []byte, isRange bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	names := t.changes.Names[shard]
+	if _, known := names[string(name)]; known && !isRange || t.changes.Whole[shard] {
+		return
+	}
+	if isRange || t.bytes > changedBytesMax {
+		t.changes.Whole[shard] = true
+		delete(t.changes.Names, shard)
+		return
+	}
+	if names == nil {
+		names = make(map[string]struct{})
+		t.changes.Names[shard] = names
+	}
+	names[string(name)] = struct{}{}
+	t.bytes += len(name) + nameBytes
+}
+
+// newBatch returns a batch whose changes are tracked, if somebody has asked for changes.
+func (g *group) newBatch() *statestore.Batch {
+	b := g.replica.NewBatch()
+	if g.tracker.on {
+		b.Observe(func(stored []byte, isRange bool) {
+			if shard, name, ok := g.machine.ServedName(stored, isRange); ok {
+				g.tracker.note(shard, name, isRange)
+			}
+		})
+	}
+	return b
+}
+
+// Advance moves the cut to a later moment. Apply can then continue with the entries that it has not applied. It must
+// not be called after Settle, nor at the same time as other methods.
+func (c *Cluster) Advance(cut int64) { c.cut = max(c.cut, cut) }
+
+// Applied returns the index of the last entry that a group has applied, 0 if the group is not known.
+func (c *Cluster) Applied(id raft.GroupID) raft.Index {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if g := c.groups[id]; g != nil {
+		return g.mark.Index
+	}
+	return 0
+}
+
+// Changes returns what Apply and Settle have changed since its last call; the first call returns only the time. All
+// groups must have reached the cut. shards is the number of shards. Afterwards View and Version work without Settle.
+// It must not be called at the same time as other methods.
+func (c *Cluster) Changes(shards int) (Changes, error) {
+	if !c.settled {
+		if err := c.findOwners(shards); err != nil {
+			return Changes{}, c.failure(err)
+		}
+	}
+	changes := c.tracker.take()
+	changes.Time = math.MaxInt64
+	for _, o := range c.owners {
+		changes.Time = min(changes.Time, o.now.Time)
+	}
+	for _, g := range c.groups {
+		for _, in := range g.intents {
+			changes.Time = min(changes.Time, in.Time)
+		}
+	}
+	return changes, nil
+}
+
+// View is a shard as it was when the view was made, with its records as they are stored. Transactions may be there in
+// part, unless Settle has run. A view may be read while entries are applied.
+type View struct {
+	view  *statestore.View
+	shard shardmap.ShardID
+	inc   machine.Incarnation
+}
+
+// View returns a view of a shard, after Changes or Settle. It must be closed before the cluster.
+func (c *Cluster) View(shard shardmap.ShardID) (*View, error) {
+	o := c.owners[shard]
+	view, err := o.replica.View()
+	if err != nil {
+		return nil, c.failure(err)
+	}
+	return &View{view, shard, o.record.Incarnation}, nil
+}
+
+// Close frees the view.
+func (v *View) Close() error { return v.view.Close() }
+
+// Get returns a key or a page, whether it has expired or not.
+func (v *View) Get(name []byte) (r Record, there bool, err error) {
+	stored, there, err := machine.ReadContent(v.view, v.shard, v.inc, name)
+	return Record{name, stored.Type, stored.Value, stored.Expires, stored.Version}, there, err
+}
+
+// Records is like Cluster.Records. But only time decides what has expired, and virtual etcds keep their revisions.
+func (v *View) Records(time int64, pages bool, visit func(Record) error) error {
+	return machine.Contents(v.view, v.shard, v.inc, time, pages, func(name []byte, r machine.Record) error {
+		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
+	})
+}

@@ -1,0 +1,363 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// regions are a primary that archives to a directory, and a standby with other shards and groups.
+type regions struct {
+	t                *testing.T
+	primary, standby *nodetest.Cluster
+	dir              string
+
+	mu   sync.Mutex // guards said
+	said []string   // by followers
+}
+
+func inRegions(t *testing.T, nodes int, test func(*regions)) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		r := &regions{t: t, primary: c, standby: nodetest.Another(t), dir: t.TempDir()}
+		r.primary.Found(nodes, cluster.Shape{Shards: 4, Groups: 3})
+		r.standby.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
+		test(r)
+	})
+}
+
+func (r *regions) place() *repository.Repository {
+	at, err := repository.Create(r.t.Context(), r.dir, repository.Options{})
+	succeeds(r.t, err)
+	r.t.Cleanup(func() { at.Close() })
+	return at
+}
+
+// job runs in the background.
+type job struct {
+	cancel context.CancelFunc
+	wait   func() error
+}
+
+func startJob(t *testing.T, run func(context.Context) error) *job {
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- run(ctx) }()
+	j := &job{cancel, sync.OnceValue(func() error { return <-ended })}
+	t.Cleanup(j.stop)
+	return j
+}
+
+func (j *job) stop() {
+	j.cancel()
+	_ = j.wait()
+}
+
+func (r *regions) archive(c *nodetest.Cluster) *job {
+	at := r.place()
+	a := &backup.Archive{Cluster: backupNodes{c}, To: at, Every: time.Second, Waits: func(error, time.Duration) {},
+		Save:  func(ctx context.Context, record *backup.Record) error { return backup.Save(ctx, at, record) },
+		Saved: func(context.Context, *backup.Record) error { return nil },
+	}
+	j := startJob(r.t, a.Run)
+	time.Sleep(time.Second)
+	return j
+}
+
+func (r *regions) follower() *backup.Follower {
+	say := func(format string, args ...any) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.said = append(r.said, fmt.Sprintf(format, args...))
+		r.t.Logf(format, args...)
+	}
+	return &backup.Follower{From: r.place(), Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"), Say: say}
+}
+
+func (r *regions) follow() *job { return startJob(r.t, r.follower().Run) }
+
+// times counts how often followers have said something.
+func (r *regions) times(text string) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return strings.Count(strings.Join(r.said, "\n"), text)
+}
+
+func (r *regions) lag() time.Duration {
+	closed, _ := report.ClosedOf(r.standby.Status(), time.Now())
+	return closed.Lag
+}
+
+// lagMax is what status shows at most while all is well: one record, and the age of the report.
+const lagMax = 2500 * time.Millisecond
+
+// catchesUp waits until the standby has all that has happened until now.
+func (r *regions) catchesUp() {
+	r.t.Helper()
+	began := time.Now()
+	time.Sleep(lagMax)
+	wait.For(r.t, "the standby has caught up", func() bool { return r.lag() > 0 && r.lag() < min(lagMax, time.Since(began)) })
+}
+
+// switchOver is a planned switch. It checks that the standby has exactly what the primary had.
+func (r *regions) switchOver() (pause time.Duration) {
+	r.t.Helper()
+	ctx, began := r.t.Context(), time.Now()
+	succeeds(r.t, backup.Freeze(ctx, backupNodes{r.primary}))
+	last, err := r.follower().TakeOver(ctx, false)
+	succeeds(r.t, err)
+	pause = time.Since(began)
+	succeeds(r.t, backup.Thaw(ctx, backupNodes{r.primary}))
+	if want, has := everything(r.t, r.primary), everything(r.t, r.standby); !last.Frozen || !maps.Equal(want, has) {
+		r.t.Errorf("frozen: %v. The standby has\n%.60v\nand the primary had\n%.60v", last.Frozen, has, want)
+	}
+	return pause
+}
+
+// everything returns all keys of database 0, each with its expiry and its value.
+func everything(t *testing.T, c *nodetest.Cluster) map[string]string {
+	t.Helper()
+	ctx, redis, all := t.Context(), goredis.At(t, c.Cluster.Cluster, 0), make(map[string]string)
+	keys, err := redis.Keys(ctx, "*").Result()
+	succeeds(t, err)
+	for _, key := range keys {
+		dump, err := redis.Dump(ctx, key).Result()
+		succeeds(t, err)
+		all[key] = fmt.Sprintf("%v %q", redis.PExpireTime(ctx, key).Val(), dump)
+	}
+	return all
+}
+
+func command(t *testing.T, kv *client.Client, name string, args ...any) {
+	t.Helper()
+	_, err := kv.Do(t.Context(), name, args...)
+	succeeds(t, err)
+}
+
+// largeHash stores a hash with pages.
+func largeHash(t *testing.T, kv *client.Client, key string) {
+	args := []any{key}
+	for i := range 300 {
+		args = append(args, i, strings.Repeat("v", 100))
+	}
+	command(t, kv, "HSET", args...)
+}
+
+const bankAccounts = 8
+
+// bank moves money between accounts of several groups, and counts the transfers.
+type bank struct {
+	*job
+	acknowledged []time.Time // may be read after the job has ended
+}
+
+func startBank(t *testing.T, c *nodetest.Cluster) *bank {
+	b, kv := new(bank), c.Client()
+	b.job = startJob(t, func(ctx context.Context) error {
+		for n := 0; ctx.Err() == nil; n++ {
+			from, to := fmt.Sprint("account", n%bankAccounts), fmt.Sprint("account", (3*n+1)%bankAccounts)
+			ops := []client.Op{client.IncrOp(from, -int64(n)), client.IncrOp(to, int64(n)), client.IncrOp("transfers", 1)}
+			if _, err := kv.Txn().Then(ops...).Commit(ctx); err != nil {
+				return err
+			}
+			b.acknowledged = append(b.acknowledged, time.Now())
+			time.Sleep(50 * time.Millisecond)
+		}
+		return nil
+	})
+	return b
+}
+
+// audit checks that no transfer is there in part, and returns how many there are.
+func audit(t *testing.T, c *nodetest.Cluster) (transfers int) {
+	t.Helper()
+	number := func(key string) int {
+		item, _ := c.Client().Get(t.Context(), key)
+		n, _ := strconv.Atoi(string(item.Value))
+		return n
+	}
+	sum := 0
+	for i := range bankAccounts {
+		sum += number(fmt.Sprint("account", i))
+	}
+	if sum != 0 {
+		t.Errorf("the accounts have %d together, want 0", sum)
+	}
+	return number("transfers")
+}
+
+// TestAPlannedSwitchLosesNothing, while keys are deleted and cleared, a shard moves, and transactions run.
+func TestAPlannedSwitchLosesNothing(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, kv := r.t, r.primary.Client()
+		for _, key := range []string{"changed", "deleted", "cleared:hash", "kept"} {
+			largeHash(t, kv, key)
+		}
+		archive := r.archive(r.primary)
+		follower, transfers := r.follow(), startBank(t, r.primary)
+		r.catchesUp()
+		old, err := kv.Get(t.Context(), "transfers")
+		succeeds(t, err)
+		_, err = kv.Clear(t.Context(), client.Prefix("cleared:"))
+		succeeds(t, err)
+		r.catchesUp()
+		command(t, kv, "DEL", "deleted")
+		r.primary.WaitMove(r.primary.MoveShardOf("changed").GetId())
+		command(t, kv, "HSET", "changed", 7, "other")
+		command(t, kv, "SET", "expires", "v", "EX", 3600)
+		if lag := r.standby.Metric(0, "flotilla_source_lag_seconds"); lag <= 0 || lag > lagMax.Seconds() {
+			t.Errorf("the metric shows a lag of %v s", lag)
+		}
+		if _, err := connTo(r.standby, 0).do("GET", "transfers"); err == nil || !strings.Contains(err.Error(), "standby") {
+			t.Errorf("a read at the standby: %v", err)
+		}
+		transfers.stop()
+		if pause := r.switchOver(); pause > 2*time.Second {
+			t.Errorf("the switch took %v", pause)
+		}
+		if now, _ := r.standby.Client().Get(t.Context(), "transfers"); now.Version < old.Version+1<<30 {
+			t.Errorf("version %d may be confused with those of the primary, such as %d", now.Version, old.Version)
+		}
+		succeeds(t, follower.wait())
+		if err := archive.wait(); !errors.Is(err, backup.ErrOtherCluster) {
+			t.Errorf("the archive of the old primary has ended with %v", err)
+		}
+		if replaced, err := backup.FreezeIfReplaced(t.Context(), backupNodes{r.primary}, r.place()); !replaced || err != nil {
+			t.Errorf("the old primary is not frozen: %v", err)
+		}
+		if n := r.times("WARNING") + r.times("waits") + r.times("No follower"); n > 0 {
+			t.Errorf("the follower has had trouble %d times", n)
+		}
+	})
+}
+
+// TestATakeOverAfterALossHasWholeTransactions, with and without a follower. Messages take long, so that each cut has a
+// transaction that is under way.
+func TestATakeOverAfterALossHasWholeTransactions(t *testing.T) {
+	for _, lives := range []bool{true, false} {
+		t.Run(fmt.Sprint("follower lives ", lives), func(t *testing.T) {
+			inRegions(t, 3, func(r *regions) { loseThePrimary(r, lives, 0) })
+		})
+	}
+}
+
+func loseThePrimary(r *regions, followerLives bool, later time.Duration) {
+	t := r.t
+	r.primary.Delay(30 * time.Millisecond)
+	archive := r.archive(r.primary)
+	time.Sleep(2 * time.Second)
+	follower, transfers := r.follow(), startBank(t, r.primary)
+	r.catchesUp()
+	if !followerLives {
+		follower.stop()
+	}
+	time.Sleep(2*time.Second + later)
+	lost := time.Now()
+	archive.stop()
+	transfers.stop()
+	last, err := r.follower().TakeOver(t.Context(), true)
+	succeeds(t, err)
+	if took := time.Since(lost); followerLives && took > time.Second {
+		t.Errorf("the take-over took %v", took)
+	}
+	if last.Frozen || lost.Sub(last.Time()) > 2*time.Second {
+		t.Errorf("the last record is %v old; frozen: %v", lost.Sub(last.Time()), last.Frozen)
+	}
+	if n := audit(t, r.standby); n < len(transfers.acknowledged) && transfers.acknowledged[n].Before(last.Time()) {
+		t.Errorf("transfer %d is lost, and was acknowledged before %v", n+1, last.Time())
+	}
+}
+
+// TestARenewedKeySurvivesAStoppedArchive. Its pages do not change, so they would be lost if it expired at the standby.
+func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, kv := r.t, r.primary.Client()
+		largeHash(t, kv, "session")
+		command(t, kv, "EXPIRE", "session", 6)
+		archive := r.archive(r.primary)
+		r.follow()
+		r.catchesUp()
+		archive.stop()
+		command(t, kv, "EXPIRE", "session", 3600)
+		time.Sleep(15 * time.Second)
+		if lag := r.lag(); lag < 15*time.Second {
+			t.Errorf("status shows a lag of %v", lag)
+		}
+		r.archive(r.primary)
+		r.switchOver()
+		if n := r.times("follows it") + r.times("WARNING"); n != 1 {
+			t.Errorf("the follower has begun or repaired %d times", n)
+		}
+	})
+}
+
+// TestAFollowerRepairsItsStandby, and a second follower ends the first.
+func TestAFollowerRepairsItsStandby(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx := r.t, r.t.Context()
+		r.archive(r.primary)
+		first := r.follow()
+		r.catchesUp()
+		r.follow()
+		r.catchesUp()
+		command(t, r.primary.Client(), "MSET", "a", 1, "b", 2)
+		if err := first.wait(); err == nil || !strings.Contains(err.Error(), "another process") {
+			t.Errorf("the first follower has ended with %v", err)
+		}
+
+		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8)
+		_, group := r.standby.Locate("stray")
+		closed, err := backup.Closed(ctx, backupNodes{r.standby})
+		succeeds(t, err)
+		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard), Backup: closed.GetName(),
+			Changes: true, Round: closed.GetRound() + 2, Records: []*flotillav1.LoadRecord{{Name: []byte("stray")}}}
+		time.Sleep(3 * time.Second) // the follower passes that round
+		a, err := flotillav1.NewBackupClient(r.standby.Conn(0)).Load(ctx, q)
+		if err != nil || a.GetCode() != flotillav1.Code_OK {
+			t.Fatal(a, err)
+		}
+		wait.For(t, "the follower has found the key", func() bool { return r.times("differs from the archive") == 1 })
+		r.switchOver()
+	})
+}
+
+// TestATakeOverWaitsForTheFreeze: a frozen record from earlier does not count.
+func TestATakeOverWaitsForTheFreeze(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx := r.t, r.t.Context()
+		if _, err := r.follower().TakeOver(ctx, true); err == nil || !strings.Contains(err.Error(), "no standby") {
+			t.Errorf("a take-over by a cluster that has not followed: %v", err)
+		}
+		archive := r.archive(r.primary)
+		follower := r.follow()
+		succeeds(t, backup.Freeze(ctx, backupNodes{r.primary}))
+		r.catchesUp()
+		archive.stop()
+		follower.stop()
+		succeeds(t, backup.Thaw(ctx, backupNodes{r.primary}))
+		command(t, r.primary.Client(), "SET", "later", "v")
+		if _, err := r.follower().TakeOver(ctx, false); !errors.Is(err, backup.ErrNotFrozen) {
+			t.Errorf("a take-over from a primary that serves: %v", err)
+		}
+		r.archive(r.primary)
+		r.switchOver()
+	})
+}
