@@ -67,7 +67,7 @@ func (b *batchRun) run() {
 	}
 	keys := &batchKeys{server: g.server, batch: b, time: g.programTime(), own: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
-	b.LeadsSince = g.leadsSince(keys.time)
+	b.LeadsSince, b.Replays = g.leadsSince(keys.time), g.machine.closure().Why == machine.ForImport
 	r := b.Run(g.server.interpreter, keys, keys.time, begin)
 	keys.own.Close()
 	b.interrupt(r.Unfinished)
@@ -76,6 +76,8 @@ func (b *batchRun) run() {
 		if b.Programs = b.takeBack(r.Done); !b.fetch() {
 			b.start()
 		}
+	case b.Replays && !slices.ContainsFunc(r.Done, func(p *batches.Program) bool { return !p.Refused() }):
+		b.commitHere(new(machine.ProgramBatch), r.Done) // a closed group takes no entry without a session of the import
 	case len(r.Done) > 0 && b.Fetched != nil:
 		b.commitAcross(r.Entry, r.Done)
 	default:

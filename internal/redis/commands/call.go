@@ -20,6 +20,9 @@ type Env struct {
 	ReplyUnused bool
 	Rights      Rights // nil: all commands may run
 	LeadsSince  int64  // when the leader ran its first program that writes, in unix ms
+	// Replays says that the commands come from the master of an import, where they have succeeded. The time of the
+	// space is behind the master's.
+	Replays bool
 }
 
 // Rights says which commands the user of a program may run.

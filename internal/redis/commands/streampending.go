@@ -194,7 +194,7 @@ func (c *Call) claimOptions() (o claimOptions) {
 			c.fail("ERR Unrecognized XCLAIM option '" + string(c.arg(i)) + "'")
 		}
 	}
-	if o.delivered < 0 || o.delivered > now {
+	if o.delivered < 0 || o.delivered > now && !c.Replays {
 		o.delivered = now
 	}
 	return o

@@ -28,6 +28,7 @@ const (
 type Batch struct {
 	Programs   []*Program
 	LeadsSince int64 // see Env
+	Replays    bool  // see Env. A program that may write is refused if one of its commands replies an error
 	Memory     Claim // its owner releases it when the batch has ended
 	Across           // if a program uses keys of other groups
 }
@@ -100,7 +101,7 @@ const (
 func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) bool) (r Result) {
 	source := &source{batch: b, keys: keys, busy: make(map[string]struct{})}
 	env := x.Env(source, now, &b.Memory)
-	env.Level, env.LeadsSince = keys.Level(), b.LeadsSince
+	env.Level, env.LeadsSince, env.Replays = keys.Level(), b.LeadsSince, b.Replays
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}
