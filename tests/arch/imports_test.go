@@ -36,6 +36,7 @@ var arrows = map[string][]string{
 	"internal/ops/console":         {"api/flotilla/v1", "internal/base/keyname", "internal/ops/report", "shardctrler/shardmap", "internal/base/tick"},
 	"internal/base/disk":           {"internal/base/protocol"},
 	"internal/base/disk/disktest":  {},
+	"internal/ops/importer":        {"api/flotilla/v1", "client", "internal/base/backoff", "internal/base/bytesize", "internal/base/keyname", "internal/base/limits", "internal/base/tick", "internal/keys/catalog", "internal/ops/backup", "internal/redis/commands", "internal/redis/hashslot", "internal/redis/rdb", "internal/redis/remote", "shardkv/rebuild"},
 	"internal/ops/history":         {"client", "internal/base/tick"},
 	"internal/base/hosts":          {},
 	"internal/base/keyname":        {},

@@ -1,0 +1,124 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+const (
+	// lookEvery is how often an idle stream looks whether its position is still its own.
+	lookEvery = time.Second
+	// aloneTries is how often a command may fail alone. A leader that has just been elected may refuse it wrongly.
+	aloneTries = 3
+)
+
+// applier commits the commands of a stream.
+type applier struct {
+	*stream
+	queue queue
+	at    position // as it is stored
+	most  int      // steps in a transaction. It halves after a failure, and doubles after a success
+
+	failures int       // in a row
+	alone    int       // of them, with a single step
+	since    time.Time // of the first of them
+}
+
+// apply commits what the spool has and will get. It begins at a position of this process.
+func (s *stream) apply(ctx context.Context, at position) (err error) {
+	a := applier{stream: s, queue: queue{take: s.spool.take, slots: s.slots, end: at.cursor}, at: at, most: stepsMax}
+	for err == nil {
+		a.queue.fill()
+		switch steps := a.queue.next(a.most); {
+		case len(steps) > 0:
+			err = a.try(ctx, steps)
+		case a.queue.stop != nil:
+			return a.queue.stop
+		default:
+			err = a.idle(ctx)
+		}
+	}
+	return err
+}
+
+// idle waits for more commands. After a failover it stores the new ID, because Finish waits for that.
+func (a *applier) idle(ctx context.Context) error {
+	if _, start := a.link(); start.ID != a.at.ID {
+		return a.try(ctx, nil)
+	}
+	look := time.NewTimer(lookEvery)
+	defer look.Stop()
+	select {
+	case <-a.spool.grown:
+		return nil
+	case <-look.C:
+		return a.reload(ctx)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// try makes one attempt to commit steps. It returns nil also if there shall be another one.
+func (a *applier) try(ctx context.Context, steps []step) error {
+	_, start := a.link()
+	next, before := a.at, a.at.version
+	next.ID, next.Time = start.ID, a.gauge.read(time.Now()).source
+	if len(steps) > 0 {
+		next.cursor = steps[len(steps)-1].after
+	}
+	failure := a.im.commit(ctx, a.index, before, next, steps)
+	if err := a.reload(ctx); err != nil {
+		return err
+	}
+	if a.at.version != before { // by this attempt, or by an earlier one that had no answer
+		a.most, a.failures, a.alone = min(2*a.most, stepsMax), 0, 0
+		return nil
+	}
+	if failure == nil {
+		failure = errors.New("a transaction had no effect")
+	}
+	return a.failed(ctx, steps, failure)
+}
+
+// reload reads the position, and forgets the steps before it.
+func (a *applier) reload(ctx context.Context) (err error) {
+	if a.at, err = a.im.readPosition(ctx, a.index); err != nil {
+		return err
+	}
+	if a.at.Run != a.im.run || a.at.sealed {
+		return errRival
+	}
+	a.im.commands.Add(a.queue.drop(a.at.Offset))
+	a.gauge.apply(a.at.Offset)
+	signal(a.applied)
+	return nil
+}
+
+// failed decides what follows an attempt without effect. The transaction may have been too large, or one of its
+// commands may have failed. Halving finds out in both cases.
+func (a *applier) failed(ctx context.Context, steps []step, failure error) error {
+	if a.failures++; a.failures == 1 {
+		a.since = time.Now()
+	}
+	if a.most = max(len(steps)/2, 1); len(steps) == 1 {
+		a.alone++
+	}
+	refused := errors.Is(failure, client.ErrInvalid) && !errors.Is(failure, client.ErrDenied)
+	switch {
+	case refused && len(steps) > 1:
+		return nil
+	case len(steps) == 1 && a.alone < aloneTries:
+	case len(steps) == 1 && steps[0].flushes && (refused || !isFinal(failure)):
+		return copyAgainError{errors.New("the source was flushed, and that deletes too many keys for one step"), false}
+	case refused && len(steps) == 1:
+		return stuck("cannot apply %v: %w", steps[0], failure)
+	case isFinal(failure) || time.Since(a.since) > outageMax:
+		return fmt.Errorf("the cluster does not take the commands: %w", failure)
+	}
+	return tick.Sleep(ctx, retryPauses.Wait(a.alone))
+}

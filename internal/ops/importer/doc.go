@@ -1,0 +1,32 @@
+// Package importer moves the data of a Redis or Valkey into a cluster without keys. It runs in the process of the
+// command, not in the nodes.
+//
+// # The copy
+//
+// A copy is an RDB file: one that the operator names, or one that a master sends as it would to a replica. It is read
+// twice. The first pass names all that cannot be stored. The second builds the records of each key, and sends them as
+// a restore does. Meanwhile the cluster is closed: clients may read, and its clock is held (see package backup).
+//
+// # The stream
+//
+// After its copy, a master sends its write commands. For each master there are three loops:
+//
+//	receive   writes the stream to temporary files at once, so that the master's buffer does not overflow
+//	apply     takes up to 5,000 commands, and commits them as one transaction
+//	measure   asks the master for its time and offset. That gives the lag, and how far the held clock may go
+//
+// # Positions
+//
+// Each transaction also compares and writes a position key, which says how much of the stream the cluster has. So each
+// command takes effect once and in order, whoever is killed. A node undoes the transaction if a command replies an
+// error. After every attempt the importer reads the key, and goes by that, not by the answer.
+//
+// The key also names the process that writes it. A new process puts its own name there, which ends an older one.
+// Records of a copy compare nothing. They are fenced instead, with a number that follows from the key's version.
+//
+// # The end
+//
+// [Import.Finish] runs in another process. It makes the source refuse writes, waits until the positions have reached
+// the source's offsets, and seals the first one. That is the decision. Whoever finds the seal marks the groups as
+// complete, deletes the positions, and opens the cluster.
+package importer

@@ -1,0 +1,218 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+const (
+	lagMax    = time.Second      // with more, Finish refuses
+	pauseMax  = 10 * time.Second // for which the source refuses writes before Finish gives up
+	quietTime = 3 * time.Second  // without progress, after which a stopped source counts as applied
+	pollEvery = 5 * time.Millisecond
+)
+
+// The settings with which a master refuses all writes, also in scripts. The first has no effect if the second is 0.
+const (
+	replicasSetting = "min-replicas-to-write"
+	replicasNeeded  = "99"
+	lagSetting      = "min-replicas-max-lag"
+	lagDefault      = "10"
+)
+
+// Finish switches over from a source to the cluster, while Live runs in another process. With sourceStopped it changes
+// nothing at the source, which need not answer.
+func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStopped bool) (err error) {
+	if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil {
+		return err
+	}
+	if im.target == nil {
+		return errors.New("no import is under way in this cluster")
+	}
+	positions, err := im.readPositions(ctx)
+	switch {
+	case err != nil:
+		return err
+	case im.target.Complete || positions[0].sealed:
+		return im.open(ctx)
+	case positions[0].copying():
+		return errNoCopy
+	}
+	masters, err := dialMasters(ctx, source)
+	defer hangUp(masters)
+	if err == nil {
+		err = checkMasters(masters, positions)
+	}
+	switch {
+	case err == nil && !sourceStopped:
+		return im.switchOver(ctx, masters)
+	case err == nil:
+		err = im.await(ctx, masters, pauseMax)
+	case sourceStopped && ctx.Err() == nil && !errors.As(err, new(*remote.Error)):
+		im.note("Cannot ask the source for its last write: %v", err)
+		err = im.awaitQuiet(ctx, positions)
+	}
+	if err != nil {
+		return fmt.Errorf("%w. Nothing was changed", err)
+	}
+	if err := im.seal(ctx); err != nil {
+		return err
+	}
+	return im.open(ctx)
+}
+
+// checkMasters fails if the positions are those of other servers.
+func checkMasters(masters []*master, positions []position) error {
+	err := checkLayout(masters, positions)
+	for i := 0; i < len(masters) && err == nil; i++ {
+		if !masters[i].knows(positions[i].ID) {
+			err = fmt.Errorf("%s has not got the history that is being imported", masters[i].server.Addr)
+		}
+	}
+	return err
+}
+
+// switchOver stops the writes at the source, and opens the cluster when it has them all.
+func (im *Import) switchOver(ctx context.Context, masters []*master) error {
+	if err := im.await(ctx, masters, lagMax); err != nil {
+		return fmt.Errorf("%w. Nothing was changed", err)
+	}
+	var undo []settings
+	var err error
+	for i := 0; i < len(masters) && err == nil; i++ {
+		err = masters[i].refuseWrites(ctx, &undo)
+	}
+	if err == nil {
+		err = im.await(ctx, masters, pauseMax)
+	}
+	if err != nil {
+		return putBack(ctx, undo, err)
+	}
+	switch err := im.seal(ctx); {
+	case errors.Is(err, errNoCopy):
+		return putBack(ctx, undo, err)
+	case err != nil: // the seal may be there, so the source must not take writes again
+		return fmt.Errorf("the source refuses writes, and the cluster may not be open; run the command again: %w", err)
+	}
+	if err := im.open(ctx); err != nil {
+		return fmt.Errorf("the source refuses writes, and %w", err)
+	}
+	for _, m := range masters {
+		for _, kind := range []string{"normal", "pubsub"} {
+			if _, err := m.conn.Do(ctx, "CLIENT", "KILL", "TYPE", kind); err != nil {
+				im.note("The source keeps its %s clients: %v", kind, err)
+			}
+		}
+	}
+	return nil
+}
+
+// settings are those that a master had.
+type settings struct {
+	server        remote.Server
+	replicas, lag string
+}
+
+// refuseWrites makes a master refuse writes. Before it changes anything, it adds the settings to undo.
+func (m *master) refuseWrites(ctx context.Context, undo *[]settings) error {
+	old := settings{server: m.server}
+	for name, value := range map[string]*string{replicasSetting: &old.replicas, lagSetting: &old.lag} {
+		r, err := m.conn.Do(ctx, "CONFIG", "GET", name)
+		if err == nil && len(r.Elems) != 2 {
+			err = fmt.Errorf("%s has no setting %s", m.server.Addr, name)
+		}
+		if err != nil {
+			return fmt.Errorf("%w (or stop all programs that write, and use --source-stopped)", err)
+		}
+		*value = string(r.Elems[1].Data)
+	}
+	*undo = append(*undo, old)
+	_, err := m.conn.Do(ctx, "CONFIG", "SET", replicasSetting, replicasNeeded, lagSetting, lagDefault)
+	if errors.As(err, new(*remote.Error)) { // it has changed nothing
+		*undo = (*undo)[:len(*undo)-1]
+		return fmt.Errorf("%w (or stop all programs that write, and use --source-stopped)", err)
+	}
+	return err
+}
+
+// putBack restores the settings of masters after a failure, also if that was an interrupt.
+func putBack(ctx context.Context, undo []settings, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
+	defer cancel()
+	left := ""
+	for _, s := range undo {
+		conn, err := s.server.Dial(ctx)
+		if err == nil {
+			_, err = conn.Do(ctx, "CONFIG", "SET", replicasSetting, s.replicas, lagSetting, s.lag)
+			conn.Close()
+		}
+		if err != nil {
+			left += fmt.Sprintf(". %s may still refuse writes (%v): run CONFIG SET %s %s there",
+				s.server.Addr, err, replicasSetting, s.replicas)
+		}
+	}
+	if left == "" {
+		left = ". The source has its earlier settings, and the import goes on"
+	}
+	return fmt.Errorf("%w%s", cause, left)
+}
+
+// await waits until the cluster has all that the masters have now.
+func (im *Import) await(ctx context.Context, masters []*master, limit time.Duration) error {
+	for _, m := range masters {
+		if err := m.ask(ctx, "replication"); err != nil {
+			return err
+		}
+		if err := m.checkRole(ctx); err != nil {
+			return err
+		}
+	}
+	began := time.Now()
+	for i := 0; i < len(masters); {
+		late := time.Since(began) > limit // before reading, which may take long
+		p, err := im.readPosition(ctx, i)
+		switch m := masters[i]; {
+		case err != nil:
+			return err
+		case p.ID == m.id() && p.Offset >= m.at.offset:
+			i++
+		case late:
+			return fmt.Errorf("the cluster is more than %v behind %s: see whether flotilla import runs, and try again "+
+				"when its lag is low", limit, m.server.Addr)
+		default:
+			if err := tick.Sleep(ctx, pollEvery); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// awaitQuiet waits until the importer has applied what it has received, and says what the cluster has then.
+func (im *Import) awaitQuiet(ctx context.Context, before []position) error {
+	if err := tick.Sleep(ctx, quietTime); err != nil {
+		return err
+	}
+	now, err := im.readPositions(ctx)
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(before, now) {
+		return errors.New("flotilla import still applies commands: try again when the source has stopped and that is done")
+	}
+	for _, p := range now {
+		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
+			backup.TimeText(p.Time))
+		if p.Torn {
+			im.note("It has only a part of the last transaction")
+		}
+	}
+	return nil
+}

@@ -1,0 +1,164 @@
+package importer
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+)
+
+// Name is that for which an import closes the cluster. It does not depend on the source, whose address may change.
+const Name = "import"
+
+// abandonCommand deletes what an import has written, and opens the cluster.
+const abandonCommand = "flotilla backup abandon " + Name
+
+// cleanUpTimeout limits what is done after a failure.
+const cleanUpTimeout = time.Minute
+
+// Options are what an import needs.
+type Options struct {
+	Nodes  backup.Cluster
+	Client *client.Client    // of the same cluster, made with backup.ImportRand(Name)
+	Temp   string            // directory for temporary files; "" means the system's
+	Note   func(text string) // gets messages for the operator, from several goroutines
+}
+
+// Import is one run of an import. Call one of File, Live and Finish, once.
+type Import struct {
+	o      Options
+	run    string         // names this process in positions
+	target *backup.Target // nil until the cluster is closed
+
+	done, total atomic.Int64 // see Status
+	commands    atomic.Int64
+
+	mu      sync.Mutex // guards what follows
+	stage   Stage
+	streams []*stream
+}
+
+// New returns an import that has not begun.
+func New(o Options) *Import { return &Import{o: o, run: rand.Text()} }
+
+// Stage is what an import does.
+type Stage int
+
+// The stages. An import may go back to Receiving.
+const (
+	Starting  Stage = iota
+	Receiving       // the copy
+	Checking
+	Writing
+	Following // the stream
+)
+
+// Status says how far an import is.
+type Status struct {
+	Stage       Stage
+	Done, Total int64 // bytes of the copy in this stage; Total is 0 if it is not known
+
+	Commands int64         // that were applied
+	Lag      time.Duration // the cluster has all that the source had so long ago
+	Backlog  time.Duration // how long the source's backlog lasts at its present rate; 0: not known, or for hours
+}
+
+// Status may be called at any time.
+func (im *Import) Status() Status {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	s := Status{Stage: im.stage, Done: im.done.Load(), Total: im.total.Load(), Commands: im.commands.Load()}
+	for _, stream := range im.streams {
+		r := stream.gauge.read(time.Now())
+		s.Lag = max(s.Lag, r.lag)
+		if s.Backlog == 0 || r.backlog != 0 && r.backlog < s.Backlog {
+			s.Backlog = r.backlog
+		}
+	}
+	return s
+}
+
+func (im *Import) begin(stage Stage, total int64) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.stage = stage
+	im.done.Store(0)
+	im.total.Store(total)
+}
+
+func (im *Import) note(format string, args ...any) { im.o.Note(fmt.Sprintf(format, args...)) }
+
+// closeCluster closes the cluster, or finds it closed. now is the source's time. The clock of a cluster that is closed
+// already stays as it is, because its keys may be old.
+func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
+	im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
+	if im.target == nil && err == nil {
+		im.target, err = backup.CloseForImport(ctx, im.o.Nodes, Name, now.Add(-backup.ClockMargin).UnixMilli())
+	}
+	return err
+}
+
+// open ends an import that is sealed. If it breaks off, it can be repeated, also by several processes at once.
+func (im *Import) open(ctx context.Context) error {
+	err := im.target.MarkComplete(ctx)
+	if err == nil {
+		err = im.deletePositions(ctx)
+	}
+	if err == nil {
+		err = im.target.Open(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("the cluster has all keys, but is not open yet; run the command again: %w", err)
+	}
+	return nil
+}
+
+// Errors that decide what becomes of the cluster.
+var (
+	errRival   = errors.New("another flotilla import has taken over")
+	errEnded   = errors.New("another command has ended the import")
+	errDamaged = errors.New("what the source has sent is damaged")
+)
+
+// stuckError is a failure that would happen again if the import was continued.
+type stuckError struct{ error }
+
+func stuck(format string, args ...any) error { return stuckError{fmt.Errorf(format, args...)} }
+
+// giveUp finds out what a failure means after the cluster was closed. If the cluster has no whole copy, giveUp empties
+// and opens it. It returns errEnded if the reason is that the import was finished or abandoned.
+func (im *Import) giveUp(ctx context.Context, cause error) error {
+	const goOn = "The cluster stays read-only: run the command again, or give up with " + abandonCommand
+	if ctx.Err() != nil {
+		return errors.New("interrupted. " + goOn)
+	}
+	ctx, cancel := context.WithTimeout(ctx, cleanUpTimeout)
+	defer cancel()
+	positions, errRead := im.readPositions(ctx) // first, because they are deleted only after the mark
+	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
+	switch {
+	case err != nil || errRead != nil:
+	case now == nil:
+		return errEnded
+	case now.Complete || positions[0].sealed:
+		if err := im.open(ctx); err != nil {
+			return err
+		}
+		return errEnded
+	case errors.Is(cause, errRival), positions[0].Run != im.run && positions[0].Run != "":
+		return errRival
+	case positions[0].Run == im.run && (positions[0].copying() || errors.Is(cause, errDamaged)):
+		if backup.Abandon(ctx, Name, im.o.Nodes) == nil {
+			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
+		}
+	case errors.As(cause, new(stuckError)):
+		return fmt.Errorf("%w. The cluster stays read-only: to start over, first run %s", cause, abandonCommand)
+	}
+	return fmt.Errorf("%w. %s", cause, goOn)
+}

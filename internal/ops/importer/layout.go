@@ -1,0 +1,108 @@
+package importer
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// The streams of two masters have no common order. So a key that moves from one to the other might be lost.
+const slotsMustStay = "slots must not move during an import"
+
+// slots are those of a master in a Redis Cluster. nil stands for a single server, which has all keys.
+type slots struct {
+	text string // such as "0-5460 6000"
+	has  [hashslot.Count]bool
+}
+
+func (s *slots) have(key []byte) bool { return s == nil || s.has[hashslot.Of(key)] }
+
+func (s *slots) ranges() string {
+	if s == nil {
+		return ""
+	}
+	return s.text
+}
+
+// String names the master.
+func (s *slots) String() string {
+	if s == nil {
+		return "the source"
+	}
+	return fmt.Sprintf("the master of the slots %.200s", s.text)
+}
+
+func parseSlots(ranges []string) (*slots, error) {
+	s := &slots{text: strings.Join(ranges, " ")}
+	for _, r := range ranges {
+		if strings.HasPrefix(r, "[") {
+			return nil, stuck("the Redis Cluster is moving a slot, %.80s: %s", r, slotsMustStay)
+		}
+		from, to, _ := strings.Cut(r, "-")
+		first, errFirst := strconv.ParseUint(from, 10, 14)
+		last, errLast := strconv.ParseUint(cmp.Or(to, from), 10, 14)
+		if errFirst != nil || errLast != nil {
+			return nil, fmt.Errorf("%w in CLUSTER NODES: %.40q", remote.ErrProtocol, r)
+		}
+		for slot := first; slot <= last; slot++ {
+			s.has[slot] = true
+		}
+	}
+	return s, nil
+}
+
+// layout is a Redis Cluster as one of its nodes sees it.
+type layout struct {
+	shards []shard  // in the order of their slots
+	nodes  []string // addresses
+	own    string   // the slots of the node that was asked
+}
+
+type shard struct {
+	addr  string // of its master
+	slots *slots
+}
+
+// parseLayout reads the reply to CLUSTER NODES of the node at an address. Each line has an ID, IP:PORT@BUS[,NAME],
+// flags, five further fields, and slots.
+func parseLayout(text, asked string) (l layout, err error) {
+	for line := range strings.Lines(text) {
+		fields := strings.Fields(line)
+		if len(fields) < 8 {
+			return l, fmt.Errorf("%w in CLUSTER NODES: %.80q", remote.ErrProtocol, line)
+		}
+		addr, flags := nodeAddr(fields[1], asked), strings.Split(fields[2], ",")
+		if !slices.Contains(flags, "noaddr") {
+			l.nodes = append(l.nodes, addr)
+		}
+		if len(fields) == 8 || !slices.Contains(flags, "master") {
+			continue
+		}
+		owns, err := parseSlots(fields[8:])
+		if err != nil {
+			return l, err
+		}
+		if l.shards = append(l.shards, shard{addr, owns}); slices.Contains(flags, "myself") {
+			l.own = owns.text
+		}
+	}
+	slices.SortFunc(l.shards, func(a, b shard) int {
+		return cmp.Compare(slices.Index(a.slots.has[:], true), slices.Index(b.slots.has[:], true))
+	})
+	return l, nil
+}
+
+// nodeAddr prefers the name that a node announces. One that has met no other does not know its IP address.
+func nodeAddr(field, asked string) string {
+	parts := append(strings.Split(field, ","), "")
+	addr, _, _ := strings.Cut(parts[0], "@")
+	colon := strings.LastIndexByte(addr, ':')
+	askedHost, _, _ := net.SplitHostPort(asked)
+	return net.JoinHostPort(cmp.Or(parts[1], addr[:max(colon, 0)], askedHost), addr[colon+1:])
+}

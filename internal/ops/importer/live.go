@@ -1,0 +1,240 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// holdEvery is how often the held clock goes on.
+const holdEvery = time.Second
+
+// Live imports from a running server or Redis Cluster, or continues an import that broke off. It returns nil when
+// another command has finished or abandoned the import.
+func (im *Import) Live(ctx context.Context, source remote.Server) error {
+	probe, err := tempFile(im.o.Temp)
+	if err != nil {
+		return err
+	}
+	probe.Close()
+	masters, err := dialMasters(ctx, source)
+	if err != nil {
+		return err
+	}
+	defer hangUp(masters)
+	for _, m := range masters {
+		im.note("Importing from %v", m)
+	}
+	if err := im.closeCluster(ctx, time.UnixMilli(earliest(masters))); err != nil {
+		return err
+	}
+	if im.target.Complete {
+		return im.open(ctx)
+	}
+	if err = im.giveUp(ctx, im.follow(ctx, source, masters)); errors.Is(err, errEnded) {
+		return nil
+	}
+	return err
+}
+
+// earliest is the time of the master whose clock is behind all others.
+func earliest(masters []*master) int64 {
+	at := int64(math.MaxInt64)
+	for _, m := range masters {
+		at = min(at, m.at.source)
+	}
+	return at
+}
+
+// follow keeps the cluster in step with the source until something fails. It copies again if that may help.
+func (im *Import) follow(ctx context.Context, source remote.Server, masters []*master) error {
+	own, err := im.claim(ctx)
+	if err != nil {
+		return err
+	}
+	if own[0].copying() {
+		err = im.attempt(ctx, masters, nil)
+	} else if err = checkLayout(masters, own); err == nil {
+		im.note("Continuing an earlier import")
+		err = im.attempt(ctx, masters, own)
+	}
+	for recurred := false; ; {
+		var again copyAgainError
+		if !errors.As(err, &again) || again.recurs && recurred {
+			return err
+		}
+		recurred = recurred || again.recurs
+		im.note("Copying again, because %v", again)
+		if masters, err = im.redial(ctx, source); err == nil {
+			err = im.attempt(ctx, masters, nil)
+		}
+	}
+}
+
+// redial connects to the masters again. The node that the operator has named may be the one that has failed.
+func (im *Import) redial(ctx context.Context, source remote.Server) (masters []*master, err error) {
+	masters, err = dialMasters(ctx, source)
+	for _, s := range im.streams { // only this goroutine changes the list
+		if server, _ := s.link(); err != nil && server.Addr != source.Addr {
+			masters, err = dialMasters(ctx, server)
+		}
+	}
+	return masters, err
+}
+
+// attempt runs all streams until one fails. They continue at positions, or begin with a copy if there are none.
+func (im *Import) attempt(ctx context.Context, masters []*master, from []position) error {
+	streams := make([]*stream, len(masters))
+	for i, m := range masters {
+		s := im.newStream(i, m)
+		defer s.spool.close()
+		if streams[i] = s; from != nil {
+			age := time.Duration(m.at.source-from[i].Time) * time.Millisecond
+			s.start, s.gauge.reached = from[i].point(), sample{source: from[i].Time, local: m.at.local.Add(-age)}
+		}
+	}
+	im.mu.Lock()
+	im.stage, im.streams = Starting, streams
+	im.mu.Unlock()
+	defer hangUp(masters)
+	loops, ctx := errgroup.WithContext(ctx)
+	loops.Go(func() error { return im.hold(ctx, streams) })
+	loops.Go(func() (err error) {
+		if from == nil {
+			if from, err = im.copy(ctx, loops, masters, streams); err != nil {
+				return err
+			}
+		} else {
+			hangUp(masters)
+			for _, s := range streams {
+				loops.Go(func() error { return s.receive(ctx, nil) })
+			}
+		}
+		im.begin(Following, 0)
+		for i, s := range streams {
+			s.gauge.apply(from[i].Offset)
+			loops.Go(func() error { return s.measure(ctx) })
+			loops.Go(func() error { return s.apply(ctx, from[i]) })
+		}
+		return nil
+	})
+	return loops.Wait()
+}
+
+// hold moves the held clock along, and reports the lag to the cluster.
+func (im *Import) hold(ctx context.Context, streams []*stream) error {
+	for told := false; ; {
+		status, until, guessed := im.Status(), int64(math.MaxInt64), false
+		for _, s := range streams {
+			r := s.gauge.read(time.Now())
+			until, guessed = min(until, r.source-backup.ClockMargin.Milliseconds()), guessed || r.guessed
+		}
+		if status.Stage != Following { // the cluster may still have the keys of an earlier copy
+			until = 0
+		}
+		if err := im.target.Hold(ctx, until, status.Lag); err != nil {
+			return err
+		}
+		if !told && !guessed && status.Lag < lagMax {
+			told = true
+			im.note("In step with the source: flotilla import finish switches over")
+		}
+		if err := tick.Sleep(ctx, holdEvery); err != nil {
+			return err
+		}
+	}
+}
+
+// copy fills the cluster with a copy from each master, and returns the positions after that. It adds the loops that
+// receive the streams. What the cluster had is deleted only after all copies were checked.
+func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master, streams []*stream) ([]position, error) {
+	im.begin(Receiving, 0)
+	began := time.Now()
+	dumps, next := make([]*dump, len(masters)), make([]position, len(masters))
+	fetches, fetching := errgroup.WithContext(ctx)
+	for i, m := range masters {
+		dumps[i] = &dump{name: "the copy from " + m.server.Addr, time: m.at.source, slots: m.slots}
+		defer dumps[i].close()
+		fetches.Go(func() error {
+			link, err := im.fetch(fetching, m, dumps[i])
+			if err == nil {
+				next[i] = position{ID: link.ID, cursor: cursor{Offset: link.Offset}, Time: m.at.source, Slots: m.slots.ranges()}
+				streams[i].setStart(link.Point)
+				loops.Go(func() error { return streams[i].receive(ctx, link) })
+			}
+			return err
+		})
+	}
+	if err := fetches.Wait(); err != nil {
+		return nil, err
+	}
+	if err := im.check(ctx, dumps); err != nil {
+		return nil, err
+	}
+	own, err := im.readPositions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if slices.ContainsFunc(own, func(p position) bool { return p.Run != im.run }) {
+		return nil, errRival
+	}
+	own, n, err := im.replace(ctx, own, dumps)
+	if err != nil {
+		return nil, err
+	}
+	for i := range next {
+		next[i].Database = dumps[i].database
+	}
+	if own, err = im.swap(ctx, own, next); err == nil {
+		im.note("Copied %d keys, %s in %v", n.Keys, bytesize.Text(n.Bytes), time.Since(began).Round(100*time.Millisecond))
+	}
+	return own, err
+}
+
+// fetch turns the connection to a master into a link, and receives its copy.
+func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Link, error) {
+	f, err := tempFile(im.o.Temp)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	link, err := m.conn.Sync(ctx, remote.Point{}, m.isValkey())
+	if errors.As(err, new(*remote.Error)) {
+		return nil, fmt.Errorf("%w (if the server cannot allow replicas, import an RDB file)", err)
+	}
+	if err == nil {
+		err = link.ReadCopy(ctx, countedFile{f, im}, func(bytes int64) { im.total.Add(bytes) })
+	}
+	switch {
+	case err == nil:
+		return link, into.mapFile(f)
+	case errors.Is(err, errTemp) || ctx.Err() != nil:
+		return nil, err
+	}
+	return nil, copyAgainError{fmt.Errorf("the copy broke off: %w", err), true}
+}
+
+// countedFile is a temporary file whose bytes count as done.
+type countedFile struct {
+	file *os.File
+	im   *Import
+}
+
+func (c countedFile) Write(p []byte) (int, error) {
+	n, err := c.file.Write(p)
+	if c.im.done.Add(int64(n)); err != nil {
+		return n, fmt.Errorf("%w: %w", errTemp, err)
+	}
+	return n, nil
+}

@@ -1,0 +1,171 @@
+package importer
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// queueOf returns a filled queue whose stream has these commands, separated by commas.
+func queueOf(commands string, owns *slots) *queue {
+	var stream []byte
+	for command := range strings.SplitSeq(commands, ",") {
+		stream = remote.AppendCommand(stream, strings.Fields(command)...)
+	}
+	from := bytes.NewReader(stream)
+	q := &queue{slots: owns, take: func(p []byte) (int, error) {
+		n, _ := from.Read(p[:min(len(p), 7)])
+		return n, nil
+	}}
+	q.fill()
+	return q
+}
+
+// transactions takes all that a queue gives, and describes it by databases and keys.
+func transactions(q *queue, most int) (text string) {
+	for steps := q.next(most); len(steps) > 0; steps = q.next(most) {
+		for _, s := range steps {
+			if s.run != nil {
+				text += fmt.Sprintf("%d%s ", s.run.Database, s.run.Args[min(1, len(s.run.Args)-1)])
+			}
+		}
+		text += "| "
+		q.drop(steps[len(steps)-1].after.Offset)
+		q.fill()
+	}
+	return text
+}
+
+func TestWhereTheStreamIsCut(t *testing.T) {
+	for _, c := range []struct {
+		commands string
+		most     int
+		want     string
+	}{
+		{"incr a,ping,select 3,publish c m,replconf getack *,function flush,incr b", 9, "0a 3b | "},
+		{"incr a,multi,incr b,incr c,exec,incr d", 4, "0a | 0b 0c | 0d | "},
+		{"incr a,multi,incr b", 9, "0a | "},
+		{"multi,incr a,incr b,incr c,exec", 3, "0a 0b | 0c | "},
+		{"incr a,select 2,flushdb async,incr b,flushall", 9, "0a | 2flushdb | 2b | 2flushall | "},
+		{"select 16,flushdb,flushall", 9, "| | 0flushall | "},
+	} {
+		q := queueOf(c.commands, nil)
+		if got := transactions(q, c.most); got != c.want || q.stop != nil {
+			t.Errorf("%s: %q, %v; want %q", c.commands, got, q.stop, c.want)
+		}
+	}
+	long := "multi," + strings.Repeat("incr a,", stepsMax) + "exec"
+	if got := strings.Count(transactions(queueOf(long, nil), stepsMax), "|"); got != 2 {
+		t.Errorf("a transaction that does not fit becomes %d", got)
+	}
+}
+
+func TestTheStreamStopsBeforeWhatCannotBeApplied(t *testing.T) {
+	owns, _ := parseSlots([]string{"15495"}) // that of a
+	for commands, want := range map[string]string{
+		"json.set k . 1":             `"JSON.SET" on "k" in database 0: Flotilla does not have this command`,
+		"swapdb 0 1":                 "SWAPDB",
+		"function load x":            "FUNCTION",
+		"multi,incr a,eval x 0,exec": "EVAL",
+		"del flotilla:import":        "reserved",
+		"select 16,incr a":           "the last database is 15",
+		"select x":                   "damaged",
+		"incr b":                     "its slot belongs to another master",
+		"restore-asking a 0 x":       "slots must not move",
+		"flushall":                   "the master of the slots 15495 was flushed",
+	} {
+		q := queueOf("incr a,"+commands+",incr a", owns)
+		got := strings.ReplaceAll(transactions(q, 9), "| ", "")
+		if got != "0a " || q.stop == nil || !strings.Contains(q.stop.Error(), want) {
+			t.Errorf("%s: %q, %v", commands, got, q.stop)
+		}
+	}
+}
+
+func TestASpoolKeepsTheOrderAndFreesItsFiles(t *testing.T) {
+	dir := t.TempDir()
+	s := newSpool(dir)
+	defer s.close()
+	s.segment = 100
+	sent := make([]byte, 5000)
+	io.ReadFull(rand.NewChaCha8([32]byte{}), sent)
+	go func() {
+		for piece := range slices.Chunk(sent, 250) {
+			if _, err := s.Write(piece); err != nil {
+				t.Error(err)
+			}
+		}
+	}()
+	var got []byte
+	for piece := make([]byte, 33); len(got) < len(sent); {
+		n, err := s.take(piece)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got = append(got, piece[:n]...); n == 0 {
+			<-s.grown
+		}
+	}
+	names, _ := os.ReadDir(dir)
+	if !bytes.Equal(got, sent) || len(s.files)+len(names) > 0 {
+		t.Errorf("equal: %v; %d files are open, and %d have names", bytes.Equal(got, sent), len(s.files), len(names))
+	}
+}
+
+func TestAGaugeShowsOnlyWhatIsApplied(t *testing.T) {
+	var g gauge
+	began := time.Unix(1000, 0)
+	for i := range int64(3 * samplesMax) {
+		g.add(sample{offset: 100 * i, source: i, local: began.Add(time.Duration(i) * time.Second)}, 1000)
+	}
+	g.apply(100*(3*samplesMax-2) + 99)
+	r := g.read(began.Add(3 * samplesMax * time.Second))
+	if r.source != 3*samplesMax-2 || r.lag != 2*time.Second || r.backlog != 10*time.Second || cap(g.ahead) > 2*samplesMax {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestLayouts(t *testing.T) {
+	l, err := parseLayout(`a 10.0.0.1:7000@17000 master - 0 0 1 connected 8000-16383
+b :7001@17001,,shard-id=x myself,master - 0 0 2 connected 0-7998 7999
+c ::1:7002@17002 slave b 0 0 2 connected
+d 10.0.0.4:7003@17003,name master,fail - 0 0 3 disconnected
+e :0@0 master,noaddr - 0 0 4 disconnected
+`, "asked:1")
+	if want := []string{"10.0.0.1:7000", "asked:7001", "[::1]:7002", "name:7003"}; err != nil || !slices.Equal(l.nodes, want) ||
+		len(l.shards) != 2 || l.shards[0].addr != "asked:7001" || l.own != "0-7998 7999" {
+		t.Errorf("%v, %q, %v", l.nodes, l.own, err)
+	}
+	for _, ranges := range []string{"0-100 [7->-a]", "0-16384", "x"} {
+		if _, err := parseLayout("b :1@2 myself,master - 0 0 2 connected "+ranges, "asked:1"); err == nil {
+			t.Errorf("%s is accepted", ranges)
+		}
+	}
+}
+
+func TestAFileThatShrinksIsAnError(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "dump.rdb"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	f.WriteString("REDIS0009" + strings.Repeat("x", 1<<20))
+	d := &dump{name: "dump.rdb"}
+	if err := d.mapFile(f); err != nil {
+		t.Fatal(err)
+	}
+	defer d.close()
+	f.Truncate(0)
+	if err := New(Options{}).check(t.Context(), []*dump{d}); err == nil {
+		t.Error("no error")
+	}
+}

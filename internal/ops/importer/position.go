@@ -1,0 +1,245 @@
+package importer
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// firstKey is the position key of the first master, in database 0. Those of further ones end with ":1" and so on.
+const firstKey = "flotilla:import"
+
+func positionKey(master int) string {
+	if master == 0 {
+		return firstKey
+	}
+	return firstKey + ":" + strconv.Itoa(master)
+}
+
+func isPositionKey(name []byte) bool {
+	rest, is := bytes.CutPrefix(name, []byte(firstKey))
+	return is && (len(rest) == 0 || rest[0] == ':')
+}
+
+// cursor is a place between two commands of a stream.
+type cursor struct {
+	Offset   int64 `json:"offset"`
+	Database int   `json:"database"`       // that is selected
+	Torn     bool  `json:"torn,omitempty"` // it is between MULTI and EXEC
+}
+
+// position is the value of a position key: how much the cluster has of one master.
+type position struct {
+	Run string `json:"run"`          // the process that writes it
+	ID  string `json:"id,omitempty"` // the replication ID; empty while the cluster has no whole copy
+	cursor
+	Time    int64  `json:"time"`            // the cluster has all that the master had then, by the master's clock; unix ms
+	Masters int    `json:"masters"`         // how many position keys there are
+	Slots   string `json:"slots,omitempty"` // of a master in a Redis Cluster
+	Rank    uint64 `json:"rank,omitempty"`  // of the process while it writes a copy; see backup.Target.Outrank
+
+	version uint64 // of the key; 0 if it does not exist
+	sealed  bool   // see seal
+}
+
+// sealMark stands behind the JSON of a position that is sealed.
+const sealMark = " sealed"
+
+func (p *position) copying() bool { return p.ID == "" }
+
+func (p *position) point() remote.Point { return remote.Point{ID: p.ID, Offset: p.Offset} }
+
+func (p *position) encode() []byte {
+	b, _ := json.Marshal(p) // it has only strings and numbers
+	if p.sealed {
+		b = append(b, sealMark...)
+	}
+	return b
+}
+
+// Times of requests to the cluster.
+const (
+	requestTimeout = 10 * time.Second
+	outageMax      = 2 * time.Minute // as for the calls of package backup
+)
+
+var retryPauses = backoff.Backoff{First: 50 * time.Millisecond, Most: time.Second}
+
+// isFinal reports whether a request to the cluster would fail again.
+func isFinal(err error) bool {
+	return errors.Is(err, client.ErrInvalid) || errors.Is(err, client.ErrDenied) || errors.Is(err, client.ErrNoSpace) ||
+		errors.Is(err, client.ErrOtherCluster) || errors.Is(err, client.ErrClosed) || errors.Is(err, errRival)
+}
+
+// persist repeats a request to the cluster while that is out of reach, for up to outageMax.
+func persist(ctx context.Context, try func(context.Context) error) error {
+	for tries, began := 0, time.Now(); ; tries++ {
+		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
+		err := try(attempt)
+		cancel()
+		if err == nil || isFinal(err) || time.Since(began) > outageMax {
+			return err
+		}
+		if err := tick.Sleep(ctx, retryPauses.Wait(tries)); err != nil {
+			return err
+		}
+	}
+}
+
+// readPosition returns the zero position if the key does not exist.
+func (im *Import) readPosition(ctx context.Context, master int) (p position, err error) {
+	var item client.Item
+	err = persist(ctx, func(ctx context.Context) (err error) {
+		if item, err = im.o.Client.Get(ctx, positionKey(master)); errors.Is(err, client.ErrNotFound) {
+			return nil
+		}
+		return err
+	})
+	if err != nil || item.Version == 0 {
+		return p, err
+	}
+	value := item.Value
+	for bytes.HasSuffix(value, []byte(sealMark)) {
+		value = value[:len(value)-len(sealMark)]
+	}
+	if json.Unmarshal(value, &p) != nil || p.Masters < 1 || p.Masters > hashslot.Count {
+		return position{}, stuck("the key %s was not written by flotilla import", positionKey(master))
+	}
+	p.version, p.sealed = item.Version, len(value) < len(item.Value) && !p.copying()
+	return p, nil
+}
+
+// readPositions returns at least one position.
+func (im *Import) readPositions(ctx context.Context) (all []position, err error) {
+	for i := 0; i == 0 || i < all[0].Masters; i++ {
+		p, err := im.readPosition(ctx, i)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, p)
+	}
+	return all, nil
+}
+
+// swap replaces positions in one step, and returns the new ones with their versions. It returns errRival if one of the
+// old ones has changed, or is sealed. There must be at least as many new ones as old ones.
+func (im *Import) swap(ctx context.Context, old, next []position) (stored []position, err error) {
+	if old[0].sealed {
+		return nil, errRival
+	}
+	err = persist(ctx, func(ctx context.Context) error {
+		txn := im.o.Client.Txn()
+		for i := range next {
+			next[i].Run, next[i].Masters = im.run, len(next)
+			if i < len(old) {
+				txn.If(client.VersionIs(positionKey(i), old[i].version))
+			}
+			txn.Then(client.PutOp(positionKey(i), next[i].encode()))
+		}
+		_, err := txn.Commit(ctx)
+		return err
+	})
+	if err == nil { // the compare also fails if an earlier attempt has succeeded
+		stored, err = im.readPositions(ctx)
+	}
+	if err == nil && !slices.EqualFunc(stored, next, func(s, n position) bool { return bytes.Equal(s.encode(), n.encode()) }) {
+		return nil, errRival
+	}
+	return stored, err
+}
+
+// claimTries is how often claim tries. The last transactions of a process that was killed may still arrive.
+const claimTries = 3
+
+// claim writes the name of this process into the positions, so that no other one can go on.
+func (im *Import) claim(ctx context.Context) (claimed []position, err error) {
+	for range claimTries {
+		var old []position
+		if old, err = im.readPositions(ctx); err != nil {
+			return nil, err
+		}
+		if claimed, err = im.swap(ctx, old, slices.Clone(old)); !errors.Is(err, errRival) {
+			break
+		}
+	}
+	return claimed, err
+}
+
+// errNoCopy means that the cluster cannot be opened yet.
+var errNoCopy = errors.New("the cluster has no whole copy yet: wait until flotilla import is in step with the source")
+
+// seal decides that the import ends. From then on no importer replaces the keys of the cluster, and whoever finds the
+// seal opens it. seal appends to the first position, because a compare might never succeed while the importer writes.
+func (im *Import) seal(ctx context.Context) error {
+	err := persist(ctx, func(ctx context.Context) error {
+		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(client.AppendOp(firstKey, []byte(sealMark))).Commit(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	p, err := im.readPosition(ctx, 0)
+	if err != nil || p.sealed {
+		return err
+	}
+	now, err := backup.FindImport(ctx, im.o.Nodes, Name) // the importer may have found the seal, and deleted the key
+	if err == nil && now != nil && !now.Complete {
+		return errNoCopy
+	}
+	return err
+}
+
+func (im *Import) deletePositions(ctx context.Context) error {
+	all, err := im.readPositions(ctx)
+	if err != nil || all[0].version == 0 {
+		return err
+	}
+	return persist(ctx, func(ctx context.Context) error {
+		txn := im.o.Client.Txn()
+		for i := range all {
+			txn.Then(client.DeleteOp(positionKey(i)))
+		}
+		_, err := txn.Commit(ctx)
+		return err
+	})
+}
+
+// commit tries once to run commands together with the change of a position. The typed methods of the client cannot do
+// that, because the commands may be in several databases.
+func (im *Import) commit(ctx context.Context, master int, version uint64, next position, steps []step) error {
+	key := []byte(positionKey(master))
+	q := &flotillav1.Request{
+		Compares: []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: version}},
+	}
+	add := func(run *flotillav1.Run) { q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}) }
+	size := 0
+	for _, s := range steps {
+		if size += s.bytes; s.run != nil {
+			add(s.run)
+		}
+	}
+	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}}) // last: FLUSHDB deletes it
+	q.TimeoutMs = uint32((requestTimeout + limits.ExtraTime(size)).Milliseconds())
+	answer := make(chan error, 1)
+	im.o.Client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })
+	select {
+	case err := <-answer:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("a transaction is under way: %w", ctx.Err())
+	}
+}

@@ -1,0 +1,177 @@
+package importer
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// Limits of a transaction. Its last command may exceed the second one.
+const (
+	stepsMax     = 5000
+	stepBytesMax = 4 << 20
+)
+
+// readBytes is the least for which the queue's buffer grows.
+const readBytes = 256 << 10
+
+// step is a command of a master's stream.
+type step struct {
+	run     *flotillav1.Run // nil if it changes no key
+	flushes bool            // it is FLUSHDB or FLUSHALL
+	bytes   int
+	after   cursor
+}
+
+// String names the command and its first key.
+func (s step) String() string {
+	if len(s.run.GetKeys()) == 0 {
+		return "a command without keys"
+	}
+	return describe(s.run.Args[0], s.run.Args[s.run.Keys[0]], s.after.Database)
+}
+
+func describe(command, key []byte, database int) string {
+	return fmt.Sprintf("%q on %.200q in database %d", bytes.ToUpper(command[:min(len(command), 40)]), key, database)
+}
+
+// queue turns the bytes of a stream into transactions. It does no I/O of its own.
+type queue struct {
+	take  func([]byte) (int, error) // see spool.take
+	slots *slots                    // of the master; nil outside of a Redis Cluster
+
+	unparsed []byte // steps share the memory before it
+	end      cursor // of the last step
+	steps    []step
+	bytes    int   // of steps
+	stop     error // why the stream cannot be applied beyond the steps
+}
+
+func (q *queue) full() bool { return len(q.steps) >= stepsMax || q.bytes >= stepBytesMax }
+
+// fill parses what has arrived, until there is enough for a transaction.
+func (q *queue) fill() {
+	for !q.full() && q.stop == nil {
+		args, size, err := remote.ParseCommand(q.unparsed)
+		switch {
+		case err != nil:
+			q.stop = fmt.Errorf("%w at offset %d: %w", errDamaged, q.end.Offset, err)
+		case size > 0:
+			q.unparsed, q.stop = q.unparsed[size:], q.add(args, size)
+		case len(q.unparsed) > limits.RequestBytesMax:
+			q.stop = stuck("the source has run a command of more than %d MiB, which begins with %q",
+				limits.RequestBytesMax>>20, q.unparsed[:100])
+		case !q.read():
+			return
+		}
+	}
+}
+
+// read reports whether more bytes have arrived.
+func (q *queue) read() bool {
+	have := len(q.unparsed)
+	if have == cap(q.unparsed) {
+		q.unparsed = slices.Grow(q.unparsed, max(have, readBytes))
+	}
+	n, err := q.take(q.unparsed[have:cap(q.unparsed)])
+	q.unparsed, q.stop = q.unparsed[:have+n], err
+	return n > 0
+}
+
+// add appends the step of a command, or says why there cannot be one.
+func (q *queue) add(args [][]byte, size int) (err error) {
+	s := step{bytes: size, after: q.end}
+	s.after.Offset += int64(size)
+	switch name := strings.ToLower(string(args[0][:min(len(args[0]), 40)])); name {
+	case "ping", "replconf", "publish", "spublish", "script":
+	case "multi", "exec":
+		s.after.Torn = name == "multi"
+	case "select":
+		if s.after.Database, err = strconv.Atoi(string(args[len(args)-1])); err != nil || s.after.Database < 0 {
+			return fmt.Errorf("%w at offset %d: SELECT has no database", errDamaged, q.end.Offset)
+		}
+	case "restore-asking":
+		return stuck("%s has received a key from another master: %s", q.slots, slotsMustStay)
+	case "flushdb", "flushall":
+		if q.slots != nil {
+			return stuck("%s was flushed, and the keys of one master cannot be deleted alone", q.slots)
+		}
+		s.flushes = true
+		if name == "flushall" || s.after.Database < keyname.Databases { // there are no keys beyond
+			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.after.Database % keyname.Databases)}
+		}
+	default:
+		if name == "function" && len(args) > 1 && bytes.EqualFold(args[1], []byte("flush")) { // there are none
+			break
+		}
+		if s.run, err = q.runOf(args); err != nil {
+			return err
+		}
+	}
+	q.steps, q.bytes, q.end = append(q.steps, s), q.bytes+size, s.after
+	return nil
+}
+
+// runOf finds the keys of a command.
+func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
+	database := q.end.Database
+	refuse := func(key []byte, why string) error {
+		return stuck("cannot apply %s: %s", describe(args[0], key, database), why)
+	}
+	switch c := catalog.FindAtLeader(args); {
+	case c == nil || !c.Runs || !c.Takes(len(args)):
+		return nil, refuse(args[min(1, len(args)-1)], "Flotilla does not have this command")
+	case database >= keyname.Databases:
+		return nil, refuse(args[min(1, len(args)-1)], fmt.Sprintf("the last database is %d", keyname.Databases-1))
+	default:
+		run := &flotillav1.Run{Args: args, Database: uint32(database), Others: c.Others(args)}
+		keys, _ := c.KeysOf(args) // if the arguments are wrong, the reply says so
+		for _, at := range keys {
+			if why := refuseName(database, args[at], q.slots); why != "" {
+				return nil, refuse(args[at], why)
+			}
+			run.Keys = append(run.Keys, uint32(at))
+		}
+		return run, nil
+	}
+}
+
+// next returns the steps of the next transaction, up to a number. It returns none if more has to arrive first.
+//
+// A flush stands alone, because it may be too large. A transaction of the source is cut only if it does not fit.
+func (q *queue) next(most int) []step {
+	n := min(most, len(q.steps))
+	if flush := slices.IndexFunc(q.steps[:n], func(s step) bool { return s.flushes }); flush >= 0 {
+		n = max(flush, 1)
+	}
+	for whole := n; whole > 0; whole-- {
+		if !q.steps[whole-1].after.Torn {
+			return q.steps[:whole]
+		}
+	}
+	if n == len(q.steps) && !q.full() {
+		return nil
+	}
+	return q.steps[:n]
+}
+
+// drop removes the steps up to an offset, and returns how many of them were commands on keys.
+func (q *queue) drop(offset int64) (commands int64) {
+	n := 0
+	for ; n < len(q.steps) && q.steps[n].after.Offset <= offset; n++ {
+		q.bytes -= q.steps[n].bytes
+		if q.steps[n].run != nil {
+			commands++
+		}
+	}
+	q.steps = slices.Delete(q.steps, 0, n)
+	return commands
+}

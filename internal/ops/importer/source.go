@@ -1,0 +1,170 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// redisMin is the first major version whose stream has no scripts and no relative expiries.
+const redisMin = 7
+
+// master is a connection to a master of the source, and what it has said.
+type master struct {
+	server remote.Server
+	conn   *remote.Conn
+	slots  *slots   // nil outside of a Redis Cluster
+	peers  []string // addresses of all nodes of that
+
+	info remote.Info
+	at   sample
+}
+
+// dialMaster connects to a server, and checks that it can be imported. The caller closes the connection.
+func dialMaster(ctx context.Context, server remote.Server, owns *slots) (*master, error) {
+	conn, err := server.Dial(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m := &master{server: server, conn: conn, slots: owns}
+	if err = m.ask(ctx); err == nil {
+		err = m.checkVersion()
+	}
+	if err == nil {
+		err = m.checkRole(ctx)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return m, nil
+}
+
+// ask renews info and at. The time comes first, so that all writes until then are before the offset.
+func (m *master) ask(ctx context.Context, sections ...string) error {
+	local := time.Now()
+	source, err := m.conn.Time(ctx)
+	if err != nil {
+		return err
+	}
+	if m.info, err = m.conn.Info(ctx, sections...); err != nil {
+		return err
+	}
+	m.at = sample{offset: m.info.Int("master_repl_offset"), source: source.UnixMilli(), local: local}
+	return nil
+}
+
+func (m *master) id() string { return m.info["master_replid"] }
+
+// knows reports whether the master's stream has, or once had, a replication ID.
+func (m *master) knows(id string) bool { return id == m.id() || id == m.info["master_replid2"] }
+
+func (m *master) isValkey() bool { return m.info["valkey_version"] != "" }
+
+func (m *master) checkVersion() error {
+	version := m.info["redis_version"]
+	major, _, _ := strings.Cut(version, ".")
+	if n, _ := strconv.Atoi(major); n < redisMin {
+		return fmt.Errorf("%s has version %q, and a live import needs Redis %d.0 or later, or Valkey: import an RDB file",
+			m.server.Addr, version, redisMin)
+	}
+	return nil
+}
+
+// checkRole fails if the server is no master, or has other slots than expected.
+func (m *master) checkRole(ctx context.Context) error {
+	if m.info["role"] != "master" {
+		return fmt.Errorf("%s is not a master", m.server.Addr)
+	}
+	if m.slots == nil {
+		return nil
+	}
+	l, err := askLayout(ctx, m.conn, m.server.Addr)
+	if err == nil && l.own != "" && l.own != m.slots.text { // without any it is being replaced by its replica
+		return stuck("%s now has %.200s: %s", m.slots, l.own, slotsMustStay)
+	}
+	if err == nil && l.own == "" {
+		return fmt.Errorf("%s has no slots", m.server.Addr)
+	}
+	m.peers = l.nodes
+	return err
+}
+
+// String says what the master is, and how long an import may be cut off from it.
+func (m *master) String() string {
+	product := "Redis " + m.info["redis_version"]
+	if m.isValkey() {
+		product = "Valkey " + m.info["valkey_version"]
+	}
+	size := m.info.Int("repl_backlog_size")
+	text := fmt.Sprintf("%s at %s, with a backlog of %s", product, m.server.Addr, bytesize.Text(size))
+	input, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64) // it includes reads
+	if d := lasts(size, 1024*input); d > 0 {
+		text += fmt.Sprintf(", which lasts about %v at its present load", d.Round(100*time.Millisecond))
+	}
+	return text
+}
+
+// dialMasters connects to the masters of a source: the server itself, or all with slots if it is in a Redis Cluster.
+func dialMasters(ctx context.Context, source remote.Server) (all []*master, err error) {
+	l, err := layoutAt(ctx, source)
+	if err != nil {
+		return nil, err
+	}
+	for _, shard := range l.shards {
+		m, err := dialMaster(ctx, source.At(shard.addr), shard.slots)
+		if err != nil {
+			hangUp(all)
+			return nil, err
+		}
+		all = append(all, m)
+	}
+	return all, nil
+}
+
+func hangUp(masters []*master) {
+	for _, m := range masters {
+		m.conn.Close()
+	}
+}
+
+// layoutAt asks a server for the layout of its cluster. A single server is one shard without slots.
+func layoutAt(ctx context.Context, server remote.Server) (layout, error) {
+	conn, err := server.Dial(ctx)
+	if err != nil {
+		return layout{}, err
+	}
+	defer conn.Close()
+	info, err := conn.Info(ctx, "cluster")
+	if err != nil || info.Int("cluster_enabled") == 0 {
+		return layout{shards: []shard{{addr: server.Addr}}}, err
+	}
+	l, err := askLayout(ctx, conn, server.Addr)
+	if err == nil && len(l.shards) == 0 {
+		err = errors.New("no master of the Redis Cluster has slots")
+	}
+	return l, err
+}
+
+func askLayout(ctx context.Context, conn *remote.Conn, addr string) (layout, error) {
+	r, err := conn.Do(ctx, "CLUSTER", "NODES")
+	if err != nil {
+		return layout{}, err
+	}
+	return parseLayout(string(r.Data), addr)
+}
+
+// checkLayout fails if the masters are not those of which the cluster has positions.
+func checkLayout(masters []*master, positions []position) error {
+	if !slices.EqualFunc(masters, positions, func(m *master, p position) bool { return m.slots.ranges() == p.Slots }) {
+		return stuck("the source has other masters or slots than when it was copied: %s", slotsMustStay)
+	}
+	return nil
+}

@@ -1,0 +1,296 @@
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// source is a real Redis or Valkey.
+type source struct {
+	*redis.Client
+	t         *testing.T
+	process   *processes.Process
+	addr, dir string
+}
+
+// startSource starts a server on a port of its own. program is a path, or a name in PATH.
+func startSource(t *testing.T, program string, options ...string) *source {
+	t.Helper()
+	path, err := exec.LookPath(program)
+	if err != nil {
+		t.Skipf("SKIPPED: %s is not installed; see .ci/install", program)
+	}
+	port := porttest.Block(t)
+	s := &source{t: t, addr: fmt.Sprint("127.0.0.1:", port), dir: t.TempDir()}
+	s.process = processes.Launch(t, path, filepath.Base(path), append([]string{
+		"--port", fmt.Sprint(port), "--cluster-port", fmt.Sprint(port + 1), "--bind", "127.0.0.1", "--dir", s.dir,
+		"--save", "", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb",
+	}, options...)...)
+	s.process.WaitLine("Ready to accept connections", wait.Deadline)
+	s.Client = plainRedis(t, s.addr, 0)
+	return s
+}
+
+// plainRedis connects in RESP 2, with one connection.
+func plainRedis(t *testing.T, addr string, database int) *redis.Client {
+	r := redis.NewClient(&redis.Options{
+		Addr: addr, DB: database, Protocol: 2, PoolSize: 1, MaxRetries: -1, ReadTimeout: wait.Deadline,
+	})
+	t.Cleanup(func() { r.Close() })
+	return r
+}
+
+func (s *source) url() string { return "redis://" + s.addr }
+
+func (s *source) must(args ...any) any {
+	s.t.Helper()
+	result, err := s.Do(s.t.Context(), args...).Result()
+	if err != nil {
+		s.t.Fatalf("%v: %v", args, err)
+	}
+	return result
+}
+
+// replica starts a replica, and waits until it has its copy.
+func (s *source) replica(program string) *source {
+	s.t.Helper()
+	host, port, _ := strings.Cut(s.addr, ":")
+	r := startSource(s.t, program, "--replicaof", host, port)
+	r.waitInfo("master_link_status:up")
+	return r
+}
+
+func (s *source) waitInfo(text string) {
+	s.t.Helper()
+	wait.For(s.t, s.addr+" has "+text, func() bool { return strings.Contains(s.Info(s.t.Context()).Val(), text) })
+}
+
+// startImport starts flotilla import, and waits until it is in step.
+func startImport(t *testing.T, c *processes.Cluster, args ...string) *processes.Process {
+	t.Helper()
+	p := launch(t, "import", c.Args(append([]string{"import"}, args...)...)...)
+	p.WaitLine("In step with the source", 3*wait.Deadline)
+	return p
+}
+
+// finishImport runs flotilla import finish until the lag is low enough, and waits until the importer has ended.
+func finishImport(t *testing.T, c *processes.Cluster, importer *processes.Process, args ...string) {
+	t.Helper()
+	wait.NoError(t, func() error {
+		began := time.Now()
+		_, stderr, code := c.Run(append([]string{"import", "finish"}, args...)...)
+		switch {
+		case code == 0:
+			t.Logf("finish took %v", time.Since(began).Round(time.Millisecond))
+			return nil
+		case strings.Contains(stderr, "behind"), strings.Contains(stderr, "no whole copy"):
+			return fmt.Errorf("%s", stderr)
+		}
+		return wait.Final(fmt.Errorf("%s", stderr))
+	})
+	if code := importer.WaitExit(wait.Deadline); code != 0 {
+		t.Fatalf("the importer has ended with %d", code)
+	}
+}
+
+// contents describes all keys of a server, by database and name. fields says whether fields of hashes may expire.
+func contents(t *testing.T, addr string, databases int, fields bool) map[string]string {
+	t.Helper()
+	all := make(map[string]string)
+	for db := range databases {
+		r := plainRedis(t, addr, db)
+		do := func(args ...any) any {
+			result, err := r.Do(t.Context(), args...).Result()
+			if err != nil {
+				t.Fatalf("%v at %s: %v", args, addr, err)
+			}
+			return result
+		}
+		for _, key := range do("KEYS", "*").([]any) {
+			all[fmt.Sprint(db, " ", key)] = fmt.Sprint(do("PEXPIRETIME", key), " ", describeKey(do, key.(string), fields))
+		}
+	}
+	return all
+}
+
+func describeKey(do func(...any) any, key string, fields bool) string {
+	var parts []string
+	switch kind := do("TYPE", key); kind {
+	case "string":
+		if value := do("GET", key).(string); !strings.HasPrefix(value, "HYLL") { // it caches its count
+			return strconv.Quote(value)
+		}
+		return fmt.Sprint("count ", do("PFCOUNT", key))
+	case "list":
+		return fmt.Sprintf("list %q", do("LRANGE", key, 0, -1))
+	case "set":
+		for _, member := range do("SMEMBERS", key).([]any) {
+			parts = append(parts, fmt.Sprint("member ", member))
+		}
+	case "hash":
+		for pair := range slices.Chunk(do("HGETALL", key).([]any), 2) {
+			if fields {
+				pair = append(pair, do("HPEXPIRETIME", key, "FIELDS", 1, pair[0]))
+			}
+			parts = append(parts, fmt.Sprint("field ", pair))
+		}
+	case "zset":
+		for pair := range slices.Chunk(do("ZRANGE", key, 0, -1, "WITHSCORES").([]any), 2) {
+			score, _ := strconv.ParseFloat(pair[1].(string), 64)
+			if strings.HasSuffix(key, "distances") { // their last digits depend on the library for mathematics
+				score = float64(float32(score))
+			}
+			parts = append(parts, fmt.Sprint(pair[0], " at ", score))
+		}
+	case "stream":
+		parts = describeStream(do, key)
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, ", ")
+}
+
+func describeStream(do func(...any) any, key string) []string {
+	some := func(reply any, names ...any) (values []any) {
+		for pair := range slices.Chunk(reply.([]any), 2) {
+			if slices.Contains(names, pair[0]) {
+				values = append(values, pair[1])
+			}
+		}
+		return values
+	}
+	parts := []string{fmt.Sprint(do("XRANGE", key, "-", "+"),
+		some(do("XINFO", "STREAM", key), "last-generated-id", "max-deleted-entry-id", "entries-added"))}
+	for _, group := range do("XINFO", "GROUPS", key).([]any) {
+		about := some(group, "name", "consumers", "last-delivered-id")
+		parts = append(parts, fmt.Sprint("group ", about))
+		for _, p := range do("XPENDING", key, about[0], "-", "+", 100).([]any) {
+			p := p.([]any) // ID, consumer, idle time, deliveries
+			parts = append(parts, fmt.Sprint("pending ", about[0], p[:2], p[3], p[2].(int64) < 55_000))
+		}
+	}
+	return parts
+}
+
+func sameContents(t *testing.T, got, want map[string]string) {
+	t.Helper()
+	both := maps.Clone(want)
+	maps.Copy(both, got)
+	differ := 0
+	for _, key := range slices.Sorted(maps.Keys(both)) {
+		if got[key] != want[key] && differ < 20 {
+			differ++
+			t.Errorf("%s is %.400s\nwant %.400s", key, got[key], want[key])
+		}
+	}
+	t.Logf("compared %d keys", len(want))
+}
+
+var commandWord = regexp.MustCompile(`"[^"]*"|\S+`)
+
+// runWriteCommands runs import-commands.txt, and returns the names of its commands.
+func (s *source) runWriteCommands(prefix string) (names []string) {
+	s.t.Helper()
+	text, err := os.ReadFile("import-commands.txt")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	far := time.Now().Add(time.Hour)
+	fill := strings.NewReplacer("{k}", prefix, "{t}", fmt.Sprint(far.UnixMilli()), "{s}", fmt.Sprint(far.Unix()))
+	for _, line := range lines(fill.Replace(string(text))) {
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		var args []any
+		for _, word := range commandWord.FindAllString(strings.TrimLeft(line, "?!"), -1) {
+			if unquoted, err := strconv.Unquote(word); err == nil {
+				word = unquoted
+			}
+			args = append(args, word)
+		}
+		names = append(names, fmt.Sprint(args[0]), fmt.Sprint(args[0], "|", args[min(1, len(args)-1)]))
+		if err := s.Do(s.t.Context(), args...).Err(); err != nil && err != redis.Nil && !strings.Contains("?!", line[:1]) {
+			s.t.Fatalf("%s: %v", line, err)
+		}
+	}
+	return names
+}
+
+// writeLargeValues writes one of each type that needs pages here, and is not packed there.
+func (s *source) writeLargeValues(prefix string) {
+	s.must("EVAL", `for i = 1, 3000 do
+		local k, v = ARGV[1], 'element ' .. i
+		redis.call('rpush', k .. 'list', v); redis.call('sadd', k .. 'set', v); redis.call('zadd', k .. 'zset', i / 7, v)
+		redis.call('xadd', k .. 'stream', '*', 'field', v)
+		if i <= 600 then redis.call('hset', k .. 'hash', v, i) end
+	end
+	redis.call('rpush', ARGV[1] .. 'list', string.rep('large ', 100000))
+	return redis.pcall('hexpire', ARGV[1] .. 'hash', 1000, 'fields', 1, 'element 1') and 1`, 0, prefix)
+}
+
+// TestImportEqualsAReplica runs all write commands before the copy, and again after it. Then it imports a file of the
+// same server.
+func TestImportEqualsAReplica(t *testing.T) { importEqualsAReplica(t, "redis-server") }
+
+func importEqualsAReplica(t *testing.T, program string, options ...string) {
+	s := startSource(t, program, options...)
+	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica(program)
+	fields := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
+	s.runWriteCommands("copied:")
+	s.writeLargeValues("copied:")
+	importer := startImport(t, c, s.url())
+	if err := c.Redis(0).Set(t.Context(), "early", 1, 0).Err(); !redis.HasErrorPrefix(err, "READONLY") {
+		t.Errorf("a write during the import: %v", err)
+	}
+	s.runWriteCommands("copied:again:")
+	s.writeLargeValues("copied:") // changes what the copy has built
+	s.must("WAIT", 2, 0)
+	during := contents(t, c.RESP(0), client.Databases, fields)
+	delete(during, "0 flotilla:import")
+	sameContents(t, during, contents(t, replica.addr, client.Databases, fields))
+	s.must("FLUSHALL")
+	names := append(s.runWriteCommands("streamed:"), "flushall")
+	s.writeLargeValues("streamed:")
+	for _, e := range catalog.All() {
+		if e.Runs && e.Has("write") && !slices.Contains(names, e.Name) {
+			t.Errorf("import-commands.txt lacks %s", e.Name)
+		}
+	}
+	s.must("WAIT", 2, 0)
+	finishImport(t, c, importer, s.url())
+	want := contents(t, replica.addr, client.Databases, fields)
+	sameContents(t, contents(t, c.RESP(1), client.Databases, fields), want)
+
+	late := plainRedis(t, s.addr, 0)
+	if err := late.Eval(t.Context(), "return redis.call('incr', 'late')", nil).Err(); !redis.HasErrorPrefix(err, "NOREPLICAS") {
+		t.Errorf("a write at the source after the import: %v", err)
+	}
+	if err := late.Save(t.Context()).Err(); err != nil {
+		t.Fatal(err)
+	}
+	c.Redis(0).FlushAll(t.Context())
+	wait.NoError(t, func() error { // the pages of the keys are removed in steps
+		_, err := c.Try(t.Context(), "import", filepath.Join(s.dir, "dump.rdb"))
+		return err
+	})
+	sameContents(t, contents(t, c.RESP(2), client.Databases, fields), want)
+}

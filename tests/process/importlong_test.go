@@ -1,0 +1,395 @@
+//go:build process && long
+
+package process
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+var (
+	importTools = flag.String("import-tools", "../../bin/tools", "has redis/bin/redis-server and valkey/bin/valkey-server")
+	importKeys  = flag.Int("import-keys", 100_000, "how many keys TestImportAtSize copies")
+)
+
+// TestImportFromLaterServers also tries both kinds of copy.
+func TestImportFromLaterServers(t *testing.T) {
+	t.Run("Redis 8", func(t *testing.T) { importEqualsAReplica(t, *importTools+"/redis/bin/redis-server") })
+	t.Run("Valkey 9", func(t *testing.T) {
+		importEqualsAReplica(t, *importTools+"/valkey/bin/valkey-server", "--repl-diskless-sync", "no")
+	})
+}
+
+// keepWriting raises counters and extends lists until stop is called. It tolerates failures.
+func keepWriting(t *testing.T, r redis.UniversalClient) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		for pause(ctx, 5*time.Millisecond) {
+			r.Pipelined(ctx, func(p redis.Pipeliner) error {
+				for range 5 {
+					p.Incr(ctx, fmt.Sprint("counter:", rand.N(100)))
+					p.RPush(ctx, fmt.Sprint("list:", rand.N(10)), rand.N(100))
+				}
+				return nil
+			})
+		}
+	})
+	stop = sync.OnceFunc(func() { cancel(); writing.Wait() })
+	t.Cleanup(stop)
+	return stop
+}
+
+// TestImportThroughKills kills the importer or a node 20 times, cuts the link, and lets the source fail over.
+func TestImportThroughKills(t *testing.T) {
+	s := startSource(t, "redis-server")
+	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica("redis-server")
+	stop := keepWriting(t, plainRedis(t, s.addr, 0))
+	importer := startImport(t, c, s.url())
+	for round := range 20 {
+		pause(t.Context(), rand.N(500*time.Millisecond))
+		if round%4 == 3 {
+			s.must("CLIENT", "KILL", "TYPE", "replica")
+			killAndRestart(t.Context(), c)
+			continue
+		}
+		importer.Kill()
+		importer = launch(t, "import", c.Args("import", s.url())...)
+		importer.WaitLine("Continuing an earlier import", wait.Deadline)
+	}
+	s.must("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
+	replica.waitInfo("role:master")
+	importer.WaitLine("is not a master", wait.Deadline)
+	stop()
+	keepWriting(t, plainRedis(t, replica.addr, 0))
+	importer.Kill()
+	importer = startImport(t, c, replica.url())
+	finishImport(t, c, importer, replica.url())
+	if importer.Printed("Copied") {
+		t.Error("the import has copied again")
+	}
+	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, replica.addr, 1, false))
+}
+
+// TestImportAfterAStop keeps renewing keys while no importer runs for 30 s. Then the backlog is overrun.
+func TestImportAfterAStop(t *testing.T) {
+	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	renew := func(ms int) {
+		s.must("EVAL", "for i = 1, 800 do redis.call('incr', i); redis.call('pexpire', i, ARGV[1]) end return 1", 0, ms)
+	}
+	importer := startImport(t, c, s.url())
+	renew(10_000)
+	s.must("WAIT", 1, 0)
+	importer.Kill()
+	for range 30 {
+		pause(t.Context(), time.Second)
+		renew(10_000)
+	}
+	renew(3_600_000)
+	importer = startImport(t, c, s.url())
+	s.must("WAIT", 1, 0)
+	got := contents(t, c.RESP(0), 1, false)
+	delete(got, "0 flotilla:import")
+	sameContents(t, got, contents(t, s.addr, 1, false))
+
+	importer.Kill()
+	s.must("CONFIG", "SET", "repl-backlog-size", "16kb")
+	s.must("DEL", 1)
+	for range 100 {
+		s.must("SET", "filler", strings.Repeat("x", 100_000))
+	}
+	importer = startImport(t, c, s.url())
+	if !importer.Printed("repl-backlog-size") {
+		t.Error("the importer does not name the setting")
+	}
+	finishImport(t, c, importer, s.url())
+	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, s.addr, 1, false))
+}
+
+// startShardedSource starts three masters with a replica each. The masters come first.
+func startShardedSource(t *testing.T) (nodes []*source) {
+	create := []string{"--cluster-yes", "--cluster", "create"}
+	for range 6 {
+		s := startSource(t, "redis-server", "--cluster-enabled", "yes", "--cluster-node-timeout", "3000")
+		nodes, create = append(nodes, s), append(create, s.addr)
+	}
+	if out, err := exec.Command("redis-cli", append(create, "--cluster-replicas", "1")...).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	for i, s := range nodes {
+		wait.For(t, "the Redis Cluster is up", func() bool {
+			return strings.Contains(s.ClusterInfo(t.Context()).Val(), "cluster_state:ok")
+		})
+		if i >= 3 {
+			s.waitInfo("master_link_status:up")
+		}
+	}
+	return nodes
+}
+
+// TestImportFromARedisCluster goes through the loss of a master. Before, it stops when a slot moves, and at a flush.
+func TestImportFromARedisCluster(t *testing.T) {
+	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	stops := func(why string, disturb func()) {
+		importer := startImport(t, c, nodes[4].url())
+		disturb()
+		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed(why) {
+			t.Fatalf("the importer has ended with %d, and should say %q", code, why)
+		}
+		c.Must("backup", "abandon", "import")
+	}
+	stops("slots must not move", func() { nodes[0].must("CLUSTER", "SETSLOT", 0, "MIGRATING", nodes[1].must("CLUSTER", "MYID")) })
+	nodes[0].must("CLUSTER", "SETSLOT", 0, "STABLE")
+	stops("was flushed", func() { nodes[1].must("FLUSHALL") })
+
+	all := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[1].addr}})
+	defer all.Close()
+	keepWriting(t, all)
+	wait.For(t, "there are keys", func() bool { return nodes[0].DBSize(t.Context()).Val() > 10 })
+	importer := startImport(t, c, nodes[0].url())
+	nodes[0].process.Kill()
+	var masters []*source
+	wait.For(t, "a replica has taken over", func() bool {
+		masters = nil
+		for _, s := range nodes[1:] {
+			if strings.Contains(s.Info(t.Context()).Val(), "role:master") {
+				masters = append(masters, s)
+			}
+		}
+		return len(masters) == 3 && strings.Contains(nodes[1].ClusterInfo(t.Context()).Val(), "cluster_slots_ok:16384")
+	})
+	wait.For(t, "the importer has found it", func() bool { return importer.Printed("Continuing") || importer.Printed("again") })
+	finishImport(t, c, importer, nodes[1].url())
+	want := make(map[string]string)
+	for _, s := range masters {
+		maps.Copy(want, contents(t, s.addr, 1, false))
+	}
+	sameContents(t, contents(t, c.RESP(0), 1, false), want)
+}
+
+// TestImportWithRightsAndTLS uses a user with the rules that docs/migrate.md names.
+func TestImportWithRightsAndTLS(t *testing.T) {
+	dir, ca, port := t.TempDir(), tlstest.NewCA(t, "source"), fmt.Sprint(porttest.Block(t))
+	files, password := tlstest.FilesIn(dir), filepath.Join(dir, "password")
+	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
+	if err := os.WriteFile(password, []byte("secret\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key,
+		"--tls-auth-clients", "no", "--min-replicas-max-lag", "0")
+	s.must("SET", "k", "v")
+	s.must("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() end)")
+	s.must("ACL", "SETUSER", "flotilla", "on", ">secret", "+info", "+time", "+replconf", "+cluster|nodes")
+	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 4})
+	args := []string{"rediss://127.0.0.1:" + port, "--redis-user", "flotilla", "--redis-password-file", password, "--redis-ca", files.CA}
+	fails := func(want string, args ...string) {
+		t.Helper()
+		if stdout, stderr, code := c.Run(args...); code != 1 || !strings.Contains(stdout+stderr, want) {
+			t.Fatalf("%v: exit code %d, want 1 and %q:\n%s%s", args, code, want, stdout, stderr)
+		}
+	}
+	fails("certificate", append([]string{"import"}, args[:5]...)...)
+	fails("WRONGPASS", "import", s.url(), "--redis-user", "flotilla")
+	fails("The cluster is open, and has no keys", append([]string{"import"}, args...)...)
+	s.must("ACL", "SETUSER", "flotilla", "+psync")
+	fails(`Cannot import the functions "#!lua name=shop"`, append([]string{"import"}, args...)...)
+	s.must("FUNCTION", "FLUSH")
+	importer := startImport(t, c, args...)
+	s.must("WAIT", 1, 0)
+	fails("--source-stopped", append([]string{"import", "finish"}, args...)...)
+	s.must("ACL", "SETUSER", "flotilla", "+config|get", "+config|set", "+client|kill")
+	finishImport(t, c, importer, args...)
+	if err := plainRedis(t, s.addr, 0).Set(t.Context(), "late", 1, 0).Err(); !redis.HasErrorPrefix(err, "NOREPLICAS") {
+		t.Errorf("a write at the source after the import: %v", err)
+	}
+	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, s.addr, 1, false))
+}
+
+// TestImportAtSize copies keys of 100 bytes and a large hash, and then logs the lag under two loads. With a million
+// keys the hash has 100 MB.
+func TestImportAtSize(t *testing.T) {
+	s, c := startSource(t, "redis-server", "--enable-debug-command", "yes"), processes.Found(t, 3, cluster.Shape{})
+	s.must("DEBUG", "POPULATE", *importKeys, "key", 100)
+	importer := startImport(t, c, s.url())
+	t.Log(importer.Tail(2))
+	c.Must("backup", "abandon", "import")
+	importer.WaitExit(wait.Deadline)
+	s.must("FLUSHALL")
+	s.must("EVAL", "for i = 1, ARGV[1] do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end return 1", 0, *importKeys/10)
+	s.must("EVAL", "for i = 1, ARGV[1] do redis.call('zadd', 'zset:' .. i % 4, i, i) end return 1", 0, *importKeys/5)
+	importer = startImport(t, c, s.url())
+	t.Log(importer.Tail(2))
+	ctx, value := t.Context(), strings.Repeat("v", 100)
+	logLag(t, s, "SETs", 20_000, func(p redis.Pipeliner) { p.Set(ctx, fmt.Sprint("key:", rand.N(100_000)), value, 0) })
+	logLag(t, s, "mixed writes", 5_000, func(p redis.Pipeliner) {
+		switch n := rand.N(*importKeys / 5); rand.N(4) {
+		case 0:
+			p.ZIncrBy(ctx, fmt.Sprint("zset:", n%4), 1000, strconv.Itoa(n))
+		case 1:
+			p.HSet(ctx, fmt.Sprint("user:", n), "field", value)
+		case 2:
+			p.LPush(ctx, fmt.Sprint("list:", n%100), value)
+		default:
+			p.Incr(ctx, fmt.Sprint("counter:", n))
+		}
+	})
+	finishImport(t, c, importer, s.url())
+	here, there := c.Redis(0), plainRedis(t, s.addr, 0)
+	if got, want := here.DBSize(ctx).Val(), there.DBSize(ctx).Val(); got != want {
+		t.Errorf("%d keys, want %d", got, want)
+	}
+	fields := make(map[string]string)
+	for pairs := here.HScan(ctx, "hash", 0, "", 1000).Iterator(); pairs.Next(ctx); {
+		name := pairs.Val()
+		pairs.Next(ctx)
+		fields[name] = pairs.Val()
+	}
+	if want := there.HGetAll(ctx, "hash").Val(); len(want) != *importKeys/10 || !maps.Equal(fields, want) {
+		t.Errorf("the hash differs: it has %d fields, want %d", len(fields), len(want))
+	}
+}
+
+// logLag writes at a rate for ten seconds, and logs how long WAIT takes meanwhile.
+func logLag(t *testing.T, s *source, what string, rate int, write func(redis.Pipeliner)) {
+	ctx, stop := context.WithCancel(t.Context())
+	probe, longest := plainRedis(t, s.addr, 0), time.Duration(0)
+	var probing sync.WaitGroup
+	probing.Go(func() {
+		for more := true; more; more = pause(ctx, 100*time.Millisecond) {
+			began := time.Now()
+			probe.Incr(t.Context(), "probe")
+			probe.Do(t.Context(), "WAIT", 1, 0)
+			longest = max(longest, time.Since(began))
+		}
+	})
+	began := time.Now()
+	for i := range 1000 {
+		pause(ctx, time.Until(began.Add(time.Duration(i)*10*time.Millisecond)))
+		p := s.Pipeline()
+		for range rate / 100 {
+			write(p)
+		}
+		if _, err := p.Exec(ctx); err != nil {
+			t.Error(err)
+		}
+	}
+	took := time.Since(began)
+	stop()
+	probing.Wait()
+	t.Logf("%.0f %s a second: the longest lag is %v", float64(10*rate)/took.Seconds(), what, longest.Round(time.Millisecond))
+}
+
+// TestImportOfAShop moves Sidekiq with waiting jobs, and a program that counts orders, as docs/migrate.md says.
+func TestImportOfAShop(t *testing.T) {
+	sidekiq := jobQueues[1]
+	sidekiq.needed(t)
+	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	shop := &shop{t: t, program: sidekiq.program, done: make(map[string]int)}
+	stop := shop.open(s.addr)
+	wait.For(t, "jobs are done", func() bool { return shop.count() > 100 })
+	importer := startImport(t, c, s.url())
+	before := shop.count()
+	wait.For(t, "jobs are done during the import", func() bool { return shop.count() > before+100 })
+	finishImport(t, c, importer, s.url())
+	stop()
+	stop = shop.open(c.RESP(0))
+	before = shop.count()
+	wait.For(t, "jobs are done after the import", func() bool { return shop.count() > before+100 })
+	shop.mu.Lock()
+	pushed := shop.pushed
+	shop.mu.Unlock()
+	wait.NoError(t, func() error {
+		shop.mu.Lock()
+		defer shop.mu.Unlock()
+		for _, name := range pushed {
+			if shop.done[name] != 1 {
+				return fmt.Errorf("%s was done %d times", name, shop.done[name])
+			}
+		}
+		return nil
+	})
+	stop()
+	for _, order := range shop.orders {
+		if n, err := c.Redis(1).Get(t.Context(), order).Int(); n != 1 {
+			t.Fatalf("%s was acknowledged, and is %d: %v", order, n, err)
+		}
+	}
+	t.Logf("%d jobs, %d orders", len(pushed), len(shop.orders))
+}
+
+// shop writes an order and pushes a job every few milliseconds.
+type shop struct {
+	t       *testing.T
+	program []string
+	next    int
+	orders  []string // that were acknowledged
+
+	mu     sync.Mutex // guards what follows
+	pushed []string   // likewise
+	done   map[string]int
+}
+
+func (s *shop) count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.done)
+}
+
+// open runs the shop on a server until stop is called.
+func (s *shop) open(addr string) (stop func()) {
+	program, orders := command(s.t.Context(), s.program, []string{addr}), plainRedis(s.t, addr, 0)
+	in, inErr := program.StdinPipe()
+	out, outErr := program.StdoutPipe()
+	if err := errors.Join(inErr, outErr, program.Start()); err != nil {
+		s.t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer in.Close()
+		for ; pause(ctx, 5*time.Millisecond); s.next++ {
+			if order := fmt.Sprint("order:", s.next); orders.Incr(s.t.Context(), order).Err() == nil {
+				s.orders = append(s.orders, order)
+			}
+			fmt.Fprintf(in, "job-%d\n", s.next)
+		}
+	})
+	running.Go(func() {
+		for lines := bufio.NewScanner(out); lines.Scan(); {
+			var what, name string
+			fmt.Sscan(lines.Text(), &what, &name)
+			s.mu.Lock()
+			switch what {
+			case "pushed":
+				s.pushed = append(s.pushed, name)
+			case "done":
+				s.done[name]++
+			}
+			s.mu.Unlock()
+		}
+	})
+	stop = sync.OnceFunc(func() { cancel(); running.Wait(); program.Wait() })
+	s.t.Cleanup(stop)
+	return stop
+}

@@ -1,0 +1,359 @@
+package virtual
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// importing is a cluster, and a master with some counters.
+type importing struct {
+	t      *testing.T
+	c      *nodetest.Cluster
+	keys   *client.Client
+	master *redisMaster
+	temp   string
+}
+
+func testImport(t *testing.T, nodes int, test func(*importing)) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
+		s := &importing{t: t, c: c, keys: c.Client(), master: newRedisMaster(), temp: t.TempDir()}
+		defer s.master.cut(true)
+		for i := range 20 {
+			s.master.increment(fmt.Sprint("counter", i))
+		}
+		test(s)
+	})
+}
+
+// command runs something as flotilla import does, with a client of its own.
+func (s *importing) command(do func(*importer.Import) error) error {
+	keys, err := client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
+		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
+	if err != nil {
+		return err
+	}
+	defer keys.Close()
+	note := func(text string) { s.t.Log(text) }
+	return do(importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: keys, Temp: s.temp, Note: note}))
+}
+
+// liveImport is an import that runs beside the test.
+type liveImport struct {
+	*importer.Import
+	t     *testing.T
+	kill  func()
+	ended chan struct{}
+	err   error
+}
+
+func (s *importing) start() *liveImport {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	l, made := &liveImport{t: s.t, ended: make(chan struct{})}, make(chan *importer.Import)
+	l.kill = func() { cancel(); <-l.ended }
+	go func() {
+		defer close(l.ended)
+		l.err = s.command(func(im *importer.Import) error { made <- im; return im.Live(ctx, s.master.server()) })
+	}()
+	l.Import = <-made
+	s.t.Cleanup(l.kill)
+	return l
+}
+
+// inStep waits until the import has all that the master has now.
+func (l *liveImport) inStep() *liveImport {
+	l.t.Helper()
+	began := time.Now()
+	wait.NoError(l.t, func() error {
+		select {
+		case <-l.ended:
+			return wait.Final(fmt.Errorf("the import has ended: %v", l.err))
+		default:
+		}
+		if s := l.Status(); s.Stage != importer.Following || s.Lag >= time.Since(began) {
+			return fmt.Errorf("%+v", s)
+		}
+		return nil
+	})
+	return l
+}
+
+// ends waits until the import has ended, with an error that has all the texts, or with none if there are none.
+func (l *liveImport) ends(texts ...string) {
+	l.t.Helper()
+	select {
+	case <-l.ended:
+		failsWith(l.t, l.err, texts...)
+	case <-time.After(30 * time.Second):
+		l.t.Fatalf("the import still runs: %+v", l.Status())
+	}
+}
+
+func failsWith(t *testing.T, err error, texts ...string) {
+	t.Helper()
+	if len(texts) == 0 {
+		succeeds(t, err)
+	}
+	for _, text := range texts {
+		if err == nil || !strings.Contains(err.Error(), text) {
+			t.Fatalf("want an error with %q, got %v", text, err)
+		}
+	}
+}
+
+func (s *importing) finish(stopped bool) error {
+	return s.command(func(im *importer.Import) error { return im.Finish(s.t.Context(), s.master.server(), stopped) })
+}
+
+// load raises counters until stop is called.
+func (s *importing) load() (stop func()) {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		for tick.Sleep(ctx, 40*time.Millisecond) == nil {
+			s.master.increment("total", fmt.Sprint("counter", rand.N(20)))
+		}
+	})
+	return func() { cancel(); running.Wait() }
+}
+
+// has checks that the cluster is open, and has exactly these keys.
+func (s *importing) has(counters map[string]int) {
+	s.t.Helper()
+	want, got := map[string]string{"open": "yes"}, make(map[string]string)
+	s.master.with(func() {
+		for key, n := range counters {
+			want[key] = fmt.Sprint(n)
+		}
+	})
+	_, err := s.keys.Put(s.t.Context(), "open", []byte("yes"))
+	succeeds(s.t, err)
+	for item, err := range s.keys.Scan(s.t.Context()) {
+		succeeds(s.t, err)
+		got[item.Key] = string(item.Value)
+	}
+	if !maps.Equal(got, want) {
+		s.t.Fatalf("the cluster has %v, want %v", got, want)
+	}
+	_, err = s.keys.Delete(s.t.Context(), "open")
+	succeeds(s.t, err)
+}
+
+// TestAnImportAppliesEachWriteOnce while importers, links and nodes fail, and the source fails over.
+func TestAnImportAppliesEachWriteOnce(t *testing.T) {
+	testImport(t, 3, func(s *importing) {
+		s.c.Delay(2 * time.Millisecond)
+		stop, live := s.load(), s.start().inStep()
+		defer stop()
+		for round := range 8 {
+			time.Sleep(rand.N(200 * time.Millisecond))
+			switch round % 4 {
+			case 0:
+				live.kill()
+				live = s.start()
+			case 1:
+				s.master.cut(false)
+			case 2:
+				victim := s.c.LeaderOf("flotilla:import")
+				s.c.Kill(victim)
+				live.inStep()
+				s.c.Start(victim)
+				s.c.WaitReady(victim)
+			case 3:
+				s.master.failOver(0)
+			}
+			live.inStep()
+		}
+		s.c.Settle()
+		began := time.Now()
+		succeeds(s.t, s.finish(false))
+		if took := time.Since(began); took > time.Second {
+			s.t.Errorf("finish took %v", took)
+		}
+		live.ends()
+		if s.has(s.master.counters); s.master.copies != 1 {
+			s.t.Errorf("the source has made %d copies", s.master.copies)
+		}
+	})
+}
+
+// TestAnImportKeepsRenewedKeys stops the importer for longer than the margin of the held clock.
+func TestAnImportKeepsRenewedKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		soon := func() int64 { return time.Now().Add(10 * time.Second).UnixMilli() }
+		live := s.start().inStep()
+		s.master.send(fmt.Sprint("SET session 1 PXAT ", soon()))
+		live.inStep().kill()
+		for range 16 {
+			time.Sleep(5 * time.Second)
+			s.master.send(fmt.Sprint("PEXPIREAT session ", soon()))
+		}
+		failsWith(s.t, s.finish(false), "more than 1s behind", "Nothing was changed")
+		s.start().inStep()
+		succeeds(s.t, s.finish(false))
+		s.master.counters["session"] = 1
+		s.has(s.master.counters)
+	})
+}
+
+// TestAnImportStopsBeforeACommandThatFails: all before it is applied, and nothing after it.
+func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live := s.start().inStep()
+		s.master.send("SET a 1", "INCR a", "INCR a", "LPUSH a x", "INCR a", "SET b 1")
+		live.ends(`"LPUSH" on "a"`, "WRONGTYPE", "flotilla backup abandon import")
+		s.start().ends(`"LPUSH" on "a"`)
+		if item, err := s.keys.Get(s.t.Context(), "a"); string(item.Value) != "3" {
+			s.t.Errorf("a is %q, %v", item.Value, err)
+		}
+		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, backupNodes{s.c}))
+		s.has(nil)
+		failsWith(s.t, s.finish(false), "no import is under way")
+	})
+}
+
+func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		for want, spoil := range map[string]func([]byte) []byte{
+			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], cutOff...) },
+			"its checksum is wrong": func(b []byte) []byte { return append(b[:len(b)-1], 1) },
+			"Flotilla cannot store": func(b []byte) []byte {
+				return bytes.Replace(b, []byte("\x00\x08counter0"), []byte("\xfe\x10\x00\x06counte"), 1)
+			},
+		} {
+			s.master.with(func() { s.master.spoil = spoil })
+			s.start().ends(want, "The cluster is open, and has no keys")
+			s.has(nil)
+		}
+		s.master.with(func() { s.master.spoil = nil })
+		live := s.start().inStep()
+		s.master.with(func() { s.master.stream = append(s.master.stream, "*1\r\n$1\r\nabcdef"...) })
+		live.ends("is damaged", "The cluster is open, and has no keys")
+		s.has(nil)
+	})
+}
+
+func TestAFileIsImported(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		importFile := func(content []byte) error {
+			path := filepath.Join(s.temp, "dump.rdb")
+			succeeds(s.t, os.WriteFile(path, content, 0o600))
+			return s.command(func(im *importer.Import) error { _, err := im.File(s.t.Context(), path); return err })
+		}
+		file := s.master.file()
+		failsWith(s.t, importFile(file[:len(file)-20]), "damaged or cut off")
+		failsWith(s.t, importFile(nil), "not an RDB file")
+		s.has(nil)
+		expired := "REDIS0010\xfc\x01\x00\x00\x00\x00\x00\x00\x00\x00\x03old\x011"
+		succeeds(s.t, importFile(append([]byte(expired), file[9:]...)))
+		s.has(s.master.counters)
+		failsWith(s.t, importFile(file), "has keys")
+		s.has(s.master.counters)
+	})
+}
+
+// TestAnImportCopiesAgain if the source cannot continue, but never from a source that has lost its data.
+func TestAnImportCopiesAgain(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		overrun := func() {
+			s.master.cut(true)
+			s.master.increment("total")
+			s.master.with(func() { s.master.first, s.master.down = len(s.master.stream), false })
+		}
+		live := s.start().inStep()
+		s.master.send("SET lost 1")
+		live.inStep()
+		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlost\r\n$1\r\n1\r\n"))
+		live.inStep()
+		overrun()
+		live.inStep()
+		overrun()
+		live.ends("repl-backlog-size", "run the command again")
+		live = s.start().inStep()
+		s.master.with(func() { s.master.id, s.master.oldID = strings.Repeat("z", 40), ""; s.master.hangUp() })
+		live.ends("has not got the history")
+		failsWith(s.t, s.finish(false), "has not got the history")
+		succeeds(s.t, s.finish(true))
+		if s.has(s.master.counters); s.master.setting != "0" {
+			s.t.Error("the source was changed")
+		}
+	})
+}
+
+// TestOneOfTwoImportersEnds, whether the other one begins during its copy or later.
+func TestOneOfTwoImportersEnds(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.c.Delay(time.Millisecond)
+		defer s.load()()
+		first := s.start()
+		time.Sleep(rand.N(100 * time.Millisecond))
+		second := s.start()
+		select {
+		case <-first.ended:
+		case <-second.ended:
+			first, second = second, first
+		}
+		first.ends("another flotilla import has taken over")
+		third := s.start()
+		select {
+		case <-second.ended:
+		case <-third.ended:
+			third = second
+		}
+		third.inStep()
+		succeeds(s.t, s.finish(false))
+		s.has(s.master.counters)
+	})
+}
+
+// TestAFailedFinishLetsTheSourceWrite: the link fails just when the source has begun to refuse writes.
+func TestAFailedFinishLetsTheSourceWrite(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live := s.start().inStep()
+		s.master.with(func() {
+			s.master.onSet = func() { s.master.stream = append(s.master.stream, "*1\r\n"...) } // never complete
+		})
+		failsWith(s.t, s.finish(false), "more than 10s behind", "has its earlier settings")
+		if _, err := s.keys.Put(s.t.Context(), "k", nil); err == nil || s.master.setting != "0" {
+			s.t.Errorf("the cluster takes writes (%v), or the source does not (%s)", err, s.master.setting)
+		}
+		live.kill()
+	})
+}
+
+// TestAFenceStopsAnOlderImporter: what it still sends must not reach the keys of its successor.
+func TestAFenceStopsAnOlderImporter(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		ctx := s.t.Context()
+		older, err := backup.CloseForImport(ctx, backupNodes{s.c}, importer.Name, 1)
+		succeeds(s.t, err)
+		older.Outrank(0)
+		succeeds(s.t, older.Clear(ctx))
+		s.start().inStep()
+		for range 4 { // its rounds rise
+			failsWith(s.t, older.Clear(ctx), "another process has taken over")
+		}
+		succeeds(s.t, s.finish(false))
+		s.has(s.master.counters)
+	})
+}

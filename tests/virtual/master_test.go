@@ -1,0 +1,195 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// redisMaster is as much of a Redis as an import needs, because a real one cannot run in virtual time. Its keys are
+// counters. The tests of tests/process import from real servers.
+type redisMaster struct {
+	mu       sync.Mutex // guards what follows
+	id       string
+	oldID    string
+	oldEnd   int // the offset up to which oldID is valid
+	counters map[string]int
+	stream   []byte
+	first    int                 // offset at which the backlog begins
+	spoil    func([]byte) []byte // changes copies, with their length
+	copies   int
+	down     bool
+	setting  string // min-replicas-to-write
+	onSet    func() // is called when that changes
+	conns    []net.Conn
+}
+
+func newRedisMaster() *redisMaster {
+	return &redisMaster{id: strings.Repeat("a", 40), counters: make(map[string]int), setting: "0"}
+}
+
+// with calls do while nothing else happens at the master.
+func (m *redisMaster) with(do func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	do()
+}
+
+// send adds commands to the stream, without an effect on the counters.
+func (m *redisMaster) send(commands ...string) {
+	m.with(func() { m.propagate(commands...) })
+}
+
+func (m *redisMaster) propagate(commands ...string) {
+	for _, command := range commands {
+		m.stream = remote.AppendCommand(m.stream, strings.Fields(command)...)
+	}
+}
+
+// increment raises counters in a transaction, unless the master refuses writes.
+func (m *redisMaster) increment(keys ...string) {
+	m.with(func() {
+		if m.setting != "0" {
+			return
+		}
+		m.propagate("MULTI")
+		for _, key := range keys {
+			m.counters[key]++
+			m.propagate("INCR " + key)
+		}
+		m.propagate("EXEC")
+	})
+}
+
+// cut closes all connections. While down, it takes no new ones.
+func (m *redisMaster) cut(down bool) {
+	m.with(func() { m.hangUp(); m.down = down })
+}
+
+func (m *redisMaster) hangUp() {
+	for _, c := range m.conns {
+		c.Close()
+	}
+	m.conns = nil
+}
+
+// failOver makes a replica the master. It lacks the last bytes of the stream, which must not have changed counters.
+func (m *redisMaster) failOver(lacks int) {
+	m.with(func() {
+		m.hangUp()
+		m.stream = slices.Clone(m.stream[:len(m.stream)-lacks])
+		m.oldID, m.oldEnd, m.id = m.id, len(m.stream), strings.Repeat(string(m.id[0]+1), 40)
+	})
+}
+
+func (m *redisMaster) server() remote.Server {
+	return remote.Server{Addr: "redis:6379", Connect: func(context.Context, string, string) (c net.Conn, err error) {
+		m.with(func() {
+			if m.down {
+				err = errors.New("connection refused")
+				return
+			}
+			var own net.Conn
+			own, c = net.Pipe()
+			m.conns = append(m.conns, own)
+			go m.serve(own)
+		})
+		return c, err
+	}}
+}
+
+func (m *redisMaster) serve(c net.Conn) {
+	defer c.Close()
+	for buffer := make([]byte, 1024); ; {
+		n, err := c.Read(buffer) // a pipe keeps each command apart
+		args, _, _ := remote.ParseCommand(buffer[:n])
+		if err != nil || len(args) == 0 {
+			return
+		}
+		reply, from := "", -1
+		m.with(func() { reply, from = m.reply(args) })
+		if _, err := io.WriteString(c, reply); err != nil || strings.HasSuffix(reply, cutOff) {
+			return
+		}
+		if from >= 0 {
+			m.replicate(c, from)
+			return
+		}
+	}
+}
+
+// cutOff at the end of a spoiled copy makes the master hang up.
+const cutOff = "cut off"
+
+// reply answers a command. from is where the stream goes on after it, -1 if it does not.
+func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
+	switch now := time.Now(); string(args[0]) {
+	case "TIME":
+		return string(remote.AppendCommand(nil, fmt.Sprint(now.Unix()), fmt.Sprint(now.Nanosecond()/1000))), -1
+	case "INFO":
+		info := fmt.Sprintf("redis_version:7.0.0\nrole:master\nmaster_replid:%s\nmaster_replid2:%s\n"+
+			"second_repl_offset:%d\nmaster_repl_offset:%d\n", m.id, m.oldID, m.oldEnd+1, len(m.stream))
+		return fmt.Sprintf("$%d\r\n%s\r\n", len(info), info), -1
+	case "CONFIG":
+		if string(args[1]) == "GET" {
+			return string(remote.AppendCommand(nil, string(args[2]), m.setting)), -1
+		}
+		if m.setting = string(args[3]); m.onSet != nil {
+			m.onSet()
+		}
+	case "PSYNC":
+		next, _ := strconv.Atoi(string(args[2]))
+		if id := string(args[1]); next > m.first && (id == m.id || id == m.oldID && next <= m.oldEnd+1) {
+			return "+CONTINUE " + m.id + "\r\n", next - 1
+		}
+		file := m.file()
+		sent := fmt.Appendf(nil, "$%d\r\n%s", len(file), file)
+		if m.copies++; m.spoil != nil {
+			sent = m.spoil(sent)
+		}
+		return fmt.Sprintf("+FULLRESYNC %s %d\r\n%s", m.id, len(m.stream), sent), len(m.stream)
+	}
+	return "+OK\r\n", -1
+}
+
+// file returns the counters as an RDB file without a checksum.
+func (m *redisMaster) file() []byte {
+	file := []byte("REDIS0010")
+	for _, key := range slices.Sorted(maps.Keys(m.counters)) {
+		value := strconv.Itoa(m.counters[key])
+		file = fmt.Appendf(file, "\x00%c%s%c%s", len(key), key, len(value), value)
+	}
+	return append(file, "\xff\x00\x00\x00\x00\x00\x00\x00\x00"...)
+}
+
+// replicate sends the stream in pieces that end within commands.
+func (m *redisMaster) replicate(c net.Conn, from int) {
+	closed := make(chan struct{})
+	go func() {
+		io.Copy(io.Discard, c)
+		close(closed)
+	}()
+	for {
+		var piece []byte
+		m.with(func() { piece = m.stream[min(from, len(m.stream)):min(from+1001, len(m.stream))] })
+		if len(piece) > 0 {
+			c.Write(piece)
+			from += len(piece)
+		}
+		select {
+		case <-closed:
+			return
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
