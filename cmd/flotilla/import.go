@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
@@ -68,8 +67,7 @@ func importFile(c *cobra.Command, g *globals, path string) error {
 	return runImport(c, g, "", func(im *importer.Import) (string, error) {
 		began := time.Now()
 		n, err := im.File(c.Context(), path)
-		text := fmt.Sprintf("Imported %d keys, %s in %v", n.Keys, bytesize.Text(n.Bytes),
-			time.Since(began).Round(100*time.Millisecond))
+		text := fmt.Sprintf("Imported %v in %v", n, time.Since(began).Round(100*time.Millisecond))
 		if n.Expired > 0 {
 			text += fmt.Sprintf(". %d more had expired", n.Expired)
 		}

@@ -29,6 +29,10 @@ func TestUsageErrors(t *testing.T) {
 		{"get a --fast", "unknown flag: --fast (see flotilla get --help)"},
 		{"plan --what-if --add-nodes 300", `--add-nodes "300": want a number from 0 to 255 (see flotilla plan --help)`},
 		{"start --name n", "missing --data-dir and --listen (see flotilla start --help)"},
+		{"import", "missing SOURCE; usage: flotilla import SOURCE (see flotilla import --help)"},
+		{"import redis://a/3", "the URL must end after the port: all databases are copied (see flotilla import --help)"},
+		{"import finish dump.rdb", "want redis://HOST:PORT, or rediss://HOST:PORT for TLS (see flotilla import finish --help)"},
+		{"import a:6379 --redis-user u", `"a:6379" is taken for a file, which needs no --redis-user u: a server begins with redis:// (see flotilla import --help)`},
 		{"init --shards 100", "--shards 100: want a power of two from 1 to 65536 (see flotilla init --help)"},
 		{"init --replicas 4", "--replicas 4: want an odd number; 4 replicas tolerate no more failed nodes than 3 (see flotilla init --help)"},
 	} {

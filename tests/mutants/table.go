@@ -8,7 +8,7 @@ func allMutants() []*mutant {
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
 		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), lineMutants(), collectionMutants(), fieldMutants(),
-		stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
+		stringMutants(), backupMutants(), importMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
 	)
 }

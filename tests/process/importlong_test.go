@@ -10,9 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,7 +27,7 @@ import (
 )
 
 var (
-	importTools = flag.String("import-tools", "../../bin/tools", "has redis/bin/redis-server and valkey/bin/valkey-server")
+	importTools = flag.String("import-tools", "../../bin/servers", "has redis/bin/redis-server and valkey/bin/valkey-server")
 	importKeys  = flag.Int("import-keys", 100_000, "how many keys TestImportAtSize copies")
 )
 
@@ -188,42 +186,48 @@ func TestImportFromARedisCluster(t *testing.T) {
 	sameContents(t, contents(t, c.RESP(0), 1, false), want)
 }
 
-// TestImportWithRightsAndTLS uses a user with the rules that docs/migrate.md names.
+// TestImportWithRightsAndTLS has users with the rules that docs/migrate.md names, at the source and in the cluster.
 func TestImportWithRightsAndTLS(t *testing.T) {
-	dir, ca, port := t.TempDir(), tlstest.NewCA(t, "source"), fmt.Sprint(porttest.Block(t))
-	files, password := tlstest.FilesIn(dir), filepath.Join(dir, "password")
+	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.Block(t))
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
-	if err := os.WriteFile(password, []byte("secret\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key,
 		"--tls-auth-clients", "no", "--min-replicas-max-lag", "0")
 	s.must("SET", "k", "v")
 	s.must("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() end)")
 	s.must("ACL", "SETUSER", "flotilla", "on", ">secret", "+info", "+time", "+replconf", "+cluster|nodes")
-	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 4})
-	args := []string{"rediss://127.0.0.1:" + port, "--redis-user", "flotilla", "--redis-password-file", password, "--redis-ca", files.CA}
-	fails := func(want string, args ...string) {
-		t.Helper()
-		if stdout, stderr, code := c.Run(args...); code != 1 || !strings.Contains(stdout+stderr, want) {
-			t.Fatalf("%v: exit code %d, want 1 and %q:\n%s%s", args, code, want, stdout, stderr)
-		}
-	}
-	fails("certificate", append([]string{"import"}, args[:5]...)...)
-	fails("WRONGPASS", "import", s.url(), "--redis-user", "flotilla")
-	fails("The cluster is open, and has no keys", append([]string{"import"}, args...)...)
+	c := startAccessCluster(t)
+	c.follow("restore")
+	c.must("ops", "user", "set", "restore", "+@read", "+@write")
+	c.waitUsers()
+	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret", "secret\n")
+	source := login + " --redis-ca " + files.CA
+	c.want("restore", "import "+login, 1, "certificate")
+	c.want("restore", "import "+s.url()+" --redis-user flotilla", 1, "WRONGPASS")
+	c.want("restore", "import "+source, 1, "NOPERM", "The cluster is open, and has no keys")
 	s.must("ACL", "SETUSER", "flotilla", "+psync")
-	fails(`Cannot import the functions "#!lua name=shop"`, append([]string{"import"}, args...)...)
+	c.want("restore", "import "+source, 1, `Cannot import the functions "#!lua name=shop"`, "has no keys")
 	s.must("FUNCTION", "FLUSH")
-	importer := startImport(t, c, args...)
+	importer := launch(t, "import", c.as("restore", strings.Fields("import "+source)...)...)
+	importer.WaitLine("In step", wait.Deadline)
+	s.must("FLUSHDB")
+	s.runWriteCommands("")
 	s.must("WAIT", 1, 0)
-	fails("--source-stopped", append([]string{"import", "finish"}, args...)...)
+	finish := func(want string) {
+		wait.NoError(t, func() error { // it refuses while the lag is high
+			stdout, stderr, _ := flotilla(t, c.as("restore", strings.Fields("import finish "+source)...)...)
+			if !strings.Contains(stdout+stderr, want) {
+				return errors.New(stdout + stderr)
+			}
+			return nil
+		})
+	}
+	finish("--source-stopped")
 	s.must("ACL", "SETUSER", "flotilla", "+config|get", "+config|set", "+client|kill")
-	finishImport(t, c, importer, args...)
+	finish("is open")
 	if err := plainRedis(t, s.addr, 0).Set(t.Context(), "late", 1, 0).Err(); !redis.HasErrorPrefix(err, "NOREPLICAS") {
 		t.Errorf("a write at the source after the import: %v", err)
 	}
-	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, s.addr, 1, false))
+	c.want("ops", "get n", 0, "14")
 }
 
 // TestImportAtSize copies keys of 100 bytes and a large hash, and then logs the lag under two loads. With a million

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -40,6 +41,14 @@ type dump struct {
 type Counts struct {
 	Keys, Bytes int64 // that were stored
 	Expired     int64 // keys that were left out
+}
+
+// String tells the keys and bytes.
+func (n Counts) String() string {
+	if n.Keys == 1 {
+		return "1 key, " + bytesize.Text(n.Bytes)
+	}
+	return fmt.Sprintf("%d keys, %s", n.Keys, bytesize.Text(n.Bytes))
 }
 
 func (d *dump) mapFile(f *os.File) error {

@@ -156,6 +156,9 @@ func putBack(ctx context.Context, undo []settings, cause error) error {
 		if err != nil {
 			left += fmt.Sprintf(". %s may still refuse writes (%v): run CONFIG SET %s %s there",
 				s.server.Addr, err, replicasSetting, s.replicas)
+		} else if s.replicas == replicasNeeded {
+			left += fmt.Sprintf(". %s refuses writes since an earlier attempt: CONFIG SET %s 0 ends that",
+				s.server.Addr, replicasSetting)
 		}
 	}
 	if left == "" {

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
@@ -197,7 +196,7 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 		next[i].Database = dumps[i].database
 	}
 	if own, err = im.swap(ctx, own, next); err == nil {
-		im.note("Copied %d keys, %s in %v", n.Keys, bytesize.Text(n.Bytes), time.Since(began).Round(100*time.Millisecond))
+		im.note("Copied %v in %v", n, time.Since(began).Round(100*time.Millisecond))
 	}
 	return own, err
 }
