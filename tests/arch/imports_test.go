@@ -36,6 +36,7 @@ var arrows = map[string][]string{
 	"internal/ops/console":         {"api/flotilla/v1", "internal/base/keyname", "internal/ops/report", "shardctrler/shardmap", "internal/base/tick"},
 	"internal/base/disk":           {"internal/base/protocol"},
 	"internal/base/disk/disktest":  {},
+	"internal/ops/exporter":        {"internal/base/keyname", "internal/base/tick", "internal/keys/keyspace", "internal/ops/backup", "internal/ops/backup/repository", "internal/redis/commands", "internal/redis/rdb", "internal/redis/remote", "shardctrler/shardmap", "shardkv/rebuild"},
 	"internal/ops/history":         {"client", "internal/base/tick"},
 	"internal/base/hosts":          {},
 	"internal/base/keyname":        {},

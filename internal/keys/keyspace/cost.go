@@ -64,9 +64,12 @@ func (s *Space) Short() bool {
 // Once it is true, it stays so until the program ends, even if a large value raises the limit. Whoever has asked may
 // have stopped half way.
 func (s *Space) TooMuch() bool {
-	s.tooMuch = s.tooMuch || s.work > s.workMax() || s.builtTooMuch()
+	s.tooMuch = s.tooMuch || !s.unlimited && (s.work > s.workMax() || s.builtTooMuch())
 	return s.tooMuch
 }
+
+// LiftLimits lets programs do any amount of work. Nodes must not call it: it is for tools that handle whole values.
+func (s *Space) LiftLimits() { s.unlimited = true }
 
 // Exhausted reports whether the program must read no further keys. One that only lacks many goes on, so that it learns
 // of all at once.

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
+)
+
+func newExportCommand() *cobra.Command {
+	var (
+		f     following
+		redis redisFlags
+	)
+	command := &cobra.Command{
+		Use:   "export PLACE URL",
+		Short: "Copy the cluster that archives to a place into a Redis, until it is frozen",
+		Long: `Copy the cluster that archives to PLACE into an empty single Redis 7.0 or later, or
+a Valkey, and keep that up to date. URL is redis://HOST:PORT, or rediss://HOST:PORT
+for TLS. The cluster keeps serving. Run "flotilla backup archive PLACE --every 1s"
+at it first.
+
+After "flotilla freeze" the command sends the rest, compares the number of keys, and
+ends. Only then does the Redis have whole transactions, and may programs use it.
+
+If the connection breaks, or the command is run again, it deletes what it has written
+and starts anew. Virtual etcds are left out, and the command names them.`,
+		Example: `  flotilla export /mnt/backups redis://10.0.0.9:6379`,
+		Args:    checkArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			ctx := c.Context()
+			to, err := redis.server(args[1])
+			if err != nil {
+				return err
+			}
+			from, err := f.at.open(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			defer from.Close()
+			dir, remove, err := tempDir(f.temp)
+			if err != nil {
+				return err
+			}
+			defer remove()
+			e := &exporter.Export{From: from, To: to, Dir: dir, Say: sayTo(c.OutOrStdout()), Stage: stagesAt(c.ErrOrStderr())}
+			keys, err := e.Run(ctx)
+			if errors.Is(err, context.Canceled) && ctx.Err() != nil {
+				return errors.New("the export is not finished: run the command again")
+			}
+			if err == nil {
+				e.Say("The export is finished: %s has %d keys. Switch the programs to it", to.Addr, keys)
+			}
+			return err
+		},
+	}
+	f.addFlags(command)
+	redis.addFlags(command)
+	return command
+}
