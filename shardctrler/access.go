@@ -99,6 +99,14 @@ func toldRestore(r *flotillav1.RestoreNote) string {
 	switch {
 	case r.GetAbandoned():
 		return fmt.Sprintf("the restore of backup %.200q is given up, and its keys are deleted", r.GetBackup())
+	case r.GetThawed():
+		return "the cluster is no longer frozen"
+	case r.GetReason() == flotillav1.Closure_FREEZE:
+		return "the cluster is frozen"
+	case r.GetReason() == flotillav1.Closure_FOLLOW:
+		return fmt.Sprintf("a follower has begun to write to this standby (%.200q)", r.GetBackup())
+	case r.GetReason() == flotillav1.Closure_IMPORT:
+		return fmt.Sprintf("a Redis is being imported (%.200q)", r.GetBackup())
 	case r.GetBackup() == "":
 		return "some keys of a backup are being restored"
 	}

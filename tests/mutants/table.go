@@ -10,6 +10,7 @@ func allMutants() []*mutant {
 		txnMutants(), batchMutants(), spreadMutants(), lineMutants(), collectionMutants(), fieldMutants(),
 		stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
+		standbyMutants(),
 	)
 }
 

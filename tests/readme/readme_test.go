@@ -130,7 +130,7 @@ func startServer(t *testing.T, at terminal, c command) (stop func()) {
 	}()
 	stop = func() { endGroup(t, cmd) }
 	deadline := time.After(c.timeout())
-	ready := false
+	ready := c.isJob()
 	for i := 0; i < len(c.shown) || !ready; i++ {
 		want := "…"
 		if i < len(c.shown) {

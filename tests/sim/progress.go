@@ -73,6 +73,7 @@ func (w *world) beginFaults() {
 	w.note("faults begin", 0, 0, 0, nil)
 	w.newWatcher()
 	w.beginBackups()
+	w.beginFreezes()
 	duration := cmp.Or(w.options.Faulty, w.profile.duration)
 	w.every(func() time.Duration { return w.between(5*time.Millisecond, w.profile.faultEvery) }, w.faultTurn)
 	if every := w.profile.moveEvery; every > 0 {

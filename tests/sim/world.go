@@ -50,6 +50,7 @@ type Counts struct {
 	Spread                              int // transactions that were sent as spread requests
 	Nearby                              int // local reads that a replica has answered
 	Backups                             int // that were completed
+	Thaws                               int // that were asked for, of frozen groups
 	Unchecked                           int // keys for which the search for a valid order took too long
 }
 
@@ -90,6 +91,7 @@ func (c *Counts) Add(o Counts) {
 	c.Refused += o.Refused
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
+	c.Thaws += o.Thaws
 	c.Spread += o.Spread
 	c.Nearby += o.Nearby
 	c.Unchecked += o.Unchecked

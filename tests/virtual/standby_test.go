@@ -249,14 +249,9 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 	})
 }
 
-// TestATakeOverAfterALossHasWholeTransactions, with and without a follower. Messages take long, so that each cut has a
-// transaction that is under way.
+// TestATakeOverAfterALossHasWholeTransactions. Messages take long, so that cuts have transactions that are under way.
 func TestATakeOverAfterALossHasWholeTransactions(t *testing.T) {
-	for _, lives := range []bool{true, false} {
-		t.Run(fmt.Sprint("follower lives ", lives), func(t *testing.T) {
-			inRegions(t, 3, func(r *regions) { loseThePrimary(r, lives, 0) })
-		})
-	}
+	inRegions(t, 3, func(r *regions) { loseThePrimary(r, true, 0) })
 }
 
 func loseThePrimary(r *regions, followerLives bool, later time.Duration) {

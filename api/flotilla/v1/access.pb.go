@@ -199,8 +199,10 @@ func (*ChangeAccessRequest_Restore) isChangeAccessRequest_Change() {}
 // RestoreNote asks for an event that names the user of a restore. It changes nothing else.
 type RestoreNote struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Backup        string                 `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`        // empty: some keys of a backup are restored
-	Abandoned     bool                   `protobuf:"varint,2,opt,name=abandoned,proto3" json:"abandoned,omitempty"` // the restore is given up, and its keys are deleted
+	Backup        string                 `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`                                  // empty: some keys of a backup are restored
+	Abandoned     bool                   `protobuf:"varint,2,opt,name=abandoned,proto3" json:"abandoned,omitempty"`                           // the restore is given up, and its keys are deleted
+	Reason        Closure_Reason         `protobuf:"varint,3,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"` // for which the cluster is closed
+	Thawed        bool                   `protobuf:"varint,4,opt,name=thawed,proto3" json:"thawed,omitempty"`                                 // a freeze is undone
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +247,20 @@ func (x *RestoreNote) GetBackup() string {
 func (x *RestoreNote) GetAbandoned() bool {
 	if x != nil {
 		return x.Abandoned
+	}
+	return false
+}
+
+func (x *RestoreNote) GetReason() Closure_Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return Closure_RESTORE
+}
+
+func (x *RestoreNote) GetThawed() bool {
+	if x != nil {
+		return x.Thawed
 	}
 	return false
 }
@@ -764,7 +780,7 @@ var File_flotilla_v1_access_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/cluster.proto\"P\n" +
+	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x19flotilla/v1/cluster.proto\"P\n" +
 	"\x0fGetUsersRequest\x12\x16\n" +
 	"\x06latest\x18\x01 \x01(\bR\x06latest\x12%\n" +
 	"\x0eawait_revision\x18\x02 \x01(\x04R\rawaitRevision\"\xfd\x01\n" +
@@ -774,10 +790,12 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\aenforce\x18\x03 \x01(\bH\x00R\aenforce\x124\n" +
 	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestore\x12\x18\n" +
 	"\aconfirm\x18\x05 \x01(\bR\aconfirmB\b\n" +
-	"\x06change\"C\n" +
+	"\x06change\"\x90\x01\n" +
 	"\vRestoreNote\x12\x16\n" +
 	"\x06backup\x18\x01 \x01(\tR\x06backup\x12\x1c\n" +
-	"\tabandoned\x18\x02 \x01(\bR\tabandoned\"3\n" +
+	"\tabandoned\x18\x02 \x01(\bR\tabandoned\x123\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x16\n" +
+	"\x06thawed\x18\x04 \x01(\bR\x06thawed\"3\n" +
 	"\aSetUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x03(\fR\x05rules\"#\n" +
@@ -847,25 +865,27 @@ var file_flotilla_v1_access_proto_goTypes = []any{
 	(*AccessRecord)(nil),           // 7: flotilla.v1.AccessRecord
 	(*Refusal)(nil),                // 8: flotilla.v1.Refusal
 	(*SeenClient)(nil),             // 9: flotilla.v1.SeenClient
-	(*Users)(nil),                  // 10: flotilla.v1.Users
+	(Closure_Reason)(0),            // 10: flotilla.v1.Closure.Reason
+	(*Users)(nil),                  // 11: flotilla.v1.Users
 }
 var file_flotilla_v1_access_proto_depIdxs = []int32{
 	3,  // 0: flotilla.v1.ChangeAccessRequest.set_user:type_name -> flotilla.v1.SetUser
 	4,  // 1: flotilla.v1.ChangeAccessRequest.delete_users:type_name -> flotilla.v1.DeleteUsers
 	2,  // 2: flotilla.v1.ChangeAccessRequest.restore:type_name -> flotilla.v1.RestoreNote
-	8,  // 3: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
-	9,  // 4: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
-	0,  // 5: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
-	1,  // 6: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
-	6,  // 7: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
-	10, // 8: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
-	5,  // 9: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
-	7,  // 10: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
-	8,  // [8:11] is the sub-list for method output_type
-	5,  // [5:8] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	10, // 3: flotilla.v1.RestoreNote.reason:type_name -> flotilla.v1.Closure.Reason
+	8,  // 4: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
+	9,  // 5: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
+	0,  // 6: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
+	1,  // 7: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
+	6,  // 8: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
+	11, // 9: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
+	5,  // 10: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
+	7,  // 11: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
+	9,  // [9:12] is the sub-list for method output_type
+	6,  // [6:9] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_access_proto_init() }
@@ -873,6 +893,7 @@ func file_flotilla_v1_access_proto_init() {
 	if File_flotilla_v1_access_proto != nil {
 		return
 	}
+	file_flotilla_v1_closure_proto_init()
 	file_flotilla_v1_cluster_proto_init()
 	file_flotilla_v1_access_proto_msgTypes[1].OneofWrappers = []any{
 		(*ChangeAccessRequest_SetUser)(nil),

@@ -27,6 +27,7 @@ const (
 	//   - folded sessions
 	//   - a planner that knows bytes and owns the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
+	//   - groups that are closed for a follower, an import or a freeze
 	Level4 = 4
 )
 

@@ -28,4 +28,18 @@
 // Package shardkv/rebuild finds out what the cluster held at the cut. That is written into another cluster, which may have
 // other nodes, groups and shards. The records travel through the groups' logs, in the order of their keys. Each replica
 // writes them to finished files of its state store (docs/decisions/0022).
+//
+// # Follow
+//
+// A Mirror is a rebuilt cluster that is not settled, and applies each new record of an archive. A Follower keeps a standby
+// equal to one (docs/decisions/0031):
+//
+//  1. Close the standby, with a held clock (Target). Raise the versions of all shards, which shuts out earlier followers.
+//  2. Compare each slice with the mirror, and clear and write those that differ.
+//  3. For each record, send what the changed keys and pages have now. Then let the clock go on. Meanwhile compare one
+//     slice after another.
+//  4. TakeOver gives the place to the standby. When the follower sees that, it applies the last records, settles the
+//     mirror, sends what that has changed, marks all groups as complete, and opens them.
+//
+// The follower stores nothing that lasts. After a crash or a gap it begins at step 1.
 package backup

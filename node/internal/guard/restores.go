@@ -16,8 +16,9 @@ const (
 
 // restore tells restores apart.
 type restore struct {
-	user, backup string
-	abandoned    bool
+	user, backup      string
+	reason            flotillav1.Closure_Reason
+	abandoned, thawed bool
 }
 
 type notedRestore struct {
@@ -32,7 +33,8 @@ func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 	switch q := request.(type) {
 	case *flotillav1.CloseRequest:
 		r.backup, r.abandoned = q.Backup, q.Step == flotillav1.CloseRequest_OPEN_CLEARED
-		if !r.abandoned && q.Step != flotillav1.CloseRequest_CLOSE {
+		r.reason, r.thawed = q.Reason, q.Step == flotillav1.CloseRequest_THAW
+		if !r.abandoned && !r.thawed && q.Step != flotillav1.CloseRequest_CLOSE {
 			return
 		}
 	case *flotillav1.LoadRequest:
@@ -47,6 +49,8 @@ func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 	g.noted.Store(&notedRestore{r, time.Now()})
 	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), access.OnBehalfOf(user)), noteTimeout)
 	defer cancel()
-	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{Backup: r.backup, Abandoned: r.abandoned}}
+	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{
+		Backup: r.backup, Abandoned: r.abandoned, Reason: r.reason, Thawed: r.thawed,
+	}}
 	g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: note}) // a restore must not depend on it
 }

@@ -1,0 +1,32 @@
+package backup
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// TestWhichRecordsContinueAMirror: only those that leave out no entry of any group.
+func TestWhichRecordsContinueAMirror(t *testing.T) {
+	m := &Mirror{Last: &Record{Shards: 4}, begun: 100, logs: map[raft.GroupID]*mirroredLog{2: {last: 10}, 3: {last: 5, ended: true}}}
+	next := Group{ID: 2, After: 10, Last: 12}
+	for _, c := range []struct {
+		name   string
+		groups []Group
+		want   bool
+	}{
+		{"the next one", []Group{next}, true},
+		{"joined with earlier ones", []Group{{ID: 2, After: 3, Last: 12}, {ID: 3, After: 1, Last: 5, Ended: true}}, true},
+		{"a new group with all its log", []Group{next, {ID: 4, Last: 3}}, true},
+		{"a new group without its beginning", []Group{next, {ID: 4, After: 1, Last: 3}}, false},
+		{"an entry is missing", []Group{{ID: 2, After: 11, Last: 12}}, false},
+		{"the log went back", []Group{{ID: 2, After: 3, Last: 9}}, false},
+		{"the group was copied anew", []Group{{ID: 2, After: 10, Last: 12, State: repository.Stream{Bytes: 1}}}, false},
+		{"a group is gone without the end of its log", []Group{{ID: 4, Last: 3}}, false},
+	} {
+		if has := m.continues(&Record{Cut: 200, Shards: 4, Groups: c.groups}); has != c.want {
+			t.Errorf("%s: %v", c.name, has)
+		}
+	}
+}

@@ -1,0 +1,35 @@
+package report
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// TestTheLagIsThatOfTheLastGroup, and a warning tells a stopped process from a slow one.
+func TestTheLagIsThatOfTheLastGroup(t *testing.T) {
+	now := time.UnixMilli(1_000_000)
+	for _, c := range []struct {
+		reason            flotillav1.Closure_Reason
+		reached, reported int64
+		text, warning     string
+	}{
+		{flotillav1.Closure_FOLLOW, 998_500, 999_900, "1.5s behind its primary", ""},
+		{flotillav1.Closure_FOLLOW, 900_000, 999_900, "1m40s behind", "flotilla follow is 1m40s behind"},
+		{flotillav1.Closure_IMPORT, 970_000, 980_000, "30s behind it", "flotilla import has not reported for 20s"},
+		{flotillav1.Closure_FREEZE, 0, 0, "is frozen", ""},
+	} {
+		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{
+			{},
+			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: c.reached, Reported: c.reported}},
+			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: 999_999, Reported: 999_999}},
+		}}
+		closed, is := ClosedOf(s, now)
+		warning := closed.Warning()
+		if !is || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) || c.warning == "" && warning != "" {
+			t.Errorf("%+v: %q, and the warning %q", c, closed.Text(), warning)
+		}
+	}
+}

@@ -1,0 +1,136 @@
+package s3
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// oneNode is a cluster of one node, as package backup needs it.
+type oneNode struct{ c *nodetest.Cluster }
+
+func foundOneNode(t *testing.T, shape cluster.Shape) oneNode {
+	c := nodetest.OnLoopback(t)
+	c.Found(1, shape)
+	return oneNode{c}
+}
+
+func (n oneNode) Conn(string) (grpc.ClientConnInterface, error) { return n.c.Conn(0), nil }
+
+func (n oneNode) Map(ctx context.Context) (*shardmap.Map, error) {
+	m, err := flotillav1.NewClusterClient(n.c.Conn(0)).GetMap(ctx, new(flotillav1.GetMapRequest))
+	if err != nil {
+		return nil, err
+	}
+	return mapcodec.Decode(m)
+}
+
+// inBackground runs a function until stop is called, or the test ends.
+func inBackground(t *testing.T, run func(context.Context) error) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := run(ctx); ctx.Err() == nil {
+			t.Log("ended: ", err)
+		}
+	})
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+// TestAStandbyFollowsThroughABucket, while each link, the follower and the archive fail in turn. In the end the standby
+// has all acknowledged transactions.
+func TestAStandbyFollowsThroughABucket(t *testing.T) {
+	eachServer(t, func(t *testing.T, near *proxy) {
+		far := newProxy(t, near.server.DialContext) // the link of the standby's region
+		far.bucket = near.bucket
+		primary := foundOneNode(t, cluster.Shape{Shards: 8, Groups: 3})
+		standby := foundOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
+		archive := func() (stop func()) {
+			to := create(t, near, "")
+			a := &backup.Archive{Cluster: primary, To: to, Every: time.Second, Waits: func(error, time.Duration) {},
+				Save:  func(ctx context.Context, r *backup.Record) error { return backup.Save(ctx, to, r) },
+				Saved: func(context.Context, *backup.Record) error { return nil },
+			}
+			stop = inBackground(t, a.Run)
+			wait.For(t, "the archive has begun", func() bool { return backup.Owns(t.Context(), primary, to) })
+			return stop
+		}
+		follower := func() *backup.Follower {
+			return &backup.Follower{From: create(t, far, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"), Say: t.Logf}
+		}
+		stopArchive := archive()
+		stopFollower := inBackground(t, follower().Run)
+
+		const counters = 8
+		var acknowledged atomic.Int64
+		kv := primary.c.Client()
+		stopWriting := inBackground(t, func(ctx context.Context) error {
+			for ; ctx.Err() == nil; acknowledged.Add(1) {
+				var ops []client.Op
+				for i := range counters {
+					ops = append(ops, client.IncrOp(fmt.Sprint("counter", i), 1))
+				}
+				if _, err := kv.Txn().Then(ops...).Commit(t.Context()); err != nil {
+					return err
+				}
+				time.Sleep(10 * time.Millisecond)
+			}
+			return nil
+		})
+		cutFor := func(p *proxy, d time.Duration) {
+			p.set(func() { p.decide = func(*http.Request) trouble { return refuse } })
+			time.Sleep(d)
+			p.set(func() { p.decide = nil })
+		}
+		for _, fail := range []func(){
+			func() {},
+			func() { cutFor(far, 3*time.Second) },
+			func() { cutFor(near, 3*time.Second) },
+			func() { stopFollower(); stopFollower = inBackground(t, follower().Run) },
+			func() { stopArchive(); stopArchive = archive() },
+			func() { far.set(func() { far.percent = 20 }) }, // until the end
+		} {
+			fail()
+			mended := time.Now().UnixMilli()
+			wait.For(t, "the standby has caught up", func() bool {
+				closed, _ := backup.Closed(t.Context(), standby)
+				return closed.GetReached() > mended && closed.GetUntil() > 1
+			})
+		}
+		stopWriting()
+		if err := backup.Freeze(t.Context(), primary); err != nil {
+			t.Fatal(err)
+		}
+		if last, err := follower().TakeOver(t.Context(), false); err != nil || !last.Frozen {
+			t.Fatal(last, err)
+		}
+		for i := range counters {
+			item, err := standby.c.Client().Get(t.Context(), fmt.Sprint("counter", i))
+			if string(item.Value) != strconv.FormatInt(acknowledged.Load(), 10) {
+				t.Errorf("counter %d is %s, want %d: %v", i, item.Value, acknowledged.Load(), err)
+			}
+		}
+	})
+}

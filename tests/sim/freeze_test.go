@@ -1,0 +1,18 @@
+package sim
+
+import "testing"
+
+// TestFrozenGroups runs seeds with freezes, until one has the feature level for them.
+func TestFrozenGroups(t *testing.T) {
+	t.Parallel()
+	for i := uint64(1); i <= 50; i++ {
+		r := Run(Options{Seed: i * freezeSeeds})
+		if r.Violation != nil {
+			t.Fatal(r.Violation)
+		}
+		if r.Counts.Thaws > 0 {
+			return
+		}
+	}
+	t.Error("no group was frozen")
+}

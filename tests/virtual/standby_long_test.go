@@ -1,0 +1,98 @@
+//go:build long
+
+package virtual
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestLongThePrimaryIsLostAtAnyTime is TestATakeOverAfterALossHasWholeTransactions at 20 times, also without a follower.
+func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
+	for i := range 20 {
+		later := time.Duration(i) * 173 * time.Millisecond
+		t.Run(fmt.Sprint(later), func(t *testing.T) {
+			inRegions(t, 3, func(r *regions) { loseThePrimary(r, i%4 != 0, later) })
+		})
+	}
+}
+
+// TestLongAFollowerKeepsUpWithNewGroups, and with groups that are removed, without beginning anew.
+func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
+	inRegions(t, 3, func(r *regions) {
+		t := r.t
+		r.archive(r.primary)
+		r.follow()
+		transfers := startBank(t, r.primary)
+		for i, change := range []*flotillav1.ChangeClusterRequest{
+			{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}},
+			{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: 2}},
+		} {
+			_, err := r.primary.Operator(0).ChangeCluster(t.Context(), change)
+			succeeds(t, err)
+			groups := 4 - i
+			wait.For(t, "the groups have changed", func() bool { return len(r.primary.Map().GetGroups()) == 1+groups })
+			r.primary.Settle()
+			r.catchesUp()
+		}
+		transfers.stop()
+		r.switchOver()
+		if n := r.times("follows it") + r.times("WARNING"); n != 1 {
+			t.Errorf("the follower has begun or repaired %d times", n)
+		}
+	})
+}
+
+// TestLongAFollowerBeginsAnewAfterAGap, here because records that it needs are gone.
+func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx, kv := r.t, r.t.Context(), r.primary.Client()
+		command(t, kv, "MSET", "deleted", 1, "kept", 2)
+		archive := r.archive(r.primary)
+		r.follow()
+		r.catchesUp()
+		archive.stop()
+		command(t, kv, "DEL", "deleted")
+		command(t, kv, "SET", "new", 3)
+		time.Sleep(20 * time.Second)
+		at := r.place()
+		record, err := backup.Create(ctx, backupNodes{r.primary}, at, backup.Options{})
+		succeeds(t, err)
+		names, err := at.Names(ctx)
+		succeeds(t, err)
+		succeeds(t, backup.Save(ctx, at, record))
+		succeeds(t, at.Delete(ctx, names...))
+		r.archive(r.primary)
+		wait.For(t, "the follower has begun anew", func() bool { return r.times("follows it") == 2 })
+		r.switchOver()
+	})
+}
+
+// TestLongAStandbyIsGivenUp: its keys are deleted, it serves, and its follower ends.
+func TestLongAStandbyIsGivenUp(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx := r.t, r.t.Context()
+		command(t, r.primary.Client(), "SET", "key", "v")
+		r.archive(r.primary)
+		follower := r.follow()
+		r.catchesUp()
+		closed, err := backup.Closed(ctx, backupNodes{r.standby})
+		if err != nil || closed.GetReason() != flotillav1.Closure_FOLLOW {
+			t.Fatal(closed, err)
+		}
+		succeeds(t, backup.Abandon(ctx, closed.GetName(), backupNodes{r.standby}))
+		if err, has := follower.wait(), everything(t, r.standby); err == nil || len(has) > 0 {
+			t.Errorf("the follower has ended with %v, and the cluster has %v", err, has)
+		}
+		command(t, r.standby.Client(), "SET", "own", "v")
+		if err := r.follow().wait(); err == nil {
+			t.Error("a cluster with keys has become a standby")
+		}
+		command(t, r.standby.Client(), "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
+	})
+}
