@@ -28,7 +28,7 @@ import (
 
 var (
 	importTools = flag.String("import-tools", "../../bin/servers", "has redis/bin/redis-server and valkey/bin/valkey-server")
-	importKeys  = flag.Int("import-keys", 100_000, "how many keys TestImportAtSize copies")
+	importKeys  = flag.Int("import-keys", 100_000, "how many keys TestImportOfManyKeys copies")
 )
 
 // TestImportFromLaterServers also tries both kinds of copy.
@@ -230,22 +230,38 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	c.want("ops", "get n", 0, "14")
 }
 
-// TestImportAtSize copies keys of 100 bytes and a large hash, and then logs the lag under two loads. With a million
-// keys the hash has 100 MB.
-func TestImportAtSize(t *testing.T) {
+// TestImportOfManyKeys copies keys of 100 bytes, and logs the lag while they are overwritten.
+func TestImportOfManyKeys(t *testing.T) {
 	s, c := startSource(t, "redis-server", "--enable-debug-command", "yes"), processes.Found(t, 3, cluster.Shape{})
 	s.must("DEBUG", "POPULATE", *importKeys, "key", 100)
 	importer := startImport(t, c, s.url())
 	t.Log(importer.Tail(2))
-	c.Must("backup", "abandon", "import")
-	importer.WaitExit(wait.Deadline)
-	s.must("FLUSHALL")
-	s.must("EVAL", "for i = 1, ARGV[1] do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end return 1", 0, *importKeys/10)
-	s.must("EVAL", "for i = 1, ARGV[1] do redis.call('zadd', 'zset:' .. i % 4, i, i) end return 1", 0, *importKeys/5)
-	importer = startImport(t, c, s.url())
+	ctx, value := t.Context(), strings.Repeat("v", 100)
+	logLag(t, s, "SETs", 20_000, func(p redis.Pipeliner) { p.Set(ctx, fmt.Sprint("key:", rand.N(*importKeys)), value, 0) })
+	finishImport(t, c, importer, s.url())
+	sameSize(t, c, s)
+}
+
+func sameSize(t *testing.T, c *processes.Cluster, s *source) {
+	t.Helper()
+	wait.NoError(t, func() error { // counting may take a busy cluster too long
+		got, err := c.Redis(0).DBSize(t.Context()).Result()
+		if want := plainRedis(t, s.addr, 0).DBSize(t.Context()).Val(); err == nil && got != want {
+			return wait.Final(fmt.Errorf("%d keys, want %d", got, want))
+		}
+		return err
+	})
+}
+
+// TestImportOfLargeCollections copies a hash and sorted sets, and logs the lag under mixed writes. With a million
+// keys the hash has 100 MB.
+func TestImportOfLargeCollections(t *testing.T) {
+	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{})
+	s.must("EVAL", `for i = 1, ARGV[1] / 10 do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end
+		for i = 1, ARGV[1] / 5 do redis.call('zadd', 'zset:' .. i % 4, i, i) end return 1`, 0, *importKeys)
+	importer := startImport(t, c, s.url())
 	t.Log(importer.Tail(2))
 	ctx, value := t.Context(), strings.Repeat("v", 100)
-	logLag(t, s, "SETs", 20_000, func(p redis.Pipeliner) { p.Set(ctx, fmt.Sprint("key:", rand.N(100_000)), value, 0) })
 	logLag(t, s, "mixed writes", 5_000, func(p redis.Pipeliner) {
 		switch n := rand.N(*importKeys / 5); rand.N(4) {
 		case 0:
@@ -259,17 +275,15 @@ func TestImportAtSize(t *testing.T) {
 		}
 	})
 	finishImport(t, c, importer, s.url())
-	here, there := c.Redis(0), plainRedis(t, s.addr, 0)
-	if got, want := here.DBSize(ctx).Val(), there.DBSize(ctx).Val(); got != want {
-		t.Errorf("%d keys, want %d", got, want)
-	}
+	sameSize(t, c, s)
 	fields := make(map[string]string)
-	for pairs := here.HScan(ctx, "hash", 0, "", 1000).Iterator(); pairs.Next(ctx); {
+	for pairs := c.Redis(0).HScan(ctx, "hash", 0, "", 1000).Iterator(); pairs.Next(ctx); {
 		name := pairs.Val()
 		pairs.Next(ctx)
 		fields[name] = pairs.Val()
 	}
-	if want := there.HGetAll(ctx, "hash").Val(); len(want) != *importKeys/10 || !maps.Equal(fields, want) {
+	want := plainRedis(t, s.addr, 0).HGetAll(ctx, "hash").Val()
+	if len(want) != *importKeys/10 || !maps.Equal(fields, want) {
 		t.Errorf("the hash differs: it has %d fields, want %d", len(fields), len(want))
 	}
 }
@@ -283,7 +297,9 @@ func logLag(t *testing.T, s *source, what string, rate int, write func(redis.Pip
 		for more := true; more; more = pause(ctx, 100*time.Millisecond) {
 			began := time.Now()
 			probe.Incr(t.Context(), "probe")
-			probe.Do(t.Context(), "WAIT", 1, 0)
+			if err := probe.Do(t.Context(), "WAIT", 1, 0).Err(); err != nil {
+				t.Error(err)
+			}
 			longest = max(longest, time.Since(began))
 		}
 	})
@@ -304,25 +320,34 @@ func logLag(t *testing.T, s *source, what string, rate int, write func(redis.Pip
 	t.Logf("%.0f %s a second: the longest lag is %v", float64(10*rate)/took.Seconds(), what, longest.Round(time.Millisecond))
 }
 
-// TestImportOfAShop moves Sidekiq with waiting jobs, and a program that counts orders, as docs/migrate.md says.
-func TestImportOfAShop(t *testing.T) {
+// TestAShopComesAndLeaves moves Sidekiq with waiting jobs, and a program that takes orders, as docs/migrate.md says.
+func TestAShopComesAndLeaves(t *testing.T) {
 	sidekiq := jobQueues[1]
 	sidekiq.needed(t)
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	shop := &shop{t: t, program: sidekiq.program, done: make(map[string]int)}
 	stop := shop.open(s.addr)
-	wait.For(t, "jobs are done", func() bool { return shop.count() > 100 })
 	importer := startImport(t, c, s.url())
-	before := shop.count()
-	wait.For(t, "jobs are done during the import", func() bool { return shop.count() > before+100 })
+	shop.works()
 	finishImport(t, c, importer, s.url())
 	stop()
+
 	stop = shop.open(c.RESP(0))
-	before = shop.count()
-	wait.For(t, "jobs are done after the import", func() bool { return shop.count() > before+100 })
+	back, place := startSource(t, "redis-server"), t.TempDir()
+	startArchive(t, c, place, "1s")
+	export := launch(t, "export", "export", place, back.url())
+	export.WaitLine("until flotilla freeze", wait.Deadline)
+	shop.works()
+	c.Must("freeze")
+	if code := export.WaitExit(wait.Deadline); code != 0 {
+		t.Fatalf("the export has ended with %d", code)
+	}
+	stop()
+
 	shop.mu.Lock()
 	pushed := shop.pushed
 	shop.mu.Unlock()
+	stop = shop.open(back.addr)
 	wait.NoError(t, func() error {
 		shop.mu.Lock()
 		defer shop.mu.Unlock()
@@ -335,14 +360,14 @@ func TestImportOfAShop(t *testing.T) {
 	})
 	stop()
 	for _, order := range shop.orders {
-		if n, err := c.Redis(1).Get(t.Context(), order).Int(); n != 1 {
+		if n, err := back.Get(t.Context(), order).Int(); n != 1 {
 			t.Fatalf("%s was acknowledged, and is %d: %v", order, n, err)
 		}
 	}
 	t.Logf("%d jobs, %d orders", len(pushed), len(shop.orders))
 }
 
-// shop writes an order and pushes a job every few milliseconds.
+// shop writes an order and pushes a job 50 times a second.
 type shop struct {
 	t       *testing.T
 	program []string
@@ -354,10 +379,15 @@ type shop struct {
 	done   map[string]int
 }
 
-func (s *shop) count() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.done)
+// works waits until further jobs are done.
+func (s *shop) works() {
+	count := func() int {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return len(s.done)
+	}
+	before := count()
+	wait.For(s.t, "jobs are done", func() bool { return count() > before+50 })
 }
 
 // open runs the shop on a server until stop is called.
@@ -372,11 +402,11 @@ func (s *shop) open(addr string) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer in.Close()
-		for ; pause(ctx, 5*time.Millisecond); s.next++ {
+		for ; pause(ctx, 20*time.Millisecond); s.next++ {
 			if order := fmt.Sprint("order:", s.next); orders.Incr(s.t.Context(), order).Err() == nil {
 				s.orders = append(s.orders, order)
+				fmt.Fprintf(in, "job-%d\n", s.next)
 			}
-			fmt.Fprintf(in, "job-%d\n", s.next)
 		}
 	})
 	running.Go(func() {
@@ -395,5 +425,6 @@ func (s *shop) open(addr string) (stop func()) {
 	})
 	stop = sync.OnceFunc(func() { cancel(); running.Wait(); program.Wait() })
 	s.t.Cleanup(stop)
+	s.works()
 	return stop
 }

@@ -180,7 +180,8 @@ func runCommand(t *testing.T, at terminal, c command) {
 				t.Error(err)
 			}
 		})
-	case strings.HasSuffix(c.text, "flotilla status"): // the page shows a cluster that has settled
+	case strings.HasSuffix(c.text, "flotilla status"), // the page shows a cluster that has settled
+		strings.HasPrefix(c.text, "flotilla import finish "): // it refuses while the lag is high
 		wait.NoError(t, func() error { return c.try(t.Context(), at) })
 	default:
 		if err := c.try(t.Context(), at); err != nil {

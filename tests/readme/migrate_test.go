@@ -1,0 +1,50 @@
+//go:build process
+
+package readme
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestCome follows the steps of docs/migrate.md for a running server.
+func TestCome(t *testing.T) {
+	followSteps(t, migrationSteps(t, "From a running server", redistest.Start(t)), nil)
+}
+
+// TestLeave follows the steps of the section Leave in docs/migrate.md.
+func TestLeave(t *testing.T) {
+	server := redistest.Start(t)
+	followSteps(t, migrationSteps(t, "Leave", server), func(c command) {
+		if c.text == "flotilla freeze" {
+			wait.For(t, "the export is finished", func() bool { return server.Do(t, "EXISTS", "flotilla:export") == ":0\r\n" })
+		}
+	})
+}
+
+// migrationSteps returns the commands of a section of docs/migrate.md, for a Redis of the test.
+func migrationSteps(t *testing.T, heading string, server *redistest.Server) []command {
+	_, port, _ := net.SplitHostPort(server.Addr)
+	path := filepath.Join(root, "docs/migrate.md")
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	from := strings.Count(before, "\n")
+	commands := slices.DeleteFunc(consoleCommands(t, path), func(c command) bool {
+		return c.line < from || c.line > from+2+strings.Count(section, "\n")
+	})
+	for i, c := range commands {
+		commands[i] = c.edited(strings.NewReplacer("6390", port).Replace)
+	}
+	return commands
+}
