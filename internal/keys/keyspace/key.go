@@ -15,6 +15,7 @@ type Key struct {
 	// Of a page:
 	owner *Key
 	of    uint64 // the collection's ID
+	ahead bool   // it was only asked for in case that it is needed; see askAround
 
 	// If changes of earlier programs were taken:
 	altered   bool

@@ -79,6 +79,7 @@ func (p *pages) key(number uint32) *Key {
 func (p *pages) open(number uint32) *node {
 	k := p.key(number)
 	asked := k.missing
+	k.ahead = false
 	if k.Exists() && k.kind != KindPage { // it was read after the collection had changed
 		p.owner.space.torn = true
 		return new(node)
@@ -101,10 +102,36 @@ func (p *pages) askAround(number uint32) {
 		return // only damaged collections have such pages
 	}
 	n := uint32(min(4*p.owner.space.pages, 4096))
+	if p.owner.space.scattered {
+		n = 4 * max(p.readInARow(number, -1), p.readInARow(number, 1))
+	}
 	for near := number - min(n, number); near < number+min(n, p.next-number); near++ {
-		p.key(near).load()
+		k := p.key(near)
+		k.ahead = k.ahead || !k.loaded && !k.missing
+		k.load()
 	}
 }
+
+// readInARow counts the pages next to one that the program has read, in one direction. A few may be chance, and count
+// as none.
+func (p *pages) readInARow(number uint32, step int32) (n uint32) {
+	const chance, most = 3, 1024
+	for ; n < most; n++ {
+		number += uint32(step)
+		if k := p.owner.space.keys[string(keyname.Page(p.owner.name, p.id, number))]; k == nil || !k.read || k.ahead {
+			break
+		}
+	}
+	if n <= chance {
+		return 0
+	}
+	return n
+}
+
+// ExpectScattered says that programs have many commands that each need other pages of a collection. Pages are then
+// asked for ahead only if the program has gone through those before them. Otherwise each program would read whole
+// collections.
+func (s *Space) ExpectScattered() { s.scattered = true }
 
 // add makes a page of a node, and returns its number.
 func (p *pages) add(n *node) uint32 {

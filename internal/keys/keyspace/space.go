@@ -62,6 +62,7 @@ type Space struct {
 	cost
 	allowance
 	unlimited bool // see LiftLimits
+	scattered bool // see ExpectScattered
 
 	largeStrings bool            // see AllowLargeStrings
 	newTexts     map[uint64]bool // IDs of large strings that programs have made: the source has no pages of them

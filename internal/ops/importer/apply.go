@@ -13,6 +13,11 @@ import (
 const (
 	// lookEvery is how often an idle stream looks whether its position is still its own.
 	lookEvery = time.Second
+	// commitTarget is how long a transaction should take at most, so that it does not time out. Large ones catch up
+	// faster, because much of their cost is fixed.
+	commitTarget = requestTimeout / 2
+	// stepsMin is the size of the first transaction, and the least to which slow ones shrink.
+	stepsMin = 256
 	// aloneTries is how often a command may fail alone. A leader that has just been elected may refuse it wrongly.
 	aloneTries = 3
 )
@@ -22,7 +27,9 @@ type applier struct {
 	*stream
 	queue queue
 	at    position // as it is stored
-	most  int      // steps in a transaction. It halves after a failure, and doubles after a success
+
+	wanted int // steps in a transaction; see resize
+	most   int // also within a transaction of the source. It halves after a failure, and doubles after a success
 
 	failures int       // in a row
 	alone    int       // of them, with a single step
@@ -31,10 +38,11 @@ type applier struct {
 
 // apply commits what the spool has and will get. It begins at a position of this process.
 func (s *stream) apply(ctx context.Context, at position) (err error) {
-	a := applier{stream: s, queue: queue{take: s.spool.take, slots: s.slots, end: at.cursor}, at: at, most: stepsMax}
+	a := applier{stream: s, at: at, wanted: stepsMin, most: stepsMax}
+	a.queue = queue{take: s.spool.take, slots: s.slots, end: at.cursor}
 	for err == nil {
 		a.queue.fill()
-		switch steps := a.queue.next(a.most); {
+		switch steps := a.queue.next(a.wanted, a.most); {
 		case len(steps) > 0:
 			err = a.try(ctx, steps)
 		case a.queue.stop != nil:
@@ -71,7 +79,9 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 	if len(steps) > 0 {
 		next.cursor = steps[len(steps)-1].after
 	}
+	began := time.Now()
 	failure := a.im.commit(ctx, a.index, before, next, steps)
+	a.resize(len(steps), time.Since(began))
 	if err := a.reload(ctx); err != nil {
 		return err
 	}
@@ -83,6 +93,16 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 		failure = errors.New("a transaction had no effect")
 	}
 	return a.failed(ctx, steps, failure)
+}
+
+// resize makes transactions as large as the cluster can take within commitTarget. That depends on the commands.
+func (a *applier) resize(steps int, took time.Duration) {
+	switch {
+	case took > commitTarget:
+		a.wanted = max(int(time.Duration(steps)*commitTarget/took/2), stepsMin)
+	case took < commitTarget/2:
+		a.wanted = min(max(a.wanted, 2*steps), stepsMax)
+	}
 }
 
 // reload reads the position, and forgets the steps before it.

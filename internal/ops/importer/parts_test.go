@@ -32,7 +32,7 @@ func queueOf(commands string, owns *slots) *queue {
 
 // transactions takes all that a queue gives, and describes it by databases and keys.
 func transactions(q *queue, most int) (text string) {
-	for steps := q.next(most); len(steps) > 0; steps = q.next(most) {
+	for steps := q.next(most, most); len(steps) > 0; steps = q.next(most, most) {
 		for _, s := range steps {
 			if s.run != nil {
 				text += fmt.Sprintf("%d%s ", s.run.Database, s.run.Args[min(1, len(s.run.Args)-1)])
@@ -62,6 +62,9 @@ func TestWhereTheStreamIsCut(t *testing.T) {
 		if got := transactions(q, c.most); got != c.want || q.stop != nil {
 			t.Errorf("%s: %q, %v; want %q", c.commands, got, q.stop, c.want)
 		}
+	}
+	if steps := queueOf("multi,incr a,incr b,exec,incr c", nil).next(2, 9); len(steps) != 4 {
+		t.Errorf("if 2 steps are wanted, it takes %d of a transaction with 4", len(steps))
 	}
 	long := "multi," + strings.Repeat("incr a,", stepsMax) + "exec"
 	if got := strings.Count(transactions(queueOf(long, nil), stepsMax), "|"); got != 2 {

@@ -144,21 +144,23 @@ func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 	}
 }
 
-// next returns the steps of the next transaction, up to a number. It returns none if more has to arrive first.
+// next returns the steps of the next transaction: about as many as wanted, and no more than most. It returns none if
+// more has to arrive first.
 //
 // A flush stands alone, because it may be too large. A transaction of the source is cut only if it does not fit.
-func (q *queue) next(most int) []step {
+func (q *queue) next(wanted, most int) []step {
 	n := min(most, len(q.steps))
 	if flush := slices.IndexFunc(q.steps[:n], func(s step) bool { return s.flushes }); flush >= 0 {
 		n = max(flush, 1)
 	}
-	for whole := n; whole > 0; whole-- {
-		if !q.steps[whole-1].after.Torn {
-			return q.steps[:whole]
+	whole := 0
+	for i := 0; i < n && whole < wanted; i++ {
+		if !q.steps[i].after.Torn {
+			whole = i + 1
 		}
 	}
-	if n == len(q.steps) && !q.full() {
-		return nil
+	if whole > 0 || n == len(q.steps) && !q.full() {
+		return q.steps[:whole]
 	}
 	return q.steps[:n]
 }

@@ -105,6 +105,9 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64, start func(*Program) b
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}
+	if b.Replays {
+		env.Space.ExpectScattered()
+	}
 	defer func() { b.Mixed = b.Mixed || source.here }()
 	size := 0
 	for i, p := range b.Programs {

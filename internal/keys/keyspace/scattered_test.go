@@ -1,0 +1,66 @@
+package keyspace
+
+import (
+	"fmt"
+	"testing"
+)
+
+// distant is a source that has a key only after a program has missed it.
+type distant struct {
+	all     map[string]Stored
+	fetched map[string]bool
+}
+
+func (d *distant) Load(name []byte) (Stored, bool, error) {
+	return d.all[string(name)], d.fetched[string(name)], nil
+}
+
+// run runs a program until it misses nothing.
+func (d *distant) run(program func(*Space)) (rounds, keys int) {
+	d.fetched = make(map[string]bool)
+	for {
+		s := New(d, 1)
+		s.ExpectScattered()
+		program(s)
+		if rounds++; len(s.Missing()) == 0 {
+			return rounds, len(d.fetched)
+		}
+		for _, name := range s.Missing() {
+			d.fetched[string(name)] = true
+		}
+	}
+}
+
+func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
+	const elements = 50_000
+	element := func(i int) []byte { return fmt.Appendf(nil, "%0100d", i) }
+	s, d := New(Empty{}, 1), &distant{all: make(map[string]Stored)}
+	list := s.Key([]byte("list")).List()
+	for i := range elements {
+		list.Insert(i, element(i))
+	}
+	for _, c := range s.Changes() {
+		d.all[string(c.Key)] = Stored{Version: 1, Kind: c.Kind, Body: c.Body}
+	}
+	visit := func(s *Space, i int) {
+		if l := s.Key([]byte("list")).List(); i < l.Len() {
+			l.Each(i, false, func(int, []byte) bool { return false })
+		}
+	}
+	_, keys := d.run(func(s *Space) {
+		for i := range 20 {
+			visit(s, i*elements/20)
+		}
+	})
+	if keys > 80 {
+		t.Errorf("20 elements need %d of %d records", keys, len(d.all))
+	}
+	rounds, _ := d.run(func(s *Space) {
+		for i := 0; i < elements/2 && len(s.Missing()) == 0; i += 10 {
+			visit(s, i)
+		}
+	})
+	if rounds > 20 {
+		t.Errorf("half of %d records, one after another, need %d rounds", len(d.all), rounds)
+	}
+}
