@@ -55,7 +55,7 @@ modules, and databases above 15.`,
 	}
 	redis.addFlags(command)
 	command.Flags().StringVar(&temp, "temp", "",
-		"`DIR` for temporary files, as large as an RDB file of the source and its writes meanwhile (default: the system's)")
+		"`DIR` for temporary files, about as large as an RDB file of the source (default: the system's)")
 	command.AddCommand(newImportFinishCommand(g))
 	return command
 }

@@ -38,9 +38,10 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAnImportCopiesAgain"),
 		},
 		{
-			name:    "finish-does-not-wait",
-			breaks:  "the cluster opens only when it has the last write of the source",
-			changes: in(files+"finish.go", "	if err == nil {\n		err = im.await(ctx, masters, pauseMax)\n	}\n", ""),
+			name:   "finish-does-not-wait",
+			breaks: "the cluster opens only when it has the last write of the source",
+			changes: in(files+"finish.go",
+				"	if err == nil {\n		err = im.await(ctx, masters, pauseMax)\n	}\n", ""),
 			killers: by(virtual, "TestAFailedFinishLetsTheSourceWrite"),
 		},
 		{

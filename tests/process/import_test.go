@@ -127,7 +127,8 @@ func contents(t *testing.T, addr string, databases int, fields bool) map[string]
 			return result
 		}
 		for _, key := range do("KEYS", "*").([]any) {
-			all[fmt.Sprint(db, " ", key)] = fmt.Sprint(do("PEXPIRETIME", key), " ", describeKey(do, key.(string), fields))
+			all[fmt.Sprint(db, " ", key)] = fmt.Sprint(do("PEXPIRETIME", key), " ",
+				describeKey(do, key.(string), fields))
 		}
 	}
 	return all
@@ -228,7 +229,8 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 			args = append(args, word)
 		}
 		names = append(names, fmt.Sprint(args[0]), fmt.Sprint(args[0], "|", args[min(1, len(args)-1)]))
-		if err := s.Do(s.t.Context(), args...).Err(); err != nil && err != redis.Nil && !strings.Contains("?!", line[:1]) {
+		if err := s.Do(s.t.Context(), args...).Err(); err != nil && err != redis.Nil &&
+			!strings.Contains("?!", line[:1]) {
 			s.t.Fatalf("%s: %v", line, err)
 		}
 	}
@@ -239,7 +241,8 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 func (s *source) writeLargeValues(prefix string) {
 	s.must("EVAL", `for i = 1, 3000 do
 		local k, v = ARGV[1], 'element ' .. i
-		redis.call('rpush', k .. 'list', v); redis.call('sadd', k .. 'set', v); redis.call('zadd', k .. 'zset', i / 7, v)
+		redis.call('rpush', k .. 'list', v); redis.call('sadd', k .. 'set', v)
+		redis.call('zadd', k .. 'zset', i / 7, v)
 		redis.call('xadd', k .. 'stream', '*', 'field', v)
 		if i <= 600 then redis.call('hset', k .. 'hash', v, i) end
 	end
@@ -281,7 +284,8 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	sameContents(t, contents(t, c.RESP(1), client.Databases, fields), want)
 
 	late := plainRedis(t, s.addr, 0)
-	if err := late.Eval(t.Context(), "return redis.call('incr', 'late')", nil).Err(); !redis.HasErrorPrefix(err, "NOREPLICAS") {
+	err := late.Eval(t.Context(), "return redis.call('incr', 'late')", nil).Err()
+	if !redis.HasErrorPrefix(err, "NOREPLICAS") {
 		t.Errorf("a write at the source after the import: %v", err)
 	}
 	if err := late.Save(t.Context()).Err(); err != nil {

@@ -27,8 +27,9 @@ import (
 )
 
 var (
-	importTools = flag.String("import-tools", "../../bin/servers", "has redis/bin/redis-server and valkey/bin/valkey-server")
-	importKeys  = flag.Int("import-keys", 100_000, "how many keys TestImportOfManyKeys copies")
+	importTools = flag.String("import-tools", "../../bin/servers",
+		"has redis/bin/redis-server and valkey/bin/valkey-server")
+	importKeys = flag.Int("import-keys", 100_000, "how many keys TestImportOfManyKeys copies")
 )
 
 // TestImportFromLaterServers also tries both kinds of copy.
@@ -132,7 +133,8 @@ func startShardedSource(t *testing.T) (nodes []*source) {
 		s := startSource(t, "redis-server", "--cluster-enabled", "yes", "--cluster-node-timeout", "3000")
 		nodes, create = append(nodes, s), append(create, s.addr)
 	}
-	if out, err := exec.Command("redis-cli", append(create, "--cluster-replicas", "1")...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("redis-cli",
+		append(create, "--cluster-replicas", "1")...).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for i, s := range nodes {
@@ -157,7 +159,10 @@ func TestImportFromARedisCluster(t *testing.T) {
 		}
 		c.Must("backup", "abandon", "import")
 	}
-	stops("slots must not move", func() { nodes[0].must("CLUSTER", "SETSLOT", 0, "MIGRATING", nodes[1].must("CLUSTER", "MYID")) })
+	stops("slots must not move", func() {
+		nodes[0].must("CLUSTER", "SETSLOT", 0, "MIGRATING",
+			nodes[1].must("CLUSTER", "MYID"))
+	})
 	nodes[0].must("CLUSTER", "SETSLOT", 0, "STABLE")
 	stops("was flushed", func() { nodes[1].must("FLUSHALL") })
 
@@ -177,7 +182,8 @@ func TestImportFromARedisCluster(t *testing.T) {
 		}
 		return len(masters) == 3 && strings.Contains(nodes[1].ClusterInfo(t.Context()).Val(), "cluster_slots_ok:16384")
 	})
-	wait.For(t, "the importer has found it", func() bool { return importer.Printed("Continuing") || importer.Printed("again") })
+	wait.For(t, "the importer has found it",
+		func() bool { return importer.Printed("Continuing") || importer.Printed("again") })
 	finishImport(t, c, importer, nodes[1].url())
 	want := make(map[string]string)
 	for _, s := range masters {
@@ -199,7 +205,8 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	c.follow("restore")
 	c.must("ops", "user", "set", "restore", "+@read", "+@write")
 	c.waitUsers()
-	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret", "secret\n")
+	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret",
+		"secret\n")
 	source := login + " --redis-ca " + files.CA
 	c.want("restore", "import "+login, 1, "certificate")
 	c.want("restore", "import "+s.url()+" --redis-user flotilla", 1, "WRONGPASS")
@@ -237,7 +244,10 @@ func TestImportOfManyKeys(t *testing.T) {
 	importer := startImport(t, c, s.url())
 	t.Log(importer.Tail(2))
 	ctx, value := t.Context(), strings.Repeat("v", 100)
-	logLag(t, s, "SETs", 20_000, func(p redis.Pipeliner) { p.Set(ctx, fmt.Sprint("key:", rand.N(*importKeys)), value, 0) })
+	logLag(t, s, "SETs", 20_000, func(p redis.Pipeliner) {
+		p.Set(ctx, fmt.Sprint("key:", rand.N(*importKeys)),
+			value, 0)
+	})
 	finishImport(t, c, importer, s.url())
 	sameSize(t, c, s)
 }
@@ -317,7 +327,8 @@ func logLag(t *testing.T, s *source, what string, rate int, write func(redis.Pip
 	took := time.Since(began)
 	stop()
 	probing.Wait()
-	t.Logf("%.0f %s a second: the longest lag is %v", float64(10*rate)/took.Seconds(), what, longest.Round(time.Millisecond))
+	t.Logf("%.0f %s a second: the longest lag is %v", float64(10*rate)/took.Seconds(), what,
+		longest.Round(time.Millisecond))
 }
 
 // TestAShopComesAndLeaves moves Sidekiq with waiting jobs, and a program that takes orders, as docs/migrate.md says.

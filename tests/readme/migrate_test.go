@@ -24,7 +24,8 @@ func TestLeave(t *testing.T) {
 	server := redistest.Start(t)
 	followSteps(t, migrationSteps(t, "Leave", server), func(c command) {
 		if c.text == "flotilla freeze" {
-			wait.For(t, "the export is finished", func() bool { return server.Do(t, "EXISTS", "flotilla:export") == ":0\r\n" })
+			wait.For(t, "the export is finished",
+				func() bool { return server.Do(t, "EXISTS", "flotilla:export") == ":0\r\n" })
 		}
 	})
 }

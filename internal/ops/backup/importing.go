@@ -65,7 +65,8 @@ func (t *Target) Fence(ctx context.Context) error {
 	round := t.round.next()
 	for i := 0; err == nil && i < len(m.Groups); i++ {
 		if shard := shardOf(m, m.Groups[i].ID); shard >= 0 { // a request must do something, so it raises versions to 1
-			err = t.load(ctx, shardmap.ShardID(shard), &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: 1})
+			err = t.load(ctx, shardmap.ShardID(shard),
+				&flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: 1})
 		}
 	}
 	if errors.Is(err, errRefused) {

@@ -258,7 +258,8 @@ func (n *Counts) put(w *backup.Writer, k *rdb.Key, now int64) error {
 	n.Keys++
 	for _, r := range records {
 		n.Bytes += int64(len(r.Key) + len(r.Body))
-		if err := w.Put(rebuild.Record{Name: r.Key, Type: byte(r.Kind), Value: r.Body, Expires: r.Expires}); err != nil {
+		record := rebuild.Record{Name: r.Key, Type: byte(r.Kind), Value: r.Body, Expires: r.Expires}
+		if err := w.Put(record); err != nil {
 			return err
 		}
 	}

@@ -208,7 +208,7 @@ func (im *Import) awaitQuiet(ctx context.Context, before []position) error {
 		return err
 	}
 	if !slices.Equal(before, now) {
-		return errors.New("flotilla import still applies commands: try again when the source has stopped and that is done")
+		return errors.New("flotilla import still applies commands: stop the source, and try again later")
 	}
 	for _, p := range now {
 		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,

@@ -157,7 +157,8 @@ func (im *Import) hold(ctx context.Context, streams []*stream) error {
 
 // copy fills the cluster with a copy from each master, and returns the positions after that. It adds the loops that
 // receive the streams. What the cluster had is deleted only after all copies were checked.
-func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master, streams []*stream) ([]position, error) {
+func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master,
+	streams []*stream) ([]position, error) {
 	im.begin(Receiving, 0)
 	began := time.Now()
 	dumps, next := make([]*dump, len(masters)), make([]position, len(masters))
@@ -168,7 +169,8 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 		fetches.Go(func() error {
 			link, err := im.fetch(fetching, m, dumps[i])
 			if err == nil {
-				next[i] = position{ID: link.ID, cursor: cursor{Offset: link.Offset}, Time: m.at.source, Slots: m.slots.ranges()}
+				next[i] = position{ID: link.ID, cursor: cursor{Offset: link.Offset}, Time: m.at.source,
+					Slots: m.slots.ranges()}
 				streams[i].setStart(link.Point)
 				loops.Go(func() error { return streams[i].receive(ctx, link) })
 			}

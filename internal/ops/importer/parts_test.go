@@ -132,7 +132,8 @@ func TestAGaugeShowsOnlyWhatIsApplied(t *testing.T) {
 	}
 	g.apply(100*(3*samplesMax-2) + 99)
 	r := g.read(began.Add(3 * samplesMax * time.Second))
-	if r.source != 3*samplesMax-2 || r.lag != 2*time.Second || r.backlog != 10*time.Second || cap(g.ahead) > 2*samplesMax {
+	if r.source != 3*samplesMax-2 || r.lag != 2*time.Second || r.backlog != 10*time.Second ||
+		cap(g.ahead) > 2*samplesMax {
 		t.Errorf("%+v", r)
 	}
 }
@@ -144,7 +145,8 @@ c ::1:7002@17002 slave b 0 0 2 connected
 d 10.0.0.4:7003@17003,name master,fail - 0 0 3 disconnected
 e :0@0 master,noaddr - 0 0 4 disconnected
 `, "asked:1")
-	if want := []string{"10.0.0.1:7000", "asked:7001", "[::1]:7002", "name:7003"}; err != nil || !slices.Equal(l.nodes, want) ||
+	if want := []string{"10.0.0.1:7000", "asked:7001", "[::1]:7002", "name:7003"}; err != nil ||
+		!slices.Equal(l.nodes, want) ||
 		len(l.shards) != 2 || l.shards[0].addr != "asked:7001" || l.own != "0-7998 7999" {
 		t.Errorf("%v, %q, %v", l.nodes, l.own, err)
 	}

@@ -47,7 +47,8 @@ type position struct {
 	Run string `json:"run"`          // the process that writes it
 	ID  string `json:"id,omitempty"` // the replication ID; empty while the cluster has no whole copy
 	cursor
-	Time    int64  `json:"time"`            // the cluster has all that the master had then, by the master's clock; unix ms
+	// the cluster has all that the master had then, by the master's clock; unix ms
+	Time    int64  `json:"time"`
 	Masters int    `json:"masters"`         // how many position keys there are
 	Slots   string `json:"slots,omitempty"` // of a master in a Redis Cluster
 	Rank    uint64 `json:"rank,omitempty"`  // of the process while it writes a copy; see backup.Target.Outrank
@@ -156,7 +157,8 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 	if err == nil { // the compare also fails if an earlier attempt has succeeded
 		stored, err = im.readPositions(ctx)
 	}
-	if err == nil && !slices.EqualFunc(stored, next, func(s, n position) bool { return bytes.Equal(s.encode(), n.encode()) }) {
+	same := func(a, b position) bool { return bytes.Equal(a.encode(), b.encode()) }
+	if err == nil && !slices.EqualFunc(stored, next, same) {
 		return nil, errRival
 	}
 	return stored, err
@@ -186,7 +188,8 @@ var errNoCopy = errors.New("the cluster has no whole copy yet: wait until flotil
 // seal opens it. seal appends to the first position, because a compare might never succeed while the importer writes.
 func (im *Import) seal(ctx context.Context) error {
 	err := persist(ctx, func(ctx context.Context) error {
-		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(client.AppendOp(firstKey, []byte(sealMark))).Commit(ctx)
+		mark := client.AppendOp(firstKey, []byte(sealMark))
+		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
 		return err
 	})
 	if err != nil {
@@ -232,7 +235,8 @@ func (im *Import) commit(ctx context.Context, master int, version uint64, next p
 			add(s.run)
 		}
 	}
-	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}}) // last: FLUSHDB deletes it
+	// The position comes last, because FLUSHDB deletes it.
+	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}})
 	q.TimeoutMs = uint32((requestTimeout + limits.ExtraTime(size)).Milliseconds())
 	answer := make(chan error, 1)
 	im.o.Client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })

@@ -72,7 +72,7 @@ func (m *master) checkVersion() error {
 	version := m.info["redis_version"]
 	major, _, _ := strings.Cut(version, ".")
 	if n, _ := strconv.Atoi(major); n < redisMin {
-		return fmt.Errorf("%s has version %q, and a live import needs Redis %d.0 or later, or Valkey: import an RDB file",
+		return fmt.Errorf("%s has version %q, and a live import needs Redis %d.0 or Valkey: import an RDB file",
 			m.server.Addr, version, redisMin)
 	}
 	return nil

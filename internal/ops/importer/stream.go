@@ -132,8 +132,9 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 		link, err = m.conn.Sync(ctx, end, m.isValkey())
 	}
 	if err == nil && link.Full {
-		err = copyAgainError{fmt.Errorf("the backlog of %s no longer has the next commands: raise its repl-backlog-size, "+
-			"which is %s", m.server.Addr, bytesize.Text(m.info.Int("repl_backlog_size"))), true}
+		size := bytesize.Text(m.info.Int("repl_backlog_size"))
+		err = copyAgainError{fmt.Errorf("the backlog of %s no longer has the next commands: "+
+			"raise its repl-backlog-size, which is %s", m.server.Addr, size), true}
 	}
 	if err != nil {
 		m.conn.Close()
@@ -153,11 +154,12 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 func (m *master) canContinue(p remote.Point) error {
 	switch {
 	case !m.knows(p.ID):
-		return stuck("%s has not got the history that was imported: it was restarted, or is another server, or has been "+
-			"without replicas for too long. If it has lost its data, keep that of the cluster with "+
+		return stuck("%s has not got the history that was imported: it was restarted, or is another server, "+
+			"or has been without replicas for too long. If it has lost its data, keep that of the cluster with "+
 			"flotilla import finish --source-stopped", m.server.Addr)
 	case p.ID != m.id() && p.Offset >= m.info.Int("second_repl_offset"):
-		return copyAgainError{fmt.Errorf("the new master %s lacks writes that the old one has sent", m.server.Addr), false}
+		why := fmt.Errorf("the new master %s lacks writes that the old one has sent", m.server.Addr)
+		return copyAgainError{why, false}
 	}
 	return nil
 }

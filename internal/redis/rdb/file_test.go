@@ -43,7 +43,8 @@ func read(data []byte) (keys []string, x rdb.Extras, err error) {
 		if v.Kind == keyspace.KindSet {
 			slices.SortFunc(v.Items, bytes.Compare)
 		}
-		text := fmt.Sprintf("%s %d %d %v %.5s %v %v", k.Name, k.Database, k.Expires, v.Kind, v.Items, v.Scores, v.Expiries)
+		text := fmt.Sprintf("%s %d %d %v %.5s %v %v", k.Name, k.Database, k.Expires, v.Kind, v.Items, v.Scores,
+			v.Expiries)
 		if v.Stream != nil {
 			text += fmt.Sprint(" ", len(v.Stream.Entries), len(v.Stream.Groups[0].Pending))
 		}
@@ -69,7 +70,8 @@ func TestFilesOfRealServers(t *testing.T) {
 		}
 		want := []string{
 			"compressed 0 0 string [aaaaa] [] []", keys[hash], "integers 0 0 set [1 2 3] [] []",
-			"list 0 0 list [a 1 b] [] []", "number 0 4102444800000 string [12345] [] []", "other 3 0 string [datab] [] []",
+			"list 0 0 list [a 1 b] [] []", "number 0 4102444800000 string [12345] [] []",
+			"other 3 0 string [datab] [] []",
 			"set 0 0 set [a b] [] []", "stream 0 0 stream [] [] [] 2 1", "string 0 0 string [text] [] []",
 			"zset 0 0 zset [a b] [1.5 2] []",
 		}
@@ -85,7 +87,8 @@ func TestNoDamageGoesUnnoticed(t *testing.T) {
 			flipped := slices.Clone(data)
 			flipped[at] ^= 0x10
 			ended := unsummed(string(data[:min(at, len(data)-9)]))
-			for way, damaged := range map[string][]byte{"cut": data[:at], "flipped": flipped, "cut without a sum": ended} {
+			for way, damaged := range map[string][]byte{"cut": data[:at], "flipped": flipped,
+				"cut without a sum": ended} {
 				if _, _, err := read(damaged); err == nil || at > 6 && !errors.Is(err, rdb.ErrDamaged) {
 					t.Fatalf("%s, %s at byte %d: %v", name, way, at, err)
 				}
@@ -133,7 +136,8 @@ func FuzzFile(f *testing.F) {
 	for _, data := range serverFiles(f) {
 		f.Add(data[:len(data)-8])
 	}
-	f.Add([]byte("REDIS0012\xf4\x01\x01\x01\xf7" + moduleID + moduleData + "\x07\x01m" + moduleID + moduleData + "\xff"))
+	f.Add([]byte("REDIS0012\xf4\x01\x01\x01\xf7" + moduleID + moduleData +
+		"\x07\x01m" + moduleID + moduleData + "\xff"))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		file, err := rdb.OpenFile(unsummed(string(body)))
 		if err != nil {
