@@ -9,8 +9,10 @@ func allMutants() []*mutant {
 		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), collectionMutants(), fieldMutants(),
-		stringMutants(), backupMutants(), clientMutants(), userMutants(), guardMutants(), rightMutants(),
+		stringMutants(), backupMutants(), importMutants(),
+		clientMutants(), userMutants(), guardMutants(), rightMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
+		standbyMutants(),
 	)
 }
 

@@ -51,6 +51,7 @@ type Counts struct {
 	Nearby                              int // local reads that a replica has answered
 	Framed, RefusedInFrames             int // commands in frames, and those that were refused
 	Backups                             int // that were completed
+	Thaws                               int // that were asked for, of frozen groups
 	Unchecked                           int // keys for which the search for a valid order took too long
 }
 
@@ -91,6 +92,7 @@ func (c *Counts) Add(o Counts) {
 	c.Refused += o.Refused
 	c.Mismatches += o.Mismatches
 	c.Backups += o.Backups
+	c.Thaws += o.Thaws
 	c.Spread += o.Spread
 	c.Nearby += o.Nearby
 	c.Framed += o.Framed

@@ -28,6 +28,7 @@ const (
 	//   - frames, and batches of programs with a basis
 	//   - a planner that knows bytes and owns the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
+	//   - groups that are closed for a follower, an import or a freeze
 	Level4 = 4
 )
 

@@ -28,6 +28,7 @@ const (
 type Batch struct {
 	Programs   []*Program
 	LeadsSince int64   // see Env
+	Replays    bool    // see Env. A program that may write is refused if one of its commands replies an error
 	Memory     Claim   // its owner releases it when the batch has ended
 	Across             // if a program uses keys of other groups
 	Frames     *Frames // if its programs are frames, and they run
@@ -155,9 +156,12 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 
 // prepare tells commands what they may know of the group.
 func (b *Batch) prepare(env *Env, keys Keys) {
-	env.Level, env.LeadsSince = keys.Level(), b.LeadsSince
+	env.Level, env.LeadsSince, env.Replays = keys.Level(), b.LeadsSince, b.Replays
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
+	}
+	if b.Replays {
+		env.Space.ExpectScattered()
 	}
 }
 

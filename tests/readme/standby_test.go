@@ -1,0 +1,48 @@
+//go:build process
+
+package readme
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// TestASecondRegion follows the steps of docs/standby.md.
+func TestASecondRegion(t *testing.T) {
+	followSteps(t, consoleCommands(t, filepath.Join(root, "docs/standby.md")), nil)
+}
+
+// followSteps runs commands with ports and a place of its own. after, if not nil, is called after each one.
+func followSteps(t *testing.T, commands []command, after func(command)) {
+	if len(commands) < 7 {
+		t.Fatalf("found only %d commands", len(commands))
+	}
+	dir, ports := t.TempDir(), newPorts(t, devPort, 8000)
+	if err := os.Symlink(processes.Product(t), filepath.Join(dir, "flotilla")); err != nil {
+		t.Fatal(err)
+	}
+	at := ports.terminal(dir)
+	at.env = append(at.env, "PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir)
+	for _, c := range commands {
+		c = ports.translate(c).edited(strings.NewReplacer("/tmp/flotilla-place", filepath.Join(dir, "place")).Replace)
+		if strings.HasPrefix(c.text, "flotilla dev") || c.isJob() {
+			defer startServer(t, at, c)()
+			continue
+		}
+		runCommand(t, at, c)
+		if after != nil {
+			after(c)
+		}
+	}
+}
+
+// isJob reports whether a command keeps running, but is no node.
+func (c command) isJob() bool {
+	jobs := []string{"flotilla backup archive ", "flotilla follow ", "flotilla export ", "flotilla import redis:"}
+	return slices.ContainsFunc(jobs, func(job string) bool { return strings.HasPrefix(c.text, job) })
+}
