@@ -30,7 +30,8 @@ type Stats struct {
 	LockWaiting   int    // requests that wait for one now
 
 	BackedUp int64 // time of the last complete backup, unix ms; 0 if no group on this node has one
-	// SourceLag is how far the groups on this node are behind the source of a follower or an import; 0 if there is none.
+	// SourceLag is how far the groups on this node are behind the source of a follower or an import; 0 if there is
+	// none.
 	SourceLag time.Duration
 }
 

@@ -44,7 +44,8 @@ type leaderTerm struct {
 }
 
 // leadsSince returns the time of the first batch that this node has run in the current term. A sweep spares the leases of virtual
-// etcds for a while after it, because nobody could renew them during the election. The same holds after the group was closed.
+// etcds for a while after it, because nobody could renew them during the election. The same holds after the group was
+// closed.
 func (g *group) leadsSince(now int64) int64 {
 	term, _ := g.leadership()
 	r := g.leaderTerm.Load()

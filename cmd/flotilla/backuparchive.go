@@ -62,7 +62,8 @@ every day too.`,
 				return err
 			}
 			defer nodes.close()
-			a := &archiver{out: &lockedWriter{to: c.OutOrStdout()}, keep: keep, copying: beginStage(c.ErrOrStderr(), "copied"), nodes: nodes, to: to}
+			a := &archiver{out: &lockedWriter{to: c.OutOrStdout()}, keep: keep,
+				copying: beginStage(c.ErrOrStderr(), "copied"), nodes: nodes, to: to}
 			defer a.copying.end()
 			open := func(ctx context.Context) (*repository.Repository, error) { return at.open(ctx, args[0]) }
 			a.tidier = &tidier{out: a.out, keep: keep, open: open}
@@ -134,8 +135,8 @@ func (a *archiver) run(ctx context.Context, every time.Duration, o backup.Option
 	return err
 }
 
-// ousted is the error of an archive whose place belongs to another cluster. If a standby has taken over, it freezes this
-// cluster, so that not both take writes.
+// ousted is the error of an archive whose place belongs to another cluster. If a standby has taken over, it freezes
+// this cluster, so that not both take writes.
 func (a *archiver) ousted(ctx context.Context, why error) error {
 	switch replaced, err := backup.FreezeIfReplaced(ctx, a.nodes, a.to); {
 	case !replaced:

@@ -25,7 +25,8 @@ func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 		return repository.Open(ctx, dir, repository.Options{})
 	}}
 	for i := range uint64(5) {
-		r := &backup.Record{Cut: 1000 * int64(1+i), Began: time.Unix(int64(i), 0), Groups: []backup.Group{{ID: 2, After: 1 + i, Last: 2 + i}}}
+		r := &backup.Record{Cut: 1000 * int64(1+i), Began: time.Unix(int64(i), 0),
+			Groups: []backup.Group{{ID: 2, After: 1 + i, Last: 2 + i}}}
 		if err := backup.Save(ctx, to, r); err != nil {
 			t.Fatal(err)
 		}
@@ -37,7 +38,8 @@ func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 	close(slow)
 	tidier.wait()
 	records, err := backup.Records(ctx, to)
-	if err != nil || len(records) != 3 || records[0].Groups[0].After != 1 || records[0].Groups[0].Last != 4 || out.Len() > 0 {
+	if err != nil || len(records) != 3 || records[0].Groups[0].After != 1 || records[0].Groups[0].Last != 4 ||
+		out.Len() > 0 {
 		t.Errorf("%d records (%v), want three joined into one, and two more. It said %q", len(records), err, &out)
 	}
 }

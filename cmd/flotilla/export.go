@@ -45,7 +45,8 @@ and starts anew. Virtual etcds are left out, and the command names them.`,
 				return err
 			}
 			defer remove()
-			e := &exporter.Export{From: from, To: to, Dir: dir, Say: sayTo(c.OutOrStdout()), Stage: stagesAt(c.ErrOrStderr())}
+			e := &exporter.Export{From: from, To: to, Dir: dir, Say: sayTo(c.OutOrStdout()),
+				Stage: stagesAt(c.ErrOrStderr())}
 			keys, err := e.Run(ctx)
 			if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 				return errors.New("the export is not finished: run the command again")

@@ -40,7 +40,8 @@ func (f *following) run(c *cobra.Command, g *globals, place string, do func(*bac
 		return err
 	}
 	defer remove()
-	return do(&backup.Follower{From: from, Standby: nodes, Dir: dir, Say: sayTo(c.OutOrStdout()), Stage: stagesAt(c.ErrOrStderr())})
+	return do(&backup.Follower{From: from, Standby: nodes, Dir: dir, Say: sayTo(c.OutOrStdout()),
+		Stage: stagesAt(c.ErrOrStderr())})
 }
 
 // sayTo returns a function that prints lines, for several goroutines.
@@ -161,7 +162,8 @@ long as a restore. If it breaks off, run it again.`,
 			return f.run(c, g, args[0], func(follower *backup.Follower) error {
 				last, err := follower.TakeOver(c.Context(), acceptLoss)
 				if errors.Is(err, backup.ErrNotFrozen) {
-					return fmt.Errorf("%w. Run flotilla freeze at the primary, or use --accept-loss if that is lost", err)
+					return fmt.Errorf("%w. Run flotilla freeze at the primary, or use --accept-loss if that is lost",
+						err)
 				}
 				if err != nil {
 					return err
@@ -169,16 +171,19 @@ long as a restore. If it breaks off, run it again.`,
 				if last.Frozen {
 					follower.Say("The standby has taken over, and serves. No write is lost")
 				} else {
-					follower.Say("The standby has taken over, and serves. Writes after %s are lost", backup.TimeText(last.Time().UnixMilli()))
+					follower.Say("The standby has taken over, and serves. Writes after %s are lost",
+						backup.TimeText(last.Time().UnixMilli()))
 				}
 				follower.Say("Users are in no archive: load them with flotilla user set --file, if you have not yet")
-				follower.Say("Start an archive for this cluster: flotilla backup archive %s --every 1s%s", shellWord(args[0]),
+				follower.Say("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
+					shellWord(args[0]),
 					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 				return nil
 			})
 		},
 	}
 	f.addFlags(command)
-	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "do not wait until the primary is frozen, and lose its last writes")
+	command.Flags().BoolVar(&acceptLoss, "accept-loss", false,
+		"do not wait until the primary is frozen, and lose its last writes")
 	return command
 }

@@ -123,7 +123,8 @@ once.`,
 	add("data", "Read and write keys:", newDataCommands(g)...)
 	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g))
 	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), newEtcdCommand(g))
-	add("switch", "Switch to another cluster:", newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g), newExportCommand())
+	add("switch", "Switch to another cluster:", newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g),
+		newExportCommand())
 	add("rights", "Manage users and their rights:", newUserCommand(g), newAccessCommand(g))
 	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g))
 	root.AddCommand(newVersionCommand(g))

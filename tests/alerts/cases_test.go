@@ -79,7 +79,8 @@ var cases = []struct {
 		{"FlotillaArchiveLate", "job: a, archive: /c", "The archive of a at /c has stored nothing for 20m 0s."},
 	}},
 	{series: []string{
-		`flotilla_source_lag_seconds{job="a",instance="n1"} 0+60x30`,
+		`flotilla_groups{job="a"} 5x30`,
+		`flotilla_source_lag_seconds{job="a",instance="n1"} 600x30`,
 		`flotilla_source_lag_seconds{job="a",instance="n2"} 0x30`,
 		`flotilla_source_lag_seconds{job="b",instance="n1"} 2x30`,
 		`flotilla_source_lag_seconds{job="b",instance="n2"} 0+60x30`, // its replicas lag, not the standby

@@ -16,9 +16,10 @@ func standbyMutants() []*mutant {
 			killers: by(virtual, "TestARenewedKeySurvivesAStoppedArchive"),
 		},
 		{
-			name:    "anybody-writes-in-an-import",
-			breaks:  "only the import writes while it runs",
-			changes: in(closure, "c.Why == ForImport && protocol.IsImportClient(c.For, s.ID.Client)", "c.Why == ForImport"),
+			name:   "anybody-writes-in-an-import",
+			breaks: "only the import writes while it runs",
+			changes: in(closure, "c.Why == ForImport && protocol.IsImportClient(c.For, s.ID.Client)",
+				"c.Why == ForImport"),
 			killers: by(machine, "TestOnlyTheImportWrites"),
 		},
 		{
@@ -40,9 +41,10 @@ func standbyMutants() []*mutant {
 			killers: by(virtual, "TestATakeOverAfterALossHasWholeTransactions"),
 		},
 		{
-			name:    "cleared-keys-stay",
-			breaks:  "keys that are cleared at the primary go at the standby",
-			changes: in("shardkv/rebuild/changes.go", "if isRange || t.bytes > changedBytesMax {", "if t.bytes > changedBytesMax {"),
+			name:   "cleared-keys-stay",
+			breaks: "keys that are cleared at the primary go at the standby",
+			changes: in("shardkv/rebuild/changes.go", "if isRange || t.bytes > changedBytesMax {",
+				"if t.bytes > changedBytesMax {"),
 			killers: by(virtual, "TestAPlannedSwitchLosesNothing"),
 		},
 		{

@@ -167,7 +167,9 @@ func TestLongExport(t *testing.T) {
 	do(databaseAt(t, c.RESP(0), 5), "FLUSHDB")
 	expires := time.Now().Add(time.Hour).UnixMilli()
 	do(databaseAt(t, c.RESP(0), 3), "SET", "after the flush", "v", "PXAT", expires)
-	wait.For(t, "the server has a later key", func() bool { return databaseAt(t, server.Addr, 3).DBSize(ctx).Val() == 1 })
+	wait.For(t, "the server has a later key", func() bool {
+		return databaseAt(t, server.Addr, 3).DBSize(ctx).Val() == 1
+	})
 	do(from, "HSET", "large", "last", "field")
 	do(from, "SET", "deleted", "v")
 	wait.For(t, "the server has a later key", func() bool { return to.Exists(ctx, "deleted").Val() == 1 })
@@ -187,13 +189,17 @@ func TestLongExport(t *testing.T) {
 	stop()
 	t.Logf("the pause was %v: %s; written: %v", ended.Sub(frozen), export.Tail(1), all)
 	checkRestored(t, server.Addr, all, ended.UnixMilli())
-	has := fmt.Sprint(to.HLen(ctx, "large").Val(), to.HGet(ctx, "large", "7").Val() == bulk(7), to.XPending(ctx, "stream", "group").Val().Count,
-		to.BitPos(ctx, "bits", 1).Val(), to.Exists(ctx, "deleted").Val(), databaseAt(t, server.Addr, 5).DBSize(ctx).Val(),
-		databaseAt(t, server.Addr, 3).PExpireTime(ctx, "after the flush").Val().Milliseconds(), to.Get(ctx, "flotilla:export").Val())
+	has := fmt.Sprint(to.HLen(ctx, "large").Val(), to.HGet(ctx, "large", "7").Val() == bulk(7),
+		to.XPending(ctx, "stream", "group").Val().Count,
+		to.BitPos(ctx, "bits", 1).Val(), to.Exists(ctx, "deleted").Val(), databaseAt(t, server.Addr,
+			5).DBSize(ctx).Val(),
+		databaseAt(t, server.Addr, 3).PExpireTime(ctx, "after the flush").Val().Milliseconds(), to.Get(ctx,
+			"flotilla:export").Val())
 	if want := fmt.Sprint(fields+1, true, 1, 8<<20, 0, 0, expires, "an application's"); has != want {
 		t.Errorf("the server has %s, want %s", has, want)
 	}
-	if at := to.Do(ctx, "HPEXPIRETIME", "timed", "FIELDS", 2, "f", "g").Val(); timed && fmt.Sprint(at) != fmt.Sprint([]int64{expires, -1}) {
+	if at := to.Do(ctx, "HPEXPIRETIME", "timed", "FIELDS", 2, "f", "g").Val(); timed &&
+		fmt.Sprint(at) != fmt.Sprint([]int64{expires, -1}) {
 		t.Errorf("the fields expire at %v", at)
 	}
 }
@@ -207,7 +213,8 @@ func TestLongExportNamesWhatItCannotStore(t *testing.T) {
 	}
 	startArchive(t, c, dir, "1s")
 	export := launch(t, "export", "export", dir, "redis://"+server.Addr, "--temp", t.TempDir())
-	if export.WaitExit(wait.Deadline) == 0 || !export.Printed(`"far" is in database 2`) || server.Do(t, "DBSIZE") != ":0\r\n" {
+	if export.WaitExit(wait.Deadline) == 0 || !export.Printed(`"far" is in database 2`) ||
+		server.Do(t, "DBSIZE") != ":0\r\n" {
 		t.Errorf("the export said:\n%s", export.Tail(5))
 	}
 }

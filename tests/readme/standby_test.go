@@ -40,7 +40,9 @@ func TestLeave(t *testing.T) {
 	}
 	followSteps(t, commands, func(c command) {
 		if c.text == "flotilla freeze" {
-			wait.For(t, "the export is finished", func() bool { return server.Do(t, "EXISTS", "flotilla:export") == ":0\r\n" })
+			wait.For(t, "the export is finished", func() bool {
+				return server.Do(t, "EXISTS", "flotilla:export") == ":0\r\n"
+			})
 		}
 	})
 }

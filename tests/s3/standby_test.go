@@ -78,7 +78,8 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			return stop
 		}
 		follower := func() *backup.Follower {
-			return &backup.Follower{From: create(t, far, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"), Say: t.Logf}
+			return &backup.Follower{From: create(t, far, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
+				Say: t.Logf}
 		}
 		stopArchive := archive()
 		stopFollower := inBackground(t, follower().Run)

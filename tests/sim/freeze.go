@@ -36,7 +36,8 @@ func (w *world) beginFreezes() {
 	if w.options.Seed%freezeSeeds != 0 {
 		return
 	}
-	f := &freezer{w: w, rng: rand.New(rand.NewPCG(w.options.Seed, 0x66726565)), until: make(map[raft.GroupID]time.Duration)}
+	f := &freezer{w: w, rng: rand.New(rand.NewPCG(w.options.Seed, 0x66726565)),
+		until: make(map[raft.GroupID]time.Duration)}
 	w.every(func() time.Duration { return freezeEvery }, f.turn)
 }
 

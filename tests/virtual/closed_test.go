@@ -66,7 +66,8 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 			t.Errorf("the cluster is closed for %v: %v", closed, err)
 		}
 		w := target.Writer(ctx)
-		succeeds(t, w.Put(rebuild.Record{Name: []byte("session"), Value: []byte("1"), Expires: began.UnixMilli() + 1000}))
+		succeeds(t, w.Put(rebuild.Record{Name: []byte("session"), Value: []byte("1"),
+			Expires: began.UnixMilli() + 1000}))
 		succeeds(t, w.Close())
 		time.Sleep(5 * time.Second)
 
@@ -84,12 +85,14 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		succeeds(t, err)
 		_, err = importer.Do(ctx, "PEXPIREAT", "session", began.UnixMilli()+8000)
 		succeeds(t, err)
-		for _, write := range [][]any{{"SET", "k", "v"}, {"SADD", "all", "x"}, {"MSET", "a", 1, "b", 2, "c", 3, "d", 4}, args} {
+		for _, write := range [][]any{{"SET", "k", "v"}, {"SADD", "all", "x"},
+			{"MSET", "a", 1, "b", 2, "c", 3, "d", 4}, args} {
 			if err := redis.Do(ctx, write...).Err(); err == nil || !strings.HasPrefix(err.Error(), "READONLY ") {
 				t.Errorf("%v of another client: %v", write[0], err)
 			}
 		}
-		if n, keys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val(); n != 12 || keys != 1 {
+		if n, keys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val(); n != 12 ||
+			keys != 1 {
 			t.Errorf("the set has %d members, and %d keys exist; want 12 and 1", n, keys)
 		}
 

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestLongThePrimaryIsLostAtAnyTime is TestATakeOverAfterALossHasWholeTransactions at 20 times, also without a follower.
+// TestLongThePrimaryIsLostAtAnyTime is TestATakeOverAfterALossHasWholeTransactions at 20 times, also without a
+// follower.
 func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	for i := range 20 {
 		later := time.Duration(i) * 173 * time.Millisecond

@@ -89,7 +89,8 @@ func (r *regions) follower() *backup.Follower {
 		r.said = append(r.said, fmt.Sprintf(format, args...))
 		r.t.Logf(format, args...)
 	}
-	return &backup.Follower{From: r.place(), Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"), Say: say}
+	return &backup.Follower{From: r.place(), Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
+		Say: say}
 }
 
 func (r *regions) follow() *job { return startJob(r.t, r.follower().Run) }
@@ -114,7 +115,9 @@ func (r *regions) catchesUp() {
 	r.t.Helper()
 	began := time.Now()
 	time.Sleep(lagMax)
-	wait.For(r.t, "the standby has caught up", func() bool { return r.lag() > 0 && r.lag() < min(lagMax, time.Since(began)) })
+	wait.For(r.t, "the standby has caught up", func() bool {
+		return r.lag() > 0 && r.lag() < min(lagMax, time.Since(began))
+	})
 }
 
 // switchOver is a planned switch. It checks that the standby has exactly what the primary had.
@@ -174,7 +177,8 @@ func startBank(t *testing.T, c *nodetest.Cluster) *bank {
 	b.job = startJob(t, func(ctx context.Context) error {
 		for n := 0; ctx.Err() == nil; n++ {
 			from, to := fmt.Sprint("account", n%bankAccounts), fmt.Sprint("account", (3*n+1)%bankAccounts)
-			ops := []client.Op{client.IncrOp(from, -int64(n)), client.IncrOp(to, int64(n)), client.IncrOp("transfers", 1)}
+			ops := []client.Op{client.IncrOp(from, -int64(n)), client.IncrOp(to, int64(n)),
+				client.IncrOp("transfers", 1)}
 			if _, err := kv.Txn().Then(ops...).Commit(ctx); err != nil {
 				return err
 			}
@@ -226,7 +230,8 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 		if lag := r.standby.Metric(0, "flotilla_source_lag_seconds"); lag <= 0 || lag > lagMax.Seconds() {
 			t.Errorf("the metric shows a lag of %v s", lag)
 		}
-		if _, err := connTo(r.standby, 0).do("GET", "transfers"); err == nil || !strings.Contains(err.Error(), "standby") {
+		if _, err := connTo(r.standby, 0).do("GET", "transfers"); err == nil ||
+			!strings.Contains(err.Error(), "standby") {
 			t.Errorf("a read at the standby: %v", err)
 		}
 		transfers.stop()
@@ -240,7 +245,8 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 		if err := archive.wait(); !errors.Is(err, backup.ErrOtherCluster) {
 			t.Errorf("the archive of the old primary has ended with %v", err)
 		}
-		if replaced, err := backup.FreezeIfReplaced(t.Context(), backupNodes{r.primary}, r.place()); !replaced || err != nil {
+		if replaced, err := backup.FreezeIfReplaced(t.Context(), backupNodes{r.primary}, r.place()); !replaced ||
+			err != nil {
 			t.Errorf("the old primary is not frozen: %v", err)
 		}
 		if n := r.times("WARNING") + r.times("waits") + r.times("No follower"); n > 0 {
@@ -322,7 +328,8 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 		_, group := r.standby.Locate("stray")
 		closed, err := backup.Closed(ctx, backupNodes{r.standby})
 		succeeds(t, err)
-		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard), Backup: closed.GetName(),
+		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),
+			Backup:  closed.GetName(),
 			Changes: true, Round: closed.GetRound() + 2, Records: []*flotillav1.LoadRecord{{Name: []byte("stray")}}}
 		time.Sleep(3 * time.Second) // the follower passes that round
 		a, err := flotillav1.NewBackupClient(r.standby.Conn(0)).Load(ctx, q)

@@ -31,10 +31,11 @@
 //
 // # Follow
 //
-// A Mirror is a rebuilt cluster that is not settled, and applies each new record of an archive. A Follower keeps a standby
-// equal to one (docs/decisions/0031):
+// A Mirror is a rebuilt cluster that is not settled, and applies each new record of an archive. A Follower keeps a
+// standby equal to one (docs/decisions/0031):
 //
-//  1. Close the standby, with a held clock (Target). Raise the versions of all shards, which shuts out earlier followers.
+//  1. Close the standby, with a held clock (Target). Raise the versions of all shards, which shuts out earlier
+//     followers.
 //  2. Compare each slice with the mirror, and clear and write those that differ.
 //  3. For each record, send what the changed keys and pages have now. Then let the clock go on. Meanwhile compare one
 //     slice after another.

@@ -47,7 +47,8 @@ type mirroredLog struct {
 }
 
 // OpenMirror rebuilds a cluster as of the latest time that a place has. It makes dir, and Close removes it.
-func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir string, progress Progress) (*Mirror, error) {
+func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir string, progress Progress) (*Mirror,
+	error) {
 	records, err := Records(ctx, from)
 	if err != nil {
 		return nil, err
@@ -240,7 +241,8 @@ func (m *Mirror) applyLog(ctx context.Context, g *Group, log *mirroredLog, read 
 }
 
 // eachEntries passes on the entries of a part of a log, some at a time.
-func (m *Mirror) eachEntries(ctx context.Context, part repository.Stream, read io.Writer, do func([]raft.Entry) error) error {
+func (m *Mirror) eachEntries(ctx context.Context, part repository.Stream, read io.Writer,
+	do func([]raft.Entry) error) error {
 	stream := m.from.Read(ctx, part)
 	defer stream.Close()
 	for in := bufio.NewReader(io.TeeReader(stream, read)); ; {

@@ -9,7 +9,8 @@ import (
 
 // TestWhichRecordsContinueAMirror: only those that leave out no entry of any group.
 func TestWhichRecordsContinueAMirror(t *testing.T) {
-	m := &Mirror{Last: &Record{Shards: 4}, begun: 100, logs: map[raft.GroupID]*mirroredLog{2: {last: 10}, 3: {last: 5, ended: true}}}
+	m := &Mirror{Last: &Record{Shards: 4}, begun: 100,
+		logs: map[raft.GroupID]*mirroredLog{2: {last: 10}, 3: {last: 5, ended: true}}}
 	next := Group{ID: 2, After: 10, Last: 12}
 	for _, c := range []struct {
 		name   string
@@ -17,7 +18,8 @@ func TestWhichRecordsContinueAMirror(t *testing.T) {
 		want   bool
 	}{
 		{"the next one", []Group{next}, true},
-		{"joined with earlier ones", []Group{{ID: 2, After: 3, Last: 12}, {ID: 3, After: 1, Last: 5, Ended: true}}, true},
+		{"joined with earlier ones", []Group{{ID: 2, After: 3, Last: 12}, {ID: 3, After: 1, Last: 5, Ended: true}},
+			true},
 		{"a new group with all its log", []Group{next, {ID: 4, Last: 3}}, true},
 		{"a new group without its beginning", []Group{next, {ID: 4, After: 1, Last: 3}}, false},
 		{"an entry is missing", []Group{{ID: 2, After: 11, Last: 12}}, false},

@@ -63,8 +63,8 @@ func (s *standby) sliceOf(from shardmap.ShardID) int {
 func (s *standby) fromShards(i int) []shardmap.ShardID { return part(i, s.mirror.Last.Shards, s.total) }
 func (s *standby) toShards(i int) []shardmap.ShardID   { return part(i, s.total, s.mirror.Last.Shards) }
 
-// expired is the time until which keys count as expired. No later one may be left out, because a write may renew it. The
-// clock of the cluster is held well before that.
+// expired is the time until which keys count as expired. No later one may be left out, because a write may renew it.
+// The clock of the cluster is held well before that.
 func (s *standby) expired() int64 { return s.time - ClockMargin.Milliseconds()/2 }
 
 // collect takes over what has changed in the mirror.
@@ -91,7 +91,9 @@ func (s *standby) send(ctx context.Context, progress Progress) error {
 		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.unsure)), progress); err != nil {
 			return err
 		}
-		maps.DeleteFunc(s.names, func(shard shardmap.ShardID, _ map[string]struct{}) bool { return s.unsure[s.sliceOf(shard)] })
+		maps.DeleteFunc(s.names, func(shard shardmap.ShardID, _ map[string]struct{}) bool {
+			return s.unsure[s.sliceOf(shard)]
+		})
 		clear(s.unsure)
 	}
 	isSent := func(shard shardmap.ShardID, _ map[string]struct{}) bool {
@@ -192,7 +194,8 @@ func (s *standby) differing(ctx context.Context, some []int) (differ []int, err 
 }
 
 // eachSlice calls do with views of some slices, for several at once.
-func (s *standby) eachSlice(ctx context.Context, some []int, do func(context.Context, int, []*rebuild.View) error) error {
+func (s *standby) eachSlice(ctx context.Context, some []int,
+	do func(context.Context, int, []*rebuild.View) error) error {
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(slicesAtOnce)
 	for _, i := range some {
@@ -246,7 +249,8 @@ func eachRecord(ctx context.Context, views []*rebuild.View, time int64, visit fu
 }
 
 // isEqual reports whether shards of the cluster have what views have, without the keys that expire until a time.
-func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View, time int64) (bool, error) {
+func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View, time int64) (bool,
+	error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
 	err := eachRecord(ctx, views, time, func(r rebuild.Record) error {
 		to := shardmap.Shard(r.Name, t.total)

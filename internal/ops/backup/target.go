@@ -44,7 +44,8 @@ func ImportRand(name string) func() uint64 {
 	return func() uint64 { return protocol.ImportClient(name, rand.Uint64()) }
 }
 
-func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Closure_Reason, until int64) (*Target, error) {
+func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Closure_Reason, until int64) (*Target,
+	error) {
 	l, m, err := newCloser(ctx, name, to)
 	if err == nil {
 		err = needsLevel4(m)

@@ -35,6 +35,11 @@ func TestHealth(t *testing.T) {
 		first   string // problem, with its command
 	}{
 		"well": {cluster(func(*flotillav1.ClusterStatus) {}), levelOK, "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", ""},
+		"a standby lags": {cluster(func(s *flotillav1.ClusterStatus) {
+			s.Groups[1].Closure = &flotillav1.Closure{Reason: flotillav1.Closure_FOLLOW, Name: "standby-of-a",
+				Reached: now.Add(-2 * time.Minute).UnixMilli(), Reported: now.UnixMilli()}
+		}), levelWarning, "The cluster is a standby (standby-of-a), 2m0s behind its primary, and all 4 nodes are up. " +
+			"The data survives 1 more node failure.", ""},
 		"a node is down": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 125*time.Second, 3*time.Minute) }), levelWarning,
 			"All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", "n3 has been down for 2 min, its replicas move in 3 min: flotilla explain node n3"},
 		"its replicas have no place": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 3*time.Hour, 0) }), levelWarning,

@@ -88,7 +88,8 @@ func (c *copier) admit(r rebuild.Record) (bool, error) {
 	case db >= c.to.databases:
 		return false, lasting("the key %.200q is in database %d, which %s does not have", key, db, c.to.addr)
 	case hasTimedFields(r) && !c.to.timedFields:
-		return false, lasting("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9", key, c.to.addr)
+		return false, lasting("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9",
+			key, c.to.addr)
 	}
 	return true, nil
 }
@@ -188,10 +189,12 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 	if len(payload) > largeBytes {
 		c.large[string(name)] = &largeKey{sent: time.Now()}
 	}
-	err = c.to.queue(ctx, db, [][]byte{[]byte("RESTORE"), key, number(r.Expires), payload, []byte("REPLACE"), []byte("ABSTTL")})
+	err = c.to.queue(ctx, db, [][]byte{[]byte("RESTORE"), key, number(r.Expires), payload, []byte("REPLACE"),
+		[]byte("ABSTTL")})
 	for i := 0; i < len(expiries) && err == nil; i++ {
 		if at := expiries[i]; at != 0 {
-			err = c.to.queue(ctx, db, [][]byte{[]byte("HPEXPIREAT"), key, number(at), []byte("FIELDS"), number(1), v.Items[2*i]})
+			err = c.to.queue(ctx, db, [][]byte{[]byte("HPEXPIREAT"), key, number(at), []byte("FIELDS"), number(1),
+				v.Items[2*i]})
 		}
 	}
 	return err
@@ -212,7 +215,8 @@ func (s source) Load(name []byte) (stored keyspace.Stored, known bool, err error
 		r, exists, err = s.view.Get(name)
 	}
 	if exists {
-		stored = keyspace.Stored{Version: max(1, r.Version), Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}
+		stored = keyspace.Stored{Version: max(1, r.Version), Expires: r.Expires, Kind: keyspace.Kind(r.Type),
+			Body: r.Value}
 	}
 	return stored, true, err
 }

@@ -28,7 +28,8 @@ func TestTheLagIsThatOfTheLastGroup(t *testing.T) {
 		}}
 		closed, is := ClosedOf(s, now)
 		warning := closed.Warning()
-		if !is || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) || c.warning == "" && warning != "" {
+		if !is || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) ||
+			c.warning == "" && warning != "" {
 			t.Errorf("%+v: %q, and the warning %q", c, closed.Text(), warning)
 		}
 	}

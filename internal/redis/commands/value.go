@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-// Value returns the whole value of a key, of any size, as DUMP has it at a time in unix ms. name is the stored name. The
-// key must not be a virtual etcd. exists is false also if all its fields have expired.
+// Value returns the whole value of a key, of any size, as DUMP has it at a time in unix ms. name is the stored name.
+// The key must not be a virtual etcd. exists is false also if all its fields have expired.
 func Value(source keyspace.Source, name []byte, now int64) (v rdb.Value, exists bool, err error) {
 	space := keyspace.New(source, now)
 	space.AllowLargeStrings()

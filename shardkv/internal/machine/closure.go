@@ -37,7 +37,7 @@ type Closure struct {
 	For      string // names the backup, follower or import
 	Why      Reason
 	Until    int64  // the group's time does not pass this (unix ms); 0 if the clock is not held
-	Reached  int64  // the group has all that its source had at this time, by the group's clocks; 0 before the first Hold
+	Reached  int64  // the group has all that its source had then, by the group's clocks; 0 before the first Hold
 	Reported int64  // the stamp of the last Hold
 	Round    uint64 // the highest Load.Round so far
 	Opens    bool   // OpenSoon has come. It is kept only for ForImport
