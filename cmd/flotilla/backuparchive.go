@@ -142,7 +142,7 @@ func (a *archiver) ousted(ctx context.Context, why error) error {
 	case !replaced:
 		return why
 	case err != nil:
-		return fmt.Errorf("a standby has taken over from this cluster. Switch it off, because it could not be frozen: %w", err)
+		return fmt.Errorf("a standby has taken over from this cluster. It could not be frozen, so switch it off: %w", err)
 	}
 	return errors.New("a standby has taken over from this cluster, which is frozen now")
 }

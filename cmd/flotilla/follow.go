@@ -20,7 +20,8 @@ type following struct {
 
 func (f *following) addFlags(c *cobra.Command) {
 	f.at.addFlags(c)
-	c.Flags().StringVar(&f.temp, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
+	c.Flags().StringVar(&f.temp, "temp", "",
+		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
 // run calls do with a follower of a place, for the cluster of --server.

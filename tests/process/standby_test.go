@@ -187,20 +187,26 @@ func TestLongExport(t *testing.T) {
 	}
 	ended := time.Now()
 	stop()
-	t.Logf("the pause was %v: %s; written: %v", ended.Sub(frozen), export.Tail(1), all)
+	t.Logf("the pause was %v: %s; fields expire: %v; written: %v", ended.Sub(frozen), export.Tail(1), timed, all)
 	checkRestored(t, server.Addr, all, ended.UnixMilli())
-	has := fmt.Sprint(to.HLen(ctx, "large").Val(), to.HGet(ctx, "large", "7").Val() == bulk(7),
-		to.XPending(ctx, "stream", "group").Val().Count,
-		to.BitPos(ctx, "bits", 1).Val(), to.Exists(ctx, "deleted").Val(), databaseAt(t, server.Addr,
-			5).DBSize(ctx).Val(),
-		databaseAt(t, server.Addr, 3).PExpireTime(ctx, "after the flush").Val().Milliseconds(), to.Get(ctx,
-			"flotilla:export").Val())
-	if want := fmt.Sprint(fields+1, true, 1, 8<<20, 0, 0, expires, "an application's"); has != want {
-		t.Errorf("the server has %s, want %s", has, want)
+	third, fifth := databaseAt(t, server.Addr, 3), databaseAt(t, server.Addr, 5)
+	checks := map[string][2]any{
+		"fields of the large hash": {to.HLen(ctx, "large").Val(), fields + 1},
+		"one of them is right":     {to.HGet(ctx, "large", "2").Val() == bulk(2), true},
+		"pending entries":          {to.XPending(ctx, "stream", "group").Val().Count, 1},
+		"the first bit":            {to.BitPos(ctx, "bits", 1).Val(), 8 << 20},
+		"deleted keys":             {to.Exists(ctx, "deleted").Val() + fifth.DBSize(ctx).Val(), 0},
+		"an expiry":                {third.PExpireTime(ctx, "after the flush").Val().Milliseconds(), expires},
+		"the name of the mark":     {to.Get(ctx, "flotilla:export").Val(), "an application's"},
 	}
-	if at := to.Do(ctx, "HPEXPIRETIME", "timed", "FIELDS", 2, "f", "g").Val(); timed &&
-		fmt.Sprint(at) != fmt.Sprint([]int64{expires, -1}) {
-		t.Errorf("the fields expire at %v", at)
+	if timed {
+		at := to.Do(ctx, "HPEXPIRETIME", "timed", "FIELDS", 2, "f", "g").Val()
+		checks["expiries of fields"] = [2]any{at, []int64{expires, -1}}
+	}
+	for what, c := range checks {
+		if fmt.Sprint(c[0]) != fmt.Sprint(c[1]) {
+			t.Errorf("%s: %v, want %v", what, c[0], c[1])
+		}
 	}
 }
 

@@ -91,8 +91,8 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 				t.Errorf("%v of another client: %v", write[0], err)
 			}
 		}
-		if n, keys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val(); n != 12 ||
-			keys != 1 {
+		n, keys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val()
+		if n != 12 || keys != 1 {
 			t.Errorf("the set has %d members, and %d keys exist; want 12 and 1", n, keys)
 		}
 

@@ -118,8 +118,8 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 }
 
 // step sends a step to one group. A group that has been removed had no shards, and needs none.
-func (l *loader) step(ctx context.Context, id raft.GroupID, q *flotillav1.CloseRequest) (a *flotillav1.LoadResponse,
-	err error) {
+func (l *loader) step(ctx context.Context, id raft.GroupID,
+	q *flotillav1.CloseRequest) (a *flotillav1.LoadResponse, err error) {
 	q.ClusterId, q.Group, q.Backup = l.clusterID, uint64(id), l.backup
 	err = l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)

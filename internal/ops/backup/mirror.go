@@ -47,8 +47,8 @@ type mirroredLog struct {
 }
 
 // OpenMirror rebuilds a cluster as of the latest time that a place has. It makes dir, and Close removes it.
-func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir string, progress Progress) (*Mirror,
-	error) {
+func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir string,
+	progress Progress) (*Mirror, error) {
 	records, err := Records(ctx, from)
 	if err != nil {
 		return nil, err

@@ -62,8 +62,8 @@ func Records(ctx context.Context, from *repository.Repository) (records []*Recor
 }
 
 // loadRecords loads some records. deleted says that not all of them are there any more.
-func loadRecords(ctx context.Context, from *repository.Repository, names []string) (records []*Record, deleted bool,
-	err error) {
+func loadRecords(ctx context.Context, from *repository.Repository,
+	names []string) (records []*Record, deleted bool, err error) {
 	records = make([]*Record, len(names))
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(loadsAtOnce)

@@ -249,8 +249,8 @@ func eachRecord(ctx context.Context, views []*rebuild.View, time int64, visit fu
 }
 
 // isEqual reports whether shards of the cluster have what views have, without the keys that expire until a time.
-func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View, time int64) (bool,
-	error) {
+func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View,
+	time int64) (bool, error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
 	err := eachRecord(ctx, views, time, func(r rebuild.Record) error {
 		to := shardmap.Shard(r.Name, t.total)

@@ -44,8 +44,8 @@ func ImportRand(name string) func() uint64 {
 	return func() uint64 { return protocol.ImportClient(name, rand.Uint64()) }
 }
 
-func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Closure_Reason, until int64) (*Target,
-	error) {
+func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Closure_Reason,
+	until int64) (*Target, error) {
 	l, m, err := newCloser(ctx, name, to)
 	if err == nil {
 		err = needsLevel4(m)
@@ -73,7 +73,7 @@ func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Cl
 
 func needsLevel4(m *shardmap.Map) error {
 	if m.Level < protocol.Level4 {
-		return fmt.Errorf("this needs feature level %d, and the cluster has level %d: run flotilla upgrade finish first",
+		return fmt.Errorf("this needs feature level %d, and the cluster has %d: run flotilla upgrade finish first",
 			protocol.Level4, m.Level)
 	}
 	return nil
