@@ -13,7 +13,7 @@ func standbyMutants() []*mutant {
 			name:    "clock-not-held",
 			breaks:  "a key does not expire at a standby before its renewal has arrived",
 			changes: in(closure, "return min(time, c.Until)", "return time"),
-			killers: by(virtual, "TestARenewedKeySurvivesAStoppedArchive"),
+			killers: by(machine, "TestAHeldClockKeepsKeysForTheirRenewal"),
 		},
 		{
 			name:   "anybody-writes-in-an-import",

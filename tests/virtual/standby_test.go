@@ -270,6 +270,18 @@ func loseThePrimary(r *regions, followerLives bool, later time.Duration) {
 	if !followerLives {
 		follower.stop()
 	}
+	const pairs = 12 // of keys that count together. They begin in turn, so that each step is under way at any time
+	kv := r.primary.Client()
+	for i := range pairs {
+		time.Sleep(37 * time.Millisecond)
+		both := []client.Op{client.IncrOp(fmt.Sprint("left", i), 1), client.IncrOp(fmt.Sprint("right", i), 1)}
+		startJob(t, func(ctx context.Context) (err error) {
+			for err == nil {
+				_, err = kv.Txn().Then(both...).Commit(ctx)
+			}
+			return err
+		})
+	}
 	time.Sleep(2*time.Second + later)
 	lost := time.Now()
 	archive.stop()
@@ -281,6 +293,14 @@ func loseThePrimary(r *regions, followerLives bool, later time.Duration) {
 	}
 	if last.Frozen || lost.Sub(last.Time()) > 2*time.Second {
 		t.Errorf("the last record is %v old; frozen: %v", lost.Sub(last.Time()), last.Frozen)
+	}
+	after := r.standby.Client()
+	for i := range pairs {
+		left, _ := after.Get(t.Context(), fmt.Sprint("left", i))
+		right, _ := after.Get(t.Context(), fmt.Sprint("right", i))
+		if string(left.Value) != string(right.Value) {
+			t.Errorf("pair %d has %q and %q", i, left.Value, right.Value)
+		}
 	}
 	if n := audit(t, r.standby); n < len(transfers.acknowledged) && transfers.acknowledged[n].Before(last.Time()) {
 		t.Errorf("transfer %d is lost, and was acknowledged before %v", n+1, last.Time())
