@@ -17,7 +17,8 @@ func fileText(t *testing.T, path string) string {
 func TestTheManualQuotesTheExamples(t *testing.T) {
 	examples := fileText(t, "example_coordination_test.go")
 	for _, block := range strings.Split(fileText(t, "../docs/client.md"), "```go\n")[1:] {
-		if code, _, _ := strings.Cut(block, "```"); strings.HasPrefix(code, "func ") && !strings.Contains(examples, code) {
+		code, _, _ := strings.Cut(block, "```")
+		if strings.HasPrefix(code, "func ") && !strings.Contains(examples, code) {
 			t.Errorf("docs/client.md has a function that the examples do not have:\n%s", code)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -71,7 +72,7 @@ func TestALoginDecides(t *testing.T) {
 			}
 		}
 		_, err := s.logIn(asNode, "app", "guess").Get(t.Context(), "app:1")
-		if text := cmp.Or(err, errors.New("")).Error(); !strings.Contains(text, "password") || strings.Contains(text, "guess") {
+		if text := fmt.Sprint(err); !strings.Contains(text, "password") || strings.Contains(text, "guess") {
 			t.Errorf("a wrong password: %v", err)
 		}
 	})
@@ -99,7 +100,8 @@ func TestEveryRPCWithALogin(t *testing.T) {
 			) (grpc.ClientStream, error) {
 				return open(metadata.AppendToOutgoingContext(ctx, login.pairs...), d, cc, method, options...)
 			}))
-			s.callAll(n, strings.Join(login.pairs, " "), conn, false, func(r rpc) bool { return among(r.allowed, login.kind) })
+			allowed := func(r rpc) bool { return among(r.allowed, login.kind) }
+			s.callAll(n, strings.Join(login.pairs, " "), conn, false, allowed)
 		}
 	})
 }

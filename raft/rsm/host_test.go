@@ -19,6 +19,7 @@ import (
 func TestBadOptionsAreExplained(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1)
+		const ifGiven = tls.VerifyClientCertIfGiven
 		for text, change := range map[string]func(*Options){
 			"Dir is required":              func(o *Options) { o.Dir = "" },
 			"node id 0: want 1 to 65535":   func(o *Options) { o.Self = 0 },
@@ -30,7 +31,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 			"at most 48":                   func(o *Options) { o.Cluster = strings.Repeat("c", 49) },
 			"need GossipListen":            func(o *Options) { o.Join = []string{"10.0.0.1:7001"} },
 			"needs RootCAs":                func(o *Options) { o.TLS = new(tls.Config) },
-			"any public certificate":       func(o *Options) { o.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven} },
+			"any public":                   func(o *Options) { o.TLS = &tls.Config{ClientAuth: ifGiven} },
 			"a key has 16, 24 or 32 bytes": func(o *Options) { o.GossipListen, o.GossipKey = "10.0.0.2:1", []byte{1} },
 			"belongs to node 1 of cluster": func(o *Options) { o.fs = w.node(1).disk.CrashClone(vfs.CrashCloneCfg{}) },
 			"in use":                       func(o *Options) { o.fs = w.node(1).disk },
