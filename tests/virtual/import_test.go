@@ -235,7 +235,7 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
 	testImport(t, 1, func(s *importing) {
 		for want, spoil := range map[string]func([]byte) []byte{
-			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], cutOff...) },
+			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], hangUp...) },
 			"its checksum is wrong": func(b []byte) []byte { return append(b[:len(b)-1], 1) },
 			"Flotilla cannot store": func(b []byte) []byte {
 				return bytes.Replace(b, []byte("\x00\x08counter0"), []byte("\xfe\x10\x00\x06counte"), 1)

@@ -118,7 +118,7 @@ func (m *redisMaster) serve(c net.Conn) {
 		}
 		reply, from := "", -1
 		m.with(func() { reply, from = m.reply(args) })
-		if _, err := io.WriteString(c, reply); err != nil || strings.HasSuffix(reply, cutOff) {
+		if _, err := io.WriteString(c, reply); err != nil || strings.HasSuffix(reply, hangUp) {
 			return
 		}
 		if from >= 0 {
@@ -128,8 +128,8 @@ func (m *redisMaster) serve(c net.Conn) {
 	}
 }
 
-// cutOff at the end of a spoiled copy makes the master hang up.
-const cutOff = "cut off"
+// hangUp at the end of a spoiled copy makes the master hang up.
+const hangUp = "cut off"
 
 // reply answers a command. from is where the stream goes on after it, -1 if it does not.
 func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
