@@ -2,10 +2,7 @@ package shardkv
 
 import (
 	"encoding/binary"
-	"log/slog"
 	"testing"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -37,21 +34,6 @@ func newReplica(t testing.TB) *hosted {
 	return alone(t, statestore.OpenModel(statestore.NewModel(), nil))
 }
 
-// newPebbleReplica is a replica over a Pebble store in memory.
-func newPebbleReplica(t testing.TB) *hosted {
-	t.Helper()
-	store, err := statestore.Open(statestore.Options{
-		Dir:     "state",
-		FS:      vfs.NewMem(),
-		Logger:  slog.New(slog.DiscardHandler),
-		OnFatal: func(err error) { panic(err) },
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { store.Close() })
-	return alone(t, store)
-}
 
 func alone(t testing.TB, store *statestore.Store) *hosted {
 	t.Helper()
