@@ -39,8 +39,18 @@ type fastUnmarshaler interface {
 	UnmarshalVTUnsafe(from []byte) error
 }
 
+// Encoded is a message that is encoded already. Its pieces are sent without a copy, so many streams can share them.
+// They must never change.
+type Encoded mem.BufferSlice
+
+// Append adds a piece.
+func (e Encoded) Append(piece []byte) Encoded { return append(e, mem.SliceBuffer(piece)) }
+
 // Marshal encodes a message.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+	if pieces, is := v.(Encoded); is {
+		return mem.BufferSlice(pieces), nil
+	}
 	m, fast := v.(fastMarshaler)
 	if !fast {
 		return c.standard.Marshal(v)

@@ -51,6 +51,9 @@ func ForNodes(user, what string) *Refusal {
 	return &Refusal{User: user, Reason: ReasonCommand, Object: what, forNodes: true}
 }
 
+// Suspended reports whether only this node refuses, and only for now; see Users.Suspend.
+func (r *Refusal) Suspended() bool { return r.suspended }
+
 // objectBytesMax is how much a refusal keeps of a name.
 const objectBytesMax = 256
 

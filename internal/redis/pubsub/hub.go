@@ -43,10 +43,10 @@ type Hub struct {
 	grants   grants
 	programs publications
 
-	onListener    func(names [][]byte, gone <-chan struct{}) (end func())
-	listenerBytes atomic.Int64 // the memory of all listeners
+	onListener func(names [][]byte, gone <-chan struct{}) (end func())
+	backlogs   backlogs
 
-	published, delivered, dropped, slowListeners atomic.Uint64
+	published, delivered, dropped atomic.Uint64
 
 	ctx     context.Context // done when Close is called
 	stop    context.CancelFunc
@@ -170,7 +170,7 @@ type Stats struct {
 // Stats returns the numbers of this node.
 func (h *Hub) Stats() Stats {
 	s := Stats{Published: h.published.Load(), Delivered: h.delivered.Load(), Dropped: h.dropped.Load()}
-	s.SlowListeners = h.slowListeners.Load()
+	s.SlowListeners = h.backlogs.slow.Load()
 	s.Channels, s.Patterns, s.ShardChannels = h.local.size(Channels), h.local.size(Patterns), h.local.size(ShardChannels)
 	return s
 }

@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
@@ -19,16 +19,11 @@ const (
 	// Limits of one call of Channels.Subscribe. Beyond them it is invalid.
 	listenerNamesMax     = 64 << 10
 	listenerNameBytesMax = 1 << 20
-	// Limits of the memory of one listener's messages, and of all listeners of a node. Beyond them, a listener that
-	// gets a message while others wait is ended, and a new one is refused.
-	listenerBytesMax  = 32 << 20
-	listenersBytesMax = 256 << 20
-	// The memory of a subscription and of a message, without their bytes.
-	nameOverheadBytes    = 256
-	messageOverheadBytes = 128
+	nameOverheadBytes    = 256 // the memory of a subscription, without its name
 
-	responseBytes = 1 << 20     // at which a response is full
-	listenerBeat  = time.Second // between responses at most, so that both ends notice a failure
+	listenerBeat   = time.Second // between responses at most, so that both ends notice a failure
+	sendTimeMax    = time.Minute // for one response. Then the listener is too slow
+	sendAheadBytes = 64 << 10    // what gRPC takes for a stream before it makes the next Send wait
 )
 
 var (
@@ -52,7 +47,7 @@ type channelService struct {
 // Subscribe serves a Listener; see flotillav1.Channels.
 func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotillav1.Channels_SubscribeServer) error {
 	h, gone := s.hub, stream.Context().Done()
-	l := &Listener{hub: h, caller: access.CallerOf(stream.Context()), wake: make(chan struct{}, 1)}
+	l := &Listener{hub: h, caller: access.CallerOf(stream.Context())}
 	switch cluster, self := h.options.Identity(); {
 	case self == 0 || h.options.Map() == nil:
 		return errNotReady
@@ -63,11 +58,11 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 	if err = cmp.Or(err, l.permit()); err != nil {
 		return err
 	}
-	defer h.listenerBytes.Add(-memory)
-	if h.listenerBytes.Add(memory) > listenersBytesMax {
+	if l.backlog = h.backlogs.open(memory); l.backlog == nil {
 		return errNoRoom
 	}
-	defer l.end()
+	defer l.backlog.close()
+	defer l.each(h.Unsubscribe)
 	l.each(h.Subscribe)
 	h.Announce(gone)
 	if h.onListener != nil {
@@ -81,17 +76,12 @@ type Listener struct {
 	hub       *Hub
 	caller    access.Caller
 	names     [Spaces][][]byte
-	permitted *access.User  // whose rules were last found to allow the names
-	wake      chan struct{} // has an element if there may be something to do
-
-	mu    sync.Mutex // guards what follows
-	queue []*flotillav1.ChannelMessage
-	bytes int  // of queue; they count in Hub.listenerBytes
-	ended bool // it takes no more messages
+	permitted *access.User // whose rules were last found to allow the names
+	backlog   *backlog
 }
 
 // setNames takes the names of a request, each once, and returns their memory.
-func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int64, err error) {
+func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int, err error) {
 	count, size := len(q.Channels)+len(q.Patterns), 0
 	for _, name := range slices.Concat(q.Channels, q.Patterns) {
 		size += len(name)
@@ -103,7 +93,7 @@ func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int64, err e
 	for space, names := range [...][][]byte{Channels: q.Channels, Patterns: q.Patterns} {
 		l.names[space] = slices.CompactFunc(slices.SortedFunc(slices.Values(names), bytes.Compare), bytes.Equal)
 	}
-	return int64(size + count*nameOverheadBytes), nil
+	return size + count*nameOverheadBytes, nil
 }
 
 func (l *Listener) each(do func(Space, string, Subscriber)) {
@@ -122,6 +112,9 @@ func (l *Listener) permit() error {
 	}
 	if r := l.refusal(u); r != nil {
 		l.caller.Refused(r)
+		if r.Suspended() {
+			return status.Error(codes.Unavailable, r.Error())
+		}
 		return status.Error(codes.PermissionDenied, r.Error())
 	}
 	l.permitted = u
@@ -148,87 +141,44 @@ func (l *Listener) Sees(db int, key []byte) bool {
 	return u == nil || u.Unrestricted() || u.May(catalog.Read, db, key)
 }
 
-func sizeOf(m *flotillav1.ChannelMessage) int {
-	return len(m.Channel) + len(m.Payload) + len(m.Pattern) + messageOverheadBytes
-}
-
 // Deliver implements Subscriber.
-func (l *Listener) Deliver(m *Message) bool {
-	queued := &flotillav1.ChannelMessage{Channel: m.Channel, Payload: m.Payload, Pattern: m.Pattern}
-	size := sizeOf(queued)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch {
-	case l.ended:
-		return false
-	case l.bytes > 0 && (l.bytes+size > listenerBytesMax || l.hub.listenerBytes.Load() > listenersBytesMax):
-		l.dropLocked()
-		l.hub.slowListeners.Add(1)
-	default:
-		l.queue = append(l.queue, queued)
-		l.holdLocked(size)
-	}
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
-	return !l.ended
-}
+func (l *Listener) Deliver(m *Message) bool { return l.backlog.add(m) }
 
-func (l *Listener) holdLocked(bytes int) {
-	l.bytes += bytes
-	l.hub.listenerBytes.Add(int64(bytes))
-}
-
-func (l *Listener) dropLocked() {
-	l.queue, l.ended = nil, true
-	l.holdLocked(-l.bytes)
-}
-
-// end removes the subscriptions, and the messages that wait.
-func (l *Listener) end() {
-	l.each(l.hub.Unsubscribe)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.dropLocked()
-}
-
-// take returns the oldest messages, as many as fit into a response. more says that others are left.
-func (l *Listener) take() (messages []*flotillav1.ChannelMessage, more bool, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ended {
-		return nil, false, errTooSlow
-	}
-	n, size := 0, 0
-	for ; n < len(l.queue) && size < responseBytes; n++ {
-		size += sizeOf(l.queue[n])
-	}
-	messages = slices.Clone(l.queue[:n])
-	clear(l.queue[:n])
-	l.queue = l.queue[n:]
-	l.holdLocked(-size)
-	return messages, len(l.queue) > 0, nil
-}
-
-// serve sends responses until the call ends. It checks the rights after it has taken messages, so none is sent that
+// serve has responses sent until the call ends. It checks the rights after it has taken messages, so none is sent that
 // was published after the node had learned of a revocation.
 func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
+	responses, sent := make(chan []queued, 1), make(chan error, 1)
+	defer close(responses)
+	// Send may block until the stream ends, and that happens only when Subscribe returns.
+	go func() {
+		for messages := range responses {
+			sent <- respond(stream, messages)
+		}
+	}()
 	beat := time.NewTicker(listenerBeat)
 	defer beat.Stop()
+	var sendingSince time.Time // zero if no response is on its way
 	for due := true; ; {
-		messages, more, err := l.take()
-		if err = cmp.Or(l.permit(), err); err == nil && (due || len(messages) > 0) {
-			err = stream.Send(&flotillav1.SubscribeResponse{Messages: messages})
+		var messages []queued
+		if sendingSince.IsZero() {
+			messages = l.backlog.take()
+		} else if time.Since(sendingSince) >= sendTimeMax {
+			l.backlog.giveUp()
 		}
-		if err != nil {
+		if err := cmp.Or(l.permit(), l.backlog.err()); err != nil {
 			return err
 		}
-		if due = false; more {
-			continue
+		if sendingSince.IsZero() && (due || len(messages) > 0) {
+			sendingSince, due = time.Now(), false
+			responses <- messages
 		}
 		select {
-		case <-l.wake:
+		case err := <-sent:
+			if err != nil {
+				return err
+			}
+			sendingSince = time.Time{}
+		case <-l.backlog.wake:
 		case <-beat.C:
 			due = true
 		case <-stream.Context().Done():
@@ -237,4 +187,17 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 			return errNotReady
 		}
 	}
+}
+
+// respond sends a response, and returns when little of it is left at this node. gRPC queues a response of any size at
+// once, so an empty one follows a large one, and waits for it.
+func respond(stream flotillav1.Channels_SubscribeServer, messages []queued) error {
+	response, size := make(wire.Encoded, 0, 2*len(messages)), 0
+	for _, m := range messages {
+		response, size = m.appendTo(response), size+m.size()
+	}
+	if err := stream.SendMsg(response); err != nil || size < sendAheadBytes {
+		return err
+	}
+	return stream.SendMsg(wire.Encoded{})
 }

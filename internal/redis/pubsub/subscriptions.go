@@ -32,6 +32,8 @@ type Message struct {
 
 	// Encoded is for subscribers. The first may keep something here that the others can use.
 	Encoded any
+
+	body *body // for listeners. The messages of one publication share it
 }
 
 // topic is a channel or a pattern with subscribers.
@@ -87,14 +89,19 @@ func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
 func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter) (receivers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	var shared *body
 	if t := s.topics[space][string(channel)]; t != nil {
-		receivers += t.deliver(&Message{Space: space, Channel: channel, Payload: payload, Own: to != nil}, to)
+		m := &Message{Space: space, Channel: channel, Payload: payload, Own: to != nil}
+		receivers += t.deliver(m, to)
+		shared = m.body
 	}
 	if space == Channels {
 		for _, t := range s.topics[Patterns] {
 			if glob.Match(t.name, channel) {
 				m := &Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload, Own: to != nil}
+				m.body = shared
 				receivers += t.deliver(m, to)
+				shared = m.body
 			}
 		}
 	}

@@ -1,0 +1,166 @@
+package pubsub
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// call is a call of Subscribe. Like gRPC, it takes one response more than its client reads.
+type call struct {
+	flotillav1.Channels_SubscribeServer
+	access.OnBehalfOf
+	ctx     context.Context
+	users   *access.Users // nil: nothing is checked
+	stalled bool
+	got     int // bytes
+	err     error
+}
+
+func (c *call) Context() context.Context { return c.ctx }
+
+func (c *call) User() *access.User {
+	if c.users == nil {
+		return nil
+	}
+	return c.users.Table().UserOrNobody("app")
+}
+
+func (c *call) SendMsg(m any) error {
+	if c.stalled && c.got > 0 {
+		<-c.ctx.Done()
+		return c.ctx.Err()
+	}
+	c.got += mem.BufferSlice(m.(wire.Encoded)).Len()
+	return nil
+}
+
+func (c *call) subscribe(t *testing.T, h *Hub, pattern string) *call {
+	ctx, cancel := context.WithCancel(t.Context())
+	c.ctx = access.WithCaller(ctx, c)
+	go func() {
+		defer cancel()
+		c.err = channelService{hub: h}.Subscribe(&flotillav1.SubscribeRequest{Patterns: [][]byte{[]byte(pattern)}}, c)
+	}()
+	synctest.Wait()
+	return c
+}
+
+func loneHub(t *testing.T) *Hub {
+	m := &shardmap.Map{ClusterID: "c"}
+	h := New(Options{Identity: func() (string, raft.NodeID) { return "c", 1 }, Map: func() *shardmap.Map { return m }})
+	t.Cleanup(h.Close)
+	return h
+}
+
+func publishAndWait(h *Hub, channel string, payload []byte) {
+	h.Publish(Channels, []byte(channel), payload, func(int) {})
+	synctest.Wait()
+}
+
+func TestListenersShareAMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, payload := loneHub(t), make([]byte, 4<<20)
+		var calls []*call
+		for i := range 200 {
+			calls = append(calls, (&call{stalled: true}).subscribe(t, h, fmt.Sprintf("[n%d]ews", i/2)))
+		}
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		publishAndWait(h, "news", payload)
+		runtime.ReadMemStats(&after)
+		if n := after.TotalAlloc - before.TotalAlloc; n > uint64(10*len(payload)) {
+			t.Errorf("%d bytes were allocated", n)
+		}
+		for _, c := range calls {
+			if c.err != nil || c.got < len(payload) {
+				t.Fatalf("a listener got %d bytes, %v", c.got, c.err)
+			}
+		}
+	})
+}
+
+// TestStalledListenersMakeRoom, the oldest first. What is being sent counts.
+func TestStalledListenersMakeRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, payload := loneHub(t), make([]byte, 30<<20)
+		healthy := new(call).subscribe(t, h, "*")
+		var stalled []*call
+		for i := range 10 {
+			stalled = append(stalled, (&call{stalled: true}).subscribe(t, h, fmt.Sprint(i)))
+			publishAndWait(h, fmt.Sprint(i), payload)
+		}
+		for i, c := range stalled {
+			if ended := i < 2; (c.err != nil) != ended || c.got == 0 {
+				t.Errorf("stalled listener %d got %d bytes, %v", i, c.got, c.err)
+			}
+		}
+		if healthy.err != nil || healthy.got < len(stalled)*len(payload) {
+			t.Errorf("the healthy listener got %d bytes, %v", healthy.got, healthy.err)
+		}
+		h.stop()
+		synctest.Wait()
+		if s := &h.backlogs; s.bytes != 0 || s.nameBytes != 0 || len(s.all) != 0 {
+			t.Errorf("%d listeners are left, with %d and %d bytes", len(s.all), s.nameBytes, s.bytes)
+		}
+	})
+}
+
+func TestListenersAreLimited(t *testing.T) {
+	for nameBytes, want := range map[int]int{1: listenersMax, listenersNameBytesMax / 4: 4} {
+		var s backlogs
+		for range want + 1 {
+			s.open(nameBytes)
+		}
+		if len(s.all) != want {
+			t.Errorf("%d listeners of %d bytes, want %d", len(s.all), nameBytes, want)
+		}
+	}
+}
+
+func TestAStalledListenerEnds(t *testing.T) {
+	for name, c := range map[string]struct {
+		cause func(*Hub, *access.Users)
+		want  codes.Code
+	}{
+		"time": {func(*Hub, *access.Users) { time.Sleep(sendTimeMax) }, codes.ResourceExhausted},
+		"backlog": {func(h *Hub, _ *access.Users) {
+			publishAndWait(h, "news", nil)
+			publishAndWait(h, "news", make([]byte, listenerBytesMax))
+		}, codes.ResourceExhausted},
+		"stop":       {func(h *Hub, _ *access.Users) { h.stop() }, codes.Unavailable},
+		"suspension": {func(_ *Hub, u *access.Users) { u.Suspend(true) }, codes.Unavailable},
+		"revocation": {func(_ *Hub, u *access.Users) {
+			u.Follow(&shardmap.Map{Revision: 2, Access: shardmap.Access{Revision: 2}})
+		}, codes.PermissionDenied},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h, users := loneHub(t), access.NewUsers()
+			app := shardmap.User{Name: "app", Rules: "on\n+@all\n&*", Revision: 1}
+			users.Follow(&shardmap.Map{Revision: 1, Access: shardmap.Access{Revision: 1, Users: []shardmap.User{app}}})
+			l := (&call{stalled: true, users: users}).subscribe(t, h, "*")
+			publishAndWait(h, "news", make([]byte, sendAheadBytes))
+			if h.Stats().Patterns != 1 {
+				t.Fatal(l.err)
+			}
+			c.cause(h, users)
+			time.Sleep(listenerBeat)
+			if synctest.Wait(); status.Code(l.err) != c.want {
+				t.Errorf("%s: got %v, want %v", name, l.err, c.want)
+			}
+		})
+	}
+}
