@@ -74,6 +74,7 @@ var (
 	// ErrNotHeld means that a Lock has ended: it was lost or unlocked.
 	ErrNotHeld = errors.New("the lock is not held")
 	// ErrMissed means that a Subscription was interrupted, and works again. Messages may have been lost meanwhile.
+	// Some from just before may come again, if they reach the new node late.
 	ErrMissed = errors.New("the subscription was interrupted, so messages may be missing")
 )
 

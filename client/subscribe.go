@@ -40,10 +40,11 @@ func (c *Client) Publish(ctx context.Context, channel string, payload []byte) (r
 // Subscription gets the messages of some channels. Make it with Client.Subscribe or Client.SubscribePatterns. All
 // methods are safe for concurrent use.
 //
-// Messages arrive at most once, and those of one publisher on one channel in order. They are not stored. If the node
-// fails, or about 32 MiB wait for Next, the client subscribes again, and Next returns ErrMissed once. Messages are also
-// lost, and without notice, while the publisher's node cannot reach the subscriber's. If every message counts, use a
-// Stream or a Watcher.
+// Between two interruptions, messages arrive at most once, and those of one publisher on one channel in order. They are
+// not stored. If the node fails, or the program falls too far behind (about 32 MiB, or a minute), the client subscribes
+// again, and Next returns ErrMissed once. Messages from just before may then come again. Messages are also lost, and
+// without notice, while the publisher's node cannot reach the subscriber's. If every message counts, use a Stream or a
+// Watcher.
 type Subscription struct {
 	client             *Client
 	channels, patterns [][]byte
@@ -148,11 +149,13 @@ func (s *Subscription) run() {
 }
 
 // tryAll asks one node after another, until one has served the subscription for a while. It returns that node's
-// address, or "". It ends the subscription if it is useless to try again.
+// address, or "". It ends the subscription if it is useless to try again. A denial counts only if no other node
+// accepts, because a node may not have heard of a new user or password yet.
 func (s *Subscription) tryAll(last string) (servedAt string) {
 	m := s.client.Map()
 	nodes := subscriptionNodes(m, s.client.options.PreferZone, last)
 	unfit := 0
+	var denial error
 	for _, n := range nodes {
 		served, err := s.listen(Target{Node: n.ID, Addr: n.Addr, ClusterID: m.ClusterID})
 		if s.ctx.Err() != nil {
@@ -166,12 +169,17 @@ func (s *Subscription) tryAll(last string) (servedAt string) {
 			if unfit++; unfit == len(nodes) {
 				s.end(err)
 			}
-		case errors.Is(err, ErrDenied), errors.Is(err, ErrInvalid):
+		case errors.Is(err, ErrInvalid):
 			s.end(err)
 			return ""
 		case served:
 			return n.Addr
+		case errors.Is(err, ErrDenied):
+			denial = err
 		}
+	}
+	if denial != nil {
+		s.end(denial)
 	}
 	return ""
 }

@@ -7,7 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// WatchDialer is a Dialer that supports watches.
+// WatchDialer is plumbing for nodes: a Dialer that supports watches.
 type WatchDialer interface {
 	// DialWatches returns a connection for watches to a node. It may connect later, with
 	// the first watch.

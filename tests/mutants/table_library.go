@@ -52,6 +52,24 @@ func libraryMutants() []*mutant {
 			killers: by("./node", "TestALoginEndsWithItsPassword"),
 		},
 		{
+			name:    "listeners-have-no-total",
+			breaks:  "the messages of a node's listeners stay within their limit",
+			changes: in("internal/redis/pubsub/backlog.go", "s.nameBytes+s.bytes <= listenersBytesMax", "true"),
+			killers: by("./internal/redis/pubsub", "TestStalledListenersMakeRoom"),
+		},
+		{
+			name:    "stalled-listener-stays",
+			breaks:  "a listener that does not read is ended",
+			changes: in("internal/redis/pubsub/listener.go", ">= sendTimeMax", ">= 100*sendTimeMax"),
+			killers: by("./internal/redis/pubsub", "TestAStalledListenerEnds"),
+		},
+		{
+			name:    "first-denial-is-final",
+			breaks:  "a node with outdated users does not end a subscription",
+			changes: in("client/subscribe.go", "denial = err", "s.end(err)"),
+			killers: by("./tests/virtual", "TestADenialCountsOnlyIfNoNodeAccepts"),
+		},
+		{
 			name:    "login-takes-any-password",
 			breaks:  "only its password opens a user at the gRPC port",
 			changes: in("node/internal/guard/login.go", "!given.Accepts(t, u, l.password)", "u == nil"),

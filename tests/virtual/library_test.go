@@ -36,7 +36,8 @@ func TestLocksUpdatesAndMirrors(t *testing.T) {
 	})
 }
 
-// contend lets three clients take turns with a lock. The second holder is cut off and never unlocks.
+// contend lets three clients take turns with a lock. The second holder pauses: it reaches no node for
+// longer than the TTL, then writes as if it still had the lock, and never unlocks.
 func (s *scene) contend() (check func()) {
 	var mu sync.Mutex
 	var holders []*client.Lock
@@ -64,7 +65,17 @@ func (s *scene) contend() (check func()) {
 						s.Net.Cut(ip, n.Host)
 					}
 					time.Sleep(faultLasts)
-					c.Close() // the end of the fault may have healed this cut too
+					for _, n := range s.Nodes {
+						s.Net.Heal(ip, n.Host)
+					}
+					mu.Lock()
+					replaced := len(holders) > 2 // not if the end of the fault has healed this cut early
+					mu.Unlock()
+					r, err := c.Txn().If(lock.Held()).Then(client.CommandOp("SET", s.key, "late")).Commit(s.t.Context())
+					if replaced && err == nil && r.Succeeded {
+						s.t.Error("a holder has written after its pause, although another has had the lock")
+					}
+					c.Close()
 					return
 				}
 				time.Sleep(7 * pace)

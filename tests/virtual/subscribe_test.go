@@ -143,21 +143,35 @@ func TestSubscribePassesOldNodesBy(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
-		var old atomic.Int64 // so many of the next calls meet one
-		kv := clientAt(t, c, "10.2.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context,
-			d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
-		) (grpc.ClientStream, error) {
-			if method == flotillav1.Channels_Subscribe_FullMethodName && old.Add(-1) >= 0 {
-				return nil, status.Error(codes.Unimplemented, "unknown service")
-			}
-			return open(ctx, d, cc, method, options...)
-		}))
-		wait.For(t, "the client knows all nodes", func() bool { return kv.Map() != nil && len(kv.Map().Nodes) == nodes })
-		for n, want := range map[int64]error{nodes - 1: nil, nodes: client.ErrInvalid} {
-			old.Store(n)
-			if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, want) {
-				t.Errorf("with %d old nodes: %v, want %v", n, err, want)
-			}
-		}
+		wantPassedBy(t, c, status.Error(codes.Unimplemented, "unknown service"), client.ErrInvalid)
 	})
+}
+
+// TestADenialCountsOnlyIfNoNodeAccepts: some nodes may not have heard of the user yet.
+func TestADenialCountsOnlyIfNoNodeAccepts(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
+		wantPassedBy(t, c, status.Error(codes.PermissionDenied, "NOPERM no such user"), client.ErrDenied)
+	})
+}
+
+// wantPassedBy checks that a refusal ends a subscription only if all nodes answer with it.
+func wantPassedBy(t *testing.T, c *nodetest.Cluster, refusal, final error) {
+	var refusing atomic.Int64 // so many of the next calls are refused
+	kv := clientAt(t, c, "10.2.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context,
+		d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		if method == flotillav1.Channels_Subscribe_FullMethodName && refusing.Add(-1) >= 0 {
+			return nil, refusal
+		}
+		return open(ctx, d, cc, method, options...)
+	}))
+	wait.For(t, "the client knows all nodes", func() bool { return kv.Map() != nil && len(kv.Map().Nodes) == nodes })
+	for n, want := range map[int64]error{nodes - 1: nil, nodes: final} {
+		refusing.Store(n)
+		if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, want) {
+			t.Errorf("with %d nodes that refuse: %v, want %v", n, err, want)
+		}
+	}
 }
