@@ -65,7 +65,7 @@ var arrows = map[string][]string{
 	"internal/base/frame":          nil,
 	"internal/base/wire":           {"internal/base/frame", "api/flotilla/v1"},
 	"internal/base/protocol":       {},
-	"internal/redis/pubsub":        {"api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick"},
+	"internal/redis/pubsub":        {"api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick", "internal/base/wire"},
 	"node/internal/relay":          {"api/flotilla/v1", "raft", "shardctrler/shardmap"},
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
 	"internal/base/zones":          {},

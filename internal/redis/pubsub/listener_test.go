@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -72,7 +73,7 @@ func publishAndWait(h *Hub, channel string, payload []byte) {
 }
 
 func TestListenersShareAMessage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, payload := loneHub(t), make([]byte, 4<<20)
 		var calls []*call
 		for i := range 200 {
@@ -95,7 +96,7 @@ func TestListenersShareAMessage(t *testing.T) {
 
 // TestStalledListenersMakeRoom, the oldest first. What is being sent counts.
 func TestStalledListenersMakeRoom(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, payload := loneHub(t), make([]byte, 30<<20)
 		healthy := new(call).subscribe(t, h, "*")
 		var stalled []*call
@@ -147,7 +148,7 @@ func TestAStalledListenerEnds(t *testing.T) {
 			u.Follow(&shardmap.Map{Revision: 2, Access: shardmap.Access{Revision: 2}})
 		}, codes.PermissionDenied},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			h, users := loneHub(t), access.NewUsers()
 			app := shardmap.User{Name: "app", Rules: "on\n+@all\n&*", Revision: 1}
 			users.Follow(&shardmap.Map{Revision: 1, Access: shardmap.Access{Revision: 1, Users: []shardmap.User{app}}})
