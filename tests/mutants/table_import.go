@@ -51,6 +51,12 @@ func importMutants() []*mutant {
 			killers: by("./internal/ops/importer", "TestWhereTheStreamIsCut"),
 		},
 		{
+			name:    "abandon-opens-early",
+			breaks:  "an import that is abandoned leaves no keys",
+			changes: in("internal/ops/backup/closing.go", "len(closed) == 0", "true"),
+			killers: by(virtual, "TestAnAbandonedImportLeavesNoKeys"),
+		},
+		{
 			name:    "rdb-checksum-ignored",
 			breaks:  "a damaged RDB file is refused",
 			changes: in("internal/redis/rdb/file.go", "sum != 0 && sum != checksum(data[:end])", "sum == 1"),

@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -46,10 +47,15 @@ func testImport(t *testing.T, nodes int, test func(*importing)) {
 	})
 }
 
+// writer returns a client whose writes pass during an import.
+func (s *importing) writer() (*client.Client, error) {
+	return client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
+		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
+}
+
 // command runs something as flotilla import does, with a client of its own.
 func (s *importing) command(do func(*importer.Import) error) error {
-	keys, err := client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
-		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
+	keys, err := s.writer()
 	if err != nil {
 		return err
 	}
@@ -226,7 +232,7 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 		if item, err := s.keys.Get(s.t.Context(), "a"); string(item.Value) != "3" {
 			s.t.Errorf("a is %q, %v", item.Value, err)
 		}
-		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, backupNodes{s.c}))
+		succeeds(s.t, s.abandon())
 		s.has(nil)
 		failsWith(s.t, s.finish(false), "no import is under way")
 	})
@@ -355,5 +361,66 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 		}
 		succeeds(s.t, s.finish(false))
 		s.has(s.master.counters)
+	})
+}
+
+// watchedNodes calls after whenever a request has deleted keys.
+type watchedNodes struct {
+	backupNodes
+	grpc.ClientConnInterface
+	after func()
+}
+
+func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
+	n.ClientConnInterface, err = n.backupNodes.Conn(addr)
+	return n, err
+}
+
+func (n watchedNodes) Invoke(ctx context.Context, method string, in, out any, options ...grpc.CallOption) error {
+	err := n.ClientConnInterface.Invoke(ctx, method, in, out, options...)
+	load, _ := in.(*flotillav1.LoadRequest)
+	step, _ := in.(*flotillav1.CloseRequest)
+	if load.GetClear() || step.GetStep() == flotillav1.CloseRequest_OPEN_CLEARED {
+		n.after()
+	}
+	return err
+}
+
+func (s *importing) abandon() error {
+	return backup.Abandon(s.t.Context(), importer.Name, backupNodes{s.c})
+}
+
+// TestAnImportAfterHalfAnAbandonHasAllKeys, wherever that broke off.
+func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		for _, left := range []int{1, 5, 9} { // there are 8 shards
+			ctx, cancel := context.WithCancel(s.t.Context())
+			nodes := watchedNodes{backupNodes: backupNodes{s.c}, after: func() {
+				if left--; left == 0 {
+					cancel()
+				}
+			}}
+			failsWith(s.t, backup.Abandon(ctx, importer.Name, nodes), "cancel")
+			cancel()
+			s.start().inStep().kill()
+		}
+		s.start().inStep()
+		succeeds(s.t, s.finish(false))
+		s.has(s.master.counters)
+		_, err := s.keys.Put(s.t.Context(), backup.ImportKey, []byte("{}"))
+		succeeds(s.t, err)
+		s.start().ends("an earlier import has left")
+	})
+}
+
+func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		defer s.load()()
+		live := s.start().inStep()
+		slow := watchedNodes{backupNodes: backupNodes{s.c}, after: func() { time.Sleep(200 * time.Millisecond) }}
+		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, slow))
+		<-live.ended
+		s.has(nil)
 	})
 }

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -98,10 +99,25 @@ func (im *Import) note(format string, args ...any) { im.o.Note(fmt.Sprintf(forma
 // already stays as it is, because its keys may be old.
 func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
 	im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
+	if im.target == nil && err == nil && im.hasPosition(ctx) {
+		im.target, err = backup.FindImport(ctx, im.o.Nodes, Name) // a rival may just have begun
+		if err == nil && im.target == nil {
+			return fmt.Errorf("the cluster has keys that an earlier import has left, such as %s: first run %s",
+				firstKey, abandonCommand)
+		}
+	}
 	if im.target == nil && err == nil {
 		im.target, err = backup.CloseForImport(ctx, im.o.Nodes, Name, now.Add(-backup.ClockMargin).UnixMilli())
 	}
 	return err
+}
+
+// hasPosition asks only briefly, because a cluster that is closed for something else refuses reads.
+func (im *Import) hasPosition(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	_, err := im.o.Client.Get(ctx, firstKey)
+	return err == nil
 }
 
 // open ends an import that is sealed. If it breaks off, it can be repeated, also by several processes at once.
@@ -121,7 +137,7 @@ func (im *Import) open(ctx context.Context) error {
 
 // Errors that decide what becomes of the cluster.
 var (
-	errRival   = errors.New("another flotilla import has taken over")
+	errRival   = errors.New("another flotilla import has taken over, or the import is being abandoned")
 	errEnded   = errors.New("another command has ended the import")
 	errDamaged = errors.New("what the source has sent is damaged")
 )
@@ -144,6 +160,8 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
 	switch {
 	case err != nil || errRead != nil:
+	case now == nil && positions[0].Run == im.run && positions[0].copying(): // written after it was abandoned
+		return cmp.Or(im.deletePositions(ctx), errEnded)
 	case now == nil:
 		return errEnded
 	case now.Complete || positions[0].sealed:

@@ -21,7 +21,7 @@ import (
 )
 
 // firstKey is the position key of the first master, in database 0. Those of further ones end with ":1" and so on.
-const firstKey = "flotilla:import"
+const firstKey = backup.ImportKey
 
 func positionKey(master int) string {
 	if master == 0 {
