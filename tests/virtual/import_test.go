@@ -424,3 +424,22 @@ func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 		s.has(nil)
 	})
 }
+
+// TestFinishWaitsForASlowImporter, whose temporary files have the only copy of the last writes.
+func TestFinishWaitsForASlowImporter(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.cut(true)
+		keys, err := s.writer()
+		succeeds(s.t, err)
+		defer keys.Close()
+		for _, commitTakes := range []time.Duration{11 * time.Second, 23 * time.Second} {
+			finished := make(chan error, 1)
+			go func() { finished <- s.finish(true) }()
+			time.Sleep(commitTakes)
+			_, err := keys.Put(s.t.Context(), backup.ImportKey, []byte(`{"id":"a","masters":1,"more":true}`))
+			succeeds(s.t, err)
+			failsWith(s.t, <-finished, "still applies commands")
+		}
+	})
+}

@@ -76,6 +76,7 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 	_, start := a.link()
 	next, before := a.at, a.at.version
 	next.ID, next.Time = start.ID, a.gauge.read(time.Now()).source
+	next.More = a.queue.hasMore(len(steps))
 	if len(steps) > 0 {
 		next.cursor = steps[len(steps)-1].after
 	}

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	lagMax    = time.Second      // with more, Finish refuses
-	pauseMax  = 10 * time.Second // for which the source refuses writes before Finish gives up
-	quietTime = 3 * time.Second  // without progress, after which a stopped source counts as applied
+	lagMax    = time.Second        // with more, Finish refuses
+	pauseMax  = 10 * time.Second   // for which the source refuses writes before Finish gives up
+	quietTime = 2 * requestTimeout // without progress, after which a stopped source counts as applied
 	pollEvery = 5 * time.Millisecond
 )
 
@@ -198,21 +198,33 @@ func (im *Import) await(ctx context.Context, masters []*master, limit time.Durat
 	return nil
 }
 
-// awaitQuiet waits until the importer has applied what it has received, and says what the cluster has then.
+// awaitQuiet makes sure that no importer still applies what it has received, and says what the cluster has then. If one
+// had received more, that may be the only copy. So it counts as dead only when it would have given up.
 func (im *Import) awaitQuiet(ctx context.Context, before []position) error {
-	if err := tick.Sleep(ctx, quietTime); err != nil {
-		return err
+	quiet := quietTime
+	if slices.ContainsFunc(before, func(p position) bool { return p.More }) {
+		quiet += outageMax
 	}
-	now, err := im.readPositions(ctx)
-	if err != nil {
-		return err
+	im.note("Waiting %v to see whether flotilla import still applies commands", quiet)
+	for began, late := time.Now(), false; !late; {
+		if err := tick.Sleep(ctx, lookEvery); err != nil {
+			return err
+		}
+		late = time.Since(began) >= quiet // before reading, which may take long
+		now, err := im.readPositions(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.Equal(before, now) {
+			return errors.New("flotilla import still applies commands: stop the source, and try again later")
+		}
 	}
-	if !slices.Equal(before, now) {
-		return errors.New("flotilla import still applies commands: stop the source, and try again later")
-	}
-	for _, p := range now {
+	for _, p := range before {
 		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
 			backup.TimeText(p.Time))
+		if p.More {
+			im.note("It lacks later writes that flotilla import had received, but has not applied")
+		}
 		if p.Torn {
 			im.note("It has only a part of the last transaction")
 		}

@@ -66,6 +66,9 @@ func TestWhereTheStreamIsCut(t *testing.T) {
 	if steps := queueOf("multi,incr a,incr b,exec,incr c", nil).next(2, 9); len(steps) != 4 {
 		t.Errorf("if 2 steps are wanted, it takes %d of a transaction with 4", len(steps))
 	}
+	if q := queueOf("incr a,incr b,multi,incr c", nil); !q.hasMore(1) || q.hasMore(2) {
+		t.Error("only a whole transaction counts as more")
+	}
 	long := "multi," + strings.Repeat("incr a,", stepsMax) + "exec"
 	if got := strings.Count(transactions(queueOf(long, nil), stepsMax), "|"); got != 2 {
 		t.Errorf("a transaction that does not fit becomes %d", got)

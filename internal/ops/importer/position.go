@@ -52,6 +52,7 @@ type position struct {
 	Masters int    `json:"masters"`         // how many position keys there are
 	Slots   string `json:"slots,omitempty"` // of a master in a Redis Cluster
 	Rank    uint64 `json:"rank,omitempty"`  // of the process while it writes a copy; see backup.Target.Outrank
+	More    bool   `json:"more,omitempty"`  // the process had received further transactions
 
 	version uint64 // of the key; 0 if it does not exist
 	sealed  bool   // see seal

@@ -165,6 +165,11 @@ func (q *queue) next(wanted, most int) []step {
 	return q.steps[:n]
 }
 
+// hasMore reports whether another transaction has arrived behind the first n steps. If the queue is full, one may have.
+func (q *queue) hasMore(n int) bool {
+	return q.full() || slices.ContainsFunc(q.steps[n:], func(s step) bool { return !s.after.Torn })
+}
+
 // drop removes the steps up to an offset, and returns how many of them were commands on keys.
 func (q *queue) drop(offset int64) (commands int64) {
 	n := 0
