@@ -57,6 +57,12 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAnAbandonedImportLeavesNoKeys"),
 		},
 		{
+			name:    "import-copies-an-old-file",
+			breaks:  "a source that has started from an old file does not replace what the cluster has",
+			changes: in(files+"stream.go", " && started < p.Time", " && started != 0"),
+			killers: by(virtual, "TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile"),
+		},
+		{
 			name:    "rdb-checksum-ignored",
 			breaks:  "a damaged RDB file is refused",
 			changes: in("internal/redis/rdb/file.go", "sum != 0 && sum != checksum(data[:end])", "sum == 1"),

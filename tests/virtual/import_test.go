@@ -292,7 +292,9 @@ func TestAnImportCopiesAgain(t *testing.T) {
 		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlost\r\n$1\r\n1\r\n"))
 		live.inStep()
 		overrun()
-		live.inStep()
+		if live.inStep(); s.master.copies != 3 {
+			s.t.Errorf("the source has made %d copies", s.master.copies)
+		}
 		overrun()
 		live.ends("repl-backlog-size", "run the command again")
 		live = s.start().inStep()
@@ -441,5 +443,21 @@ func TestFinishWaitsForASlowImporter(t *testing.T) {
 			succeeds(s.t, err)
 			failsWith(s.t, <-finished, "still applies commands")
 		}
+	})
+}
+
+// TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile, which looks much like a failover.
+func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live := s.start().inStep()
+		s.master.send("SET late 1")
+		live.inStep()
+		s.master.with(func() { s.master.uptime = 0 })
+		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n"))
+		live.ends("it was restarted")
+		s.start().ends("it was restarted")
+		succeeds(s.t, s.finish(true))
+		s.master.counters["late"] = 1
+		s.has(s.master.counters)
 	})
 }

@@ -28,6 +28,7 @@ type redisMaster struct {
 	first    int                 // offset at which the backlog begins
 	spoil    func([]byte) []byte // changes copies, with their length
 	copies   int
+	uptime   int // seconds
 	down     bool
 	setting  string // min-replicas-to-write
 	onSet    func() // is called when that changes
@@ -35,7 +36,7 @@ type redisMaster struct {
 }
 
 func newRedisMaster() *redisMaster {
-	return &redisMaster{id: strings.Repeat("a", 40), counters: make(map[string]int), setting: "0"}
+	return &redisMaster{id: strings.Repeat("a", 40), counters: make(map[string]int), setting: "0", uptime: 3600}
 }
 
 // with calls do while nothing else happens at the master.
@@ -139,6 +140,7 @@ func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
 	case "INFO":
 		info := fmt.Sprintf("redis_version:7.0.0\nrole:master\nmaster_replid:%s\nmaster_replid2:%s\n"+
 			"second_repl_offset:%d\nmaster_repl_offset:%d\n", m.id, m.oldID, m.oldEnd+1, len(m.stream))
+		info += fmt.Sprintf("uptime_in_seconds:%d\nrepl_backlog_first_byte_offset:%d\n", m.uptime, m.first+1)
 		return fmt.Sprintf("$%d\r\n%s\r\n", len(info), info), -1
 	case "CONFIG":
 		if string(args[1]) == "GET" {

@@ -72,8 +72,10 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 func checkMasters(masters []*master, positions []position) error {
 	err := checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
-		if !masters[i].knows(positions[i].ID) {
-			err = fmt.Errorf("%s has not got the history that is being imported", masters[i].server.Addr)
+		m, p := masters[i], positions[i]
+		lacks := p.ID != m.id() && p.Offset >= m.info.Int("second_repl_offset")
+		if !m.knows(p.ID) || lacks && m.mayReplace(p) != nil {
+			err = fmt.Errorf("%s has not got the history that is being imported", m.server.Addr)
 		}
 	}
 	return err

@@ -74,11 +74,34 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 			return err
 		}
 		recurred = recurred || again.recurs
-		im.note("Copying again, because %v", again)
-		if masters, err = im.redial(ctx, source); err == nil {
-			err = im.attempt(ctx, masters, nil)
+		if masters, err = im.redial(ctx, source); err != nil {
+			return fmt.Errorf("%v, and %w", again, err)
 		}
+		if err = im.checkReplace(ctx, masters); err != nil {
+			hangUp(masters)
+			return err
+		}
+		im.note("Copying again, because %v", again)
+		err = im.attempt(ctx, masters, nil)
 	}
+}
+
+// checkReplace fails if the cluster has a whole copy that new ones from these masters must not replace.
+func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
+	positions, err := im.readPositions(ctx)
+	if err != nil || positions[0].copying() {
+		return err
+	}
+	err = checkLayout(masters, positions)
+	for i := 0; i < len(masters) && err == nil; i++ {
+		if i < len(im.streams) { // the position's time stands still while the source is idle
+			if seen := im.streams[i].gauge.read(time.Now()); !seen.guessed {
+				positions[i].Time = max(positions[i].Time, seen.source)
+			}
+		}
+		err = masters[i].mayReplace(positions[i])
+	}
+	return err
 }
 
 // redial connects to the masters again. The node that the operator has named may be the one that has failed.

@@ -132,9 +132,7 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 		link, err = m.conn.Sync(ctx, end, m.isValkey())
 	}
 	if err == nil && link.Full {
-		size := bytesize.Text(m.info.Int("repl_backlog_size"))
-		err = copyAgainError{fmt.Errorf("the backlog of %s no longer has the next commands: "+
-			"raise its repl-backlog-size, which is %s", m.server.Addr, size), true}
+		err = m.overrun()
 	}
 	if err != nil {
 		m.conn.Close()
@@ -148,20 +146,42 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 }
 
 // canContinue fails if the master's stream does not lead through a point.
-//
-// A server that knows nothing of the point may have lost its data. Then the cluster has the only copy, and that is not
-// replaced without the operator.
 func (m *master) canContinue(p remote.Point) error {
 	switch {
 	case !m.knows(p.ID):
-		return stuck("%s has not got the history that was imported: it was restarted, or is another server, "+
-			"or has been without replicas for too long. If it has lost its data, keep that of the cluster with "+
-			"flotilla import finish --source-stopped", m.server.Addr)
+		return m.lostHistory()
 	case p.ID != m.id() && p.Offset >= m.info.Int("second_repl_offset"):
 		why := fmt.Errorf("the new master %s lacks writes that the old one has sent", m.server.Addr)
 		return copyAgainError{why, false}
+	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"): // PSYNC would make it write a copy in vain
+		return m.overrun()
 	}
 	return nil
+}
+
+func (m *master) overrun() error {
+	size := bytesize.Text(m.info.Int("repl_backlog_size"))
+	return copyAgainError{fmt.Errorf("the backlog of %s no longer has the next commands: "+
+		"raise its repl-backlog-size, which is %s", m.server.Addr, size), true}
+}
+
+// mayReplace fails if a copy from the master must not replace the keys of a position, because the master may have lost
+// its data. Then the cluster has the only copy, and that is not replaced without the operator.
+//
+// A server that has started from an old file has the ID of that as its earlier one, just as after a failover. But a
+// replica has been running since before the position.
+func (m *master) mayReplace(p position) error {
+	started := m.at.source - 1000*(m.info.Int("uptime_in_seconds")-1) // at the latest
+	if p.ID == m.id() || m.knows(p.ID) && started < p.Time {
+		return nil
+	}
+	return m.lostHistory()
+}
+
+func (m *master) lostHistory() error {
+	return stuck("%s has not got the history that was imported: it was restarted, or is another server, "+
+		"or has been without replicas for too long. If it has lost its data, keep that of the cluster with "+
+		"flotilla import finish --source-stopped", m.server.Addr)
 }
 
 // findMaster asks a node of a Redis Cluster who has the stream's slots: at each try another one.
