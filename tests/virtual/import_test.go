@@ -461,3 +461,45 @@ func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
 		s.has(s.master.counters)
 	})
 }
+
+// TestFinishNoticesAnAbandon that comes when it has seen the last write arrive.
+func TestFinishNoticesAnAbandon(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.cut(true)
+		finished := make(chan error, 1)
+		note := func(text string) {
+			if strings.Contains(text, "has the writes up to") {
+				finished <- s.abandon()
+			}
+		}
+		keys, err := s.writer()
+		succeeds(s.t, err)
+		defer keys.Close()
+		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: keys, Note: note})
+		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true), "another command has ended")
+		succeeds(s.t, <-finished)
+	})
+}
+
+// TestAFailedFinishDoesNotUndoAnotherOne, which has sealed the position. Nor does a later one trust the source.
+func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.with(func() { s.master.onSet = func() { s.master.propagate("PING") } })
+		finished := make(chan error, 1)
+		go func() { finished <- s.finish(false) }()
+		time.Sleep(2 * time.Second)
+		keys, err := s.writer()
+		succeeds(s.t, err)
+		defer keys.Close()
+		_, err = keys.Txn().Then(client.AppendOp(backup.ImportKey, []byte(" sealed"))).Commit(s.t.Context())
+		succeeds(s.t, err)
+		if failsWith(s.t, <-finished, "by another command"); s.master.setting != "99" {
+			s.t.Error("the source takes writes")
+		}
+		s.master.with(func() { s.master.setting = "0" })
+		failsWith(s.t, s.finish(false), "the cluster is open", "takes writes")
+		s.has(s.master.counters)
+	})
+}

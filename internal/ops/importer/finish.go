@@ -41,7 +41,13 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	case err != nil:
 		return err
 	case im.target.Complete || positions[0].sealed:
-		return im.open(ctx)
+		if err := im.open(ctx); err != nil || sourceStopped {
+			return err
+		}
+		if err := checkRefusal(ctx, source); err != nil {
+			return fmt.Errorf("the cluster is open, but may lack the latest writes of the source: %w", err)
+		}
+		return nil
 	case positions[0].copying():
 		return errNoCopy
 	}
@@ -66,6 +72,22 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 		return err
 	}
 	return im.open(ctx)
+}
+
+// checkRefusal fails unless all masters still refuse writes, as an earlier Finish has left them.
+func checkRefusal(ctx context.Context, source remote.Server) error {
+	masters, err := dialMasters(ctx, source)
+	defer hangUp(masters)
+	for _, m := range masters {
+		r, err := m.conn.Do(ctx, "CONFIG", "GET", replicasSetting)
+		if err != nil {
+			return err
+		}
+		if len(r.Elems) != 2 || string(r.Elems[1].Data) != replicasNeeded {
+			return fmt.Errorf("%s takes writes", m.server.Addr)
+		}
+	}
+	return err
 }
 
 // checkMasters fails if the positions are those of other servers.
@@ -95,11 +117,11 @@ func (im *Import) switchOver(ctx context.Context, masters []*master) error {
 		err = im.await(ctx, masters, pauseMax)
 	}
 	if err != nil {
-		return putBack(ctx, undo, err)
+		return im.putBack(ctx, undo, err)
 	}
 	switch err := im.seal(ctx); {
-	case errors.Is(err, errNoCopy):
-		return putBack(ctx, undo, err)
+	case errors.Is(err, errNoCopy), errors.Is(err, errEnded):
+		return im.putBack(ctx, undo, err)
 	case err != nil: // the seal may be there, so the source must not take writes again
 		return fmt.Errorf("the source refuses writes, and the cluster may not be open; run the command again: %w", err)
 	}
@@ -144,10 +166,29 @@ func (m *master) refuseWrites(ctx context.Context, undo *[]settings) error {
 	return err
 }
 
-// putBack restores the settings of masters after a failure, also if that was an interrupt.
-func putBack(ctx context.Context, undo []settings, cause error) error {
+// hasEnded reports whether the cluster is open, or is going to be.
+func (im *Import) hasEnded(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	p, err := im.readPosition(ctx, 0) // first, because it is deleted only after the mark
+	if err != nil || p.version != 0 {
+		return p.sealed, err
+	}
+	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
+	return err == nil && (now == nil || now.Complete), err
+}
+
+// putBack restores the settings of masters after a failure, also if that was an interrupt. It does not if another
+// Finish may have switched over.
+func (im *Import) putBack(ctx context.Context, undo []settings, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()
+	if ended, err := im.hasEnded(ctx); ended && len(undo) > 0 {
+		return fmt.Errorf("the import was finished or abandoned by another command, and the source refuses writes. "+
+			"If it was abandoned, run CONFIG SET %s %s at each master", replicasSetting, undo[0].replicas)
+	} else if err != nil {
+		im.note("Cannot ask the cluster whether another command has finished the import: %v", err)
+	}
 	left := ""
 	for _, s := range undo {
 		conn, err := s.server.Dial(ctx)

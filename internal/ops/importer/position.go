@@ -188,9 +188,11 @@ var errNoCopy = errors.New("the cluster has no whole copy yet: wait until flotil
 // seal decides that the import ends. From then on no importer replaces the keys of the cluster, and whoever finds the
 // seal opens it. seal appends to the first position, because a compare might never succeed while the importer writes.
 func (im *Import) seal(ctx context.Context) error {
+	marked := false
 	err := persist(ctx, func(ctx context.Context) error {
 		mark := client.AppendOp(firstKey, []byte(sealMark))
-		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
+		r, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
+		marked = err == nil && r.Succeeded
 		return err
 	})
 	if err != nil {
@@ -201,10 +203,15 @@ func (im *Import) seal(ctx context.Context) error {
 		return err
 	}
 	now, err := backup.FindImport(ctx, im.o.Nodes, Name) // the importer may have found the seal, and deleted the key
-	if err == nil && now != nil && !now.Complete {
+	switch {
+	case err != nil:
+		return err
+	case now == nil && !marked: // it may have been abandoned
+		return errEnded
+	case now != nil && !now.Complete:
 		return errNoCopy
 	}
-	return err
+	return nil
 }
 
 func (im *Import) deletePositions(ctx context.Context) error {
