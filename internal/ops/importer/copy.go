@@ -293,7 +293,8 @@ func (im *Import) File(ctx context.Context, path string) (n Counts, err error) {
 		return n, im.open(ctx)
 	}
 	if err = im.giveUp(ctx, err); errors.Is(err, errEnded) {
-		return n, errors.New("the file was not imported: another import has ended, and the cluster is open")
+		return n, errors.New("the cluster is open, with the keys of an earlier or another run of flotilla import, " +
+			"or with none if that was abandoned")
 	}
 	return n, err
 }

@@ -67,8 +67,9 @@ func (q *queue) fill() {
 		case size > 0:
 			q.unparsed, q.stop = q.unparsed[size:], q.add(args, size)
 		case len(q.unparsed) > limits.RequestBytesMax:
-			q.stop = stuck("the source has run a command of more than %d MiB, which begins with %q",
-				limits.RequestBytesMax>>20, q.unparsed[:100])
+			lines := append(bytes.Split(q.unparsed[:100], []byte("\r\n")), nil, nil) // two lengths, and the name
+			q.stop = stuck("the source has run a command of more than %d MiB: %q in database %d",
+				limits.RequestBytesMax>>20, lines[2], q.end.Database)
 		case !q.read():
 			return
 		}

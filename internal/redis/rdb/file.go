@@ -62,6 +62,9 @@ func OpenFile(data []byte) (*File, error) {
 	if sum := binary.LittleEndian.Uint64(data[end:]); sum != 0 && sum != checksum(data[:end]) {
 		return nil, fmt.Errorf("%w: its checksum is wrong", ErrDamaged)
 	}
+	if data[end-1] != opEnd { // a crash may leave zeros at the end, which look like no checksum
+		return nil, fmt.Errorf("%w: it has no end mark", ErrDamaged)
+	}
 	return &File{body: data[headerBytes:end], version: uint16(version)}, nil
 }
 

@@ -122,6 +122,7 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 		"REDIS0014\x63\x01k\xff": `the key "k" of database 0 has a value of type 99`,
 		"VALKEY080\x18\x01k\xff": "type 24",
 		"REDIS0004\xff":          "too old",
+		"REDIS0009\x00\x00\x00":  "no end mark",
 		"REDIS0009\xff\xff":      "damaged",
 		"*3\r\n$3\r\nSET\r\n":    "not an RDB file",
 	} {
