@@ -370,7 +370,7 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 type watchedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
-	after func()
+	after func(opened bool)
 }
 
 func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
@@ -383,7 +383,7 @@ func (n watchedNodes) Invoke(ctx context.Context, method string, in, out any, op
 	load, _ := in.(*flotillav1.LoadRequest)
 	step, _ := in.(*flotillav1.CloseRequest)
 	if load.GetClear() || step.GetStep() == flotillav1.CloseRequest_OPEN_CLEARED {
-		n.after()
+		n.after(step != nil)
 	}
 	return err
 }
@@ -398,7 +398,7 @@ func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
 		s.start().inStep().kill()
 		for _, left := range []int{1, 5, 9} { // there are 8 shards
 			ctx, cancel := context.WithCancel(s.t.Context())
-			nodes := watchedNodes{backupNodes: backupNodes{s.c}, after: func() {
+			nodes := watchedNodes{backupNodes: backupNodes{s.c}, after: func(bool) {
 				if left--; left == 0 {
 					cancel()
 				}
@@ -406,6 +406,10 @@ func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
 			failsWith(s.t, backup.Abandon(ctx, importer.Name, nodes), "cancel")
 			cancel()
 			s.start().inStep().kill()
+			for key := range s.master.counters {
+				_, err := s.keys.Get(s.t.Context(), key)
+				succeeds(s.t, err)
+			}
 		}
 		s.start().inStep()
 		succeeds(s.t, s.finish(false))
@@ -420,7 +424,13 @@ func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 	testImport(t, 1, func(s *importing) {
 		defer s.load()()
 		live := s.start().inStep()
-		slow := watchedNodes{backupNodes: backupNodes{s.c}, after: func() { time.Sleep(200 * time.Millisecond) }}
+		slow := watchedNodes{backupNodes: backupNodes{s.c}, after: func(opened bool) {
+			if time.Sleep(200 * time.Millisecond); opened {
+				for item, err := range s.keys.Scan(s.t.Context()) {
+					s.t.Errorf("a group is open, and the cluster has %q (%v)", item.Key, err)
+				}
+			}
+		}}
 		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, slow))
 		<-live.ended
 		s.has(nil)
