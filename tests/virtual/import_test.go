@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -46,10 +47,15 @@ func testImport(t *testing.T, nodes int, test func(*importing)) {
 	})
 }
 
+// writer returns a client whose writes pass during an import.
+func (s *importing) writer() (*client.Client, error) {
+	return client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
+		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
+}
+
 // command runs something as flotilla import does, with a client of its own.
 func (s *importing) command(do func(*importer.Import) error) error {
-	keys, err := client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
-		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
+	keys, err := s.writer()
 	if err != nil {
 		return err
 	}
@@ -226,7 +232,7 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 		if item, err := s.keys.Get(s.t.Context(), "a"); string(item.Value) != "3" {
 			s.t.Errorf("a is %q, %v", item.Value, err)
 		}
-		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, backupNodes{s.c}))
+		succeeds(s.t, s.abandon())
 		s.has(nil)
 		failsWith(s.t, s.finish(false), "no import is under way")
 	})
@@ -286,7 +292,9 @@ func TestAnImportCopiesAgain(t *testing.T) {
 		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlost\r\n$1\r\n1\r\n"))
 		live.inStep()
 		overrun()
-		live.inStep()
+		if live.inStep(); s.master.copies != 3 {
+			s.t.Errorf("the source has made %d copies", s.master.copies)
+		}
 		overrun()
 		live.ends("repl-backlog-size", "run the command again")
 		live = s.start().inStep()
@@ -354,6 +362,154 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 			failsWith(s.t, older.Clear(ctx), "another process has taken over")
 		}
 		succeeds(s.t, s.finish(false))
+		s.has(s.master.counters)
+	})
+}
+
+// watchedNodes calls after whenever a request has deleted keys.
+type watchedNodes struct {
+	backupNodes
+	grpc.ClientConnInterface
+	after func(opened bool)
+}
+
+func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
+	n.ClientConnInterface, err = n.backupNodes.Conn(addr)
+	return n, err
+}
+
+func (n watchedNodes) Invoke(ctx context.Context, method string, in, out any, options ...grpc.CallOption) error {
+	err := n.ClientConnInterface.Invoke(ctx, method, in, out, options...)
+	load, _ := in.(*flotillav1.LoadRequest)
+	step, _ := in.(*flotillav1.CloseRequest)
+	if load.GetClear() || step.GetStep() == flotillav1.CloseRequest_OPEN_CLEARED {
+		n.after(step != nil)
+	}
+	return err
+}
+
+func (s *importing) abandon() error {
+	return backup.Abandon(s.t.Context(), importer.Name, backupNodes{s.c})
+}
+
+// TestAnImportAfterHalfAnAbandonHasAllKeys, wherever that broke off.
+func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		for _, left := range []int{1, 5, 9} { // there are 8 shards
+			ctx, cancel := context.WithCancel(s.t.Context())
+			nodes := watchedNodes{backupNodes: backupNodes{s.c}, after: func(bool) {
+				if left--; left == 0 {
+					cancel()
+				}
+			}}
+			failsWith(s.t, backup.Abandon(ctx, importer.Name, nodes), "cancel")
+			cancel()
+			s.start().inStep().kill()
+			for key := range s.master.counters {
+				_, err := s.keys.Get(s.t.Context(), key)
+				succeeds(s.t, err)
+			}
+		}
+		s.start().inStep()
+		succeeds(s.t, s.finish(false))
+		s.has(s.master.counters)
+		_, err := s.keys.Put(s.t.Context(), backup.ImportKey, []byte("{}"))
+		succeeds(s.t, err)
+		s.start().ends("an earlier import has left")
+	})
+}
+
+func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		defer s.load()()
+		live := s.start().inStep()
+		slow := watchedNodes{backupNodes: backupNodes{s.c}, after: func(opened bool) {
+			if time.Sleep(200 * time.Millisecond); opened {
+				for item, err := range s.keys.Scan(s.t.Context()) {
+					s.t.Errorf("a group is open, and the cluster has %q (%v)", item.Key, err)
+				}
+			}
+		}}
+		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, slow))
+		<-live.ended
+		s.has(nil)
+	})
+}
+
+// TestFinishWaitsForASlowImporter, whose temporary files have the only copy of the last writes.
+func TestFinishWaitsForASlowImporter(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.cut(true)
+		keys, err := s.writer()
+		succeeds(s.t, err)
+		defer keys.Close()
+		for _, commitTakes := range []time.Duration{11 * time.Second, 23 * time.Second} {
+			finished := make(chan error, 1)
+			go func() { finished <- s.finish(true) }()
+			time.Sleep(commitTakes)
+			_, err := keys.Put(s.t.Context(), backup.ImportKey, []byte(`{"id":"a","masters":1,"more":true}`))
+			succeeds(s.t, err)
+			failsWith(s.t, <-finished, "still applies commands")
+		}
+	})
+}
+
+// TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile, which looks much like a failover.
+func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live := s.start().inStep()
+		s.master.send("SET late 1")
+		live.inStep()
+		s.master.with(func() { s.master.uptime = 0 })
+		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n"))
+		live.ends("it was restarted")
+		s.start().ends("it was restarted")
+		succeeds(s.t, s.finish(true))
+		s.master.counters["late"] = 1
+		s.has(s.master.counters)
+	})
+}
+
+// TestFinishNoticesAnAbandon that comes when it has seen the last write arrive.
+func TestFinishNoticesAnAbandon(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.cut(true)
+		finished := make(chan error, 1)
+		note := func(text string) {
+			if strings.Contains(text, "has the writes up to") {
+				finished <- s.abandon()
+			}
+		}
+		keys, err := s.writer()
+		succeeds(s.t, err)
+		defer keys.Close()
+		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: keys, Note: note})
+		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true), "another command has ended")
+		succeeds(s.t, <-finished)
+	})
+}
+
+// TestAFailedFinishDoesNotUndoAnotherOne, which has sealed the position. Nor does a later one trust the source.
+func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.with(func() { s.master.onSet = func() { s.master.propagate("PING") } })
+		finished := make(chan error, 1)
+		go func() { finished <- s.finish(false) }()
+		time.Sleep(2 * time.Second)
+		keys, err := s.writer()
+		succeeds(s.t, err)
+		defer keys.Close()
+		_, err = keys.Txn().Then(client.AppendOp(backup.ImportKey, []byte(" sealed"))).Commit(s.t.Context())
+		succeeds(s.t, err)
+		if failsWith(s.t, <-finished, "by another command"); s.master.setting != "99" {
+			s.t.Error("the source takes writes")
+		}
+		s.master.with(func() { s.master.setting = "0" })
+		failsWith(s.t, s.finish(false), "the cluster is open", "takes writes")
 		s.has(s.master.counters)
 	})
 }

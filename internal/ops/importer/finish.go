@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	lagMax    = time.Second      // with more, Finish refuses
-	pauseMax  = 10 * time.Second // for which the source refuses writes before Finish gives up
-	quietTime = 3 * time.Second  // without progress, after which a stopped source counts as applied
+	lagMax    = time.Second        // with more, Finish refuses
+	pauseMax  = 10 * time.Second   // for which the source refuses writes before Finish gives up
+	quietTime = 2 * requestTimeout // without progress, after which a stopped source counts as applied
 	pollEvery = 5 * time.Millisecond
 )
 
@@ -41,7 +41,13 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	case err != nil:
 		return err
 	case im.target.Complete || positions[0].sealed:
-		return im.open(ctx)
+		if err := im.open(ctx); err != nil || sourceStopped {
+			return err
+		}
+		if err := checkRefusal(ctx, source); err != nil {
+			return fmt.Errorf("the cluster is open, but may lack the latest writes of the source: %w", err)
+		}
+		return nil
 	case positions[0].copying():
 		return errNoCopy
 	}
@@ -68,12 +74,30 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	return im.open(ctx)
 }
 
+// checkRefusal fails unless all masters still refuse writes, as an earlier Finish has left them.
+func checkRefusal(ctx context.Context, source remote.Server) error {
+	masters, err := dialMasters(ctx, source)
+	defer hangUp(masters)
+	for _, m := range masters {
+		r, err := m.conn.Do(ctx, "CONFIG", "GET", replicasSetting)
+		if err != nil {
+			return err
+		}
+		if len(r.Elems) != 2 || string(r.Elems[1].Data) != replicasNeeded {
+			return fmt.Errorf("%s takes writes", m.server.Addr)
+		}
+	}
+	return err
+}
+
 // checkMasters fails if the positions are those of other servers.
 func checkMasters(masters []*master, positions []position) error {
 	err := checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
-		if !masters[i].knows(positions[i].ID) {
-			err = fmt.Errorf("%s has not got the history that is being imported", masters[i].server.Addr)
+		m, p := masters[i], positions[i]
+		lacks := p.ID != m.id() && p.Offset >= m.info.Int("second_repl_offset")
+		if !m.knows(p.ID) || lacks && m.mayReplace(p) != nil {
+			err = fmt.Errorf("%s has not got the history that is being imported", m.server.Addr)
 		}
 	}
 	return err
@@ -93,11 +117,11 @@ func (im *Import) switchOver(ctx context.Context, masters []*master) error {
 		err = im.await(ctx, masters, pauseMax)
 	}
 	if err != nil {
-		return putBack(ctx, undo, err)
+		return im.putBack(ctx, undo, err)
 	}
 	switch err := im.seal(ctx); {
-	case errors.Is(err, errNoCopy):
-		return putBack(ctx, undo, err)
+	case errors.Is(err, errNoCopy), errors.Is(err, errEnded):
+		return im.putBack(ctx, undo, err)
 	case err != nil: // the seal may be there, so the source must not take writes again
 		return fmt.Errorf("the source refuses writes, and the cluster may not be open; run the command again: %w", err)
 	}
@@ -142,10 +166,29 @@ func (m *master) refuseWrites(ctx context.Context, undo *[]settings) error {
 	return err
 }
 
-// putBack restores the settings of masters after a failure, also if that was an interrupt.
-func putBack(ctx context.Context, undo []settings, cause error) error {
+// hasEnded reports whether the cluster is open, or is going to be.
+func (im *Import) hasEnded(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	p, err := im.readPosition(ctx, 0) // first, because it is deleted only after the mark
+	if err != nil || p.version != 0 {
+		return p.sealed, err
+	}
+	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
+	return err == nil && (now == nil || now.Complete), err
+}
+
+// putBack restores the settings of masters after a failure, also if that was an interrupt. It does not if another
+// Finish may have switched over.
+func (im *Import) putBack(ctx context.Context, undo []settings, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()
+	if ended, err := im.hasEnded(ctx); ended && len(undo) > 0 {
+		return fmt.Errorf("the import was finished or abandoned by another command, and the source refuses writes. "+
+			"If it was abandoned, run CONFIG SET %s %s at each master", replicasSetting, undo[0].replicas)
+	} else if err != nil {
+		im.note("Cannot ask the cluster whether another command has finished the import: %v", err)
+	}
 	left := ""
 	for _, s := range undo {
 		conn, err := s.server.Dial(ctx)
@@ -198,21 +241,33 @@ func (im *Import) await(ctx context.Context, masters []*master, limit time.Durat
 	return nil
 }
 
-// awaitQuiet waits until the importer has applied what it has received, and says what the cluster has then.
+// awaitQuiet makes sure that no importer still applies what it has received, and says what the cluster has then. If one
+// had received more, that may be the only copy. So it counts as dead only when it would have given up.
 func (im *Import) awaitQuiet(ctx context.Context, before []position) error {
-	if err := tick.Sleep(ctx, quietTime); err != nil {
-		return err
+	quiet := quietTime
+	if slices.ContainsFunc(before, func(p position) bool { return p.More }) {
+		quiet += outageMax
 	}
-	now, err := im.readPositions(ctx)
-	if err != nil {
-		return err
+	im.note("Waiting %v to see whether flotilla import still applies commands", quiet)
+	for began, late := time.Now(), false; !late; {
+		if err := tick.Sleep(ctx, lookEvery); err != nil {
+			return err
+		}
+		late = time.Since(began) >= quiet // before reading, which may take long
+		now, err := im.readPositions(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.Equal(before, now) {
+			return errors.New("flotilla import still applies commands: stop the source, and try again later")
+		}
 	}
-	if !slices.Equal(before, now) {
-		return errors.New("flotilla import still applies commands: stop the source, and try again later")
-	}
-	for _, p := range now {
+	for _, p := range before {
 		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
 			backup.TimeText(p.Time))
+		if p.More {
+			im.note("It lacks later writes that flotilla import had received, but has not applied")
+		}
 		if p.Torn {
 			im.note("It has only a part of the last transaction")
 		}

@@ -21,7 +21,7 @@ import (
 )
 
 // firstKey is the position key of the first master, in database 0. Those of further ones end with ":1" and so on.
-const firstKey = "flotilla:import"
+const firstKey = backup.ImportKey
 
 func positionKey(master int) string {
 	if master == 0 {
@@ -52,6 +52,7 @@ type position struct {
 	Masters int    `json:"masters"`         // how many position keys there are
 	Slots   string `json:"slots,omitempty"` // of a master in a Redis Cluster
 	Rank    uint64 `json:"rank,omitempty"`  // of the process while it writes a copy; see backup.Target.Outrank
+	More    bool   `json:"more,omitempty"`  // the process had received further transactions
 
 	version uint64 // of the key; 0 if it does not exist
 	sealed  bool   // see seal
@@ -187,9 +188,11 @@ var errNoCopy = errors.New("the cluster has no whole copy yet: wait until flotil
 // seal decides that the import ends. From then on no importer replaces the keys of the cluster, and whoever finds the
 // seal opens it. seal appends to the first position, because a compare might never succeed while the importer writes.
 func (im *Import) seal(ctx context.Context) error {
+	marked := false
 	err := persist(ctx, func(ctx context.Context) error {
 		mark := client.AppendOp(firstKey, []byte(sealMark))
-		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
+		r, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
+		marked = err == nil && r.Succeeded
 		return err
 	})
 	if err != nil {
@@ -200,10 +203,15 @@ func (im *Import) seal(ctx context.Context) error {
 		return err
 	}
 	now, err := backup.FindImport(ctx, im.o.Nodes, Name) // the importer may have found the seal, and deleted the key
-	if err == nil && now != nil && !now.Complete {
+	switch {
+	case err != nil:
+		return err
+	case now == nil && !marked: // it may have been abandoned
+		return errEnded
+	case now != nil && !now.Complete:
 		return errNoCopy
 	}
-	return err
+	return nil
 }
 
 func (im *Import) deletePositions(ctx context.Context) error {
