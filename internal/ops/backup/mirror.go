@@ -138,6 +138,12 @@ func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
 // IsBehind reports whether CatchUp has left records for its next call.
 func (m *Mirror) IsBehind() bool { return len(m.waiting) > 0 }
 
+// Later returns the records after Last, and applies none. So it also works when the mirror is settled.
+func (m *Mirror) Later(ctx context.Context) ([]*Record, error) {
+	err := m.look(ctx, false)
+	return slices.Clone(m.waiting), err
+}
+
 // isBeside reports whether a record is a whole backup that was made while the archive was at another record.
 func (r *Record) isBeside(last *Record) bool { return !r.Archived && r.Cut < last.Cut+backupAheadMin }
 

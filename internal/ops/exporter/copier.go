@@ -221,8 +221,8 @@ func (s source) Load(name []byte) (stored keyspace.Stored, known bool, err error
 	return stored, true, err
 }
 
-// finish compares the numbers of keys, and then replaces the mark by what the cluster has under its name.
-func (c *copier) finish(ctx context.Context) error {
+// compare compares the numbers of keys.
+func (c *copier) compare(ctx context.Context) error {
 	info, err := c.to.Info(ctx, "keyspace")
 	if err != nil {
 		return err
@@ -252,15 +252,18 @@ func (c *copier) finish(ctx context.Context) error {
 				db, c.to.addr, has[db], want)
 		}
 	}
-	if err == nil {
-		err = c.sendOne(ctx, []byte(markKey))
+	return err
+}
+
+// finish replaces the mark by what the cluster has under its name.
+func (c *copier) finish(ctx context.Context) error {
+	if err := c.sendOne(ctx, []byte(markKey)); err != nil {
+		return err
 	}
-	if err == nil {
-		err = c.to.flush(ctx)
+	if err := c.to.flush(ctx); err != nil {
+		return err
 	}
-	if err == nil {
-		info, err = c.to.Info(ctx, "keyspace")
-	}
+	info, err := c.to.Info(ctx, "keyspace")
 	for _, keys := range keysOf(info) {
 		c.keys += keys
 	}

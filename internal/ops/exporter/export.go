@@ -1,6 +1,7 @@
 package exporter
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,9 @@ import (
 
 // retryPause is the time until an export tries again after it has failed.
 const retryPause = time.Second
+
+// silentAfter is how long an export waits for its last record until it says so.
+const silentAfter = 10 * time.Second
 
 // Export copies the cluster that archives to a place into a Redis.
 type Export struct {
@@ -134,12 +138,51 @@ func (e *Export) catchUp(ctx context.Context) (moved bool, err error) {
 			e.first = e.mirror.Last.Cut
 		}
 	}
-	if owner, err := e.From.Owner(ctx); err != nil {
+	if err := e.checkOwner(ctx); err != nil {
 		return false, err
-	} else if owner != e.cluster {
-		return false, lasting("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
 	}
 	return e.mirror.CatchUp(ctx, false)
+}
+
+func (e *Export) checkOwner(ctx context.Context) error {
+	owner, err := e.From.Owner(ctx)
+	if err == nil && owner != e.cluster {
+		return lasting("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
+	}
+	return err
+}
+
+// confirmFreeze waits for a new record of the archive. It fails unless all records since the mirror's are frozen.
+func (e *Export) confirmFreeze(ctx context.Context) error {
+	known, said := int64(0), false // the latest cut that was there at first
+	for began := time.Now(); ; {
+		later, err := e.mirror.Later(ctx)
+		if err != nil {
+			return err
+		}
+		latest := e.mirror.Last.Cut
+		for _, r := range later {
+			if !r.Frozen {
+				return errors.New("the freeze was undone, so it starts anew")
+			}
+			if r.Archived {
+				latest = r.Cut
+			}
+		}
+		if known = cmp.Or(known, latest); latest > known {
+			return nil
+		}
+		if !said && time.Since(began) > silentAfter {
+			said = true
+			e.Say("The export waits until the archive shows that the cluster is still frozen")
+		}
+		if err := e.checkOwner(ctx); err != nil {
+			return err
+		}
+		if err := tick.Sleep(ctx, backup.LookEvery); err != nil {
+			return err
+		}
+	}
 }
 
 // send sends what has changed in the mirror, or everything. With last it holds nothing back, and checks the result.
@@ -153,10 +196,16 @@ func (e *Export) send(ctx context.Context, last bool) (err error) {
 	} else {
 		err = e.copy.sendChanges(ctx, changes, last)
 	}
-	if err == nil && last {
-		err = e.copy.finish(ctx)
+	if err != nil || !last {
+		return err
 	}
-	return err
+	if err := e.copy.compare(ctx); err != nil {
+		return err
+	}
+	if err := e.confirmFreeze(ctx); err != nil { // all that may have taken long
+		return err
+	}
+	return e.copy.finish(ctx)
 }
 
 // fill empties the server, and sends all keys. It changes nothing if the server cannot store one of them.

@@ -1,0 +1,70 @@
+package virtual
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// countingConn calls a function when an export begins to compare the numbers of keys.
+type countingConn struct {
+	net.Conn
+	counts func()
+}
+
+func (c countingConn) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte("keyspace")) {
+		c.counts()
+	}
+	return c.Conn.Write(p)
+}
+
+// export runs an export, which calls counts when it first compares the numbers of keys.
+func (r *regions) export(to *redistest.Server, counts func()) *job {
+	counts = sync.OnceFunc(counts)
+	connect := func(_ context.Context, network, addr string) (net.Conn, error) {
+		conn, err := net.Dial(network, addr)
+		return countingConn{conn, counts}, err
+	}
+	e := &exporter.Export{From: r.place(), To: remote.Server{Addr: to.Addr, Connect: connect}, Say: r.t.Logf,
+		Dir:   filepath.Join(r.t.TempDir(), "d"),
+		Stage: func(string) (backup.Progress, func()) { return nil, func() {} },
+	}
+	return startJob(r.t, func(ctx context.Context) error {
+		_, err := e.Run(ctx)
+		return err
+	})
+}
+
+// TestAnExportNoticesAnUndoneFreeze, also when it has sent the last key.
+func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
+	server := redistest.Start(t)
+	inRegions(t, 1, func(r *regions) {
+		t, ctx, primary := r.t, r.t.Context(), backupNodes{r.primary}
+		r.archive(r.primary)
+		counts, thawed := make(chan struct{}), make(chan struct{})
+		export := r.export(server, func() { close(counts); <-thawed })
+		succeeds(t, backup.Freeze(ctx, primary))
+		<-counts
+		succeeds(t, backup.Thaw(ctx, primary))
+		command(t, r.primary.Client(), "SET", "later", "v")
+		close(thawed)
+		time.Sleep(3 * time.Second)
+		succeeds(t, backup.Freeze(ctx, primary))
+		succeeds(t, export.wait())
+	})
+	t.Cleanup(func() {
+		if has := server.Do(t, "KEYS", "*"); has != "*1\r\n$5\r\nlater\r\n" {
+			t.Errorf("the server has %q", has)
+		}
+	})
+}
