@@ -68,3 +68,21 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 		}
 	})
 }
+
+// TestAnExportKeepsTheKeysOfOthersThatItHasFound, also when it is run again.
+func TestAnExportKeepsTheKeysOfOthersThatItHasFound(t *testing.T) {
+	server := redistest.Start(t)
+	inRegions(t, 1, func(r *regions) {
+		t := r.t
+		r.archive(r.primary)
+		export := r.export(server, func() {})
+		time.Sleep(time.Second)
+		server.Do(t, "SET", "other", "v")
+		succeeds(t, backup.Freeze(t.Context(), backupNodes{r.primary}))
+		first := export.wait()
+		second := r.export(server, func() {}).wait()
+		if first == nil || second == nil || server.Do(t, "EXISTS", "other") != ":1\r\n" {
+			t.Errorf("the exports have ended with %v and %v", first, second)
+		}
+	})
+}

@@ -221,7 +221,7 @@ func (s source) Load(name []byte) (stored keyspace.Stored, known bool, err error
 	return stored, true, err
 }
 
-// compare compares the numbers of keys.
+// compare compares the numbers of keys. If they differ, it changes the mark.
 func (c *copier) compare(ctx context.Context) error {
 	info, err := c.to.Info(ctx, "keyspace")
 	if err != nil {
@@ -248,8 +248,12 @@ func (c *copier) compare(ctx context.Context) error {
 			if most[db] > least[db] {
 				want += fmt.Sprint(" to ", most[db])
 			}
-			err = lasting("database %d of %s has %d keys, want %s: others have written to it, or it evicts keys",
-				db, c.to.addr, has[db], want)
+			then := "Empty it, and export again"
+			if err := c.to.mark(ctx, failedMark); err != nil {
+				then = fmt.Sprintf("Another export would delete all its keys, as it still has the mark: %v", err)
+			}
+			return lasting("database %d of %s has %d keys, want %s: others have written to it, or it evicts keys. %s",
+				db, c.to.addr, has[db], want, then)
 		}
 	}
 	return err

@@ -13,6 +13,9 @@ import (
 // markKey has the ID of the cluster while an export is not finished.
 const markKey = "flotilla:export"
 
+// failedMark replaces the ID if the server may have keys of others, so that no export empties it.
+const failedMark = "failed"
+
 // Limits of the commands that are sent together. One command may exceed the bytes.
 const (
 	pipelineCommandsMax = 1000
@@ -57,12 +60,8 @@ func (s *server) check(ctx context.Context, cluster string) error {
 	case info["role"] != "master" || info.Int("cluster_enabled") != 0:
 		return lasting("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
 	}
-	mark, err := s.Do(ctx, "MGET", markKey) // unlike GET it takes any type
-	if err != nil {
+	if _, err := s.checkKeys(ctx, cluster); err != nil {
 		return err
-	}
-	if marked := len(mark.Elems) == 1 && string(mark.Elems[0].Data) == cluster; !marked && len(keysOf(info)) > 0 {
-		return lasting("%s has keys: an export needs an empty server", s.addr)
 	}
 	probes := [][][]byte{words("HPEXPIREAT")}
 	for db := keyname.Databases - 1; db >= 0; db-- {
@@ -80,6 +79,22 @@ func (s *server) check(ctx context.Context, cluster string) error {
 	}
 	s.databases = max(s.databases, 1)
 	return nil
+}
+
+// checkKeys fails if the server has keys, but not the mark of the cluster. Database 0 must be selected.
+func (s *server) checkKeys(ctx context.Context, cluster string) (marked bool, err error) {
+	mark, err := s.Do(ctx, "MGET", markKey) // unlike GET it takes any type
+	if err != nil {
+		return false, err
+	}
+	if len(mark.Elems) == 1 && string(mark.Elems[0].Data) == cluster {
+		return true, nil
+	}
+	info, err := s.Info(ctx)
+	if err == nil && len(keysOf(info)) > 0 {
+		err = lasting("%s has keys: an export needs an empty server", s.addr)
+	}
+	return false, err
 }
 
 // keysOf returns how many keys the databases have that are not empty.
@@ -102,12 +117,21 @@ func words(texts ...string) (args [][]byte) {
 	return args
 }
 
-// reset deletes all keys, and sets the mark.
+// reset leaves a new connection's server with only the mark. It deletes keys only if the server has the mark now.
 func (s *server) reset(ctx context.Context, cluster string) error {
-	for _, command := range [][][]byte{words("FLUSHALL", "ASYNC"), words("SET", markKey, cluster)} {
-		if err := s.queue(ctx, 0, command); err != nil {
-			return err
-		}
+	marked, err := s.checkKeys(ctx, cluster)
+	if marked {
+		err = s.queue(ctx, 0, words("FLUSHALL", "ASYNC"))
+	}
+	if err != nil {
+		return err
+	}
+	return s.mark(ctx, cluster)
+}
+
+func (s *server) mark(ctx context.Context, value string) error {
+	if err := s.queue(ctx, 0, words("SET", markKey, value)); err != nil {
+		return err
 	}
 	return s.flush(ctx)
 }
