@@ -70,7 +70,7 @@ func (f *Follower) claim(ctx context.Context, acceptLoss bool) (err error) {
 }
 
 // awaitFreeze waits for a new record that is frozen. An old one proves nothing: the archive may have stopped before the
-// freeze was undone.
+// freeze was undone. Nor does a backup beside the archive, which a Mirror may pass over.
 func awaitFreeze(ctx context.Context, from *repository.Repository, cluster string) error {
 	names, err := from.Names(ctx)
 	if err != nil {
@@ -82,6 +82,7 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, cluster strin
 		if err != nil {
 			return err
 		}
+		records = slices.DeleteFunc(records, func(r *Record) bool { return !r.Archived })
 		if n := len(records); n > 0 && records[n-1].Frozen {
 			return nil
 		} else if n > 0 {

@@ -1,0 +1,40 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+)
+
+// takeOver runs a take-over in the background.
+func (r *regions) takeOver(acceptLoss bool) *job {
+	f := r.follower()
+	return startJob(r.t, func(ctx context.Context) error {
+		_, err := f.TakeOver(ctx, acceptLoss)
+		return err
+	})
+}
+
+// TestAFrozenBackupIsNoFrozenArchive: the follower passes over it, so it would lose the last writes.
+func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx, at := r.t, r.t.Context(), r.place()
+		archive := r.archive(r.primary)
+		r.follow()
+		r.catchesUp()
+		archive.stop()
+		command(t, r.primary.Client(), "SET", "later", "v")
+		succeeds(t, backup.Freeze(ctx, backupNodes{r.primary}))
+		takeOver := r.takeOver(false)
+		time.Sleep(time.Second)
+		record, err := backup.Create(ctx, backupNodes{r.primary}, at, backup.Options{})
+		succeeds(t, err)
+		succeeds(t, backup.Save(ctx, at, record))
+		if err := takeOver.wait(); !errors.Is(err, backup.ErrNotFrozen) {
+			t.Errorf("the take-over has ended with %v", err)
+		}
+	})
+}
