@@ -3,6 +3,8 @@ package virtual
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,6 +37,29 @@ func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
 		succeeds(t, backup.Save(ctx, at, record))
 		if err := takeOver.wait(); !errors.Is(err, backup.ErrNotFrozen) {
 			t.Errorf("the take-over has ended with %v", err)
+		}
+	})
+}
+
+// TestAnAbandonedStandbyHasNotTakenOver, although the place is claimed for it.
+func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx := r.t, r.t.Context()
+		r.archive(r.primary)
+		follower := r.follow()
+		r.catchesUp()
+		follower.stop()
+		takeOver := r.takeOver(true)
+		time.Sleep(time.Second)
+		takeOver.stop()
+		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "do not undo the freeze") {
+			t.Errorf("an interrupted take-over has ended with %v", err)
+		}
+		closed, err := backup.Closed(ctx, backupNodes{r.standby})
+		succeeds(t, err)
+		succeeds(t, backup.Abandon(ctx, closed.GetName(), backupNodes{r.standby}))
+		if err := r.takeOver(true).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
+			t.Errorf("the next one has ended with %v", err)
 		}
 	})
 }

@@ -54,17 +54,22 @@ func (f *Follower) Run(ctx context.Context) error {
 	return f.target.Open(ctx)
 }
 
-// begin finds the primary, and closes the standby for it.
-func (f *Follower) begin(ctx context.Context) error {
+// identify sets the IDs that the standby knows, and returns the succession of the place.
+func (f *Follower) identify(ctx context.Context) (owner, replaced string, err error) {
 	m, err := f.Standby.Map(ctx)
 	if err != nil {
-		return err
+		return "", "", err
 	}
 	f.own = m.ClusterID
 	if f.primary, err = primaryOf(ctx, f.Standby); err != nil {
-		return err
+		return "", "", err
 	}
-	owner, replaced, err := f.From.Succession(ctx)
+	return f.From.Succession(ctx)
+}
+
+// begin finds the primary, and closes the standby for it.
+func (f *Follower) begin(ctx context.Context) error {
+	owner, replaced, err := f.identify(ctx)
 	switch {
 	case err != nil:
 		return err

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
@@ -26,34 +27,59 @@ var ErrNotFrozen = errors.New("the archive does not show that the primary is fro
 //
 // last is the last record of the primary. What was written after it is lost, unless it is Frozen.
 func (f *Follower) TakeOver(ctx context.Context, acceptLoss bool) (last *Record, err error) {
-	m, err := f.Standby.Map(ctx)
-	if err != nil {
-		return nil, err
-	}
-	f.own = m.ClusterID
-	if f.primary, err = primaryOf(ctx, f.Standby); err != nil {
-		return nil, err
-	}
-	owner, replaced, err := f.From.Succession(ctx)
+	owner, replaced, err := f.identify(ctx)
 	switch {
 	case err != nil:
-		return nil, err
-	case f.primary == "" && owner == f.own && replaced != "": // it has taken over before
-		return lastRecord(ctx, f.From, replaced)
+		return nil, fmt.Errorf("%w. If an earlier take-over has claimed %s, do not undo the freeze", err, f.From)
+	case f.primary == "" && owner == f.own && replaced != "": // it has claimed the place before, and is open
+		f.primary = replaced
 	case f.primary == "":
 		return nil, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
+	default:
+		claimed, err := f.isTakenOver(owner, replaced)
+		if err == nil && !claimed {
+			err = f.claim(ctx, acceptLoss)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if err := f.awaitOpening(ctx); err != nil {
+			return nil, f.afterClaim(err)
+		}
 	}
-	claimed, err := f.isTakenOver(owner, replaced)
-	if err == nil && !claimed {
-		err = f.claim(ctx, acceptLoss)
+	complete, err := f.wasCompleted(ctx)
+	if err == nil && !complete {
+		return nil, fmt.Errorf("the standby was abandoned, so this cluster does not have the keys of the primary. "+
+			"%s is claimed for it: do not undo the freeze before you have given the place back, "+
+			"with flotilla backup create --take-over at the primary", f.From)
 	}
 	if err == nil {
-		err = f.awaitOpening(ctx)
+		last, err = lastRecord(ctx, f.From, f.primary)
 	}
 	if err != nil {
-		return nil, err
+		return nil, f.afterClaim(err)
 	}
-	return lastRecord(ctx, f.From, f.primary)
+	return last, nil
+}
+
+// afterClaim adds to an error what it means once the place is claimed.
+func (f *Follower) afterClaim(err error) error {
+	return fmt.Errorf("%w. %s is claimed for the standby, which may open at any time: "+
+		"do not undo the freeze, and run flotilla take-over again", err, f.From)
+}
+
+// wasCompleted reports whether a cluster that is no standby any more had got all of the primary before it opened.
+func (f *Follower) wasCompleted(ctx context.Context) (bool, error) {
+	l, m, err := newCloser(ctx, standbyPrefix+f.primary, f.Standby)
+	if err != nil {
+		return false, err
+	}
+	// Open groups refuse this step, but say what they have restored. One is enough: groups may have been added since.
+	complete, err := l.stepAll(ctx, m, flotillav1.CloseRequest_HOLD)
+	if complete || errors.Is(err, errRefused) {
+		return complete, nil
+	}
+	return false, err
 }
 
 // claim takes the place from the primary. That ends its archive, and tells the follower to finish.
@@ -66,7 +92,11 @@ func (f *Follower) claim(ctx context.Context, acceptLoss bool) (err error) {
 	if err != nil {
 		return err
 	}
-	return f.From.Succeed(ctx, f.own, f.primary)
+	if err := f.From.Succeed(ctx, f.own, f.primary); err != nil {
+		return fmt.Errorf("%w. %s may be claimed for the standby all the same: "+
+			"do not undo the freeze, and run flotilla take-over again", err, f.From)
+	}
+	return nil
 }
 
 // awaitFreeze waits for a new record that is frozen. An old one proves nothing: the archive may have stopped before the
@@ -114,7 +144,9 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 		}
 	}
 	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
+	primary := f.primary
 	err := f.Run(ctx)
+	f.primary = primary // Run finds none if the standby has just opened
 	if closed, failed := Closed(ctx, f.Standby); err != nil && failed == nil && closed == nil {
 		return nil // the follower was only slow, and has opened the standby
 	}

@@ -19,7 +19,7 @@ type Answer struct {
 	NoSpace  bool // refused because the group's nodes have no disk space for more data
 	Locked   bool // refused with CodeBusy because a transaction has locked a key
 	Split    bool // refused with CodeBusy because the programs of a batch have to come one by one
-	Restored bool // Close: all groups have their part of the backup, and some may be open
+	Restored bool // Close, Hold: all groups have their part of the backup, and some may be open
 	Results  []Result
 	Birth    int64 // with CodeSessionExpired: when a session may be born that is accepted now, 0 if not known
 

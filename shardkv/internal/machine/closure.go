@@ -249,7 +249,9 @@ func (m *Machine) withKeys(b *statestore.Batch) (full []*Shard, err error) {
 func (m *Machine) applyHold(c *Hold) *Answer {
 	now := &m.state.Closed
 	if now.For != c.For || !now.Why.holdsClock() {
-		return refused("the group is not closed for %s", c.For)
+		a := refused("the group is not closed for %s", c.For)
+		a.Restored = c.For != "" && m.state.Restored == c.For // it was opened with everything, and not abandoned
+		return a
 	}
 	now.Until, now.Reported = max(now.Until, c.Until), m.stamp
 	if c.Lag >= 0 || now.Reached == 0 {
