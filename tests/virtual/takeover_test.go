@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -60,6 +62,33 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 		succeeds(t, backup.Abandon(ctx, closed.GetName(), backupNodes{r.standby}))
 		if err := r.takeOver(true).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
 			t.Errorf("the next one has ended with %v", err)
+		}
+	})
+}
+
+// TestATakeOverNamesADamagedRecord, and succeeds without it. It can be repeated then.
+func TestATakeOverNamesADamagedRecord(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx, at := r.t, r.t.Context(), r.place()
+		archive, follower := r.archive(r.primary), r.follow()
+		r.catchesUp()
+		follower.stop()
+		time.Sleep(2 * time.Second)
+		archive.stop()
+		records, err := backup.Records(ctx, at)
+		succeeds(t, err)
+		last := records[len(records)-1]
+		succeeds(t, os.Remove(filepath.Join(r.dir, last.Groups[0].Log[0].Pieces[0])))
+		r.follow()
+		takeOver := r.takeOver(true)
+		time.Sleep(10 * time.Second)
+		takeOver.stop()
+		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), last.Name) {
+			t.Fatalf("the take-over has ended with %v", err)
+		}
+		succeeds(t, at.Delete(ctx, last.Name))
+		for range 2 {
+			succeeds(t, r.takeOver(true).wait())
 		}
 	})
 }

@@ -38,10 +38,12 @@ type Follower struct {
 	standby      *standby // nil while there is no mirror
 	waits        *waiting
 	report       reporter
+	unusable     int // see isStuck
 }
 
 // Run follows until ctx ends, or the standby has taken over and serves. It waits for the place and for the standby if
-// they fail. It ends with an error if the standby was opened by others, or another follower has begun.
+// they fail. It ends with an error if the standby was opened by others, another follower has begun, or the archive
+// is damaged at a take-over.
 func (f *Follower) Run(ctx context.Context) error {
 	if err := f.begin(ctx); err != nil {
 		return err
@@ -126,6 +128,9 @@ func (f *Follower) follow(ctx context.Context) error {
 			return context.Cause(ctx)
 		case IsLasting(err):
 			return err
+		case f.isStuck(ctx, err):
+			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. To lose a damaged "+
+				"record and all after it, move their files out of the folder of records", err)
 		case err != nil:
 			f.waits.note(f, err)
 			if pause = followPause; errors.Is(err, ErrGap) {
@@ -141,6 +146,18 @@ func (f *Follower) follow(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// isStuck reports whether the archive is unusable for the second time since the take-over. A new mirror may get past
+// the first, but no later record will come.
+func (f *Follower) isStuck(ctx context.Context, err error) bool {
+	if !errors.Is(err, ErrGap) && !errors.Is(err, repository.ErrDamaged) && !errors.Is(err, repository.ErrMissing) {
+		return false
+	}
+	if owner, err := f.From.Owner(ctx); err == nil && owner == f.own {
+		f.unusable++
+	}
+	return f.unusable > 1
 }
 
 // IsLasting reports whether it is useless to try again after an error of a Mirror or a Target.
@@ -260,7 +277,9 @@ func (f *Follower) finish(ctx context.Context) error {
 	s := f.standby
 	s.endComparison()
 	err := s.mirror.Settle(s.mirror.Last.Shards)
-	if err == nil {
+	if err != nil {
+		err = broken(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
+	} else {
 		err = f.send(ctx, nil)
 	}
 	if err == nil {

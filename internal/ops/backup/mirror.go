@@ -76,7 +76,8 @@ func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir s
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	if err := m.install(ctx, p, progress); err != nil {
-		return nil, errors.Join(err, m.Close())
+		return nil, errors.Join(fmt.Errorf("cannot rebuild the cluster up to record %s: %w", m.Last.Name, err),
+			m.Close())
 	}
 	return m, nil
 }
@@ -127,7 +128,7 @@ func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
 		}
 		r := m.waiting[i]
 		if err := m.apply(ctx, r); err != nil {
-			return false, err
+			return false, fmt.Errorf("record %s: %w", r.Name, err)
 		}
 		m.Last, bytes = r, bytes+r.Bytes
 		m.waiting = slices.DeleteFunc(m.waiting, func(w *Record) bool { return w.Cut <= r.Cut || w.isBeside(r) })

@@ -127,8 +127,12 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, cluster strin
 
 // awaitOpening waits while a follower reports, and otherwise follows itself.
 func (f *Follower) awaitOpening(ctx context.Context) error {
-	reported, heard := int64(0), time.Now()
-	for {
+	reported, heard, said := int64(0), time.Now(), false
+	for began := heard; ; {
+		if !said && time.Since(began) > waitsAfter {
+			said = true
+			f.Say("The take-over waits for the follower, which has not finished yet: see its output")
+		}
 		closed, err := Closed(ctx, f.Standby)
 		if err != nil || closed == nil {
 			return err
