@@ -339,7 +339,6 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 		r.catchesUp()
 		r.follow()
 		r.catchesUp()
-		command(t, r.primary.Client(), "MSET", "a", 1, "b", 2)
 		if err := first.wait(); err == nil || !strings.Contains(err.Error(), "another process") {
 			t.Errorf("the first follower has ended with %v", err)
 		}

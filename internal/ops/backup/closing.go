@@ -130,8 +130,12 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 	if errors.Is(err, errGroupGone) {
 		return nil, nil
 	}
-	if q.GetStep() == flotillav1.CloseRequest_CLOSE { // not later: then two processes would both go on
-		l.round.saw(a.GetClosure().GetRound() + roundsApart)
+	switch round := a.GetClosure().GetRound(); {
+	case q.GetStep() != flotillav1.CloseRequest_CLOSE: // not later: then two processes would both go on
+	case l.reason == flotillav1.Closure_FOLLOW:
+		l.round.granted(round)
+	default:
+		l.round.saw(round + roundsApart)
 	}
 	return a, err
 }

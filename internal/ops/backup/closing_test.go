@@ -93,3 +93,15 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 		t.Errorf("abandon: %v, steps %v", err, to.steps)
 	}
 }
+
+// TestFollowersThatOvertakeEachOtherGetOtherRounds: each is the second at one of two groups.
+func TestFollowersThatOvertakeEachOtherGetOtherRounds(t *testing.T) {
+	var a, b rounds
+	a.granted(roundsOfGrant)
+	b.granted(2 * roundsOfGrant)
+	b.granted(roundsOfGrant)
+	a.granted(2 * roundsOfGrant)
+	if a, b := a.next(), b.next(); a < 2*roundsOfGrant || b < a+roundsApart {
+		t.Errorf("the rounds are %d and %d", a, b)
+	}
+}

@@ -121,6 +121,9 @@ func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error
 		}
 		all.Go(func() error {
 			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: until, LagMs: lag.Milliseconds()}
+			if t.reason == flotillav1.Closure_FOLLOW {
+				q.Round = t.round.last.Load()
+			}
 			_, err := t.step(ctx, g.ID, q)
 			return err
 		})
@@ -159,11 +162,26 @@ func (t *Target) MarkComplete(ctx context.Context) error {
 // Open marks the cluster as complete, releases its clock, and opens it to all clients.
 func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closed) }
 
-// roundsApart is how far a process begins above the rounds of an earlier one, which may still run.
+// roundsApart is how far an import begins above the rounds of an earlier one, which may still run.
 const roundsApart = 1 << 20
 
 // rounds numbers the steps in which a Target is written; see flotillav1.LoadRequest.
-type rounds struct{ last atomic.Uint64 }
+type rounds struct{ last, firstGrant atomic.Uint64 }
+
+// A group grants each follower roundsOfGrant rounds, as its state machine defines. The follower uses one of their
+// parts. It leaves the upper half unused, so that the next grant is far above.
+const (
+	roundsOfGrant = 1 << 36
+	partsOfGrant  = 256
+)
+
+// granted takes rounds that a group has granted, if they are the highest so far. Two followers that overtake each other
+// may get the same highest grant from different groups. So what the first group has granted chooses the part.
+func (r *rounds) granted(round uint64) {
+	r.firstGrant.CompareAndSwap(0, round)
+	part := r.firstGrant.Load() / roundsOfGrant % (partsOfGrant / 2)
+	r.saw(round + part*(roundsOfGrant/partsOfGrant))
+}
 
 func (r *rounds) next() uint64 { return r.last.Add(1) }
 

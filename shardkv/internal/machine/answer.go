@@ -23,6 +23,8 @@ type Answer struct {
 	Results  []Result
 	Birth    int64 // with CodeSessionExpired: when a session may be born that is accepted now, 0 if not known
 
+	Round uint64 // Close for a follower: the first round that it may use
+
 	// Of a step of a transaction:
 	Moment  int64   // see GroupRecord.Moment
 	Verdict Verdict // Prepare: whether the compares hold; Decide, Resolve, AskVerdict: what was decided

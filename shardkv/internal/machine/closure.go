@@ -39,12 +39,18 @@ type Closure struct {
 	Until    int64  // the group's time does not pass this (unix ms); 0 if the clock is not held
 	Reached  int64  // the group has all that its source had then, by the group's clocks; 0 before the first Hold
 	Reported int64  // the stamp of the last Hold
-	Round    uint64 // the highest Load.Round so far
+	Round    uint64 // the highest Load.Round so far, or what Close has granted
 	Opens    bool   // OpenSoon has come. It is kept only for ForImport
 }
 
+// roundsOfGrant is how many rounds a follower gets with Close. Package backup divides them further.
+const roundsOfGrant = 1 << 36
+
+// holdRoundsBehind is by how many rounds the loads of a follower may overtake its Hold.
+const holdRoundsBehind = 1 << 20
+
 // Close closes the group. Unless it freezes the group, the group must hold no keys. Repeated, it succeeds and changes
-// nothing. It needs level 2.
+// nothing, except that each Close for a follower raises the round, which shuts out earlier ones. It needs level 2.
 type Close struct {
 	For   string
 	Check bool // change nothing, only answer
@@ -57,6 +63,8 @@ type Hold struct {
 	For   string
 	Until int64 // it has no effect on the clock if the group has a later one
 	Lag   int64 // ms; below 0 if it is not known
+	// Round, unless it is 0, makes the group refuse if a later follower has begun.
+	Round uint64
 }
 
 // Open ends what Close has begun. How says what becomes of the keys.
@@ -196,7 +204,7 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	case c.Why > ForFreeze || c.Until < 0 || c.Why.holdsClock() != (c.Until > 0):
 		return refused("a group cannot be closed for reason %d until %d", c.Why, c.Until), nil
 	case now.For == c.For && (now.Why == c.Why || c.Check && !now.Frozen()):
-		return &Answer{Restored: m.state.Restored == c.For}, nil
+		return &Answer{Restored: m.state.Restored == c.For, Round: now.grant(c)}, nil
 	case now.For != "":
 		return refused("%v", now), nil
 	case c.Why != ForFreeze:
@@ -210,7 +218,16 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 			m.state.Restored = ""
 		}
 	}
-	return new(Answer), nil
+	return &Answer{Round: now.grant(c)}, nil
+}
+
+// grant gives a follower rounds that no other has got from this group, and returns the first. Others get 0.
+func (c *Closure) grant(to *Close) uint64 {
+	if to.Why != ForFollow || to.Check {
+		return 0
+	}
+	c.Round = (c.Round/roundsOfGrant + 1) * roundsOfGrant
+	return c.Round
 }
 
 // refuseUnlessEmpty returns a refusal if the group has keys, or may get some from a transaction.
@@ -252,6 +269,9 @@ func (m *Machine) applyHold(c *Hold) *Answer {
 		a := refused("the group is not closed for %s", c.For)
 		a.Restored = c.For != "" && m.state.Restored == c.For // it was opened with everything, and not abandoned
 		return a
+	}
+	if c.Round != 0 && c.Round < now.Round && now.Round-c.Round > holdRoundsBehind {
+		return now.superseded()
 	}
 	now.Until, now.Reported = max(now.Until, c.Until), m.stamp
 	if c.Lag >= 0 || now.Reached == 0 {

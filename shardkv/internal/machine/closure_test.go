@@ -35,7 +35,7 @@ func (r *rig) stored(t *testing.T, key string) string {
 }
 
 func changes(round uint64, ops ...Op) *Load {
-	return &Load{For: "east", Changes: true, Round: round, Write: *plain(0, ops...)}
+	return &Load{For: "east", Changes: true, Round: roundsOfGrant + round, Write: *plain(0, ops...)}
 }
 
 // TestAHeldClockKeepsKeysForTheirRenewal: a key that has expired by the clocks stays until the source has been there.
@@ -162,7 +162,7 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	if a, b := r.stored(t, "a"), r.stored(t, "b"); a != "" || b != "2" {
 		t.Errorf("a is %q and b is %q", a, b)
 	}
-	r.answers(t, &Open{For: "east", How: OpenSoon, Round: 1}, CodeInvalid, "another process")
+	r.answers(t, &Open{For: "east", How: OpenSoon, Round: roundsOfGrant + 1}, CodeInvalid, "another process")
 	r.answers(t, changes(3, Op{Kind: OpClear}), CodeOK, "")
 	r.answers(t, &Open{For: "east"}, CodeOK, "") // only without keys
 }
@@ -170,11 +170,25 @@ func TestChangesDeleteAndClear(t *testing.T) {
 // TestClosuresSurviveTheirEncoding.
 func TestClosuresSurviveTheirEncoding(t *testing.T) {
 	for _, c := range []Command{
-		&Close{For: "east", Why: ForImport, Until: epoch, Check: true}, &Hold{For: "east", Until: epoch, Lag: 3},
+		&Close{For: "east", Why: ForImport, Until: epoch, Check: true},
+		&Hold{For: "east", Until: epoch, Lag: 3, Round: 7},
 		&Load{For: "east", After: 5, Changes: true, Round: 9, Write: *plain(3, del("k"))},
 	} {
 		if back, err := DecodeCommand(EncodeCommand(c), nil); err != nil || !reflect.DeepEqual(back, c) {
 			t.Errorf("%+v came back as %+v: %v", c, back, err)
 		}
 	}
+}
+
+// TestEachFollowerGetsItsOwnRounds, also if the one before it has written nothing yet.
+func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
+	r := levelled(t, 1)
+	first := r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
+	second := r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
+	r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch, Check: true})
+	r.restart(t)
+	r.answers(t, changes(1, put("a", "1")), CodeInvalid, "another process")
+	r.answers(t, &Hold{For: "east", Round: first}, CodeInvalid, "another process")
+	r.answers(t, changes(second-first+1, put("a", "1")), CodeOK, "")
+	r.answers(t, &Hold{For: "east", Round: second}, CodeOK, "") // its own load has overtaken it
 }
