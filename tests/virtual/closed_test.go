@@ -104,3 +104,30 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		}
 	})
 }
+
+// TestAFreezeEndsWatches, which would otherwise stay silent while the successor changes their keys.
+func TestAFreezeEndsWatches(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: 1, Groups: 1})
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		_, group := c.Locate("key")
+		stream, err := flotillav1.NewKVClient(c.Conn(0)).Watch(ctx, &flotillav1.WatchRequest{
+			ClusterId: c.Map().GetClusterId(), Group: group,
+			Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}},
+		})
+		succeeds(t, err)
+		r, err := stream.Recv()
+		if err != nil || r.GetCode() != flotillav1.Code_OK {
+			t.Fatal(r, err)
+		}
+		succeeds(t, backup.Freeze(ctx, backupNodes{c}))
+		for err == nil && r.GetCode() == flotillav1.Code_OK {
+			r, err = stream.Recv()
+		}
+		if !strings.Contains(r.GetMessage(), "frozen") {
+			t.Errorf("the watch has ended with %v, %v", r, err)
+		}
+	})
+}
