@@ -22,6 +22,9 @@ const (
 	compareRest  = 10
 )
 
+// unsentNamesMax is how many names of changed records a follower keeps while it cannot send them.
+const unsentNamesMax = 1 << 20
+
 // standby keeps a Target equal to a Mirror. A slice is the shards of both that have the same keys.
 type standby struct {
 	*Target
@@ -77,11 +80,29 @@ func (s *standby) collect() error {
 	for shard := range changes.Whole {
 		s.unsure[s.sliceOf(shard)] = true
 	}
-	for shard, names := range changes.Names {
-		maps.Copy(names, s.names[shard])
-		s.names[shard] = names
-	}
+	s.addNames(changes.Names, unsentNamesMax)
 	return nil
+}
+
+// addNames notes names that have changed. If more than limit are left from earlier, their slices become unsure instead.
+func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, limit int) {
+	unsent := 0
+	for _, names := range s.names {
+		unsent += len(names)
+	}
+	if unsent > limit {
+		for shard := range s.names {
+			s.unsure[s.sliceOf(shard)] = true
+		}
+		clear(s.names)
+	}
+	for shard, names := range changed {
+		if s.names[shard] == nil {
+			s.names[shard] = names
+		} else {
+			maps.Copy(s.names[shard], names)
+		}
+	}
 }
 
 // send makes the cluster equal to the mirror, except for a slice that is being compared. It can be repeated.

@@ -71,6 +71,11 @@ func (s *server) check(ctx context.Context, cluster string) error {
 	if err != nil {
 		return err
 	}
+	for _, r := range replies {
+		if err := s.notReady(r.Text); err != nil {
+			return err
+		}
+	}
 	s.timedFields = strings.Contains(replies[0].Text, "wrong number of arguments")
 	for _, r := range replies[1:] {
 		if !r.IsError() {
@@ -157,9 +162,20 @@ func (s *server) flush(ctx context.Context) error {
 	s.commands, s.bytes = nil, 0
 	replies, err := s.Pipeline(ctx, commands...)
 	for i, r := range replies {
+		if err := s.notReady(r.Text); err != nil {
+			return err
+		}
 		if r.IsError() {
 			return lasting("%s refuses %.200q: %s", s.addr, commands[i][:min(2, len(commands[i]))], r.Text)
 		}
 	}
 	return err
+}
+
+// notReady returns an error if the text of a reply says that the server loads its data, or runs a long script.
+func (s *server) notReady(text string) error {
+	if code, _, _ := strings.Cut(text, " "); code == "LOADING" || code == "BUSY" {
+		return fmt.Errorf("%s is not ready: %s", s.addr, text)
+	}
+	return nil
 }

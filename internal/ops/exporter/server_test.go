@@ -1,6 +1,7 @@
 package exporter
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -32,5 +33,16 @@ func TestOnlyAMarkedServerIsEmptied(t *testing.T) {
 	redis.Do(t, "SET", "exported", "v")
 	if err := s.reset(t.Context(), "c"); err != nil || redis.Do(t, "DBSIZE") != ":1\r\n" {
 		t.Fatalf("a server with the mark: %v", err)
+	}
+}
+
+// TestAServerThatIsNotReadyIsWaitedFor, unlike one that refuses for another reason.
+func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
+	_, s := connected(t)
+	for code, lasts := range map[string]bool{"LOADING": false, "BUSY": false, "BUSYKEY": true} {
+		s.commands = append(s.commands, words("EVAL", "return {err='"+code+" text'}", "0"))
+		if err := s.flush(t.Context()); err == nil || errors.As(err, new(lastingError)) != lasts {
+			t.Errorf("%s: %#v", code, err)
+		}
 	}
 }

@@ -1,0 +1,20 @@
+package backup
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestUnsentNamesAreBounded: their slice is compared instead, and no other.
+func TestUnsentNamesAreBounded(t *testing.T) {
+	s := newStandby(&Target{loader: &loader{total: 2}}, &Mirror{Last: &Record{Shards: 4}})
+	clear(s.unsure)
+	for i := range 20 {
+		s.addNames(map[shardmap.ShardID]map[string]struct{}{3: {strconv.Itoa(i): {}}}, 5)
+	}
+	if len(s.names[3]) > 6 || !s.unsure[1] || s.unsure[0] {
+		t.Errorf("names %v, unsure %v", s.names, s.unsure)
+	}
+}
