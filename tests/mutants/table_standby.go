@@ -59,5 +59,47 @@ func standbyMutants() []*mutant {
 			changes: in(backup+"standby.go", "s.unsure[c.slice] = true", ""),
 			killers: by(virtual, "TestAFollowerRepairsItsStandby"),
 		},
+		{
+			name:   "export-misses-thaw",
+			breaks: "an export does not end if the freeze was undone",
+			changes: in("internal/ops/exporter/export.go",
+				"if !r.Frozen {", "if false {"),
+			killers: by(virtual, "TestAnExportNoticesAnUndoneFreeze"),
+		},
+		{
+			name:   "export-keeps-its-mark",
+			breaks: "no export empties a server where one has found keys of others",
+			changes: in("internal/ops/exporter/copier.go",
+				"c.to.mark(ctx, failedMark)", "c.to.flush(ctx)"),
+			killers: by(virtual, "TestAnExportKeepsTheKeysOfOthersThatItHasFound"),
+		},
+		{
+			name:   "frozen-backup-counts",
+			breaks: "only the archive proves a freeze",
+			changes: in("internal/ops/backup/takeover.go",
+				"return !r.Archived })", "return false })"),
+			killers: by(virtual, "TestAFrozenBackupIsNoFrozenArchive"),
+		},
+		{
+			name:   "abandoned-standby-takes-over",
+			breaks: "an abandoned standby is not reported as taken over",
+			changes: in("internal/ops/backup/takeover.go",
+				"if err == nil && !complete {", "if err == nil && !complete && false {"),
+			killers: by(virtual, "TestAnAbandonedStandbyHasNotTakenOver"),
+		},
+		{
+			name:   "damaged-take-over-waits",
+			breaks: "a take-over names a damaged record",
+			changes: in("internal/ops/backup/follow.go",
+				"return f.unusable > 1", "return false"),
+			killers: by(virtual, "TestATakeOverNamesADamagedRecord"),
+		},
+		{
+			name:   "watch-survives-freeze",
+			breaks: "a freeze ends open watches",
+			changes: in("shardkv/watch.go",
+				"err != nil || !closed.Frozen() {", "err != nil || true {"),
+			killers: by(virtual, "TestAFreezeEndsWatches"),
+		},
 	}
 }
