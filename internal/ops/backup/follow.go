@@ -38,10 +38,12 @@ type Follower struct {
 	standby      *standby // nil while there is no mirror
 	waits        *waiting
 	report       reporter
+	unusable     int // see isStuck
 }
 
 // Run follows until ctx ends, or the standby has taken over and serves. It waits for the place and for the standby if
-// they fail. It ends with an error if the standby was opened by others, or another follower has begun.
+// they fail. It ends with an error if the standby was opened by others, another follower has begun, or the archive
+// is damaged at a take-over.
 func (f *Follower) Run(ctx context.Context) error {
 	if err := f.begin(ctx); err != nil {
 		return err
@@ -54,17 +56,22 @@ func (f *Follower) Run(ctx context.Context) error {
 	return f.target.Open(ctx)
 }
 
-// begin finds the primary, and closes the standby for it.
-func (f *Follower) begin(ctx context.Context) error {
+// identify sets the IDs that the standby knows, and returns the succession of the place.
+func (f *Follower) identify(ctx context.Context) (owner, replaced string, err error) {
 	m, err := f.Standby.Map(ctx)
 	if err != nil {
-		return err
+		return "", "", err
 	}
 	f.own = m.ClusterID
 	if f.primary, err = primaryOf(ctx, f.Standby); err != nil {
-		return err
+		return "", "", err
 	}
-	owner, replaced, err := f.From.Succession(ctx)
+	return f.From.Succession(ctx)
+}
+
+// begin finds the primary, and closes the standby for it.
+func (f *Follower) begin(ctx context.Context) error {
+	owner, replaced, err := f.identify(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -121,6 +128,9 @@ func (f *Follower) follow(ctx context.Context) error {
 			return context.Cause(ctx)
 		case IsLasting(err):
 			return err
+		case f.isStuck(ctx, err):
+			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. To lose a damaged "+
+				"record and all after it, move their files out of the folder of records", err)
 		case err != nil:
 			f.waits.note(f, err)
 			if pause = followPause; errors.Is(err, ErrGap) {
@@ -136,6 +146,18 @@ func (f *Follower) follow(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// isStuck reports whether the archive is unusable for the second time since the take-over. A new mirror may get past
+// the first, but no later record will come.
+func (f *Follower) isStuck(ctx context.Context, err error) bool {
+	if !errors.Is(err, ErrGap) && !errors.Is(err, repository.ErrDamaged) && !errors.Is(err, repository.ErrMissing) {
+		return false
+	}
+	if owner, err := f.From.Owner(ctx); err == nil && owner == f.own {
+		f.unusable++
+	}
+	return f.unusable > 1
 }
 
 // IsLasting reports whether it is useless to try again after an error of a Mirror or a Target.
@@ -255,7 +277,9 @@ func (f *Follower) finish(ctx context.Context) error {
 	s := f.standby
 	s.endComparison()
 	err := s.mirror.Settle(s.mirror.Last.Shards)
-	if err == nil {
+	if err != nil {
+		err = broken(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
+	} else {
 		err = f.send(ctx, nil)
 	}
 	if err == nil {

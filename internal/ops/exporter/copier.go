@@ -221,8 +221,8 @@ func (s source) Load(name []byte) (stored keyspace.Stored, known bool, err error
 	return stored, true, err
 }
 
-// finish compares the numbers of keys, and then replaces the mark by what the cluster has under its name.
-func (c *copier) finish(ctx context.Context) error {
+// compare compares the numbers of keys. If they differ, it changes the mark.
+func (c *copier) compare(ctx context.Context) error {
 	info, err := c.to.Info(ctx, "keyspace")
 	if err != nil {
 		return err
@@ -248,19 +248,26 @@ func (c *copier) finish(ctx context.Context) error {
 			if most[db] > least[db] {
 				want += fmt.Sprint(" to ", most[db])
 			}
-			err = lasting("database %d of %s has %d keys, want %s: others have written to it, or it evicts keys",
-				db, c.to.addr, has[db], want)
+			then := "Empty it, and export again"
+			if err := c.to.mark(ctx, failedMark); err != nil {
+				then = fmt.Sprintf("Another export would delete all its keys, as it still has the mark: %v", err)
+			}
+			return lasting("database %d of %s has %d keys, want %s: others have written to it, or it evicts keys. %s",
+				db, c.to.addr, has[db], want, then)
 		}
 	}
-	if err == nil {
-		err = c.sendOne(ctx, []byte(markKey))
+	return err
+}
+
+// finish replaces the mark by what the cluster has under its name.
+func (c *copier) finish(ctx context.Context) error {
+	if err := c.sendOne(ctx, []byte(markKey)); err != nil {
+		return err
 	}
-	if err == nil {
-		err = c.to.flush(ctx)
+	if err := c.to.flush(ctx); err != nil {
+		return err
 	}
-	if err == nil {
-		info, err = c.to.Info(ctx, "keyspace")
-	}
+	info, err := c.to.Info(ctx, "keyspace")
 	for _, keys := range keysOf(info) {
 		c.keys += keys
 	}
