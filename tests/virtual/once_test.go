@@ -18,10 +18,17 @@ func TestOnceCountsOnce(t *testing.T) {
 		s.plan(time.Second)
 		for i := range nodes {
 			steady, n := s.dial(i), 0
-			s.every(3*pace, func() { n++; o.increment(steady, fmt.Sprint("steady-", i, "-", n)) })
+			spared := s.victim >= 0 && i != s.victim
+			s.every(3*pace, func() {
+				if left := time.Until(s.strikeAt); spared && left > 0 && left < pace {
+					time.Sleep(left) // otherwise the entry that the strike meets may have no command of the victim
+				}
+				n++
+				o.increment(steady, fmt.Sprint("steady-", i, "-", n))
+			})
 
 			// The strike finds a command at each step of its way.
-			for ms := range 7 {
+			for ms := 0; ms < 7 && !spared; ms++ {
 				c := s.dial(i)
 				s.at(-time.Duration(ms)*time.Millisecond-time.Millisecond/4, func() { o.increment(c, fmt.Sprint("aimed-", i, "-", ms)) })
 			}
