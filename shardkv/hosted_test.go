@@ -34,7 +34,6 @@ func newReplica(t testing.TB) *hosted {
 	return alone(t, statestore.OpenModel(statestore.NewModel(), nil))
 }
 
-
 func alone(t testing.TB, store *statestore.Store) *hosted {
 	t.Helper()
 	return newHosted(t, store, rigGroup, func(*statestore.Replica) multiraft.StateMachine { return NewMachine(rigGroup) })

@@ -4,7 +4,6 @@ package statestore
 // durable later. Keys include the replica's prefix. Ranges do not include their
 // upper bound, and a nil bound means no bound.
 type engine interface {
-	// get returns a copy of the value.
 	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of into.
 	get(key, into []byte) (value []byte, ok bool, err error)
 	newIter(lo, hi []byte) (rawIter, error)
