@@ -72,6 +72,18 @@ func TestSuspectDoesNotCount(t *testing.T) {
 	}
 }
 
+// A follower's read counts as its confirmation, but not if the follower is suspect.
+// Then the read waits for a round that another replica answers.
+func TestSuspectDoesNotConfirmItsRead(t *testing.T) {
+	g := cutGroup(t)
+	g.tick(1, 1)
+	g.settle() // the leader learns that replica 2 is suspect
+	g.r(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
+	if replies := take[*raft.ReadIndexReply](g, 1); len(replies) > 0 {
+		t.Errorf("the leader and a suspect replica alone confirmed %+v", replies[0].Body)
+	}
+}
+
 // A suspect replica is trusted again when a leader, whose leadership others have
 // confirmed since, has brought it up to date durably.
 func TestSuspectIsTrustedWhenWhole(t *testing.T) {

@@ -90,6 +90,12 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestAFollowersReadCountsAsItsConfirmation"),
 		},
 		{
+			name:    "suspect-confirms-its-read",
+			breaks:  "a suspect replica counts for no quorum, also not for its own read",
+			changes: in("raft/readindex.go", " || r.leading.find(read.from).suspect", ""),
+			killers: by(raft, "TestSuspectDoesNotConfirmItsRead"),
+		},
+		{
 			name:    "follower-reads-before-own-term-commit",
 			breaks:  "a follower's read waits until the leader has committed an entry of its own term",
 			changes: in("raft/readindex.go", ".suspect || !r.committedOwnTerm() {", ".suspect {"),
