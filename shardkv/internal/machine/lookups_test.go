@@ -133,6 +133,16 @@ func TestAComparedKeyIsDeletedWithoutReading(t *testing.T) {
 	}
 }
 
+func TestAnOperationThatShrinksNeedsLevelFour(t *testing.T) {
+	for _, o := range []Op{del("key"), put("key", "value"), {Kind: OpPut, Type: typeLargeString}} {
+		before := LevelOf([]Op{o})
+		o.Shrinks = true
+		if got := LevelOf([]Op{o}); got != protocol.Level4 || before >= protocol.Level4 {
+			t.Errorf("%+v needs level %d, and level %d without Shrinks", o, got, before)
+		}
+	}
+}
+
 func TestAKeyThatHasExpiredSinceItWasReadIsCompared(t *testing.T) {
 	r, expiring := latest(t), put("key", "value")
 	expiring.TTL = expiryStep / 2 // so no entry has removed it yet

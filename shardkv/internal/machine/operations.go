@@ -52,6 +52,9 @@ func (o *Op) AddsData() bool {
 
 // level is the feature level that the operation needs.
 func (o *Op) level() uint32 {
+	if o.Shrinks {
+		return protocol.Level4
+	}
 	if o.Type == typeLargeString || o.Type == typeStringPage || o.Type == typeReceipt || o.Type&typeTimed != 0 ||
 		max(len(o.Value), len(o.Expected)) > limits.ValueBytesMax {
 		return protocol.Level3
