@@ -3,6 +3,9 @@ package main
 // lookupMutants returns bugs in what spares a replica its look-ups.
 func lookupMutants() []*mutant {
 	const statestore, machine = "./raft/statestore", "./shardkv/internal/machine"
+	// The simulator stops at the first seed that finds the bug. The rarest one takes about 30.
+	races := []killer{{pkg: "./tests/sim", test: "TestRaces", args: []string{"-seeds", "200"}}}
+	basis := append(drawn(machine, "TestABasisChangesNoOutcome"), races...)
 	return []*mutant{
 		{
 			name:    "drained-table-answers-earlier-views",
@@ -88,42 +91,42 @@ func lookupMutants() []*mutant {
 			breaks: "a deleted key is compared",
 			changes: in("shardkv/internal/machine/effects.go",
 				"\tx.batch.Delete(at)\n\tx.machine.writes.note(key)\n", "\tx.batch.Delete(at)\n"),
-			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+			killers: basis,
 		},
 		{
 			name:   "basis-ignores-clears",
 			breaks: "a cleared key is compared",
 			changes: in("shardkv/internal/machine/effects.go",
 				"\tx.machine.writes.noteAll()\n", ""),
-			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+			killers: basis,
 		},
 		{
 			name:   "basis-ignores-time",
 			breaks: "a key that has expired meanwhile is compared",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				" && m.state.Time < basis.Until", ""),
-			killers: by(machine, "TestAKeyThatHasExpiredSinceItWasReadIsCompared"),
+			killers: append(by(machine, "TestAKeyThatHasExpiredSinceItWasReadIsCompared"), races...),
 		},
 		{
 			name:   "basis-ignores-an-early-leader",
 			breaks: "a key that has not expired yet is compared",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"basis.From <= m.state.Time && ", ""),
-			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+			killers: basis,
 		},
 		{
 			name:   "basis-ignores-a-restart",
 			breaks: "a replica knows no writes from before its start",
 			changes: in("shardkv/internal/machine/restore.go",
 				"lastWrites{floor: applied}", "lastWrites{}"),
-			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+			killers: basis,
 		},
 		{
 			name:   "basis-ignores-writes",
 			breaks: "a written key is compared",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"*w.slot(key) = w.index", "_ = key"),
-			killers: drawn(machine, "TestABasisChangesNoOutcome"),
+			killers: basis,
 		},
 	}
 }

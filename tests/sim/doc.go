@@ -8,6 +8,7 @@
 //	make sim FIRST=5000 SEEDS=200     other seeds
 //	make sim SEED=7                   replay seed 7 and print its timeline
 //	make sim ONLY=transactions        small clusters that carry out little else than transactions
+//	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
 //	make soak DURATION=1h             new seeds until the time is over
 //	make soak LIMITS=tight            the same with very low limits in the code
 //	go test ./tests/sim               100 seeds and some scenarios
@@ -30,7 +31,7 @@
 //
 // To find the cause, search backwards from the end for the key, shard or group
 // that the violation names. Faults are the events "fault", "aimed", "crash", "cut",
-// "wipe", "clog", "jump" and "vanish".
+// "wipe", "clog", "jump", "stall", "lag" and "vanish".
 //
 // # What is real and what is simulated
 //
@@ -83,6 +84,8 @@
 //	One Owner              in each generation a shard belongs to one group (state.go)
 //	Replay                 a recorded decision of the controller gives the same result again (state.go)
 //	Equal Replicas         replicas with the same applied index hold the same bytes (state.go)
+//	Clean Apply            a replica can apply each entry, and each compare holds that its array of last
+//	                       writes lets it skip (raft.go)
 //	Explained              questions about shards, groups, nodes and decisions get true answers (state.go)
 //	Equal Histories        a version of a shard is the same change at every replica (state.go)
 //	Linearizability        of each key; writes with an unknown outcome may or may not have happened
@@ -99,6 +102,7 @@
 //	One Moment             what a transaction reads was there at one time: money that moves between
 //	                       accounts is never lost or doubled (txn_check.go)
 //	Acknowledged Writes    are still there at the end (history.go)
+//	Lost Updates           a program overwrites no write that came after its read (races.go)
 //	Expiry                 a key exists as long as it should, and never comes back (expiry.go)
 //	Feature Levels         never fall, and nothing of a level reaches a node whose files are not prepared
 //	                       for it (levels.go)

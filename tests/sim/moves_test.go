@@ -151,21 +151,6 @@ func (s *script) order() {
 	s.w.after(0, propose)
 }
 
-// leader returns the node that considers itself the leader of a group, in the
-// highest term.
-func (w *world) leader(g raft.GroupID) (best *node) {
-	var term raft.Term
-	for _, n := range w.upNodes() {
-		if n.host == nil {
-			continue
-		}
-		if st, ok := n.host.Status(g); ok && st.Role == raft.Leader && st.Term > term {
-			best, term = n, st.Term
-		}
-	}
-	return best
-}
-
 // now returns how far the move has come, according to the leaders.
 func (s *script) now() moveStep {
 	step := stepNone

@@ -45,6 +45,7 @@ type node struct {
 	slow    time.Duration // added to each sync
 	rate    int64         // how fast the clock runs, in thousandths above normal
 	skew    time.Duration // how much its wall clock is ahead
+	wobble  time.Duration // added to skew, but too little to count as a wrong clock
 	wrongAt time.Duration // when it was last corrected; 0 if it never was wrong
 
 	release uint32 // the installed one
@@ -88,7 +89,7 @@ func (n *node) clock() time.Time {
 
 // wall returns the node's wall clock in Unix milliseconds.
 func (n *node) wall() int64 {
-	return n.clock().Add(n.w.leap + n.w.ahead + n.skew).UnixMilli()
+	return n.clock().Add(n.w.leap + n.w.ahead + n.skew + n.wobble).UnixMilli()
 }
 
 // newNode creates a machine with empty disks.
@@ -303,6 +304,9 @@ func (n *node) settle() {
 			return
 		}
 		n.kv.RunOnce(n.clock())
+		if n.until > n.w.now {
+			return // it stalls
+		}
 		if n.host == nil || !n.host.RunOnce() && !n.host.Pending() {
 			break
 		}

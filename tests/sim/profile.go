@@ -32,6 +32,7 @@ type profile struct {
 	flush       time.Duration // largest duration of a flush of the state
 	flushAll    bool
 	smallLogs   bool // logs are compacted at once, so that snapshots are needed
+	eagerTrims  bool // states are flushed and logs are trimmed with each tick
 	smallQueues bool // each group accepts little more than one command at a time
 	concurrent  int  // limit for concurrent campaigns per worker and snapshots per node; 0 means the default
 	smallSend   bool // messages carry little more than one entry
@@ -175,6 +176,9 @@ func (p profile) shardLimits() shardkv.Limits {
 
 // timing makes housekeeping frequent enough to happen within a run.
 func (p profile) timing() multiraft.Timing {
+	if p.eagerTrims {
+		return multiraft.Timing{FlushAfter: tickEvery, TrimEvery: tickEvery}
+	}
 	return multiraft.Timing{FlushAfter: 400 * time.Millisecond, TrimEvery: 200 * time.Millisecond}
 }
 

@@ -82,6 +82,9 @@ func (w *world) beginFaults() {
 		w.beginBackups()
 		w.beginFreezes()
 	}
+	if w.options.Races {
+		w.beginRaces()
+	}
 	duration := cmp.Or(w.options.Faulty, w.profile.duration)
 	w.every(func() time.Duration { return w.between(5*time.Millisecond, w.profile.faultEvery) }, w.faultTurn)
 	if every := w.profile.moveEvery; every > 0 {
@@ -288,11 +291,12 @@ func (w *world) finish() {
 		w.counts.Moved += int(o.generation) - 1 // of the current owners
 	}
 	w.checkHistory()
+	w.checkRaces()
 	w.note("done", 0, uint64(w.counts.Operations), uint64(w.counts.Unknown), nil)
 	w.done = true
 }
 
-// measuredHost notes the largest command that a node proposes.
+// measuredHost notes the largest command that a node proposes, and lets the node stall.
 type measuredHost struct {
 	*multiraft.Host
 	n *node
@@ -302,6 +306,7 @@ type measuredHost struct {
 func (h measuredHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
 	h.n.largestCommand = max(h.n.largestCommand, int64(len(command)))
 	h.Host.Propose(g, command, done)
+	h.n.proposed()
 }
 
 // checkBounds: queues stay within their limits.

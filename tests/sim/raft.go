@@ -375,13 +375,18 @@ type watchedMachine struct {
 	state *statestore.Replica
 }
 
-// Apply implements multiraft.StateMachine.
+// Apply implements multiraft.StateMachine. It checks Clean Apply. The machines of a manual server also evaluate the
+// compares that their array of last writes lets them skip, and return an error if one does not hold.
 func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
 	m.n.w.raft.apply(m.n, m.state.ID(), e)
 	m.n.w.raft.stamped(m.n, m.state, e)
 	m.n.w.levels.entry(m.n, m.state.ID().Group, e)
 	m.n.w.stepped(m.n, m.state.ID(), e)
-	return m.StateMachine.Apply(b, e, results)
+	err := m.StateMachine.Apply(b, e, results)
+	if err != nil { // the node would stop, and a restart could hide the cause
+		m.n.w.fail("Clean Apply", "node %d, group %d, entry %d: %v", m.n.place, m.state.ID().Group, e.Index, err)
+	}
+	return err
 }
 
 // Committed implements multiraft.StateMachine.

@@ -33,6 +33,15 @@ func TestSmallSeeds(t *testing.T) {
 	}
 }
 
+// TestRaces does the same with runs in which programs and plain writes use the same keys.
+func TestRaces(t *testing.T) {
+	total := runSeeds(t, Options{Races: true}, "make sim ONLY=races")
+	if total.Raced == 0 || total.RefusedInFrames == 0 || total.Snapshots == 0 {
+		t.Errorf("%d racers, %d refusals in frames, %d snapshots: the test tests nothing",
+			total.Raced, total.RefusedInFrames, total.Snapshots)
+	}
+}
+
 func runSeeds(t *testing.T, o Options, called string) (total Counts) {
 	seeds := cmp.Or(*seedsFlag, size.Of(t, 10, 100))
 	for seed := *firstFlag; seed < *firstFlag+uint64(seeds); seed++ {

@@ -19,6 +19,8 @@ type Options struct {
 	// Transactions makes runs small and short: a few nodes, almost only transactions, and shards that
 	// move. A seed takes a fraction of the time.
 	Transactions bool
+	// Races makes runs small and short too. Programs and plain writes use the same one or two keys; see races.go.
+	Races bool
 	// Standby replaces the clients by a follower, which holds the clock of the cluster.
 	Standby bool
 	// Timeline, if set, receives one line per event.
@@ -52,6 +54,7 @@ type Counts struct {
 	Spread                              int // transactions that were sent as spread requests
 	Nearby                              int // local reads that a replica has answered
 	Framed, RefusedInFrames             int // commands in frames, and those that were refused
+	Raced                               int // racers that were answered
 	Backups                             int // that were completed
 	Thaws                               int // that were asked for, of frozen groups
 	Held                                int // checks of a key that only a held clock has kept
@@ -101,6 +104,7 @@ func (c *Counts) Add(o Counts) {
 	c.Nearby += o.Nearby
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames
+	c.Raced += o.Raced
 	c.Unchecked += o.Unchecked
 }
 
@@ -131,6 +135,7 @@ type world struct {
 	profile  profile
 	rollout  rollout
 	txns     txnProfile
+	races    raceProfile
 	clocks   clockProfile
 	machines *machines // nil: nodes report what they have, and no disks
 	rng      *rand.Rand
@@ -157,6 +162,7 @@ type world struct {
 	states   stateChecker
 	levels   levelChecker
 	history  history
+	racers   []*racer
 	watcher  *watcher
 	follower *follower // nil without Options.Standby
 
@@ -175,6 +181,9 @@ func newWorld(o Options) *world {
 	if o.Transactions {
 		w.onlyTransactions()
 	}
+	if o.Races {
+		w.onlyRaces()
+	}
 	if o.Standby {
 		w.onlyStandby()
 	}
@@ -191,7 +200,8 @@ func (w *world) run() Result {
 	w.found()
 	w.live()
 	w.end()
-	return Result{Hash: w.trace.hash, Violation: w.err, Took: w.now, Profile: fmt.Sprintf("%v %+v %+v %+v", w.profile, w.rollout, w.txns, w.clocks), Counts: w.counts}
+	profile := fmt.Sprintf("%v %+v %+v %+v %+v", w.profile, w.rollout, w.txns, w.races, w.clocks)
+	return Result{Hash: w.trace.hash, Violation: w.err, Took: w.now, Profile: profile, Counts: w.counts}
 }
 
 // live processes events until the run ends or a property is violated.
@@ -259,6 +269,21 @@ func (w *world) find(id raft.NodeID) *node {
 		}
 	}
 	return nil
+}
+
+// leader returns the node that considers itself the leader of a group, in the
+// highest term.
+func (w *world) leader(g raft.GroupID) (best *node) {
+	var term raft.Term
+	for _, n := range w.upNodes() {
+		if n.host == nil {
+			continue
+		}
+		if st, ok := n.host.Status(g); ok && st.Role == raft.Leader && st.Term > term {
+			best, term = n, st.Term
+		}
+	}
+	return best
 }
 
 // upNodes returns the running nodes.

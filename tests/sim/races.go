@@ -1,0 +1,204 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// A leader runs a program on the keys as they are, and proposes its effects. Until that entry is applied, the keys can
+// be written, deleted or cleared, they can expire or move, and a replica can be restored. With Options.Races all that
+// happens often, on the keys x0, x1, ... Each of them is a list of tokens, or a string with one token.
+
+// raceKind is what a racer does to its key.
+type raceKind uint8
+
+const (
+	racePush raceKind = iota // a program that appends a token, and returns the list
+	racePut
+	racePutTTL
+	raceExpire
+	raceDelete
+	raceClear
+	raceKinds
+)
+
+// pushAndRead is the program of racePush. It first turns a string into a list.
+const pushAndRead = `if redis.call('type', KEYS[1]).ok == 'string' then
+	redis.call('rpush', KEYS[1], redis.call('getdel', KEYS[1]))
+end
+redis.call('rpush', KEYS[1], ARGV[1])
+return table.concat(redis.call('lrange', KEYS[1], 0, -1), ' ')`
+
+// Times and limits of races.
+const (
+	raceWindow = 4                      // a client begins no racer while it has so many calls in progress
+	raceTTL    = 30 * time.Millisecond  // the longest time to live
+	stallMost  = 30 * time.Millisecond  // the longest time between a proposal and its stamp
+	wobbleMost = 100 * time.Millisecond // by how much a clock may be set ahead during a stall
+	lagMost    = 300 * time.Millisecond // how long a follower is cut off; it does not campaign yet
+)
+
+// raceProfile says how the racers of a run are mixed.
+type raceProfile struct {
+	keys    int
+	weights [raceKinds]int
+	stalls  int // percentage of the proposals after which a node stalls
+}
+
+// racer is an operation on a key that others use at the same time.
+type racer struct {
+	kind       raceKind
+	key, token string
+	begin, end time.Duration // end is never if there was no answer
+	failed     bool          // it certainly had no effect
+	list       []string      // the answer to a push
+}
+
+// String describes the racer and its answer.
+func (r *racer) String() string {
+	kind := [...]string{"push", "put", "put ttl", "expire", "delete", "clear"}[r.kind]
+	return fmt.Sprintf("%s %s %s %v", r.key, kind, r.token, r.list)
+}
+
+// onlyRaces changes what was drawn for Options.Races.
+func (w *world) onlyRaces() {
+	pick := func(list ...int) int { return list[w.rng.IntN(len(list))] }
+	ms := func(list ...int) time.Duration { return time.Duration(pick(list...)) * time.Millisecond }
+	p := &w.profile
+	p.beQuiet()
+	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.keys = 3, 3, pick(1, 1, 2), 4, 3, 1
+	p.quiet, p.smallLogs, p.eagerTrims, p.flush = false, true, true, 5*time.Millisecond
+	p.delay, p.sync, p.opEvery = ms(1, 3), ms(3, 8), 200*time.Millisecond
+	p.faultEvery, p.moveEvery, p.duration = ms(600, 3000), ms(0, 400), 1500*time.Millisecond
+	w.rollout, w.txns = rollout{release: newRelease, level: newRelease}, txnProfile{accounts: 2}
+	w.races = raceProfile{keys: pick(1, 1, 2), stalls: pick(0, 10, 30)}
+	w.races.weights = [raceKinds]int{6, pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 1)}
+}
+
+func (w *world) beginRaces() {
+	for _, c := range w.clients {
+		w.every(func() time.Duration { return w.between(time.Millisecond, 10*time.Millisecond) }, c.race)
+	}
+	w.every(func() time.Duration { return w.between(lagMost, lagMost*3/2) }, w.lagTurn)
+}
+
+// race begins a racer.
+func (c *client) race() {
+	w := c.w
+	if w.phase != phaseFaulty || c.until > w.now || c.calls >= raceWindow {
+		return
+	}
+	r := &racer{kind: raceKind(draw(w.rng, w.races.weights[:])), begin: w.now, end: never}
+	r.key, r.token = fmt.Sprint("x", w.rng.IntN(w.races.keys)), fmt.Sprint(len(w.racers))
+	w.racers = append(w.racers, r)
+	w.note("race", c.place, uint64(len(w.racers)), uint64(r.kind), r.String)
+	q := &flotillav1.Request{Ops: []*flotillav1.Op{r.wire(1 + w.upTo(raceTTL).Milliseconds())}}
+	if r.kind == raceClear {
+		q.Shard = uint64(shardmap.Shard([]byte(r.key), w.profile.shards))
+	}
+	c.calls++
+	c.router.Submit(c.now(), &routing.Call{Request: q, Deadline: c.now().Add(2 * time.Second), Owner: r})
+	c.pump()
+}
+
+// wire returns the racer as a client sends it.
+func (r *racer) wire(ttlMS int64) *flotillav1.Op {
+	key, token := []byte(r.key), []byte(r.token)
+	switch r.kind {
+	case racePut:
+		return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Value: token}}}
+	case racePutTTL:
+		return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Value: token, TtlMs: ttlMS}}}
+	case raceExpire:
+		return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: ttlMS}}}
+	case raceDelete:
+		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key}}}
+	case raceClear:
+		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Prefix: key}}}
+	}
+	args := [][]byte{[]byte("eval"), []byte(pushAndRead), []byte("1"), key, token}
+	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: args, Keys: []uint32{3}, Quick: true}}}
+}
+
+// raced records the answer to a racer.
+func (c *client) raced(r *racer, d routing.Delivery) {
+	w := c.w
+	if f := d.Failure; f != nil {
+		assert.That(f.Reason != routing.ReasonInvalid, "%s is refused: %+v", r, f)
+		r.failed = !f.Possible
+		return
+	}
+	if r.end = w.now; r.kind == racePush {
+		got, err := reply.Decode(d.Response.GetResults()[0].GetValue())
+		assert.That(err == nil && !got.IsError(), "the reply to %s is %q: %v", r, got.Text, err)
+		r.list = strings.Fields(string(got.Data))
+	}
+	w.counts.Raced++
+	w.note("raced", c.place, uint64(len(r.list)), uint64(r.kind), r.String)
+}
+
+// proposed is called when a node proposes a command. It may stall before the entry gets its stamp, and its clock may be
+// set meanwhile. So the group's time can be later or earlier than the time at which a program has run.
+func (n *node) proposed() {
+	if w := n.w; n.up() && w.phase == phaseFaulty && w.races.stalls > 0 && w.chance(w.races.stalls) {
+		w.note("stall", n.place, 0, 0, nil)
+		n.pause(w.between(time.Millisecond, stallMost))
+		n.wobble = w.upTo(wobbleMost)
+	}
+}
+
+// lagTurn cuts a follower off until it needs a snapshot, which it gets without a restart or an election.
+func (w *world) lagTurn() {
+	n := w.anyUp()
+	if w.phase != phaseFaulty || n == nil || n.control.current == nil {
+		return
+	}
+	group := n.ownerOf(shardmap.Shard([]byte("x0"), w.profile.shards))
+	if w.leader(group) != n {
+		w.note("lag", n.place, uint64(group), 0, nil)
+		w.isolate(n, w.between(lagMost/2, lagMost))
+	}
+}
+
+// checkRaces checks Lost Updates.
+func (w *world) checkRaces() {
+	writers := make(map[string]*racer) // by token
+	for _, r := range w.racers {
+		writers[r.token] = r
+	}
+	next := make(map[string]string) // the token that follows another
+	for _, push := range w.racers {
+		for i, token := range push.list {
+			if writers[token].failed || slices.Contains(push.list[:i], token) {
+				w.fail("Exactly Once", "%s: the write of %s has failed, or has taken effect twice", push, token)
+			}
+			if i == 0 {
+				w.checkReplaced(push, writers[token])
+				continue
+			}
+			before := push.list[i-1]
+			if other, known := next[before]; known && other != token {
+				w.fail("Lost Updates", "%s: both %s and %s were appended to %s", push, token, other, before)
+			}
+			next[before] = token
+		}
+	}
+}
+
+// checkReplaced: between the write that has created a list and a push that finds it, the key was not replaced.
+func (w *world) checkReplaced(push, first *racer) {
+	for _, r := range w.racers {
+		replaces := r.key == push.key && r.kind != racePush && r.kind != raceExpire
+		if replaces && first.end < r.begin && r.end < push.begin {
+			w.fail("Lost Updates", "%s finds the token %s, although %s came between them", push, first.token, r)
+		}
+	}
+}
