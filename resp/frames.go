@@ -8,7 +8,7 @@ import (
 
 // A request with small commands has them as the bytes of a frame. The lane joins that with the frames of other
 // connections. The group answers or refuses each command by itself, and those that it refuses are sent again as
-// operations. Below feature level 4, the whole frame becomes a spread request.
+// operations. At feature level 3, the lane sends the frame as a spread request, which may be refused as a whole.
 
 // fitsFrame reports whether a part may be a command of a frame.
 func (p *part) fitsFrame() bool {

@@ -55,7 +55,7 @@ const commandBytes = 16
 
 // dropPart removes a part that has ended from its frame, and ends a frame that has no other. No later attempt has the
 // part, because its caller has given up. The attempts of a frame may differ: the recorded answer says which commands
-// have run.
+// have run. For an unframed one, see mustRepack.
 func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
 	f := part.framing.into
 	if f.state == stateDone {
@@ -73,7 +73,7 @@ func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
 // skipDropped makes the next attempt of a frame skip the parts that were dropped. All commands keep their indexes,
 // because callers may ask for their outcome.
 func (c *Call) skipDropped() {
-	if !c.isFrame() || len(c.cargo.skips) == 0 {
+	if !c.isFrame() || len(c.cargo.skips) == 0 || c.isUnframed() {
 		return
 	}
 	skipped := make([]bool, c.framing.commands)
@@ -182,6 +182,8 @@ func (c *Call) writeID() WriteID {
 	switch f := c.framing.into; {
 	case f == nil && c.numbered:
 		return c.number.id()
+	case f != nil && f.numbered && f.isUnframed():
+		return f.number.id().ofCommand(allCommands)
 	case f != nil && f.numbered:
 		return f.number.id().ofCommand(c.framing.first)
 	}

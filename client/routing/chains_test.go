@@ -142,15 +142,6 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 	}
 }
 
-func TestBelowLevel4ALaneSendsOneByOne(t *testing.T) {
-	b := newChainBench(t, protocol.Level3)
-	calls := b.queue(put(0), put(0), get(0), get(0))
-	b.answer(b.first, flotillav1.Code_OK)
-	b.succeeds()
-	b.oneByOne(calls...)
-	b.idle()
-}
-
 func TestAChainEndsBeforeWhatDoesNotBelongInItsFrame(t *testing.T) {
 	stale := get(0)
 	stale.Consistency, stale.StalenessMs = flotillav1.Consistency_STALE, 1000

@@ -24,6 +24,7 @@ type WriteID struct {
 const (
 	inFrame      = 0x1f << 59
 	commandShift = 48
+	allCommands  = 0x7ff // instead of an index, if the frame has travelled as operations: they have one outcome
 )
 
 func (w WriteID) ofCommand(index int) WriteID {
@@ -35,7 +36,10 @@ func (w WriteID) ofCommand(index int) WriteID {
 func (c *Call) askAboutCommand() {
 	if seq := c.Request.GetOutcome().GetSeq(); seq&inFrame == inFrame {
 		c.Request = proto.CloneOf(c.Request)
-		c.Request.Outcome.Seq, c.Request.Outcome.Command = seq%(1<<commandShift), uint32(seq&^inFrame>>commandShift)+1
+		c.Request.Outcome.Seq = seq % (1 << commandShift)
+		if index := uint32(seq &^ inFrame >> commandShift); index != allCommands {
+			c.Request.Outcome.Command = index + 1
+		}
 	}
 }
 

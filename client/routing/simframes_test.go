@@ -1,13 +1,125 @@
 package routing
 
 import (
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+// chooseLevel gives odd seeds level 4. The others have level 2, level 3, or level 3 that rises to 4.
+func (s *simulation) chooseLevel(seed uint64) {
+	switch {
+	case seed%2 == 1:
+		s.level = protocol.Level4
+	case seed%6 == 2:
+		s.level = protocol.Level3
+	case seed%6 == 4:
+		s.level = protocol.Level3
+		s.after(time.Duration(1000+s.random.IntN(6000))*time.Millisecond, func() {
+			s.level = protocol.Level4
+			s.after(s.soon(), s.publishMap)
+		})
+	}
+}
+
+// checkAttempt: the cluster's level has what a request uses, and the attempts of a number have the same operations.
+func (s *simulation) checkAttempt(q *flotillav1.Request) {
+	if len(q.Frame) > 0 && s.level < protocol.Level4 || q.Spread && s.level < protocol.Level3 {
+		s.t.Fatalf("sent %v at level %d", q, s.level)
+	}
+	n := simNumber{shardmap.ShardID(q.Shard), q.Session.GetClientId(), q.Session.GetSeq()}
+	sameValue := func(a, b *flotillav1.Op) bool { return string(a.GetPut().Value) == string(b.GetPut().Value) }
+	switch first := s.unframed[n]; {
+	case first != nil && (first.Spread != q.Spread || !slices.EqualFunc(first.Ops, q.Ops, sameValue)):
+		s.t.Fatalf("sent %v after %v", q, first)
+	case q.Session != nil && len(q.Ops) > 0:
+		s.unframed[n] = q
+	}
+}
+
+// bringsFrame picks some of the calls that level 3 can carry out as one request.
+func (s *simulation) bringsFrame(q *flotillav1.Request, shards []shardmap.ShardID) bool {
+	if m := s.router.Map(); m == nil || m.Level != protocol.Level3 || len(q.Compares) > 0 || q.Follower {
+		return false
+	}
+	owner := s.router.routes.owner
+	elsewhere := func(id shardmap.ShardID) bool { return owner(id) != owner(shards[0]) }
+	return !slices.ContainsFunc(shards, elsewhere) && (len(shards) > 1 || s.random.IntN(8) == 0)
+}
+
+// frameOf returns a request with a command for each operation of q.
+func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Request {
+	head, with := frame.Head{Follows: true}, new(flotillav1.Request)
+	if c.write {
+		head.Kind = frame.Writes
+	}
+	for i, op := range q.Ops {
+		head.Shard = uint32(c.shards[i])
+		with.Frame = wire.AppendCommand(with.Frame, head, op)
+	}
+	return with
+}
+
+// readAnswers turns the answers to a call's frame into its results.
+func (s *simulation) readAnswers(c *simCall) {
+	p := c.delivery.Response
+	for answer, rest, ok := frame.CutAnswer(p.Frame); ok; answer, rest, ok = frame.CutAnswer(rest) {
+		p.Results, _ = wire.AppendResults(p.Results, answer)
+	}
+	if len(p.Results) != len(c.shards) {
+		s.t.Fatalf("%s has %d commands and the results %v", c.tag, len(c.shards), p.Results)
+	}
+}
+
+// applySpread is the state machine for a spread request that writes. A refusal closes its number.
+func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
+	at, done, refused := home.open(q.Session, s.groupTime(group))
+	if refused != nil {
+		refused.Replayed = refused.Verdict == flotillav1.Txn_ABORTED
+		return refused
+	}
+	if !done {
+		p := s.runSpread(q, group)
+		if p.Code != flotillav1.Code_OK {
+			home.answers[q.Session.ClientId][q.Session.Seq], p.Replayed = simClosed, true
+			return p
+		}
+		at, home.frames = len(home.frames), append(home.frames, wire.AppendAnswer(nil, p.Results))
+		home.answers[q.Session.ClientId][q.Session.Seq] = at
+	}
+	answer, _, _ := frame.CutAnswer(home.frames[at])
+	results, _ := wire.AppendResults(nil, answer)
+	return &flotillav1.Response{Compared: true, Replayed: done, Results: results}
+}
+
+// runSpread carries out all operations of a spread request, or none.
+func (s *simulation) runSpread(q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
+	shardOf := func(op *flotillav1.Op) *simShard {
+		key, _ := wire.Key(op)
+		return s.shards[shardmap.Shard(key, len(s.shards))]
+	}
+	unavailable := func(op *flotillav1.Op) bool { return shardOf(op).owner != group || shardOf(op).lock != nil }
+	if slices.ContainsFunc(q.Ops, unavailable) {
+		return &flotillav1.Response{Code: flotillav1.Code_INVALID}
+	}
+	p := &flotillav1.Response{Compared: true}
+	for _, op := range q.Ops {
+		shard := shardOf(op)
+		if put := op.GetPut(); put != nil {
+			shard.log = append(shard.log, string(put.Value))
+		}
+		n := len(shard.log)
+		p.Results = append(p.Results, &flotillav1.Result{Version: uint64(n), Number: int64(n)})
+	}
+	s.txns.note(s)
+	return p
+}
 
 // applyFrame is the state machine for a frame of writes. Its answers are recorded in the shard of its number.
 func (s *simulation) applyFrame(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
@@ -50,6 +162,7 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 // burst submits n calls on one shard in one lane, so that they wait for each other.
 func (s *simulation) burst(first, n int) {
 	lane, shard, write := s.random.IntN(3), s.anyShard(), s.random.IntN(3) > 0
+	s.hadBursts = true
 	for i := range n {
 		s.after(time.Duration(i), func() { s.begin(first+i, lane, shard, write != (s.random.IntN(6) == 0)) })
 	}

@@ -25,7 +25,8 @@ var (
 // TestSimulation drives a router through a hostile cluster: leaders change,
 // shards move, connections break with requests on them that arrive all the
 // same, answers get lost, proposals commit late, sessions expire, clocks jump, and the client
-// crashes. Some calls are on several shards; see simtxn_test.go. Odd seeds have frames; see simframes_test.go.
+// crashes. Some calls are on several shards; see simtxn_test.go. Seeds differ in their feature level, which may
+// rise meanwhile; see simframes_test.go.
 // What the package promises is checked on every seed.
 func TestSimulation(t *testing.T) {
 	if *seedFlag != 0 {
@@ -45,6 +46,7 @@ type simCall struct {
 	tag      string // the value it writes
 	write    bool
 	refused  bool // a compare does not hold
+	framed   bool // it brings a frame
 	lane     int  // -1: none
 	shards   []shardmap.ShardID
 	orders   []int // within its lane and each of the shards
@@ -100,7 +102,9 @@ type simulation struct {
 	txns    simTxns
 
 	level     uint32
-	followers int // commands that have run in a frame behind another of their lane
+	hadBursts bool
+	followers int                               // commands that have run behind another of their lane in one request
+	unframed  map[simNumber]*flotillav1.Request // the first attempt of each number that has operations
 }
 
 const simGroups = 2
@@ -109,9 +113,7 @@ var simBegin = time.UnixMilli(1_700_000_000_000)
 
 func simulate(t *testing.T, seed uint64) {
 	s := newSimulation(t, seed)
-	if seed%2 == 1 {
-		s.level = protocol.Level4
-	}
+	s.chooseLevel(seed)
 	const calls, bursts, burstCalls = 250, 15, 6
 	for i := range calls {
 		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.submit(i) })
@@ -166,6 +168,8 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 		hostile: true,
 		level:   protocol.Level2,
 		txns:    newSimTxns(),
+
+		unframed: make(map[simNumber]*flotillav1.Request),
 	}
 	s.restart()
 	for i := range 4 {
@@ -279,6 +283,9 @@ func (s *simulation) take() {
 			s.t.Fatalf("%s was delivered %v after its deadline", c.tag, s.now.Sub(c.call.Deadline))
 		}
 		c.ended, c.at, c.delivery = true, s.now, d
+		if d.Failure == nil && c.framed {
+			s.readAnswers(c)
+		}
 		s.trace("%s ended: %v, %+v", c.tag, d.Response, d.Failure)
 	}
 	if out.Refresh {
@@ -333,6 +340,9 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 		}
 	} else if c.lane < 0 {
 		q.Follower = s.random.IntN(2) == 0
+	}
+	if c.framed = s.bringsFrame(q, shards); c.framed {
+		q = s.frameOf(c, q)
 	}
 	c.call = &Call{Request: q, Deadline: s.now.Add(time.Duration(200+s.random.IntN(6000)) * time.Millisecond), Owner: c}
 	if c.lane >= 0 {
@@ -445,6 +455,7 @@ func (s *simulation) breakLink(addr string) {
 }
 
 func (s *simulation) send(send Send) {
+	s.checkAttempt(send.Request)
 	addr, epoch, router, refused := send.To.Addr, s.links[send.To.Addr], s.router, s.refused
 	s.pending[addr] = append(s.pending[addr], send.Request.GetId())
 	delay := s.far + s.soon()
@@ -529,9 +540,11 @@ func (s *simulation) serve(node raft.NodeID, q *flotillav1.Request) *flotillav1.
 		return s.serveTxn(group, q)
 	case q.GetOutcome() != nil:
 		return shard.close(q.GetOutcome())
+	case q.Spread && q.Session == nil:
+		return s.runSpread(q, group)
 	case len(q.Frame) > 0 && q.Session == nil:
 		return &flotillav1.Response{Compared: true, Frame: s.runFrame(q, group)}
-	case len(q.Frame) == 0 && shard.lock != nil && !shard.answered(q.GetSession()):
+	case len(q.Frame) == 0 && !q.Spread && shard.lock != nil && !shard.answered(q.GetSession()):
 		return &flotillav1.Response{Code: flotillav1.Code_BUSY, Locked: true}
 	case q.GetSession() == nil:
 		p := &flotillav1.Response{Code: flotillav1.Code_OK, Compared: true}
@@ -554,7 +567,14 @@ func (s *simulation) apply(shard *simShard, q *flotillav1.Request, group raft.Gr
 	if len(q.Frame) > 0 {
 		return s.applyFrame(shard, q, group)
 	}
+	if q.Spread {
+		return s.applySpread(shard, q, group)
+	}
 	p := shard.apply(q, s.groupTime(group))
+	if p.Code == flotillav1.Code_OK {
+		s.followers += len(q.Ops) - 1
+	}
+	p.Replayed = p.Replayed || p.Verdict == flotillav1.Txn_ABORTED // the number is closed
 	s.txns.note(s)
 	return p
 }
@@ -680,7 +700,7 @@ func (s *simulation) check() {
 	if outcomes["ok"] < len(s.calls)/2 {
 		s.t.Errorf("only %v of %d calls: the simulation tests nothing", outcomes, len(s.calls))
 	}
-	if s.level == protocol.Level4 && s.followers == 0 {
+	if s.hadBursts && s.followers == 0 {
 		s.t.Error("no lane had a chain: the simulation tests nothing")
 	}
 	if s.router.Calls() != 0 || len(s.router.inFlight) != 0 {

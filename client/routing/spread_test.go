@@ -1,10 +1,15 @@
 package routing
 
 import (
+	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -92,4 +97,173 @@ func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 		b.answer(b.sent(raft.NodeID(1+tt.other%2)), flotillav1.Code_OK)
 		b.succeeds()
 	}
+}
+
+// resultsUpTo answers n operations with the versions 1 to n.
+func resultsUpTo(n int) func(*flotillav1.Response) {
+	return func(p *flotillav1.Response) {
+		p.Results = nil
+		for i := range n {
+			p.Results = append(p.Results, &flotillav1.Result{Version: uint64(i + 1)})
+		}
+	}
+}
+
+// valueSizes returns the sizes of the values that a request puts.
+func valueSizes(q *flotillav1.Request) (sizes []int) {
+	for _, op := range q.Ops {
+		sizes = append(sizes, len(op.GetPut().GetValue()))
+	}
+	return sizes
+}
+
+func (b *bench) raiseLevel() {
+	m := testMap(11)
+	m.Level = protocol.Level4
+	b.do(func() { b.r.MapChanged(b.now, m) })
+}
+
+func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
+	const calls = 1024
+	for _, level := range []uint32{protocol.Level1, protocol.Level2, protocol.Level3} {
+		for _, tt := range []struct {
+			call     *flotillav1.Request
+			requests int
+		}{{put(0), 8}, {puts(0, 0), 16}, {get(0), 64}} {
+			b, each := newChainBench(t, level), len(tt.call.Ops)
+			waiting := b.queue(slices.Repeat([]*flotillav1.Request{tt.call}, calls)...)
+			b.answer(b.first, flotillav1.Code_OK)
+			b.succeeds()
+			for range tt.requests {
+				q := b.sent(1)
+				if len(q.Ops) != calls*each/tt.requests || q.Spread || len(q.Frame) > 0 {
+					t.Fatalf("at level %d, a request has %d operations like %v", level, len(q.Ops), tt.call)
+				}
+				b.answer(q, flotillav1.Code_OK, resultsUpTo(len(q.Ops)))
+				for i, d := range b.ended {
+					results := d.Response.GetResults()
+					if d.Call != waiting[i] || len(results) != each || results[0].Version != uint64(i*each+1) {
+						t.Fatalf("call %d of a request got %+v", i, d)
+					}
+				}
+				waiting, b.ended = waiting[len(b.ended):], nil
+			}
+			b.idle()
+		}
+	}
+}
+
+func TestWhatAnUnframedChainLeavesOut(t *testing.T) {
+	key, program := keyIn(0), commands(0)
+	program.Ops[0].GetRun().Quick = true
+	for _, op := range []*flotillav1.Op{
+		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Condition: 1}}},
+		{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Version: 7}}},
+		{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1, IfLater: true}}},
+		program.Ops[0],
+	} {
+		b, q := newChainBench(t, protocol.Level3), &flotillav1.Request{Ops: []*flotillav1.Op{op}}
+		calls := b.queue(put(0), q, q, put(0))
+		b.answer(b.first, flotillav1.Code_OK)
+		b.succeeds()
+		b.oneByOne(calls...)
+		b.idle()
+	}
+}
+
+func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
+	b := newChainBench(t, protocol.Level3)
+	calls := b.queue(put(0), put(0), put(0))
+	b.answer(b.release(), flotillav1.Code_INVALID)
+	b.oneByOne(calls...)
+	b.idle()
+}
+
+// TestAnUnframedChainInDoubtStaysTheSame: also if a call ends and the level rises. That call asks for the outcome of
+// the whole request, which the others still need.
+func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
+	b := newChainBench(t, protocol.Level3)
+	calls := b.queue(putOf(1), putOf(2))
+	q := b.release()
+	b.answer(q, flotillav1.Code_UNKNOWN)
+	w := b.cancel(calls[0], true).Write
+	b.r.Forget(w)
+	b.raiseLevel()
+	b.pass()
+	again := b.sent(1)
+	if sameNumber(t, q, again); !slices.Equal(valueSizes(again), []int{1, 2}) || again.Session.Lowest > q.Session.Seq {
+		t.Fatalf("sent %v after %v", again, q)
+	}
+	b.answer(again, flotillav1.Code_OK, resultsUpTo(2))
+	if d := b.end(); d.Response.GetResults()[0].GetVersion() != 2 {
+		t.Fatalf("the other call got %+v", d)
+	}
+	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
+	b.submit(&flotillav1.Request{Shard: uint64(w.Shard), Outcome: question})
+	if asked := b.sent(1).Outcome; asked.Seq != q.Session.Seq || asked.Command != 0 {
+		t.Errorf("the question about number %d is %v", q.Session.Seq, asked)
+	}
+}
+
+func TestAnUnframedChainWithoutEffectLosesItsEndedCalls(t *testing.T) {
+	for _, code := range []flotillav1.Code{flotillav1.Code_BUSY, flotillav1.Code_SESSION_EXPIRED} {
+		b := newChainBench(t, protocol.Level3)
+		calls := b.queue(putOf(1), putOf(2), putOf(3))
+		q := b.release()
+		b.cancel(calls[0], true)
+		if b.answer(q, code); code == flotillav1.Code_BUSY {
+			b.pass()
+		}
+		again := b.sent(1)
+		renumbered := again.Session.ClientId != q.Session.ClientId || again.Session.Seq != q.Session.Seq
+		if !renumbered || !slices.Equal(valueSizes(again), []int{2, 3}) {
+			t.Fatalf("sent %v after %v", again, q)
+		}
+		b.answer(again, flotillav1.Code_OK, resultsUpTo(2))
+		if e := b.ended; len(e) != 2 || e[1].Response.GetResults()[0].GetVersion() != 2 {
+			t.Fatalf("the calls end with %v", e)
+		}
+	}
+}
+
+func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
+	b, brought := spreadBench(t), framed(3, 1)
+	brought.Frame = wire.AppendCommand(brought.Frame, frame.Head{Kind: frame.Writes, Shard: 1}, puts(1, 1).Ops...)
+	brought.GraceMs = 1000
+	b.submit(brought)
+	q := b.sent(2)
+	clear(brought.Frame) // as a caller may do when the call has ended
+	want := spread(puts(3, 1, 1, 1))
+	if got := (&flotillav1.Request{Ops: q.Ops, Spread: q.Spread, Frame: q.Frame}); !proto.Equal(got, want) ||
+		q.Shard != 3 || q.GraceMs != 1000 {
+		t.Fatalf("sent %v", q)
+	}
+	full := &flotillav1.Result{Status: 2, Value: []byte("v"), Version: 3, Existed: true, Number: -4, ExpireAtMs: 5, Type: 6}
+	results := []*flotillav1.Result{full, {}, {Version: 1}, {Version: 2}}
+	b.answer(q, flotillav1.Code_OK, func(p *flotillav1.Response) { p.Results = results })
+	answers := b.end().Response.GetFrame()
+	for _, want := range [][]*flotillav1.Result{results[:1], results[1:2], results[2:]} {
+		var answer []byte
+		answer, answers, _ = frame.CutAnswer(answers)
+		got, _ := wire.AppendResults(nil, answer)
+		if !slices.EqualFunc(got, want, func(a, b *flotillav1.Result) bool { return proto.Equal(a, b) }) {
+			t.Errorf("a command has the results %v, want %v", got, want)
+		}
+	}
+}
+
+func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
+	skipped, malformed := framed(1), frame.End(append(frame.Begin(nil, frame.Head{}), 0xff), 0)
+	for _, c := range frame.All(skipped.Frame) {
+		c.Skip()
+	}
+	for _, q := range []*flotillav1.Request{framed(0, 1), skipped, {Frame: malformed}} {
+		b := spreadBench(t)
+		b.submit(q)
+		b.fails(ReasonInvalid, false)
+		b.quiet()
+	}
+	b := txnBench(t)
+	b.submit(framed(1, 3))
+	b.fails(ReasonInvalid, false)
 }

@@ -35,6 +35,24 @@ func spreadMutants() []*mutant {
 			killers: by(routing, "TestARefusedSpreadRequestHasNoEffect"),
 		},
 		{
+			name:    "unframed-chain-keeps-ended-calls",
+			breaks:  `a write that got the answer "no effect" has none`,
+			changes: in("client/routing/attempt.go", "if c.mustRepack() {", "if false {"),
+			killers: by(routing, "TestAnUnframedChainWithoutEffectLosesItsEndedCalls"),
+		},
+		{
+			name:    "unframed-chain-in-doubt-is-repacked",
+			breaks:  "a write takes effect at most once",
+			changes: in("client/routing/spread.go", " > 0 && !c.history.possible", " > 0"),
+			killers: by(routing, "TestSimulation"),
+		},
+		{
+			name:    "unframed-chain-has-conditions",
+			breaks:  "the outcome of a write says whether its own condition has held",
+			changes: in("client/routing/spread.go", " && !slices.ContainsFunc(c.Request.GetOps(), isConditional)", ""),
+			killers: by(routing, "TestWhatAnUnframedChainLeavesOut"),
+		},
+		{
 			name:    "commands-ordered-twice",
 			breaks:  "only the Redis port orders the commands of a connection",
 			changes: in("resp/pipe.go", "l.SetSerial()", "_ = l"),

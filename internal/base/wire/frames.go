@@ -134,6 +134,20 @@ func expand(o *frame.Op) *flotillav1.Op {
 	return op
 }
 
+// AppendAnswer appends the answer to a command that has these results.
+func AppendAnswer(to []byte, results []*flotillav1.Result) []byte {
+	from := len(to)
+	to = frame.BeginAnswer(to)
+	for _, w := range results {
+		r := frame.Result{
+			Status: byte(w.GetStatus()), Type: byte(w.GetType()), Existed: w.GetExisted(), Version: w.GetVersion(),
+			Value: w.GetValue(), Number: w.GetNumber(), Expires: w.GetExpireAtMs(),
+		}
+		to = r.Append(to)
+	}
+	return frame.EndAnswer(to, from)
+}
+
 // AppendResults appends the results in the answer to a command, which share its memory. It overwrites the results that
 // are in the spare capacity of to. ok is false if the answer is malformed.
 func AppendResults(to []*flotillav1.Result, answer []byte) (_ []*flotillav1.Result, ok bool) {
