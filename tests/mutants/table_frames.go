@@ -189,7 +189,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-below-its-level",
 			breaks:  "nodes of release 0.3.0 get no frames",
-			changes: in(frames, "Level < protocol.Level4 {", "Level < protocol.Level3 {"),
+			changes: in("client/routing/spread.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
 			killers: by(routing, "TestFewCallsNeedNoFrame"),
 		},
 	}
