@@ -49,10 +49,10 @@
 //
 // # The hot table
 //
-// What a read finds in Pebble stays in a hash table that all replicas share, up to
-// Options.HotBytes. Drains bring its entries up to date, so a key that is read often
-// is looked up in Pebble once at most. Entries that are not read are dropped. A key
-// that was written recently is found in the buffer's last drained table instead.
+// What a read finds in Pebble, and what a drain writes to it, stays in a hash table
+// that all replicas share, up to Options.HotBytes. Entries that are neither read nor
+// written are dropped when others need the room. Large values stay out of it, and so
+// does bulk data until it is read.
 //
 // # Bulk data
 //

@@ -13,18 +13,17 @@ const (
 	hotKeyBytes      = 128      // of a name that is built without an allocation
 )
 
-// hotTable keeps what reads have found in Pebble, for all replicas of a store. That includes keys that do not exist.
-// It has nothing that Pebble does not have, so it may forget any entry.
+// hotTable keeps what was last read from Pebble or drained to it, for all replicas of a store. That includes keys that
+// do not exist. It has nothing that Pebble does not have, so it may forget any entry.
 //
-// A drain brings the entries of its keys up to date, and so they stay through flushes. It adds none: keys that are only
-// written take no room.
+// Drained keys are kept because what was written is often read soon, for example the head of a queue.
 type hotTable struct {
 	parts     [hotParts]hotPart
 	partBytes int
 	spaces    atomic.Uint64 // the last one that was given
 }
 
-// hotPart has two generations of entries. When the young one is full, the old one is dropped. An entry that is read in
+// hotPart has two generations of entries. When the young one is full, the old one is dropped. An entry that is used in
 // the old one is copied to the young one, and there it hides the original.
 type hotPart struct {
 	mu         sync.Mutex // guards the tables
@@ -77,7 +76,7 @@ func (h *hotTable) get(e edition, key, into []byte) (value []byte, there, found 
 	return value, there, true
 }
 
-// add keeps what a read has found in an edition, which must be the latest.
+// add keeps the value that a key has in an edition, which must be the latest.
 func (h *hotTable) add(e edition, key, value []byte, there bool) {
 	var room [hotKeyBytes]byte
 	name, hash, p := h.find(room[:0], e, key)
@@ -86,22 +85,14 @@ func (h *hotTable) add(e edition, key, value []byte, there bool) {
 	p.put(hash, name, value, there, e.drains, h.partBytes)
 }
 
-// update gives a key its value in a new edition, if it has an entry.
-func (h *hotTable) update(e edition, key, value []byte, there bool) {
+// forget invalidates the entry of a key, if it has one.
+func (h *hotTable) forget(e edition, key []byte) {
 	var room [hotKeyBytes]byte
 	name, hash, p := h.find(room[:0], e, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t, entry := p.newest(hash, name)
-	switch {
-	case entry == nil:
-	case len(key)+len(value) > hotEntryBytesMax:
+	if _, entry := p.newest(hash, name); entry != nil {
 		entry.commit = unknown
-	case len(value) <= int(entry.valueCap): // it stays in its generation, because a write does not make it hot
-		entry.commit, entry.deleted, entry.valueLen = e.drains, !there, uint32(len(value))
-		copy(t.valueOf(entry), value)
-	default:
-		p.put(hash, name, value, there, e.drains, h.partBytes)
 	}
 }
 
@@ -141,48 +132,47 @@ func (p *hotPart) put(hash uint32, name, value []byte, there bool, since uint64,
 // stored is how a buffer keeps the hot table true to Pebble. The buffer's mu guards it.
 type stored struct {
 	edition
-	changing bool        // a drain is under way, so a value that a reader has found may be outdated before it is added
-	kept     atomic.Bool // the space has had entries
+	changing bool // a drain is under way, so a value that a reader has found may be outdated before it is added
 }
 
-// read returns what Pebble has for a key in an edition. It calls find if no table knows that.
+// read returns what Pebble has for a key in an edition. It calls find if the hot table does not know that.
 func (b *buffer) read(e edition, key, into []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
 	if value, there, found := b.set.hot.get(e, key, into); found {
 		return value, there, nil
 	}
-	var err error
-	value, there, found := b.getDrained(e, key, into)
-	if !found {
-		value, there, err = find()
-	}
+	value, there, err := find()
 	if err != nil || e.space == 0 || len(key)+len(value) > hotEntryBytesMax {
 		return value, there, err
 	}
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	if e == b.stored.edition && !b.stored.changing {
-		b.stored.kept.Store(true)
 		b.set.hot.add(e, key, value, there)
 	}
 	return value, there, nil
 }
 
-// write writes a table of the buffer to Pebble, and updates the hot table. Readers find its keys in the table until the
-// caller has removed it, and has called written under the same lock.
+// write writes a table of the buffer to Pebble and to the hot table. Bulk data stays out of that, because it would
+// displace everything else. Readers find the keys in the table until the caller has removed it, and has called written
+// under the same lock.
 func (b *buffer) write(t *table) error {
 	b.mu.Lock()
 	b.stored.changing = true
 	next := edition{b.stored.space, b.stored.drains + 1}
 	b.mu.Unlock()
-	if err := b.apply(t); err != nil || !b.stored.kept.Load() {
+	if err := b.apply(t); err != nil {
 		return err
 	}
 	var hashes [fetchedAtOnce]uint32
 	for entries := range t.chunks() {
 		b.set.hot.fetch(next, appendHashes(hashes[:0], entries))
 		for i := range entries {
-			if e := &entries[i]; !e.old {
-				b.set.hot.update(next, t.keyOf(e), t.valueOf(e), !e.deleted)
+			switch e := &entries[i]; {
+			case e.old:
+			case t.bulk || e.keyLen+e.valueLen > hotEntryBytesMax:
+				b.set.hot.forget(next, t.keyOf(e))
+			default:
+				b.set.hot.add(next, t.keyOf(e), t.valueOf(e), !e.deleted)
 			}
 		}
 	}
@@ -202,9 +192,7 @@ func (b *buffer) bypass(change func() error) error {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.stored.space = space
-		b.stored.kept.Store(false)
 	}
-	b.releaseDrained()
 	enter(0)
 	defer enter(b.set.hot.spaces.Add(1))
 	return change()

@@ -27,7 +27,7 @@ func isHot(r *Replica, key string) bool {
 	return found
 }
 
-func TestAKeyThatIsReadStaysHotThroughFlushes(t *testing.T) {
+func TestAKeyStaysHotThroughFlushes(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
@@ -41,7 +41,7 @@ func TestAKeyThatIsReadStaysHotThroughFlushes(t *testing.T) {
 	defer before.Close()
 	for i, value := range []string{"2", "a longer value", "3"} {
 		put(t, r, raft.Index(2+i), "read="+value, "written="+value)
-		if flush(t, s); !isHot(r, "read") || isHot(r, "written") {
+		if flush(t, s); !isHot(r, "read") || !isHot(r, "written") {
 			t.Errorf("hot: the key that was read %t, the other one %t", isHot(r, "read"), isHot(r, "written"))
 		}
 		wantGet(t, before.Get, "read", "1")
@@ -53,24 +53,24 @@ func TestAKeyThatIsReadStaysHotThroughFlushes(t *testing.T) {
 	wantGet(t, r.Get, "read", large)
 }
 
-func TestTheLastDrainedTableSparesLookUps(t *testing.T) {
+func TestBulkDataIsHotOnlyAfterARead(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
-	b := r.engine.(*pebbleEngine).buffers.of(r.prefix)
-	looksUp := func(key string) (asked bool) {
-		b.read(b.stored.edition, []byte(key), nil, func() ([]byte, bool, error) {
-			asked = true
-			return nil, false, errDrain
-		})
-		return asked
+	put(t, r, 1, "a=old")
+	flush(t, s)
+	b := r.NewBatch()
+	b.Bulk()
+	b.Set([]byte("a"), []byte("new"))
+	b.SetApplied(2, 1, raft.Membership{})
+	if err := b.Commit(); err != nil {
+		t.Fatal(err)
 	}
-	put(t, r, 1, "read=1", "written=1")
-	if flush(t, s); looksUp("read") || !looksUp("other") {
-		t.Error("after a flush, Pebble must be asked only for keys that were not written")
+	if flush(t, s); isHot(r, "a") {
+		t.Error("the key is hot after the flush")
 	}
-	if flush(t, s); looksUp("read") || !looksUp("written") {
-		t.Error("after another one, only the key that was read must be left")
+	if wantGet(t, r.Get, "a", "new"); !isHot(r, "a") {
+		t.Error("the key is not hot after a read")
 	}
 }
 
@@ -159,7 +159,7 @@ func TestALateReaderAddsNothing(t *testing.T) {
 	wantGet(t, r.Get, "a", "2")
 }
 
-func TestALargeBatchEndsTheLastDrainedTable(t *testing.T) {
+func TestALargeBatchEndsWhatIsHot(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))

@@ -46,14 +46,15 @@ func TestCompactionsArePaced(t *testing.T) {
 }
 
 func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
-	for _, c := range []struct {
-		drain   time.Duration // of the first buffer
-		piledUp bool
-		rests   time.Duration
+	for i, c := range []struct {
+		drain  time.Duration // of the first buffer
+		pileUp func(*buffers)
+		rests  time.Duration
 	}{
-		{20 * time.Millisecond, false, drainRest * 20 * time.Millisecond},
-		{time.Second, false, restsMax - time.Second},
-		{time.Second, true, 0},
+		{20 * time.Millisecond, func(*buffers) {}, drainRest * 20 * time.Millisecond},
+		{time.Second, func(*buffers) {}, restsMax - time.Second},
+		{time.Second, func(s *buffers) { s.addUnflushed(s.budget / hurryPart) }, 0},
+		{time.Second, (*buffers).askForFlush, 0},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			s := newBuffers(nil, memTableBytesMin, newHotTable(0), nil, nil)
@@ -63,12 +64,10 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 			s.of(prefix[:])
 			first.drained = make(chan struct{})
 			time.AfterFunc(c.drain, func() { close(first.drained) })
-			if c.piledUp {
-				s.addUnflushed(s.budget / hurryPart)
-			}
+			c.pileUp(s)
 			began := time.Now()
 			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drain+c.rests {
-				t.Errorf("%+v: it takes %v: %v", c, time.Since(began), err)
+				t.Errorf("case %d takes %v: %v", i, time.Since(began), err)
 			}
 		})
 	}

@@ -27,7 +27,6 @@ func TestReadsFlattenTheFirstLevel(t *testing.T) {
 		t.Fatalf("the first level has %d files, want 2", n)
 	}
 	b := s.engine.(*pebbleEngine).buffers.of(r.prefix)
-	b.releaseDrained()
 	b.stored.space = 0 // as if each read had another key
 	reader := r.NewReader()
 	for range 5000 { // three times as many as are needed, and a fifth of what Pebble needs by default
