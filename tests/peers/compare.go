@@ -98,6 +98,9 @@ func (t *trial) measure(ctx context.Context, todo []workload, fill func(context.
 				continue
 			}
 		}
+		if w.beginsAtRest() {
+			t.system.servers.awaitRest(ctx)
+		}
 		n, err := measure(ctx, t.options, &t.system, w, rate)
 		if err != nil {
 			t.fail(w.name, err)

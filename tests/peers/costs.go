@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -47,6 +48,22 @@ func (p servers) spent() (spent, error) {
 		}
 	}
 	return s, nil
+}
+
+// awaitRest waits until the servers use little CPU, or for ten seconds. If a server has ended, the next measurement fails.
+func (p servers) awaitRest(ctx context.Context) {
+	const window, windowsMax, restingPart = 400 * time.Millisecond, 25, 8
+	for range windowsMax {
+		before, _ := p.spent()
+		select {
+		case <-time.After(window):
+		case <-ctx.Done():
+			return
+		}
+		if after, err := p.spent(); err != nil || after.servers-before.servers <= window/restingPart {
+			return
+		}
+	}
 }
 
 // tick is the unit of times in /proc/PID/stat. It has been 10 ms on every Linux

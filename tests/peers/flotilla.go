@@ -23,6 +23,11 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 		n.DataDir = filepath.Join(dir, n.Name)
 	}
 	c.Found(3, cluster.Shape{})
+	c.Settle()
+	if o.binary != o.before {
+		// After half a minute, the planner would move some shards once, in the middle of a random workload.
+		c.Set("balancing", "off")
+	}
 	for i := range c.Nodes {
 		s.servers = append(s.servers, c.Process(i))
 	}

@@ -49,10 +49,10 @@ var peers = []peer{
 	{name: "bare", does: []kind{put, get}, start: startBare, caveats: map[kind]string{put: "no database", get: "no database"},
 		note: "3 processes with gRPC streams, a log that is synced and a map, and nothing that makes them a database: what the machine allows"},
 	{name: ours, does: allKinds, start: startFlotilla,
-		note: "3 nodes, defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
+		note: "3 nodes, balancing off, otherwise defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
 	{name: "flotilla-used", does: allKinds, start: startUsed, needs: benchmarkProgram,
 		note: "the same with ten times the keys, receipts, large hashes, expiries and a watcher, after a restart"},
-	{name: "before", does: allKinds, start: withEarlier(startFlotilla), earlier: true, note: "as flotilla, with -before"},
+	{name: "before", does: allKinds, start: withEarlier(startFlotilla), earlier: true, note: "3 nodes of -before, defaults"},
 	{name: "before-used", does: allKinds, start: withEarlier(startUsed), earlier: true, needs: benchmarkProgram,
 		note: "as flotilla-used, with -before"},
 }
