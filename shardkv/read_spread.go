@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A spread request has what a pipeline of a Redis client brings for a group: operations on keys in any of its shards.
+// A spread request has operations on keys in any shards of a group. It takes the place of a frame at feature level 3.
 // If it meets a lock or a shard that has moved, it is refused, and the caller sends its operations one by one.
 
 // answerSpread answers a spread request from the view.

@@ -52,6 +52,21 @@ func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
 	b.sent(1)
 }
 
+// TestAReadThatStaysConfirmsNoLeader: the own replica answers it even if it leads no more.
+func TestAReadThatStaysConfirmsNoLeader(t *testing.T) {
+	b := localBench(t)
+	b.r.options.Self = func() raft.NodeID { return 1 }
+	b.load()
+	b.submit(get(0))
+	stays := b.sent(1)
+	b.now = b.now.Add(1)
+	b.answer(stays, flotillav1.Code_OK)
+	b.succeeds()
+	if confirmed := b.r.routes.group(2).answeredAt.Equal(b.now); !stays.Nearby || confirmed {
+		t.Errorf("a follower may answer: %t; the answer counts as the leader's: %t", stays.Nearby, confirmed)
+	}
+}
+
 // TestAnOwnReplicaThatDoesNotHelp: the read goes to the leader at once, and so do others,
 // for a while.
 func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {

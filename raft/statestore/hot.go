@@ -33,7 +33,7 @@ type hotPart struct {
 // edition names a state of a replica's data in Pebble.
 type edition struct {
 	// space comes before the keys of its entries. It changes if Pebble is changed in a way that entries do not follow,
-	// and is 0 meanwhile. Entries of former spaces are forgotten like any that are not read.
+	// and is 0 meanwhile. Entries of former spaces are forgotten like any that are not used.
 	space uint64
 	// drains counts the drains of the replica, from 1 on. An entry has the count since which its value is known to hold.
 	drains uint64

@@ -23,8 +23,8 @@ func flush(t testing.TB, s *Store) {
 // isHot reports whether a read of a key that is in no buffer would leave Pebble alone.
 func isHot(r *Replica, key string) bool {
 	b := r.engine.(*pebbleEngine).buffers.of(r.prefix)
-	_, _, found := b.set.hot.get(b.stored.edition, []byte(key), nil)
-	return found
+	_, _, err := b.read(b.stored.edition, []byte(key), nil, func() ([]byte, bool, error) { return nil, false, ErrClosed })
+	return err == nil
 }
 
 func TestAKeyStaysHotThroughFlushes(t *testing.T) {
@@ -156,6 +156,30 @@ func TestALateReaderAddsNothing(t *testing.T) {
 	put(t, r, 2, "a=2")
 	flush(t, s)
 	wantGet(t, late.Get, "a", "1")
+	wantGet(t, r.Get, "a", "2")
+}
+
+// TestAReaderDuringADrainAddsNothing: the drain has passed the key, but its edition has not begun.
+func TestAReaderDuringADrainAddsNothing(t *testing.T) {
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	r := s.Replica(key(2, 1))
+	put(t, r, 1, "a=1")
+	flush(t, s)
+	late, err := r.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer late.Close()
+	b, drained := r.engine.(*pebbleEngine).buffers.of(r.prefix), new(table)
+	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2, 0)
+	if err := b.write(drained); err != nil {
+		t.Fatal(err)
+	}
+	wantGet(t, late.Get, "a", "1")
+	b.mu.Lock()
+	b.written()
+	b.mu.Unlock()
 	wantGet(t, r.Get, "a", "2")
 }
 

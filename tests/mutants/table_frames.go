@@ -15,6 +15,18 @@ func frameMutants() []*mutant {
 	lostUpdates[0].says = "violation: Lost Updates"
 	return []*mutant{
 		{
+			name:    "local-read-confirms-the-leader",
+			breaks:  "an answer that a follower may have given says nothing about the leader",
+			changes: in("client/routing/router.go", " && !asked.stays", ""),
+			killers: by(routing, "TestAReadThatStaysConfirmsNoLeader"),
+		},
+		{
+			name:    "frames-compare-at-each-replica",
+			breaks:  "an undisturbed HSET in a frame needs no look-up",
+			changes: in(machine+"frame_programs.go", "c.Parts[i:i+1], c.Basis)", "c.Parts[i:i+1], Basis{})"),
+			killers: by("./shardkv/internal/machine", "TestUndisturbedFramesReadNothing"),
+		},
+		{
 			name:   "local-reads-count-as-load",
 			breaks: "an even load at one node moves no shard",
 			changes: in("shardctrler/reconciler_observe.go",

@@ -62,6 +62,12 @@ func lookupMutants() []*mutant {
 			killers: by(statestore, "TestALateReaderAddsNothing"),
 		},
 		{
+			name:    "reader-overtakes-a-drain",
+			breaks:  "nothing that was read enters the hot table during a drain",
+			changes: in("raft/statestore/hot.go", " && !b.stored.changing", ""),
+			killers: by(statestore, "TestAReaderDuringADrainAddsNothing"),
+		},
+		{
 			name:   "hot-table-outlives-an-install",
 			breaks: "the hot table forgets what an install or a range replaces",
 			changes: in("raft/statestore/hot.go",

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
@@ -24,8 +25,9 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 	}
 	c.Found(3, cluster.Shape{})
 	c.Settle()
-	if o.binary != o.before {
-		// After half a minute, the planner would move some shards once, in the middle of a random workload.
+	// After half a minute, the planner would move some shards once, in the middle of a random workload.
+	// Below level 4 it does not.
+	if c.Map().GetLevel() >= protocol.Level4 {
 		c.Set("balancing", "off")
 	}
 	for i := range c.Nodes {

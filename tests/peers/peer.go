@@ -52,7 +52,7 @@ var peers = []peer{
 		note: "3 nodes, balancing off, otherwise defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
 	{name: "flotilla-used", does: allKinds, start: startUsed, needs: benchmarkProgram,
 		note: "the same with ten times the keys, receipts, large hashes, expiries and a watcher, after a restart"},
-	{name: "before", does: allKinds, start: withEarlier(startFlotilla), earlier: true, note: "3 nodes of -before, defaults"},
+	{name: "before", does: allKinds, start: withEarlier(startFlotilla), earlier: true, note: "as flotilla, with -before"},
 	{name: "before-used", does: allKinds, start: withEarlier(startUsed), earlier: true, needs: benchmarkProgram,
 		note: "as flotilla-used, with -before"},
 }

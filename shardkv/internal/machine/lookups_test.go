@@ -6,6 +6,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -105,6 +106,24 @@ func (r *rig) readKey(t fataler, key string, time int64) *ProgramBatch {
 		t.Fatalf("read: %v", err)
 	}
 	return &ProgramBatch{Basis: basis, Parts: []TxnPart{{Compares: readAt(key, version), Ops: []Op{put("result", key)}}}}
+}
+
+func TestUndisturbedFramesReadNothing(t *testing.T) {
+	r := latest(t)
+	r.one(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
+	batch := r.readKey(t, "hash", epoch)
+	batch.OfFrames, batch.Parts[0].Ops = true, []Op{put("hash", "new")}
+	set := frame.Op{Kind: frame.Put, Key: []byte("string"), Value: []byte("new")}
+	sets := &Frame{Commands: frame.End(set.Append(frame.Begin(nil, frame.Head{Kind: frame.Writes})), 0)}
+	sets.Session = Session{ID: SessionID{Birth: epoch}, Seq: 1}
+	for i, key := range []string{"hash", "string"} {
+		r.forbidReading(t, key)
+		a := r.one(t, epoch, []Command{batch, sets}[i])
+		stored, _, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
+		if record, _ := decodeRecord(stored); err != nil || string(record.Value) != "new" {
+			t.Errorf("after the answer %s, the %s has %q: %v", show(a), key, stored, err)
+		}
+	}
 }
 
 func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
