@@ -103,7 +103,7 @@ unit: $(GATE) ## the quick tests of all packages
 	$(call timed,unit,$(FEW) $(UNIT) ./...)
 
 long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
-	$(call timed,long,$(UNIT) -tags long -run '^TestLong' $$(git grep -l '^//go:build long$$' -- '*_test.go' | $(PACKAGES)))
+	$(call timed,long,$(UNIT) -timeout 1h -tags long -run '^TestLong' $$(git grep -l '^//go:build long$$' -- '*_test.go' | $(PACKAGES)))
 
 # The gate runs the race detector on the packages that serve requests. The tests of node also take it through the stores
 # and multiraft, whose own tests need minutes with it. make ci runs those, and the other concurrent packages.

@@ -5,8 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
 )
 
@@ -35,9 +35,9 @@ type killer struct {
 	says string   // if set, a failure counts only if the output has this text
 }
 
-// killerTimeout is how long one test may run, without building. The slowest one
-// needs a tenth of it on an idle machine.
-const killerTimeout = 2 * time.Minute
+// killerTimeout is how long one test may run, without building. A test that waits
+// in vain fails only after wait.Deadline, and must not count as hanging before that.
+const killerTimeout = 2 * wait.Deadline
 
 // apply returns the changed files by path. Several changes of one file are
 // applied in order.

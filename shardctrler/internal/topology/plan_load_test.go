@@ -227,7 +227,7 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 			for i := range o.Groups {
 				o.Groups[i].Loads = slices.DeleteFunc(o.Groups[i].Loads, func(l ShardLoad) bool { return l.Reads > 3 })
 			}
-			o.Groups[3].Loads = append(o.Groups[3].Loads, ShardLoad{Shard: 1, Reads: 4_000})
+			o.Groups[3].Loads = append(o.Groups[3].Loads, hot[1], hot[9]) // a single hot shard would stay anyway
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
