@@ -98,8 +98,8 @@ func (t *trial) measure(ctx context.Context, todo []workload, fill func(context.
 				continue
 			}
 		}
-		if w.beginsAtRest() {
-			t.system.servers.awaitRest(ctx)
+		if w.beginsAtRest() && t.system.servers.awaitRest(ctx) {
+			fmt.Fprintf(os.Stderr, "round %d  %-15s has not come to rest before %s\n", t.round+1, t.peer.name, w.name)
 		}
 		n, err := measure(ctx, t.options, &t.system, w, rate)
 		if err != nil {

@@ -50,20 +50,22 @@ func (p servers) spent() (spent, error) {
 	return s, nil
 }
 
-// awaitRest waits until the servers use little CPU, or for ten seconds. If a server has ended, the next measurement fails.
-func (p servers) awaitRest(ctx context.Context) {
+// awaitRest waits until the servers use little CPU, and reports whether they are still busy after ten seconds.
+// If a server has ended, the next measurement fails.
+func (p servers) awaitRest(ctx context.Context) (stillBusy bool) {
 	const window, windowsMax, restingPart = 400 * time.Millisecond, 25, 8
 	for range windowsMax {
 		before, _ := p.spent()
 		select {
 		case <-time.After(window):
 		case <-ctx.Done():
-			return
+			return false
 		}
 		if after, err := p.spent(); err != nil || after.servers-before.servers <= window/restingPart {
-			return
+			return false
 		}
 	}
+	return true
 }
 
 // tick is the unit of times in /proc/PID/stat. It has been 10 ms on every Linux
