@@ -5,6 +5,12 @@ func etcdMutants() []*mutant {
 	const store = "./internal/etcd/store"
 	return []*mutant{
 		{
+			name:    "etcd-writes-travel-alone",
+			breaks:  "writes to a virtual etcd may share a frame",
+			changes: in("internal/etcd/virtual/virtual.go", "Quick: store.IsQuick(args)", "Quick: false"),
+			killers: by("./internal/etcd/virtual", "TestWritesFitFramesButRangesDoNot"),
+		},
+		{
 			name:    "etcd-old-range-lacks-deleted-keys",
 			breaks:  "a range at an old revision has the keys that were deleted since",
 			changes: in("internal/etcd/store/range.go", "anyGone := e.count(s, goneKeys) > 0", "anyGone := false"),
