@@ -6,15 +6,15 @@ import (
 	"sync"
 )
 
-// order holds the entry numbers of a table, sorted by key, for scans. The first
-// scan creates it. Each later scan only adds the keys that were written since. So
-// the cost of a scan depends on what it reads and not on what was written
-// recently.
+// order holds the entry numbers of a table, sorted by key, for scans. A scan that
+// uses it only adds the keys that were written since the last one. So the cost of
+// frequent scans depends on what they read and not on what was written recently.
 type order struct {
 	mu     sync.Mutex // guards all below, because concurrent readers update the order
 	most   []int32    // sorted; never modified, only replaced
 	recent []int32    // the remaining keys, in the same way; a small part
 	seen   int        // number of the table's entries that are in either list
+	sifted int        // what scans have spent since then to do without it; see sifts
 }
 
 // recentMin and recentPart limit the recent list, which is copied whenever keys
@@ -23,6 +23,28 @@ const (
 	recentMin  = 256
 	recentPart = 16
 )
+
+// siftedPerSorted is about how many keys can be tested against a range in the time that sorting takes for one.
+const siftedPerSorted = 128
+
+// sifts reports whether a scan should pick the keys in [lo, hi) from all entries instead of using the order. Sorting a
+// full table holds up commits for tens of milliseconds, which is too much for a rare scan of a few keys. So scans sift
+// until they have spent half of what sorting would cost.
+func (t *table) sifts(lo, hi []byte) bool {
+	o := &t.order
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	budget := (t.entries.len - o.seen) / 2
+	pass := t.entries.len / siftedPerSorted
+	if o.sifted+pass >= budget {
+		return false
+	}
+	o.sifted += pass
+	for range t.candidates(lo, hi) {
+		o.sifted++
+	}
+	return o.sifted < budget
+}
 
 // sorted returns the numbers of all keys, in two sorted lists.
 func (t *table) sorted() (most, recent []int32) {
@@ -38,7 +60,7 @@ func (t *table) sorted() (most, recent []int32) {
 			added = append(added, ref{entry: n})
 		}
 	}
-	o.seen = t.entries.len
+	o.seen, o.sifted = t.entries.len, 0
 	t.sort(added, 0)
 	numbers := make([]int32, len(added))
 	for i, r := range added {
@@ -134,8 +156,8 @@ func (a *bufferScan) take() []tableItem {
 	v := a.view
 	v.buffer.mu.RLock()
 	defer v.buffer.mu.RUnlock()
-	below, endBelow := v.older.window(a.next, a.hi, v.commit, a.size)
-	above, endAbove := v.table.window(a.next, a.hi, v.commit, a.size)
+	below, endBelow := a.windowOf(v.older)
+	above, endAbove := a.windowOf(v.table)
 	a.size = min(4*a.size, windowMax)
 	a.next = endBelow
 	if endBelow == nil || endAbove != nil && string(endAbove) < string(endBelow) {
@@ -145,6 +167,14 @@ func (a *bufferScan) take() []tableItem {
 		below, above = upTo(below, a.next), upTo(above, a.next)
 	}
 	return mergeItems(below, above)
+}
+
+// windowOf returns a table's part of the next window, or all that it has left if sifting is cheaper.
+func (a *bufferScan) windowOf(t *table) (items []tableItem, end []byte) {
+	if t != nil && t.sifts(a.next, a.hi) {
+		return t.collect(a.next, a.hi, a.view.commit), nil
+	}
+	return t.window(a.next, a.hi, a.view.commit, a.size)
 }
 
 // rest returns all items, from the first.

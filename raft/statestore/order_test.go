@@ -43,3 +43,38 @@ func TestWindowsAreAll(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
+	for _, c := range []struct {
+		lo, hi      string
+		scans, keys int
+		sorts       bool
+	}{
+		{"few", "fex", 10, 100, false},
+		{"few", "fex", 100, 100, true},
+		{"many", "manz", 1, 10_000, true},
+	} {
+		table := new(table)
+		for kind, keys := range map[string]int{"few": 100, "many": 10_000} {
+			for i := range keys {
+				key := fmt.Append(nil, kind, i)
+				table.set(hashKey(key), key, nil, nil, 1, 0)
+			}
+		}
+		later := []byte(c.lo + " after the view")
+		table.set(hashKey(later), later, nil, nil, 2, 1)
+		scan := bufferScan{view: bufferView{buffer: new(buffer), table: table, commit: 1}, lo: []byte(c.lo), hi: []byte(c.hi)}
+		for range c.scans {
+			items := scan.begin(nil)
+			for scan.next != nil {
+				items = append(items, scan.take()...)
+			}
+			if len(items) != c.keys {
+				t.Fatalf("%+v: a scan has %d keys", c, len(items))
+			}
+		}
+		if sorted := table.order.seen > 0; sorted != c.sorts {
+			t.Errorf("%+v: sorted is %v", c, sorted)
+		}
+	}
+}

@@ -22,6 +22,18 @@ func lookupMutants() []*mutant {
 			killers: by(statestore, "TestCompactionsRestOnlyAfterTheyWereIdle"),
 		},
 		{
+			name:    "small-scan-sorts-the-buffer",
+			breaks:  "a rare scan of a few keys holds up no commits",
+			changes: in("raft/statestore/order.go", "return o.sifted < budget", "return false"),
+			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
+		},
+		{
+			name:    "scans-sift-for-ever",
+			breaks:  "the cost of frequent scans does not depend on the size of the buffer",
+			changes: in("raft/statestore/order.go", "o.sifted += pass", "o.sifted = pass"),
+			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
+		},
+		{
 			name:   "flush-rests-while-behind",
 			breaks: "a flush hurries if commits pile up",
 			changes: in("raft/statestore/pace.go",
