@@ -10,6 +10,7 @@ import (
 	"io"
 	"math"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -190,19 +191,18 @@ func readGrowing(in io.Reader, b []byte, length int) ([]byte, error) {
 	return b, nil
 }
 
-// makeSegment durably creates a free file of the given size. It gives up when
-// stop is closed.
-func makeSegment(fs vfs.FS, name string, size int64, stop <-chan struct{}) (_ *segment, err error) {
+// makeSegment durably creates a free file of the given size. Before each step it calls
+// pause with the time that the last one took, and gives up if that fails.
+func makeSegment(fs vfs.FS, name string, size int64, pause func(worked time.Duration) error) (_ *segment, err error) {
 	file, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return nil, fmt.Errorf("create %s: %w", name, err)
 	}
 	zeros := make([]byte, min(size, zeroStepBytes))
+	began := time.Now()
 	for written := int64(0); written < size && err == nil; written += int64(len(zeros)) {
-		select {
-		case <-stop:
-			err = ErrClosed
-		default:
+		if err = pause(time.Since(began)); err == nil {
+			began = time.Now()
 			_, err = file.Write(zeros[:min(int64(len(zeros)), size-written)])
 		}
 		if err == nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -168,7 +169,7 @@ func (s *segments) next(failed <-chan struct{}) (*segment, error) {
 		s.asked = false
 		return s.spare.take(failed)
 	}
-	return makeSegment(s.fs, s.newName(), s.wanted, nil)
+	return makeSegment(s.fs, s.newName(), s.wanted, func(time.Duration) error { return nil })
 }
 
 // prepare orders a new file for the next segment, unless a free one is suitable.
@@ -178,6 +179,13 @@ func (s *segments) prepare() {
 	}
 	s.asked = true
 	s.spare.order(s.newName(), s.wanted)
+}
+
+// written notes that the active segment has grown. Once it is half full, the next one is urgent.
+func (s *segments) written() {
+	if g := s.active(); g.end >= g.size/2 {
+		s.spare.urge()
+	}
 }
 
 func (s *segments) newName() string {
@@ -230,78 +238,6 @@ func closeFiles(all []*segment) error {
 	}
 	return errors.Join(errs...)
 }
-
-// spareMaker creates files in its own goroutine, because filling a file with
-// zeros takes time.
-type spareMaker struct {
-	fs     vfs.FS
-	orders chan spareOrder // capacity 1
-	made   chan madeSpare  // capacity 1
-	stop   chan struct{}
-	done   chan struct{}
-}
-
-type spareOrder struct {
-	name string
-	size int64
-}
-
-type madeSpare struct {
-	segment *segment
-	err     error
-}
-
-func newSpareMaker(fs vfs.FS) *spareMaker {
-	return &spareMaker{
-		fs:     fs,
-		orders: make(chan spareOrder, 1),
-		made:   make(chan madeSpare, 1),
-		stop:   make(chan struct{}),
-		done:   make(chan struct{}),
-	}
-}
-
-func (m *spareMaker) loop() {
-	defer close(m.done)
-	for {
-		select {
-		case o := <-m.orders:
-			g, err := makeSegment(m.fs, o.name, o.size, m.stop)
-			m.made <- madeSpare{g, err}
-		case <-m.stop:
-			return
-		}
-	}
-}
-
-// order orders a file. take must be called before the next order.
-func (m *spareMaker) order(name string, size int64) { m.orders <- spareOrder{name, size} }
-
-// take waits for the ordered file, or for the store's failure.
-func (m *spareMaker) take(failed <-chan struct{}) (*segment, error) {
-	select {
-	case made := <-m.made:
-		return made.segment, made.err
-	case <-failed:
-		return nil, errStoreFailed
-	}
-}
-
-// close ends the loop and closes a file that nobody has taken.
-func (m *spareMaker) close() error {
-	close(m.stop)
-	<-m.done
-	select {
-	case made := <-m.made:
-		if made.segment != nil {
-			return made.segment.file.Close()
-		}
-	default:
-	}
-	return nil
-}
-
-var errStoreFailed = errors.New("the store has failed")
 
 // ActiveFile returns the name of the file that the store in dir wrote last. The
 // store must be closed. The function is for tools and tests that inspect or

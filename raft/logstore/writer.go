@@ -188,6 +188,7 @@ func (s *Store) write(t *turn) error {
 		return err
 	}
 	s.seq, s.logged = t.seq, t.seq
+	s.files.written()
 	return nil
 }
 
