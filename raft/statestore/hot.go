@@ -155,16 +155,17 @@ func (b *buffer) read(e edition, key, into []byte, find func() ([]byte, bool, er
 // write writes a table of the buffer to Pebble and to the hot table. Bulk data stays out of that, because it would
 // displace everything else. Readers find the keys in the table until the caller has removed it, and has called written
 // under the same lock.
-func (b *buffer) write(t *table) error {
+func (b *buffer) write(t *table, rest func()) error {
 	b.mu.Lock()
 	b.stored.changing = true
 	next := edition{b.stored.space, b.stored.drains + 1}
 	b.mu.Unlock()
-	if err := b.apply(t); err != nil {
+	if err := b.apply(t, rest); err != nil {
 		return err
 	}
 	var hashes [fetchedAtOnce]uint32
 	for entries := range t.chunks() {
+		rest()
 		b.set.hot.fetch(next, appendHashes(hashes[:0], entries))
 		for i := range entries {
 			switch e := &entries[i]; {

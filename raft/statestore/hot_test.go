@@ -173,7 +173,7 @@ func TestAReaderDuringADrainAddsNothing(t *testing.T) {
 	defer late.Close()
 	b, drained := r.engine.(*pebbleEngine).buffers.of(r.prefix), new(table)
 	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2, 0)
-	if err := b.write(drained); err != nil {
+	if err := b.write(drained, hurry); err != nil {
 		t.Fatal(err)
 	}
 	wantGet(t, late.Get, "a", "1")

@@ -1,6 +1,7 @@
 package statestore
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -52,7 +53,7 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 		rests  time.Duration
 	}{
 		{20 * time.Millisecond, func(*buffers) {}, drainRest * 20 * time.Millisecond},
-		{time.Second, func(*buffers) {}, restsMax - time.Second},
+		{time.Second, func(*buffers) {}, flushRestsMax - time.Second},
 		{time.Second, func(s *buffers) { s.addUnflushed(s.budget / hurryPart) }, 0},
 		{time.Second, (*buffers).askForFlush, 0},
 	} {
@@ -68,6 +69,34 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 			began := time.Now()
 			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drain+c.rests {
 				t.Errorf("case %d takes %v: %v", i, time.Since(began), err)
+			}
+		})
+	}
+}
+
+// TestNobodyWaitsForARestingDrain: the drain has worked for so long that it would rest until its time is up.
+func TestNobodyWaitsForARestingDrain(t *testing.T) {
+	for name, needsIt := range map[string]func(resting, other *buffer) error{
+		"its replica":   func(resting, _ *buffer) error { return resting.drain() },
+		"the store":     func(resting, other *buffer) error { return errors.Join(other.drain(), resting.set.drain()) },
+		"another drain": func(_, other *buffer) error { return other.set.drainAll(hurry, other) },
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			s := openTest(t, testOptions(t, vfs.NewMem()))
+			defer closeTest(t, s)
+			set, a, b := s.engine.(*pebbleEngine).buffers, s.Replica(key(2, 1)), s.Replica(key(3, 1))
+			put(t, a, 1, "key=value")
+			put(t, b, 1, "key=value")
+			pace := &flushPace{set: set, rested: time.Now().Add(-time.Hour), end: time.Now().Add(time.Minute)}
+			drained, err := set.of(a.prefix).beginDrain(pace.rest)
+			select {
+			case <-drained:
+				t.Fatal("the drain does not rest")
+			case <-time.After(time.Second):
+			}
+			began := time.Now()
+			if err = errors.Join(err, needsIt(set.of(a.prefix), set.of(b.prefix))); err != nil || time.Since(began) > restStep {
+				t.Errorf("%s waits for %v: %v", name, time.Since(began), err)
 			}
 		})
 	}

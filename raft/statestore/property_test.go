@@ -151,7 +151,7 @@ func (p *pair) drain(*rapid.T) {
 				if b.table == nil {
 					return nil
 				}
-				return b.change()
+				return b.change(hurry)
 			}
 		}
 	}

@@ -34,6 +34,18 @@ func lookupMutants() []*mutant {
 			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
 		},
 		{
+			name:    "commit-waits-for-a-resting-drain",
+			breaks:  "a flush does not rest while anybody waits for it",
+			changes: in("raft/statestore/buffer.go", "\tdefer b.set.urge()()\n", ""),
+			killers: by(statestore, "TestNobodyWaitsForARestingDrain"),
+		},
+		{
+			name:    "next-log-file-comes-late",
+			breaks:  "the log's next file is made without rests once it is needed soon",
+			changes: in("raft/logstore/writer.go", "\ts.files.written()\n", ""),
+			killers: by("./raft/logstore", "TestTheNextFileIsMadeSlowlyUntilItIsNeeded"),
+		},
+		{
 			name:   "flush-rests-while-behind",
 			breaks: "a flush hurries if commits pile up",
 			changes: in("raft/statestore/pace.go",
@@ -49,7 +61,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "hot-table-survives-a-large-batch",
 			breaks:  "the hot table forgets what a batch changes in Pebble directly",
-			changes: in("raft/statestore/buffer.go", "b.bypass(func() error { return b.apply(batch) })", "b.apply(batch)"),
+			changes: in("raft/statestore/buffer.go", "b.bypass(func() error { return b.apply(batch, hurry) })", "b.apply(batch, hurry)"),
 			killers: by(statestore, "TestALargeBatchEndsWhatIsHot"),
 		},
 		{
