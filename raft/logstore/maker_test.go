@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,27 +14,47 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+const secondFile, slowStep = "000002.log", time.Second
+
+// slowFile returns a disk that delays and counts the steps in which secondFile is filled.
+func slowFile(steps *atomic.Int32) vfs.FS {
+	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, secondFile) {
+			time.Sleep(slowStep)
+			steps.Add(1)
+		}
+		return nil
+	}))
+}
+
 func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
-	const step, all = time.Second, segmentBytesMin * segmentGrowth / zeroStepBytes
+	const all = segmentBytesMin * segmentGrowth / zeroStepBytes
 	for logged, want := range map[int]int32{segmentBytesMin / 4: 1, segmentBytesMin * 3 / 4: all} {
 		bubble.Test(t, func(t *testing.T) {
 			var steps atomic.Int32
-			o := testOptions(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-				if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, "000002.log") {
-					time.Sleep(step)
-					steps.Add(1)
-				}
-				return nil
-			})))
+			o := testOptions(t, slowFile(&steps))
 			o.SegmentBytes = segmentDefault
 			s, id := openTest(t, o), key(2, 1)
 			createTest(t, s, id)
 			appendTest(t, s, id, raft.Write{Entries: []raft.Entry{{Index: 1, Term: 1, Data: make([]byte, logged)}}})
-			time.Sleep((all + 1) * step)
+			time.Sleep((all + 1) * slowStep)
 			closing := time.Now()
 			if closeTest(t, s); steps.Load() != want || time.Since(closing) > 0 {
 				t.Errorf("after %d bytes: %d steps, want %d; closing takes %v", logged, steps.Load(), want, time.Since(closing))
 			}
 		})
 	}
+}
+
+func TestTheWriterWaitsForNoRest(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newSpareMaker(slowFile(new(atomic.Int32)))
+		go m.loop()
+		began := time.Now()
+		m.order(secondFile, 3*zeroStepBytes)
+		_, err := m.take(nil)
+		if err = errors.Join(err, m.close()); err != nil || time.Since(began) != 3*slowStep {
+			t.Errorf("three steps take %v: %v", time.Since(began), err)
+		}
+	})
 }

@@ -44,7 +44,7 @@
 // is flushed, because until then the Raft log must keep these entries. Reads look
 // into the buffer first. See docs/decisions/0007.
 //
-// Compactions and flushes in the background are spread over up to two more seconds,
+// Compactions and flushes in the background are spread over up to four more seconds,
 // unless they are behind. Store.Flush is not.
 //
 // # The hot table

@@ -132,7 +132,12 @@ func (p *hotPart) put(hash uint32, name, value []byte, there bool, since uint64,
 // stored is how a buffer keeps the hot table true to Pebble. The buffer's mu guards it.
 type stored struct {
 	edition
-	changing bool // a drain is under way, so a value that a reader has found may be outdated before it is added
+	draining *table // nil if no drain is under way
+}
+
+// isChanging reports whether a value that a reader has found in Pebble may be outdated before it is added.
+func (s *stored) isChanging(key []byte) bool {
+	return s.draining != nil && s.draining.find(hashKey(key), key) != 0
 }
 
 // read returns what Pebble has for a key in an edition. It calls find if the hot table does not know that.
@@ -146,7 +151,7 @@ func (b *buffer) read(e edition, key, into []byte, find func() ([]byte, bool, er
 	}
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	if e == b.stored.edition && !b.stored.changing {
+	if e == b.stored.edition && !b.stored.isChanging(key) {
 		b.set.hot.add(e, key, value, there)
 	}
 	return value, there, nil
@@ -157,7 +162,7 @@ func (b *buffer) read(e edition, key, into []byte, find func() ([]byte, bool, er
 // under the same lock.
 func (b *buffer) write(t *table, rest func()) error {
 	b.mu.Lock()
-	b.stored.changing = true
+	b.stored.draining = t
 	next := edition{b.stored.space, b.stored.drains + 1}
 	b.mu.Unlock()
 	if err := b.apply(t, rest); err != nil {
@@ -183,7 +188,7 @@ func (b *buffer) write(t *table, rest func()) error {
 // written begins the edition that write has prepared. The caller holds mu.
 func (b *buffer) written() {
 	b.stored.drains++
-	b.stored.changing = false
+	b.stored.draining = nil
 }
 
 // bypass changes the replica's data in Pebble directly, and makes the hot table forget it. The buffer must be drained,

@@ -24,8 +24,10 @@ const (
 	recentPart = 16
 )
 
-// siftedPerSorted is about how many keys can be tested against a range in the time that sorting takes for one.
-const siftedPerSorted = 128
+const (
+	siftedPerSorted = 128 // about as many keys are tested against a range in the time that sorting takes for one
+	siftedPart      = 16  // a range with more than this part of the unsorted keys is not worth sifting for
+)
 
 // sifts reports whether a scan should pick the keys in [lo, hi) from all entries instead of using the order. Sorting a
 // full table holds up commits for tens of milliseconds, which is too much for a rare scan of a few keys. So scans sift
@@ -34,16 +36,18 @@ func (t *table) sifts(lo, hi []byte) bool {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	budget := (t.entries.len - o.seen) / 2
-	pass := t.entries.len / siftedPerSorted
-	if o.sifted+pass >= budget {
+	unsorted, pass := t.entries.len-o.seen, t.entries.len/siftedPerSorted
+	if o.sifted+pass >= unsorted/2 {
 		return false
 	}
-	o.sifted += pass
+	found := 0
 	for range t.candidates(lo, hi) {
-		o.sifted++
+		if found++; found > unsorted/siftedPart {
+			return false
+		}
 	}
-	return o.sifted < budget
+	o.sifted += pass + found
+	return true
 }
 
 // sorted returns the numbers of all keys, in two sorted lists.

@@ -74,7 +74,7 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 	}
 }
 
-// TestNobodyWaitsForARestingDrain: the drain has worked for so long that it would rest until its time is up.
+// TestNobodyWaitsForARestingDrain: the first drain of a flush takes a second to begin, so it owes a long rest.
 func TestNobodyWaitsForARestingDrain(t *testing.T) {
 	for name, needsIt := range map[string]func(resting, other *buffer) error{
 		"its replica":   func(resting, _ *buffer) error { return resting.drain() },
@@ -87,16 +87,21 @@ func TestNobodyWaitsForARestingDrain(t *testing.T) {
 			set, a, b := s.engine.(*pebbleEngine).buffers, s.Replica(key(2, 1)), s.Replica(key(3, 1))
 			put(t, a, 1, "key=value")
 			put(t, b, 1, "key=value")
-			pace := &flushPace{set: set, rested: time.Now().Add(-time.Hour), end: time.Now().Add(time.Minute)}
-			drained, err := set.of(a.prefix).beginDrain(pace.rest)
-			select {
-			case <-drained:
-				t.Fatal("the drain does not rest")
-			case <-time.After(time.Second):
+			set.slots <- struct{}{}
+			flushed := make(chan error)
+			go func() { flushed <- set.drainSlowly() }()
+			time.Sleep(time.Second)
+			<-set.slots
+			time.Sleep(time.Second + restStep/2)
+			if a.BufferedBytes() == 0 {
+				t.Error("the drain does not rest")
 			}
 			began := time.Now()
-			if err = errors.Join(err, needsIt(set.of(a.prefix), set.of(b.prefix))); err != nil || time.Since(began) > restStep {
+			if err := needsIt(set.of(a.prefix), set.of(b.prefix)); err != nil || time.Since(began) > 0 {
 				t.Errorf("%s waits for %v: %v", name, time.Since(began), err)
+			}
+			if err := <-flushed; err != nil {
+				t.Error(err)
 			}
 		})
 	}

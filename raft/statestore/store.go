@@ -100,7 +100,7 @@ func (s *Store) Prepare(level uint32) error { return s.engine.prepare(level) }
 func (s *Store) Flush() error { return s.engine.flush() }
 
 // AsyncFlush makes all previous commits durable in the background, where the flush may
-// rest for two seconds. OnFlushed reports its end, and OnFatal a failure.
+// rest for four seconds. OnFlushed reports its end, and OnFatal a failure.
 func (s *Store) AsyncFlush() error { return s.engine.asyncFlush() }
 
 // Close flushes and closes the store. Iterators, views and snapshots must be

@@ -24,7 +24,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "small-scan-sorts-the-buffer",
 			breaks:  "a rare scan of a few keys holds up no commits",
-			changes: in("raft/statestore/order.go", "return o.sifted < budget", "return false"),
+			changes: in("raft/statestore/order.go", "found > unsorted/siftedPart", "found > 0"),
 			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
 		},
 		{
@@ -44,6 +44,12 @@ func lookupMutants() []*mutant {
 			breaks:  "the log's next file is made without rests once it is needed soon",
 			changes: in("raft/logstore/writer.go", "\ts.files.written()\n", ""),
 			killers: by("./raft/logstore", "TestTheNextFileIsMadeSlowlyUntilItIsNeeded"),
+		},
+		{
+			name:    "flush-rests-only-between-buffers",
+			breaks:  "a flush takes no core for long",
+			changes: in("raft/statestore/pace.go", "s.drainAll(pace.rest, b)", "s.drainAll(hurry, b)"),
+			killers: by(statestore, "TestNobodyWaitsForARestingDrain"),
 		},
 		{
 			name:   "flush-rests-while-behind",
@@ -82,13 +88,13 @@ func lookupMutants() []*mutant {
 			name:   "late-reader-fills-the-hot-table",
 			breaks: "only the latest value enters the hot table",
 			changes: in("raft/statestore/hot.go",
-				"e == b.stored.edition && !b.stored.changing", "!b.stored.changing"),
+				"e == b.stored.edition && !b.stored.isChanging(key)", "!b.stored.changing"),
 			killers: by(statestore, "TestALateReaderAddsNothing"),
 		},
 		{
 			name:    "reader-overtakes-a-drain",
 			breaks:  "nothing that was read enters the hot table during a drain",
-			changes: in("raft/statestore/hot.go", " && !b.stored.changing", ""),
+			changes: in("raft/statestore/hot.go", " && !b.stored.isChanging(key)", ""),
 			killers: by(statestore, "TestAReaderDuringADrainAddsNothing"),
 		},
 		{
