@@ -88,7 +88,7 @@ func lookupMutants() []*mutant {
 			name:   "late-reader-fills-the-hot-table",
 			breaks: "only the latest value enters the hot table",
 			changes: in("raft/statestore/hot.go",
-				"e == b.stored.edition && !b.stored.isChanging(key)", "!b.stored.changing"),
+				"e == b.stored.edition && !b.stored.isChanging(key)", "!b.stored.isChanging(key)"),
 			killers: by(statestore, "TestALateReaderAddsNothing"),
 		},
 		{
