@@ -76,7 +76,7 @@ func frameMutants() []*mutant {
 			name:    "frame-writes-a-shard-that-has-moved",
 			breaks:  "at most one group serves a shard",
 			changes: in(machine+"frame.go", "sh != nil && sh.State.Serves() && ", "sh != nil && "),
-			killers: seeds("TestSmallSeeds", "400"),
+			killers: by("./shardkv/internal/machine", "TestAFrameWritesNoShardThatHasLeft"),
 		},
 		{
 			name:    "frame-applied-twice",
