@@ -4,6 +4,7 @@ package chaos
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -218,7 +219,7 @@ func TestAReleasedClientAfterWrongClocks(t *testing.T) {
 // feature level 1. Clients get it in answers.
 func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 	s := newClockStory(t, clusterOptions{binary: releases.All[0].Binary(t)})
-	s.cluster.Binary = binary
+	s.cluster.Binary, s.cluster.binaries = binary, slices.Repeat([]string{binary}, len(s.cluster.Nodes))
 	for i, ahead := range []time.Duration{2 * time.Hour, 0} {
 		s.restart(ahead)
 		if i == 0 { // only some groups get writes while the clocks are ahead
