@@ -35,6 +35,8 @@ type cachedValue struct {
 type cachingClient struct {
 	conn net.Conn
 	in   *bufio.Reader
+	// bcast clients get an invalidation with a key only for a write. Others also get one if their node may have missed changes.
+	bcast bool
 
 	mu            sync.Mutex // guards the fields below
 	has           [cachedKeys]*cachedValue
@@ -50,7 +52,7 @@ func startCaching(t *testing.T, addr, mode string) *cachingClient {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cachingClient{conn: conn, in: bufio.NewReader(conn)}
+	c := &cachingClient{conn: conn, in: bufio.NewReader(conn), bcast: mode == "BCAST"}
 	fmt.Fprintf(conn, "HELLO 3\r\nCLIENT TRACKING ON %s\r\n", mode)
 	for line := ""; line != "+OK"; {
 		if line = c.line(); line == "" || line[0] == '-' {
@@ -96,17 +98,21 @@ func (c *cachingClient) receive() (more bool) {
 	case first == ">2":
 		c.line()
 		c.line()
-		if c.line() == "_" {
+		names := c.line()
+		if names == "_" {
 			c.resets++
 			for key := range cachedKeys {
 				c.drop(key)
 			}
 			return true
 		}
-		c.line()
-		key, _ := strconv.Atoi(strings.TrimPrefix(c.line(), "cached-"))
-		c.invalidations[key]++
-		c.drop(key)
+		count, _ := strconv.Atoi(strings.TrimPrefix(names, "*"))
+		for range count {
+			c.line()
+			key, _ := strconv.Atoi(strings.TrimPrefix(c.line(), "cached-"))
+			c.invalidations[key]++
+			c.drop(key)
+		}
 	case first == "" || len(c.asked) == 0:
 		c.err = fmt.Errorf("the client got %q", first)
 	case first[0] == '-':
@@ -140,7 +146,7 @@ func (c *cachingClient) judge(t *testing.T, acked *[cachedKeys][]time.Time) {
 	defer c.mu.Unlock()
 	var stale time.Duration
 	for _, v := range c.history {
-		if v.value < v.invalidations {
+		if c.bcast && v.value < v.invalidations {
 			t.Errorf("counter %d was %d after %d invalidations", v.key, v.value, v.invalidations)
 		}
 		if v.value >= len(acked[v.key]) {
