@@ -34,9 +34,12 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAFenceStopsAnOlderImporter"),
 		},
 		{
-			name:    "import-copies-a-stranger",
-			breaks:  "a source that has lost its data does not replace what the cluster has",
-			changes: in(files+"stream.go", "case !m.knows(p.ID):", "case false:"),
+			name:   "import-copies-a-stranger",
+			breaks: "a source that has lost its data does not replace what the cluster has",
+			changes: []change{ // either check is enough
+				{files + "stream.go", "case !m.knows(p.ID):", "case false:"},
+				{files + "stream.go", "|| m.knows(p.ID) && ", "|| "},
+			},
 			killers: by(virtual, "TestAnImportCopiesAgain"),
 		},
 		{

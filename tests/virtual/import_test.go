@@ -423,11 +423,12 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 	})
 }
 
-// watchedNodes calls after whenever a request has deleted keys.
+// watchedNodes tells a test of the requests of an abandon.
 type watchedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
-	after func(opened bool)
+	afterClear func() // of a shard
+	beforeOpen func() // of a group
 }
 
 func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
@@ -436,11 +437,12 @@ func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) 
 }
 
 func (n watchedNodes) Invoke(ctx context.Context, method string, in, out any, options ...grpc.CallOption) error {
+	if step, _ := in.(*flotillav1.CloseRequest); step.GetStep() == flotillav1.CloseRequest_OPEN_CLEARED {
+		n.beforeOpen()
+	}
 	err := n.ClientConnInterface.Invoke(ctx, method, in, out, options...)
-	load, _ := in.(*flotillav1.LoadRequest)
-	step, _ := in.(*flotillav1.CloseRequest)
-	if load.GetClear() || step.GetStep() == flotillav1.CloseRequest_OPEN_CLEARED {
-		n.after(step != nil)
+	if load, _ := in.(*flotillav1.LoadRequest); load.GetClear() {
+		n.afterClear()
 	}
 	return err
 }
@@ -478,13 +480,12 @@ func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 	testImport(t, 1, func(s *importing) {
 		defer s.load()()
 		live := s.start().inStep()
-		slow := watchedNodes{backupNodes: backupNodes{s.c}, after: func(opened bool) {
-			if time.Sleep(200 * time.Millisecond); opened {
-				for item, err := range s.keys.Scan(s.t.Context()) {
-					s.t.Errorf("a group is open, and the cluster has %q (%v)", item.Key, err)
-				}
+		slow := watchedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
+		slow.beforeOpen = func() {
+			for item, err := range s.keys.Scan(s.t.Context()) {
+				s.t.Errorf("a group opens, and the cluster has %q (%v)", item.Key, err)
 			}
-		}}
+		}
 		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, slow))
 		<-live.ended
 		s.has(nil)
