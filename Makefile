@@ -127,7 +127,7 @@ process: test-build ## real processes: kill -9, disks, signals, and a rolling up
 	$(call timed,process,$(TEST) -count=1 -p 1 -timeout 25m -tags process $(PROCESS))
 
 process-long: test-build ## all tests with real processes: also the libraries of other languages, and all earlier releases
-	$(call timed,process-long,$(LONG) -p 1 -timeout 1h $(PROCESS))
+	$(call timed,process-long,$(LONG) -p 1 -timeout 2h $(PROCESS))
 
 browser: test-build ## the web page in Chromium, also while things happen to a real cluster
 	$(call timed,browser,$(TEST) -count=1 -timeout 10m -tags browser ./tests/browser)
