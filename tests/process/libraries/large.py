@@ -60,8 +60,8 @@ assert queue.count == 0 and not list(redis.scan_iter("rq:job:*"))
 removed = 100_000 * SCALE
 count = 900_000 + removed
 with timed(f"redis-py: fill a sorted set with {count} members"):
-    for first in range(0, count, 10_000):
-        redis.zadd("seen", {f"member:{i}": i for i in range(first, first + 10_000)})
+    for first in range(0, count, 100_000):
+        redis.zadd("seen", {f"member:{i}": i for i in range(first, first + 100_000)})
 with timed(f"redis-py: ZREMRANGEBYSCORE of {removed} members"):
     assert redis.zremrangebyscore("seen", 0, removed - 1) == removed
 assert redis.zcard("seen") == 900_000
