@@ -71,7 +71,7 @@ func (b *batchRun) run() {
 	b.LeadsSince = g.leadsSince(keys.time)
 	for _, p := range b.Programs {
 		if len(p.Parts) > 1 {
-			g.prefetch(firstKeysOf(p))
+			g.prefetchProgram(p)
 		}
 	}
 	r := b.Run(g.server.interpreter, keys, keys.time)

@@ -1,46 +1,37 @@
 package shardkv
 
 import (
-	"iter"
-
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// prefetch tells the store which keys a frame is about to read.
-func (g *group) prefetch(keys iter.Seq2[shardmap.ShardID, []byte]) {
-	stored := make([]byte, 0, 128)
-	g.replica.Prefetch(func(yield func([]byte) bool) {
-		for shard, key := range keys {
-			owner, _, _, _ := g.machine.owned.now(shard)
-			if stored = machine.AppendValueKey(stored[:0], shard, owner.incarnation, key); !yield(stored) {
-				return
-			}
-		}
-	})
+// prefetchFrame tells the store the first key of each command in a frame of operations.
+func (g *group) prefetchFrame(commands []byte) {
+	keys := g.replica.NewPrefetcher()
+	var first frame.Op
+	for _, c := range frame.All(commands) {
+		first.Cut(c.Body)
+		g.announce(&keys, shardmap.ShardID(c.Shard), first.Key)
+	}
+	keys.Flush()
 }
 
-// firstKeys returns the first key of each command in a frame of operations.
-func firstKeys(commands []byte) iter.Seq2[shardmap.ShardID, []byte] {
-	return func(yield func(shardmap.ShardID, []byte) bool) {
-		var first frame.Op
-		for _, c := range frame.All(commands) {
-			if first.Cut(c.Body); !yield(shardmap.ShardID(c.Shard), first.Key) {
-				return
-			}
+// prefetchProgram does the same for a frame of programs.
+func (g *group) prefetchProgram(p *batches.Program) {
+	keys := g.replica.NewPrefetcher()
+	for i := range p.Parts {
+		if part := &p.Parts[i]; len(part.Keys) > 0 {
+			g.announce(&keys, shardmap.ShardID(part.Shard), part.Keys[0])
 		}
 	}
+	keys.Flush()
 }
 
-// firstKeysOf does the same for a frame of programs.
-func firstKeysOf(p *batches.Program) iter.Seq2[shardmap.ShardID, []byte] {
-	return func(yield func(shardmap.ShardID, []byte) bool) {
-		for i := range p.Parts {
-			if part := &p.Parts[i]; len(part.Keys) > 0 && !yield(shardmap.ShardID(part.Shard), part.Keys[0]) {
-				return
-			}
-		}
-	}
+func (g *group) announce(keys *statestore.Prefetcher, shard shardmap.ShardID, key []byte) {
+	var room [512]byte // few keys are longer
+	owner, _, _, _ := g.machine.owned.now(shard)
+	keys.Add(machine.AppendValueKey(room[:0], shard, owner.incarnation, key))
 }

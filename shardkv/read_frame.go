@@ -17,10 +17,10 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 	var answers []byte
 	var err error
 	if r.program != nil {
-		r.group.prefetch(firstKeysOf(r.program))
+		r.group.prefetchProgram(r.program)
 		answers, err = r.runFrame(r.newViewSource(view, state, applied), clock)
 	} else {
-		r.group.prefetch(firstKeys(r.frame))
+		r.group.prefetchFrame(r.frame)
 		shard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
 		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: shard}).Answers(r.frame)
 	}

@@ -1,15 +1,13 @@
 package statestore
 
-import "iter"
-
 // engine is an ordered key-value store. Commits are atomic, visible at once and
 // durable later. Keys include the replica's prefix. Ranges do not include their
 // upper bound, and a nil bound means no bound.
 type engine interface {
 	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of into.
 	get(key, into []byte) (value []byte, ok bool, err error)
-	// prefetch is the hint of Replica.Prefetch. Its keys are without the prefix.
-	prefetch(prefix []byte, keys iter.Seq[[]byte])
+	// prefetch is the hint of a Prefetcher. It gets the hashes of keys without the prefix, and may change them.
+	prefetch(prefix []byte, hashes []uint32)
 	newIter(lo, hi []byte) (rawIter, error)
 	// newDurableIter shows what would be left after a crash now.
 	newDurableIter(lo, hi []byte) (rawIter, error)

@@ -1,9 +1,6 @@
 package statestore
 
-import (
-	"iter"
-	"slices"
-)
+import "iter"
 
 // A search in a large table waits for memory three times, one after the other: for the slot, the entry and the key. The
 // CPU overlaps loads that do not depend on each other. So taking each step for many keys at once hardly takes longer
@@ -22,20 +19,35 @@ const (
 	fetchValues fetchDepth = 512 // the CPU reads further ahead by itself
 )
 
-// Prefetch says that these keys will be read soon. It makes many reads of keys that are in memory cheaper, and never
-// reads the disk. It keeps no key.
-func (r *Replica) Prefetch(keys iter.Seq[[]byte]) { r.engine.prefetch(r.prefix, keys) }
-
-func (e *pebbleEngine) prefetch(prefix []byte, keys iter.Seq[[]byte]) {
-	b, hashes := e.buffers.of(prefix), make([]uint32, 0, 2*fetchedAtOnce)
-	for key := range keys {
-		if hashes = append(hashes, hashKey(key)); len(hashes) == cap(hashes) {
-			b.fetch(hashes)
-			hashes = hashes[:0]
-		}
-	}
-	b.fetch(hashes)
+// Prefetcher announces keys that will be read soon. That makes many reads of keys that are in memory cheaper, and never
+// reads the disk. It is not safe for concurrent use.
+type Prefetcher struct {
+	replica *Replica
+	hashes  []uint32 // of the keys since the last Flush
 }
+
+// NewPrefetcher returns a Prefetcher for the replica's keys.
+func (r *Replica) NewPrefetcher() Prefetcher { return Prefetcher{replica: r} }
+
+// Add announces a key, with the next Flush at the latest. It does not keep the key.
+func (p *Prefetcher) Add(key []byte) {
+	if p.hashes == nil {
+		p.hashes = make([]uint32, 0, 2*fetchedAtOnce)
+	}
+	if p.hashes = append(p.hashes, hashKey(key)); len(p.hashes) == cap(p.hashes) {
+		p.Flush()
+	}
+}
+
+// Flush loads what Add has collected.
+func (p *Prefetcher) Flush() {
+	if len(p.hashes) > 0 {
+		p.replica.engine.prefetch(p.replica.prefix, p.hashes)
+		p.hashes = p.hashes[:0]
+	}
+}
+
+func (e *pebbleEngine) prefetch(prefix []byte, hashes []uint32) { e.buffers.of(prefix).fetch(hashes) }
 
 // fetch looks for keys in the same order as a read. It changes hashes.
 func (b *buffer) fetch(hashes []uint32) {
@@ -69,7 +81,8 @@ func (t *table) fetch(hashes []uint32) (missing []uint32) {
 	}
 	missing = hashes[:0]
 	var room [fetchedAtOnce]ref
-	for some := range slices.Chunk(hashes, fetchedAtOnce) {
+	for i := 0; i < len(hashes); i += fetchedAtOnce { // slices.Chunk would move the caller's hashes to the heap
+		some := hashes[i:min(len(hashes), i+fetchedAtOnce)]
 		t.index.load(some)
 		found := room[:0]
 		for _, hash := range some {

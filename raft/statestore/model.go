@@ -2,7 +2,6 @@ package statestore
 
 import (
 	"bytes"
-	"iter"
 	"slices"
 	"sync"
 
@@ -205,7 +204,7 @@ func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{tree: e.model.readDurable(), lo: lo, hi: hi}, nil
 }
 
-func (e modelEngine) prefetch([]byte, iter.Seq[[]byte]) {}
+func (e modelEngine) prefetch([]byte, []uint32) {}
 
 func (e modelEngine) bufferedBytes([]byte) int { return 0 }
 

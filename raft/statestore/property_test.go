@@ -335,7 +335,11 @@ func (p *pair) compare(*rapid.T) {
 }
 
 func (p *pair) replicaText(r *Replica, k, lo, hi []byte) string {
-	r.Prefetch(slices.Values(slices.Repeat([][]byte{k, lo, hi}, fetchedAtOnce)))
+	keys := r.NewPrefetcher()
+	for _, key := range slices.Repeat([][]byte{k, lo, hi}, fetchedAtOnce) {
+		keys.Add(key)
+	}
+	keys.Flush()
 	view, err := r.View()
 	if err != nil {
 		p.t.Fatalf("view: %v", err)

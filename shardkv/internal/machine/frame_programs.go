@@ -71,20 +71,19 @@ func (p *partsMemory) release() {
 
 // prefetchSpliced announces the values that the operations of a batch have to read.
 func (m *Machine) prefetchSpliced(parts []TxnPart) {
-	m.replica.Prefetch(func(yield func([]byte) bool) {
-		for i := range parts {
-			for j := range parts[i].Ops {
-				o := &parts[i].Ops[j]
-				if o.Kind != OpSplice || m.shards[parts[i].Shard] == nil {
-					continue
-				}
-				sh := m.shards[parts[i].Shard]
-				if m.scratch.key = AppendValueKey(m.scratch.key[:0], sh.ID, sh.Incarnation, o.Key); !yield(m.scratch.key) {
-					return
-				}
+	keys := m.replica.NewPrefetcher()
+	for i := range parts {
+		for j := range parts[i].Ops {
+			o := &parts[i].Ops[j]
+			if o.Kind != OpSplice || m.shards[parts[i].Shard] == nil {
+				continue
 			}
+			sh := m.shards[parts[i].Shard]
+			m.scratch.key = AppendValueKey(m.scratch.key[:0], sh.ID, sh.Incarnation, o.Key)
+			keys.Add(m.scratch.key)
 		}
-	})
+	}
+	keys.Flush()
 }
 
 // applyFrames commits a batch of frames. The answer has a result for each, with the answers to its commands.
