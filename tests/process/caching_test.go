@@ -162,8 +162,8 @@ func (c *cachingClient) judge(t *testing.T, acked *[cachedKeys][]time.Time) {
 }
 
 // TestCachesFollowTheCluster: clients cache counters while others increment them, shards move, and other nodes are killed or stand still.
-// No value is older than the invalidations before it. Writes come in rounds, and after each all caches must get the last values, so that
-// a later write cannot hide a lost invalidation.
+// No value is older than a write that was acknowledged before its read, or with BCAST than the invalidations before it. Writes come in
+// rounds, and after each all caches must get the last values, so that a later write cannot hide a lost invalidation.
 func TestCachesFollowTheCluster(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{Shards: cachedKeys})
 	writer := c.Client(0)
