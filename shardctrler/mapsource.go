@@ -23,7 +23,7 @@ import (
 // Times of the map source.
 const (
 	freshCheck      = 250 * time.Millisecond // how often to check whether the local replica is up to date
-	freshCheckAlone = 10 * time.Millisecond  // the same while it is not, and no other node is known
+	freshCheckAlone = 10 * time.Millisecond  // the same if the replica is behind, and there is no other node to ask
 	watchBackoffMin = 20 * time.Millisecond
 	watchBackoffMax = 500 * time.Millisecond
 	// How long a stream has to bring a newer map before a Refresh ends it. It doubles
@@ -193,7 +193,7 @@ func (w *watcher) follow(ctx context.Context) {
 	addr := w.address()
 	if addr == "" {
 		pause := freshCheck
-		if machine != nil { // the first entry of a new cluster makes the replica fresh, but only just after changed has told of it
+		if machine != nil { // it may become fresh just after its last change, and no signal tells of that
 			pause = freshCheckAlone
 		}
 		sleep(ctx, pause, changed, viewChanged, s.kick)
