@@ -2,11 +2,14 @@ package statestore
 
 import (
 	"errors"
+	"path"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -44,6 +47,39 @@ func TestCompactionsArePaced(t *testing.T) {
 	if closeTest(t, s); err != nil || e.options.FS.(*pacedFS).pace.last.IsZero() {
 		t.Fatalf("no write of a compaction was seen: %v", err)
 	}
+}
+
+// TestOpeningWaitsForNoRest: Pebble carries out a compaction that is due before it has opened.
+func TestOpeningWaitsForNoRest(t *testing.T) {
+	o := testOptions(t, vfs.NewMem())
+	closeTest(t, openTest(t, o))
+	leaveACompactionDue(t, o)
+	s := openTest(t, o)
+	e := s.engine.(*pebbleEngine)
+	compactions := e.db.Metrics().Compact.Count
+	closeTest(t, s)
+	if compactions == 0 {
+		t.Fatal("Pebble has not compacted while it opened")
+	}
+	if !e.options.FS.(*pacedFS).pace.last.IsZero() {
+		t.Error("the compaction was paced")
+	}
+}
+
+// leaveACompactionDue piles up files in level 0 of a closed store.
+func leaveACompactionDue(t *testing.T, o Options) {
+	po := o.pebbleOptions(nil)
+	po.DisableAutomaticCompactions, po.Logger = true, disk.NewStop(o.Logger, o.OnFatal).Logger()
+	db, err := pebble.Open(path.Join(o.Dir, "pebble"), po)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range po.L0CompactionThreshold {
+		if err := errors.Join(db.Set([]byte("key"), nil, pebble.NoSync), db.Flush()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	closeTest(t, db)
 }
 
 func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
