@@ -36,11 +36,16 @@ type sizes struct {
 // the latest writes in memory.
 const noiseBytes = 256 << 20
 
+// groupNoiseBytes is by how much the estimate of each group may be wrong, because a store counts whole blocks of its
+// files. With thousands of groups, that is more than noiseBytes.
+const groupNoiseBytes = 128 << 10
+
 // shardBytesMax limits a reported size, so that no sum overflows.
 const shardBytesMax = 1 << 42
 
 func sizesOf(s *State, o Observed) sizes {
-	z := sizes{bytes: make([]int64, len(s.Shards)), noise: noiseBytes / int64(max(1, len(s.Shards)))}
+	noise := max(noiseBytes, groupNoiseBytes*int64(len(s.Groups)))
+	z := sizes{bytes: make([]int64, len(s.Shards)), noise: noise / int64(max(1, len(s.Shards)))}
 	usual := make(map[raft.GroupID]int64, len(o.Groups))
 	for _, g := range o.Groups {
 		if g.Size.Known {

@@ -1,0 +1,27 @@
+package topology
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestAFewBlocksMakeNoGroupHeavy: a store counts whole blocks, so the estimates of empty groups differ many times over.
+func TestAFewBlocksMakeNoGroupHeavy(t *testing.T) {
+	const groups, shardsOfGroup, block = 8192, 8, 16 << 10
+	s := &State{Groups: make([]Group, groups)}
+	var o Observed
+	for id := range raft.GroupID(groups) {
+		o.Groups = append(o.Groups, ObservedGroup{ID: id, Size: GroupSize{Known: true}})
+		for range shardsOfGroup {
+			s.Shards = append(s.Shards, shardmap.Assignment{Group: id})
+		}
+	}
+	o.Groups[0].Size.Usual = 3 * block / shardsOfGroup
+	o.Groups[1].Size.Usual = 32 * block / shardsOfGroup
+	z := sizesOf(s, o)
+	if few, many := z.weight(0), z.weight(shardsOfGroup); few != 1 || many < 2 {
+		t.Errorf("a shard weighs %.1f in a group of 3 blocks, and %.1f in one of 32", few, many)
+	}
+}
