@@ -34,6 +34,7 @@ const (
 	devPortsOfNode = 10
 	devCacheBytes  = 128 << 20 // one block cache for all nodes of the process
 	devReadyMax    = 60 * time.Second
+	devReadyGroup  = 20 * time.Millisecond // more for each group: 10,000 of them take two slow cores a minute
 )
 
 // devShape is the shape with which a development cluster was created.
@@ -158,7 +159,7 @@ func runDev(ctx context.Context, out io.Writer, logger *slog.Logger, o devOption
 		countDroppedLines(out, n)
 		printAddresses(out, n)
 	}
-	nodes, err = bringUp(ctx, out, nodes)
+	nodes, err = bringUp(ctx, out, o.devShape, nodes)
 	if err == nil {
 		finishDevUpgrade(ctx, out, nodes)
 		fmt.Fprintln(out, "flotilla: ready")
@@ -225,7 +226,7 @@ func writeShape(dir string, shape devShape) error {
 // each has a log to read. Those of a fresh cluster start one after the other, so that node1
 // gets id 1. On an error it still returns the nodes that were started.
 func startNodes(ctx context.Context, logger *slog.Logger, dir string, o devOptions, fresh bool) ([]*node.Node, error) {
-	ctx, cancel := withReadyLimit(ctx)
+	ctx, cancel := o.withReadyLimit(ctx)
 	defer cancel()
 	cache := node.NewCache(devCacheBytes, o.Nodes)
 	defer cache.Unref()
@@ -291,8 +292,9 @@ func (o devOptions) nodeOptions(i int, dir string, cache *pebble.Cache, logger *
 }
 
 // withReadyLimit bounds the start of the cluster.
-func withReadyLimit(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, devReadyMax, fmt.Errorf("the cluster was not ready within %s", devReadyMax))
+func (s devShape) withReadyLimit(ctx context.Context) (context.Context, context.CancelFunc) {
+	limit := (devReadyMax + time.Duration(s.Groups)*devReadyGroup).Round(time.Second)
+	return context.WithTimeoutCause(ctx, limit, fmt.Errorf("the cluster was not ready within %s", limit))
 }
 
 // joinFresh creates the cluster on the first node. The others wait until they are
@@ -306,8 +308,8 @@ func joinFresh(ctx context.Context, n *node.Node, i int, o devOptions, dir strin
 
 // bringUp waits until every node is ready and the config group has all its replicas. It
 // stops nodes that were removed from the cluster, and returns the others.
-func bringUp(ctx context.Context, out io.Writer, nodes []*node.Node) (run []*node.Node, err error) {
-	ctx, cancel := withReadyLimit(ctx)
+func bringUp(ctx context.Context, out io.Writer, shape devShape, nodes []*node.Node) (run []*node.Node, err error) {
+	ctx, cancel := shape.withReadyLimit(ctx)
 	defer cancel()
 	var waiting sync.Map
 	for i, n := range nodes {
