@@ -30,7 +30,7 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 	client := c.Redis(0)
 	fill := func(command string, key string, args func(i int) []any) {
 		t.Helper()
-		const together = 10_000
+		const together = 100_000 // each ZADD rewrites the pages that it touches, so smaller ones take minutes
 		for first := 0; first < million; first += together {
 			all := []any{command, key}
 			for i := first; i < first+together; i++ {
