@@ -193,7 +193,7 @@ func (w *watcher) follow(ctx context.Context) {
 	addr := w.address()
 	if addr == "" {
 		pause := freshCheck
-		if machine != nil { // it may become fresh just after its last change, and no signal tells of that
+		if machine != nil { // the replica may become fresh just after its last change, and no signal tells of that
 			pause = freshCheckAlone
 		}
 		sleep(ctx, pause, changed, viewChanged, s.kick)

@@ -307,3 +307,37 @@ func TestReportOfAnotherNode(t *testing.T) {
 		}
 	})
 }
+
+// loneView is a node that knows no other. Its replica becomes fresh without a signal.
+type loneView struct {
+	view
+	machine *Machine
+	freshAt time.Time
+}
+
+func (v loneView) local() (*Machine, bool) { return v.machine, !time.Now().Before(v.freshAt) }
+func (loneView) self() raft.NodeID         { return 1 }
+func (loneView) peerAddrs() []string       { return nil }
+func (loneView) News() <-chan struct{}     { return nil }
+
+func TestALoneNodeSoonFindsItsMap(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		a := f.add("a", "")
+		mustInit(t, a, initRequest(64, 1, 1))
+		waitSettled(t, f, 5*time.Second, 1, 1, 64, 1)
+		machine, _ := a.controller().local()
+		s := newMapSource(loneView{machine: machine, freshAt: time.Now().Add(time.Millisecond)}, slog.New(slog.DiscardHandler))
+		s.setCluster(machine.Map().ClusterID)
+		ctx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		defer running.Wait()
+		defer cancel()
+		running.Go(func() { s.run(ctx) })
+		time.Sleep(2 * freshCheckAlone)
+		if s.Current() == nil {
+			t.Errorf("the node has no map after %v", 2*freshCheckAlone)
+		}
+	})
+}
