@@ -30,11 +30,11 @@ import (
 
 // Limits of a development cluster.
 const (
-	devNodesMax    = 99
-	devPortsOfNode = 10
-	devCacheBytes  = 128 << 20 // one block cache for all nodes of the process
-	devReadyMax    = 60 * time.Second
-	devReadyGroup  = 20 * time.Millisecond // more for each group: 10,000 of them take two slow cores a minute
+	devNodesMax      = 99
+	devPortsOfNode   = 10
+	devCacheBytes    = 128 << 20 // one block cache for all nodes of the process
+	devReadyBase     = 60 * time.Second
+	devReadyPerGroup = 20 * time.Millisecond // added for each group: 10,000 take a minute on two slow cores
 )
 
 // devShape is the shape with which a development cluster was created.
@@ -293,7 +293,7 @@ func (o devOptions) nodeOptions(i int, dir string, cache *pebble.Cache, logger *
 
 // withReadyLimit bounds the start of the cluster.
 func (s devShape) withReadyLimit(ctx context.Context) (context.Context, context.CancelFunc) {
-	limit := (devReadyMax + time.Duration(s.Groups)*devReadyGroup).Round(time.Second)
+	limit := (devReadyBase + time.Duration(s.Groups)*devReadyPerGroup).Round(time.Second)
 	return context.WithTimeoutCause(ctx, limit, fmt.Errorf("the cluster was not ready within %s", limit))
 }
 

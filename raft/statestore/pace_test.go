@@ -49,7 +49,7 @@ func TestCompactionsArePaced(t *testing.T) {
 	}
 }
 
-// TestOpeningWaitsForNoRest: Pebble carries out a compaction that is due before it has opened.
+// TestOpeningWaitsForNoRest: if a compaction is due, pebble.Open waits for it.
 func TestOpeningWaitsForNoRest(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	closeTest(t, openTest(t, o))

@@ -36,8 +36,8 @@ type sizes struct {
 // the latest writes in memory.
 const noiseBytes = 256 << 20
 
-// groupNoiseBytes is by how much the estimate of each group may be wrong, because a store counts whole blocks of its
-// files. With thousands of groups, that is more than noiseBytes.
+// groupNoiseBytes is the noise of each group's estimate, because a store counts whole blocks of its files. Up to half
+// of it, four blocks, changes no weight. With thousands of groups, the sum is more than noiseBytes.
 const groupNoiseBytes = 128 << 10
 
 // shardBytesMax limits a reported size, so that no sum overflows.
