@@ -123,11 +123,9 @@ func (c routedConn) Send(requests []*flotillav1.Request) error {
 	return c.Conn.Send(requests)
 }
 
-// DialWatches implements client.WatchDialer. Watches resume if their connection breaks.
+// DialWatches implements client.WatchDialer.
 func (d farDialer) DialWatches(to client.Target) (client.WatchConn, error) {
-	route := d.node.reach.NewRoute(true)
-	route.Sent(1) // a watch always waits
-	return d.over(route).DialWatches(to)
+	return d.over(d.node.reach.NewWatchRoute()).DialWatches(to)
 }
 
 func (d farDialer) over(route *relay.Route) *client.GRPCDialer {

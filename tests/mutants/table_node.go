@@ -11,6 +11,12 @@ func nodeMutants() []*mutant {
 			killers: by(relay, "TestAThirdNodeConnects"),
 		},
 		{
+			name:    "a-watch-waits-for-a-dead-node",
+			breaks:  "a node's watch soon tries another node if its own is lost",
+			changes: in("node/internal/relay/route.go", "if t.hasty && ", "if false && t.hasty && "),
+			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
+		},
+		{
 			name:    "half-open-connections-are-kept",
 			breaks:  "connections to a node that no longer responds end at once",
 			changes: in("node/internal/relay/direct.go", "if c.to == node {", "if false {"),

@@ -265,6 +265,24 @@ func TestADeadNode(t *testing.T) {
 	})
 }
 
+// A watch still reaches a silent node through a third one. If none reaches it, the watch is soon free to try another node.
+func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 3)
+		addr := w.shards.Nodes[2].Addr
+		w.setCut(1, 3, true)
+		if err := w.check(w.conn(addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
+			t.Errorf("over a third node: %v", err)
+		}
+		w.setCut(2, 3, true)
+		began := time.Now()
+		_, err := w.nodes[0].NewWatchRoute().Dial(t.Context(), addr)
+		if took, limit := time.Since(began), 250*time.Millisecond; err == nil || took > limit {
+			t.Errorf("dialing returned %v after %v, want an error within %v", err, took, limit)
+		}
+	})
+}
+
 // pieces is one side of a stream in memory, whose other side is its peer.
 type pieces struct {
 	ctx     context.Context

@@ -35,6 +35,7 @@ const (
 type Route struct {
 	relay   *Relay
 	resends bool
+	hasty   bool // it does not wait long for a silent node
 	relayed atomic.Bool
 
 	mu      sync.Mutex  // guards what follows, and the fields of the route's direct connections
@@ -45,6 +46,12 @@ type Route struct {
 // NewRoute returns a Route that has not dialed yet. resends says that the owner sends requests again if their
 // connection breaks. A relayed connection may then end while it is busy.
 func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, resends: resends} }
+
+// NewWatchRoute returns a Route for watches. They always wait for something, and resume if their connection breaks.
+// A watch asks no other node while it dials, so the route soon gives up a silent node that no third one reaches.
+func (r *Relay) NewWatchRoute() *Route {
+	return &Route{relay: r, resends: true, hasty: true, pending: 1}
+}
 
 // Relayed reports whether the last connection leads through a third node.
 func (t *Route) Relayed() bool { return t.relayed.Load() }
@@ -65,6 +72,10 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	conn, err := r.ask(ctx, to, t.resends)
 	if err != nil {
+		if t.hasty && r.options.Pings.Silent(to) && direct.waits(ctx, r.doubtAfter()) {
+			direct.abandon()
+			return nil, errSilent
+		}
 		conn, err := direct.result(ctx)
 		if err != nil {
 			return nil, err
