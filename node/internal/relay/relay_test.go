@@ -283,6 +283,21 @@ func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 	})
 }
 
+// A node that has just come back is still taken for silent. A watch reaches it anyway, also without a third node.
+func TestAWatchReachesANodeThatIsBack(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		w.setCut(1, 2, true)
+		w.nodes[0].options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			time.Sleep(100 * time.Millisecond) // the link's round trip
+			return loopback.Dialer(t)(ctx, addr)
+		}
+		if err := w.check(w.conn(w.shards.Nodes[1].Addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // pieces is one side of a stream in memory, whose other side is its peer.
 type pieces struct {
 	ctx     context.Context

@@ -48,7 +48,8 @@ type Route struct {
 func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, resends: resends} }
 
 // NewWatchRoute returns a Route for watches. They always wait for something, and resume if their connection breaks.
-// A watch asks no other node while it dials, so the route soon gives up a silent node that no third one reaches.
+// While a watch dials, it tries no other member of its group. So the route soon gives up a silent node that no
+// third one reaches.
 func (r *Relay) NewWatchRoute() *Route {
 	return &Route{relay: r, resends: true, hasty: true, pending: 1}
 }
