@@ -17,6 +17,12 @@ func nodeMutants() []*mutant {
 			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
 		},
 		{
+			name:    "a-watch-asks-many-third-nodes",
+			breaks:  "a node's watch gives up a lost node as soon in a large cluster as in a small one",
+			changes: in("node/internal/relay/route.go", "min(len(thirds), askHasty)", "min(len(thirds), askMax)"),
+			killers: by(relay, "TestAWatchAsksFewThirdNodes"),
+		},
+		{
 			name:    "half-open-connections-are-kept",
 			breaks:  "connections to a node that no longer responds end at once",
 			changes: in("node/internal/relay/direct.go", "if c.to == node {", "if false {"),

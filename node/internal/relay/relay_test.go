@@ -283,6 +283,41 @@ func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 	})
 }
 
+// A large cluster has many third nodes, and each needs a while to notice that a node is lost. A watch does not wait
+// for all of them. Its later attempts still find the only one that reaches the node.
+func TestAWatchAsksFewThirdNodes(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		const lost, notice = 12, 300 * time.Millisecond
+		w := newWorld(t, lost)
+		addr := w.shards.Nodes[lost-1].Addr
+		w.setCut(1, lost, true)
+		var helper atomic.Uint64 // the node that reaches the lost one
+		for _, n := range w.nodes[1 : lost-1] {
+			n.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+				if helper.Load() == uint64(n.id) {
+					return w.dial(ctx, n.id, addr)
+				}
+				time.Sleep(notice)
+				return nil, errSilent
+			}
+		}
+		route, began := w.nodes[0].NewWatchRoute(), time.Now()
+		_, err := route.Dial(t.Context(), addr)
+		if took, limit := time.Since(began), 700*time.Millisecond; err == nil || took > limit {
+			t.Errorf("dialing returned %v after %v, want an error within %v", err, took, limit)
+		}
+
+		helper.Store(7)
+		for range 200 {
+			if conn, err := route.Dial(t.Context(), addr); err == nil {
+				conn.Close()
+				return
+			}
+		}
+		t.Error("no attempt asked the node that reaches it")
+	})
+}
+
 // A node that has just come back is still taken for silent. A watch reaches it anyway, also without a third node.
 func TestAWatchReachesANodeThatIsBack(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {

@@ -21,6 +21,7 @@ const (
 	lookEvery = 50 * time.Millisecond  // at a node that is being dialed, or does not answer
 	askNext   = 150 * time.Millisecond // without an answer, before another node is asked too
 	askMax    = 8                      // nodes asked for one connection. The next attempt asks others
+	askHasty  = 2                      // askMax of a hasty route, because each further node adds askNext to its wait
 	askMin    = 2                      // if fewer nodes are known to respond, others are asked too
 
 	// After the node has responded directly for directTime, a relayed connection ends if its owner resends.
@@ -48,8 +49,8 @@ type Route struct {
 func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, resends: resends} }
 
 // NewWatchRoute returns a Route for watches. They always wait for something, and resume if their connection breaks.
-// While a watch dials, it tries no other member of its group. So the route soon gives up a silent node that no
-// third one reaches.
+// While a watch dials, it tries no other member of its group. So the route asks few third nodes, and soon gives up
+// a silent node that they do not reach.
 func (r *Relay) NewWatchRoute() *Route {
 	return &Route{relay: r, resends: true, hasty: true, pending: 1}
 }
@@ -71,7 +72,11 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if !r.options.Pings.Silent(to) && direct.ended() && direct.err == nil {
 		return t.keep(to, direct.conn), nil
 	}
-	conn, err := r.ask(ctx, to, t.resends)
+	thirds := r.thirds(to)
+	if t.hasty {
+		thirds = thirds[:min(len(thirds), askHasty)]
+	}
+	conn, err := r.ask(ctx, thirds, to, t.resends)
 	if err != nil {
 		if t.hasty && r.options.Pings.Silent(to) && direct.waits(ctx, r.doubtAfter()) {
 			direct.abandon()
@@ -188,10 +193,9 @@ type answer struct {
 
 // ask asks third nodes to connect this one with another. It asks one after another, and the next one too if there is no
 // answer soon.
-func (r *Relay) ask(ctx context.Context, to raft.NodeID, resends bool) (net.Conn, error) {
+func (r *Relay) ask(ctx context.Context, rest []shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	rest := r.thirds(to)
 	answers := make(chan answer, len(rest))
 	last, open := errNoOtherNode, 0
 	defer func() { go closeAll(answers, open) }()
