@@ -18,7 +18,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "a-watch-asks-many-third-nodes",
-			breaks:  "a node's watch gives up a lost node as soon in a large cluster as in a small one",
+			breaks:  "a node's watch does not wait for many third nodes",
 			changes: in("node/internal/relay/route.go", "min(len(thirds), askHasty)", "min(len(thirds), askMax)"),
 			killers: by(relay, "TestAWatchAsksFewThirdNodes"),
 		},

@@ -15,7 +15,7 @@
 // The pings of package transport say which nodes respond. Unless the other node is silent, a Route dials it
 // directly. Otherwise it also asks nodes that respond to connect it, one after another in random order,
 // and takes the direct connection only if none of them can. A node without this service counts as one
-// that cannot.
+// that cannot. The Route of a watch asks only two nodes, and then waits only briefly for the direct connection.
 //
 // Most nodes of a large cluster do not ping each other. So the owner of a Route tells it which answers are
 // due, and if a connection or an attempt to connect then brings nothing for 150 ms, the Route has the node

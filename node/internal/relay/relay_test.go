@@ -283,14 +283,26 @@ func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 	})
 }
 
-// A large cluster has many third nodes, and each needs a while to notice that a node is lost. A watch does not wait
-// for all of them. Its later attempts still find the only one that reaches the node.
+// forgetfulPings take no node for silent after some time. Real ones do that with nodes that they ping only on request.
+type forgetfulPings struct {
+	pings
+	until time.Time
+}
+
+func (p forgetfulPings) Silent(to raft.NodeID) bool {
+	return time.Now().Before(p.until) && p.pings.Silent(to)
+}
+
+// In a large cluster most nodes do not ping each other. So third nodes need a while to notice that a node is lost, and
+// meanwhile the first one may forget it. A watch still gives up soon. Its later attempts find the only third node that
+// reaches the node.
 func TestAWatchAsksFewThirdNodes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		const lost, notice = 12, 300 * time.Millisecond
+		const lost, notice = 12, 650 * time.Millisecond
 		w := newWorld(t, lost)
 		addr := w.shards.Nodes[lost-1].Addr
 		w.setCut(1, lost, true)
+		w.nodes[0].options.Pings = forgetfulPings{pings{w, 1}, time.Now().Add(notice / 2)}
 		var helper atomic.Uint64 // the node that reaches the lost one
 		for _, n := range w.nodes[1 : lost-1] {
 			n.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
@@ -303,10 +315,11 @@ func TestAWatchAsksFewThirdNodes(t *testing.T) {
 		}
 		route, began := w.nodes[0].NewWatchRoute(), time.Now()
 		_, err := route.Dial(t.Context(), addr)
-		if took, limit := time.Since(began), 700*time.Millisecond; err == nil || took > limit {
+		if took, limit := time.Since(began), time.Second; err == nil || took > limit {
 			t.Errorf("dialing returned %v after %v, want an error within %v", err, took, limit)
 		}
 
+		w.nodes[0].options.Pings = pings{w, 1}
 		helper.Store(7)
 		for range 200 {
 			if conn, err := route.Dial(t.Context(), addr); err == nil {

@@ -20,8 +20,8 @@ const (
 	dialTime  = 2 * time.Second        // for a connection, without its handshake
 	lookEvery = 50 * time.Millisecond  // at a node that is being dialed, or does not answer
 	askNext   = 150 * time.Millisecond // without an answer, before another node is asked too
-	askMax    = 8                      // nodes asked for one connection. The next attempt asks others
-	askHasty  = 2                      // askMax of a hasty route, because each further node adds askNext to its wait
+	askMax    = 8                      // nodes asked for one connection. Each attempt draws them anew
+	askHasty  = 2                      // askMax for watches: each further node delays giving up by askNext
 	askMin    = 2                      // if fewer nodes are known to respond, others are asked too
 
 	// After the node has responded directly for directTime, a relayed connection ends if its owner resends.
@@ -36,7 +36,7 @@ const (
 type Route struct {
 	relay   *Relay
 	resends bool
-	hasty   bool // it does not wait long for a silent node
+	hasty   bool // it asks few third nodes, and does not wait long for a silent node
 	relayed atomic.Bool
 
 	mu      sync.Mutex  // guards what follows, and the fields of the route's direct connections
@@ -78,7 +78,8 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	conn, err := r.ask(ctx, thirds, to, t.resends)
 	if err != nil {
-		if t.hasty && r.options.Pings.Silent(to) && direct.waits(ctx, r.doubtAfter()) {
+		// If direct still waits, the node was silent. The pings may have forgotten that by now.
+		if t.hasty && direct.waits(ctx, r.doubtAfter()) {
 			direct.abandon()
 			return nil, errSilent
 		}
@@ -193,11 +194,11 @@ type answer struct {
 
 // ask asks third nodes to connect this one with another. It asks one after another, and the next one too if there is no
 // answer soon.
-func (r *Relay) ask(ctx context.Context, rest []shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
+func (r *Relay) ask(ctx context.Context, thirds []shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answers := make(chan answer, len(rest))
-	last, open := errNoOtherNode, 0
+	answers := make(chan answer, len(thirds))
+	rest, last, open := thirds, errNoOtherNode, 0
 	defer func() { go closeAll(answers, open) }()
 	for len(rest) > 0 || open > 0 {
 		if len(rest) > 0 {
