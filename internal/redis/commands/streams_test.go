@@ -35,7 +35,7 @@ func newSameStreams(t *testing.T, redis *redistest.Server, resp3 bool) *sameStre
 func (s *sameStreams) do(t *testing.T, args ...string) {
 	t.Helper()
 	want, got := s.redis.Do(t, args...), s.here.do(args...)
-	if want, got = withoutTimes(args, want), withoutTimes(args, got); got != want {
+	if !sameButTimes(args[0], got, want) {
 		t.Fatalf("RESP3 %v: %s\n got %q\nwant %q", s.here.resp3, strings.Join(args, " "), got, want)
 	}
 }
@@ -47,19 +47,40 @@ var (
 	treeSize  = regexp.MustCompile(`radix-tree-\w+\r\n:\d+\r\n`)
 )
 
-// withoutTimes replaces current times in a reply, and leaves ten seconds for the time between two commands.
-func withoutTimes(args []string, reply string) string {
+// sameButTimes compares two replies to a command. Idle times may differ by ten seconds, because the two
+// sides run each command at different moments.
+func sameButTimes(command, a, b string) bool {
+	a, idleA := withoutTimes(command, a)
+	b, idleB := withoutTimes(command, b)
+	return a == b && slices.EqualFunc(idleA, idleB, func(x, y int) bool { return max(x-y, y-x) < 10_000 })
+}
+
+// withoutTimes replaces the current times and the idle times in a reply. It returns the idle times in milliseconds.
+func withoutTimes(command, reply string) (rest string, idleTimes []int) {
 	reply = nowID.ReplaceAllString(reply, "<now>")
 	reply = treeSize.ReplaceAllString(reply, "") // there is no tree here
 	idle := idleField
-	if strings.EqualFold(args[0], "xpending") {
+	if strings.EqualFold(command, "xpending") {
 		idle = idleEntry
 	}
-	return idle.ReplaceAllStringFunc(reply, func(found string) string {
+	rest = idle.ReplaceAllStringFunc(reply, func(found string) string {
 		ms := idle.FindStringSubmatch(found)[1]
 		n, _ := strconv.Atoi(ms)
-		return strings.Replace(found, ":"+ms, fmt.Sprintf(":%d0 s", n/10_000), 1)
+		idleTimes = append(idleTimes, n)
+		return strings.Replace(found, ":"+ms, ":<idle>", 1)
 	})
+	return rest, idleTimes
+}
+
+// Two idle times are equal if they are close, also around a round number.
+func TestIdleTimesAreComparedByDistance(t *testing.T) {
+	reply := func(ms int) string { return fmt.Sprintf("$4\r\nidle\r\n:%d\r\n", ms) }
+	if !sameButTimes("xinfo", reply(9_990), reply(10_010)) {
+		t.Error("times that are 20 ms apart differ")
+	}
+	if sameButTimes("xinfo", reply(5), reply(105_000)) {
+		t.Error("times that are 105 s apart are equal")
+	}
 }
 
 func streamsLikeRedis(t *testing.T, script string) {
