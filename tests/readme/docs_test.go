@@ -125,6 +125,8 @@ func files(t *testing.T, suffix string) map[string]string {
 			return err
 		case entry.IsDir() && path != root && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "testdata" || entry.Name() == "node_modules"):
 			return filepath.SkipDir
+		case entry.IsDir() && (path == filepath.Join(root, "bin") || path == filepath.Join(root, "dist")):
+			return filepath.SkipDir // what make has built or downloaded, such as the source of Redis
 		case entry.IsDir() || !strings.HasSuffix(path, suffix):
 			return nil
 		}
