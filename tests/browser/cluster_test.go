@@ -14,7 +14,7 @@ import (
 // TestCluster looks at a real cluster while things happen to it.
 func TestCluster(t *testing.T) {
 	needBrowser(t)
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Found(t, 3, cluster.Shape{Shards: 64}) // few, so that a new group soon has its share
 	page := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 1000)
 	page.reads("#summary", "All 4 groups serve, and all 3 nodes are up.")
 
