@@ -109,9 +109,8 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 }
 
 // TestLongWhatFramesCost has 64 connections, whose pipelines share frames. A GET or SET then needs no objects of its
-// own. What is left is its share of those of the pipeline and the frame. That share grows on a busy machine, where
-// frames are smaller and commands reach the slow log: with 16 commands, to 1.1 objects for a GET and 1.9 for a SET.
-// One more object for each command would exceed the limits of the long pipelines.
+// own. What is left is its share of those of the pipeline and the frame. That share grows on an overloaded machine,
+// where frames are smaller and commands reach the slow log.
 func TestLongWhatFramesCost(t *testing.T) {
 	const connections, commands = 64, 320
 	nodes := onLoopback(t).found(3)
@@ -123,8 +122,8 @@ func TestLongWhatFramesCost(t *testing.T) {
 		{"SET string-# VALUE", 64, cost{1.75, 6_000, 2, 0.05}},
 		{"GET string-#", 64, cost{1, 2_000, 1, 0.01}},
 		{"HSET hash-# field VALUE", 64, cost{15, 9_000, 2, 0.05}},
-		{"SET string-# VALUE", 16, cost{2.5, 6_000, 3, 0.05}},
-		{"GET string-#", 16, cost{1.5, 2_000, 2, 0.01}},
+		{"SET string-# VALUE", 16, cost{2, 6_000, 3, 0.05}},
+		{"GET string-#", 16, cost{1, 2_000, 2, 0.01}},
 		{"HSET hash-# field VALUE", 16, cost{15, 9_000, 3, 0.05}},
 	} {
 		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.pipelined), func(t *testing.T) {
