@@ -1,0 +1,43 @@
+package main
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+)
+
+func newImportFinishCommand(g *globals) *cobra.Command {
+	var (
+		redis   redisFlags
+		stopped bool
+	)
+	command := &cobra.Command{
+		Use:   "finish SOURCE",
+		Short: "Switch over from the source of an import to the cluster",
+		Long: `Switch over from the source of an import to the cluster, while "flotilla import"
+runs. The command refuses if the import is more than a second behind.
+
+It makes the source refuse writes, waits until the cluster has the last of them,
+opens the cluster, and disconnects the clients of the source. Then point your
+programs at the cluster. If the command fails early, the source takes writes again.`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			source, err := redis.server(args[0])
+			if err != nil {
+				return err
+			}
+			done := "The cluster has all writes, and is open. The source refuses writes until it restarts: " +
+				"switch your programs now"
+			if stopped {
+				done = "The cluster is open. What is written to the source from now on does not reach it"
+			}
+			return runImport(c, g, "", func(im *importer.Import) (string, error) {
+				return done, im.Finish(c.Context(), source, stopped)
+			})
+		},
+	}
+	redis.addFlags(command)
+	command.Flags().BoolVar(&stopped, "source-stopped", false,
+		"change nothing at the source, because nothing writes to it any more, or it is down")
+	return command
+}
