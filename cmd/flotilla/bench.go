@@ -195,8 +195,9 @@ func showProgress(w io.Writer, meter *load.Meter, ended <-chan struct{}) {
 	}
 }
 
-func isTerminal(w io.Writer) bool {
-	file, ok := w.(*os.File)
+// isTerminal reports whether an input or output is a terminal.
+func isTerminal(inOrOut any) bool {
+	file, ok := inOrOut.(*os.File)
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 

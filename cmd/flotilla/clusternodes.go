@@ -45,7 +45,8 @@ func (n *clusterNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 	if conn := n.conns[addr]; conn != nil {
 		return conn, nil
 	}
-	conn, err := grpc.NewClient("passthrough:///"+addr, append(wire.DialOptions(),
+	options := append(wire.DialOptions(), n.g.dial.options()...)
+	conn, err := grpc.NewClient("passthrough:///"+addr, append(options,
 		grpc.WithTransportCredentials(n.credentials),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}), // a dead machine sends nothing
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(limits.MessageBytesMax)))...)

@@ -224,7 +224,7 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 }
 
 func newRemakeShardCommand(g *globals) *cobra.Command {
-	return &cobra.Command{
+	command := &cobra.Command{
 		Use:   "remake SHARD",
 		Short: "Recreate a lost shard without its keys",
 		Long: `Recreate SHARD without keys after its data was lost for good. This cannot be
@@ -249,6 +249,10 @@ that group first.`,
 			if err != nil {
 				return err
 			}
+			warning := fmt.Sprintf("Shard %d will be empty. If a node with its keys comes back later, it deletes them.", shard)
+			if err := confirm(c, warning); err != nil {
+				return err
+			}
 			change := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemakeShard{RemakeShard: shard}}
 			_, err = ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, change)
 			if err == nil {
@@ -258,4 +262,6 @@ that group first.`,
 			return err
 		},
 	}
+	addYesFlag(command)
+	return command
 }
