@@ -3,7 +3,7 @@
 #   make build   the product, bin/flotilla
 #   make test    the quick tests of all packages, and the README's commands on a real cluster; needs only Go
 #   make lint    formatting, linters and generated code
-#   .ci/run      the gate that every change passes: make lint and make gate
+#   .ci/run      the gate that every change passes: make lint, make test and make gate
 #   make ci      all other tests: before a release, and each when its subject has changed
 #   make help    all commands
 #
@@ -57,11 +57,11 @@ $(GATE):
 
 check: lint unit ## the quick loop while you change code
 
-test: $(GATE) ## the quick tests of all packages, and the README's commands; needs only Go
-	@$(GATE) run $(MAKE) unit readme
+test: $(GATE) ## the quick tests of all packages, and the README's commands; needs only Go. STRICT=1 fails on an unexpected skip
+	@$(GATE) run $(if $(STRICT),-strict) $(MAKE) unit readme
 
-gate: $(GATE) ## the tests that every change passes; fails on an unexpected skip. ".ci/install gate" installs their tools
-	@$(GATE) run -strict $(MAKE) unit readme api race process
+gate: $(GATE) ## the tests that every change passes beside make test; fails on an unexpected skip. ".ci/install gate" installs their tools
+	@$(GATE) run -strict $(MAKE) api race process
 
 ci: $(GATE) ## all tests beyond the gate; fails on an unexpected skip. ".ci/install ci" installs their tools
 	@$(GATE) run -strict $(MAKE) --keep-going modules peers long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages

@@ -219,7 +219,7 @@ func TestWhoIsInTheWay(t *testing.T) {
 			if s.Level != 1 || s.Next != top || len(s.WaitingFor) != 2 {
 				t.Fatalf("finish %v: %v", finish, s)
 			}
-			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.4.0 or later") {
+			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.5.0 or later") {
 				t.Errorf("the old node is %v", got)
 			}
 			if got := s.Nodes[4].Problem; !strings.Contains(got, "it has been down for ") || !strings.Contains(got, "`flotilla node remove e`") {

@@ -16,7 +16,7 @@ import (
 )
 
 // released has metrics that tests/compat finds at a node with TLS.
-const released = "../compat/v0_3/metrics.txt"
+const released = "../compat/v0_4/metrics.txt"
 
 // sometimes are metrics that a node has only in a state that is hard to reach here.
 const sometimes = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds " +

@@ -21,7 +21,7 @@ type Offers map[string]string
 // To record the lists of a release, run the tests in a checkout of its commit, with the name of
 // the new folder in COMPAT_RECORD. Then replace the old folder by it.
 //
-//	COMPAT_RECORD=v0_4 go test ./tests/compat ./cmd/flotilla -run Compat
+//	COMPAT_RECORD=v0_5 go test ./tests/compat ./cmd/flotilla -run Compat
 func (o Offers) Compare(t *testing.T, folder, list string) {
 	t.Helper()
 	if release := os.Getenv("COMPAT_RECORD"); release != "" {

@@ -110,14 +110,14 @@ func TestPreparedIsDurable(t *testing.T) {
 func TestFormatOfANewerRelease(t *testing.T) {
 	const intact = " The data is intact: start "
 	for text, want := range map[string]string{
-		"flotilla teststore 5\n(0.5.0)\n":                        "(format 5, this version supports up to 4)." + intact + "release 0.5.0 or a later one",
+		"flotilla teststore 6\n(0.6.0)\n":                        "(format 6, this version supports up to 5)." + intact + "release 0.6.0 or a later one",
 		"flotilla teststore 9 (1.0.0-rc.1+x) and more\n":         "release 1.0.0-rc.1+x or a later one",
-		"flotilla teststore 5\n":                                 intact + "the newer version again",
-		"flotilla teststore 5 ()":                                intact + "the newer version again",
-		"flotilla teststore 5 (0.5.0":                            intact + "the newer version again",
-		"flotilla teststore 5 (\x1b[31m0.5.0)\n":                 intact + "the newer version again",
-		"flotilla teststore 5 (rm -rf the data)\n":               intact + "the newer version again",
-		"flotilla teststore 5 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
+		"flotilla teststore 6\n":                                 intact + "the newer version again",
+		"flotilla teststore 6 ()":                                intact + "the newer version again",
+		"flotilla teststore 6 (0.6.0":                            intact + "the newer version again",
+		"flotilla teststore 6 (\x1b[31m0.6.0)\n":                 intact + "the newer version again",
+		"flotilla teststore 6 (rm -rf the data)\n":               intact + "the newer version again",
+		"flotilla teststore 6 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
 		"flotilla teststore 99999999999999999999 (4.0.0)\n":      "release 4.0.0 or a later one",
 		"flotilla {format}\n":                                    intact + "the newer version again",
 	} {

@@ -2,4 +2,4 @@
 
 package protocol
 
-const highest = Level4
+const highest = Level5

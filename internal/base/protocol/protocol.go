@@ -31,6 +31,8 @@ const (
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
 	//   - groups that are closed for a follower, an import or a freeze
 	Level4 = 4
+	// Level5 is the level of release 0.5.0.
+	Level5 = 5
 )
 
 // What this build supports.
@@ -40,7 +42,7 @@ const (
 )
 
 // releases are the first releases that support each level.
-var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0"}
+var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0"}
 
 // Release returns the first release that supports a level; "" if this build does not know the level.
 func Release(level uint32) string { return releases[level] }

@@ -11,7 +11,7 @@ import (
 )
 
 // Number is the release that is built from this source.
-const Number = "0.4.0"
+const Number = "0.5.0"
 
 const module = "github.com/flotilla-kv/flotilla"
 
@@ -79,7 +79,7 @@ func pseudoCommit(version string) string {
 	return ""
 }
 
-// String is the build in one word, as nodes tell it to each other: 0.4.0+5168846c, or 0.4.0 if
+// String is the build in one word, as nodes tell it to each other: 0.5.0+5168846c, or 0.5.0 if
 // the commit is unknown.
 func (b Build) String() string {
 	if b.Commit == "" {

@@ -19,7 +19,8 @@ var releasedSums = map[uint32][]uint64{
 	1: {0xf30a00a8077a8364, 0x6a377b5afc7d1080, 0xb6c5d994ae67d3cc}, // 0.1.0
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
-	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0; they may change until it is released
+	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
+	5: {0x6f2ef11712cd411e, 0x98ae4794cc6be45d, 0x92c005e0cabdc524}, // 0.5.0; they may change until it is released
 }
 
 // TestRecordsOfARelease: nodes of different releases form one config group, so the

@@ -15,7 +15,7 @@ import (
 )
 
 // releasedBytes are the hashes of everything that each section stores and answers, by feature
-// level. This test computes the same in the first release of each level: 0.1.0, 0.2.0 and 0.3.0.
+// level. This test computes the same in the first release of each level.
 // Those of a new level may change until it is released.
 var releasedBytes = map[uint32]map[string]string{
 	1: {
@@ -55,6 +55,17 @@ var releasedBytes = map[uint32]map[string]string{
 		"txns":     "4f94785cfa3ed7f157b19e2baecfcfad",
 		"pieces":   "8828e1f64a5a420c08bbc6c201d91282",
 		"strings":  "3f18c61076348f5d50db7afbed263c02",
+	},
+	5: {
+		"writes":   "7b91b9388a992ad9dce2d00db4b81d0d",
+		"sessions": "43970aa5b0f4bd355489c992afe2cb69",
+		"refusals": "34153504463fe964f393d0fabf6d8142",
+		"moves":    "055b0d6a77d73421df55f099a53c94e9",
+		"settled":  "694a0203f653e13fc37a86ab3178c740",
+		"clocks":   "414d82b89af85d8ebd95908d87781aa8",
+		"txns":     "c4cb8cdb81ed36ad53eaf859bc9efc7f",
+		"pieces":   "5f54974a21c829d74afb2e584e151e7c",
+		"strings":  "a2871521564ba789d8abcce7f17540e4",
 	},
 }
 

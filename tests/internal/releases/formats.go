@@ -23,4 +23,5 @@ var Formats = []Format{
 	{"internal/base/protocol/highest.go highest", "Level2", "0.2.0"}, // the feature level in FORMAT
 	{"internal/base/protocol/highest.go highest", "Level3", "0.3.0"},
 	{"internal/base/protocol/highest.go highest", "Level4", "0.4.0"},
+	{"internal/base/protocol/highest.go highest", "Level5", "0.5.0"},
 }

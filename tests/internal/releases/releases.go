@@ -35,6 +35,7 @@ var All = []Release{
 	{Version: "0.1.0", Commit: "334dac6d271754322139b44aff6889f52289d7d5", Level: 1},
 	{Version: "0.2.0", Commit: "2c6c574ac6a362dbb2cb3f9fa5997820bb9f22c4", Level: 2},
 	{Version: "0.3.0", Commit: "2c6f3b1587eca83813e3bca4dfd9417aa88be745", Level: 3},
+	{Version: "0.4.0", Commit: "fb908509724f78c2769f2b707d6975a5e99251ce", Level: 4},
 }
 
 // building lets tests that run at the same time build a release once.
