@@ -299,9 +299,12 @@ func (c *copier) finish(ctx context.Context) error {
 	if err := c.to.flush(ctx); err != nil {
 		return err
 	}
-	info, err := c.to.Info(ctx, "keyspace")
+	info, err := c.to.Info(ctx, "keyspace", "stats")
+	if err != nil {
+		return err
+	}
 	for _, keys := range keysOf(info) {
 		c.keys += keys
 	}
-	return err
+	return c.to.checkEvicted(info)
 }

@@ -59,6 +59,9 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	}
 	e.named = make(map[string]bool)
 	e.Say("Users, scripts and the receipts of ONCE are left out")
+	if e.server.mayEvict {
+		e.Say("WARNING: %s evicts keys when it reaches its maxmemory. The export fails if that happens", e.To.Addr)
+	}
 	defer e.dropMirror()
 	defer e.disconnect()
 	for waits := false; ; {

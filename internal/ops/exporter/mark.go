@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
 // markKey is the key in database 0 that has the mark while an export is not finished.
@@ -55,19 +56,25 @@ func (s *server) checkWrites(ctx context.Context, first ...[][]byte) error {
 }
 
 func (s *server) writtenByOthers() error {
-	return lasting("another client has written to %s since the export began, or the server was restarted, or its "+
-		"statistics were reset. The export deletes no keys that may belong to others: stop all other writers, "+
-		"save what you need, empty the server with FLUSHALL, and export again", s.addr)
+	return lasting("another client has written to %s since the export began, or the server has restarted or failed "+
+		"over, or its statistics were reset. The export deletes no keys that may belong to others: stop all "+
+		"other writers, save what you need, empty the server with FLUSHALL, and export again", s.addr)
 }
 
-// countWrites runs some commands, and returns how many writes the server has run until then, also in scripts.
+// countWrites runs some commands, and returns how many writes the server has run until then, also in scripts. It
+// fails if the server has evicted keys.
 func (s *server) countWrites(ctx context.Context, first ...[][]byte) (writes int64, err error) {
-	replies, err := s.exchange(ctx, append(first, words("INFO", "commandstats"))...)
+	replies, err := s.exchange(ctx, append(first, words("INFO", "commandstats", "stats"))...)
 	if err != nil {
 		return 0, err
 	}
 	for line := range strings.Lines(string(replies[len(first)].Data)) {
 		name, counts, _ := strings.Cut(strings.TrimPrefix(line, "cmdstat_"), ":")
+		if name == "evicted_keys" {
+			if err := s.checkEvicted(remote.Info{name: strings.TrimSpace(counts)}); err != nil {
+				return 0, err
+			}
+		}
 		var calls int64
 		if n, _ := fmt.Sscanf(counts, "calls=%d", &calls); n == 0 {
 			continue

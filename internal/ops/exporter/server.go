@@ -36,6 +36,11 @@ type server struct {
 	isWrite  map[string]bool // for the commands that it has run
 	finishes bool            // batches set no mark any more
 
+	// mayEvict is true if the server evicts keys when its memory is full.
+	mayEvict bool
+	// evicted is how many keys it had evicted when the export connected. All keys are sent after that.
+	evicted int64
+
 	batch []command
 	bytes int64
 }
@@ -73,6 +78,8 @@ func (s *server) check(ctx context.Context) error {
 		return lasting("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
 	}
 	s.mark.run = info["run_id"]
+	s.mayEvict = info.Int("maxmemory") > 0 && info["maxmemory_policy"] != "noeviction"
+	s.evicted = info.Int("evicted_keys")
 	if err := s.checkKeys(ctx); err != nil {
 		return err
 	}
@@ -97,6 +104,16 @@ func (s *server) check(ctx context.Context) error {
 		}
 	}
 	s.databases = max(s.databases, 1)
+	return nil
+}
+
+// checkEvicted fails if the server has evicted keys of the export. The number of keys need not show that, because keys
+// and fields that expire make it inexact.
+func (s *server) checkEvicted(stats remote.Info) error {
+	if n := stats.Int("evicted_keys") - s.evicted; n > 0 {
+		return lasting("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
+			"noeviction, and export again", s.addr, n)
+	}
 	return nil
 }
 

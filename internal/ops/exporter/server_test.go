@@ -119,3 +119,19 @@ func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
 		}
 	}
 }
+
+// TestAnExportNoticesEviction of a key that expires, which the comparison of the numbers of keys may not count.
+func TestAnExportNoticesEviction(t *testing.T) {
+	redis, s := connected(t)
+	succeeds(t, s.queue(t.Context(), 0, words("SET", "session", "v", "EX", "1000")...))
+	succeeds(t, s.flush(t.Context()))
+	redis.Do(t, "CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", "1")
+	redis.Do(t, "CONFIG", "SET", "maxmemory", "0")
+	if err := s.flush(t.Context()); !errors.As(err, new(lastingError)) || !strings.Contains(err.Error(), "evicted 1 of") {
+		t.Errorf("after an eviction: %v", err)
+	}
+	again, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
+	succeeds(t, err)
+	defer again.Close()
+	succeeds(t, again.reset(t.Context()))
+}
