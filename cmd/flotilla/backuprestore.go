@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -280,7 +281,8 @@ func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.C
 }
 
 func newBackupAbandonCommand(g *globals) *cobra.Command {
-	return &cobra.Command{
+	var acceptLoss bool
+	command := &cobra.Command{
 		Use:   "abandon NAME",
 		Short: "End a restore that broke off, and delete what it has written",
 		Long: `End a restore that broke off, if you do not want to repeat it. What it has written is
@@ -296,7 +298,14 @@ nothing is deleted, and the cluster serves them all.`,
 				return err
 			}
 			defer nodes.close()
+			if args[0] == importer.Name && !acceptLoss {
+				if err := checkAbandonImport(c.Context(), g, nodes); err != nil {
+					return err
+				}
+			}
 			return backup.Abandon(c.Context(), args[0], nodes)
 		},
 	}
+	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "delete the keys even if they may be the only copy")
+	return command
 }

@@ -56,6 +56,7 @@ modules, and databases above 15.`,
 	redis.addFlags(command)
 	command.Flags().StringVar(&temp, "temp", "",
 		"`DIR` for temporary files, about as large as an RDB file of the source (default: the system's)")
+	command.Flags().Bool("accept-loss", false, "import even if the source evicts keys, or has no room for its backlog")
 	command.AddCommand(newImportFinishCommand(g))
 	return command
 }
@@ -92,7 +93,8 @@ func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Impo
 	}
 	defer keys.Close()
 	view := &importView{notes: c.OutOrStdout(), progress: c.ErrOrStderr(), live: newBar(c.ErrOrStderr())}
-	im := importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: temp, Note: view.note})
+	acceptLoss, _ := c.Flags().GetBool("accept-loss") // Both import and import finish have the flag.
+	im := importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: temp, Note: view.note, AcceptLoss: acceptLoss})
 	ctx, stop := context.WithCancel(c.Context())
 	var showing sync.WaitGroup
 	showing.Go(func() { view.run(ctx, im) })

@@ -19,25 +19,38 @@ runs. The command refuses if the import is more than a second behind.
 
 It makes the source refuse writes, waits until the cluster has the last of them,
 opens the cluster, and disconnects the clients of the source. Then point your
-programs at the cluster. If the command fails early, the source takes writes again.`,
+programs at the cluster. If the command fails early, the source takes writes again.
+
+It refuses if the cluster may lack writes: if the source has evicted keys
+unexpectedly, or if a server of the source has writes that were not imported, as
+after a failover. That also holds with --source-stopped.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			source, err := redis.server(args[0])
 			if err != nil {
 				return err
 			}
-			done := "The cluster has all writes, and is open. The source refuses writes until it restarts: " +
-				"switch your programs now"
-			if stopped {
-				done = "The cluster is open. What is written to the source from now on does not reach it"
-			}
 			return runImport(c, g, "", func(im *importer.Import) (string, error) {
-				return done, im.Finish(c.Context(), source, stopped)
+				err := im.Finish(c.Context(), source, stopped)
+				return finishedText(stopped, im.MayLackWrites()), err
 			})
 		},
 	}
 	redis.addFlags(command)
 	command.Flags().BoolVar(&stopped, "source-stopped", false,
 		"change nothing at the source, because nothing writes to it any more, or it is down")
+	command.Flags().Bool("accept-loss", false, "open the cluster even if it may lack writes of the source")
 	return command
+}
+
+// finishedText is the last line of a successful import finish.
+func finishedText(sourceStopped, mayLackWrites bool) string {
+	const next = "The source refuses writes until it restarts: switch your programs now"
+	switch {
+	case sourceStopped:
+		return "The cluster is open. What is written to the source from now on does not reach it"
+	case mayLackWrites:
+		return "The cluster is open, but note the warnings above. " + next
+	}
+	return "The cluster has all writes, and is open. " + next
 }

@@ -37,7 +37,7 @@ var arrows = map[string][]string{
 	"internal/ops/console":         {"api/flotilla/v1", "internal/base/bytesize", "internal/base/keyname", "internal/ops/report", "shardctrler/shardmap", "internal/base/tick"},
 	"internal/base/disk":           {"internal/base/protocol"},
 	"internal/base/disk/disktest":  {},
-	"internal/ops/importer":        {"api/flotilla/v1", "client", "internal/base/backoff", "internal/base/bytesize", "internal/base/keyname", "internal/base/limits", "internal/base/tick", "internal/keys/catalog", "internal/ops/backup", "internal/redis/commands", "internal/redis/hashslot", "internal/redis/rdb", "internal/redis/remote", "shardkv/rebuild"},
+	"internal/ops/importer":        {"api/flotilla/v1", "client", "internal/base/backoff", "internal/base/bytesize", "internal/base/keyname", "internal/base/limits", "internal/base/tick", "internal/keys/catalog", "internal/keys/syntax", "internal/ops/backup", "internal/redis/commands", "internal/redis/hashslot", "internal/redis/rdb", "internal/redis/remote", "shardkv/rebuild"},
 	"internal/ops/exporter":        {"internal/base/bytesize", "internal/base/keyname", "internal/base/tick", "internal/keys/keyspace", "internal/keys/reply", "internal/ops/backup", "internal/ops/backup/repository", "internal/redis/commands", "internal/redis/rdb", "internal/redis/remote", "shardctrler/shardmap", "shardkv/rebuild"},
 	"internal/ops/history":         {"client", "internal/base/tick"},
 	"internal/base/hosts":          {},

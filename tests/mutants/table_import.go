@@ -94,8 +94,56 @@ func importMutants() []*mutant {
 		{
 			name:    "finish-ignores-reports",
 			breaks:  "the cluster does not open while an importer still applies a large command",
-			changes: in(files+"finish.go", "last-first > outageMax.Milliseconds()", "last < first"),
+			changes: in(files+"stopped.go", "last-first > outageMax.Milliseconds()", "last < first"),
 			killers: by(virtual, "TestFinishWaitsForAnImporterThatReports"),
+		},
+		{
+			name:    "import-fills-the-source",
+			breaks:  "an import does not start if its backlog would make the source evict keys",
+			changes: in(files+"source.go", "append(dangers, m.checkBacklog())", "append(dangers, nil)"),
+			killers: by(virtual, "TestAnImportRefusesABacklogThatDoesNotFit"),
+		},
+		{
+			name:    "import-applies-evictions",
+			breaks:  "the cluster keeps keys that the source evicts unexpectedly",
+			changes: in(files+"apply.go", "steps = nil", "_ = steps"),
+			killers: by(virtual, "TestAnImportStopsBeforeAnEviction"),
+		},
+		{
+			name:    "finish-hides-evictions",
+			breaks:  "finish does not claim to have all writes of a cache",
+			changes: in(files+"finish.go", "im.reportEvictions(positions)", ""),
+			killers: by(virtual, "TestACacheIsImported"),
+		},
+		{
+			name:    "finish-ignores-new-master",
+			breaks:  "finish refuses if another server of the source has more writes",
+			changes: in(files+"stopped.go", "f.checkCovered(positions)", "nil"),
+			killers: by(virtual, "TestFinishAfterAFailover"),
+		},
+		{
+			name:    "finish-trusts-old-master",
+			breaks:  "finish refuses if the master does not know that it was replaced",
+			changes: in(files+"finish.go", "checkNotReplaced(ctx, masters, positions)", "nil"),
+			killers: by(virtual, "TestFinishAfterAFailover"),
+		},
+		{
+			name:    "finish-trusts-stopped",
+			breaks:  "finish refuses if a stopped source still takes writes",
+			changes: in(files+"stopped.go", "m.changes() != before[i].changes()", "false"),
+			killers: by(virtual, "TestFinishChecksThatTheSourceHasStopped"),
+		},
+		{
+			name:    "import-drops-what-arrived",
+			breaks:  "an import stores what it has received from a source that loses its data",
+			changes: in(files+"stream.go", "!s.hasApplied(arrived)", "arrived < 0"),
+			killers: by(virtual, "TestAnImportStoresAllThatItHasReceived"),
+		},
+		{
+			name:    "abandon-deletes-only-import",
+			breaks:  "an import is not abandoned if its source is lost",
+			changes: in(files+"lastcopy.go", "reached > first, err", "reached+first > 0, err"),
+			killers: by(virtual, "TestAbandonKeepsTheOnlyCopyOfAnImport"),
 		},
 		{
 			name:    "import-fetches-pages",

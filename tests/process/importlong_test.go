@@ -123,7 +123,7 @@ func TestImportAfterAStop(t *testing.T) {
 		s.must("SET", "filler", strings.Repeat("x", 100_000))
 	}
 	importer = startImport(t, c, s.url())
-	if !importer.Printed("repl-backlog-size") {
+	if !importer.Printed("next commands: run CONFIG SET repl-backlog-size") {
 		t.Error("the importer does not name the setting")
 	}
 	finishImport(t, c, importer, s.url())

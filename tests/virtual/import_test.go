@@ -32,6 +32,8 @@ type importing struct {
 	keys   *client.Client
 	master *redisMaster
 	temp   string
+
+	acceptLoss bool
 }
 
 func testImport(t *testing.T, nodes int, test func(*importing)) {
@@ -65,7 +67,7 @@ func (s *importing) commandThrough(nodes backup.Cluster, do func(*importer.Impor
 	}
 	defer keys.Close()
 	note := func(text string) { s.t.Log(text) }
-	return do(importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: s.temp, Note: note}))
+	return do(importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: s.temp, Note: note, AcceptLoss: s.acceptLoss}))
 }
 
 // liveImport is an import that runs beside the test.
@@ -353,12 +355,13 @@ func TestAnImportCopiesAgain(t *testing.T) {
 			s.t.Errorf("the source has made %d copies", s.master.copies)
 		}
 		overrun()
-		live.ends("repl-backlog-size", "run the command again")
+		live.ends("repl-backlog-size 256mb", "run the command again")
 		live = s.start().inStep()
 		s.master.with(func() { s.master.id, s.master.oldID = strings.Repeat("z", 40), ""; s.master.hangUp() })
 		live.ends("has not got the history")
 		failsWith(s.t, s.finish(false), "has not got the history")
-		succeeds(s.t, s.finish(true))
+		failsWith(s.t, s.finish(true), "it has keys", "--accept-loss")
+		s.accepting().finishWithLoss(true)
 		if s.has(s.master.counters); s.master.setting != "0" {
 			s.t.Error("the source was changed")
 		}

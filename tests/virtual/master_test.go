@@ -34,6 +34,14 @@ type redisMaster struct {
 	lag      string // min-replicas-max-lag
 	onSet    func() // is called when these change
 	conns    []net.Conn
+
+	restarts, changes, evicted int
+	// reported has further lines of INFO, which override the usual ones.
+	reported string
+	// locked is true if the master wants a password.
+	locked bool
+	// replica is the server at replicaAddr, or nil.
+	replica *redisMaster
 }
 
 func newRedisMaster() *redisMaster {
@@ -69,6 +77,7 @@ func (m *redisMaster) increment(keys ...string) {
 		m.propagate("MULTI")
 		for _, key := range keys {
 			m.counters[key]++
+			m.changes++
 			m.propagate("INCR " + key)
 		}
 		m.propagate("EXEC")
@@ -96,20 +105,68 @@ func (m *redisMaster) failOver(lacks int) {
 	})
 }
 
+// report sets fields of INFO, which are separated by spaces.
+func (m *redisMaster) report(fields string) {
+	m.with(func() { m.reported += strings.ReplaceAll(fields, " ", "\n") + "\n" })
+}
+
+func (m *redisMaster) evict(key string) {
+	m.with(func() {
+		delete(m.counters, key)
+		m.evicted++
+		m.propagate("DEL " + key)
+	})
+}
+
+// restartEmpty restarts the master without its data.
+func (m *redisMaster) restartEmpty() {
+	m.with(func() {
+		m.hangUp()
+		m.restarts++
+		m.id, m.oldID = strings.Repeat("z", 40), ""
+		m.stream = nil
+		clear(m.counters)
+	})
+}
+
+const masterAddr, replicaAddr = "redis:6379", "replica:6379"
+
+// addReplica returns a replica that has what the master has now. It gets no later writes.
+func (m *redisMaster) addReplica() *redisMaster {
+	r := newRedisMaster()
+	r.report("role:slave")
+	m.with(func() {
+		r.id, r.stream, r.counters = m.id, slices.Clone(m.stream), maps.Clone(m.counters)
+		m.replica = r
+	})
+	m.report("slave0:ip=replica,port=6379")
+	return r
+}
+
+// promote makes the replica a second master.
+func (m *redisMaster) promote() {
+	m.report("slave0:")
+	m.replica.failOver(0)
+	m.replica.report("role:master")
+}
+
 func (m *redisMaster) server() remote.Server {
-	return remote.Server{Addr: "redis:6379", Connect: func(context.Context, string, string) (c net.Conn, err error) {
-		m.with(func() {
-			if m.down {
-				err = errors.New("connection refused")
-				return
-			}
-			var own net.Conn
-			own, c = net.Pipe()
-			m.conns = append(m.conns, own)
-			go m.serve(own)
-		})
-		return c, err
-	}}
+	return remote.Server{Addr: masterAddr, Connect: m.connect}
+}
+
+func (m *redisMaster) connect(ctx context.Context, network, addr string) (net.Conn, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case addr == replicaAddr && m.replica != nil:
+		return m.replica.connect(ctx, network, masterAddr)
+	case addr != masterAddr || m.down:
+		return nil, errors.New("connection refused")
+	}
+	own, other := net.Pipe()
+	m.conns = append(m.conns, own)
+	go m.serve(own)
+	return other, nil
 }
 
 func (m *redisMaster) serve(c net.Conn) {
@@ -137,6 +194,9 @@ const hangUp = "cut off"
 
 // reply answers a command. from is where the stream goes on after it, -1 if it does not.
 func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
+	if m.locked {
+		return "-NOAUTH Authentication required.\r\n", -1
+	}
 	switch now := time.Now(); string(args[0]) {
 	case "TIME":
 		return string(remote.AppendCommand(nil, fmt.Sprint(now.Unix()), fmt.Sprint(now.Nanosecond()/1000))), -1
@@ -144,6 +204,12 @@ func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
 		info := fmt.Sprintf("redis_version:7.0.0\nrole:master\nmaster_replid:%s\nmaster_replid2:%s\n"+
 			"second_repl_offset:%d\nmaster_repl_offset:%d\n", m.id, m.oldID, m.oldEnd+1, len(m.stream))
 		info += fmt.Sprintf("uptime_in_seconds:%d\nrepl_backlog_first_byte_offset:%d\n", m.uptime, m.first+1)
+		info += fmt.Sprintf("run_id:%p-%d\nrdb_changes_since_last_save:%d\nevicted_keys:%d\n",
+			m, m.restarts, m.changes, m.evicted)
+		if len(m.counters) > 0 {
+			info += fmt.Sprintf("db0:keys=%d\n", len(m.counters))
+		}
+		info += m.reported
 		return fmt.Sprintf("$%d\r\n%s\r\n", len(info), info), -1
 	case "CONFIG":
 		if string(args[1]) == "GET" {

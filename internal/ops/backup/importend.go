@@ -49,6 +49,16 @@ func (t *Target) ImportState(ctx context.Context) (ImportState, error) {
 	return state, err
 }
 
+// HasImported reports whether the last import into a cluster was completed.
+func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error) {
+	l, _, err := newCloser(ctx, name, cluster)
+	if err != nil {
+		return false, err
+	}
+	state, _, err := l.decision(ctx)
+	return state == ImportComplete, err
+}
+
 // decision also returns the round of the group that decides, as long as it has not.
 func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
 	_, group := l.decider()

@@ -42,14 +42,15 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 	return t, nil
 }
 
-// LastReport returns when an importer has last called Hold, by the cluster's clocks (unix ms).
-func (t *Target) LastReport(ctx context.Context) (int64, error) {
+// LastReport returns when an importer has last called Hold, and up to what time the cluster had all writes of the
+// source then. Both are by the cluster's clocks (unix ms).
+func (t *Target) LastReport(ctx context.Context) (reported, reached int64, err error) {
 	_, group := t.decider()
 	a, err := t.step(ctx, group, checkImport())
 	if errors.Is(err, errRefused) { // it is open
 		err = nil
 	}
-	return a.GetClosure().GetReported(), err
+	return a.GetClosure().GetReported(), a.GetClosure().GetReached(), err
 }
 
 func checkImport() *flotillav1.CloseRequest {

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,7 @@ const (
 type applier struct {
 	*stream
 	queue queue
+	guard evictionGuard
 	at    position // as it is stored
 
 	wanted int // steps in a transaction; see resize
@@ -45,28 +47,36 @@ type applier struct {
 func (s *stream) apply(ctx context.Context, at position) (err error) {
 	a := applier{stream: s, at: at, wanted: stepsMin, most: stepsMax}
 	a.queue = queue{take: s.spool.take, slots: s.slots, end: at.cursor}
+	a.guard = evictionGuard{stream: s, count: at.Evictions}
+	defer a.guard.close()
 	for err == nil {
+		arrived, known := s.spool.size(), len(a.queue.lacking)
 		a.queue.fill()
+		for _, feature := range a.queue.lacking[known:] {
+			s.im.note("WARNING: a program uses %s, which Flotilla lacks. Its writes are imported, "+
+				"but it will get errors after the switch", feature)
+		}
 		switch steps := a.queue.next(a.wanted, a.most); {
 		case len(steps) > 0 && a.mustAnnounce(steps):
 			err = a.announce(ctx)
 		case len(steps) > 0:
-			err = a.try(ctx, steps)
+			err = a.tryGuarded(ctx, steps)
 		case a.queue.stop != nil:
 			return a.queue.stop
 		default:
-			err = a.idle(ctx)
+			err = a.idle(ctx, arrived)
 		}
 	}
 	return err
 }
 
 // idle waits for more commands. First it stores the new ID after a failover, or that there is no more, because Finish
-// waits for both.
-func (a *applier) idle(ctx context.Context) error {
-	if _, start := a.link(); start.ID != a.at.ID || a.at.More {
+// waits for both. It also stores new replicas. The first handled bytes of the spool have nothing left to apply.
+func (a *applier) idle(ctx context.Context, handled int64) error {
+	if _, start := a.link(); start.ID != a.at.ID || a.at.More || a.knownServers() != a.at.Servers {
 		return a.try(ctx, nil)
 	}
+	a.handled.Store(handled)
 	look := time.NewTimer(lookEvery)
 	defer look.Stop()
 	select {
@@ -96,14 +106,27 @@ func (a *applier) announce(ctx context.Context) error {
 	return err
 }
 
+// tryGuarded is like try, but stops before evictions. It stores their number, because the master may forget it.
+func (a *applier) tryGuarded(ctx context.Context, steps []step) error {
+	evicted := a.guard.admit(ctx, steps)
+	if evicted != nil {
+		steps = nil
+	}
+	return cmp.Or(evicted, a.try(ctx, steps))
+}
+
 // try makes one attempt to commit steps. It returns nil also if there shall be another one.
 func (a *applier) try(ctx context.Context, steps []step) error {
-	_, start := a.link()
+	server, start := a.link()
 	next, before := a.at, a.at.version
 	next.ID, next.Time = start.ID, a.gauge.read(time.Now()).source
 	next.More, a.announced = a.queue.hasMore(len(steps)), false
+	next.Servers = a.knownServers()
+	next.TLS = server.TLS != nil
+	next.Evictions = a.guard.count
 	if len(steps) > 0 {
 		next.cursor = steps[len(steps)-1].after
+		next.OnlyCopy = false
 	}
 	began := time.Now()
 	failure := a.im.commit(ctx, a.index, before, next, steps)

@@ -24,6 +24,13 @@
 // The key also names the process that writes it. A new process puts its own name there, which ends an older one.
 // Records of a copy compare nothing. They are fenced instead, with a number that follows from the key's version.
 //
+// # A source that loses data
+//
+// A source may evict keys, restart without them, or fail over. The cluster may then have the only copy, or lack writes
+// that some server still has. So a position also counts the master's evictions, and remembers the addresses of the
+// master and its replicas. These servers are asked before the cluster's keys are deleted (lastcopy.go), and before the
+// cluster opens without the master (stopped.go). [Options.AcceptLoss] overrides the refusals.
+//
 // # The end
 //
 // [Import.Finish] runs in another process. It makes the source refuse writes, waits until the positions have reached

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
@@ -27,66 +26,103 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 		return err
 	}
 	if im.target == nil {
-		return errors.New("no import is under way in this cluster")
+		return im.noImport(ctx)
 	}
 	positions, err := im.readPositions(ctx)
 	switch {
 	case err != nil:
 		return err
 	case im.target.Complete || positions[0].sealed:
-		if err := im.open(ctx); err != nil || sourceStopped {
-			return err
-		}
-		masters, err := dialMasters(ctx, source)
-		defer hangUp(masters)
-		if err != nil {
-			return mayLackWrites(err)
-		}
-		return im.dismissClients(ctx, masters)
+		err = im.finishAgain(ctx, source, positions, sourceStopped)
 	case positions[0].copying():
 		return errNoCopy
+	case sourceStopped:
+		err = im.finishStopped(ctx, source, positions)
+	default:
+		err = im.finishRunning(ctx, source, positions)
 	}
+	if err == nil {
+		im.reportEvictions(positions)
+	}
+	return err
+}
+
+// noImport returns the error of a Finish that finds no import. It says whether programs may switch to the cluster.
+func (im *Import) noImport(ctx context.Context) error {
+	const text = "no import is under way in this cluster"
+	switch finished, err := backup.HasImported(ctx, im.o.Nodes, Name); {
+	case err != nil:
+		return fmt.Errorf("%s: %w", text, err)
+	case finished:
+		return errors.New(text + ": its last import has finished")
+	}
+	return errors.New(text + ", and none has finished: it was abandoned, or this is the wrong cluster")
+}
+
+// finishAgain completes the work of a Finish that has broken off after its seal.
+func (im *Import) finishAgain(ctx context.Context, source remote.Server, positions []position, stopped bool) error {
+	if err := im.open(ctx); err != nil || stopped {
+		return err
+	}
+	masters, err := dialMasters(ctx, source)
+	defer hangUp(masters)
+	if err == nil && positions[0].sealed {
+		err = checkMasters(masters, positions)
+	}
+	if err == nil { // The clients of a wrong server must not be disconnected.
+		err = checkRefusals(ctx, masters)
+	}
+	if err != nil {
+		return mayLackWrites(err)
+	}
+	for _, m := range masters {
+		if !positions[0].sealed && m.evicted() > 0 { // The counts were deleted with the positions.
+			im.warnOfLoss(fmt.Errorf("%s has evicted %d of its keys", m.server.Addr, m.evicted()))
+		}
+	}
+	return im.retire(ctx, masters)
+}
+
+// finishRunning switches over from a source that still takes writes.
+func (im *Import) finishRunning(ctx context.Context, source remote.Server, positions []position) error {
 	masters, err := dialMasters(ctx, source)
 	defer hangUp(masters)
 	if err == nil {
 		err = checkMasters(masters, positions)
 	}
-	switch {
-	case err == nil && !sourceStopped:
-		return im.switchOver(ctx, masters)
-	case err == nil:
-		err = im.await(ctx, masters, 0, pauseMax)
-	case sourceStopped && ctx.Err() == nil && !errors.As(err, new(*remote.Error)):
-		im.note("Cannot ask the source for its last write: %v", err)
-		err = im.awaitQuiet(ctx, positions)
+	if err == nil {
+		err = im.checkLosses(ctx, masters, positions)
+	}
+	if err == nil {
+		err = im.await(ctx, masters, lagMax, lagMax)
 	}
 	if err != nil {
 		return fmt.Errorf("%w. Nothing was changed", err)
 	}
-	if err := im.seal(ctx); err != nil {
-		return err
-	}
-	return im.open(ctx)
+	return im.switchOver(ctx, masters, positions)
 }
 
 // checkMasters fails if the positions are those of other servers.
 func checkMasters(masters []*master, positions []position) error {
 	err := checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
-		m, p := masters[i], positions[i]
-		lacks := p.ID != m.id() && p.Offset >= m.info.Int("second_repl_offset")
-		if !m.knows(p.ID) || lacks && m.mayReplace(p) != nil {
-			err = fmt.Errorf("%s has not got the history that is being imported", m.server.Addr)
+		if m, p := masters[i], positions[i]; !m.knows(p.ID) || p.Offset > m.forkOffset() {
+			err = m.mayReplace(p)
 		}
 	}
 	return err
 }
 
-// switchOver stops the writes at the source, and opens the cluster when it has them all.
-func (im *Import) switchOver(ctx context.Context, masters []*master) error {
-	if err := im.await(ctx, masters, lagMax, lagMax); err != nil {
-		return fmt.Errorf("%w. Nothing was changed", err)
+// checkLosses fails if the cluster would lack writes even with the whole streams of the masters.
+func (im *Import) checkLosses(ctx context.Context, masters []*master, positions []position) error {
+	if err := im.unlessAccepted(im.checkEvictions(masters, positions)); err != nil {
+		return err
 	}
+	return im.unlessAccepted(checkNotReplaced(ctx, masters, positions))
+}
+
+// switchOver stops the writes at the source, and opens the cluster when it has them all.
+func (im *Import) switchOver(ctx context.Context, masters []*master, positions []position) error {
 	var undo []settings
 	var err error
 	for i := 0; i < len(masters) && err == nil; i++ {
@@ -94,6 +130,9 @@ func (im *Import) switchOver(ctx context.Context, masters []*master) error {
 	}
 	if err == nil {
 		err = im.await(ctx, masters, 0, pauseMax)
+	}
+	if err == nil {
+		err = im.unlessAccepted(im.checkEvictions(masters, positions))
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		err = undo[i].checkOwn(ctx, masters[i].conn)
@@ -110,12 +149,12 @@ func (im *Import) switchOver(ctx context.Context, masters []*master) error {
 	case err != nil: // the seal may be there, so the source must not take writes again
 		return fmt.Errorf("the source refuses writes, and the cluster may not be open; run the command again: %w", err)
 	}
-	return im.dismissClients(ctx, masters)
+	return im.retire(ctx, masters)
 }
 
-// dismissClients disconnects the clients of the masters after the cluster has opened. Then it makes sure that the
+// retire disconnects the clients of the masters after the cluster has opened. Then it makes sure that the
 // masters still refuse writes: a Finish that has failed may have been about to put their settings back.
-func (im *Import) dismissClients(ctx context.Context, masters []*master) error {
+func (im *Import) retire(ctx context.Context, masters []*master) error {
 	for _, m := range masters {
 		for _, kind := range []string{"normal", "pubsub"} {
 			if _, err := m.conn.Do(ctx, "CLIENT", "KILL", "TYPE", kind); err != nil {
@@ -123,11 +162,10 @@ func (im *Import) dismissClients(ctx context.Context, masters []*master) error {
 			}
 		}
 	}
-	for _, m := range masters {
-		if err := m.checkRefusal(ctx); err != nil {
-			return mayLackWrites(err)
-		}
+	if err := checkRefusals(ctx, masters); err != nil {
+		return mayLackWrites(err)
 	}
+	im.extendRefusal(ctx, masters)
 	return nil
 }
 
@@ -154,10 +192,13 @@ func (im *Import) putBack(ctx context.Context, undo []settings, cause error) err
 	return fmt.Errorf("%w%s", cause, cmp.Or(left, ". The source has its earlier settings"))
 }
 
+// behindError means that await has run out of time.
+type behindError struct{ error }
+
 // await waits until the cluster has all that the masters have now, or all that they had less than lag ago.
 func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.Duration) error {
 	for _, m := range masters {
-		if err := m.ask(ctx, "replication"); err != nil {
+		if err := m.ask(ctx); err != nil {
 			return err
 		}
 		if err := m.checkRole(ctx); err != nil {
@@ -167,7 +208,7 @@ func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.
 	began := time.Now()
 	for i := 0; i < len(masters); {
 		late := time.Since(began) > limit // before reading, which may take long
-		p, err := im.readPosition(ctx, i)
+		p, err := im.readPosition(ctx, masters[i].index)
 		switch m := masters[i]; {
 		case err != nil:
 			return err
@@ -176,59 +217,12 @@ func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.
 		case p.ID == m.id() && lag > 0 && m.at.source-p.Time < lag.Milliseconds():
 			i++
 		case late:
-			return fmt.Errorf("the cluster is more than %v behind %s: see whether flotilla import runs, and try again "+
-				"when its lag is low", limit, m.server.Addr)
+			return behindError{fmt.Errorf("the cluster is more than %v behind %s: see whether flotilla import runs, "+
+				"and try again when its lag is low", limit, m.server.Addr)}
 		default:
 			if err := tick.Sleep(ctx, pollEvery); err != nil {
 				return err
 			}
-		}
-	}
-	return nil
-}
-
-var errStillApplies = errors.New("flotilla import still applies commands: stop the source, and try again later")
-
-// awaitQuiet makes sure that no importer still applies what it has received, and says what the cluster has then. If one
-// had received more, that may be the only copy. So it counts as dead only when it no longer reports either.
-func (im *Import) awaitQuiet(ctx context.Context, before []position) error {
-	quiet := quietTime
-	if slices.ContainsFunc(before, func(p position) bool { return p.More }) {
-		quiet += outageMax
-	}
-	im.note("Waiting %v to see whether flotilla import still applies commands", quiet)
-	first, err := im.target.LastReport(ctx)
-	if err != nil {
-		return err
-	}
-	for began, late := time.Now(), false; !late; {
-		if err := tick.Sleep(ctx, lookEvery); err != nil {
-			return err
-		}
-		late = time.Since(began) >= quiet // before reading, which may take long
-		now, err := im.readPositions(ctx)
-		if err != nil {
-			return err
-		}
-		if !slices.Equal(before, now) {
-			return errStillApplies
-		}
-	}
-	last, err := im.target.LastReport(ctx)
-	if err != nil {
-		return err
-	}
-	if quiet > quietTime && last-first > outageMax.Milliseconds() {
-		return errStillApplies
-	}
-	for _, p := range before {
-		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
-			backup.TimeText(p.Time))
-		if p.More {
-			im.note("It lacks later writes that flotilla import had received, but has not applied")
-		}
-		if p.Torn {
-			im.note("It has only a part of the last transaction")
 		}
 	}
 	return nil

@@ -5,12 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
 // Name is that for which an import closes the cluster. It does not depend on the source, whose address may change.
@@ -18,6 +20,13 @@ const Name = "import"
 
 // abandonCommand deletes what an import has written, and opens the cluster.
 const abandonCommand = "flotilla backup abandon " + Name
+
+// These sentences end the errors of an import that leaves the cluster closed.
+const (
+	startOver = "The cluster stays read-only: to start over, first run " + abandonCommand
+	goOn      = "The cluster stays read-only: run the command again. If the source still has its data, " +
+		"you can also give up with " + abandonCommand
+)
 
 // cleanUpTimeout limits what is done after a failure.
 const cleanUpTimeout = time.Minute
@@ -28,6 +37,8 @@ type Options struct {
 	Client *client.Client    // of the same cluster, made with backup.ImportRand(Name)
 	Temp   string            // directory for temporary files; "" means the system's
 	Note   func(text string) // gets messages for the operator, from several goroutines
+	// AcceptLoss turns the refusals that protect against a loss of data into warnings.
+	AcceptLoss bool
 }
 
 // Import is one run of an import. Call one of File, Live and Finish, once.
@@ -35,6 +46,10 @@ type Import struct {
 	o      Options
 	run    string         // names this process in positions
 	target *backup.Target // nil until the cluster is closed
+	// source is the server that was given to Live.
+	source remote.Server
+	// losses has the texts that warnOfLoss has printed.
+	losses []string
 
 	done, total atomic.Int64 // see Status
 	commands    atomic.Int64
@@ -93,6 +108,29 @@ func (im *Import) begin(stage Stage, total int64) {
 }
 
 func (im *Import) note(format string, args ...any) { im.o.Note(fmt.Sprintf(format, args...)) }
+
+// unlessAccepted returns a refusal that says how to override it. With Options.AcceptLoss it only warns. It returns nil
+// if loss is nil.
+func (im *Import) unlessAccepted(loss error) error {
+	switch {
+	case loss == nil:
+	case im.o.AcceptLoss:
+		im.warnOfLoss(loss)
+	default:
+		return fmt.Errorf("%w. To go ahead anyway, add --accept-loss", loss)
+	}
+	return nil
+}
+
+func (im *Import) warnOfLoss(loss error) {
+	if !slices.Contains(im.losses, loss.Error()) {
+		im.losses = append(im.losses, loss.Error())
+		im.note("WARNING: %v", loss)
+	}
+}
+
+// MayLackWrites reports whether Finish has warned that the cluster may lack something that was written to the source.
+func (im *Import) MayLackWrites() bool { return len(im.losses) > 0 }
 
 // closeCluster closes the cluster, or finds it closed. now is the source's time. The clock of a cluster that is closed
 // already stays as it is, because its keys may be old.
@@ -156,7 +194,6 @@ func stuck(format string, args ...any) error { return stuckError{fmt.Errorf(form
 // giveUp finds out what a failure means after the cluster was closed. If the cluster has no whole copy, giveUp empties
 // and opens it. It returns errEnded if the reason is that the import was finished.
 func (im *Import) giveUp(ctx context.Context, cause error) error {
-	const goOn = "The cluster stays read-only: run the command again, or give up with " + abandonCommand
 	if ctx.Err() != nil {
 		return errors.New("interrupted. " + goOn)
 	}
@@ -166,6 +203,7 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
 	switch {
 	case err != nil || errRead != nil:
+		return fmt.Errorf("%w. %s", cause, goOn)
 	case now == nil:
 		return im.ended(ctx, positions[0])
 	case now.Complete || positions[0].sealed:
@@ -175,12 +213,17 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 		return errEnded
 	case errors.Is(cause, errRival), positions[0].Run != im.run && positions[0].Run != "":
 		return errRival
+	}
+	if keep := im.adviseToKeep(ctx, cause, positions); keep != nil {
+		return keep
+	}
+	switch {
 	case positions[0].Run == im.run && (positions[0].copying() || errors.Is(cause, errDamaged)):
 		if backup.Abandon(ctx, Name, im.o.Nodes) == nil {
 			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
 		}
 	case errors.As(cause, new(stuckError)):
-		return fmt.Errorf("%w. The cluster stays read-only: to start over, first run %s", cause, abandonCommand)
+		return fmt.Errorf("%w. %s", cause, startOver)
 	}
 	return fmt.Errorf("%w. %s", cause, goOn)
 }

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,16 +36,36 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	for _, m := range masters {
 		im.note("Importing from %v", m)
 	}
+	if err := im.checkSource(masters); err != nil {
+		return err
+	}
+	im.source = source
 	if err := im.closeCluster(ctx, time.UnixMilli(earliest(masters))); err != nil {
 		return err
 	}
 	if im.target.Complete {
 		return im.open(ctx)
 	}
+	if err := im.checkResume(ctx, masters); err != nil {
+		return err
+	}
 	if err = im.giveUp(ctx, im.follow(ctx, source, masters)); errors.Is(err, errEnded) {
 		return nil
 	}
 	return err
+}
+
+// checkResume fails if the cluster has a copy from other masters. It comes before the positions are claimed, so that a
+// wrong address does not end a running import, which may still have writes to apply.
+func (im *Import) checkResume(ctx context.Context, masters []*master) error {
+	positions, err := im.readPositions(ctx)
+	if err != nil || positions[0].copying() || positions[0].sealed {
+		return err
+	}
+	if err = checkMasters(masters, positions); err == nil {
+		return nil
+	}
+	return cmp.Or(im.adviseToKeep(ctx, err, positions), fmt.Errorf("%w. %s", err, startOver))
 }
 
 // earliest is the time of the master whose clock is behind all others.
@@ -101,7 +122,10 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 		}
 		err = masters[i].mayReplace(positions[i])
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return im.checkEvictions(masters, positions)
 }
 
 // redial connects to the masters again. The node that the operator has named may be the one that has failed.
@@ -124,6 +148,10 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 		if streams[i] = s; from != nil {
 			age := time.Duration(m.at.source-from[i].Time) * time.Millisecond
 			s.start, s.gauge.reached = from[i].point(), sample{source: from[i].Time, local: m.at.local.Add(-age)}
+			s.servers = m.remember(from[i].Servers)
+			if from[i].Evictions.Server == "" || im.o.AcceptLoss {
+				from[i].Evictions = im.countEvictions(from[i].Evictions, m)
+			}
 		}
 	}
 	im.mu.Lock()
@@ -140,13 +168,13 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 		} else {
 			hangUp(masters)
 			for _, s := range streams {
-				loops.Go(func() error { return s.receive(ctx, nil) })
+				loops.Go(func() error { return drain(ctx, streams, s.receive(ctx, nil)) })
 			}
 		}
 		im.begin(Following, 0)
 		for i, s := range streams {
 			s.gauge.apply(from[i].Offset)
-			loops.Go(func() error { return s.measure(ctx) })
+			loops.Go(func() error { return drain(ctx, streams, s.measure(ctx)) })
 			loops.Go(func() error { return s.apply(ctx, from[i]) })
 		}
 		return nil
@@ -193,9 +221,9 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 			link, err := im.fetch(fetching, m, dumps[i])
 			if err == nil {
 				next[i] = position{ID: link.ID, cursor: cursor{Offset: link.Offset}, Time: m.at.source,
-					Slots: m.slots.ranges()}
+					Slots: m.slots.ranges(), Servers: streams[i].knownServers(), TLS: m.server.TLS != nil}
 				streams[i].setStart(link.Point)
-				loops.Go(func() error { return streams[i].receive(ctx, link) })
+				loops.Go(func() error { return drain(ctx, streams, streams[i].receive(ctx, link)) })
 			}
 			return err
 		})
@@ -212,6 +240,12 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 	}
 	if slices.ContainsFunc(own, func(p position) bool { return p.Run != im.run }) {
 		return nil, errRival
+	}
+	for i, m := range masters {
+		if i < len(own) {
+			next[i].Evictions = own[i].Evictions
+		}
+		next[i].Evictions = im.countEvictions(next[i].Evictions, m)
 	}
 	own, n, err := im.replace(ctx, own, dumps)
 	if err != nil {

@@ -54,6 +54,14 @@ type position struct {
 	Rank    uint64 `json:"rank,omitempty"`  // of the process while it writes a copy; see backup.Target.Outrank
 	More    bool   `json:"more,omitempty"`  // the process had received further transactions
 
+	// Servers has the addresses of the master and of its replicas, past and present, separated by spaces.
+	Servers string `json:"servers,omitempty"`
+	// TLS is true if the import connects to them with TLS.
+	TLS bool `json:"tls,omitempty"`
+	// OnlyCopy is true if an import has stopped, and found that the source may have lost keys which the cluster has.
+	OnlyCopy  bool      `json:"only_copy,omitempty"`
+	Evictions evictions `json:"evictions,omitzero"`
+
 	version uint64 // of the key; 0 if it does not exist
 	sealed  bool   // see seal
 }

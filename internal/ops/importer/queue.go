@@ -27,6 +27,7 @@ const readBytes = 256 << 10
 type step struct {
 	run     *flotillav1.Run // nil if it changes no key
 	flushes bool            // it is FLUSHDB or FLUSHALL
+	deletes bool            // A master also sends DEL or UNLINK for a key that it evicts.
 	bytes   int
 	after   cursor
 }
@@ -60,6 +61,9 @@ type queue struct {
 	steps    []step
 	bytes    int   // of steps
 	stop     error // why the stream cannot be applied beyond the steps
+
+	// lacking lists the features that clients of the master have used, and that Flotilla lacks; see rewrite.
+	lacking []string
 }
 
 func (q *queue) full() bool { return len(q.steps) >= stepsMax || q.bytes >= stepBytesMax }
@@ -108,6 +112,8 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 		}
 	case "restore-asking":
 		return stuck("%s has received a key from another master: %s", q.slots, slotsMustStay)
+	case "cluster", "trimslots":
+		return stuck("%s is moving or flushing slots: %s", q.slots, slotsMustStay)
 	case "flushdb", "flushall":
 		if q.slots != nil {
 			return stuck("%s was flushed, and the keys of one master cannot be deleted alone", q.slots)
@@ -117,9 +123,14 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.after.Database % keyname.Databases)}
 		}
 	default:
-		if name == "function" && len(args) > 1 && bytes.EqualFold(args[1], []byte("flush")) { // there are none
+		args, lacking := rewrite(name, args)
+		if lacking != "" && !slices.Contains(q.lacking, lacking) {
+			q.lacking = append(q.lacking, lacking)
+		}
+		if args == nil {
 			break
 		}
+		s.deletes = name == "del" || name == "unlink"
 		if s.run, err = q.runOf(args); err != nil {
 			return err
 		}

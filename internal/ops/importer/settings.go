@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
@@ -58,13 +59,44 @@ func (m *master) refuseWrites(ctx context.Context, undo *[]settings) (err error)
 	return err
 }
 
-// checkRefusal fails if the master takes writes.
-func (m *master) checkRefusal(ctx context.Context) error {
-	replicas, err := getSetting(ctx, m.conn, replicasSetting)
-	if err == nil && replicas != replicasNeeded {
-		return fmt.Errorf("%s takes writes", m.server.Addr)
+// checkRefusals fails if one of the masters takes writes.
+func checkRefusals(ctx context.Context, masters []*master) error {
+	for _, m := range masters {
+		replicas, err := getSetting(ctx, m.conn, replicasSetting)
+		if err != nil {
+			return err
+		}
+		if replicas != replicasNeeded {
+			return fmt.Errorf("%s takes writes", m.server.Addr)
+		}
 	}
-	return err
+	return nil
+}
+
+// extendRefusal gives the settings to the replicas of the masters, so that the source also refuses writes after a
+// failover. They have no effect until then. It does not rewrite configuration files, which other tools may own.
+func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
+	var replicas []string
+	for _, m := range masters {
+		replicas = appendNew(replicas, m.replicas(), surveyedMax)
+		if m.info["config_file"] != "" {
+			im.note("To make %s refuse writes after a restart too, run CONFIG REWRITE there", m.server.Addr)
+		}
+	}
+	refuse := func(ctx context.Context, replica *master) error {
+		if !slices.ContainsFunc(masters, func(m *master) bool { return replica.knows(m.id()) }) {
+			return errors.New("the server at this address has other data")
+		}
+		_, err := replica.conn.Do(ctx, "CONFIG", "SET", replicasSetting, replicasNeeded, lagSetting, strconv.Itoa(tokenMin))
+		return err
+	}
+	for _, f := range visit(ctx, masters[0].server, replicas, replicaTimeout, refuse) {
+		if f.err != nil {
+			im.note("WARNING: the replica %s will take writes if it is promoted, so shut it down: %v", f.addr, f.err)
+		} else {
+			im.note("The replica %s will refuse writes if it is promoted", f.addr)
+		}
+	}
 }
 
 // checkOwn fails unless the master still has the settings of this process. Otherwise it may have taken writes.

@@ -22,39 +22,70 @@ type master struct {
 	conn   *remote.Conn
 	slots  *slots   // nil outside of a Redis Cluster
 	peers  []string // addresses of all nodes of that
+	// index is that of the master's position. Only masters in a list have one.
+	index int
 
 	info remote.Info
 	at   sample
 }
 
-// dialMaster connects to a server, and checks that it can be imported. The caller closes the connection.
-func dialMaster(ctx context.Context, server remote.Server, owns *slots) (*master, error) {
+// dialServer connects to a server of any role, and asks for its state. The caller closes the connection.
+func dialServer(ctx context.Context, server remote.Server) (*master, error) {
 	conn, err := server.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	m := &master{server: server, conn: conn, slots: owns}
-	if err = m.ask(ctx); err == nil {
-		err = m.checkVersion()
-	}
-	if err == nil {
-		err = m.checkRole(ctx)
-	}
-	if err != nil {
+	m := &master{server: server, conn: conn}
+	if err := m.ask(ctx); err != nil {
 		conn.Close()
 		return nil, err
 	}
 	return m, nil
 }
 
+// dialMaster is like dialServer, but checks that the server is a master with these slots that can be imported.
+func dialMaster(ctx context.Context, server remote.Server, owns *slots) (*master, error) {
+	m, err := dialServer(ctx, server)
+	if err != nil {
+		return nil, err
+	}
+	m.slots = owns
+	if err = m.checkVersion(); err == nil {
+		err = m.checkRole(ctx)
+	}
+	if err != nil {
+		m.conn.Close()
+		return nil, err
+	}
+	return m, nil
+}
+
+// checkSource makes the checks that need no copy of the data, and says what it finds. It must come before the first
+// PSYNC, which makes a master fill its backlog.
+func (im *Import) checkSource(masters []*master) error {
+	var dangers []error
+	for _, m := range masters {
+		if m.evicted() > 0 {
+			im.note("WARNING: %s has already evicted %d of its keys. The cluster will lack them too",
+				m.server.Addr, m.evicted())
+		}
+		if m.hasRoomForBacklog() {
+			im.note("To let the import resume after a longer outage of its link to %s, %s",
+				m.server.Addr, m.backlogAdvice())
+		}
+		dangers = append(dangers, m.checkBacklog())
+	}
+	return im.unlessAccepted(summarize(dangers))
+}
+
 // ask renews info and at. The time comes first, so that all writes until then are before the offset.
-func (m *master) ask(ctx context.Context, sections ...string) error {
+func (m *master) ask(ctx context.Context) error {
 	local := time.Now()
 	source, err := m.conn.Time(ctx)
 	if err != nil {
 		return err
 	}
-	if m.info, err = m.conn.Info(ctx, sections...); err != nil {
+	if m.info, err = m.conn.Info(ctx); err != nil {
 		return err
 	}
 	m.at = sample{offset: m.info.Int("master_repl_offset"), source: source.UnixMilli(), local: local}
@@ -62,6 +93,12 @@ func (m *master) ask(ctx context.Context, sections ...string) error {
 }
 
 func (m *master) id() string { return m.info["master_replid"] }
+
+// runID changes when the server restarts.
+func (m *master) runID() string { return m.info["run_id"] }
+
+// isMasterOf reports whether the server writes the stream with this replication ID.
+func (m *master) isMasterOf(id string) bool { return m.info["role"] == "master" && m.id() == id }
 
 // knows reports whether the master's stream has, or once had, a replication ID.
 func (m *master) knows(id string) bool { return id == m.id() || id == m.info["master_replid2"] }
@@ -103,7 +140,7 @@ func (m *master) String() string {
 	if m.isValkey() {
 		product = "Valkey " + m.info["valkey_version"]
 	}
-	size := m.info.Int("repl_backlog_size")
+	size := m.backlog()
 	text := fmt.Sprintf("%s at %s, with a backlog of %s", product, m.server.Addr, bytesize.Text(size))
 	input, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64) // it includes reads
 	if d := lasts(size, 1024*input); d > 0 {
@@ -124,6 +161,7 @@ func dialMasters(ctx context.Context, source remote.Server) (all []*master, err 
 			hangUp(all)
 			return nil, err
 		}
+		m.index = len(all)
 		all = append(all, m)
 	}
 	return all, nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
@@ -27,18 +28,23 @@ type stream struct {
 	spool   *spool
 	gauge   gauge
 	applied chan struct{} // has an element if the master has not been told yet
+	// handled is the size that the spool had when the applier was last idle, or -1 if it has not been idle yet.
+	handled atomic.Int64
 
 	mu     sync.Mutex    // guards what follows
 	server remote.Server // changes in a failover of a Redis Cluster
 	peers  []string      // which may know where to
 	start  remote.Point  // of the spool. The ID changes in a failover
+	// servers is the latest value for position.Servers.
+	servers string
 }
 
 func (im *Import) newStream(index int, m *master) *stream {
 	s := &stream{
 		im: im, index: index, slots: m.slots, spool: newSpool(im.o.Temp), applied: make(chan struct{}, 1),
-		server: m.server, peers: m.peers,
+		server: m.server, peers: m.peers, servers: m.remember(""),
 	}
+	s.handled.Store(-1)
 	s.gauge.reached, s.gauge.guessed = m.at, true
 	return s
 }
@@ -54,6 +60,41 @@ func (s *stream) setStart(p remote.Point) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.start = p
+}
+
+func (s *stream) knownServers() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.servers
+}
+
+func (s *stream) rememberServers(m *master) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.servers = m.remember(s.servers)
+}
+
+// drain returns the error with which the link to a master has ended, but only after the cluster has all that has
+// arrived. If the source has lost its data, the temporary files have the only copy.
+func drain(ctx context.Context, streams []*stream, cause error) error {
+	var again copyAgainError
+	if errors.As(cause, &again) && again.recurs { // The master has just shown that it has the data.
+		return cause
+	}
+	for _, s := range streams {
+		for arrived := s.spool.size(); !s.hasApplied(arrived); {
+			if tick.Sleep(ctx, sampleEvery) != nil {
+				return cause
+			}
+		}
+	}
+	return cause
+}
+
+// hasApplied reports whether the cluster has the copy, and all whole transactions in the first bytes of the spool.
+func (s *stream) hasApplied(bytes int64) bool {
+	_, start := s.link()
+	return s.handled.Load() >= bytes || s.gauge.read(time.Now()).applied > start.Offset+bytes
 }
 
 // copyAgainError says why the stream cannot be continued, although a new copy may succeed.
@@ -150,7 +191,7 @@ func (m *master) canContinue(p remote.Point) error {
 	switch {
 	case !m.knows(p.ID):
 		return m.lostHistory()
-	case p.ID != m.id() && p.Offset >= m.info.Int("second_repl_offset"):
+	case p.ID != m.id() && p.Offset > m.forkOffset():
 		why := fmt.Errorf("the new master %s lacks writes that the old one has sent", m.server.Addr)
 		return copyAgainError{why, false}
 	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"): // PSYNC would make it write a copy in vain
@@ -160,9 +201,8 @@ func (m *master) canContinue(p remote.Point) error {
 }
 
 func (m *master) overrun() error {
-	size := bytesize.Text(m.info.Int("repl_backlog_size"))
-	return copyAgainError{fmt.Errorf("the backlog of %s no longer has the next commands: "+
-		"raise its repl-backlog-size, which is %s", m.server.Addr, size), true}
+	return copyAgainError{fmt.Errorf("the backlog of %s (%s) no longer has the next commands: %s",
+		m.server.Addr, bytesize.Text(m.backlog()), m.backlogAdvice()), true}
 }
 
 // mayReplace fails if a copy from the master must not replace the keys of a position, because the master may have lost
@@ -180,8 +220,7 @@ func (m *master) mayReplace(p position) error {
 
 func (m *master) lostHistory() error {
 	return stuck("%s has not got the history that was imported: it was restarted, or is another server, "+
-		"or has been without replicas for too long. If it has lost its data, keep that of the cluster with "+
-		"flotilla import finish --source-stopped", m.server.Addr)
+		"or has been without replicas for too long", m.server.Addr)
 }
 
 // findMaster asks a node of a Redis Cluster who has the stream's slots: at each try another one.
@@ -221,13 +260,19 @@ func (s *stream) measure(ctx context.Context) error {
 
 // sampleFrom takes samples as long as a master is that of the link.
 func (s *stream) sampleFrom(ctx context.Context, m *master) (err error) {
+	warned := false
 	for i := 1; err == nil; i++ {
-		if _, start := s.link(); m.id() != start.ID || m.info["role"] != "master" {
+		if _, start := s.link(); !m.isMasterOf(start.ID) {
 			return nil
 		}
-		s.gauge.add(m.at, m.info.Int("repl_backlog_size"))
+		s.gauge.add(m.at, m.backlog())
+		s.rememberServers(m)
+		if danger := m.checkBacklog(); danger != nil && !warned && !s.im.o.AcceptLoss {
+			warned = true
+			s.im.note("WARNING: %v", danger)
+		}
 		if err = tick.Sleep(ctx, sampleEvery); err == nil {
-			err = m.ask(ctx, "replication")
+			err = m.ask(ctx)
 		}
 		if err == nil && i%roleSamples == 0 {
 			err = m.checkRole(ctx)

@@ -29,6 +29,9 @@ const replyTimeout = 15 * time.Second
 // ErrProtocol means that the server has sent something that is not the protocol of Redis.
 var ErrProtocol = errors.New("malformed data")
 
+// ErrClosed means that the server has closed the connection. In messages it follows the server's address.
+var ErrClosed = errors.New("has closed the connection")
+
 // Error is an error that a server has replied.
 type Error struct{ Addr, Command, Text string }
 
@@ -105,7 +108,7 @@ func (c *Conn) failed(ctx context.Context, err error) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return fmt.Errorf("%s has closed the connection", c.addr)
+		return fmt.Errorf("%s %w", c.addr, ErrClosed)
 	}
 	return fmt.Errorf("%s: %w", c.addr, err)
 }

@@ -1,0 +1,133 @@
+package importer
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// evictions is the part of a position that counts the keys which a master has evicted. The master's own counter does
+// not suffice, because it starts again after a restart, a failover or CONFIG RESETSTAT.
+type evictions struct {
+	// Server is the run_id of the master when it was last asked. It is empty in positions of release 0.4.0.
+	Server string `json:"server,omitempty"`
+	// Counter is the evicted_keys of that server.
+	Counter int64 `json:"counter,omitempty"`
+	// Before and During count the keys that were evicted before the import began, and since then.
+	Before int64 `json:"before,omitempty"`
+	During int64 `json:"during,omitempty"`
+	// Cache is true if the master was a cache when the import began; see master.isCache.
+	Cache bool `json:"cache,omitempty"`
+	// Accepted is true if the import has run with Options.AcceptLoss.
+	Accepted bool `json:"accepted,omitempty"`
+}
+
+func (m *master) evicted() int64 { return m.info.Int("evicted_keys") }
+
+// countEvictions adds the keys that a master has evicted since it was last asked.
+func (im *Import) countEvictions(e evictions, m *master) evictions {
+	switch {
+	case e.Server == "":
+		e.Before = m.evicted()
+		e.Cache = m.isCache()
+	case e.Server == m.runID() && m.evicted() >= e.Counter:
+		e.During += m.evicted() - e.Counter
+	default:
+		e.During += m.evicted()
+	}
+	e.Server = m.runID()
+	e.Counter = m.evicted()
+	e.Accepted = e.Accepted || im.o.AcceptLoss
+	return e
+}
+
+// evictedError means that a master has evicted keys unexpectedly. The cluster may have the only copy of them.
+type evictedError struct{ error }
+
+// check returns an evictedError if the master has evicted keys during the import, and was not expected to.
+func (e evictions) check(m *master) error {
+	if e.During == 0 || e.Accepted || e.Cache && m.hasSmallBacklog() {
+		return nil
+	}
+	advice := "raise its maxmemory"
+	if !m.hasSmallBacklog() {
+		advice += ", or run " + setBacklogCommand(m.safeBacklog()) + " there"
+	}
+	return evictedError{fmt.Errorf("%s has evicted %d of its keys during the import (to stop that, %s)",
+		m.server.Addr, e.During, advice)}
+}
+
+// evictionTimeout limits how long the applier waits for the master's counter. Together with a transaction, that must
+// take less than quietTime.
+const evictionTimeout = 3 * time.Second
+
+// evictionGuard keeps an applier from deleting keys that the master has evicted unexpectedly. In the stream an eviction
+// looks like any other DEL or UNLINK, so the guard reads the master's counter before one of these is applied.
+type evictionGuard struct {
+	*stream
+	count evictions
+	// master is nil while the guard has no connection.
+	master *master
+	// checked is the offset up to which the stream had arrived when the master was last asked.
+	checked int64
+}
+
+// admit returns an evictedError if the steps may contain unexpected evictions. If the master does not answer, it admits
+// all that has arrived, because that may be the only copy of the last writes.
+func (g *evictionGuard) admit(ctx context.Context, steps []step) error {
+	if !slices.ContainsFunc(steps, func(s step) bool { return s.deletes && s.after.Offset > g.checked }) {
+		return nil
+	}
+	_, start := g.link()
+	g.checked = start.Offset + g.spool.size()
+	if !g.ask(ctx) {
+		return nil
+	}
+	g.count = g.im.countEvictions(g.count, g.master)
+	return g.count.check(g.master)
+}
+
+// ask renews what the guard knows about the present master, and reports whether that has answered.
+func (g *evictionGuard) ask(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, evictionTimeout)
+	defer cancel()
+	server, start := g.link()
+	if g.master != nil && g.master.ask(ctx) == nil && g.master.isMasterOf(start.ID) {
+		return true
+	}
+	g.close()
+	g.master, _ = dialServer(ctx, server) // If the master is gone, receive says so.
+	return g.master != nil
+}
+
+func (g *evictionGuard) close() {
+	if g.master != nil {
+		g.master.conn.Close()
+	}
+}
+
+// checkEvictions fails if masters have evicted keys unexpectedly. It updates the counts in their positions.
+func (im *Import) checkEvictions(masters []*master, positions []position) error {
+	for _, m := range masters {
+		e := &positions[m.index].Evictions
+		*e = im.countEvictions(*e, m)
+		if err := e.check(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reportEvictions warns of all keys that the source has evicted, expectedly or not.
+func (im *Import) reportEvictions(positions []position) {
+	var before, during int64
+	for _, p := range positions {
+		before += p.Evictions.Before
+		during += p.Evictions.During
+	}
+	if before+during > 0 {
+		im.warnOfLoss(fmt.Errorf("the source has evicted keys, which the cluster may lack too: "+
+			"%d before the import, and %d during it", before, during))
+	}
+}

@@ -1,0 +1,113 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// keepAdvice replaces the advice to abandon an import if the source may have lost its data.
+const keepAdvice = "To keep the cluster's keys and open it, run flotilla import finish --source-stopped"
+
+// CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. via says how to
+// connect to the servers that the import remembers. It needs no address, and no credentials.
+func (im *Import) CheckAbandon(ctx context.Context, via remote.Server) (err error) {
+	if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil || im.target == nil || im.target.Complete {
+		return err
+	}
+	positions, err := im.readPositions(ctx)
+	if errors.As(err, new(stuckError)) { // No import has written the key.
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("cannot find out whether the source still has the keys (--accept-loss skips that): %w", err)
+	}
+	doubt := im.checkOtherCopy(ctx, via, positions)
+	if doubt == nil {
+		return nil
+	}
+	if follows, err := im.stillFollows(ctx); err != nil || follows { // Its machine may be the only one with access.
+		return err
+	}
+	return fmt.Errorf("nothing was deleted, because %w. %s. To delete them anyway, add --accept-loss", doubt, keepAdvice)
+}
+
+// stillFollows reports whether a running import catches up with the source within a few seconds.
+func (im *Import) stillFollows(ctx context.Context) (bool, error) {
+	if err := tick.Sleep(ctx, 2*holdEvery); err != nil { // The last report may be older than the loss of the source.
+		return false, err
+	}
+	first, _, err := im.target.LastReport(ctx)
+	if err == nil {
+		err = tick.Sleep(ctx, 3*holdEvery)
+	}
+	if err != nil {
+		return false, err
+	}
+	_, reached, err := im.target.LastReport(ctx)
+	return reached > first, err
+}
+
+// checkOtherCopy fails unless the source still seems to have the data that the cluster has at these positions.
+func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, positions []position) error {
+	if positions[0].copying() || positions[0].Servers == "" { // Imports of files and of release 0.4.0 name no servers.
+		return nil
+	}
+	found := survey(ctx, source, positions)
+	for _, p := range positions {
+		evicts := func(f finding) bool { // Its replicas delete the same keys, but do not count them.
+			return f.err == nil && f.info["role"] == "master" && (f.knows(p.ID) || f.runID() == p.Evictions.Server) &&
+				im.countEvictions(p.Evictions, f.master).check(f.master) != nil
+		}
+		if slices.ContainsFunc(found, evicts) || !slices.ContainsFunc(found, p.isKeptBy) {
+			return fmt.Errorf("the cluster may have the only copy of some keys: the source (%s) does not answer, "+
+				"or has lost or evicted them", strings.ReplaceAll(p.Servers, " ", ", "))
+		}
+	}
+	return nil
+}
+
+// isKeptBy reports whether a server seems to have the data of a position, or a later state of it.
+func (p *position) isKeptBy(f finding) bool {
+	isOwn := slices.Contains(strings.Fields(p.Servers), f.addr)
+	if f.err != nil { // Without credentials, the only evidence is that the server runs, and what the import has seen.
+		wantsTLS := p.TLS && (errors.Is(f.err, remote.ErrClosed) || errors.Is(f.err, syscall.ECONNRESET))
+		return isOwn && !p.OnlyCopy && (f.refuses() || wantsTLS)
+	}
+	switch {
+	case f.id() == p.ID:
+		return f.at.offset >= p.Offset
+	case f.knows(p.ID):
+		return f.mayReplace(*p) == nil || f.forkOffset() >= p.Offset
+	}
+	// A master also forgets its replication ID if it has no replicas for an hour, or restarts from its AOF.
+	return isOwn && f.hasKeys() && (f.runID() == p.Evictions.Server || f.info.Int("aof_enabled") != 0)
+}
+
+// adviseToKeep returns the error with which an import ends if the cluster may have the only copy, and nil otherwise. It
+// leaves that verdict in the positions for CheckAbandon, unless another process may still be applying commands.
+func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []position) error {
+	if errors.As(cause, new(evictedError)) {
+		cause = fmt.Errorf("%w. The import has stopped, so that you can still read evicted keys from the cluster. "+
+			"To delete them there too and continue, run the command again with --accept-loss", cause)
+	} else if doubt := im.checkOtherCopy(ctx, im.source, positions); doubt != nil {
+		cause = fmt.Errorf("%w. Note that %w. %s", cause, doubt, keepAdvice)
+	} else {
+		return nil
+	}
+	if positions[0].Run == im.run || !slices.ContainsFunc(positions, func(p position) bool { return p.More }) {
+		marked := slices.Clone(positions)
+		for i := range marked {
+			marked[i].OnlyCopy = true
+		}
+		_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
+	}
+	return cause
+}

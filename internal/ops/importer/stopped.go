@@ -1,0 +1,200 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// stillTime is how long a master must take no writes to count as stopped.
+const stillTime = time.Second
+
+// finishStopped opens the cluster without changing the source. The operator says that the source is lost, or that
+// nothing writes to it. finishStopped checks that with all servers that answer.
+func (im *Import) finishStopped(ctx context.Context, source remote.Server, positions []position) error {
+	masters, err := dialMasters(ctx, source)
+	defer hangUp(masters)
+	if err == nil {
+		err = checkMasters(masters, positions)
+	}
+	if err != nil {
+		im.note("Cannot ask the source for its last write: %v", err)
+		err = im.awaitLost(ctx, source, positions)
+	} else if err = im.checkLosses(ctx, masters, positions); err == nil {
+		err = im.awaitStopped(ctx, masters, positions)
+	}
+	if err != nil {
+		return fmt.Errorf("%w. Nothing was changed", err)
+	}
+	if err := im.seal(ctx); err != nil {
+		return err
+	}
+	return im.open(ctx)
+}
+
+// awaitStopped waits until the cluster has all writes of masters that answer. It fails if they take further ones.
+func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions []position) error {
+	before := make([]master, len(masters))
+	for i, m := range masters {
+		before[i] = *m
+	}
+	if err := tick.Sleep(ctx, stillTime); err != nil {
+		return err
+	}
+	err := im.await(ctx, masters, 0, pauseMax)
+	if errors.As(err, new(behindError)) {
+		if err := im.unlessAccepted(err); err != nil {
+			return err
+		}
+		return im.awaitQuiet(ctx, nil)
+	}
+	for i := 0; i < len(masters) && err == nil; i++ {
+		m := masters[i]
+		if err = m.ask(ctx); err == nil && m.at.offset != before[i].at.offset && m.changes() != before[i].changes() {
+			err = im.unlessAccepted(fmt.Errorf("%s still takes writes, and the cluster would lack the next ones: "+
+				"stop all programs that write to it", m.server.Addr))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return im.unlessAccepted(im.checkEvictions(masters, positions))
+}
+
+// awaitLost waits until the cluster has all that is left of a source which has lost a master.
+func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions []position) error {
+	survivors, err := im.checkRemains(ctx, source)
+	if err == nil {
+		err = im.awaitQuiet(ctx, survivors)
+	}
+	if err == nil { // A server may have come back or been promoted in the meantime.
+		survivors, err = im.checkRemains(ctx, source)
+	}
+	if err != nil || len(survivors) == 0 {
+		return err
+	}
+	var masters []*master
+	for i := range positions {
+		if addr := survivors[i]; addr != "" {
+			m, err := dialServer(ctx, source.At(addr))
+			if err != nil {
+				return err
+			}
+			defer m.conn.Close()
+			m.index = i
+			masters = append(masters, m)
+		}
+	}
+	return im.awaitStopped(ctx, masters, positions)
+}
+
+// checkRemains surveys the source. It returns the addresses of the masters that the import can still follow, by the
+// index of their positions. It fails if any other server may have writes that the cluster lacks.
+func (im *Import) checkRemains(ctx context.Context, source remote.Server) (survivors map[int]string, err error) {
+	positions, err := im.readPositions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	found := survey(ctx, source, positions)
+	survivors = make(map[int]string)
+	for i, p := range positions {
+		if at := slices.IndexFunc(found, func(f finding) bool { return f.err == nil && f.isMasterOf(p.ID) }); at >= 0 {
+			survivors[i] = found[at].addr
+			found = slices.DeleteFunc(found, func(f finding) bool { return f.err == nil && f.id() == p.ID })
+		}
+	}
+	var doubts []error
+	for _, f := range found {
+		if f.err == nil {
+			doubts = append(doubts, f.checkCovered(positions))
+		} else if f.refuses() {
+			doubts = append(doubts, fmt.Errorf("%s answers, and may have writes that the cluster lacks: %w", f.addr, f.err))
+		}
+	}
+	doubt := summarize(doubts)
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case len(survivors) == len(positions):
+		doubt = fmt.Errorf("this cluster imports from %s, which still answers: check the addresses of the source "+
+			"and of the cluster", survivors[0])
+	case doubt != nil && !im.o.AcceptLoss:
+		doubt = fmt.Errorf("%w. %s", doubt, importFromMaster)
+	}
+	return survivors, im.unlessAccepted(doubt)
+}
+
+var errStillApplies = errors.New("flotilla import still applies commands: stop the source, and try again later")
+
+// awaitQuiet makes sure that no importer still applies what it has received, and says what the cluster has then. If one
+// had received more, that may be the only copy. So it counts as dead only when it no longer reports either.
+// It ignores the positions of survivors, which move with each ping.
+func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) error {
+	read := func() (lost []position, err error) {
+		all, err := im.readPositions(ctx)
+		for i, p := range all {
+			if survivors[i] == "" {
+				lost = append(lost, p)
+			}
+		}
+		return lost, err
+	}
+	before, err := read()
+	if err != nil || len(before) == 0 {
+		return err
+	}
+	quiet := quietTime
+	if slices.ContainsFunc(before, func(p position) bool { return p.More }) {
+		quiet += outageMax
+	}
+	im.note("Waiting %v to see whether flotilla import still applies commands", quiet)
+	first, _, err := im.target.LastReport(ctx)
+	if err != nil {
+		return err
+	}
+	for began, late := time.Now(), false; !late; {
+		if err := tick.Sleep(ctx, lookEvery); err != nil {
+			return err
+		}
+		late = time.Since(began) >= quiet // before reading, which may take long
+		now, err := read()
+		if err != nil {
+			return err
+		}
+		if !slices.EqualFunc(before, now, sameProgress) {
+			return errStillApplies
+		}
+	}
+	last, _, err := im.target.LastReport(ctx)
+	if err != nil {
+		return err
+	}
+	if quiet > quietTime && last-first > outageMax.Milliseconds() {
+		return errStillApplies
+	}
+	for _, p := range before {
+		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
+			backup.TimeText(p.Time))
+		if p.More {
+			im.note("It lacks later writes that flotilla import had received, but has not applied")
+		}
+		if p.Torn {
+			im.note("It has only a part of the last transaction")
+		}
+	}
+	return nil
+}
+
+// sameProgress reports whether an importer has neither applied nor announced commands between two positions.
+func sameProgress(a, b position) bool {
+	if b.OnlyCopy && !a.OnlyCopy { // The importer has only noted why it ends.
+		return a.point() == b.point() && a.More == b.More
+	}
+	return a == b
+}

@@ -1,0 +1,224 @@
+package importer
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+const (
+	// rememberedMax is how many addresses a position keeps. Those that were not seen for longest are dropped.
+	rememberedMax = 8
+	// surveyedMax is how many servers a survey asks at most. It is twice the size of the largest Redis Cluster.
+	surveyedMax = 2000
+	// askedAtOnce is how many servers are asked at the same time.
+	askedAtOnce = 64
+	// replicaTimeout is how long Finish waits for a replica while the masters answer. Firewalls often hide replicas.
+	replicaTimeout = 2 * time.Second
+)
+
+// replicas returns the addresses of the server's replicas. An import announces no port, and is left out.
+func (m *master) replicas() (addrs []string) {
+	for i := 0; m.info["slave"+strconv.Itoa(i)] != ""; i++ {
+		fields := make(remote.Info)
+		for field := range strings.SplitSeq(m.info["slave"+strconv.Itoa(i)], ",") {
+			name, value, _ := strings.Cut(field, "=")
+			fields[name] = value
+		}
+		if fields.Int("port") > 0 {
+			addrs = append(addrs, net.JoinHostPort(fields["ip"], fields["port"]))
+		}
+	}
+	return addrs
+}
+
+// remember adds the master and its replicas to position.Servers. The order changes only if there is a new address.
+func (m *master) remember(servers string) string {
+	known := strings.Fields(servers)
+	present := appendNew([]string{m.server.Addr}, m.replicas(), rememberedMax)
+	if !slices.ContainsFunc(present, func(addr string) bool { return !slices.Contains(known, addr) }) {
+		return servers
+	}
+	return strings.Join(appendNew(present, known, rememberedMax), " ")
+}
+
+// appendNew appends the addresses that a list does not have yet, until its length reaches limit.
+func appendNew(list, addrs []string, limit int) []string {
+	for _, addr := range addrs {
+		if len(list) < limit && addr != "" && !slices.Contains(list, addr) {
+			list = append(list, addr)
+		}
+	}
+	return list
+}
+
+func remembered(positions []position) (addrs []string) {
+	for _, p := range positions {
+		addrs = appendNew(addrs, strings.Fields(p.Servers), surveyedMax)
+	}
+	return addrs
+}
+
+// finding is the result of asking one server of the source. Either the master or the error is nil. The server may
+// have any role, and the connection to it is closed.
+type finding struct {
+	*master
+	addr string
+	err  error
+}
+
+// refuses reports whether a server runs at the address, but does not say what it has.
+func (f finding) refuses() bool {
+	var op *net.OpError
+	return errors.As(f.err, new(*remote.Error)) || errors.Is(f.err, remote.ErrProtocol) ||
+		errors.As(f.err, new(stuckError)) || errors.As(f.err, new(*tls.CertificateVerificationError)) ||
+		errors.As(f.err, new(tls.RecordHeaderError)) || errors.As(f.err, &op) && op.Op == "remote error" // a TLS alert
+}
+
+// summarize joins what is wrong with several servers in one line. It returns nil if all errors are nil.
+func summarize(errs []error) (all error) {
+	const shownMax = 3
+	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	for i, err := range errs {
+		switch i {
+		case 0:
+			all = err
+		case shownMax:
+			return fmt.Errorf("%w; and %d more", all, len(errs)-i)
+		default:
+			all = fmt.Errorf("%w; %w", all, err)
+		}
+	}
+	return all
+}
+
+// visit connects to servers concurrently, with the credentials of source, and calls do for those that answer.
+func visit(ctx context.Context, source remote.Server, addrs []string, timeout time.Duration,
+	do func(context.Context, *master) error) []finding {
+	found := make([]finding, len(addrs))
+	var visits errgroup.Group
+	visits.SetLimit(askedAtOnce)
+	for i, addr := range addrs {
+		visits.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			m, err := dialServer(ctx, source.At(addr))
+			if err == nil {
+				defer m.conn.Close()
+				err = do(ctx, m)
+			}
+			found[i] = finding{addr: addr, err: err}
+			if err == nil {
+				found[i].master = m
+			}
+			return nil
+		})
+	}
+	_ = visits.Wait() // The errors are in the findings.
+	return found
+}
+
+// survey asks all servers of the source that it can find: the one that the operator has named, those that the positions
+// remember, and the masters, replicas and fellow nodes of these.
+func survey(ctx context.Context, source remote.Server, positions []position) (found []finding) {
+	addrs := appendNew(nil, append([]string{source.Addr}, remembered(positions)...), surveyedMax)
+	for len(found) < len(addrs) {
+		for _, f := range visit(ctx, source, addrs[len(found):], requestTimeout, findPeers) {
+			found = append(found, f)
+			if f.err == nil {
+				addrs = appendNew(addrs, f.peers, surveyedMax)
+			}
+		}
+	}
+	return found
+}
+
+// findPeers sets m.peers to the servers that m knows of.
+func findPeers(ctx context.Context, m *master) error {
+	if m.info.Int("cluster_enabled") != 0 {
+		l, err := askLayout(ctx, m.conn, m.server.Addr)
+		m.peers = l.nodes
+		return err
+	}
+	m.peers = m.replicas()
+	if host := m.info["master_host"]; host != "" {
+		m.peers = append(m.peers, net.JoinHostPort(host, m.info["master_port"]))
+	}
+	return nil
+}
+
+func (m *master) hasKeys() bool {
+	for name, value := range m.info {
+		if strings.HasPrefix(name, "db") && strings.HasPrefix(value, "keys=") {
+			return true
+		}
+	}
+	return false
+}
+
+// forkOffset returns the offset at which the server has left the stream of its earlier replication ID.
+func (m *master) forkOffset() int64 { return m.info.Int("second_repl_offset") - 1 }
+
+// changes returns a counter that rises with each write of a client, and falls with each save. Unlike the offset, it
+// ignores pings, published messages and keys that expire.
+func (m *master) changes() string { return m.info["rdb_changes_since_last_save"] }
+
+// wroteSinceFork reports whether the server may have taken writes under its present replication ID.
+func (m *master) wroteSinceFork() bool {
+	started := m.at.source/1000 - m.info.Int("uptime_in_seconds")
+	neverSaved := m.info["rdb_saves"] == "0" && m.info.Int("rdb_last_save_time") <= started+1
+	return m.at.offset > m.forkOffset() && (m.changes() != "0" || !neverSaved)
+}
+
+// checkCovered fails if the server may have writes that the cluster lacks at these positions.
+func (m *master) checkCovered(positions []position) error {
+	i := slices.IndexFunc(positions, func(p position) bool { return m.knows(p.ID) })
+	why := ""
+	switch {
+	case m.info.Int("loading") != 0:
+		why = "it is still loading its data"
+	case !m.hasKeys():
+		return nil
+	case i < 0:
+		why = "it has keys, but not the history that was imported"
+	case m.id() == positions[i].ID && m.at.offset > positions[i].Offset,
+		m.id() != positions[i].ID && m.forkOffset() > positions[i].Offset:
+		why = "it is ahead of the import"
+	case m.id() != positions[i].ID && m.wroteSinceFork():
+		why = "it has moved on since a failover or restart"
+	default:
+		return nil
+	}
+	return fmt.Errorf("%s answers, and may have writes that the cluster lacks: %s", m.server.Addr, why)
+}
+
+// checkNotReplaced fails if a former replica of the masters was promoted, and may have taken writes. A master does not
+// learn of that by itself.
+func checkNotReplaced(ctx context.Context, masters []*master, positions []position) error {
+	former := remembered(positions)
+	for _, m := range masters {
+		present := append(m.replicas(), m.server.Addr)
+		former = slices.DeleteFunc(former, func(addr string) bool { return slices.Contains(present, addr) })
+	}
+	for _, f := range visit(ctx, masters[0].server, former, replicaTimeout, findPeers) {
+		for _, m := range masters {
+			if f.err == nil && f.info["role"] == "master" && f.id() != m.id() && f.knows(m.id()) && f.wroteSinceFork() {
+				return fmt.Errorf("%s, a former replica of %s, is a master now, and may have writes that the "+
+					"cluster lacks. %s", f.addr, m.server.Addr, importFromMaster)
+			}
+		}
+	}
+	return ctx.Err()
+}
+
+const importFromMaster = "To get them, run flotilla import with the address of the present master"

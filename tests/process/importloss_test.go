@@ -1,0 +1,101 @@
+//go:build process && long
+
+package process
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+// refusesLoss runs a command, which must fail with a text and name the override.
+func refusesLoss(t *testing.T, c *processes.Cluster, text string, args ...string) {
+	t.Helper()
+	stdout, stderr, code := c.Run(args...)
+	if code != 1 || !strings.Contains(stderr, text) || !strings.Contains(stderr, "--accept-loss") {
+		t.Fatalf("%v has ended with %d, and should say %q: %s%s", args, code, text, stdout, stderr)
+	}
+	t.Log(stderr)
+}
+
+// TestImportFromASourceThatEvicts gives the source a backlog as large as its memory, before and during the import.
+func TestImportFromASourceThatEvicts(t *testing.T) {
+	s := startSource(t, "redis-server", "--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru",
+		"--repl-backlog-size", "16mb")
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	s.must("EVAL", "for i = 1, 2000 do redis.call('set', i, i, 'ex', 3600) end return 1", 0)
+	refusesLoss(t, c, "will evict keys", "import", s.url())
+	s.waitInfo("repl_backlog_active:0")
+
+	s.must("CONFIG", "SET", "repl-backlog-size", "1mb")
+	importer := startImport(t, c, s.url())
+	s.must("CONFIG", "SET", "repl-backlog-size", "16mb")
+	importer.WaitLine("will evict keys", wait.Deadline)
+	for s.must("DBSIZE").(int64) > 0 {
+		s.Publish(t.Context(), "filler", strings.Repeat("x", 100_000))
+	}
+	if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed("has evicted") {
+		t.Fatalf("the importer has ended with %d, and should name the eviction", code)
+	}
+	refusesLoss(t, c, "has evicted 2000", "import", "finish", s.url())
+	refusesLoss(t, c, "only copy", "backup", "abandon", "import")
+	if n, err := c.Redis(0).DBSize(t.Context()).Result(); n != 2001 {
+		t.Errorf("the cluster has %d keys, want all 2000 and the position: %v", n, err)
+	}
+	c.Must("backup", "abandon", "import", "--accept-loss")
+}
+
+// TestImportFinishAfterAFailover follows the advice of the refusal. After that the source fails over again.
+func TestImportFinishAfterAFailover(t *testing.T) {
+	s := startSource(t, "redis-server")
+	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica("redis-server")
+	importer := startImport(t, c, s.url())
+	s.must("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
+	s.waitInfo("master_link_status:up")
+	for i := range 100 {
+		replica.must("SET", i, i)
+	}
+	refusesLoss(t, c, replica.addr+" answers", "import", "finish", "--source-stopped", s.url())
+	importer.Kill()
+	finishImport(t, c, startImport(t, c, replica.url()), replica.url())
+	sameSize(t, c, replica)
+	s.must("REPLICAOF", "NO", "ONE")
+	if err := s.Set(t.Context(), "late", 1, 0).Err(); !strings.Contains(fmt.Sprint(err), "NOREPLICAS") {
+		t.Errorf("a write after the next failover: %v", err)
+	}
+}
+
+// TestImportFromARedisClusterThatLosesAShard keeps the keys of that shard, and gets the last writes of the others.
+func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
+	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	importer := startImport(t, c, nodes[0].url())
+	nodes[0].must("SET", "b", 1)
+	nodes[0].must("WAIT", 2, 0)
+	importer.Kill()
+	nodes[0].must("SET", "{b}lost", 1)
+	nodes[0].must("WAIT", 1, 0)
+	nodes[2].must("SET", "a", 1)
+	nodes[0].process.Kill()
+	refusesLoss(t, c, "ahead of the import", "import", "finish", "--source-stopped", nodes[0].url())
+
+	var heir *source
+	wait.For(t, "a replica has taken over", func() bool {
+		for _, heir = range nodes[3:] {
+			if heir.Exists(t.Context(), "b").Val() == 1 {
+				return true
+			}
+		}
+		return false
+	})
+	startImport(t, c, heir.url())
+	heir.process.Kill()
+	refusesLoss(t, c, "only copy", "backup", "abandon", "import")
+	c.Must("import", "finish", "--source-stopped", nodes[1].url())
+	if n, err := c.Redis(0).Exists(t.Context(), "a", "b", "{b}lost").Result(); n != 3 {
+		t.Errorf("the cluster has %d of 3 keys: %v", n, err)
+	}
+}

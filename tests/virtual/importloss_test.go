@@ -1,0 +1,215 @@
+package virtual
+
+import (
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+)
+
+// accepting returns the same setup for commands that run with --accept-loss.
+func (s *importing) accepting() *importing {
+	accepting := *s
+	accepting.acceptLoss = true
+	return &accepting
+}
+
+func (s *importing) checkAbandon() error {
+	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), s.master.server().At("")) })
+}
+
+// finishWithLoss finishes the import, which must not claim to have all writes.
+func (s *importing) finishWithLoss(stopped bool) {
+	s.t.Helper()
+	succeeds(s.t, s.command(func(im *importer.Import) error {
+		err := im.Finish(s.t.Context(), s.master.server(), stopped)
+		if err == nil && !im.MayLackWrites() {
+			s.t.Error("finish claims that the cluster has all writes")
+		}
+		return err
+	}))
+}
+
+// fullMemory is what INFO says about a server that has reached its maxmemory of 16 MiB.
+const fullMemory = "maxmemory:16777216 used_memory:16777216 maxmemory_policy:volatile-lru repl_backlog_size:1048576"
+
+func TestAnImportRefusesABacklogThatDoesNotFit(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.master.report(fullMemory + " used_memory:2000000 repl_backlog_size:16777216")
+		s.start().ends("will evict keys", "repl-backlog-size 1mb", "--accept-loss")
+		if s.has(nil); s.master.copies != 0 {
+			s.t.Error("the source has got a replica")
+		}
+		s.accepting().start().inStep()
+	})
+}
+
+// TestAnImportStopsBeforeAnEviction checks that no command deletes the last copy of the key without --accept-loss.
+func TestAnImportStopsBeforeAnEviction(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live := s.start().inStep()
+		s.master.send("SET deleted 1", "DEL deleted")
+		live.inStep()
+		s.master.evict("counter0")
+		live.ends("has evicted 1 of", "--accept-loss")
+		s.master.with(func() { s.master.evicted = 0 }) // CONFIG RESETSTAT
+		s.start().ends("has evicted 1 of")
+		s.master.with(func() { s.master.first = len(s.master.stream) }) // Only a new copy can continue.
+		s.start().ends("has evicted 1 of")
+		failsWith(s.t, s.finish(false), "has evicted 1 of", "Nothing was changed")
+		failsWith(s.t, s.finish(true), "has evicted 1 of", "Nothing was changed")
+		failsWith(s.t, s.checkAbandon(), "only copy")
+		_, err := s.keys.Get(s.t.Context(), "counter0")
+		succeeds(s.t, err)
+
+		s.accepting().start().inStep()
+		s.finishWithLoss(false)
+		s.has(s.master.counters)
+	})
+}
+
+func TestACacheIsImported(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.master.report(fullMemory)
+		s.master.evict("counter0")
+		live := s.start().inStep()
+		s.master.evict("counter1")
+		live.inStep()
+		s.master.report("repl_backlog_size:16777216")
+		failsWith(s.t, s.finish(false), "has evicted 1 of", "repl-backlog-size")
+		s.master.report(fullMemory)
+		s.finishWithLoss(false)
+		s.has(s.master.counters)
+	})
+}
+
+// TestFinishAfterAFailover gives the address of the old master, which the import follows. The new one has more keys.
+func TestFinishAfterAFailover(t *testing.T) {
+	for name, oldMaster := range map[string]func(*redisMaster){
+		"demoted": func(m *redisMaster) { m.report("role:slave") },
+		"dead":    func(m *redisMaster) { m.cut(true) },
+		"emptied": (*redisMaster).restartEmpty,
+		"unaware": func(*redisMaster) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testImport(t, 1, func(s *importing) {
+				live, copied := s.start().inStep(), maps.Clone(s.master.counters)
+				replica := s.master.addReplica()
+				time.Sleep(2 * time.Second)
+				s.master.promote()
+				live.inStep()
+				replica.increment("new")
+				oldMaster(s.master)
+				failsWith(s.t, s.finish(false), "Nothing was changed")
+				failsWith(s.t, s.finish(true), replicaAddr, "may have writes", "--accept-loss")
+				s.accepting().finishWithLoss(true)
+				s.has(copied)
+			})
+		})
+	}
+}
+
+// TestFinishLooksAgainAfterItsWait promotes a replica while finish watches the import.
+func TestFinishLooksAgainAfterItsWait(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		replica := s.master.addReplica()
+		s.start().inStep()
+		s.master.cut(true)
+		time.AfterFunc(10*time.Second, func() {
+			s.master.promote()
+			replica.increment("new")
+		})
+		failsWith(s.t, s.finish(true), replicaAddr, "--accept-loss")
+	})
+}
+
+func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		failsWith(s.t, s.finish(true), "none has finished")
+		s.start().inStep()
+		stop := s.load()
+		err := s.finish(true)
+		stop()
+		failsWith(s.t, err, "still takes writes")
+		failsWith(s.t, s.command(func(im *importer.Import) error {
+			return im.Finish(s.t.Context(), s.master.server().At("typo:6379"), true)
+		}), "imports from redis:6379")
+		time.AfterFunc(time.Second/2, func() { s.master.send("PING") })
+		succeeds(s.t, s.finish(true))
+		s.has(s.master.counters)
+		failsWith(s.t, s.finish(true), "its last import has finished")
+	})
+}
+
+func TestFinishMakesReplicasRefuseWrites(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		replica := s.master.addReplica()
+		s.start().inStep()
+		succeeds(s.t, s.finish(false))
+		if replica.setting != "99" {
+			s.t.Error("the replica would take writes after a failover")
+		}
+	})
+}
+
+func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live, stranger := s.start().inStep(), s.master.addReplica()
+		stranger.report("role:master master_replid:other")
+		failsWith(s.t, s.command(func(im *importer.Import) error {
+			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
+		}), "has not got the history")
+		s.master.increment("later")
+		live.inStep()
+	})
+}
+
+// TestAnImportStoresAllThatItHasReceived empties the source while its copy and its last write are in temporary files.
+func TestAnImportStoresAllThatItHasReceived(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		want := maps.Clone(s.master.counters)
+		want["last"] = 1
+		isLoad := func(request any) bool { _, is := request.(*flotillav1.LoadRequest); return is }
+		nodes, _ := s.pausedAt(1, isLoad, func() {
+			s.master.increment("last")
+			time.Sleep(time.Second)
+			s.master.restartEmpty()
+			time.Sleep(time.Second)
+		})
+		for _, start := range []func() *liveImport{func() *liveImport { return s.startThrough(nodes) }, s.start} {
+			live := start()
+			if live.ends("only copy", "--source-stopped"); strings.Contains(live.err.Error(), "abandon") {
+				s.t.Errorf("the advice deletes the only copy: %v", live.err)
+			}
+		}
+		succeeds(s.t, s.finish(true))
+		s.has(want)
+	})
+}
+
+func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		succeeds(s.t, s.checkAbandon())
+		live := s.start().inStep()
+		succeeds(s.t, s.checkAbandon())
+		s.master.with(func() { s.master.down = true }) // Only the import still reaches the source.
+		succeeds(s.t, s.checkAbandon())
+		s.master.cut(true)
+		failsWith(s.t, s.checkAbandon(), "only copy", "--accept-loss")
+		live.kill()
+		s.master.cut(false)
+		withPassword := func() error {
+			s.master.with(func() { s.master.locked = true })
+			defer s.master.with(func() { s.master.locked = false })
+			return s.checkAbandon()
+		}
+		succeeds(s.t, withPassword())
+		s.master.restartEmpty()
+		failsWith(s.t, s.checkAbandon(), "only copy")
+		s.start().ends("only copy")
+		failsWith(s.t, withPassword(), "only copy")
+	})
+}
