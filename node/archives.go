@@ -46,6 +46,7 @@ type archives struct {
 type archive struct {
 	logstore.Archive
 	cut    int64
+	frozen bool                        // The record of cut shows that the cluster is frozen.
 	stored map[raft.GroupID]raft.Index // nil after a restart
 }
 
@@ -102,6 +103,9 @@ func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (note boo
 		}
 		own.cut = q.GetCut()
 	}
+	if q.GetCut() == own.cut {
+		own.frozen = q.GetFrozen()
+	}
 	own.Heard, own.Every = now, time.Duration(q.GetEvery())*time.Millisecond
 	own.stored = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
 	for _, log := range q.GetLogs() {
@@ -139,6 +143,18 @@ func (a *archives) list() (all []logstore.Archive) {
 	defer a.mu.Unlock()
 	for _, place := range slices.Sorted(maps.Keys(a.known)) {
 		all = append(all, a.known[place].Archive)
+	}
+	return all
+}
+
+// describe returns what the archives have last said about themselves.
+func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for name, own := range a.known {
+		if now.Sub(own.Heard) <= archiveForget {
+			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: own.cut, Every: own.Every.Milliseconds(), Frozen: own.frozen})
+		}
 	}
 	return all
 }

@@ -34,6 +34,7 @@ func (n *Node) serveEtcd(clients int) error {
 		RosterFile: filepath.Join(n.options.DataDir, etcdRosterFile),
 		Nodes:      n.etcdAddresses,
 		Ready:      n.serves,
+		Refusal:    n.closures.Refusal,
 		Observe:    n.etcdCallMetrics(),
 		Logger:     n.logger,
 	}

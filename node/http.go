@@ -25,7 +25,7 @@ const (
 	httpStopTimeout   = 2 * time.Second
 )
 
-// httpServer serves /metrics, /healthz, /readyz, the page of the cluster and, if enabled, /debug/pprof.
+// httpServer serves /metrics, /healthz, /readyz, /servingz, the page of the cluster and, if enabled, /debug/pprof.
 type httpServer struct {
 	pages  *console.Console
 	server *http.Server
@@ -45,6 +45,8 @@ type httpOptions struct {
 	pages   *console.Console
 	protect func(http.Handler) http.Handler // asks for a password, for all but metrics and health checks
 	pprof   bool
+	// checkOpen returns an error unless the cluster takes writes from clients.
+	checkOpen func(context.Context) error
 }
 
 func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readiness, o httpOptions, logger *slog.Logger) *httpServer {
@@ -52,11 +54,14 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	open.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	healthz := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }
 	readyz := func(w http.ResponseWriter, r *http.Request) { answerReady(w, r, ready) }
+	servingz := func(w http.ResponseWriter, r *http.Request) { answerServing(w, r, ready, o.checkOpen) }
 	open.HandleFunc("GET /healthz", healthz) // and HEAD
 	open.HandleFunc("GET /readyz", readyz)
+	open.HandleFunc("GET /servingz", servingz)
 	// HAProxy's check asks with OPTIONS, and for / unless a path is configured.
 	open.HandleFunc("OPTIONS /healthz", healthz)
 	open.HandleFunc("OPTIONS /readyz", readyz)
+	open.HandleFunc("OPTIONS /servingz", servingz)
 	open.HandleFunc("OPTIONS /{$}", readyz)
 	mux := http.NewServeMux()
 	open.Handle("/", o.protect(mux))
@@ -107,6 +112,17 @@ func answerReady(w http.ResponseWriter, r *http.Request, ready readiness) {
 	}
 	w.WriteHeader(http.StatusServiceUnavailable)
 	fmt.Fprintf(w, "waiting for %s\n", strings.Join(waiting, "\nwaiting for "))
+}
+
+// answerServing is like answerReady, but also fails while the cluster is closed to clients. A load balancer in front
+// of a primary and its standby needs that. A pod's probe must not use it, because operators and archives have to reach
+// a closed cluster.
+func answerServing(w http.ResponseWriter, r *http.Request, ready readiness, checkOpen func(context.Context) error) {
+	if err := checkOpen(r.Context()); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	answerReady(w, r, ready)
 }
 
 // stop closes the port. Requests in progress may take httpStopTimeout, and are then cut off.

@@ -50,6 +50,7 @@ type Node struct {
 	partners  chan struct{} // has an element if followPartners may have something to do
 	replays   replays
 	archives  archives
+	closures  *closures
 	servers   servers
 }
 
@@ -66,6 +67,7 @@ func Start(options Options) (*Node, error) {
 	}
 	n := &Node{options: options, logger: options.Logger, users: access.NewUsers(), replays: newReplays()}
 	n.assigned, n.partners = newAssignments(n), make(chan struct{}, 1)
+	n.closures = newClosures(n)
 	n.users.Hold()
 	n.life.makeContext()
 	if err := n.open(); err != nil {

@@ -60,3 +60,20 @@ func TestRestoresNameTheirUser(t *testing.T) {
 		}
 	})
 }
+
+// TestAnArchiveLearnsWhetherItMayFreeze without trying it.
+func TestAnArchiveLearnsWhetherItMayFreeze(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		s := newSecured(t, cl)
+		s.found(1, 1, 1)
+		s.change(setUser("backup", "on %R~* +flotilla|backup"))
+		s.change(enforce(true))
+		q := &v1.DescribeClosureRequest{ClusterId: s.nodes[0].ctrl.Maps().Current().ClusterID}
+		for user, want := range map[string]bool{"backup": false, "admin": true} {
+			r, err := v1.NewClosuresClient(s.dial(s.nodes[0], s.as(user))).Describe(t.Context(), q)
+			if err != nil || r.GetMayFreeze() != want {
+				t.Errorf("%s: %v, %v", user, r, err)
+			}
+		}
+	})
+}

@@ -62,6 +62,7 @@ func (n *Node) startServers(each clients) error {
 	flotillav1.RegisterSettingsServer(d.grpc, n.ctrl.Settings())
 	flotillav1.RegisterAccessServer(d.grpc, d.guard)
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
+	flotillav1.RegisterClosuresServer(d.grpc, n.closures)
 	n.kv.RegisterBackup(d.grpc, n.copies)
 	n.pubsub.Register(d.grpc)
 	n.reach.Register(d.grpc)
@@ -99,6 +100,7 @@ func (n *Node) startServers(each clients) error {
 		Scripts:          n.scripts,
 		Changes:          &backend{node: n},
 		Names:            &backend{node: n},
+		Closure:          n.closures,
 		Version:          release(),
 		Logger:           n.logger,
 	})
@@ -108,7 +110,7 @@ func (n *Node) startServers(each clients) error {
 	d.history = requests.NewHistory(func() requests.Counts { return d.resp.Requests().Plus(d.calls.counts()) })
 	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger}
 	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
-		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, pprof: n.options.Pprof}, n.logger)
+		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
 	if err := n.serveEtcd(each.etcd); err != nil {
 		return err
 	}
@@ -137,6 +139,7 @@ func (n *Node) startServers(each clients) error {
 	n.life.running.Go(func() { d.history.Follow(ctx) })
 	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })
 	n.life.running.Go(func() { d.health.follow(ctx) })
+	n.life.running.Go(func() { n.closures.follow(ctx) })
 	n.ctrl.Start()
 	return nil
 }

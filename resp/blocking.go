@@ -19,6 +19,9 @@ func runBlocking(j *job) {
 		runAtLeader(j)
 		return
 	}
+	if j.failIfClosed() {
+		return
+	}
 	args := cloneArgs(j.args)
 	names := j.stored(argsAt(args, keys))
 	if _, ok := j.shardsOf(names); !ok {
@@ -120,6 +123,9 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 	}
 	r := j.c.server.blocked.leave(w)
 	if r.IsNull() && fault != "" {
+		if strings.HasPrefix(fault, notApplied) { // The cluster is closed; see followClosure.
+			j.c.quits = true
+		}
 		return reply.Error(fault)
 	}
 	return r

@@ -35,6 +35,9 @@ func pubsubCommands() []*command {
 // have taken effect, because subscribers may look for their results.
 func publish(space pubsub.Space) func(*job) {
 	return func(j *job) {
+		if j.failIfClosed() {
+			return
+		}
 		p, s, dst := j.c.pipe, j.slot, j.dst
 		p.addPending(s)
 		finish := func(receivers int) { p.completePending(s, dst, reply.Int(int64(receivers))) }
@@ -71,6 +74,9 @@ func (c *command) whileListening() bool {
 
 func runSubscribe(j *job, space pubsub.Space) {
 	c := j.c
+	if c.needsPublishers(space, j.args[1:]) && j.failIfClosed() {
+		return
+	}
 	if c.subs == nil {
 		c.mailbox.login.mu.Lock()
 		c.subs = &subscriber{hub: c.server.pubsub, feed: c.server.feed, pool: &c.server.pool, mailbox: c.mailbox}

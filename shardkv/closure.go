@@ -8,7 +8,7 @@ import (
 )
 
 // refuseClosed returns the refusal of a request if its group is closed to it, and otherwise nil. The state machine
-// decides again about whatever enters the log.
+// decides again about whatever enters the log, and answerReads about reads.
 func refuseClosed(closed *machine.Closure, r *requests.Request) *machine.Answer {
 	switch {
 	case closed.For == "":
@@ -19,6 +19,14 @@ func refuseClosed(closed *machine.Closure, r *requests.Request) *machine.Answer 
 		return closed.Refuse(r.Command())
 	}
 	return closed.RefuseRead()
+}
+
+// refuseClosedWatch returns the refusal of a watch if the group is closed to reads, and otherwise nil.
+func (g *group) refuseClosedWatch() *flotillav1.WatchResponse {
+	if why := g.machine.closure().RefuseRead(); why != nil {
+		return &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE, Message: why.Message}
+	}
+	return nil
 }
 
 // heldHost is a host whose clocks do not pass the time at which a closed group holds its clock.
@@ -50,5 +58,6 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 	return &flotillav1.Closure{
 		Reason: flotillav1.Closure_Reason(c.Why), Name: c.For, Until: c.Until, Round: c.Round,
 		Reached: c.Reached, Reported: c.Reported,
+		Source: c.Standby.Source, Cut: c.Standby.Cut, Rewriting: c.Standby.ClearedRound != 0, Finishing: c.Standby.Finishing,
 	}
 }

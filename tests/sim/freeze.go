@@ -17,11 +17,10 @@ import (
 // checks then show that a refused write has no effect, and that all which was under way ends.
 
 const (
-	freezeEvery  = 50 * time.Millisecond // turns of the freezer
-	freezeOdds   = 10                    // one turn in so many freezes a group
-	frozenMax    = 800 * time.Millisecond
-	freezeSeeds  = 13 // one seed in so many has freezes
-	freezeCloser = "freeze"
+	freezeEvery = 50 * time.Millisecond // turns of the freezer
+	freezeOdds  = 10                    // one turn in so many freezes a group
+	frozenMax   = 800 * time.Millisecond
+	freezeSeeds = 13 // one seed in so many has freezes
 )
 
 // freezer freezes and thaws groups.
@@ -49,11 +48,15 @@ func (f *freezer) turn() {
 		return
 	}
 	for _, g := range n.control.current.Groups {
-		q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(g.ID), Backup: freezeCloser}
-		switch frozen := n.kv.Closure(g.ID) != nil; {
+		q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(g.ID), Backup: protocol.Frozen}
+		closure := n.kv.Closure(g.ID)
+		switch frozen := closure != nil; {
 		case g.ID == raft.ConfigGroup || n.kv.GroupLevel(g.ID) < protocol.Level4:
 			continue
+		case frozen && w.now >= f.until[g.ID] && n.kv.GroupLevel(g.ID) >= protocol.Level5 && closure.GetName() == protocol.Frozen:
+			q.Reason, q.Backup = flotillav1.Closure_FREEZE, protocol.Thawing
 		case frozen && w.now >= f.until[g.ID]:
+			q.Backup = closure.GetName()
 			q.Step = flotillav1.CloseRequest_THAW
 			w.counts.Thaws++
 		case !frozen && w.phase == phaseFaulty && f.rng.IntN(freezeOdds) == 0:

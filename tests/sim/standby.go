@@ -85,6 +85,7 @@ func (f *follower) turn() {
 	default:
 		f.source += w.rng.Int64N(2 * followEvery.Milliseconds())
 		q.Step, q.Until = flotillav1.CloseRequest_HOLD, f.source
+		q.Standby = &flotillav1.StandbyReport{Source: followName, Cut: f.source}
 	}
 	w.note("close", n.place, uint64(f.group), uint64(q.GetStep()), q.String)
 	n.closeGroup(q)

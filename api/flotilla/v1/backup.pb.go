@@ -93,6 +93,7 @@ type KeepLogRequest struct {
 	Every         int64                  `protobuf:"varint,4,opt,name=every,proto3" json:"every,omitempty"`    // how often it stores one, in milliseconds
 	Logs          []*StoredLog           `protobuf:"bytes,5,rep,name=logs,proto3" json:"logs,omitempty"`       // what it has stored. Of groups that are not listed it needs all that there is
 	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"`    // the archive is given up: forget it
+	Frozen        bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`  // the last record shows that the cluster is frozen
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,6 +166,13 @@ func (x *KeepLogRequest) GetLogs() []*StoredLog {
 func (x *KeepLogRequest) GetEnded() bool {
 	if x != nil {
 		return x.Ended
+	}
+	return false
+}
+
+func (x *KeepLogRequest) GetFrozen() bool {
+	if x != nil {
+		return x.Frozen
 	}
 	return false
 }
@@ -818,7 +826,9 @@ type CloseRequest struct {
 	LagMs     int64                  `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                      // HOLD: how far the group is behind its source; below 0: not known
 	// OPEN_SOON is refused if the group has seen a higher LoadRequest.round. HOLD is refused if a later follower has
 	// begun. 0 turns both checks off.
-	Round         uint64 `protobuf:"varint,8,opt,name=round,proto3" json:"round,omitempty"`
+	Round uint64 `protobuf:"varint,8,opt,name=round,proto3" json:"round,omitempty"`
+	// standby is for HOLD. Groups below feature level 5 ignore it.
+	Standby       *StandbyReport `protobuf:"bytes,9,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -909,6 +919,84 @@ func (x *CloseRequest) GetRound() uint64 {
 	return 0
 }
 
+func (x *CloseRequest) GetStandby() *StandbyReport {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+// StandbyReport sets the fields of Closure that only a standby has.
+type StandbyReport struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Source string                 `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	Cut    int64                  `protobuf:"varint,2,opt,name=cut,proto3" json:"cut,omitempty"`
+	// written_round says that all shards that were cleared in this round or before are complete again.
+	WrittenRound uint64 `protobuf:"varint,3,opt,name=written_round,json=writtenRound,proto3" json:"written_round,omitempty"`
+	// finish sets Closure.finishing.
+	Finish        bool `protobuf:"varint,4,opt,name=finish,proto3" json:"finish,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StandbyReport) Reset() {
+	*x = StandbyReport{}
+	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StandbyReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StandbyReport) ProtoMessage() {}
+
+func (x *StandbyReport) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StandbyReport.ProtoReflect.Descriptor instead.
+func (*StandbyReport) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *StandbyReport) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *StandbyReport) GetCut() int64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *StandbyReport) GetWrittenRound() uint64 {
+	if x != nil {
+		return x.WrittenRound
+	}
+	return 0
+}
+
+func (x *StandbyReport) GetFinish() bool {
+	if x != nil {
+		return x.Finish
+	}
+	return false
+}
+
 type LoadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -928,7 +1016,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1028,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[12]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1041,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -1032,7 +1120,7 @@ type LoadRecord struct {
 
 func (x *LoadRecord) Reset() {
 	*x = LoadRecord{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1132,7 @@ func (x *LoadRecord) String() string {
 func (*LoadRecord) ProtoMessage() {}
 
 func (x *LoadRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[13]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1145,7 @@ func (x *LoadRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRecord.ProtoReflect.Descriptor instead.
 func (*LoadRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LoadRecord) GetName() []byte {
@@ -1107,7 +1195,7 @@ type SumRequest struct {
 
 func (x *SumRequest) Reset() {
 	*x = SumRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1207,7 @@ func (x *SumRequest) String() string {
 func (*SumRequest) ProtoMessage() {}
 
 func (x *SumRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[14]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1220,7 @@ func (x *SumRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SumRequest.ProtoReflect.Descriptor instead.
 func (*SumRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SumRequest) GetClusterId() string {
@@ -1175,7 +1263,7 @@ type SumResponse struct {
 
 func (x *SumResponse) Reset() {
 	*x = SumResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1275,7 @@ func (x *SumResponse) String() string {
 func (*SumResponse) ProtoMessage() {}
 
 func (x *SumResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[15]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1288,7 @@ func (x *SumResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SumResponse.ProtoReflect.Descriptor instead.
 func (*SumResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SumResponse) GetCode() Code {
@@ -1232,19 +1320,21 @@ func (x *SumResponse) GetSum() *CopyDigest {
 }
 
 type ListKeysRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	Shard         uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Prefix        []byte                 `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"` // of their names, as they are stored
-	After         []byte                 `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"`   // only later ones than this
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Shard     uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Prefix    []byte                 `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"` // of their names, as they are stored
+	After     []byte                 `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"`   // only later ones than this
+	// with_records asks for the keys' records, without their pages, instead of digests. Releases up to 0.4.0 ignore it.
+	WithRecords   bool `protobuf:"varint,6,opt,name=with_records,json=withRecords,proto3" json:"with_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListKeysRequest) Reset() {
 	*x = ListKeysRequest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1346,7 @@ func (x *ListKeysRequest) String() string {
 func (*ListKeysRequest) ProtoMessage() {}
 
 func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[16]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1359,7 @@ func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListKeysRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListKeysRequest) GetClusterId() string {
@@ -1307,6 +1397,13 @@ func (x *ListKeysRequest) GetAfter() []byte {
 	return nil
 }
 
+func (x *ListKeysRequest) GetWithRecords() bool {
+	if x != nil {
+		return x.WithRecords
+	}
+	return false
+}
+
 type ListKeysResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"`
@@ -1314,13 +1411,14 @@ type ListKeysResponse struct {
 	LeaderNode    uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
 	Keys          []*KeyDigest           `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
 	More          bool                   `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"` // there are later ones
+	Records       []*LoadRecord          `protobuf:"bytes,6,rep,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListKeysResponse) Reset() {
 	*x = ListKeysResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1332,7 +1430,7 @@ func (x *ListKeysResponse) String() string {
 func (*ListKeysResponse) ProtoMessage() {}
 
 func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[17]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1345,7 +1443,7 @@ func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListKeysResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListKeysResponse) GetCode() Code {
@@ -1383,6 +1481,13 @@ func (x *ListKeysResponse) GetMore() bool {
 	return false
 }
 
+func (x *ListKeysResponse) GetRecords() []*LoadRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
 type KeyDigest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1394,7 +1499,7 @@ type KeyDigest struct {
 
 func (x *KeyDigest) Reset() {
 	*x = KeyDigest{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1511,7 @@ func (x *KeyDigest) String() string {
 func (*KeyDigest) ProtoMessage() {}
 
 func (x *KeyDigest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[18]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1524,7 @@ func (x *KeyDigest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyDigest.ProtoReflect.Descriptor instead.
 func (*KeyDigest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KeyDigest) GetName() []byte {
@@ -1459,7 +1564,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1576,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_backup_proto_msgTypes[19]
+	mi := &file_flotilla_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1589,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LoadResponse) GetCode() Code {
@@ -1526,7 +1631,7 @@ var File_flotilla_v1_backup_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xb3\x01\n" +
+	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xcb\x01\n" +
 	"\x0eKeepLogRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -1534,7 +1639,8 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x03cut\x18\x03 \x01(\x03R\x03cut\x12\x14\n" +
 	"\x05every\x18\x04 \x01(\x03R\x05every\x12*\n" +
 	"\x04logs\x18\x05 \x03(\v2\x16.flotilla.v1.StoredLogR\x04logs\x12\x14\n" +
-	"\x05ended\x18\x06 \x01(\bR\x05ended\"5\n" +
+	"\x05ended\x18\x06 \x01(\bR\x05ended\x12\x16\n" +
+	"\x06frozen\x18\a \x01(\bR\x06frozen\"5\n" +
 	"\tStoredLog\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\"\x11\n" +
@@ -1586,7 +1692,7 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06moment\x18\x05 \x01(\x03R\x06moment\x12\x14\n" +
 	"\x05clock\x18\x06 \x01(\x03R\x05clock\x12\x16\n" +
-	"\x06frozen\x18\a \x01(\bR\x06frozen\"\xfd\x02\n" +
+	"\x06frozen\x18\a \x01(\bR\x06frozen\"\xb3\x03\n" +
 	"\fCloseRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1596,7 +1702,8 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x14\n" +
 	"\x05until\x18\x06 \x01(\x03R\x05until\x12\x15\n" +
 	"\x06lag_ms\x18\a \x01(\x03R\x05lagMs\x12\x14\n" +
-	"\x05round\x18\b \x01(\x04R\x05round\"t\n" +
+	"\x05round\x18\b \x01(\x04R\x05round\x124\n" +
+	"\astandby\x18\t \x01(\v2\x1a.flotilla.v1.StandbyReportR\astandby\"t\n" +
 	"\x04Step\x12\t\n" +
 	"\x05CLOSE\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -1606,7 +1713,12 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05CHECK\x10\x04\x12\r\n" +
 	"\tOPEN_SOON\x10\x05\x12\b\n" +
 	"\x04HOLD\x10\x06\x12\b\n" +
-	"\x04THAW\x10\a\"\x90\x02\n" +
+	"\x04THAW\x10\a\"v\n" +
+	"\rStandbyReport\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x10\n" +
+	"\x03cut\x18\x02 \x01(\x03R\x03cut\x12#\n" +
+	"\rwritten_round\x18\x03 \x01(\x04R\fwrittenRound\x12\x16\n" +
+	"\x06finish\x18\x04 \x01(\bR\x06finish\"\x90\x02\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1637,21 +1749,23 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
 	"\vleader_node\x18\x03 \x01(\x04R\n" +
 	"leaderNode\x12)\n" +
-	"\x03sum\x18\x04 \x01(\v2\x17.flotilla.v1.CopyDigestR\x03sum\"\x8a\x01\n" +
+	"\x03sum\x18\x04 \x01(\v2\x17.flotilla.v1.CopyDigestR\x03sum\"\xad\x01\n" +
 	"\x0fListKeysRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\x16\n" +
 	"\x06prefix\x18\x04 \x01(\fR\x06prefix\x12\x14\n" +
-	"\x05after\x18\x05 \x01(\fR\x05after\"\xb4\x01\n" +
+	"\x05after\x18\x05 \x01(\fR\x05after\x12!\n" +
+	"\fwith_records\x18\x06 \x01(\bR\vwithRecords\"\xe7\x01\n" +
 	"\x10ListKeysResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
 	"\vleader_node\x18\x03 \x01(\x04R\n" +
 	"leaderNode\x12*\n" +
 	"\x04keys\x18\x04 \x03(\v2\x16.flotilla.v1.KeyDigestR\x04keys\x12\x12\n" +
-	"\x04more\x18\x05 \x01(\bR\x04more\"g\n" +
+	"\x04more\x18\x05 \x01(\bR\x04more\x121\n" +
+	"\arecords\x18\x06 \x03(\v2\x17.flotilla.v1.LoadRecordR\arecords\"g\n" +
 	"\tKeyDigest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12)\n" +
 	"\x03sum\x18\x02 \x01(\v2\x17.flotilla.v1.CopyDigestR\x03sum\x12\x1b\n" +
@@ -1686,7 +1800,7 @@ func file_flotilla_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_flotilla_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_flotilla_v1_backup_proto_goTypes = []any{
 	(CloseRequest_Step)(0),   // 0: flotilla.v1.CloseRequest.Step
 	(*KeepLogRequest)(nil),   // 1: flotilla.v1.KeepLogRequest
@@ -1701,55 +1815,58 @@ var file_flotilla_v1_backup_proto_goTypes = []any{
 	(*MarkRequest)(nil),      // 10: flotilla.v1.MarkRequest
 	(*MarkResponse)(nil),     // 11: flotilla.v1.MarkResponse
 	(*CloseRequest)(nil),     // 12: flotilla.v1.CloseRequest
-	(*LoadRequest)(nil),      // 13: flotilla.v1.LoadRequest
-	(*LoadRecord)(nil),       // 14: flotilla.v1.LoadRecord
-	(*SumRequest)(nil),       // 15: flotilla.v1.SumRequest
-	(*SumResponse)(nil),      // 16: flotilla.v1.SumResponse
-	(*ListKeysRequest)(nil),  // 17: flotilla.v1.ListKeysRequest
-	(*ListKeysResponse)(nil), // 18: flotilla.v1.ListKeysResponse
-	(*KeyDigest)(nil),        // 19: flotilla.v1.KeyDigest
-	(*LoadResponse)(nil),     // 20: flotilla.v1.LoadResponse
-	(Code)(0),                // 21: flotilla.v1.Code
-	(Closure_Reason)(0),      // 22: flotilla.v1.Closure.Reason
-	(*CopyDigest)(nil),       // 23: flotilla.v1.CopyDigest
-	(*Closure)(nil),          // 24: flotilla.v1.Closure
+	(*StandbyReport)(nil),    // 13: flotilla.v1.StandbyReport
+	(*LoadRequest)(nil),      // 14: flotilla.v1.LoadRequest
+	(*LoadRecord)(nil),       // 15: flotilla.v1.LoadRecord
+	(*SumRequest)(nil),       // 16: flotilla.v1.SumRequest
+	(*SumResponse)(nil),      // 17: flotilla.v1.SumResponse
+	(*ListKeysRequest)(nil),  // 18: flotilla.v1.ListKeysRequest
+	(*ListKeysResponse)(nil), // 19: flotilla.v1.ListKeysResponse
+	(*KeyDigest)(nil),        // 20: flotilla.v1.KeyDigest
+	(*LoadResponse)(nil),     // 21: flotilla.v1.LoadResponse
+	(Code)(0),                // 22: flotilla.v1.Code
+	(Closure_Reason)(0),      // 23: flotilla.v1.Closure.Reason
+	(*CopyDigest)(nil),       // 24: flotilla.v1.CopyDigest
+	(*Closure)(nil),          // 25: flotilla.v1.Closure
 }
 var file_flotilla_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: flotilla.v1.KeepLogRequest.logs:type_name -> flotilla.v1.StoredLog
 	6,  // 1: flotilla.v1.StatePiece.mark:type_name -> flotilla.v1.StateMark
 	9,  // 2: flotilla.v1.ReadLogResponse.entries:type_name -> flotilla.v1.LogEntry
-	21, // 3: flotilla.v1.MarkResponse.code:type_name -> flotilla.v1.Code
+	22, // 3: flotilla.v1.MarkResponse.code:type_name -> flotilla.v1.Code
 	0,  // 4: flotilla.v1.CloseRequest.step:type_name -> flotilla.v1.CloseRequest.Step
-	22, // 5: flotilla.v1.CloseRequest.reason:type_name -> flotilla.v1.Closure.Reason
-	14, // 6: flotilla.v1.LoadRequest.records:type_name -> flotilla.v1.LoadRecord
-	21, // 7: flotilla.v1.SumResponse.code:type_name -> flotilla.v1.Code
-	23, // 8: flotilla.v1.SumResponse.sum:type_name -> flotilla.v1.CopyDigest
-	21, // 9: flotilla.v1.ListKeysResponse.code:type_name -> flotilla.v1.Code
-	19, // 10: flotilla.v1.ListKeysResponse.keys:type_name -> flotilla.v1.KeyDigest
-	23, // 11: flotilla.v1.KeyDigest.sum:type_name -> flotilla.v1.CopyDigest
-	21, // 12: flotilla.v1.LoadResponse.code:type_name -> flotilla.v1.Code
-	24, // 13: flotilla.v1.LoadResponse.closure:type_name -> flotilla.v1.Closure
-	4,  // 14: flotilla.v1.Backup.ReadState:input_type -> flotilla.v1.ReadStateRequest
-	7,  // 15: flotilla.v1.Backup.ReadLog:input_type -> flotilla.v1.ReadLogRequest
-	10, // 16: flotilla.v1.Backup.Mark:input_type -> flotilla.v1.MarkRequest
-	12, // 17: flotilla.v1.Backup.Close:input_type -> flotilla.v1.CloseRequest
-	13, // 18: flotilla.v1.Backup.Load:input_type -> flotilla.v1.LoadRequest
-	15, // 19: flotilla.v1.Backup.Sum:input_type -> flotilla.v1.SumRequest
-	17, // 20: flotilla.v1.Backup.ListKeys:input_type -> flotilla.v1.ListKeysRequest
-	1,  // 21: flotilla.v1.Backup.KeepLog:input_type -> flotilla.v1.KeepLogRequest
-	5,  // 22: flotilla.v1.Backup.ReadState:output_type -> flotilla.v1.StatePiece
-	8,  // 23: flotilla.v1.Backup.ReadLog:output_type -> flotilla.v1.ReadLogResponse
-	11, // 24: flotilla.v1.Backup.Mark:output_type -> flotilla.v1.MarkResponse
-	20, // 25: flotilla.v1.Backup.Close:output_type -> flotilla.v1.LoadResponse
-	20, // 26: flotilla.v1.Backup.Load:output_type -> flotilla.v1.LoadResponse
-	16, // 27: flotilla.v1.Backup.Sum:output_type -> flotilla.v1.SumResponse
-	18, // 28: flotilla.v1.Backup.ListKeys:output_type -> flotilla.v1.ListKeysResponse
-	3,  // 29: flotilla.v1.Backup.KeepLog:output_type -> flotilla.v1.KeepLogResponse
-	22, // [22:30] is the sub-list for method output_type
-	14, // [14:22] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	23, // 5: flotilla.v1.CloseRequest.reason:type_name -> flotilla.v1.Closure.Reason
+	13, // 6: flotilla.v1.CloseRequest.standby:type_name -> flotilla.v1.StandbyReport
+	15, // 7: flotilla.v1.LoadRequest.records:type_name -> flotilla.v1.LoadRecord
+	22, // 8: flotilla.v1.SumResponse.code:type_name -> flotilla.v1.Code
+	24, // 9: flotilla.v1.SumResponse.sum:type_name -> flotilla.v1.CopyDigest
+	22, // 10: flotilla.v1.ListKeysResponse.code:type_name -> flotilla.v1.Code
+	20, // 11: flotilla.v1.ListKeysResponse.keys:type_name -> flotilla.v1.KeyDigest
+	15, // 12: flotilla.v1.ListKeysResponse.records:type_name -> flotilla.v1.LoadRecord
+	24, // 13: flotilla.v1.KeyDigest.sum:type_name -> flotilla.v1.CopyDigest
+	22, // 14: flotilla.v1.LoadResponse.code:type_name -> flotilla.v1.Code
+	25, // 15: flotilla.v1.LoadResponse.closure:type_name -> flotilla.v1.Closure
+	4,  // 16: flotilla.v1.Backup.ReadState:input_type -> flotilla.v1.ReadStateRequest
+	7,  // 17: flotilla.v1.Backup.ReadLog:input_type -> flotilla.v1.ReadLogRequest
+	10, // 18: flotilla.v1.Backup.Mark:input_type -> flotilla.v1.MarkRequest
+	12, // 19: flotilla.v1.Backup.Close:input_type -> flotilla.v1.CloseRequest
+	14, // 20: flotilla.v1.Backup.Load:input_type -> flotilla.v1.LoadRequest
+	16, // 21: flotilla.v1.Backup.Sum:input_type -> flotilla.v1.SumRequest
+	18, // 22: flotilla.v1.Backup.ListKeys:input_type -> flotilla.v1.ListKeysRequest
+	1,  // 23: flotilla.v1.Backup.KeepLog:input_type -> flotilla.v1.KeepLogRequest
+	5,  // 24: flotilla.v1.Backup.ReadState:output_type -> flotilla.v1.StatePiece
+	8,  // 25: flotilla.v1.Backup.ReadLog:output_type -> flotilla.v1.ReadLogResponse
+	11, // 26: flotilla.v1.Backup.Mark:output_type -> flotilla.v1.MarkResponse
+	21, // 27: flotilla.v1.Backup.Close:output_type -> flotilla.v1.LoadResponse
+	21, // 28: flotilla.v1.Backup.Load:output_type -> flotilla.v1.LoadResponse
+	17, // 29: flotilla.v1.Backup.Sum:output_type -> flotilla.v1.SumResponse
+	19, // 30: flotilla.v1.Backup.ListKeys:output_type -> flotilla.v1.ListKeysResponse
+	3,  // 31: flotilla.v1.Backup.KeepLog:output_type -> flotilla.v1.KeepLogResponse
+	24, // [24:32] is the sub-list for method output_type
+	16, // [16:24] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_backup_proto_init() }
@@ -1766,7 +1883,7 @@ func file_flotilla_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_backup_proto_rawDesc), len(file_flotilla_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -76,13 +76,21 @@ func (Closure_Reason) EnumDescriptor() ([]byte, []int) {
 
 // Closure says why a group does not serve clients as usual.
 type Closure struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Reason        Closure_Reason         `protobuf:"varint,1,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Until         int64                  `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`       // the group's time does not pass this, unix milliseconds; 0: the clock is not held
-	Reached       int64                  `protobuf:"varint,4,opt,name=reached,proto3" json:"reached,omitempty"`   // the group has all that its source had at this time, by the group's clocks; 0: not reported yet
-	Round         uint64                 `protobuf:"varint,5,opt,name=round,proto3" json:"round,omitempty"`       // the highest LoadRequest.round so far, or what CLOSE has granted to a follower
-	Reported      int64                  `protobuf:"varint,6,opt,name=reported,proto3" json:"reported,omitempty"` // when the follower or import has last reported, by the group's clocks
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Reason   Closure_Reason         `protobuf:"varint,1,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
+	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Until    int64                  `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`       // the group's time does not pass this, unix milliseconds; 0: the clock is not held
+	Reached  int64                  `protobuf:"varint,4,opt,name=reached,proto3" json:"reached,omitempty"`   // the group has all that its source had at this time, by the group's clocks; 0: not reported yet
+	Round    uint64                 `protobuf:"varint,5,opt,name=round,proto3" json:"round,omitempty"`       // the highest LoadRequest.round so far, or what CLOSE has granted to a follower
+	Reported int64                  `protobuf:"varint,6,opt,name=reported,proto3" json:"reported,omitempty"` // when the follower or import has last reported, by the group's clocks
+	// source is the location of the archive that the follower reads.
+	Source string `protobuf:"bytes,7,opt,name=source,proto3" json:"source,omitempty"`
+	// cut is the cut of the latest archive record that the standby has completely.
+	Cut int64 `protobuf:"varint,8,opt,name=cut,proto3" json:"cut,omitempty"`
+	// rewriting is true if the follower has cleared a shard, and has not finished writing it again.
+	Rewriting bool `protobuf:"varint,9,opt,name=rewriting,proto3" json:"rewriting,omitempty"`
+	// finishing is true if a take-over has asked the follower to finish without the archive.
+	Finishing     bool `protobuf:"varint,10,opt,name=finishing,proto3" json:"finishing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -159,18 +167,227 @@ func (x *Closure) GetReported() int64 {
 	return 0
 }
 
+func (x *Closure) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *Closure) GetCut() int64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *Closure) GetRewriting() bool {
+	if x != nil {
+		return x.Rewriting
+	}
+	return false
+}
+
+func (x *Closure) GetFinishing() bool {
+	if x != nil {
+		return x.Finishing
+	}
+	return false
+}
+
+type DescribeClosureRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeClosureRequest) Reset() {
+	*x = DescribeClosureRequest{}
+	mi := &file_flotilla_v1_closure_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeClosureRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeClosureRequest) ProtoMessage() {}
+
+func (x *DescribeClosureRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_closure_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeClosureRequest.ProtoReflect.Descriptor instead.
+func (*DescribeClosureRequest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_closure_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DescribeClosureRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+type DescribeClosureResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// closure is that of a group with shards on this node. It is absent if all such groups are open.
+	Closure  *Closure        `protobuf:"bytes,1,opt,name=closure,proto3" json:"closure,omitempty"`
+	Archives []*KnownArchive `protobuf:"bytes,2,rep,name=archives,proto3" json:"archives,omitempty"`
+	// may_freeze is true if the caller has the rights to freeze the cluster.
+	MayFreeze     bool `protobuf:"varint,3,opt,name=may_freeze,json=mayFreeze,proto3" json:"may_freeze,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeClosureResponse) Reset() {
+	*x = DescribeClosureResponse{}
+	mi := &file_flotilla_v1_closure_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeClosureResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeClosureResponse) ProtoMessage() {}
+
+func (x *DescribeClosureResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_closure_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeClosureResponse.ProtoReflect.Descriptor instead.
+func (*DescribeClosureResponse) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_closure_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DescribeClosureResponse) GetClosure() *Closure {
+	if x != nil {
+		return x.Closure
+	}
+	return nil
+}
+
+func (x *DescribeClosureResponse) GetArchives() []*KnownArchive {
+	if x != nil {
+		return x.Archives
+	}
+	return nil
+}
+
+func (x *DescribeClosureResponse) GetMayFreeze() bool {
+	if x != nil {
+		return x.MayFreeze
+	}
+	return false
+}
+
+// KnownArchive has the fields of an archive's latest KeepLogRequest.
+type KnownArchive struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Archive string                 `protobuf:"bytes,1,opt,name=archive,proto3" json:"archive,omitempty"`
+	// cut is 0 if the node has restarted since that request. Then frozen is unknown.
+	Cut           int64 `protobuf:"varint,2,opt,name=cut,proto3" json:"cut,omitempty"`
+	Every         int64 `protobuf:"varint,3,opt,name=every,proto3" json:"every,omitempty"`
+	Frozen        bool  `protobuf:"varint,4,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KnownArchive) Reset() {
+	*x = KnownArchive{}
+	mi := &file_flotilla_v1_closure_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KnownArchive) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KnownArchive) ProtoMessage() {}
+
+func (x *KnownArchive) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_closure_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KnownArchive.ProtoReflect.Descriptor instead.
+func (*KnownArchive) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_closure_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *KnownArchive) GetArchive() string {
+	if x != nil {
+		return x.Archive
+	}
+	return ""
+}
+
+func (x *KnownArchive) GetCut() int64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *KnownArchive) GetEvery() int64 {
+	if x != nil {
+		return x.Every
+	}
+	return 0
+}
+
+func (x *KnownArchive) GetFrozen() bool {
+	if x != nil {
+		return x.Frozen
+	}
+	return false
+}
+
 var File_flotilla_v1_closure_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_closure_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/closure.proto\x12\vflotilla.v1\"\xef\x01\n" +
+	"\x19flotilla/v1/closure.proto\x12\vflotilla.v1\"\xd5\x02\n" +
 	"\aClosure\x123\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05until\x18\x03 \x01(\x03R\x05until\x12\x18\n" +
 	"\areached\x18\x04 \x01(\x03R\areached\x12\x14\n" +
 	"\x05round\x18\x05 \x01(\x04R\x05round\x12\x1a\n" +
-	"\breported\x18\x06 \x01(\x03R\breported\"9\n" +
+	"\breported\x18\x06 \x01(\x03R\breported\x12\x16\n" +
+	"\x06source\x18\a \x01(\tR\x06source\x12\x10\n" +
+	"\x03cut\x18\b \x01(\x03R\x03cut\x12\x1c\n" +
+	"\trewriting\x18\t \x01(\bR\trewriting\x12\x1c\n" +
+	"\tfinishing\x18\n" +
+	" \x01(\bR\tfinishing\"9\n" +
 	"\x06Reason\x12\v\n" +
 	"\aRESTORE\x10\x00\x12\n" +
 	"\n" +
@@ -178,7 +395,22 @@ const file_flotilla_v1_closure_proto_rawDesc = "" +
 	"\n" +
 	"\x06IMPORT\x10\x02\x12\n" +
 	"\n" +
-	"\x06FREEZE\x10\x03B<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
+	"\x06FREEZE\x10\x03\"7\n" +
+	"\x16DescribeClosureRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\x9f\x01\n" +
+	"\x17DescribeClosureResponse\x12.\n" +
+	"\aclosure\x18\x01 \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\x125\n" +
+	"\barchives\x18\x02 \x03(\v2\x19.flotilla.v1.KnownArchiveR\barchives\x12\x1d\n" +
+	"\n" +
+	"may_freeze\x18\x03 \x01(\bR\tmayFreeze\"h\n" +
+	"\fKnownArchive\x12\x18\n" +
+	"\aarchive\x18\x01 \x01(\tR\aarchive\x12\x10\n" +
+	"\x03cut\x18\x02 \x01(\x03R\x03cut\x12\x14\n" +
+	"\x05every\x18\x03 \x01(\x03R\x05every\x12\x16\n" +
+	"\x06frozen\x18\x04 \x01(\bR\x06frozen2a\n" +
+	"\bClosures\x12U\n" +
+	"\bDescribe\x12#.flotilla.v1.DescribeClosureRequest\x1a$.flotilla.v1.DescribeClosureResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
 var (
 	file_flotilla_v1_closure_proto_rawDescOnce sync.Once
@@ -193,18 +425,25 @@ func file_flotilla_v1_closure_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_closure_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_closure_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_flotilla_v1_closure_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_flotilla_v1_closure_proto_goTypes = []any{
-	(Closure_Reason)(0), // 0: flotilla.v1.Closure.Reason
-	(*Closure)(nil),     // 1: flotilla.v1.Closure
+	(Closure_Reason)(0),             // 0: flotilla.v1.Closure.Reason
+	(*Closure)(nil),                 // 1: flotilla.v1.Closure
+	(*DescribeClosureRequest)(nil),  // 2: flotilla.v1.DescribeClosureRequest
+	(*DescribeClosureResponse)(nil), // 3: flotilla.v1.DescribeClosureResponse
+	(*KnownArchive)(nil),            // 4: flotilla.v1.KnownArchive
 }
 var file_flotilla_v1_closure_proto_depIdxs = []int32{
 	0, // 0: flotilla.v1.Closure.reason:type_name -> flotilla.v1.Closure.Reason
-	1, // [1:1] is the sub-list for method output_type
-	1, // [1:1] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	1, // 1: flotilla.v1.DescribeClosureResponse.closure:type_name -> flotilla.v1.Closure
+	4, // 2: flotilla.v1.DescribeClosureResponse.archives:type_name -> flotilla.v1.KnownArchive
+	2, // 3: flotilla.v1.Closures.Describe:input_type -> flotilla.v1.DescribeClosureRequest
+	3, // 4: flotilla.v1.Closures.Describe:output_type -> flotilla.v1.DescribeClosureResponse
+	4, // [4:5] is the sub-list for method output_type
+	3, // [3:4] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_closure_proto_init() }
@@ -218,9 +457,9 @@ func file_flotilla_v1_closure_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_closure_proto_rawDesc), len(file_flotilla_v1_closure_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   1,
+			NumMessages:   4,
 			NumExtensions: 0,
-			NumServices:   0,
+			NumServices:   1,
 		},
 		GoTypes:           file_flotilla_v1_closure_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_closure_proto_depIdxs,

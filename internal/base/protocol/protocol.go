@@ -31,7 +31,9 @@ const (
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
 	//   - groups that are closed for a follower, an import or a freeze
 	Level4 = 4
-	// Level5 is the level of release 0.5.0.
+	// Level5 brings
+	//   - frozen groups that remember that their cluster was replaced
+	//   - standbys that know their source and how complete they are
 	Level5 = 5
 )
 

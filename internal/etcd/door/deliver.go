@@ -7,6 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
@@ -20,6 +22,10 @@ func (w *watchStream) round() error {
 		return now.err
 	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
 		return rpctypes.ErrGRPCNoLeader
+	case now.err != nil:
+		if why := w.s.options.Refusal(); why != "" { // Later events happen at another cluster.
+			return status.Error(codes.Unavailable, why)
+		}
 	}
 	if err := w.catchUp(); err != nil {
 		return err

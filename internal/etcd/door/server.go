@@ -51,6 +51,8 @@ type Options struct {
 	Nodes func() []string
 	// Ready reports whether the node serves, and is not about to stop.
 	Ready func() bool
+	// Refusal returns why clients belong at another cluster, or "" if they may stay. It must not block.
+	Refusal func() string
 	// Observe is told each call that has ended, with the full name of its method. For a stream, took is negative.
 	Observe func(method string, took time.Duration, err error)
 	Logger  *slog.Logger

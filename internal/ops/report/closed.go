@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // LagMax is the lag of a standby or an import beyond which an operator should look at it.
@@ -29,13 +30,22 @@ func ClosedOf(s *flotillav1.ClusterStatus, now time.Time) (c Closed, closed bool
 		if has == nil {
 			continue
 		}
-		c.Reason, c.Name, closed = has.GetReason(), has.GetName(), true
-		if has.GetReached() != 0 {
-			c.Lag = max(c.Lag, now.Sub(time.UnixMilli(has.GetReached())))
-			c.Silent = max(c.Silent, now.Sub(time.UnixMilli(has.GetReported())))
-		}
+		group := ClosedBy(has, now)
+		group.Lag = max(group.Lag, c.Lag)
+		group.Silent = max(group.Silent, c.Silent)
+		c, closed = group, true
 	}
 	return c, closed
+}
+
+// ClosedBy returns why one group is closed.
+func ClosedBy(closure *flotillav1.Closure, now time.Time) Closed {
+	c := Closed{Reason: closure.GetReason(), Name: closure.GetName()}
+	if closure.GetReached() != 0 {
+		c.Lag = max(0, now.Sub(time.UnixMilli(closure.GetReached())))
+		c.Silent = max(0, now.Sub(time.UnixMilli(closure.GetReported())))
+	}
+	return c
 }
 
 // Text says in a sentence what the cluster does.
@@ -47,7 +57,7 @@ func (c Closed) Text() string {
 	case flotillav1.Closure_IMPORT:
 		return fmt.Sprintf("The cluster imports a Redis (%s), is %v behind it, and serves only reads", c.Name, lag)
 	case flotillav1.Closure_FREEZE:
-		return "The cluster is frozen, and serves no clients until flotilla freeze --undo"
+		return "The cluster is " + protocol.FreezeText(c.Name) + ", and serves no clients"
 	}
 	return fmt.Sprintf("The cluster serves no clients until backup %s is restored", c.Name)
 }

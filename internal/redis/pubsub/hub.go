@@ -29,6 +29,8 @@ type Options struct {
 	Map func() *shardmap.Map
 	// Dial returns the connection to a gRPC address.
 	Dial func(addr string) (grpc.ClientConnInterface, error)
+	// Refusal, if not nil, returns why clients belong at another cluster, or "" if they may stay. It must not block.
+	Refusal func() string
 }
 
 // Hub passes messages between the clients of its node and those of other nodes.

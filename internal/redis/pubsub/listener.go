@@ -55,7 +55,7 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 		return status.Error(codes.FailedPrecondition, "the node belongs to another cluster")
 	}
 	memory, err := l.setNames(q)
-	if err = cmp.Or(err, l.permit()); err != nil {
+	if err = cmp.Or(err, l.permit(), h.refusal()); err != nil {
 		return err
 	}
 	if l.backlog = h.backlogs.open(memory); l.backlog == nil {
@@ -69,6 +69,17 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 		defer h.onListener(slices.Concat(l.names[:]...), gone)()
 	}
 	return l.serve(stream)
+}
+
+// refusal returns an error if a listener would wait for messages that are published at another cluster.
+func (h *Hub) refusal() error {
+	if h.options.Refusal == nil {
+		return nil
+	}
+	if why := h.options.Refusal(); why != "" {
+		return status.Error(codes.Unavailable, why)
+	}
+	return nil
 }
 
 // Listener is a subscriber at the gRPC port.
@@ -180,6 +191,9 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 			sendingSince = time.Time{}
 		case <-l.backlog.wake:
 		case <-beat.C:
+			if err := l.hub.refusal(); err != nil {
+				return err
+			}
 			due = true
 		case <-stream.Context().Done():
 			return status.FromContextError(stream.Context().Err()).Err()

@@ -117,6 +117,11 @@ func (t *topic) deliver(m *Message, to Filter) (receivers int) {
 	return receivers
 }
 
+// HasSubscribers reports whether a client of this node has a subscription.
+func (h *Hub) HasSubscribers() bool {
+	return h.local.size(Channels)+h.local.size(Patterns)+h.local.size(ShardChannels) > 0
+}
+
 func (s *subscriptions) size(space Space) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -60,6 +60,13 @@ func (g *Guard) ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream)}
 }
 
+// Allows reports whether the client of a call in progress could also call another method. It records no refusal.
+func (g *Guard) Allows(ctx context.Context, method string) bool {
+	c := g.newCaller(ctx, method)
+	refusal, _ := c.refusal(c.standing(), needOf(method, nil), nil)
+	return refusal == nil
+}
+
 func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if needsUsers(info.FullMethod, request) {
 		if err := g.knowsUsers(ctx); err != nil {

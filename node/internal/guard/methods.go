@@ -69,6 +69,8 @@ var methods = map[string]need{
 	v1.Backup_Close_FullMethodName:     needRestore,
 	v1.Backup_Load_FullMethodName:      needRestore,
 
+	v1.Closures_Describe_FullMethodName: needBackup,
+
 	v1.Access_GetUsers_FullMethodName:        needUsers,
 	v1.Access_ChangeAccess_FullMethodName:    needSetUser,
 	v1.Access_GetAccessRecord_FullMethodName: needLog,

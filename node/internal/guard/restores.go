@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
@@ -34,6 +35,9 @@ func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 	case *flotillav1.CloseRequest:
 		r.backup, r.abandoned = q.Backup, q.Step == flotillav1.CloseRequest_OPEN_CLEARED
 		r.reason, r.thawed = q.Reason, q.Step == flotillav1.CloseRequest_THAW
+		if q.Step == flotillav1.CloseRequest_CLOSE && q.Backup == protocol.Thawing { // The cluster is frozen already.
+			return
+		}
 		if !r.abandoned && !r.thawed && q.Step != flotillav1.CloseRequest_CLOSE {
 			return
 		}

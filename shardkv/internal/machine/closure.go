@@ -41,6 +41,8 @@ type Closure struct {
 	Reported int64  // the stamp of the last Hold
 	Round    uint64 // the highest Load.Round so far, or what Close has granted
 	Opens    bool   // OpenSoon has come. It is kept only for ForImport
+	// Standby is set only for ForFollow, from level 5 on.
+	Standby Standby
 }
 
 // roundsOfGrant is how many rounds a follower gets with Close. Package backup divides them further.
@@ -51,6 +53,7 @@ const holdRoundsBehind = 1 << 20
 
 // Close closes the group. Unless it freezes the group, the group must hold no keys. Repeated, it succeeds and changes
 // nothing, except that each Close for a follower raises the round, which shuts out earlier ones. It needs level 2.
+// From level 5 on it also renames a freeze; see protocol.Frozen.
 type Close struct {
 	For   string
 	Check bool // change nothing, only answer
@@ -65,6 +68,8 @@ type Hold struct {
 	Lag   int64 // ms; below 0 if it is not known
 	// Round, unless it is 0, makes the group refuse if a later follower has begun.
 	Round uint64
+	// Standby must be the zero value below level 5.
+	Standby StandbyReport
 }
 
 // Open ends what Close has begun. How says what becomes of the keys.
@@ -130,7 +135,7 @@ func (c *Closure) refusal() *Answer {
 		}
 		return Refuse(CodeInvalid, protocol.ReadOnly+c.String()+": the cluster takes writes when that is finished")
 	case ForFreeze:
-		return Refuse(CodeUnavailable, c.String()+": use its successor, or run flotilla freeze --undo")
+		return Refuse(CodeUnavailable, "the cluster is "+protocol.FreezeText(c.For))
 	}
 	return Refuse(CodeUnavailable, c.String()+": the cluster serves when that is complete")
 }
@@ -202,6 +207,7 @@ func (c *Closure) refusePrograms(programs []ProgramAnswer, own Session) *Answer 
 
 func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	now := &m.state.Closed
+	renames := c.Why == ForFreeze && m.state.Level >= protocol.Level5
 	switch {
 	case m.state.Level < protocol.Level2 || c.For == "":
 		return refused("the group has not got the feature level for restoring backups"), nil
@@ -211,8 +217,12 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 		return refused("a group cannot be closed for reason %d until %d", c.Why, c.Until), nil
 	case now.For == c.For && (now.Why == c.Why || c.Check && !now.Frozen()):
 		return &Answer{Restored: m.state.Restored == c.For, Round: now.grant(c)}, nil
+	case renames && now.Frozen() && protocol.MayRenameFreeze(now.For, c.For):
+		// The group stays frozen, under the new name.
 	case now.For != "":
 		return refused("%v", now), nil
+	case renames && (c.For == protocol.Thawing || c.For == protocol.Exported):
+		return new(Answer), nil // A delayed copy of a rename must not freeze a group that serves again.
 	case c.Why != ForFreeze:
 		if a, err := m.refuseUnlessEmpty(b, c); a != nil || err != nil {
 			return a, err
@@ -280,6 +290,9 @@ func (m *Machine) applyHold(c *Hold) *Answer {
 		return now.superseded()
 	}
 	now.Until, now.Reported = max(now.Until, c.Until), m.stamp
+	if m.tracksStandby() {
+		now.Standby.update(c.Standby)
+	}
 	if c.Lag >= 0 || now.Reached == 0 {
 		now.Reached = max(1, m.stamp-max(0, c.Lag))
 	}

@@ -221,3 +221,50 @@ func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
 	r.answers(t, changes(second-first+1, put("a", "1")), CodeOK, "")
 	r.answers(t, &Hold{For: "east", Round: second}, CodeOK, "") // its own load has overtaken it
 }
+
+// TestAFreezeRemembersItsSuccessor: no later freeze or thaw of the usual kind makes the group forget it.
+func TestAFreezeRemembersItsSuccessor(t *testing.T) {
+	freeze := func(name string) *Close { return &Close{For: name, Why: ForFreeze} }
+	old := atLevel(t, protocol.Level4)
+	old.answers(t, freeze(protocol.Frozen), CodeOK, "")
+	old.answers(t, freeze(protocol.Thawing), CodeInvalid, "frozen")
+
+	r := latest(t)
+	r.answers(t, freeze(protocol.Thawing), CodeOK, "")
+	r.answers(t, plain(0, incr("n", 1)), CodeOK, "")
+	for _, name := range []string{protocol.Frozen, protocol.Thawing, protocol.Frozen, protocol.ReplacedBy + "east"} {
+		r.answers(t, freeze(name), CodeOK, "")
+		r.answers(t, plain(0, incr("n", 1)), CodeUnavailable, protocol.FreezeText(name))
+	}
+	r.restart(t)
+	for _, name := range []string{protocol.Frozen, protocol.Thawing} {
+		r.answers(t, freeze(name), CodeInvalid, "frozen")
+		r.answers(t, &Open{For: name, How: OpenThawed}, CodeInvalid, "frozen")
+	}
+}
+
+// TestAStandbyKnowsHowCompleteItIs, through restarts and delayed reports. Below level 5 it stores nothing of that.
+func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
+	old, r := atLevel(t, protocol.Level4), latest(t)
+	for _, r := range []*rig{old, r} {
+		r.answers(t, &Close{For: "east", Why: ForFollow, Until: 1}, CodeOK, "")
+		r.answers(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
+	}
+	if got := old.machine.state.Closed.Standby; got != (Standby{}) {
+		t.Errorf("level 4 has stored %+v", got)
+	}
+	for _, step := range []struct {
+		report StandbyReport
+		want   Standby
+	}{
+		{StandbyReport{Source: "/a", Cut: 7, WrittenRound: roundsOfGrant + 1}, Standby{Source: "/a", Cut: 7, ClearedRound: roundsOfGrant + 2}},
+		{StandbyReport{Cut: 9, WrittenRound: roundsOfGrant + 3, Finish: true}, Standby{Source: "/a", Cut: 9, Finishing: true}},
+		{StandbyReport{Cut: 7}, Standby{Source: "/a", Cut: 9, Finishing: true}},
+	} {
+		r.answers(t, &Hold{For: "east", Standby: step.report}, CodeOK, "")
+		r.restart(t)
+		if got := r.machine.state.Closed.Standby; got != step.want {
+			t.Errorf("after %+v: %+v, want %+v", step.report, got, step.want)
+		}
+	}
+}

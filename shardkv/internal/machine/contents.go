@@ -71,46 +71,73 @@ const (
 // ListShard visits keys that begin with a prefix and are later than after, with their digests. more says whether there are later ones. The
 // visitor may keep what it gets. It fails while such keys that were deleted still have pages: if a backup restored one of them now, it would lose its pages.
 func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, after []byte, visit func(name []byte, s Sum, expires int64)) (more, served bool, err error) {
-	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) error {
-		group, err := ReadGroup(view)
-		if err == nil {
-			err = noRests(view, shard, inc, prefix)
-		}
-		if err != nil {
+	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
+		if err := noRests(view, shard, inc, prefix); err != nil {
 			return err
 		}
-		keys, named, looked := 0, 0, uint64(0)
-		v := shardView{shard: shard, inc: inc}
-		span := Span{Prefix: prefix}
-		if len(after) > 0 {
-			span.Start = append(bytes.Clone(after), 0)
-		}
-		for _, part := range v.shown(span) {
-			err := eachKeyIn(view, part, group.Time, func(name []byte, r Record) error {
-				if keys == listKeysMax || named > listNamesMax || looked > listLookMax {
-					return errFull
-				}
-				s, err := KeySum(view, shard, inc, name, r)
-				if err != nil {
-					return err
-				}
-				keys++
-				named += len(name)
-				looked += s.Bytes
-				visit(name, s, r.Expires)
-				return nil
-			})
-			more = errors.Is(err, errFull)
-			if more {
-				return nil
+		named, looked := 0, uint64(0)
+		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, after, func(name []byte, r Record) error {
+			if named > listNamesMax || looked > listLookMax {
+				return errFull
 			}
+			s, err := KeySum(view, shard, inc, name, r)
 			if err != nil {
 				return err
 			}
-		}
-		return nil
+			named += len(name)
+			looked += s.Bytes
+			visit(name, s, r.Expires)
+			return nil
+		})
+		return err
 	})
 	return more, served, err
+}
+
+// ListRecords is like ListShard, but visits the records of the keys, and reads no pages.
+func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, after []byte, visit func(name []byte, r Record)) (more, served bool, err error) {
+	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
+		size := 0
+		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, after, func(name []byte, r Record) error {
+			if size > listNamesMax {
+				return errFull
+			}
+			size += len(name) + len(r.Value)
+			visit(name, r)
+			return nil
+		})
+		return err
+	})
+	return more, served, err
+}
+
+// listKeys visits up to listKeysMax keys, or fewer if visit returns errFull. more says whether there are later ones.
+func listKeys(view *statestore.View, v shardView, prefix, after []byte, visit func(name []byte, r Record) error) (more bool, err error) {
+	group, err := ReadGroup(view)
+	if err != nil {
+		return false, err
+	}
+	span := Span{Prefix: prefix}
+	if len(after) > 0 {
+		span.Start = append(bytes.Clone(after), 0)
+	}
+	keys := 0
+	for _, part := range v.shown(span) {
+		err := eachKeyIn(view, part, group.Time, func(name []byte, r Record) error {
+			if keys == listKeysMax {
+				return errFull
+			}
+			keys++
+			return visit(name, r)
+		})
+		if errors.Is(err, errFull) {
+			return true, nil
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return false, nil
 }
 
 var errFull = errors.New("there are more")

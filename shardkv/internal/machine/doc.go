@@ -30,7 +30,7 @@
 //	change_tracker.go, export_digest.go                         what a move needs to know about changes
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
 //	contents.go, served.go, load.go                             what a shard holds, and restoring that from a backup
-//	closure.go                                                  how a group is closed to clients, and its held clock
+//	closure.go, standby.go                                      how a group is closed to clients, and its held clock
 //	digest.go, copy_digest.go                                   digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches

@@ -1,0 +1,46 @@
+package protocol
+
+import "strings"
+
+// The name under which a group is frozen says what may happen next. From level 5 on, a frozen group can change its
+// name without serving in between:
+//
+//	Frozen <-> Thawing
+//	Frozen or Thawing -> Exported or ReplacedBy
+//	Exported -> ReplacedBy
+const (
+	// Frozen is the name after flotilla freeze.
+	Frozen = "freeze"
+	// Thawing is the name while flotilla freeze --undo checks for a take-over. Clients are still refused, but archives
+	// no longer record the freeze, so no planned take-over can begin.
+	Thawing = "thawing"
+	// Exported is the name after an export has finished.
+	Exported = "exported"
+	// ReplacedBy, followed by the ID of a standby, is the name after that standby has taken over.
+	ReplacedBy = "replaced-by-"
+)
+
+// Successor returns the cluster that has replaced one that is frozen under this name.
+func Successor(name string) (cluster string, replaced bool) {
+	return strings.CutPrefix(name, ReplacedBy)
+}
+
+// MayRenameFreeze reports whether a frozen group may change its name in this way.
+func MayRenameFreeze(from, to string) bool {
+	_, replaced := Successor(to)
+	return replaced || from == Frozen || from == Thawing
+}
+
+// FreezeText tells clients and operators the state of a cluster that is frozen under this name.
+func FreezeText(name string) string {
+	if successor, replaced := Successor(name); replaced {
+		return "frozen, because cluster " + successor + " has replaced it"
+	}
+	switch name {
+	case Exported:
+		return "frozen, because it was exported to a Redis"
+	case Thawing:
+		return "frozen until flotilla freeze --undo has finished"
+	}
+	return "frozen for a switch to another cluster"
+}

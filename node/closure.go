@@ -1,0 +1,188 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Times of a node without shards, which has to ask other nodes whether the cluster is closed.
+const (
+	closureAskTimeout = 500 * time.Millisecond
+	closureAskPause   = 500 * time.Millisecond
+	// closureAnswerLife is how long the node relies on an answer.
+	closureAnswerLife = 3 * time.Second
+)
+
+// closures tells whether the cluster is closed to clients: frozen, a standby, or the target of a restore or an import.
+// The groups refuse requests for keys by themselves. This is for health checks, and for clients that wait for messages.
+type closures struct {
+	flotillav1.UnimplementedClosuresServer
+	node *Node
+
+	local  atomic.Pointer[localGroups]
+	remote atomic.Pointer[remoteClosure]
+	// wanted has an element if follow should refresh remote.
+	wanted chan struct{}
+}
+
+// localGroups lists the groups of a map that have shards, and a voter on this node. Only such a replica is a witness:
+// a group that was added to a closed cluster is open, and a learner may have no state yet.
+type localGroups struct {
+	shardMap *shardmap.Map
+	ids      []raft.GroupID
+}
+
+// remoteClosure is the answer of another node.
+type remoteClosure struct {
+	closure  *flotillav1.Closure
+	received time.Time
+}
+
+func newClosures(n *Node) *closures { return &closures{node: n, wanted: make(chan struct{}, 1)} }
+
+// witnesses returns the localGroups of the current map.
+func (c *closures) witnesses() []raft.GroupID {
+	m := c.node.ctrl.Maps().Current()
+	if m == nil {
+		return nil
+	}
+	if cached := c.local.Load(); cached != nil && cached.shardMap == m {
+		return cached.ids
+	}
+	hasShards := make(map[raft.GroupID]bool)
+	for _, a := range m.Shards {
+		hasShards[a.Group] = true
+	}
+	self, _ := c.node.ctrl.Identity()
+	votesHere := func(member shardmap.Member) bool { return member.Node == self.Node && !member.Learner }
+	local := &localGroups{shardMap: m}
+	for _, g := range m.Groups {
+		if hasShards[g.ID] && slices.ContainsFunc(g.Members, votesHere) {
+			local.ids = append(local.ids, g.ID)
+		}
+	}
+	c.local.Store(local)
+	return local.ids
+}
+
+// firstClosure returns the closure of the first closed group, or nil if all are open.
+func (c *closures) firstClosure(groups []raft.GroupID) *flotillav1.Closure {
+	for _, id := range groups {
+		if closure := c.node.kv.Closure(id); closure != nil {
+			return closure
+		}
+	}
+	return nil
+}
+
+// Describe implements flotillav1.ClosuresServer.
+func (c *closures) Describe(ctx context.Context, q *flotillav1.DescribeClosureRequest) (*flotillav1.DescribeClosureResponse, error) {
+	n := c.node
+	if self, known := n.ctrl.Identity(); !known || self.ClusterID != q.GetClusterId() {
+		return nil, status.Error(codes.FailedPrecondition, "the node does not belong to that cluster")
+	}
+	return &flotillav1.DescribeClosureResponse{
+		Closure:   c.firstClosure(c.witnesses()),
+		Archives:  n.archives.describe(time.Now()),
+		MayFreeze: n.servers.guard.Allows(ctx, flotillav1.Backup_Close_FullMethodName),
+	}, nil
+}
+
+// checkOpen returns an error unless the cluster is known to take writes from clients.
+func (c *closures) checkOpen(ctx context.Context) (err error) {
+	groups := c.witnesses()
+	closure := c.firstClosure(groups)
+	if len(groups) == 0 {
+		closure, err = c.ask(ctx)
+	}
+	if closure != nil {
+		return errors.New(report.ClosedBy(closure, time.Now()).Text())
+	}
+	return err
+}
+
+// Refusal returns why clients belong at another cluster, or "" if they may stay. It never waits, and is cheap enough
+// for each PUBLISH. A restore or an import is no reason, because this cluster is the one that will serve.
+func (c *closures) Refusal() string {
+	switch closure := c.lastKnown(); closure.GetReason() {
+	case flotillav1.Closure_FREEZE:
+		return "the cluster is " + protocol.FreezeText(closure.GetName())
+	case flotillav1.Closure_FOLLOW:
+		return "the cluster is a standby: it serves after flotilla take-over"
+	}
+	return ""
+}
+
+// lastKnown returns the closure of one group, or nil if that is open or unknown.
+func (c *closures) lastKnown() *flotillav1.Closure {
+	if groups := c.witnesses(); len(groups) > 0 {
+		return c.node.kv.Closure(groups[0])
+	}
+	select {
+	case c.wanted <- struct{}{}:
+	default:
+	}
+	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureAnswerLife {
+		return last.closure
+	}
+	return nil
+}
+
+// follow asks other nodes whenever lastKnown needs that, until ctx ends. So an idle node sends nothing.
+func (c *closures) follow(ctx context.Context) {
+	for tick.Sleep(ctx, closureAskPause) == nil {
+		select {
+		case <-c.wanted:
+		case <-ctx.Done():
+			return
+		}
+		if closure, err := c.ask(ctx); err == nil {
+			c.remote.Store(&remoteClosure{closure: closure, received: time.Now()})
+		}
+	}
+}
+
+// ask gets the closure from a node with shards. Different nodes ask different groups.
+func (c *closures) ask(ctx context.Context) (closure *flotillav1.Closure, err error) {
+	err = errors.New("no node has shards")
+	m := c.node.ctrl.Maps().Current()
+	if m == nil || len(m.Shards) == 0 {
+		return nil, err
+	}
+	self, _ := c.node.ctrl.Identity()
+	group, _ := m.Group(m.Shards[uint64(self.Node)%uint64(len(m.Shards))].Group)
+	for _, member := range group.Members {
+		if member.Learner {
+			continue
+		}
+		if closure, err = c.askNode(ctx, member.Node, m.ClusterID); err == nil {
+			return closure, nil
+		}
+	}
+	return nil, fmt.Errorf("cannot find out whether the cluster serves: %w", err)
+}
+
+func (c *closures) askNode(ctx context.Context, id raft.NodeID, cluster string) (*flotillav1.Closure, error) {
+	ctx, cancel := context.WithTimeout(ctx, closureAskTimeout)
+	defer cancel()
+	conn, err := c.node.conns.get(c.node.address(id))
+	if err != nil {
+		return nil, err
+	}
+	r, err := flotillav1.NewClosuresClient(conn).Describe(ctx, &flotillav1.DescribeClosureRequest{ClusterId: cluster})
+	return r.GetClosure(), err
+}

@@ -1,0 +1,76 @@
+package machine
+
+import (
+	"cmp"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// Standby is what a group of a standby knows about its copy. With it, the standby can take over after both the archive
+// and the follower are lost.
+type Standby struct {
+	// Source is the location of the archive.
+	Source string
+	// Cut is the cut of the latest archive record that the standby has completely.
+	Cut int64
+	// ClearedRound is the latest round in which a shard was cleared. It is 0 once the shard is complete again.
+	ClearedRound uint64
+	// Finishing is true if a take-over has asked the follower to finish without the archive.
+	Finishing bool
+}
+
+// StandbyReport is a change of Standby; see flotillav1.StandbyReport. Reports may arrive twice, and in any order.
+type StandbyReport struct {
+	Source       string
+	Cut          int64
+	WrittenRound uint64
+	Finish       bool
+}
+
+// tracksStandby reports whether the group maintains Closure.Standby.
+func (m *Machine) tracksStandby() bool {
+	return m.state.Closed.Why == ForFollow && m.state.Level >= protocol.Level5
+}
+
+func (s *Standby) update(r StandbyReport) {
+	s.Source = cmp.Or(r.Source, s.Source)
+	s.Cut = max(s.Cut, r.Cut)
+	s.Finishing = s.Finishing || r.Finish
+	if r.WrittenRound >= s.ClearedRound {
+		s.ClearedRound = 0
+	}
+}
+
+// encode appends nothing for the zero value, so that records below level 5 keep their format.
+func (s Standby) encode(e *encoder) {
+	if s != (Standby{}) {
+		e.bytes([]byte(s.Source))
+		e.int(s.Cut)
+		e.uint(s.ClearedRound)
+		e.bool(s.Finishing)
+	}
+}
+
+func decodeStandby(d *decoder) Standby {
+	if len(d.b) == 0 {
+		return Standby{}
+	}
+	return Standby{Source: string(d.bytes()), Cut: d.int(), ClearedRound: d.uint(), Finishing: d.bool()}
+}
+
+// encode appends nothing for the zero value, so that commands below level 5 keep their format.
+func (r StandbyReport) encode(e *encoder) {
+	if r != (StandbyReport{}) {
+		e.bytes([]byte(r.Source))
+		e.int(r.Cut)
+		e.uint(r.WrittenRound)
+		e.bool(r.Finish)
+	}
+}
+
+func decodeStandbyReport(d *decoder) StandbyReport {
+	if len(d.b) == 0 {
+		return StandbyReport{}
+	}
+	return StandbyReport{Source: string(d.bytes()), Cut: d.int(), WrittenRound: d.uint(), Finish: d.bool()}
+}
