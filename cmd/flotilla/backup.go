@@ -53,6 +53,12 @@ func (p *backupLocation) open(ctx context.Context, dest string) (*repository.Rep
 	return repository.Open(ctx, dest, o)
 }
 
+// named returns a location that need not exist any more. name may be empty.
+func (p *backupLocation) named(name string) (backup.Location, error) {
+	o, err := p.options()
+	return backup.Location{Name: name, Options: o}, err
+}
+
 // create opens the place, or begins one.
 func (p *backupLocation) create(ctx context.Context, dest string) (*repository.Repository, error) {
 	o, err := p.options()

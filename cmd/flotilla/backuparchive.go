@@ -126,25 +126,10 @@ func (a *archiver) run(ctx context.Context, every time.Duration, o backup.Option
 	if why := context.Cause(ctx); isDenied(why) {
 		return why
 	}
-	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
+	if errors.Is(err, context.Canceled) && ctx.Err() != nil && !errors.Is(err, backup.ErrOtherCluster) {
 		return nil // stopped
 	}
-	if errors.Is(err, backup.ErrOtherCluster) {
-		return a.ousted(ctx, err)
-	}
 	return err
-}
-
-// ousted is the error of an archive whose place belongs to another cluster. If a standby has taken over, it freezes
-// this cluster, so that not both take writes.
-func (a *archiver) ousted(ctx context.Context, why error) error {
-	switch replaced, err := backup.FreezeIfReplaced(ctx, a.nodes, a.to); {
-	case !replaced:
-		return why
-	case err != nil:
-		return fmt.Errorf("a standby has taken over from this cluster. It could not be frozen, so switch it off: %w", err)
-	}
-	return errors.New("a standby has taken over from this cluster, which is frozen now")
 }
 
 // waits tells why the archive cannot go on, or that it goes on.

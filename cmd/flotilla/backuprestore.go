@@ -281,13 +281,18 @@ func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.C
 }
 
 func newBackupAbandonCommand(g *globals) *cobra.Command {
-	var acceptLoss bool
+	var (
+		acceptLoss bool
+		at         backupLocation
+		archive    string
+	)
 	command := &cobra.Command{
 		Use:   "abandon NAME",
 		Short: "End a restore that broke off, and delete what it has written",
 		Long: `End a restore that broke off, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
-name the backup. A standby or an import is given up in the same way.
+name the backup. A standby or an import is given up in the same way, but the command
+refuses if that may have the only copy of the keys.
 
 If the restore broke off when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,
@@ -303,9 +308,18 @@ nothing is deleted, and the cluster serves them all.`,
 					return err
 				}
 			}
+			if backup.IsStandbyName(args[0]) {
+				location, err := at.named(archive)
+				if err != nil {
+					return err
+				}
+				return backup.AbandonStandby(c.Context(), args[0], nodes, location, acceptLoss)
+			}
 			return backup.Abandon(c.Context(), args[0], nodes)
 		},
 	}
 	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "delete the keys even if they may be the only copy")
+	command.Flags().StringVar(&archive, "archive", "", "for a standby, the `LOCATION` of the archive that it follows")
+	at.addFlags(command)
 	return command
 }

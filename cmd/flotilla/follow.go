@@ -24,13 +24,8 @@ func (f *following) addFlags(c *cobra.Command) {
 		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// run calls do with a follower of a place, for the cluster of --server.
-func (f *following) run(c *cobra.Command, g *globals, place string, do func(*backup.Follower) error) error {
-	from, err := f.at.open(c.Context(), place)
-	if err != nil {
-		return err
-	}
-	defer from.Close()
+// run calls do with a follower for the cluster of --server. Its location is not set.
+func (f *following) run(c *cobra.Command, g *globals, do func(*backup.Follower) error) error {
 	nodes, err := newClusterNodes(g)
 	if err != nil {
 		return err
@@ -41,7 +36,7 @@ func (f *following) run(c *cobra.Command, g *globals, place string, do func(*bac
 		return err
 	}
 	defer remove()
-	return do(&backup.Follower{From: from, Standby: nodes, Dir: dir, Say: sayTo(c.OutOrStdout()),
+	return do(&backup.Follower{Standby: nodes, Dir: dir, Say: sayTo(c.OutOrStdout()),
 		Stage: stagesAt(c.ErrOrStderr())})
 }
 
@@ -91,7 +86,13 @@ the name that "flotilla status" shows.`,
 		Example: `  flotilla follow "s3://backups/flotilla?region=eu-1" --server standby-1:7000`,
 		Args:    checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			return f.run(c, g, args[0], func(follower *backup.Follower) error {
+			from, err := f.at.open(c.Context(), args[0])
+			if err != nil {
+				return backup.WithTakeOverAdvice(err)
+			}
+			defer from.Close()
+			return f.run(c, g, func(follower *backup.Follower) error {
+				follower.From = from
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {
 					return nil // stopped
@@ -105,93 +106,4 @@ the name that "flotilla status" shows.`,
 	}
 	f.addFlags(command)
 	return command
-}
-
-func newFreezeCommand(g *globals) *cobra.Command {
-	var undo bool
-	command := &cobra.Command{
-		Use:   "freeze",
-		Short: "Refuse all clients, so that a standby or an export gets the last write",
-		Long: `Make the cluster refuse all reads and writes. Its keys stay, and its archive goes on.
-So "flotilla take-over" or "flotilla export" can finish without losing a write.
-
---undo makes the cluster serve again. Do not use it after a standby has taken over
-or an export has ended: then both would take writes.`,
-		Args: checkArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			nodes, err := newClusterNodes(g)
-			if err != nil {
-				return err
-			}
-			defer nodes.close()
-			change, done := backup.Freeze, "The cluster is frozen"
-			if undo {
-				change, done = backup.Thaw, "The cluster serves"
-			}
-			if err := change(c.Context(), nodes); err != nil {
-				return err
-			}
-			fmt.Fprintln(c.OutOrStdout(), done)
-			return nil
-		},
-	}
-	command.Flags().BoolVar(&undo, "undo", false, "serve clients again")
-	return command
-}
-
-func newTakeOverCommand(g *globals) *cobra.Command {
-	var (
-		f          following
-		acceptLoss bool
-	)
-	command := &cobra.Command{
-		Use:   "take-over PLACE",
-		Short: "Make a standby serve in place of its primary",
-		Long: `Make the standby that --server names serve in place of its primary. Run
-"flotilla freeze" at the primary first: then no write is lost. The command waits for
-up to 30 seconds until the archive shows that, and otherwise changes nothing.
-
-If the primary is lost, use --accept-loss. The writes that are not in the archive
-are lost then, and the command says since when. If the last files of the archive are
-damaged, it goes back to the time before them. If the primary may still run, switch
-it off first.
-
-PLACE belongs to the standby afterwards, and the primary's archive ends. If
-"flotilla follow" does not run, this command does its work, which takes about as
-long as a restore. If it breaks off, run it again.`,
-		Args: checkArgs,
-		RunE: func(c *cobra.Command, args []string) error {
-			return f.run(c, g, args[0], func(follower *backup.Follower) error {
-				last, err := follower.TakeOver(c.Context(), acceptLoss)
-				if errors.Is(err, backup.ErrNotFrozen) {
-					return fmt.Errorf("%w. Run flotilla freeze at the primary, or use --accept-loss if that is lost",
-						err)
-				}
-				if err != nil {
-					return err
-				}
-				follower.Say("The standby has taken over, and serves. %s", lossText(last, follower.SawFreeze()))
-				follower.Say("An archive has no users: load them with flotilla user set --file, if you have not yet")
-				follower.Say("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
-					shellWord(args[0]),
-					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
-				return nil
-			})
-		},
-	}
-	f.addFlags(command)
-	command.Flags().BoolVar(&acceptLoss, "accept-loss", false,
-		"do not wait until the primary is frozen, and lose its last writes")
-	return command
-}
-
-// lossText says what a take-over has lost. Without sawFreeze, a freeze may have been undone since the last record.
-func lossText(last *backup.Record, sawFreeze bool) string {
-	switch at := backup.TimeText(last.Time().UnixMilli()); {
-	case !last.Frozen:
-		return fmt.Sprintf("Writes after %s are lost", at)
-	case !sawFreeze:
-		return fmt.Sprintf("The primary was frozen at %s. Writes are lost only if that was undone later", at)
-	}
-	return "No write is lost"
 }

@@ -33,7 +33,7 @@ var arrows = map[string][]string{
 	"node/internal/guard":          {"api/flotilla/v1", "internal/keys/access", "internal/base/limits", "internal/base/tick", "internal/base/wire", "raft", "shardctrler/shardmap"},
 	"internal/etcd/door":           {"internal/base/disk", "internal/base/wire", "internal/keys/follow", "internal/etcd/lockpb", "client", "internal/keys/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/keys/catalog", "internal/base/tick", "raft", "shardctrler/shardmap"},
 	"internal/keys/catalog":        {"internal/keys/syntax", "internal/base/keyname", "internal/keys/reply"},
-	"internal/ops/backup":          {"api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick"},
+	"internal/ops/backup":          {"api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick", "internal/etcd/store"},
 	"internal/ops/console":         {"api/flotilla/v1", "internal/base/bytesize", "internal/base/keyname", "internal/ops/report", "shardctrler/shardmap", "internal/base/tick"},
 	"internal/base/disk":           {"internal/base/protocol"},
 	"internal/base/disk/disktest":  {},

@@ -38,7 +38,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "take-over-unsettled",
 			breaks:  "a standby that takes over has whole transactions",
-			changes: in(backup+"follow.go", "err := s.mirror.Settle(s.mirror.Last.Shards)", "var err error"),
+			changes: in(backup+"standby.go", "err := s.mirror.Settle(s.mirror.Last.Shards)", "err := error(nil)"),
 			killers: by(virtual, "TestATakeOverAfterALossHasWholeTransactions"),
 		},
 		{
@@ -51,7 +51,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "old-freeze-counts",
 			breaks:  "a take-over waits for a freeze that still lasts",
-			changes: in(backup+"takeover.go", "err == nil && !f.acceptLoss", "err == nil && !f.acceptLoss && !last.Frozen"),
+			changes: in(backup+"takeover.go", "if !f.takeOver.AcceptLoss {", "if !f.takeOver.AcceptLoss && !last.Frozen {"),
 			killers: by(virtual, "TestATakeOverWaitsForTheFreeze"),
 		},
 		{
@@ -105,7 +105,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "loss-not-reported",
 			breaks:  "a take-over says how far it has gone back",
-			changes: in(backup+"takeover.go", "err != nil || after != 0 {", "err != nil {"),
+			changes: in(backup+"takeover.go", "case claim.LostAfter != 0:", "case false:"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
@@ -130,7 +130,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "take-over-loses-unasked",
 			breaks:  "a take-over goes back before damaged files only if it may lose writes",
-			changes: in(backup+"follow.go", "if f.acceptLoss && f.intact == nil", "if f.intact == nil"),
+			changes: in(backup+"follow.go", "if f.takeOver.AcceptLoss && f.intact == nil", "if f.intact == nil"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
@@ -139,6 +139,78 @@ func standbyMutants() []*mutant {
 			changes: in("shardkv/watch.go",
 				"err != nil || !closed.Frozen() {", "err != nil || true {"),
 			killers: by(virtual, "TestAFreezeEndsWatches"),
+		},
+		{
+			name:    "archive-locks-first",
+			breaks:  "a replaced primary is frozen although its successor has the lock",
+			changes: in(backup+"owner.go", "return replacedError{mention.ID}", "return ErrOtherCluster"),
+			killers: by(virtual, "TestAReplacedPrimaryFreezesWhenItReturns"),
+		},
+		{
+			name:    "stuck-archive-misses-successor",
+			breaks:  "an archive looks for a successor between its records",
+			changes: in(backup+"archive.go", "m != nil {", "m != nil && false {"),
+			killers: by(virtual, "TestAStuckArchiveFreezesItsReplacedCluster"),
+		},
+		{
+			name:    "undo-trusts-silent-archive",
+			breaks:  "a freeze that the location has shown is not undone unchecked",
+			changes: in(backup+"thaw.go", "last.GetFrozen() || last.GetCut() == 0", "last.GetCut() == 0"),
+			killers: by(virtual, "TestAFreezeIsNotUndoneAfterATakeOver"),
+		},
+		{
+			name:    "archive-does-not-revoke",
+			breaks:  "an undo through the archive makes running take-overs fail",
+			changes: in(backup+"archive.go", "wasFrozen && !r.Frozen {", "wasFrozen && false {"),
+			killers: by(virtual, "TestAnUndoRevokesAClaimThatIsOnItsWay"),
+		},
+		{
+			name:    "thawing-counts-as-frozen",
+			breaks:  "no record shows a freeze that is being undone",
+			changes: in("shardkv/backup.go", " && closed.For != protocol.Thawing", ""),
+			killers: by(virtual, "TestAFreezeIsUndoneWithoutTheLocation"),
+		},
+		{
+			name:    "last-copy-abandoned",
+			breaks:  "a standby with the only copy is not abandoned",
+			changes: in(backup+"lastcopy.go", "if !acceptLoss {", "if false {"),
+			killers: by(virtual, "TestRandomSwitches"),
+		},
+		{
+			name:    "follower-not-asked-to-finish",
+			breaks:  "a follower completes the transactions when the location is lost",
+			changes: in(backup+"lostarchive.go", "!complete && state.source != \"\" {", "false {"),
+			killers: by(virtual, "TestATakeOverWithoutTheLocationHasWholeTransactions"),
+		},
+		{
+			name:    "unfilled-standby-opens",
+			breaks:  "only a complete copy opens without the archive",
+			changes: in(backup+"closures.go", "GetUntil() > clockAtStart", "GetUntil() >= clockAtStart"),
+			killers: by(virtual, "TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive"),
+		},
+		{
+			name:    "take-over-discards-only-copy",
+			breaks:  "a take-over does not go far back unasked",
+			changes: in(backup+"follow.go", "&& !f.takeOver.GoBack {", "&& false {"),
+			killers: by(virtual, "TestAStandbyKeepsWhatTheArchiveHasLost"),
+		},
+		{
+			name:    "take-over-reuses-revisions",
+			breaks:  "a take-over with a loss raises the revisions of etcds",
+			changes: in(backup+"finish.go", "if !lossless {", "if false {"),
+			killers: by(virtual, "TestATakeOverWithALossRaisesRevisions"),
+		},
+		{
+			name:    "lagging-follower-ignores-freeze",
+			breaks:  "no replica serves a read after a freeze",
+			changes: in("shardkv/read.go", "case closed != nil:", "case closed != nil && false:"),
+			killers: by(virtual, "TestALaggingFollowerServesNoReadAfterAFreeze"),
+		},
+		{
+			name:    "frozen-cluster-keeps-waiters",
+			breaks:  "a freeze dismisses subscribers and blocked clients",
+			changes: in("resp/closure.go", "s.dismissIfClosed()", ""),
+			killers: by(virtual, "TestAFrozenClusterLetsNobodyWait"),
 		},
 	}
 }

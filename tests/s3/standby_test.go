@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/http"
@@ -17,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -128,8 +130,9 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 		if err := backup.Freeze(t.Context(), primary); err != nil {
 			t.Fatal(err)
 		}
-		if last, err := follower().TakeOver(t.Context(), false); err != nil || !last.Frozen {
-			t.Fatal(last, err)
+		at := backup.Location{Name: place(far, far.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
+		if r, err := follower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: at}); err != nil || !r.Last.Frozen {
+			t.Fatal(r, err)
 		}
 		for i := range counters {
 			item, err := standby.c.Client().Get(t.Context(), fmt.Sprint("counter", i))

@@ -59,7 +59,7 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 				export := r.export(server, func() { close(counts); <-thawed })
 				succeeds(t, backup.Freeze(ctx, primary))
 				<-counts
-				succeeds(t, backup.Thaw(ctx, primary))
+				succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
 				command(t, r.primary.Client(), "SET", "later", "v")
 				close(thawed)
 				time.Sleep(serves)
@@ -105,4 +105,25 @@ func TestAnExportNamesAllThatTheServerCannotStore(t *testing.T) {
 			t.Errorf("the server has %q keys, and the export has ended with %s", server.Do(t, "DBSIZE"), err)
 		}
 	})
+}
+
+// TestAFreezeIsNotUndoneAfterAnExport, unless the operator insists. The next freeze is then an ordinary one.
+func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
+	for name, key := range map[string][]byte{"directly": nil, "through the archive": locationKey} {
+		t.Run(name, func(t *testing.T) {
+			server := redistest.Start(t)
+			inRegions(t, 1, func(r *regions) {
+				r.key = key
+				r.archive(r.primary)
+				r.freeze()
+				succeeds(r.t, r.export(server, func() {}).wait())
+				for range 2 {
+					failsWith(r.t, r.undo(backup.ThawOptions{}), "an export of this cluster has finished")
+				}
+				succeeds(r.t, r.undo(backup.ThawOptions{AcceptLoss: true}))
+				r.freeze()
+				succeeds(r.t, r.undo(backup.ThawOptions{}))
+			})
+		})
+	}
 }

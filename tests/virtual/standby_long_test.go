@@ -3,6 +3,7 @@
 package virtual
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -13,12 +14,12 @@ import (
 )
 
 // TestLongThePrimaryIsLostAtAnyTime is TestATakeOverAfterALossHasWholeTransactions at 20 times, also without a
-// follower.
+// follower or without the location.
 func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	for i := range 20 {
 		later := time.Duration(i) * 173 * time.Millisecond
 		t.Run(fmt.Sprint(later), func(t *testing.T) {
-			inRegions(t, 3, func(r *regions) { loseThePrimary(r, i%4 != 0, later) })
+			inRegions(t, 3, func(r *regions) { loseThePrimary(r, loss(i%3), later) })
 		})
 	}
 }
@@ -86,7 +87,7 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 		if err != nil || closed.GetReason() != flotillav1.Closure_FOLLOW {
 			t.Fatal(closed, err)
 		}
-		succeeds(t, backup.Abandon(ctx, closed.GetName(), backupNodes{r.standby}))
+		succeeds(t, r.abandon(backup.Location{}, false))
 		if err, has := follower.wait(), everything(t, r.standby); err == nil || len(has) > 0 {
 			t.Errorf("the follower has ended with %v, and the cluster has %v", err, has)
 		}
@@ -111,11 +112,15 @@ func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 		records, err := backup.Records(ctx, at)
 		succeeds(t, err)
 		succeeds(t, at.Delete(ctx, records[2].Name))
-		takeOver := r.takeOver(true)
-		defer time.AfterFunc(20*time.Second, takeOver.cancel).Stop()
-		succeeds(t, takeOver.wait())
+		failsWith(t, r.takeOver(true).wait(), "the only copy")
+		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+		defer cancel()
+		_, err = r.follower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, GoBack: true})
+		succeeds(t, err)
 		if has := everything(t, r.standby); len(has) != 1 || has["stays"] == "" {
 			t.Errorf("the standby has %v", has)
 		}
 	})
 }
+
+func TestLongRandomSwitches(t *testing.T) { randomSwitches(t, 3, 200) }

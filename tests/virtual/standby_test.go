@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -29,6 +30,10 @@ type regions struct {
 	t                *testing.T
 	primary, standby *nodetest.Cluster
 	dir              string
+	// key encrypts the location. A command that lacks it cannot read the location.
+	key []byte
+	// lostTo has the files of the location while that is lost.
+	lostTo string
 
 	mu   sync.Mutex // guards said
 	said []string   // by followers
@@ -38,6 +43,7 @@ func inRegions(t *testing.T, nodes int, test func(*regions)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		r := &regions{t: t, primary: c, standby: nodetest.Another(t), dir: t.TempDir()}
+		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
 		r.primary.Found(nodes, cluster.Shape{Shards: 4, Groups: 3})
 		r.standby.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
 		test(r)
@@ -45,7 +51,7 @@ func inRegions(t *testing.T, nodes int, test func(*regions)) {
 }
 
 func (r *regions) place() *repository.Repository {
-	at, err := repository.Create(r.t.Context(), r.dir, repository.Options{})
+	at, err := repository.Create(r.t.Context(), r.dir, repository.Options{Key: r.key})
 	succeeds(r.t, err)
 	r.t.Cleanup(func() { at.Close() })
 	return at
@@ -71,15 +77,19 @@ func (j *job) stop() {
 	_ = j.wait()
 }
 
-func (r *regions) archive(c *nodetest.Cluster) *job {
+func (r *regions) archive(c *nodetest.Cluster) *job { return r.archiveWith(c, r.saver()) }
+
+func (r *regions) saver() func(context.Context, *backup.Record) error {
 	at := r.place()
-	return r.archiveWith(c, func(ctx context.Context, record *backup.Record) error {
-		return backup.Save(ctx, at, record)
-	})
+	return func(ctx context.Context, record *backup.Record) error { return backup.Save(ctx, at, record) }
 }
 
 func (r *regions) archiveWith(c *nodetest.Cluster, save func(context.Context, *backup.Record) error) *job {
-	a := &backup.Archive{Cluster: backupNodes{c}, To: r.place(), Every: time.Second,
+	return r.archiveOf(backupNodes{c}, save)
+}
+
+func (r *regions) archiveOf(c backup.Cluster, save func(context.Context, *backup.Record) error) *job {
+	a := &backup.Archive{Cluster: c, To: r.place(), Every: time.Second,
 		Waits: func(error, time.Duration) {}, Save: save,
 		Saved: func(context.Context, *backup.Record) error { return nil },
 	}
@@ -95,11 +105,23 @@ func (r *regions) follower() *backup.Follower {
 		r.said = append(r.said, fmt.Sprintf(format, args...))
 		r.t.Logf(format, args...)
 	}
-	return &backup.Follower{From: r.place(), Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
+	return &backup.Follower{Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
 		Say: say}
 }
 
-func (r *regions) follow() *job { return startJob(r.t, r.follower().Run) }
+func (r *regions) follow() *job {
+	f := r.follower()
+	f.From = r.place()
+	return startJob(r.t, f.Run)
+}
+
+func (r *regions) location() backup.Location {
+	return backup.Location{Name: r.dir, Options: repository.Options{Key: r.key}}
+}
+
+func (r *regions) options(acceptLoss bool) backup.TakeOverOptions {
+	return backup.TakeOverOptions{Archive: r.location(), AcceptLoss: acceptLoss}
+}
 
 // times counts how often followers have said something.
 func (r *regions) times(text string) int {
@@ -131,15 +153,16 @@ func (r *regions) switchOver() (pause time.Duration) {
 	r.t.Helper()
 	ctx, began := r.t.Context(), time.Now()
 	succeeds(r.t, backup.Freeze(ctx, backupNodes{r.primary}))
-	first, again := r.follower(), r.follower()
-	last, err := first.TakeOver(ctx, false)
+	first, err := r.follower().TakeOver(ctx, r.options(false))
 	succeeds(r.t, err)
 	pause = time.Since(began)
-	_, err = again.TakeOver(ctx, false)
-	if succeeds(r.t, err); !first.SawFreeze() || again.SawFreeze() {
-		r.t.Errorf("the freeze was seen at first: %v, and again: %v", first.SawFreeze(), again.SawFreeze())
+	again, err := r.follower().TakeOver(ctx, r.options(false))
+	if succeeds(r.t, err); !first.SawFreeze || again.SawFreeze {
+		r.t.Errorf("the freeze was seen at first: %v, and again: %v", first.SawFreeze, again.SawFreeze)
 	}
-	succeeds(r.t, backup.Thaw(ctx, backupNodes{r.primary}))
+	time.Sleep(5 * time.Second) // The old archive ends, so that it does not freeze the primary again.
+	succeeds(r.t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{AcceptLoss: true}))
+	last := first.Last
 	if want, has := everything(r.t, r.primary), everything(r.t, r.standby); !last.Frozen || !maps.Equal(want, has) {
 		r.t.Errorf("frozen: %v. The standby has\n%.60v\nand the primary had\n%.60v", last.Frozen, has, want)
 	}
@@ -256,10 +279,6 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 		if err := archive.wait(); !errors.Is(err, backup.ErrOtherCluster) {
 			t.Errorf("the archive of the old primary has ended with %v", err)
 		}
-		if replaced, err := backup.FreezeIfReplaced(t.Context(), backupNodes{r.primary}, r.place()); !replaced ||
-			err != nil {
-			t.Errorf("the old primary is not frozen: %v", err)
-		}
 		if n := r.times("WARNING") + r.times("waits") + r.times("No follower"); n > 0 {
 			t.Errorf("the follower has had trouble %d times", n)
 		}
@@ -268,17 +287,26 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 
 // TestATakeOverAfterALossHasWholeTransactions. Messages take long, so that cuts have transactions that are under way.
 func TestATakeOverAfterALossHasWholeTransactions(t *testing.T) {
-	inRegions(t, 3, func(r *regions) { loseThePrimary(r, true, 0) })
+	inRegions(t, 3, func(r *regions) { loseThePrimary(r, followerSurvives, 0) })
 }
 
-func loseThePrimary(r *regions, followerLives bool, later time.Duration) {
+// loss says what else is lost with the primary.
+type loss int
+
+const (
+	followerSurvives loss = iota
+	followerIsLost
+	locationIsLost
+)
+
+func loseThePrimary(r *regions, what loss, later time.Duration) {
 	t := r.t
 	r.primary.Delay(30 * time.Millisecond)
 	archive := r.archive(r.primary)
 	time.Sleep(2 * time.Second)
 	follower, transfers := r.follow(), startBank(t, r.primary)
 	r.catchesUp()
-	if !followerLives {
+	if what == followerIsLost {
 		follower.stop()
 	}
 	const pairs = 12 // of keys that count together. They begin in turn, so that each step is under way at any time
@@ -297,9 +325,14 @@ func loseThePrimary(r *regions, followerLives bool, later time.Duration) {
 	lost := time.Now()
 	archive.stop()
 	transfers.stop()
-	last, err := r.follower().TakeOver(t.Context(), true)
+	if what == locationIsLost {
+		r.loseLocation()
+	}
+	result, err := r.follower().TakeOver(t.Context(), r.options(true))
 	succeeds(t, err)
-	if took := time.Since(lost); followerLives && took > time.Second {
+	last := result.Last
+	limits := map[loss]time.Duration{followerSurvives: time.Second, locationIsLost: 2 * time.Second, followerIsLost: time.Minute}
+	if took := time.Since(lost); took > limits[what] {
 		t.Errorf("the take-over took %v", took)
 	}
 	if last.Frozen || lost.Sub(last.Time()) > 2*time.Second {
@@ -375,7 +408,7 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		if _, err := r.follower().TakeOver(ctx, true); err == nil || !strings.Contains(err.Error(), "no standby") {
+		if _, err := r.follower().TakeOver(ctx, r.options(true)); err == nil || !strings.Contains(err.Error(), "no standby") {
 			t.Errorf("a take-over by a cluster that has not followed: %v", err)
 		}
 		archive := r.archive(r.primary)
@@ -384,9 +417,9 @@ func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 		r.catchesUp()
 		archive.stop()
 		follower.stop()
-		succeeds(t, backup.Thaw(ctx, backupNodes{r.primary}))
+		succeeds(t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{}))
 		command(t, r.primary.Client(), "SET", "later", "v")
-		if _, err := r.follower().TakeOver(ctx, false); !errors.Is(err, backup.ErrNotFrozen) {
+		if _, err := r.follower().TakeOver(ctx, r.options(false)); !errors.Is(err, backup.ErrNotFrozen) {
 			t.Errorf("a take-over from a primary that serves: %v", err)
 		}
 		r.archive(r.primary)

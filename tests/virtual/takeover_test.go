@@ -18,7 +18,7 @@ import (
 func (r *regions) takeOver(acceptLoss bool) *job {
 	f := r.follower()
 	return startJob(r.t, func(ctx context.Context) error {
-		_, err := f.TakeOver(ctx, acceptLoss)
+		_, err := f.TakeOver(ctx, r.options(acceptLoss))
 		return err
 	})
 }
@@ -57,7 +57,7 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 		takeOver := r.takeOver(true)
 		time.Sleep(time.Second)
 		takeOver.stop()
-		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "do not undo the freeze") {
+		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "is claimed for the standby") {
 			t.Errorf("an interrupted take-over has ended with %v", err)
 		}
 		closed, err := backup.Closed(ctx, backupNodes{r.standby})
@@ -109,8 +109,9 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 		t.Fatalf("a take-over that may lose nothing has ended with %v", err)
 	}
 	for range 2 {
-		last, err := r.follower().TakeOver(ctx, true)
+		result, err := r.follower().TakeOver(ctx, r.options(true))
 		succeeds(t, err)
+		last := result.Last
 		if want := records[intact].Time(); !last.Time().Equal(want) {
 			t.Errorf("it reports that writes after %v are lost, want %v", last.Time(), want)
 		}
@@ -132,7 +133,7 @@ func TestADelayedRecordProvesNoFreeze(t *testing.T) {
 		r.archiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
 			return errors.Join(tick.Sleep(ctx, 3*time.Second), backup.Save(ctx, at, record))
 		})
-		succeeds(t, backup.Thaw(ctx, primary))
+		succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
 		command(t, r.primary.Client(), "SET", "later", "v")
 		r.switchOver()
 	})

@@ -1,14 +1,20 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // archiveLock is the purpose of the lock that only one archive at a place has.
@@ -34,6 +40,8 @@ type Archive struct {
 	keeper *logKeeper
 	unlock func() // of archiveLock; nil: not yet
 	begun  bool   // there is a record
+	// shardMap is the cluster's map as of the last record or attempt. It is nil until the cluster has answered.
+	shardMap atomic.Pointer[shardmap.Map]
 }
 
 // Run saves records until ctx ends. It continues the last one of the archive, as far as the nodes still have the log since then, or a later
@@ -41,8 +49,60 @@ type Archive struct {
 //
 // Whatever fails after the first record is tried again, also if an earlier archive has saved that. Before that, only what may be over soon is: a server
 // or nodes that were reached, and do not answer any more.
+//
+// If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
 	a.waits = &waiting{report: a.Waits}
+	err := a.runUntilReplaced(ctx)
+	replaced, is := errors.AsType[replacedError](err)
+	if !is {
+		return err
+	}
+	for {
+		err := retire(ctx, a.Cluster, a.shardMap.Load(), replaced.successor)
+		if err == nil || IsLasting(err) {
+			return replaced.afterRetiring(err)
+		}
+		a.waits.note(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
+		if tick.Sleep(ctx, time.Second) != nil {
+			return replaced.afterRetiring(err)
+		}
+	}
+}
+
+// successorCheckEvery is how often an archive checks whether a standby has taken over. It cannot leave that to its
+// next record, which may wait for a lock, a group or a copy of all data.
+const successorCheckEvery = 5 * time.Second
+
+// runUntilReplaced is runAndRetry, but ends soon after a standby has taken over.
+func (a *Archive) runUntilReplaced(ctx context.Context) error {
+	ctx, stop := context.WithCancel(ctx)
+	var replaced error
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer stop()
+		replaced = a.awaitSuccessor(ctx)
+	})
+	err := a.runAndRetry(ctx)
+	stop()
+	watching.Wait()
+	return cmp.Or(replaced, err)
+}
+
+// awaitSuccessor returns a replacedError, or nil when ctx ends.
+func (a *Archive) awaitSuccessor(ctx context.Context) error {
+	for tick.Sleep(ctx, successorCheckEvery) == nil {
+		if m := a.shardMap.Load(); m != nil {
+			if err := checkNotReplaced(ctx, a.To, m.ClusterID); errors.As(err, new(replacedError)) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// runAndRetry saves records until ctx ends, or something fails that Run does not try again.
+func (a *Archive) runAndRetry(ctx context.Context) error {
 	a.keeper = newLogKeeper(a.Cluster, a.Every)
 	telling, stop := context.WithCancel(ctx)
 	told := make(chan struct{})
@@ -78,8 +138,11 @@ func (a *Archive) Run(ctx context.Context) error {
 
 // run saves records until something fails.
 func (a *Archive) run(ctx context.Context) error {
-	if err := a.lock(ctx); err != nil {
+	if err := a.checkOwner(ctx); err != nil { // This comes first, because a successor's archive holds the lock.
 		return err
+	}
+	if err := a.lock(ctx); err != nil {
+		return cmp.Or(a.checkOwner(ctx), err)
 	}
 	// With this lock a new backup stores only what others do not have. If another backup has it, that is no harm.
 	unlock, err := a.To.Lock(ctx)
@@ -94,15 +157,12 @@ func (a *Archive) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.begun = a.begun || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
+	a.noteBegun(records)
 	s, err := follow(ctx, a.Cluster, a.To, records, a.waits)
 	if err != nil {
 		return err
 	}
 	defer s.stop()
-	if err := Own(ctx, a.To, s.clusterID, false); err != nil { // an archive that is restarted must not take the place back
-		return err
-	}
 	id, err := a.To.ID(ctx)
 	if err != nil {
 		return err
@@ -112,17 +172,26 @@ func (a *Archive) run(ctx context.Context) error {
 	if len(s.before) > 0 && s.before[0].Archived {
 		a.keeper.has(s.before[0], s.m)
 	}
+	wasFrozen := len(s.before) > 0 && s.before[0].Frozen
+	var rights freezeRights
 	for {
 		began := time.Now()
+		rights.refresh(ctx, a.Cluster, s.m)
 		r, err := s.next()
+		if err == nil && wasFrozen && !r.Frozen {
+			err = a.revokeFreeze(ctx, s.m)
+		}
 		if err == nil {
 			r.Archived = true
+			r.CannotFreeze = rights.missing
 			err = a.Save(ctx, r)
 		}
 		if err != nil {
 			return s.cause(err)
 		}
 		a.begun = true
+		wasFrozen = r.Frozen
+		a.shardMap.Store(s.m)
 		unlock()
 		a.keeper.has(r, s.m)
 		a.waits.over(a)
@@ -132,6 +201,57 @@ func (a *Archive) run(ctx context.Context) error {
 		if err := s.rest(began.Add(a.Every)); err != nil {
 			return s.cause(err)
 		}
+	}
+}
+
+// checkOwner makes sure that the location belongs to the cluster. An archive never takes it back from another one.
+func (a *Archive) checkOwner(ctx context.Context) error {
+	m, err := a.Cluster.Map(ctx)
+	if err == nil {
+		a.shardMap.Store(m)
+		err = takeOwnership(ctx, a.Cluster, m.ClusterID, a.To, Options{})
+	}
+	if err != nil && !a.begun && !errors.Is(err, ErrOtherCluster) {
+		records, _ := Records(ctx, a.To) // Without records the archive ends with err.
+		a.noteBegun(records)
+	}
+	return err
+}
+
+// noteBegun notes whether an earlier archive has saved one of the records.
+func (a *Archive) noteBegun(records []*Record) {
+	a.begun = a.begun || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
+}
+
+// revokeFreeze does its part for a Thaw that cannot reach the location.
+func (a *Archive) revokeFreeze(ctx context.Context, m *shardmap.Map) error {
+	_, err := revokeFreeze(ctx, a.To, m.ClusterID, func() error {
+		if err := renameFreeze(ctx, a.Cluster, m, protocol.Exported); !IsLasting(err) {
+			return err
+		}
+		return nil // An archive without the rights for that must go on.
+	})
+	return err
+}
+
+// rightsCheckEvery is how often an archive checks whether its user could freeze the cluster.
+const rightsCheckEvery = 10 * time.Minute
+
+// freezeRights is the result of that check.
+type freezeRights struct {
+	missing bool
+	checked time.Time
+}
+
+func (r *freezeRights) refresh(ctx context.Context, cluster Cluster, m *shardmap.Map) {
+	if time.Since(r.checked) < rightsCheckEvery {
+		return
+	}
+	r.checked = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout/4) // A dead node must hardly delay the next record.
+	defer cancel()
+	if responses, _ := describe(ctx, cluster, m); len(responses) > 0 {
+		r.missing = !responses[0].GetMayFreeze()
 	}
 }
 

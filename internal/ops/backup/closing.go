@@ -61,7 +61,12 @@ func newCloser(ctx context.Context, name string, cluster Cluster) (*loader, *sha
 	if err != nil {
 		return nil, nil, err
 	}
-	return &loader{cluster: cluster, m: m, clusterID: m.ClusterID, backup: name, groups: make(map[raft.GroupID]*replicas)}, m, nil
+	return closerOf(name, cluster, m), m, nil
+}
+
+// closerOf is newCloser for a caller that has a map.
+func closerOf(name string, cluster Cluster, m *shardmap.Map) *loader {
+	return &loader{cluster: cluster, m: m, clusterID: m.ClusterID, backup: name, groups: make(map[raft.GroupID]*replicas)}
 }
 
 // closedError says what the error of a restore means for the cluster.
@@ -130,6 +135,10 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 	})
 	if errors.Is(err, errGroupGone) {
 		return nil, nil
+	}
+	freezes := q.GetReason() == flotillav1.Closure_FREEZE && q.GetStep() != flotillav1.CloseRequest_THAW
+	if freezes && errors.Is(err, errRefused) && a.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
+		return a, nil // The group is frozen already, under a name that it keeps.
 	}
 	switch round := a.GetClosure().GetRound(); {
 	case q.GetStep() != flotillav1.CloseRequest_CLOSE: // not later: then two processes would both go on

@@ -29,6 +29,8 @@ type Options struct {
 	Sizes          map[raft.GroupID]int64 // about how large the states are, as far as known
 	Progress       Progress               // of the states; may be nil
 	TakeOver       bool                   // see Own
+	// AcceptLoss allows TakeOver even from a cluster that has replaced this one and has served.
+	AcceptLoss bool
 }
 
 // Create copies the cluster into a repository, and returns the record. The caller has locked the repository, and
@@ -39,7 +41,10 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 		return nil, err
 	}
 	defer s.stop()
-	if err := Own(ctx, to, s.clusterID, o.TakeOver); err != nil {
+	if err := takeOwnership(ctx, cluster, s.clusterID, to, o); err != nil {
+		if replaced, is := errors.AsType[replacedError](err); is {
+			return nil, replaced.afterRetiring(retire(ctx, cluster, s.m, replaced.successor))
+		}
 		return nil, err
 	}
 	s.pace.perSecond, s.options = o.BytesPerSecond, o

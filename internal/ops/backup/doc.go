@@ -43,4 +43,7 @@
 //     mirror, sends what that has changed, marks all groups as complete, and opens them.
 //
 // The follower stores nothing that lasts. After a crash or a gap it begins at step 1.
+//
+// If the location is lost, TakeOver asks the follower through the standby's groups, or opens the standby as it is
+// (lostarchive.go). The location also keeps a replaced primary from serving again (thaw.go, docs/decisions/0032).
 package backup

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,8 +16,12 @@ import (
 // standbyPrefix and the ID of the primary are the name under which a standby is closed.
 const standbyPrefix = "standby-of-"
 
-// reportEvery is how often a follower reports to the standby, at least.
-const reportEvery = time.Second
+// clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
+const clockAtStart = 1
+
+// raiseVersionsEvery is how often a follower raises the standby's versions. So they stay above the primary's, even if
+// the standby has to take over without a follower.
+const raiseVersionsEvery = time.Hour
 
 // followPause is the time until a follower tries again after it has failed.
 const followPause = time.Second
@@ -37,11 +40,14 @@ type Follower struct {
 	target       *Target
 	standby      *standby // nil while there is no mirror
 	waits        *waiting
-	report       reporter
-	unusable     int       // see isStuck
-	acceptLoss   bool      // a take-over may go back to a cut before damaged files
-	sawFreeze    bool      // see SawFreeze
-	intact       []*Record // the records until that cut; nil unless it has gone back
+	report       *reporter
+	unusable     int // see isStuck
+	// takeOver has the options of TakeOver, if that does the follower's work.
+	takeOver TakeOverOptions
+	// intact has the records up to the cut to which a take-over has gone back. It is nil unless it has.
+	intact []*Record
+	// warned is true if the user knows that the primary's archive cannot freeze it.
+	warned bool
 }
 
 // Run follows until ctx ends, or the standby has taken over and serves. It waits for the place and for the standby if
@@ -59,56 +65,74 @@ func (f *Follower) Run(ctx context.Context) error {
 	return f.target.Open(ctx)
 }
 
-// identify sets the IDs that the standby knows, and returns the succession of the place.
-func (f *Follower) identify(ctx context.Context) (owner, replaced string, err error) {
-	m, err := f.Standby.Map(ctx)
-	if err != nil {
-		return "", "", err
-	}
-	f.own = m.ClusterID
-	if f.primary, err = primaryOf(ctx, f.Standby); err != nil {
-		return "", "", err
-	}
-	return f.From.Succession(ctx)
+// identify sets the IDs of both clusters, and returns what the standby knows.
+func (f *Follower) identify(ctx context.Context) (s standbyState, err error) {
+	s, f.own, err = readStandby(ctx, f.Standby)
+	f.primary = s.primary
+	return s, err
 }
 
 // begin finds the primary, and closes the standby for it.
 func (f *Follower) begin(ctx context.Context) error {
-	owner, replaced, err := f.identify(ctx)
-	switch {
-	case err != nil:
+	state, err := f.identify(ctx)
+	if err != nil {
 		return err
-	case f.primary != "":
-		if _, err := f.isTakenOver(owner, replaced); err != nil {
-			return err
-		}
-	case owner == "":
-		return fmt.Errorf("no cluster archives to %s: run flotilla backup archive at the primary first", f.From)
-	case owner == f.own:
-		return fmt.Errorf("%s belongs to this cluster, so it cannot follow it: name the standby with --server", f.From)
-	default:
-		f.primary = owner
 	}
-	f.target, err = closeTarget(ctx, f.Standby, standbyPrefix+f.primary, flotillav1.Closure_FOLLOW, 1)
+	if f.primary == "" {
+		f.primary, err = f.choosePrimary(ctx)
+	} else {
+		_, err = f.ownership(ctx)
+	}
+	if state.finishing && !f.takeOver.AcceptLoss {
+		return errCannotFinish
+	}
+	if err != nil {
+		return WithTakeOverAdvice(err)
+	}
+	f.report = &reporter{source: f.From.String(), wake: make(chan struct{}, 1), sent: sent{cut: state.cut}}
+	return f.closeStandby(ctx)
+}
+
+// closeStandby closes the standby, and shuts out earlier followers.
+func (f *Follower) closeStandby(ctx context.Context) (err error) {
+	f.target, err = closeTarget(ctx, f.Standby, standbyPrefix+f.primary, flotillav1.Closure_FOLLOW, clockAtStart)
 	return err
 }
 
-// primaryOf returns the cluster that a standby follows, "" if it is no standby.
-func primaryOf(ctx context.Context, standby Cluster) (string, error) {
-	closed, err := Closed(ctx, standby)
-	if closed.GetReason() != flotillav1.Closure_FOLLOW {
+// choosePrimary returns the cluster that a new standby is going to follow.
+func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
+	owner, err := f.From.Owner(ctx)
+	switch {
+	case err != nil:
 		return "", err
+	case owner == "":
+		return "", fmt.Errorf("no cluster archives to %s: run flotilla backup archive at the primary first", f.From)
+	case owner == f.own:
+		return "", fmt.Errorf("%s belongs to this cluster, so it cannot follow it: name the standby with --server", f.From)
 	}
-	return strings.TrimPrefix(closed.GetName(), standbyPrefix), nil
+	return owner, nil
 }
 
-// isTakenOver reports whether the place now belongs to the standby. It is an error if it belongs to a third cluster.
-func (f *Follower) isTakenOver(owner, replaced string) (bool, error) {
-	if owner == f.primary || owner == f.own {
-		return owner == f.own && replaced == f.primary, nil
+// ownership returns the ownership of the location, if that belongs to the primary or to the standby.
+func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) {
+	o, err := f.From.Ownership(ctx)
+	if err != nil || o.ID == f.primary || o.ID == f.own {
+		return o, err
 	}
-	return false, fmt.Errorf("%w: this standby follows cluster %s, but %s belongs to cluster %q. To follow that one, "+
-		"run flotilla backup abandon %s%s first", ErrOtherCluster, f.primary, f.From, owner, standbyPrefix, f.primary)
+	mention, err := lastMention(ctx, f.From, f.primary)
+	switch {
+	case err != nil:
+		return o, err
+	case mention.ID == "":
+		return o, fmt.Errorf("%s has %w of cluster %s", f.From, errNoArchive, f.primary)
+	}
+	return o, fmt.Errorf("%w: this standby follows cluster %s, but cluster %s has taken %s over. "+
+		"Only an empty cluster can follow that one", ErrOtherCluster, f.primary, o.ID, f.From)
+}
+
+// isClaimed reports whether a take-over has given the location to the standby.
+func (f *Follower) isClaimed(o repository.Ownership) bool {
+	return o.ID == f.own && o.Replaces == f.primary
 }
 
 // follow returns nil when the standby has all that the primary has left.
@@ -119,14 +143,32 @@ func (f *Follower) follow(ctx context.Context) error {
 	defer stop(nil)
 	defer f.dropMirror()
 	f.waits = &waiting{report: f.sayWaits}
-	f.report.wake = make(chan struct{}, 1)
-	reporting.Go(func() { stop(f.report.run(ctx, f.target)) })
+	reading, stopReading := context.WithCancel(ctx)
+	defer stopReading()
+	finish := func() {
+		if !f.takeOver.AcceptLoss { // Otherwise this is a later take-over, which has found the archive again.
+			stopReading()
+		}
+	}
+	reporting.Go(func() { stop(f.report.run(ctx, f.target, finish)) })
+	err := f.followArchive(reading)
+	if err != nil && reading.Err() != nil && ctx.Err() == nil {
+		return f.finishFromMirror(ctx)
+	}
+	return err
+}
+
+// followArchive takes turns until the standby is complete.
+func (f *Follower) followArchive(ctx context.Context) error {
 	for {
 		complete, err := f.turn(ctx)
-		if f.acceptLoss && f.intact == nil && isUnusable(err) {
+		if f.takeOver.AcceptLoss && f.intact == nil && isUnusable(err) {
 			if err = f.goBack(ctx); err == nil {
 				continue
 			}
+		}
+		if errors.Is(err, ErrGap) {
+			f.giveUpMirror(ctx)
 		}
 		pause := LookEvery
 		switch {
@@ -134,16 +176,14 @@ func (f *Follower) follow(ctx context.Context) error {
 			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case IsLasting(err):
+		case IsLasting(err), f.takeOver.AcceptLoss && errors.Is(err, errNoArchive):
 			return err
 		case f.isStuck(ctx, err):
 			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. "+
 				"With --accept-loss, flotilla take-over goes back to the last time before damaged files", err)
 		case err != nil:
-			f.waits.note(f, err)
-			if pause = followPause; errors.Is(err, ErrGap) {
-				f.dropMirror()
-			}
+			f.waits.note(f, WithTakeOverAdvice(err))
+			pause = followPause
 		default:
 			f.waits.over(f)
 			if f.standby.mirror.IsBehind() {
@@ -159,6 +199,9 @@ func (f *Follower) follow(ctx context.Context) error {
 // isUnusable reports whether an error may mean that the archive is damaged.
 func isUnusable(err error) bool { return errors.Is(err, ErrGap) || isDamage(err) }
 
+// goBackMax is how much of the standby's own copy a take-over may discard without TakeOverOptions.GoBack.
+const goBackMax = time.Minute
+
 // goBack chooses the latest cut that needs no damaged file. If that loses writes, it notes so at the place first, so
 // that a take-over which is repeated reports the loss too.
 func (f *Follower) goBack(ctx context.Context) error {
@@ -169,10 +212,16 @@ func (f *Follower) goBack(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if lost {
-		at := intact[len(intact)-1].Time().UnixMilli()
+	last, has := intact[len(intact)-1], f.report.current().cut
+	at := last.Time().UnixMilli()
+	if has-last.Cut > goBackMax.Milliseconds() && !f.takeOver.GoBack {
+		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
+			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete",
+			TimeText(at), TimeText(has))}
+	}
+	if lost || last.Cut < has {
 		f.Say("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(at))
-		if err := f.From.NoteLoss(ctx, f.own, f.primary, at); err != nil {
+		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = at }); err != nil {
 			return err
 		}
 	}
@@ -206,6 +255,15 @@ func (f *Follower) sayWaits(reason error, waited time.Duration) {
 	f.Say("The follower waits, and goes on as soon as it can: %v", reason)
 }
 
+// giveUpMirror drops a mirror that cannot go on. The archive may never yield another one, so it first tries to
+// complete the standby's transactions.
+func (f *Follower) giveUpMirror(ctx context.Context) {
+	if s := f.standby; s != nil && !s.mirror.torn && s.settle() == nil && s.collect() == nil {
+		_ = s.send(ctx, nil) // The next mirror compares all shards.
+	}
+	f.dropMirror()
+}
+
 func (f *Follower) dropMirror() {
 	if s := f.standby; s != nil {
 		s.endComparison()
@@ -229,33 +287,38 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		}
 	}
 	s := f.standby
-	if f.intact != nil {
-		err := f.finish(ctx)
+	if f.intact != nil || s.settled {
+		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	owner, replaced, err := f.From.Succession(ctx) // first, so that no record before the take-over is missed
+	o, err := f.ownership(ctx) // first, so that no record before the take-over is missed
 	if err != nil {
 		return false, err
 	}
-	last, err := f.isTakenOver(owner, replaced)
-	if err != nil {
-		return false, err
-	}
+	last := f.isClaimed(o)
 	moved, err := s.mirror.CatchUp(ctx, last)
 	if err != nil {
 		return false, err
 	}
 	if last && !s.mirror.IsBehind() {
-		err := f.finish(ctx)
+		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	if f.report.behind(s.mirror.Last) || moved || len(s.names)+len(s.unsure) > 0 {
+	if f.report.current().last != s.mirror.Last || moved || len(s.names)+len(s.unsure) > 0 {
 		if err := f.send(ctx, nil); err != nil {
 			return false, err
 		}
 	}
 	if shard, differs := s.compare(ctx); differs {
 		f.Say("WARNING: shard %d of the standby differs from the archive, and is written again", shard)
+	}
+	if s.mirror.Last.CannotFreeze && !f.warned {
+		f.warned = true
+		f.Say("WARNING: after a take-over, the primary's archive could not freeze the primary. " +
+			"Give its user the rights of flotilla backup restore")
+	}
+	if time.Since(s.versionsRaised) > raiseVersionsEvery {
+		return false, s.raiseVersions(ctx)
 	}
 	return false, nil
 }
@@ -267,7 +330,16 @@ func (f *Follower) rebuild(ctx context.Context) (*Mirror, error) {
 	if f.intact != nil {
 		return openMirror(ctx, f.From, f.primary, f.intact, f.Dir, progress)
 	}
-	return OpenMirror(ctx, f.From, f.primary, f.Dir, progress)
+	records, err := Records(ctx, f.From)
+	if err != nil {
+		return nil, err
+	}
+	// The location may have lost its last records, or may have been restored from an old copy.
+	if own, has := Of(f.primary, records), f.report.current().cut; len(own) > 0 && own[len(own)-1].Cut < has {
+		return nil, broken(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
+			TimeText(own[len(own)-1].Cut), TimeText(has)))
+	}
+	return openMirror(ctx, f.From, f.primary, records, f.Dir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. After goBack, finish writes them.
@@ -287,7 +359,7 @@ func (f *Follower) load(ctx context.Context) error {
 		return nil
 	}
 	if err == nil && f.intact != nil {
-		err = f.standby.notePassed(ctx, f.report.held())
+		err = f.standby.notePassed(ctx, f.report.current().until)
 	}
 	if err != nil {
 		f.dropMirror()
@@ -313,89 +385,13 @@ func (f *Follower) send(ctx context.Context, progress Progress) error {
 	if err := s.send(ctx, progress); err != nil {
 		return err
 	}
-	until := int64(0)
+	reached := sent{last: s.mirror.Last, round: s.round.last.Load()}
 	if s.comparing == nil {
-		until = s.time - ClockMargin.Milliseconds()
+		reached.until = s.time - ClockMargin.Milliseconds()
 	}
-	f.report.has(s.mirror.Last, until)
+	if len(s.names) == 0 {
+		reached.cut = s.mirror.Last.Cut
+	}
+	f.report.update(reached)
 	return nil
-}
-
-// finish ends the transactions that were under way at the last cut, and marks the standby as complete.
-func (f *Follower) finish(ctx context.Context) error {
-	s := f.standby
-	s.endComparison()
-	err := s.mirror.Settle(s.mirror.Last.Shards)
-	if err != nil {
-		err = broken(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
-	} else {
-		err = f.send(ctx, nil)
-	}
-	if err == nil {
-		err = s.raiseVersions(ctx)
-	}
-	if err == nil {
-		err = s.MarkComplete(ctx)
-	}
-	if err != nil {
-		f.dropMirror() // a mirror that is settled takes no more entries
-	}
-	return err
-}
-
-// reporter tells the standby how far it is. That also shows that the follower lives.
-type reporter struct {
-	wake chan struct{} // has room for one
-
-	mu    sync.Mutex // guards what follows
-	last  *Record    // that the standby has; nil if that is not known
-	until int64
-}
-
-// has notes that the standby has a record, and how far its clock may go.
-func (r *reporter) has(last *Record, until int64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.until = max(r.until, until); last != r.last {
-		r.last = last
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
-	}
-}
-
-// held returns how far it lets the clock go.
-func (r *reporter) held() int64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.until
-}
-
-// behind reports whether the standby lacks the changes of a record.
-func (r *reporter) behind(last *Record) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.last != last
-}
-
-// run reports until ctx ends, or the standby refuses.
-func (r *reporter) run(ctx context.Context, to *Target) error {
-	for {
-		r.mu.Lock()
-		until, lag := r.until, unknownLag
-		if r.last != nil {
-			lag = max(0, time.Since(r.last.Time()))
-		}
-		r.mu.Unlock()
-		if err := to.Hold(ctx, until, lag); IsLasting(err) {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-r.wake:
-		case <-time.After(reportEvery):
-		}
-	}
 }

@@ -2,18 +2,19 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
-
-// freezeName is the name under which groups are frozen.
-const freezeName = "freeze"
 
 // Freeze makes a cluster refuse all clients. Its keys stay, and its archive goes on. It can be repeated.
 func Freeze(ctx context.Context, cluster Cluster) error {
-	l, m, err := newCloser(ctx, freezeName, cluster)
+	l, m, err := newCloser(ctx, protocol.Frozen, cluster)
 	if err == nil {
 		err = needsLevel4(m)
 	}
@@ -30,37 +31,71 @@ func Freeze(ctx context.Context, cluster Cluster) error {
 	return nil
 }
 
-// Thaw makes a frozen cluster serve again. It can be repeated.
-func Thaw(ctx context.Context, cluster Cluster) error {
-	l, m, err := newCloser(ctx, freezeName, cluster)
-	if err == nil {
-		err = needsLevel4(m)
+// freezeAs freezes all groups under a name, or renames their freeze; see protocol.Frozen. A group without a leader
+// does not delay the others, and the config group need not answer.
+func freezeAs(ctx context.Context, cluster Cluster, m *shardmap.Map, name string) error {
+	if err := needsLevel4(m); err != nil {
+		return finalError{err}
 	}
-	if err == nil {
-		_, err = l.stepAll(ctx, m, flotillav1.CloseRequest_THAW)
+	l := closerOf(name, shareMaps(ctx, cluster), m)
+	return eachDataGroup(m, func(id raft.GroupID) error {
+		ctx, cancel := context.WithTimeout(ctx, 3*callTimeout)
+		defer cancel()
+		_, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CLOSE, Reason: flotillav1.Closure_FREEZE})
+		return err
+	})
+}
+
+// renameFreeze gives the frozen groups another name, if the cluster has the level for that.
+func renameFreeze(ctx context.Context, cluster Cluster, m *shardmap.Map, name string) error {
+	if m.Level < protocol.Level5 {
+		return nil
+	}
+	return freezeAs(ctx, cluster, m, name)
+}
+
+// replacedError means that a standby has taken over from a cluster. It matches ErrOtherCluster.
+type replacedError struct{ successor string }
+
+func (replacedError) Error() string { return "a standby has taken over from this cluster" }
+
+// Unwrap returns ErrOtherCluster.
+func (replacedError) Unwrap() error { return ErrOtherCluster }
+
+// lastMention returns the latest ownership of a location that names a cluster, as its owner or as the one that was
+// replaced. The location may have changed hands again since. The result is the zero value if none does.
+func lastMention(ctx context.Context, at *repository.Repository, cluster string) (repository.Ownership, error) {
+	ctx, cancel := context.WithTimeout(ctx, locationTimeout)
+	defer cancel()
+	return at.FindOwnership(ctx, func(o repository.Ownership) bool { return o.ID == cluster || o.Replaces == cluster })
+}
+
+// checkNotReplaced returns a replacedError if a location shows that a standby has taken over from a cluster.
+func checkNotReplaced(ctx context.Context, at *repository.Repository, cluster string) error {
+	o, err := lastMention(ctx, at, cluster)
+	if err == nil && o.Replaces == cluster {
+		return replacedError{o.ID}
 	}
 	return err
 }
 
-// Closed says why a cluster is closed, as the first closed group has it. It is nil if all groups are open. It changes
-// nothing.
-func Closed(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
-	l, m, err := newCloser(ctx, "", cluster)
+// retire freezes a cluster that has been replaced, so that not both take writes. m may be out of date.
+func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
+	failed := freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
+	if IsLasting(failed) {
+		return failed
+	}
+	m, err := cluster.Map(ctx)
 	if err != nil {
-		return nil, err
+		return errors.Join(failed, err)
 	}
-	for _, g := range m.Groups {
-		if g.ID == raft.ConfigGroup {
-			continue
-		}
-		// A group refuses this, because the name is empty. But it answers through its log, and with its closure.
-		a, err := l.step(ctx, g.ID, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
-		if err != nil && a.GetCode() != flotillav1.Code_INVALID {
-			return nil, err
-		}
-		if a.GetClosure() != nil {
-			return a.GetClosure(), nil
-		}
+	return freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
+}
+
+// afterRetiring adds the result of retire to the error.
+func (e replacedError) afterRetiring(failure error) error {
+	if failure != nil {
+		return fmt.Errorf("%w. This cluster could not be frozen, so run flotilla freeze or switch it off: %w", e, failure)
 	}
-	return nil, nil
+	return fmt.Errorf("%w, which is frozen now. Its successor is cluster %s", e, e.successor)
 }

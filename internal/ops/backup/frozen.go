@@ -62,8 +62,9 @@ func (w *FreezeWatch) check(ctx context.Context, r *Record) error {
 		if g.After > read {
 			return ErrThawed
 		}
-		for i := 0; i < len(g.Log) && g.Last > read; i++ {
-			err := w.mirror.eachEntries(ctx, g.Log[i], io.Discard, func(entries []raft.Entry) error {
+		if g.Last > read {
+			source := w.mirror.storedEntries(ctx, &g, io.Discard)
+			err := source(func(entries []raft.Entry) error {
 				for _, e := range entries {
 					if uint64(e.Index) > read && rebuild.Thaws(e) {
 						return ErrThawed

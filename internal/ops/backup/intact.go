@@ -30,7 +30,7 @@ func intactRecords(ctx context.Context, from *repository.Repository, cluster str
 	for own = slices.Clone(all); ; {
 		spans := Spans(own)
 		if len(spans) == 0 {
-			return nil, false, broken(fmt.Errorf("%s has no intact backup of cluster %s", from, cluster))
+			return nil, false, broken(fmt.Errorf("%s has %w of cluster %s that is intact", from, errNoArchive, cluster))
 		}
 		cut := spans[len(spans)-1].To
 		own = slices.DeleteFunc(own, func(r *Record) bool { return r.Cut > cut })

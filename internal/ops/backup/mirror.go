@@ -35,8 +35,9 @@ type Mirror struct {
 	dir     string
 	tail    *tail
 	waiting []*Record // that are later than Last, by their cuts
-	begun   int64     // the cut of the last record that it has begun to apply
 	logs    map[raft.GroupID]*mirroredLog
+	// torn is true if applying a record has failed, so that the groups are at different cuts.
+	torn bool
 }
 
 // mirroredLog is how far a Mirror has the log of a group.
@@ -61,7 +62,7 @@ func openMirror(ctx context.Context, from *repository.Repository, cluster string
 	progress Progress) (*Mirror, error) {
 	own := Of(cluster, records)
 	if len(own) == 0 {
-		return nil, fmt.Errorf("%s has no backup of cluster %s yet", from, cluster)
+		return nil, fmt.Errorf("%s has %w of cluster %s yet", from, errNoArchive, cluster)
 	}
 	// An earlier cut will not do: the mirror would seem to have everything, because it finds no new records.
 	latest := own[len(own)-1]
@@ -69,7 +70,7 @@ func openMirror(ctx context.Context, from *repository.Repository, cluster string
 	if err != nil {
 		return nil, fmt.Errorf("%w before record %s, which only a new backup can close", ErrGap, latest.Name)
 	}
-	m := &Mirror{from: from, dir: dir, begun: p.Cut, logs: make(map[raft.GroupID]*mirroredLog)}
+	m := &Mirror{from: from, dir: dir, logs: make(map[raft.GroupID]*mirroredLog)}
 	m.Last = own[slices.IndexFunc(own, func(r *Record) bool { return r.Cut >= p.Cut })]
 	if n := m.Last.Shards; n == 0 || n&(n-1) != 0 {
 		return nil, fmt.Errorf("backup %s has %d shards: %w", m.Last.Name, n, repository.ErrDamaged)
@@ -105,7 +106,7 @@ func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error 
 			if err := b.begin(ctx, g); err != nil {
 				return err
 			}
-			return m.applyLog(ctx, g, log, &b.read)
+			return m.applyLog(g, log, m.storedEntries(ctx, g, &b.read))
 		})
 	}
 	return all.Wait()
@@ -114,7 +115,7 @@ func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error 
 // CatchUp applies new records, and reports whether there were any. It may leave some for the next call. With all, it
 // looks harder, and returns false only if the place has nothing later.
 //
-// After an error, the groups may be at different cuts until a call succeeds. After ErrGap none will.
+// If the location fails, the mirror stays at the cut of Last. After ErrGap no further call will succeed.
 func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
 	if err := m.look(ctx, all); err != nil {
 		return false, err
@@ -181,12 +182,27 @@ func (m *Mirror) continues(r *Record) bool {
 			known--
 		}
 	}
-	return known == 0 && r.Cut >= m.begun && r.Shards == m.Last.Shards
+	return known == 0 && r.Shards == m.Last.Shards
 }
 
 // apply takes all groups to the cut of a record that continues. It can be repeated.
 func (m *Mirror) apply(ctx context.Context, r *Record) error {
-	m.begun = r.Cut
+	logs, err := downloadLogs(ctx, m.from, r, m.dir)
+	if isDamage(err) {
+		return broken(err)
+	}
+	if err != nil {
+		return err
+	}
+	defer logs.close()
+	if err := m.applyDownload(r, logs); err != nil {
+		m.torn = true
+		return broken(err)
+	}
+	return nil
+}
+
+func (m *Mirror) applyDownload(r *Record, logs *download) error {
 	m.Advance(r.Cut)
 	groups := make(map[raft.GroupID]*Group)
 	for i := range r.Groups {
@@ -199,20 +215,25 @@ func (m *Mirror) apply(ctx context.Context, r *Record) error {
 			m.logs[id] = new(mirroredLog)
 		}
 	}
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(marksAtOnce) // most of the time goes into waiting for small files
+	var all errgroup.Group
+	all.SetLimit(marksAtOnce)
 	for id, log := range m.logs {
 		g := cmp.Or(groups[id], &Group{ID: uint64(id), Ended: true})
-		all.Go(func() error { return m.applyLog(ctx, g, log, io.Discard) })
+		all.Go(func() error { return m.applyLog(g, log, logs.entries(g.ID)) })
 	}
 	return all.Wait()
 }
 
 // broken is the error after which a mirror cannot be used any more.
-func broken(err error) error { return fmt.Errorf("%w: %w", ErrGap, err) }
+func broken(err error) error {
+	if errors.Is(err, ErrGap) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrGap, err)
+}
 
-// applyLog applies the log of a group up to the cut, and keeps the entries after it. read gets the bytes that are read.
-func (m *Mirror) applyLog(ctx context.Context, g *Group, log *mirroredLog, read io.Writer) error {
+// applyLog applies the log of a group up to the cut, and keeps the entries after it.
+func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error {
 	id, passed := raft.GroupID(g.ID), false
 	apply := func(entries []raft.Entry) (err error) {
 		for _, e := range entries {
@@ -231,10 +252,8 @@ func (m *Mirror) applyLog(ctx context.Context, g *Group, log *mirroredLog, read 
 		return nil
 	}
 	err := apply(nil)
-	for _, part := range g.Log {
-		if err == nil {
-			err = m.eachEntries(ctx, part, read, apply)
-		}
+	if err == nil {
+		err = source(apply)
 	}
 	log.last = max(log.last, uint64(m.Applied(id)))
 	switch log.ended = err == nil && g.Ended || log.ended; {
@@ -248,12 +267,29 @@ func (m *Mirror) applyLog(ctx context.Context, g *Group, log *mirroredLog, read 
 	return broken(fmt.Errorf("the log of group %d ends before its record's time", id))
 }
 
-// eachEntries passes on the entries of a part of a log, some at a time.
-func (m *Mirror) eachEntries(ctx context.Context, part repository.Stream, read io.Writer,
-	do func([]raft.Entry) error) error {
-	stream := m.from.Read(ctx, part)
-	defer stream.Close()
-	for in := bufio.NewReader(io.TeeReader(stream, read)); ; {
+// An entrySource passes the entries of a log to an entryVisitor, some at a time.
+type (
+	entrySource  func(entryVisitor) error
+	entryVisitor func([]raft.Entry) error
+)
+
+// storedEntries returns the log of a group at the location. read gets the bytes that are read.
+func (m *Mirror) storedEntries(ctx context.Context, g *Group, read io.Writer) entrySource {
+	return func(do entryVisitor) error {
+		for _, part := range g.Log {
+			stream := m.from.Read(ctx, part)
+			err := decodeEntries(io.TeeReader(stream, read), do)
+			stream.Close()
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func decodeEntries(log io.Reader, do entryVisitor) error {
+	for in := bufio.NewReader(log); ; {
 		entries, err := readEntries(in)
 		if err != nil || len(entries) == 0 {
 			return err

@@ -9,7 +9,7 @@ import (
 
 // TestWhichRecordsContinueAMirror: only those that leave out no entry of any group.
 func TestWhichRecordsContinueAMirror(t *testing.T) {
-	m := &Mirror{Last: &Record{Shards: 4}, begun: 100,
+	m := &Mirror{Last: &Record{Shards: 4},
 		logs: map[raft.GroupID]*mirroredLog{2: {last: 10}, 3: {last: 5, ended: true}}}
 	next := Group{ID: 2, After: 10, Last: 12}
 	for _, c := range []struct {

@@ -35,6 +35,52 @@ func Own(ctx context.Context, at *repository.Repository, cluster string, takeOve
 	return at.Claim(ctx, cluster, owner)
 }
 
+// takeOwnership is Own for a cluster that may have replaced the location's owner, or may have been replaced itself.
+func takeOwnership(ctx context.Context, cluster Cluster, id string, at *repository.Repository, o Options) error {
+	mention, err := lastMention(ctx, at, id)
+	switch {
+	case err != nil:
+		return err
+	case mention.ID == "":
+		// A user without the rights of a restore cannot ask the groups. Own then names the owner.
+		if err := claimLate(ctx, cluster, id, at); err != nil && !IsLasting(err) {
+			return err
+		}
+	case mention.Replaces != id:
+	case !o.TakeOver:
+		return replacedError{mention.ID}
+	case !o.AcceptLoss:
+		return takeBack(ctx, at, mention)
+	}
+	return Own(ctx, at, id, o.TakeOver)
+}
+
+// takeBack returns a location to the cluster that a standby was about to replace, unless that standby has opened.
+func takeBack(ctx context.Context, at *repository.Repository, claim repository.Ownership) error {
+	_, err := lastRecord(ctx, at, claim.ID) // Release 0.4.0 does not set Opened.
+	if claim.Opened || err == nil {
+		return fmt.Errorf("cluster %s has taken over from this one, and may have newer writes. Taking %s back would end "+
+			"its archive. If that cluster is permanently lost, add --accept-loss", claim.ID, at)
+	}
+	if !errors.Is(err, errNoArchive) {
+		return err
+	}
+	return at.SwapOwnership(ctx, claim, repository.Ownership{ID: claim.Replaces})
+}
+
+// claimLate claims a location for a cluster that has taken over from its owner while the location was unreachable. The
+// old primary's archive then freezes that cluster. For any other cluster it does nothing.
+func claimLate(ctx context.Context, cluster Cluster, id string, at *repository.Repository) error {
+	current, err := at.Ownership(ctx)
+	if err != nil || current.ID == "" || current.ID == id {
+		return err
+	}
+	if complete, err := wasCompleted(ctx, cluster, current.ID); err != nil || !complete {
+		return err
+	}
+	return at.SwapOwnership(ctx, current, repository.Ownership{ID: id, Replaces: current.ID, Unread: true, Opened: true})
+}
+
 // Owns reports whether a place belongs to a cluster. It stores nothing, so it works on a full disk too.
 func Owns(ctx context.Context, cluster Cluster, at *repository.Repository) bool {
 	m, err := cluster.Map(ctx)

@@ -29,6 +29,9 @@ type Record struct {
 	Groups    []Group   `json:"groups"`
 	Bytes     int64     `json:"bytes"`  // of all streams
 	Stored    int64     `json:"stored"` // that this backup has added to the repository
+
+	// CannotFreeze is true if the archive's user lacks the rights to freeze the cluster after a take-over.
+	CannotFreeze bool `json:"cannot_freeze,omitempty"`
 }
 
 // HasState reports whether the record has the state of a group, besides logs.

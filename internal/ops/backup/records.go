@@ -27,6 +27,9 @@ func Save(ctx context.Context, to *repository.Repository, r *Record) error {
 	if owner, err := to.Owner(ctx); err != nil {
 		return err
 	} else if owner != "" && owner != r.ClusterID {
+		if err := checkNotReplaced(ctx, to, r.ClusterID); err != nil {
+			return err
+		}
 		return fmt.Errorf("%w (%s), which has taken the place over", ErrOtherCluster, owner)
 	}
 	r.Name = r.Time().Format(nameLayout)

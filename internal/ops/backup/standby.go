@@ -40,6 +40,11 @@ type standby struct {
 	comparing *comparison // nil if none runs
 	next      int         // slice to compare
 	nextAt    time.Time
+
+	// settled is true if the mirror has ended its transactions, and so takes no more records.
+	settled bool
+	// versionsRaised is when raiseVersions last succeeded.
+	versionsRaised time.Time
 }
 
 // comparison compares a slice in the background. Its changes are held back meanwhile.
@@ -370,5 +375,24 @@ func (s *standby) raiseVersions(ctx context.Context) error {
 			all.Go(func() error { return s.load(ctx, shard, q) })
 		}
 	}
-	return all.Wait()
+	if err := all.Wait(); err != nil {
+		return err
+	}
+	s.versionsRaised = time.Now()
+	return nil
+}
+
+// settle ends the transactions that were under way at the mirror's cut. The next send has their results. It can be
+// repeated.
+func (s *standby) settle() error {
+	s.endComparison()
+	if s.settled {
+		return nil
+	}
+	if err := s.mirror.Settle(s.mirror.Last.Shards); err != nil {
+		s.mirror.torn = true
+		return broken(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
+	}
+	s.settled = true
+	return nil
 }

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // freezeTimeout is how long a take-over waits for the archive to show that the primary is frozen.
@@ -21,61 +24,142 @@ const followerDeadAfter = 3 * reportEvery
 // ErrNotFrozen means that a take-over could lose writes.
 var ErrNotFrozen = errors.New("the archive does not show that the primary is frozen")
 
-// TakeOver makes the standby replace its primary, and returns when it serves. Unless acceptLoss is set, it changes
-// nothing before the archive has shown that the primary is frozen. If no follower runs, f does that work itself. It can
-// be repeated.
-//
-// With acceptLoss it goes back to an earlier cut if the last ones need damaged files.
-//
-// last is the last record that the standby certainly has; after going back only its time is set. What was written after
-// it is lost, unless it is Frozen.
-func (f *Follower) TakeOver(ctx context.Context, acceptLoss bool) (last *Record, err error) {
-	f.acceptLoss = acceptLoss
-	var before *Record // the last one before the claim
-	owner, replaced, err := f.identify(ctx)
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("%w. If an earlier take-over has claimed %s, do not undo the freeze", err, f.From)
-	case f.primary == "" && owner == f.own && replaced != "": // it has claimed the place before, and is open
-		f.primary = replaced
-	case f.primary == "":
-		return nil, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
-	default:
-		claimed, err := f.isTakenOver(owner, replaced)
-		if err == nil && !claimed {
-			before, err = f.claim(ctx)
-		}
-		if err != nil {
-			return nil, err
-		}
-		if err := f.awaitOpening(ctx); err != nil {
-			return nil, f.afterClaim(err)
-		}
-	}
-	complete, err := f.wasCompleted(ctx)
-	if err == nil && !complete {
-		return nil, fmt.Errorf("the standby was abandoned, so this cluster does not have the keys of the primary. "+
-			"%s is claimed for it: do not undo the freeze before you have given the place back, "+
-			"with flotilla backup create --take-over at the primary", f.From)
-	}
-	if err == nil {
-		last, err = f.reached(ctx, before)
-	}
-	if err != nil {
-		return nil, f.afterClaim(err)
-	}
-	return last, nil
+// errNoArchive means that a location has nothing of a cluster.
+var errNoArchive = errors.New("no backup")
+
+// TakeOverOptions are the options of TakeOver.
+type TakeOverOptions struct {
+	// Archive is the location of the primary's archive. The default is the directory that the follower has read.
+	Archive Location
+	// AcceptLoss takes over from a primary that is not frozen, even if the archive is damaged or lost.
+	AcceptLoss bool
+	// GoBack, with AcceptLoss, goes back before damaged files even if the standby has much later writes.
+	GoBack bool
+	// IgnoreArchive, with AcceptLoss, opens the standby with what it has.
+	IgnoreArchive bool
 }
 
-// SawFreeze reports whether TakeOver has seen that the freeze still lasted when it claimed the place. A run that
-// continues an earlier one cannot know that, because the earlier one may have accepted a loss.
-func (f *Follower) SawFreeze() bool { return f.sawFreeze }
+// TakeOverResult says what a take-over has achieved.
+type TakeOverResult struct {
+	// Last is the last record that the standby certainly has. What was written after it is lost, unless it is Frozen.
+	// Without such a record only its time is set. It is nil if an earlier take-over has opened the standby without
+	// the archive.
+	Last *Record
+	// SawFreeze is true if the freeze still lasted when this run claimed the location.
+	SawFreeze bool
+	// Warnings are sentences for the operator.
+	Warnings []string
+}
+
+// TakeOver makes the standby replace its primary, and returns when it serves. Without AcceptLoss, it changes nothing
+// before the archive has shown that the primary is frozen. If no follower runs, f does that work itself. It sets f.From,
+// and can be repeated.
+func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverResult, err error) {
+	f.takeOver = o
+	state, err := f.identify(ctx)
+	if err != nil {
+		return r, err
+	}
+	f.From, err = o.Archive.orDirectory(state.source).open(ctx)
+	if err == nil {
+		defer f.From.Close()
+	}
+	switch {
+	case f.primary == "" && err != nil:
+		return r, fmt.Errorf("this cluster is no standby, or has taken over already (%w)", err)
+	case f.primary == "":
+		return f.repeatTakeOver(ctx)
+	case o.AcceptLoss && o.IgnoreArchive:
+		return f.takeOverWithoutArchive(ctx)
+	case err == nil:
+		if r, err = f.takeOverFromArchive(ctx); !errors.Is(err, errNoArchive) && !errors.As(err, new(unreadError)) {
+			return r, err
+		}
+	}
+	if !o.AcceptLoss || ctx.Err() != nil {
+		return r, WithTakeOverAdvice(err)
+	}
+	if err := f.checkArchiveLost(ctx, state, err); err != nil {
+		return r, err
+	}
+	f.Say("The take-over goes on without the archive: %v", err)
+	return f.takeOverWithoutArchive(ctx)
+}
+
+// unreadError means that a take-over could not read the location, and has changed nothing.
+type unreadError struct{ error }
+
+// Unwrap returns the cause.
+func (e unreadError) Unwrap() error { return e.error }
+
+// takeOverFromArchive claims the location, and lets the standby apply the last records.
+func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, error) {
+	before, err := f.claim(ctx)
+	if err != nil {
+		return TakeOverResult{}, err
+	}
+	if err := f.awaitOpening(ctx); err != nil {
+		return TakeOverResult{}, f.afterClaim(err)
+	}
+	return f.conclude(ctx, before)
+}
+
+// repeatTakeOver handles a cluster that is open. It may have taken over before, with or without the location.
+func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
+	mention, err := lastMention(ctx, f.From, f.own)
+	if err == nil && mention.ID == "" {
+		err = claimLate(ctx, f.Standby, f.own, f.From)
+	}
+	if err != nil {
+		return TakeOverResult{}, err
+	}
+	current, err := f.From.Ownership(ctx)
+	if err != nil {
+		return TakeOverResult{}, err
+	}
+	if current.ID != f.own || current.Replaces == "" {
+		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
+	}
+	f.primary = current.Replaces
+	return f.conclude(ctx, nil)
+}
+
+// conclude checks a standby that has opened after a claim. before is as in reached.
+func (f *Follower) conclude(ctx context.Context, before *Record) (r TakeOverResult, err error) {
+	complete, err := wasCompleted(ctx, f.Standby, f.primary)
+	if err == nil && !complete {
+		return r, fmt.Errorf("%w. %s is claimed for it. If the primary still exists, give the location back with "+
+			"flotilla backup create --take-over there. Otherwise restore its archive", errAbandoned, f.From)
+	}
+	if err == nil {
+		err = f.noteOpened(ctx)
+	}
+	if err == nil {
+		r.Last, err = f.reached(ctx, before)
+	}
+	if err != nil {
+		return r, f.afterClaim(err)
+	}
+	r.SawFreeze = before != nil && !f.takeOver.AcceptLoss
+	if r.Last != nil && r.Last.CannotFreeze && !r.Last.Frozen {
+		r.Warnings = append(r.Warnings, "the old primary's archive lacks the rights to freeze it. "+switchOffAdvice)
+	}
+	return r, nil
+}
+
+const switchOffAdvice = "Switch the old primary off, or both clusters take writes"
+
+var errAbandoned = errors.New("the standby was abandoned, so this cluster does not have the keys of the primary")
 
 // reached returns the last record that the standby certainly has. before is the last one before the claim, nil if that
 // is not known. The archive may have saved one more after the follower had finished.
 func (f *Follower) reached(ctx context.Context, before *Record) (*Record, error) {
-	if after, err := f.From.Loss(ctx); err != nil || after != 0 {
-		return &Record{ClusterID: f.primary, Cut: after}, err
+	claim, err := f.From.Ownership(ctx)
+	switch {
+	case err != nil || claim.Unread:
+		return nil, err
+	case claim.LostAfter != 0:
+		return &Record{ClusterID: f.primary, Cut: claim.LostAfter}, nil
 	}
 	last, err := lastRecord(ctx, f.From, f.primary)
 	if err != nil || before == nil {
@@ -85,42 +169,70 @@ func (f *Follower) reached(ctx context.Context, before *Record) (*Record, error)
 	return before, nil
 }
 
-// afterClaim adds to an error what it means once the place is claimed.
+// afterClaim adds to an error what it means once the location is claimed.
 func (f *Follower) afterClaim(err error) error {
-	return fmt.Errorf("%w. %s is claimed for the standby, which may open at any time: "+
-		"do not undo the freeze, and run flotilla take-over again", err, f.From)
+	if errors.Is(err, errTakenBack) || errors.Is(err, errNoArchive) {
+		return err
+	}
+	return fmt.Errorf("%w. %s is claimed for the standby, which may open at any time: run flotilla take-over again",
+		err, f.From)
 }
 
-// wasCompleted reports whether a cluster that is no standby any more had got all of the primary before it opened.
-func (f *Follower) wasCompleted(ctx context.Context) (bool, error) {
-	l, m, err := newCloser(ctx, standbyPrefix+f.primary, f.Standby)
-	if err != nil {
+// wasCompleted reports whether a cluster was a standby of primary, and has been marked as complete.
+func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, error) {
+	l, m, err := newCloser(ctx, standbyPrefix+primary, cluster)
+	if err != nil || m.Level < protocol.Level4 {
 		return false, err
 	}
 	// Open groups refuse this step, but say what they have restored. One is enough: groups may have been added since.
-	complete, err := l.stepAll(ctx, m, flotillav1.CloseRequest_HOLD)
-	if complete || errors.Is(err, errRefused) {
-		return complete, nil
-	}
-	return false, err
+	var complete atomic.Bool
+	err = eachDataGroup(m, func(id raft.GroupID) error {
+		a, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: unknownLag.Milliseconds()})
+		if a.GetRestored() {
+			complete.Store(true)
+		}
+		if errors.Is(err, errRefused) {
+			return nil
+		}
+		return err
+	})
+	return complete.Load(), err
 }
 
-// claim takes the place from the primary. That ends its archive, and tells the follower to finish. It returns the last
-// record before that.
+// claim takes the location from the primary. That ends its archive, and tells the follower to finish. It returns the
+// last record before that, or nil if an earlier run has claimed the location.
 func (f *Follower) claim(ctx context.Context) (*Record, error) {
-	last, err := lastRecord(ctx, f.From, f.primary) // without one, the standby could never open
-	if err == nil && !f.acceptLoss {
-		last, err = awaitFreeze(ctx, f.From, last)
-		f.sawFreeze = err == nil
+	for try := 1; ; try++ {
+		current, err := f.ownership(ctx) // This must come before the proof of the freeze; see Thaw.
+		if err != nil {
+			return nil, unreadError{err}
+		}
+		last, err := lastRecord(ctx, f.From, f.primary)
+		if err != nil {
+			return nil, unreadError{err}
+		}
+		if f.isClaimed(current) {
+			return nil, nil
+		}
+		claim := repository.Ownership{ID: f.own, Replaces: f.primary}
+		if !f.takeOver.AcceptLoss {
+			if current.ExportedTo != "" {
+				return nil, fmt.Errorf("the primary was exported to %s, which may have newer writes. "+
+					"If that Redis is not in use, add --accept-loss", current.ExportedTo)
+			}
+			if last, err = awaitFreeze(ctx, f.From, last); err != nil {
+				return nil, err
+			}
+			claim.FrozenAt = last.Cut
+		}
+		switch err := f.From.SwapOwnership(ctx, current, claim); {
+		case err == nil:
+			return last, nil
+		case !errors.Is(err, repository.ErrInUse) || try == swapTries:
+			return nil, fmt.Errorf("%w. %s may be claimed for the standby all the same: run flotilla take-over again. "+
+				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.From)
+		}
 	}
-	if err != nil {
-		return nil, err
-	}
-	if err := f.From.Succeed(ctx, f.own, f.primary); err != nil {
-		return nil, fmt.Errorf("%w. %s may be claimed for the standby all the same: "+
-			"do not undo the freeze, and run flotilla take-over again", err, f.From)
-	}
-	return last, nil
 }
 
 // awaitFreeze waits for a frozen record that the archive has begun after the call, and returns it. last is the latest
@@ -153,31 +265,39 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record)
 			return nil, err
 		}
 	}
-	return nil, fmt.Errorf("%w after %v: %s", ErrNotFrozen, freezeTimeout, why)
+	return nil, fmt.Errorf("%w after %v: %s. Run flotilla freeze at the primary, or use --accept-loss if that is lost",
+		ErrNotFrozen, freezeTimeout, why)
 }
 
-// awaitOpening waits while a follower reports, and otherwise follows itself.
-func (f *Follower) awaitOpening(ctx context.Context) error {
+// awaitFollower waits until the standby is open, or no follower reports any more.
+func (f *Follower) awaitFollower(ctx context.Context) (open bool, err error) {
 	reported, heard, said := int64(0), time.Now(), false
 	for began := heard; ; {
 		if !said && time.Since(began) > waitsAfter {
 			said = true
 			f.Say("The take-over waits for the follower, which has not finished yet: see its output. " +
-				"If it fails and is restarted, stop it")
+				"If it fails and is restarted, stop it. If the archive has been lost meanwhile, run this command again")
 		}
 		closed, err := Closed(ctx, f.Standby)
-		if err != nil || closed == nil {
-			return err
+		if err != nil || closed.GetReason() != flotillav1.Closure_FOLLOW {
+			return err == nil, err
 		}
 		if closed.GetReported() != reported {
 			reported, heard = closed.GetReported(), time.Now()
 		}
 		if time.Since(heard) > followerDeadAfter {
-			break
+			return false, nil
 		}
 		if err := tick.Sleep(ctx, LookEvery); err != nil {
-			return err
+			return false, err
 		}
+	}
+}
+
+// awaitOpening waits while a follower reports, and otherwise follows itself.
+func (f *Follower) awaitOpening(ctx context.Context) error {
+	if open, err := f.awaitFollower(ctx); open || err != nil {
+		return err
 	}
 	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
 	primary := f.primary
@@ -214,20 +334,7 @@ func lastRecord(ctx context.Context, from *repository.Repository, cluster string
 		}
 	}
 	if last == nil {
-		return nil, fmt.Errorf("%s has no backup of cluster %s", from, cluster)
+		return nil, fmt.Errorf("%s has %w of cluster %s", from, errNoArchive, cluster)
 	}
 	return last, nil
-}
-
-// FreezeIfReplaced freezes a cluster if a standby has taken its place over, so that not both take writes. It reports
-// whether that is so.
-func FreezeIfReplaced(ctx context.Context, cluster Cluster, at *repository.Repository) (replaced bool, err error) {
-	m, err := cluster.Map(ctx)
-	if err != nil {
-		return false, err
-	}
-	if _, id, err := at.Succession(ctx); err != nil || id != m.ClusterID {
-		return false, err
-	}
-	return true, Freeze(ctx, cluster)
 }

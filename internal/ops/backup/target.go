@@ -117,6 +117,14 @@ const unknownLag = -time.Millisecond
 // Hold lets the clock go on to until (unix ms), and reports how far the cluster is behind its source. The clock never
 // goes back. It fails if the cluster is no longer closed under this name.
 func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error {
+	_, err := t.hold(ctx, until, lag, nil)
+	return err
+}
+
+// hold is Hold with the report of a follower. finishing says that a take-over wants it to finish without the archive.
+func (t *Target) hold(ctx context.Context, until int64, lag time.Duration,
+	report *flotillav1.StandbyReport) (finishing bool, err error) {
+	var asked atomic.Bool
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(marksAtOnce)
 	for _, g := range t.closed.Groups {
@@ -124,15 +132,20 @@ func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error
 			continue
 		}
 		all.Go(func() error {
-			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: until, LagMs: lag.Milliseconds()}
+			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: until, LagMs: lag.Milliseconds(),
+				Standby: report}
 			if t.reason == flotillav1.Closure_FOLLOW {
 				q.Round = t.round.last.Load()
 			}
-			_, err := t.step(ctx, g.ID, q)
+			a, err := t.step(ctx, g.ID, q)
+			if a.GetClosure().GetFinishing() {
+				asked.Store(true)
+			}
 			return err
 		})
 	}
-	return all.Wait()
+	err = all.Wait()
+	return asked.Load(), err
 }
 
 // Clear deletes all keys of the cluster.

@@ -203,10 +203,37 @@ func (e *Export) send(ctx context.Context, frozen *backup.FreezeWatch) (err erro
 	if err := e.copy.compare(ctx); err != nil {
 		return err
 	}
-	if err := e.confirmFreeze(ctx, frozen); err != nil { // all that may have taken long
+	return e.finish(ctx, frozen)
+}
+
+// finish ends the export if the cluster is still frozen. It first notes that at the location, so that the freeze can no
+// longer be undone by mistake.
+func (e *Export) finish(ctx context.Context, frozen *backup.FreezeWatch) error {
+	before, err := e.From.Ownership(ctx) // This must come before the proof of the freeze; see backup.Thaw.
+	if err != nil {
 		return err
 	}
-	return e.copy.finish(ctx)
+	if err := e.confirmFreeze(ctx, frozen); err != nil { // The copy may have taken long.
+		return err
+	}
+	if before.ID != e.cluster {
+		return cmp.Or(e.checkOwner(ctx), backup.ErrThawed)
+	}
+	noted := before
+	noted.ExportedTo = e.To.Addr
+	switch err := e.From.SwapOwnership(ctx, before, noted); {
+	case errors.Is(err, repository.ErrInUse):
+		return fmt.Errorf("it has to start anew: %w", backup.ErrThawed)
+	case err != nil: // An export needs only read access.
+		e.Say("WARNING: flotilla freeze --undo will not know that the export has finished: %v", err)
+	}
+	err = e.copy.finish(ctx)
+	if err != nil {
+		if current, unread := e.From.Ownership(ctx); unread == nil && current.ExportedTo == e.To.Addr {
+			_ = e.From.SwapOwnership(ctx, current, before) // If the note stays, an undo needs --accept-loss.
+		}
+	}
+	return err
 }
 
 // fill deletes what the export has sent before, and sends all keys. It changes nothing if the server cannot store one

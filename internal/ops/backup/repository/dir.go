@@ -88,6 +88,7 @@ func (d dir) write(name string, data []byte) error {
 	if err != nil {
 		return err
 	}
+	d.giveToOwner(f)
 	_, err = f.Write(data)
 	if err == nil {
 		err = d.fsync(f)

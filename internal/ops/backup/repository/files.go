@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"iter"
 	"net/url"
 	"slices"
@@ -91,4 +92,15 @@ func Place(dest string) (string, error) {
 // IsFull reports whether an error says that there is no room for more. Then only deleting helps.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || slices.Contains([]string{"QuotaExceeded", "XMinioStorageFull"}, answerOf(err).Code)
+}
+
+// IsUnreachable reports whether an error means that a repository is gone or does not answer, and not that the caller
+// lacks a key, credentials or permissions.
+func IsUnreachable(err error) bool {
+	var errno syscall.Errno
+	if errors.As(err, &errno) && !errors.Is(errno, fs.ErrPermission) {
+		return true
+	}
+	causes := []error{ErrNoRepository, ErrAway, ErrMissing, ErrDamaged, context.DeadlineExceeded}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) || answerOf(err).Code == "NoSuchBucket"
 }

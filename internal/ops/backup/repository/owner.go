@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"path"
 	"regexp"
+	"slices"
+	"strconv"
 	"time"
 )
 
@@ -16,102 +18,114 @@ const owners = "owners"
 
 var ownerPattern = regexp.MustCompile(`^owners/[0-9]{8}$`)
 
-// owner is the content of such a file.
-type owner struct {
-	ID        string    `json:"id"`
-	Place     string    `json:"place"` // see Repository.ID
-	Since     time.Time `json:"since"`
-	Replaces  string    `json:"replaces,omitempty"`   // see Succeed
-	LostAfter int64     `json:"lost_after,omitempty"` // see NoteLoss
+// Ownership is the content of such a file.
+type Ownership struct {
+	// ID is the cluster that owns the repository, or "" if none has claimed it.
+	ID string `json:"id"`
+	// Place is the value of Repository.ID.
+	Place string    `json:"place"`
+	Since time.Time `json:"since"`
+
+	// Replaces is the previous owner, if this one was its standby and has taken over.
+	Replaces string `json:"replaces,omitempty"`
+	// FrozenAt is the cut of the record that has shown the freeze to that take-over, or 0 if it has accepted a loss.
+	FrozenAt int64 `json:"frozen_at,omitempty"`
+	// LostAfter is the time (unix ms) to which that take-over has gone back because of damaged files, or 0.
+	LostAfter int64 `json:"lost_after,omitempty"`
+	// Unread is true if the standby has taken over without reading the archive to its end.
+	Unread bool `json:"unread,omitempty"`
+	// Opened is true if the standby may have served clients.
+	Opened bool `json:"opened,omitempty"`
+
+	// ExportedTo is the address of the Redis to which the owner was exported during its current freeze.
+	ExportedTo string `json:"exported_to,omitempty"`
+
+	// number is the name of the file.
+	number int
 }
 
 // Owner returns the ID of the cluster that has claimed the repository last; "" if none has.
 func (r *Repository) Owner(ctx context.Context) (id string, err error) {
-	_, o, err := r.lastOwner(ctx)
+	o, err := r.Ownership(ctx)
 	return o.ID, err
-}
-
-// Succession returns the Owner. If that has got the repository with Succeed, replaced is the owner before it.
-func (r *Repository) Succession(ctx context.Context) (id, replaced string, err error) {
-	_, o, err := r.lastOwner(ctx)
-	return o.ID, o.Replaces, err
 }
 
 // ID returns a random name that the repository keeps for ever. It is "" until a cluster has claimed it.
 func (r *Repository) ID(ctx context.Context) (string, error) {
-	_, o, err := r.lastOwner(ctx)
+	o, err := r.Ownership(ctx)
 	return o.Place, err
 }
 
-func (r *Repository) lastOwner(ctx context.Context) (number int, o owner, err error) {
-	last := ""
+// Ownership returns the current ownership. It is the zero value if no cluster has claimed the repository.
+func (r *Repository) Ownership(ctx context.Context) (Ownership, error) {
+	return r.FindOwnership(ctx, func(Ownership) bool { return true })
+}
+
+// FindOwnership returns the latest ownership that matches, or the zero value.
+func (r *Repository) FindOwnership(ctx context.Context, matches func(Ownership) bool) (Ownership, error) {
+	var files []string
 	for f, err := range r.files.list(ctx, owners, "") {
 		if err != nil {
-			return 0, o, r.failed(owners, err)
+			return Ownership{}, r.failed(owners, err)
 		}
 		if ownerPattern.MatchString(f.path) {
-			last = max(last, f.path)
+			files = append(files, f.path)
 		}
 	}
-	if last == "" {
-		return 0, o, nil
+	slices.Sort(files)
+	for _, file := range slices.Backward(files) {
+		if o, err := r.readOwnership(ctx, file); err != nil || matches(o) {
+			return o, err
+		}
 	}
-	text, err := r.text(ctx, last)
+	return Ownership{}, nil
+}
+
+func (r *Repository) readOwnership(ctx context.Context, file string) (o Ownership, err error) {
+	text, err := r.text(ctx, file)
 	if err == nil {
-		err = decodeText(last, text, &o)
+		err = decodeText(file, text, &o)
 	}
 	if err != nil {
-		return 0, o, err
+		return Ownership{}, err
 	}
-	_, err = fmt.Sscanf(path.Base(last), "%d", &number)
-	return number, o, err
+	o.number, err = strconv.Atoi(path.Base(file))
+	return o, err
 }
 
 // Claim gives the repository to id, if it still belongs to from. Otherwise it returns ErrInUse.
 func (r *Repository) Claim(ctx context.Context, id, from string) error {
-	return r.passOn(ctx, owner{ID: id}, from)
-}
-
-// Succeed is Claim for a cluster that serves in place of the other one from now on.
-func (r *Repository) Succeed(ctx context.Context, id, from string) error {
-	return r.passOn(ctx, owner{ID: id, Replaces: from}, from)
-}
-
-// NoteLoss notes, after Succeed, that id lacks what the other cluster has stored after a time (unix ms).
-func (r *Repository) NoteLoss(ctx context.Context, id, from string, after int64) error {
-	return r.passOn(ctx, owner{ID: id, Replaces: from, LostAfter: after}, id)
-}
-
-// Loss returns the time of the Owner's last NoteLoss, 0 if there was none.
-func (r *Repository) Loss(ctx context.Context) (after int64, err error) {
-	_, o, err := r.lastOwner(ctx)
-	return o.LostAfter, err
-}
-
-func (r *Repository) passOn(ctx context.Context, to owner, from string) error {
-	number, o, err := r.lastOwner(ctx)
-	noted := cmp.Or(to.Replaces, o.Replaces) == o.Replaces && cmp.Or(to.LostAfter, o.LostAfter) == o.LostAfter
-	if err != nil || o.ID == to.ID && noted {
+	current, err := r.Ownership(ctx)
+	switch {
+	case err != nil || current.ID == id:
 		return err
+	case current.ID != from:
+		return r.claimedByOther()
 	}
-	if o.ID == to.ID { // it has claimed it before
-		from = to.ID
-	}
-	to.Place, to.Since = cmp.Or(o.Place, randomHex(8)), time.Now().UTC().Truncate(time.Second)
-	file := path.Join(owners, fmt.Sprintf("%08d", number+1))
-	text, err := encodeText(file, to)
+	return r.SwapOwnership(ctx, current, Ownership{ID: id})
+}
+
+// SwapOwnership is a compare-and-swap. It returns ErrInUse if any other swap has succeeded since current was read, even
+// one that changed no field.
+func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership) error {
+	next.Place = cmp.Or(current.Place, randomHex(8))
+	next.Since = time.Now().UTC().Truncate(time.Second)
+	file := path.Join(owners, fmt.Sprintf("%08d", current.number+1))
+	text, err := encodeText(file, next)
 	if err != nil {
 		return err
 	}
 	data := r.keys.seal(file, text)
-	if o.ID == from {
-		err = r.files.put(ctx, file, data, false)
-	}
-	if o.ID != from || errors.Is(err, ErrExists) && !r.has(ctx, file, data) {
-		return fmt.Errorf("%s: %w: somebody else has claimed it just now", r.dest, ErrInUse)
-	}
-	if err != nil && !errors.Is(err, ErrExists) {
+	switch err := r.files.put(ctx, file, data, false); {
+	case err == nil:
+	case !errors.Is(err, ErrExists):
 		return r.failed(file, err)
+	case !r.has(ctx, file, data): // Otherwise the request was repeated after its response was lost.
+		return r.claimedByOther()
 	}
 	return nil
+}
+
+func (r *Repository) claimedByOther() error {
+	return fmt.Errorf("%s: %w: somebody else has claimed it just now", r.dest, ErrInUse)
 }

@@ -1,0 +1,64 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+)
+
+func newFreezeCommand(g *globals) *cobra.Command {
+	var (
+		undo    bool
+		at      backupLocation
+		archive string
+		o       backup.ThawOptions
+	)
+	command := &cobra.Command{
+		Use:   "freeze",
+		Short: "Refuse all clients, so that a standby or an export gets the last write",
+		Long: `Make the cluster refuse all reads and writes. Its keys stay, and its archive goes on.
+So "flotilla take-over" or "flotilla export" can finish without losing a write.
+
+--undo makes the cluster serve again. It refuses if a standby has taken over or an
+export has finished, because then both would take writes. To find that out, it asks
+the running archive, or reads the archive's location itself.`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if given := givenFlags(c, "archive", "key-file", "accept-loss"); given != "" && !undo {
+				return usagef("without --undo, freeze does not take%s", given)
+			}
+			nodes, err := newClusterNodes(g)
+			if err != nil {
+				return err
+			}
+			defer nodes.close()
+			if !undo {
+				if err := backup.Freeze(c.Context(), nodes); err != nil {
+					return err
+				}
+				fmt.Fprintln(c.OutOrStdout(), "The cluster is frozen")
+				return nil
+			}
+			if o.Archive, err = at.named(archive); err != nil {
+				return err
+			}
+			o.Warn = func(warning string) error {
+				fmt.Fprintln(c.ErrOrStderr(), "WARNING:", warning)
+				return confirm(c, "If flotilla take-over --accept-loss has run, both clusters will take writes.")
+			}
+			if err := backup.Thaw(c.Context(), nodes, o); err != nil {
+				return err
+			}
+			fmt.Fprintln(c.OutOrStdout(), "The cluster serves")
+			return nil
+		},
+	}
+	command.Flags().BoolVar(&undo, "undo", false, "serve clients again")
+	command.Flags().StringVar(&archive, "archive", "", "with --undo, the `LOCATION` of the cluster's archive, if that does not run")
+	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "with --undo, serve even if another cluster or a Redis may have replaced this one")
+	at.addFlags(command)
+	addYesFlag(command)
+	return command
+}

@@ -1,0 +1,84 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+)
+
+func newTakeOverCommand(g *globals) *cobra.Command {
+	var (
+		f following
+		o backup.TakeOverOptions
+	)
+	command := &cobra.Command{
+		Use:   "take-over [PLACE]",
+		Short: "Make a standby serve in place of its primary",
+		Long: `Make the standby that --server names serve in place of its primary. Run
+"flotilla freeze" at the primary first: then no write is lost. The command waits for
+up to 30 seconds until the archive shows that, and otherwise changes nothing.
+
+If the primary is lost, use --accept-loss. The writes that are not in the archive
+are lost then, and the command says since when. If the last files of the archive are
+damaged, it goes back to the time before them. If the archive is lost too, the standby
+opens with what it has: leave "flotilla follow" running, so that it can complete the
+last transactions. If the primary may still run, switch it off first.
+
+PLACE is the location of the archive. The default is the directory that the follower
+has read. It belongs to the standby afterwards: the primary's archive freezes the
+primary, and ends. If "flotilla follow" does not run, this command does its work,
+which takes about as long as a restore. If it is interrupted, run it again.`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			switch {
+			case (o.GoBack || o.IgnoreArchive) && !o.AcceptLoss:
+				return usagef("--go-back and --ignore-archive need --accept-loss")
+			case o.GoBack && o.IgnoreArchive:
+				return usagef("--go-back and --ignore-archive cannot be used together")
+			}
+			if o.Archive, err = f.at.named(cmp.Or(args...)); err != nil {
+				return err
+			}
+			return f.run(c, g, func(follower *backup.Follower) error {
+				result, err := follower.TakeOver(c.Context(), o)
+				if err != nil {
+					return err
+				}
+				follower.Say("The standby has taken over, and serves. %s", lossText(result.Last, result.SawFreeze))
+				for _, warning := range result.Warnings {
+					follower.Say("WARNING: %s", warning)
+				}
+				follower.Say("An archive has no users: load them with flotilla user set --file, if you have not yet")
+				follower.Say("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
+					shellWord(cmp.Or(o.Archive.Name, "PLACE")),
+					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
+				return nil
+			})
+		},
+	}
+	f.addFlags(command)
+	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false,
+		"do not wait until the primary is frozen, and lose its last writes")
+	command.Flags().BoolVar(&o.IgnoreArchive, "ignore-archive", false,
+		"open the standby with what it has, even if the archive may still exist")
+	command.Flags().BoolVar(&o.GoBack, "go-back", false,
+		"go back before damaged files, even if that deletes more than a minute of writes from the standby")
+	return command
+}
+
+// lossText says what a take-over has lost. Without sawFreeze, a freeze may have been undone since the last record.
+func lossText(last *backup.Record, sawFreeze bool) string {
+	if last == nil {
+		return "It did so without the archive, and the writes that it had not received are lost"
+	}
+	switch at := backup.TimeText(last.Time().UnixMilli()); {
+	case !last.Frozen:
+		return fmt.Sprintf("Writes after %s are lost", at)
+	case !sawFreeze:
+		return fmt.Sprintf("The primary was frozen at %s. Writes are lost only if that was undone later", at)
+	}
+	return "No write is lost"
+}

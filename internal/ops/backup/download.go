@@ -1,0 +1,62 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// download is a temporary file with the logs of one record. A Mirror applies a record only when it has all of it, so
+// that it stays consistent if the location is lost in between.
+type download struct {
+	file *os.File
+	// logs has each group's part of the file, by the group's ID.
+	logs map[uint64]*io.SectionReader
+}
+
+// downloadLogs copies the logs of a record into a directory. The caller must close the result.
+func downloadLogs(ctx context.Context, from *repository.Repository, r *Record, dir string) (*download, error) {
+	file, err := os.CreateTemp(dir, "record-")
+	if err != nil {
+		return nil, err
+	}
+	d := &download{file: file, logs: make(map[uint64]*io.SectionReader)}
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(marksAtOnce) // Most of the time goes into waiting for small files.
+	offset := int64(0)
+	for _, g := range r.Groups {
+		start := offset
+		for _, part := range g.Log {
+			to := io.NewOffsetWriter(file, offset)
+			offset += part.Bytes
+			all.Go(func() error {
+				stream := from.Read(ctx, part)
+				defer stream.Close()
+				_, err := io.Copy(to, stream)
+				return err
+			})
+		}
+		d.logs[g.ID] = io.NewSectionReader(file, start, offset-start)
+	}
+	if err := all.Wait(); err != nil {
+		return nil, errors.Join(err, d.close())
+	}
+	return d, nil
+}
+
+// entries returns the log of a group, which is empty if the record has none.
+func (d *download) entries(group uint64) entrySource {
+	return func(do entryVisitor) error {
+		if log := d.logs[group]; log != nil {
+			return decodeEntries(log, do)
+		}
+		return nil
+	}
+}
+
+func (d *download) close() error { return errors.Join(d.file.Close(), os.Remove(d.file.Name())) }

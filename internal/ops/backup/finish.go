@@ -1,0 +1,156 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+// lastTryTimeout is how long a follower tries a location that a take-over could not reach.
+const lastTryTimeout = 5 * time.Second
+
+var (
+	errCannotFinish = errors.New("a take-over without the archive has begun, and this follower has nothing to add. " +
+		"If that command has ended, run it again")
+	errTakenBack = errors.New("the primary has taken the location back")
+)
+
+// finishClaimed completes a standby for which a take-over has claimed the location.
+func (f *Follower) finishClaimed(ctx context.Context) error {
+	claim, err := f.ownership(ctx)
+	if err != nil {
+		return err
+	}
+	// A follower needs no write access. If it has none, the take-over makes this note afterwards.
+	switch err := f.noteOpened(ctx); {
+	case errors.Is(err, errTakenBack):
+		return broken(err)
+	case errors.Is(err, repository.ErrInUse):
+		return err
+	}
+	return f.finish(ctx, claim.FrozenAt != 0 && f.standby.mirror.Last.Cut >= claim.FrozenAt)
+}
+
+// noteOpened keeps the old primary from taking the location back.
+func (f *Follower) noteOpened(ctx context.Context) error {
+	return f.amendClaim(ctx, func(o *repository.Ownership) { o.Opened = true })
+}
+
+// amendClaim changes what the location says about the take-over.
+func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Ownership)) error {
+	ctx, cancel := context.WithTimeout(ctx, locationTimeout)
+	defer cancel()
+	current, err := f.From.Ownership(ctx)
+	if err != nil {
+		return err
+	}
+	if !f.isClaimed(current) {
+		return errTakenBack
+	}
+	next := current
+	change(&next)
+	if next == current {
+		return nil
+	}
+	return f.From.SwapOwnership(ctx, current, next)
+}
+
+// finishFromMirror completes the standby after a take-over has given up the archive. The location may still work from
+// this machine, so it first tries to claim it, and to read the last records.
+func (f *Follower) finishFromMirror(ctx context.Context) error {
+	trying, cancel := context.WithTimeout(ctx, lastTryTimeout)
+	defer cancel()
+	f.tryToClaim(trying)
+	s := f.standby
+	if s == nil {
+		return errCannotFinish
+	}
+	for moved := !s.settled; moved; {
+		moved, _ = s.mirror.CatchUp(trying, true) // The take-over has accepted the loss of what cannot be read.
+	}
+	if s.mirror.torn {
+		return errCannotFinish
+	}
+	return f.finish(ctx, false)
+}
+
+// tryToClaim claims the location for a standby that opens in any case, and reports whether that has worked.
+func (f *Follower) tryToClaim(ctx context.Context) bool {
+	current, err := f.ownership(ctx)
+	if err == nil && !(f.isClaimed(current) && current.Unread) {
+		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.own, Replaces: f.primary, Unread: true, Opened: true})
+	}
+	return err == nil
+}
+
+// finish ends the transactions that were under way at the last cut, and marks the standby as complete. lossless says
+// that the primary has taken no write after that cut. It can be repeated.
+func (f *Follower) finish(ctx context.Context, lossless bool) error {
+	s := f.standby
+	if err := s.settle(); err != nil {
+		return err
+	}
+	if err := f.send(ctx, nil); err != nil {
+		return err
+	}
+	if err := s.raiseVersions(ctx); err != nil {
+		return err
+	}
+	if !lossless {
+		if err := f.raiseRevisions(ctx); err != nil {
+			return err
+		}
+	}
+	return s.MarkComplete(ctx)
+}
+
+// raiseRevisions raises the revisions of all virtual etcds and compacts their histories, as a restore does. Their
+// clients may have seen revisions that are lost, and would silently miss the events that got the same ones. Repeating
+// it does no harm.
+func (f *Follower) raiseRevisions(ctx context.Context) error {
+	w := f.target.Writer(ctx)
+	all, ctx := errgroup.WithContext(ctx)
+	all.SetLimit(changesAtOnce)
+	for shard := range f.target.total {
+		all.Go(func() error { return f.raiseRevisionsIn(ctx, shardmap.ShardID(shard), w) })
+	}
+	return closeWriter(w, all.Wait())
+}
+
+func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID, w *Writer) error {
+	q := &flotillav1.ListKeysRequest{ClusterId: f.own, Shard: uint32(shard), Prefix: []byte(store.KeyPrefix), WithRecords: true}
+	for {
+		var page *flotillav1.ListKeysResponse
+		err := f.target.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
+			q.Group = group
+			page, err = leader.ListKeys(ctx, q)
+			return page.GetCode(), answered(page, err)
+		})
+		if err != nil {
+			return err
+		}
+		for _, key := range page.GetKeys() {
+			f.Say("WARNING: a node of release 0.4.0 cannot raise the revision of %.200q: restart its clients", key.GetName())
+			q.After = key.GetName()
+		}
+		for _, key := range page.GetRecords() {
+			r := rebuild.Record{Name: key.GetName(), Expires: key.GetExpireAt()}
+			r.Type, r.Value = store.Restored(byte(key.GetType()), key.GetValue(), store.RestoreRaises)
+			if err := w.Put(r); err != nil {
+				return err
+			}
+			q.After = key.GetName()
+		}
+		if !page.GetMore() {
+			return nil
+		}
+	}
+}

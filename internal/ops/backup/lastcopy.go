@@ -1,0 +1,105 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// newRecordTimeout is how long a healthy standby may get no new record. Archives save every 10 seconds by default.
+const newRecordTimeout = 15 * time.Second
+
+// stoppedRecently is how long a healthy follower's last report counts as evidence that the archive exists.
+const stoppedRecently = time.Minute
+
+// IsStandbyName reports whether a cluster that is closed under this name is a standby.
+func IsStandbyName(name string) bool { return strings.HasPrefix(name, standbyPrefix) }
+
+// AbandonStandby is Abandon for a standby. Unless acceptLoss is set, it refuses without evidence that the primary or its
+// archive still exists. The default of archive is the directory that the follower has read.
+func AbandonStandby(ctx context.Context, name string, cluster Cluster, archive Location, acceptLoss bool) error {
+	state, _, err := readStandby(ctx, cluster)
+	if err != nil {
+		return err
+	}
+	if state.filled && name == standbyPrefix+state.primary {
+		if !acceptLoss {
+			if err := findOtherCopy(ctx, cluster, state, archive); err != nil {
+				return fmt.Errorf("nothing was deleted, because this standby may have the only copy of cluster %s: %w. "+
+					"If the archive exists, name it with --archive. If it is lost with the primary, "+
+					"flotilla take-over --accept-loss opens the standby", state.primary, err)
+			}
+		}
+		// This shuts out the follower, which could otherwise open some groups while others are cleared.
+		if _, err := closeTarget(ctx, cluster, name, flotillav1.Closure_FOLLOW, clockAtStart); err != nil {
+			return err
+		}
+	}
+	return Abandon(ctx, name, cluster)
+}
+
+// findOtherCopy returns nil if the primary still archives, or if its archive has all that the standby has.
+func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, archive Location) error {
+	advances, followerRuns, err := awaitNewRecord(ctx, cluster, state)
+	if advances || err != nil {
+		return err
+	}
+	at, err := archive.orDirectory(state.source).open(ctx)
+	if err == nil {
+		defer at.Close()
+		return checkArchiveCovers(ctx, at, state)
+	}
+	// A script that stops the follower and then abandons the standby names no bucket and no key.
+	uncheckable := archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
+	wasHealthy := state.reported-state.reached < newRecordTimeout.Milliseconds()
+	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reported)) < stoppedRecently {
+		return nil
+	}
+	return err
+}
+
+// awaitNewRecord reports whether the standby gets a record that was made after its state before was read.
+func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState) (advances, followerRuns bool, err error) {
+	since := int64(0) // This becomes the time of the first new report, by the standby's clocks.
+	for began := time.Now(); time.Since(began) < newRecordTimeout; {
+		now, err := Closed(ctx, cluster)
+		switch {
+		case err != nil:
+			return false, false, err
+		case since != 0 && now.GetReached() > since:
+			return true, true, nil
+		case since == 0 && now.GetReported() > before.reported:
+			since = now.GetReported()
+		case since == 0 && time.Since(began) > followerDeadAfter:
+			return false, false, nil
+		}
+		if err := tick.Sleep(ctx, LookEvery); err != nil {
+			return false, false, err
+		}
+	}
+	return false, true, nil
+}
+
+// checkArchiveCovers reads the files that a restore would need. It returns nil if they have all that the standby has.
+func checkArchiveCovers(ctx context.Context, at *repository.Repository, state standbyState) error {
+	ignore := func(string, error) {}
+	intact, _, err := intactRecords(ctx, at, state.primary, ignore)
+	if errors.Is(err, errNoArchive) { // The primary's successor may have deleted these records as outdated.
+		if mention, _ := lastMention(ctx, at, state.primary); mention.Replaces == state.primary {
+			intact, _, err = intactRecords(ctx, at, mention.ID, ignore)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if last := intact[len(intact)-1]; last.Cut < state.cut {
+		return fmt.Errorf("%s is intact only until %s", at, TimeText(last.Time().UnixMilli()))
+	}
+	return nil
+}

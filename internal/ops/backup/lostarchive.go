@@ -1,0 +1,141 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// meansArchiveLost reports whether an error may mean that the archive no longer exists.
+func meansArchiveLost(err error) bool {
+	return errors.Is(err, errNoArchive) || errors.Is(err, errNoLocation) || repository.IsUnreachable(err)
+}
+
+// WithTakeOverAdvice says how to open a standby, if an error may mean that its archive is lost.
+func WithTakeOverAdvice(err error) error {
+	if !meansArchiveLost(err) {
+		return err
+	}
+	return fmt.Errorf("%w. If both the primary and its archive are lost, flotilla take-over --accept-loss "+
+		"opens a standby with the keys that it has", err)
+}
+
+// checkArchiveLost returns an error if the failure to read the archive is more likely a mistake of the operator. A
+// take-over without it would then lose writes needlessly, and leave the old primary running.
+func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, failure error) error {
+	const advice = "To open the standby without the archive, add --ignore-archive"
+	if errors.Is(failure, ErrOtherCluster) {
+		return failure
+	}
+	if !meansArchiveLost(failure) {
+		return fmt.Errorf("%w. %s", failure, advice)
+	}
+	named, err := repository.Place(f.takeOver.Archive.Name)
+	if err != nil || state.source == "" || named == state.source { // No name is an error, too.
+		return nil
+	}
+	if filepath.IsAbs(state.source) { // Machines may mount a directory under different names.
+		at, err := Location{Name: state.source, Options: f.takeOver.Archive.Options}.open(ctx)
+		if meansArchiveLost(err) {
+			return nil
+		}
+		if err == nil {
+			defer at.Close()
+		}
+	}
+	return fmt.Errorf("%w. This standby follows %s: name that location", failure, state.source)
+}
+
+// takeOverWithoutArchive opens the standby with what it has. If the follower still runs, it completes the last
+// transactions from its mirror. f.From may be nil.
+func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult, err error) {
+	state, _, err := readStandby(ctx, f.Standby)
+	if err != nil {
+		return r, err
+	}
+	complete, err := wasCompleted(ctx, f.Standby, f.primary)
+	if err != nil {
+		return r, err
+	}
+	if !complete && !state.filled {
+		return r, errors.New("the standby has no complete copy of the primary, so it cannot take over without the " +
+			"archive. If the follower is still writing, leave it running and try again")
+	}
+	if state.primary != "" {
+		r.Last = &Record{ClusterID: f.primary, Cut: state.time()}
+	}
+	open := state.primary == ""
+	if !complete && state.source != "" { // Otherwise the groups or the follower are too old for the request.
+		if open, err = f.askFollowerToFinish(ctx); err != nil {
+			return r, err
+		}
+	}
+	if !open {
+		if r.Warnings, err = f.openAsItIs(ctx); err != nil {
+			return r, err
+		}
+	}
+	if complete, err = wasCompleted(ctx, f.Standby, f.primary); err != nil {
+		return r, err
+	}
+	if !complete {
+		return r, errAbandoned
+	}
+	claiming, cancel := context.WithTimeout(ctx, lastTryTimeout)
+	defer cancel()
+	if f.From == nil || !f.tryToClaim(claiming) {
+		r.Warnings = append(r.Warnings, "without the archive's location, this command cannot stop the old primary. "+
+			switchOffAdvice+". If the location comes back, run this command again with it")
+	}
+	return r, nil
+}
+
+// askFollowerToFinish passes that request through the standby, and waits as awaitFollower does.
+func (f *Follower) askFollowerToFinish(ctx context.Context) (open bool, err error) {
+	l, m, err := newCloser(ctx, standbyPrefix+f.primary, f.Standby)
+	if err != nil {
+		return false, err
+	}
+	err = eachDataGroup(m, func(id raft.GroupID) error {
+		_, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD,
+			LagMs: unknownLag.Milliseconds(), Standby: &flotillav1.StandbyReport{Finish: true}})
+		if errors.Is(err, errRefused) { // The group is new, or the follower has opened it already.
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	return f.awaitFollower(ctx)
+}
+
+// openAsItIs opens the standby without a mirror, and says what may be wrong with its keys.
+func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error) {
+	if err := f.closeStandby(ctx); err != nil {
+		return nil, err
+	}
+	if f.target.Complete {
+		return nil, f.target.Open(ctx)
+	}
+	state, _, err := readStandby(ctx, f.Standby) // No follower can change this any more.
+	if err != nil {
+		return nil, err
+	}
+	if !state.filled {
+		return nil, errAbandoned
+	}
+	warnings = append(warnings, "no follower could finish the copy, so transactions of its last seconds may be incomplete")
+	if state.rewriting {
+		warnings = append(warnings, "the follower stopped while it rewrote shards, so older keys may be missing too")
+	}
+	if err := f.raiseRevisions(ctx); err != nil {
+		return nil, err
+	}
+	return warnings, f.target.Open(ctx)
+}

@@ -1,0 +1,7 @@
+//go:build !unix
+
+package repository
+
+import "os"
+
+func (dir) giveToOwner(*os.File) {}

@@ -1,0 +1,291 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// A planned take-over and the undoing of its freeze must not both succeed. They never talk to each other, so the
+// location decides:
+//
+//  1. Thaw renames the freeze to protocol.Thawing. Records that begin later show no freeze, so a take-over that begins
+//     later cannot claim the location.
+//  2. It swaps the location's ownership for an equal one (revokeFreeze). A take-over that began earlier has read the old
+//     one, so its claim fails. If Thaw cannot write to the location, it waits for the archive, which does the same
+//     before it saves the first record without the freeze.
+//  3. It opens the groups.
+
+// errExported means that an export has finished during the current freeze.
+var errExported = errors.New("an export of this cluster has finished, so programs may be writing to the Redis")
+
+// ThawOptions are the options of Thaw.
+type ThawOptions struct {
+	// Archive is needed only if the cluster's archive does not run, and is not in a directory on this machine.
+	Archive Location
+	// AcceptLoss thaws the cluster even if another one may have replaced it.
+	AcceptLoss bool
+	// Warn, if not nil, is called if only a take-over with --accept-loss cannot be ruled out. An error cancels the thaw.
+	Warn func(warning string) error
+}
+
+// Thaw makes a frozen cluster serve again, unless a standby or a Redis may have replaced it. It can be repeated.
+func Thaw(ctx context.Context, cluster Cluster, o ThawOptions) error {
+	closures, m, err := closuresOf(ctx, cluster)
+	if err == nil {
+		err = needsLevel4(m)
+	}
+	if err != nil || len(closures) == 0 {
+		return err
+	}
+	t := &thaw{ThawOptions: o, cluster: shareMaps(ctx, cluster), m: m, names: make(map[raft.GroupID]string)}
+	for id, c := range closures {
+		if c.GetReason() != flotillav1.Closure_FREEZE {
+			return fmt.Errorf("the cluster is not frozen, but closed for %s: see flotilla status", c.GetName())
+		}
+		t.names[id] = c.GetName()
+	}
+	if o.AcceptLoss {
+		_, _ = t.revokeEverywhere(ctx) // This removes the note of an export, if the location can be reached.
+	} else if err := t.excludeSuccessors(ctx); err != nil {
+		return fmt.Errorf("%w. The cluster stays frozen, so that not both take writes. If you are sure that "+
+			"no successor is in use, add --accept-loss", err)
+	}
+	return t.stepFrozen(ctx, flotillav1.CloseRequest_THAW)
+}
+
+// thaw is one run of Thaw.
+type thaw struct {
+	ThawOptions
+	cluster Cluster
+	m       *shardmap.Map
+	// names has the name of each frozen group's freeze.
+	names map[raft.GroupID]string
+	// successor is the cluster that the groups name as their replacement, until a location shows that it was given back.
+	successor string
+}
+
+// stepFrozen sends a step to each frozen group, with its entry of names.
+func (t *thaw) stepFrozen(ctx context.Context, step flotillav1.CloseRequest_Step) error {
+	return eachDataGroup(t.m, func(id raft.GroupID) (err error) {
+		if name, frozen := t.names[id]; frozen {
+			q := &flotillav1.CloseRequest{Step: step, Reason: flotillav1.Closure_FREEZE}
+			_, err = closerOf(name, t.cluster, t.m).step(ctx, id, q)
+		}
+		return err
+	})
+}
+
+// rename renames the freeze of the groups that allow it.
+func (t *thaw) rename(ctx context.Context, to string) error {
+	if t.m.Level < protocol.Level5 {
+		return nil
+	}
+	for id, from := range t.names {
+		if protocol.MayRenameFreeze(from, to) {
+			t.names[id] = to
+		}
+	}
+	return t.stepFrozen(ctx, flotillav1.CloseRequest_CLOSE)
+}
+
+// excludeSuccessors makes sure that nothing has replaced the cluster, and that no planned take-over will.
+func (t *thaw) excludeSuccessors(ctx context.Context) error {
+	for _, name := range t.names {
+		if name == protocol.Exported {
+			return errExported
+		}
+		if successor, replaced := protocol.Successor(name); replaced {
+			t.successor = successor
+		}
+	}
+	if err := t.rename(ctx, protocol.Thawing); err != nil {
+		return err
+	}
+	err := t.checkArchives(ctx)
+	var replaced replacedError
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &replaced):
+		return errors.Join(err, retire(ctx, t.cluster, t.m, replaced.successor))
+	case errors.Is(err, errExported):
+		return errors.Join(err, t.rename(ctx, protocol.Exported))
+	}
+	return errors.Join(err, t.rename(ctx, protocol.Frozen))
+}
+
+// checkArchives revokes the freeze at all locations, directly or through their archives.
+func (t *thaw) checkArchives(ctx context.Context) error {
+	left, err := t.revokeEverywhere(ctx)
+	if err != nil {
+		return err
+	}
+	if t.successor != "" {
+		return replacedError{t.successor}
+	}
+	if err := t.awaitArchives(ctx, left); err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(left)) {
+		problem := fmt.Sprintf("cannot check whether a standby has taken over: the archive at %s saves no records, "+
+			"and this command cannot reach that location", locationOf(name))
+		if last := left[name]; last.GetFrozen() || last.GetCut() == 0 {
+			return fmt.Errorf("%s. Start the archive, or pass --archive and its --key-file", problem)
+		}
+		if t.Warn != nil { // The location has never shown this freeze.
+			if err := t.Warn(problem); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// locationOf returns the location in an archive's name; see flotillav1.KeepLogRequest.
+func locationOf(archive string) string { return archive[:max(0, strings.LastIndexByte(archive, '@'))] }
+
+// knownArchives returns the latest state of each archive that the nodes know, by name.
+func (t *thaw) knownArchives(ctx context.Context) (map[string]*flotillav1.KnownArchive, error) {
+	responses, err := describe(ctx, t.cluster, t.m)
+	known := make(map[string]*flotillav1.KnownArchive)
+	for _, r := range responses {
+		for _, a := range r.GetArchives() {
+			if a.GetCut() >= known[a.GetArchive()].GetCut() {
+				known[a.GetArchive()] = a
+			}
+		}
+	}
+	return known, err
+}
+
+// revokeEverywhere revokes the freeze at the locations that it can reach, and returns the archives of the others.
+func (t *thaw) revokeEverywhere(ctx context.Context) (left map[string]*flotillav1.KnownArchive, err error) {
+	if left, err = t.knownArchives(ctx); err != nil {
+		return nil, err
+	}
+	forget := func(id string) {
+		maps.DeleteFunc(left, func(name string, _ *flotillav1.KnownArchive) bool { return strings.HasSuffix(name, "@"+id) })
+	}
+	if t.Archive.Name != "" {
+		id, err := t.revokeAt(ctx, t.Archive)
+		if err != nil {
+			return nil, err
+		}
+		forget(id)
+	}
+	for name := range left {
+		switch id, err := t.revokeAt(ctx, Location{Options: t.Archive.Options}.orDirectory(locationOf(name))); {
+		case err == nil:
+			forget(id)
+		case errors.Is(err, errExported), errors.As(err, new(replacedError)):
+			return nil, err
+		}
+	}
+	return left, nil
+}
+
+// revokeAt revokes the freeze at one location, and returns the location's ID.
+func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) {
+	at, err := l.open(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer at.Close()
+	id, err = revokeFreeze(ctx, at, t.m.ClusterID, func() error {
+		if t.AcceptLoss {
+			return nil
+		}
+		return errExported
+	})
+	if err != nil || t.successor == "" {
+		return id, err
+	}
+	earlier, err := lastMention(ctx, at, t.successor)
+	if earlier.Replaces == t.m.ClusterID {
+		t.successor = ""
+	}
+	return id, err
+}
+
+// swapTries limits how often a change of ownership is tried again after another process has changed it first.
+const swapTries = 5
+
+// revokeFreeze makes the claims of all running take-overs fail, and returns the location's ID. It returns a
+// replacedError if it comes too late. If an export has finished, it calls exported first, which may object.
+func revokeFreeze(ctx context.Context, at *repository.Repository, cluster string, exported func() error) (id string, err error) {
+	for try := 1; ; try++ {
+		current, err := lastMention(ctx, at, cluster)
+		switch {
+		case err != nil:
+			return "", err
+		case current.Replaces == cluster:
+			return "", replacedError{current.ID}
+		case current.ID != cluster:
+			return "", fmt.Errorf("%s has no archive of this cluster", at)
+		case current.ExportedTo != "":
+			if err := exported(); err != nil {
+				return "", err
+			}
+		}
+		next := current
+		next.ExportedTo = ""
+		err = at.SwapOwnership(ctx, current, next)
+		if !errors.Is(err, repository.ErrInUse) || try == swapTries {
+			return current.Place, err
+		}
+	}
+}
+
+// awaitArchives waits for the next record without a freeze of each archive in left, and then removes it from there.
+func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.KnownArchive) error {
+	var patience time.Duration
+	for _, a := range left {
+		patience = max(patience, callTimeout+2*time.Duration(a.GetEvery())*time.Millisecond)
+	}
+	for began := time.Now(); len(left) > 0 && time.Since(began) < min(patience, freezeTimeout); {
+		if err := tick.Sleep(ctx, 5*LookEvery); err != nil {
+			return err
+		}
+		known, err := t.knownArchives(ctx)
+		if err == nil {
+			err = t.checkStillThawing(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		for name, before := range left {
+			switch now := known[name]; {
+			case now.GetCut() <= before.GetCut():
+			case before.GetCut() == 0, now.GetFrozen() && t.m.Level >= protocol.Level5: // It may be an earlier record.
+				left[name] = now
+			default:
+				delete(left, name)
+			}
+		}
+	}
+	return nil
+}
+
+// checkStillThawing returns an error if an archive has found a successor, and has renamed the freeze.
+func (t *thaw) checkStillThawing(ctx context.Context) error {
+	closure, err := Closed(ctx, t.cluster)
+	if closure.GetName() == protocol.Exported {
+		return errExported
+	}
+	if successor, replaced := protocol.Successor(closure.GetName()); replaced {
+		return replacedError{successor}
+	}
+	return err
+}

@@ -1,0 +1,119 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// TestALaggingFollowerServesNoReadAfterAFreeze: it learns of the freeze only while it waits for the read's index.
+func TestALaggingFollowerServesNoReadAfterAFreeze(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, cluster.Shape{Shards: 1, Groups: 1})
+		_, group := c.Locate("key")
+		leader, id := c.Leader(group), c.Map().GetClusterId()
+		follower := (leader + 1) % 3
+		if follower == c.Leader(1) { // The freeze's event would wait for the slow link.
+			follower = (leader + 2) % 3
+		}
+		c.Net.Delay(c.Nodes[leader].Host, c.Nodes[follower].Host, 100*time.Millisecond)
+		_, err := flotillav1.NewBackupClient(c.Conn(leader)).Close(t.Context(),
+			&flotillav1.CloseRequest{ClusterId: id, Group: group, Backup: "freeze", Reason: flotillav1.Closure_FREEZE})
+		succeeds(t, err)
+		get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("key")}}}
+		r, err := flotillav1.NewKVClient(c.Conn(follower)).Do(t.Context(),
+			&flotillav1.Request{Group: group, Follower: true, Ops: []*flotillav1.Op{get}})
+		if !strings.Contains(r.GetMessage(), "frozen") {
+			t.Errorf("the follower has answered %v, %v", r, err)
+		}
+	})
+}
+
+// TestAFrozenClusterLetsNobodyWait, and tells load balancers. One of the two nodes has no shards.
+func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
+		c.Found(2, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		probes := func(serving int) {
+			t.Helper()
+			for i := range c.Nodes {
+				ready, _ := c.Get(i, "/readyz")
+				if got, why := c.Get(i, "/servingz"); got != serving || ready != http.StatusOK {
+					t.Errorf("node %d: /readyz answers %d, and /servingz %d: %s", i, ready, got, why)
+				}
+			}
+		}
+		probes(http.StatusOK)
+		var waiting []*conn
+		var streams []func() error
+		for i := range c.Nodes {
+			for _, args := range [][]any{{"SUBSCRIBE", "news"}, {"PSUBSCRIBE", "*"}, {"BLPOP", "jobs", 0}, {"XREAD", "BLOCK", 0, "STREAMS", "s", "$"}} {
+				client := connTo(c, i)
+				defer client.close()
+				succeeds(t, client.send(args...))
+				waiting = append(waiting, client)
+			}
+			messages, err := flotillav1.NewChannelsClient(c.Conn(i)).Subscribe(ctx, &flotillav1.SubscribeRequest{Channels: [][]byte{[]byte("news")}})
+			succeeds(t, err)
+			events, err := pb.NewWatchClient(c.ConnAs(c.Etcd(i), nil)).Watch(ctx)
+			succeeds(t, err)
+			streams = append(streams, func() error { return endOf(messages.Recv) }, func() error { return endOf(events.Recv) })
+		}
+		time.Sleep(time.Second)
+
+		succeeds(t, backup.Freeze(ctx, backupNodes{c}))
+		probes(http.StatusServiceUnavailable)
+		for n, client := range waiting {
+			var err error
+			for err == nil || errors.As(err, new(refusal)) {
+				_, err = client.receive(3 * time.Second)
+			}
+			if !errors.Is(err, io.EOF) {
+				t.Errorf("client %d has not been disconnected: %v", n, err)
+			}
+		}
+		for i := range c.Nodes {
+			for _, args := range [][]any{{"SUBSCRIBE", "news"}, {"PUBLISH", "news", "v"}} {
+				_, err := connTo(c, i).do(args...)
+				failsWith(t, err, "NOTAPPLIED the cluster is frozen")
+			}
+		}
+		_, err := connTo(c, 0).do("BLPOP", "jobs", 0)
+		failsWith(t, err, "NOTAPPLIED the cluster is frozen")
+		for _, end := range streams {
+			failsWith(t, end(), "frozen")
+		}
+
+		succeeds(t, backup.Thaw(ctx, backupNodes{c}, backup.ThawOptions{}))
+		probes(http.StatusOK)
+		time.Sleep(3 * time.Second)
+		for i := range c.Nodes {
+			_, err := connTo(c, i).do("SUBSCRIBE", "news")
+			succeeds(t, err)
+		}
+	})
+}
+
+// endOf returns the error with which a stream ends.
+func endOf[T any](receive func() (T, error)) (err error) {
+	for err == nil {
+		_, err = receive()
+	}
+	return err
+}

@@ -1,0 +1,213 @@
+package virtual
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// loseLocation empties the location, also for processes that have it open. No archive may be running.
+func (r *regions) loseLocation() {
+	r.lostTo = r.t.TempDir()
+	r.moveFiles(r.dir, r.lostTo)
+}
+
+func (r *regions) regainLocation() {
+	r.moveFiles(r.lostTo, r.dir)
+	r.lostTo = ""
+}
+
+func (r *regions) moveFiles(from, to string) {
+	synctest.Wait()
+	entries, err := os.ReadDir(from)
+	succeeds(r.t, err)
+	for _, e := range entries {
+		succeeds(r.t, os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
+	}
+}
+
+func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
+	closed, err := backup.Closed(r.t.Context(), backupNodes{r.standby})
+	if err != nil || closed == nil {
+		return err
+	}
+	return backup.AbandonStandby(r.t.Context(), closed.GetName(), backupNodes{r.standby}, archive, acceptLoss)
+}
+
+func (r *regions) standbyHas(key string) {
+	r.t.Helper()
+	if _, err := r.standby.Client().Get(r.t.Context(), key); err != nil {
+		r.t.Fatalf("the key %s at the standby: %v", key, err)
+	}
+}
+
+// TestATakeOverWithoutTheLocationHasWholeTransactions if the follower still runs.
+func TestATakeOverWithoutTheLocationHasWholeTransactions(t *testing.T) {
+	inRegions(t, 3, func(r *regions) { loseThePrimary(r, locationIsLost, 0) })
+}
+
+// TestTheLastCopyOpens, and is not abandoned. When the location returns, the old primary is frozen after all.
+func TestTheLastCopyOpens(t *testing.T) {
+	for _, followerRuns := range []bool{true, false} {
+		t.Run(fmt.Sprint("follower runs: ", followerRuns), func(t *testing.T) {
+			inRegions(t, 1, func(r *regions) {
+				t := r.t
+				archive, follower := r.followed()
+				archive.stop()
+				r.loseLocation()
+				wait.For(t, "the follower's advice", func() bool { return r.times("take-over --accept-loss") > 0 })
+				if !followerRuns {
+					follower.stop()
+				}
+				failsWith(t, r.abandon(backup.Location{}, false), "only copy")
+				failsWith(t, r.takeOver(false).wait(), "take-over --accept-loss")
+
+				result, err := r.follower().TakeOver(t.Context(), backup.TakeOverOptions{AcceptLoss: true})
+				succeeds(t, err)
+				r.standbyHas("first")
+				warnings := strings.Join(result.Warnings, "; ")
+				if !strings.Contains(warnings, "cannot stop the old primary") || strings.Contains(warnings, "incomplete") == followerRuns {
+					t.Errorf("the warnings are %q", warnings)
+				}
+
+				r.regainLocation()
+				r.archive(r.primary)
+				if followerRuns {
+					succeeds(t, r.takeOver(true).wait())
+				} else {
+					r.archive(r.standby)
+				}
+				r.primaryIsRetired()
+			})
+		})
+	}
+}
+
+// TestAMistakeIsNoLostLocation: with a wrong name or without the key, a take-over would lose what the archive has.
+func TestAMistakeIsNoLostLocation(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		r.key = locationKey
+		_, follower := r.followed()
+		follower.stop()
+		for name, want := range map[string]string{r.dir + "x": "This standby follows " + r.dir, r.dir: "no key was given"} {
+			_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
+			failsWith(r.t, err, want)
+		}
+		succeeds(r.t, r.abandon(backup.Location{}, false)) // The follower was healthy a moment ago.
+	})
+}
+
+// TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive, because it would seem to be a complete copy.
+func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		r.archive(r.primary).stop()
+		ctx, interrupt := context.WithCancel(r.t.Context())
+		defer interrupt()
+		f := r.follower()
+		f.From = r.place()
+		f.Stage = func(string) (backup.Progress, func()) { return nil, interrupt }
+		failsWith(r.t, f.Run(ctx), "canceled")
+		r.loseLocation()
+		failsWith(r.t, r.takeOver(true).wait(), "no complete copy")
+	})
+}
+
+// TestAStandbyKeepsWhatTheArchiveHasLost: neither a follower nor a take-over silently goes back by more than a minute.
+func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t := r.t
+		archive, follower := r.followed()
+		archive.stop()
+		early, err := backup.Records(t.Context(), r.place())
+		succeeds(t, err)
+		time.Sleep(time.Minute)
+		command(t, r.primary.Client(), "SET", "late", "v")
+		archive = r.archive(r.primary)
+		r.catchesUp()
+		archive.stop()
+		follower.stop()
+		all, err := backup.Records(t.Context(), r.place())
+		succeeds(t, err)
+		for _, record := range all[len(early):] {
+			succeeds(t, os.Remove(filepath.Join(r.dir, "records", record.Name)))
+		}
+
+		follower = r.follow()
+		wait.For(t, "the follower's warning", func() bool { return r.times("and keeps them") > 0 })
+		follower.stop()
+		failsWith(t, r.abandon(r.location(), false), "is intact only until")
+		failsWith(t, r.takeOver(true).wait(), "--ignore-archive")
+		o := r.options(true)
+		o.IgnoreArchive = true
+		_, err = r.follower().TakeOver(t.Context(), o)
+		succeeds(t, err)
+		r.standbyHas("late")
+	})
+}
+
+// TestAMirrorAppliesARecordCompletelyOrNotAtAll, so that it can be settled if the location is lost in the middle of one.
+func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		t, ctx := r.t, r.t.Context()
+		r.archive(r.primary).stop()
+		m, err := backup.OpenMirror(ctx, r.place(), r.primary.Map().GetClusterId(), filepath.Join(t.TempDir(), "m"), nil)
+		succeeds(t, err)
+		defer m.Close()
+		_, err = m.Changes(m.Last.Shards)
+		succeeds(t, err)
+		before, err := backup.Records(ctx, r.place())
+		succeeds(t, err)
+		for i := range 20 {
+			command(t, r.primary.Client(), "SET", i, "v")
+		}
+		r.archive(r.primary).stop()
+		records, err := backup.Records(ctx, r.place())
+		succeeds(t, err)
+		succeeds(t, os.Remove(filepath.Join(r.dir, records[len(before)].Groups[2].Log[0].Pieces[0])))
+		_, err = m.CatchUp(ctx, true)
+		failsWith(t, err, "gap")
+		if changes, err := m.Changes(m.Last.Shards); err != nil || len(changes.Names) > 0 {
+			t.Errorf("the mirror has applied %v: %v", changes.Names, err)
+		}
+	})
+}
+
+// TestATakeOverWithALossRaisesRevisions as a restore does. A planned one keeps them, and their history.
+func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
+	for name, prepare := range map[string]func(r *regions, archive, follower *job){
+		"planned":      func(r *regions, _, _ *job) { r.freeze() },
+		"primary lost": func(*regions, *job, *job) {},
+		"all else lost": func(r *regions, archive, follower *job) {
+			archive.stop()
+			follower.stop()
+			r.loseLocation()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inRegions(t, 1, func(r *regions) {
+				t, planned := r.t, name == "planned"
+				_, err := pb.NewKVClient(r.primary.ConnAs(r.primary.Etcd(0), nil)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
+				succeeds(t, err)
+				archive, follower := r.followed()
+				prepare(r, archive, follower)
+				succeeds(t, r.takeOver(!planned).wait())
+				info, err := virtual.Etcd{Cluster: r.standby.Client(), Name: "default"}.Describe(t.Context())
+				succeeds(t, err)
+				if raised := info.Revision > 1e9; raised == planned {
+					t.Errorf("the revision is %d", info.Revision)
+				}
+			})
+		})
+	}
+}

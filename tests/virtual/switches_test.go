@@ -1,0 +1,340 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestRandomSwitches runs the commands of docs/standby.md in random order, with crashes, cuts and interruptions. The
+// operator also follows the advice that the commands print. After each step:
+//
+//   - a replaced primary is frozen in time, if its archive reaches the cluster and the location;
+//   - unless the operator has accepted a loss, only one cluster takes writes, and it has all of them.
+//
+// In the end, a standby that has the last copy must open with its keys.
+func TestRandomSwitches(t *testing.T) { randomSwitches(t, 0, 3) }
+
+func randomSwitches(t *testing.T, first, seeds uint64) {
+	for seed := first; seed < first+seeds; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			inRegions(t, 1, func(r *regions) {
+				d := &badDay{regions: r, random: rand.New(rand.NewPCG(seed, 0)), lastWrite: "first"}
+				d.run()
+			})
+		})
+	}
+}
+
+// badDay is one sequence of TestRandomSwitches.
+type badDay struct {
+	*regions
+	random *rand.Rand
+
+	// A job is nil unless it has been started. It may have ended by itself.
+	oldArchive, newArchive, following *job
+	// archiveCut is true while the primary's archive cannot reach the primary.
+	archiveCut atomic.Bool
+
+	// lastWrite is the last key that the primary has acknowledged.
+	lastWrite string
+	// acceptedLoss is true once a take-over has run with --accept-loss.
+	acceptedLoss bool
+	// abandoned is true if the standby was given up while another copy existed.
+	abandoned bool
+	// heard counts the lines of followers whose advice the operator has considered.
+	heard int
+}
+
+func (d *badDay) run() {
+	if d.random.IntN(2) == 0 {
+		d.key = locationKey
+	}
+	d.oldArchive, d.following = d.followed()
+	d.toggleArchive()
+	d.toggleArchive() // This one can be cut off.
+	steps := []struct {
+		name string
+		do   func()
+	}{
+		{"freeze", d.tryFreeze},
+		{"undo", d.tryUndo},
+		{"take over", func() { d.tryTakeOver(d.options(false)) }},
+		{"take over with a loss", func() { d.tryTakeOver(d.options(true)) }},
+		{"take over beside an undo", d.raceUndo},
+		{"abandon", func() { d.tryAbandon(false) }},
+		{"take the location back", d.tryTakeBack},
+		{"stop or start the archive", d.toggleArchive},
+		{"stop or start the follower", d.toggleFollower},
+		{"archive the standby", d.archiveStandby},
+		{"cut or heal the archive", func() { d.archiveCut.Store(!d.archiveCut.Load()) }},
+		{"kill or start the primary", d.togglePrimary},
+		{"restart the standby", d.restartStandby},
+		{"lose or regain the region", d.toggleRegion},
+	}
+	for n := 0; n < 14 && !d.abandoned; n++ {
+		step := steps[d.random.IntN(len(steps))]
+		d.t.Logf("%s step %d: %s", time.Now().Format(time.TimeOnly), n, step.name)
+		step.do()
+		time.Sleep(d.upTo(2 * time.Second))
+		d.listenToFollower()
+		d.write(fmt.Sprint("step", n))
+		d.check()
+	}
+	if !d.abandoned {
+		d.loseAllButTheStandby()
+	}
+}
+
+func (d *badDay) upTo(most time.Duration) time.Duration {
+	return time.Duration(d.random.Int64N(int64(most)))
+}
+
+// command runs a command, and interrupts it if it takes long, or sometimes earlier. It returns the error's text.
+func (d *badDay) command(run func(context.Context) error) string {
+	patience := 10 * time.Second
+	if d.random.IntN(4) == 0 {
+		patience = d.upTo(3 * time.Second)
+	}
+	ctx, cancel := context.WithTimeout(d.t.Context(), patience)
+	defer cancel()
+	output := fmt.Sprint(run(ctx))
+	d.t.Log(output)
+	return output
+}
+
+func (d *badDay) tryFreeze() {
+	d.command(func(ctx context.Context) error { return backup.Freeze(ctx, backupNodes{d.primary}) })
+}
+
+func (d *badDay) tryUndo() {
+	d.followAdvice(d.command(func(ctx context.Context) error {
+		return backup.Thaw(ctx, backupNodes{d.primary}, backup.ThawOptions{})
+	}))
+}
+
+func (d *badDay) tryTakeOver(o backup.TakeOverOptions) {
+	d.acceptedLoss = d.acceptedLoss || o.AcceptLoss
+	d.followAdvice(d.command(func(ctx context.Context) error {
+		_, err := d.follower().TakeOver(ctx, o)
+		return err
+	}))
+}
+
+func (d *badDay) raceUndo() {
+	d.tryFreeze()
+	takeOver := d.takeOver(false)
+	time.Sleep(d.upTo(2500 * time.Millisecond))
+	d.tryUndo()
+	d.write(fmt.Sprint("race", d.random.Int()))
+	time.Sleep(4 * time.Second)
+	takeOver.stop()
+}
+
+func (d *badDay) tryAbandon(acceptLoss bool) {
+	if d.standbyIsOpen() {
+		return
+	}
+	err := d.abandon(backup.Location{}, acceptLoss)
+	d.t.Log(err)
+	switch {
+	case err == nil && d.lostTo != "":
+		d.t.Fatal("the last copy was deleted")
+	case err == nil:
+		d.abandoned = true
+	case strings.Contains(err.Error(), "add --accept-loss"):
+		d.tryAbandon(true)
+	default:
+		d.followAdvice(err.Error())
+	}
+}
+
+func (d *badDay) tryTakeBack() {
+	if d.lostTo == "" {
+		d.followAdvice(d.command(func(ctx context.Context) error {
+			_, err := backup.Create(ctx, backupNodes{d.primary}, d.place(), backup.Options{TakeOver: true})
+			return err
+		}))
+	}
+}
+
+var advisedCommand = regexp.MustCompile(`flotilla (backup abandon|take-over|freeze --undo)[^.]*`)
+
+// followAdvice runs a command that a message names. It always follows the advice to abandon the standby, and insists
+// on it. Other advice it follows half of the time, so that the chain ends.
+func (d *badDay) followAdvice(message string) {
+	for _, advice := range advisedCommand.FindAllStringSubmatch(message, -1) {
+		switch {
+		case advice[1] == "backup abandon":
+			d.tryAbandon(true)
+		case d.random.IntN(2) == 0:
+		case advice[1] == "take-over":
+			o := d.options(strings.Contains(advice[0], "--accept-loss"))
+			o.IgnoreArchive = strings.Contains(message, "--ignore-archive")
+			d.tryTakeOver(o)
+			return
+		default:
+			d.tryUndo()
+			return
+		}
+	}
+}
+
+func (d *badDay) listenToFollower() {
+	d.mu.Lock()
+	lines := strings.Join(d.said[d.heard:], ". ")
+	d.heard = len(d.said)
+	d.mu.Unlock()
+	d.followAdvice(lines)
+}
+
+// stopJob stops a job, and reports whether it had been started.
+func stopJob(j **job) bool {
+	if *j == nil {
+		return false
+	}
+	(*j).stop()
+	*j = nil
+	return true
+}
+
+// cuttableNodes is a cluster behind a link that may be cut.
+type cuttableNodes struct {
+	backupNodes
+	cut *atomic.Bool
+}
+
+var errLinkCut = errors.New("the link is cut")
+
+func (n cuttableNodes) Map(ctx context.Context) (*shardmap.Map, error) {
+	if n.cut.Load() {
+		return nil, errLinkCut
+	}
+	return n.backupNodes.Map(ctx)
+}
+
+func (n cuttableNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
+	if n.cut.Load() {
+		return nil, errLinkCut
+	}
+	return n.backupNodes.Conn(addr)
+}
+
+func (d *badDay) toggleArchive() {
+	if !stopJob(&d.oldArchive) && d.lostTo == "" {
+		d.oldArchive = d.archiveOf(cuttableNodes{backupNodes{d.primary}, &d.archiveCut}, d.saver())
+	}
+}
+
+func (d *badDay) archiveStandby() {
+	stopJob(&d.newArchive)
+	if d.lostTo == "" {
+		d.newArchive = d.archive(d.standby)
+	}
+}
+
+func (d *badDay) toggleFollower() {
+	if stopJob(&d.following) || d.lostTo != "" {
+		return
+	}
+	f := d.follower()
+	f.From = d.place()
+	d.following = startJob(d.t, func(ctx context.Context) error {
+		f.Say("The follower has ended: %v", f.Run(ctx))
+		return nil
+	})
+}
+
+func (d *badDay) togglePrimary() {
+	if d.primary.Runs(0) {
+		d.primary.Kill(0)
+	} else if d.lostTo == "" {
+		d.primary.Start(0)
+		d.primary.WaitReady(0)
+	}
+}
+
+func (d *badDay) restartStandby() {
+	d.standby.Kill(0)
+	d.standby.Start(0)
+	d.standby.WaitReady(0)
+}
+
+// toggleRegion loses the primary, its archive and the location, or brings all of them back.
+func (d *badDay) toggleRegion() {
+	if d.lostTo != "" {
+		d.regainLocation()
+		d.toggleArchive()
+	} else {
+		stopJob(&d.oldArchive)
+		stopJob(&d.newArchive)
+		d.loseLocation()
+	}
+	d.togglePrimary()
+}
+
+func (d *badDay) write(key string) {
+	if !d.primary.Runs(0) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(d.t.Context(), 100*time.Millisecond)
+	defer cancel()
+	kv := d.primary.Client()
+	defer kv.Close()
+	if _, err := kv.Put(ctx, key, nil); err == nil {
+		d.lastWrite = key
+	}
+}
+
+func (d *badDay) standbyIsOpen() bool {
+	closed, err := backup.Closed(d.t.Context(), backupNodes{d.standby})
+	succeeds(d.t, err)
+	return closed == nil
+}
+
+func (d *badDay) check() {
+	if d.abandoned || !d.standbyIsOpen() {
+		return
+	}
+	d.standbyHas("first")
+	if !d.acceptedLoss {
+		d.standbyHas(d.lastWrite)
+		if d.primary.Runs(0) && takesWrites(d.t, d.primary) {
+			d.t.Fatal("both clusters take writes")
+		}
+	}
+	if d.oldArchive == nil || d.archiveCut.Load() || !d.primary.Runs(0) {
+		return
+	}
+	owner, err := d.place().Ownership(d.t.Context())
+	succeeds(d.t, err)
+	if owner.Replaces == "" { // The take-over could not reach the location, and has said to run it again.
+		succeeds(d.t, d.takeOver(true).wait())
+	}
+	d.t.Log("checking that the old primary freezes")
+	d.primaryIsRetired()
+}
+
+func (d *badDay) loseAllButTheStandby() {
+	if d.lostTo == "" {
+		d.toggleRegion()
+	}
+	time.Sleep(2 * time.Second)
+	d.listenToFollower()
+	d.tryAbandon(false)
+	if !d.standbyIsOpen() {
+		succeeds(d.t, d.takeOver(true).wait())
+	}
+	d.standbyHas("first")
+}
