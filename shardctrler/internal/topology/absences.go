@@ -46,16 +46,25 @@ func hasMember(g Group, id raft.NodeID) bool {
 // tooManyDown reports whether more than a third of the nodes are down. Then the cause
 // is probably not the machines, so nothing is replaced. An operator can remove nodes
 // that are lost for good.
+//
+// A node that is down and holds no data counts as removed, so that repaired failures do not add up. Its
+// replica of the config group does not matter: that stays for as long as no other node is free to take it.
 func (s *State) tooManyDown() bool {
-	down, all := 0, 0
+	down, others := 0, 0
 	for _, n := range s.Nodes {
-		switch n.State {
-		case shardmap.NodeRemoved:
-			continue
-		case shardmap.NodeDown:
+		switch {
+		case n.State == shardmap.NodeRemoved:
+		case n.State != shardmap.NodeDown:
+			others++
+		case s.holdsData(n.ID):
 			down++
 		}
-		all++
 	}
+	all := down + others
 	return down > max(1, all/3)
+}
+
+// holdsData reports whether a node has a replica of a group other than the config group.
+func (s *State) holdsData(id raft.NodeID) bool {
+	return slices.ContainsFunc(s.Groups, func(g Group) bool { return g.ID != raft.ConfigGroup && hasMember(g, id) })
 }
