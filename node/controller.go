@@ -52,7 +52,10 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 				}
 				waiting = append(waiting, why)
 			}
-			return len(waiting) == 0, waiting
+			if len(waiting) > 0 {
+				return false, waiting
+			}
+			return true, n.newReplicasWaitFor()
 		},
 		Warnings: n.warnings,
 		Disk:     n.stores.room.space.Size,

@@ -39,7 +39,7 @@ const waitsShown = 20
 // WaitingFor lists what the node still waits for before it is ready. The list is empty if the node
 // is registered and has the shard map, the first groups exist, and every group with a replica here
 // has a leader, has caught up with what happened before and during the start, and knows its shards.
-// A node that is stopping is not ready.
+// A node that is stopping is not ready. New replicas that no client depends on yet do not count.
 func (n *Node) WaitingFor() []string { return n.waiting(func(raft.GroupID) bool { return true }) }
 
 // WaitingBesidesQuorums is WaitingFor without the groups that no node can lead, because other nodes are
@@ -141,11 +141,41 @@ func (n *Node) waits(from raft.GroupID) iter.Seq2[raft.GroupID, string] {
 			if key.Group < from {
 				continue
 			}
-			if what := n.groupWaitsFor(host, key); what != "" && !yield(key.Group, what) {
+			if what := n.groupWaitsFor(host, key); what != "" && !n.isNew(m, key) && !yield(key.Group, what) {
 				return
 			}
 		}
 	}
+}
+
+// isNew reports whether a replica is a learner, or belongs to a group that was added and has no shards yet. The node
+// serves all requests without such a replica. All nodes may get one at the same time, and a copy can take hours, so
+// they would leave a load balancer without any node if they counted for readiness.
+func (n *Node) isNew(m *shardmap.Map, key raft.ReplicaKey) bool {
+	g, _ := m.Group(key.Group)
+	if slices.ContainsFunc(g.Members, func(member shardmap.Member) bool { return member.Replica == key.Replica && member.Learner }) {
+		return true
+	}
+	return key.Group != raft.ConfigGroup && n.replays.over(key) &&
+		!slices.ContainsFunc(m.Shards, func(a shardmap.Assignment) bool { return a.Group == key.Group })
+}
+
+// newReplicasWaitFor lists what the replicas that WaitingFor ignores are waiting for, so that the status can show it.
+func (n *Node) newReplicasWaitFor() (waiting []string) {
+	host, m := n.host.Load(), n.ctrl.Maps().Current()
+	if host == nil || m == nil {
+		return nil
+	}
+	id, _ := n.ctrl.Identity()
+	for key := range m.Replicas(id.Node) {
+		if what := n.groupWaitsFor(host, key); what != "" && n.isNew(m, key) {
+			waiting = append(waiting, what)
+		}
+		if len(waiting) == waitsShown {
+			break
+		}
+	}
+	return waiting
 }
 
 // groupWaitsFor returns what a replica assigned to this node waits for, or "" if it is ready.
@@ -172,8 +202,8 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 	return ""
 }
 
-// replays remembers the length of each replica's log at the first check. When the replica has
-// applied that much, it has replayed its log. A replica from before the node's start also has to
+// replays follows the replicas from before the node's start. It remembers the length of each log at the
+// first check. When the replica has applied that much, it has replayed its log. It also has to
 // catch up with what its group has committed meanwhile: when a restarted node is ready, the next
 // one may be stopped. After that a replica stays ready. That it may lag behind a busy leader later
 // does not count.
@@ -194,13 +224,12 @@ func (r *replays) resume(key raft.ReplicaKey) {
 	r.behind[key] = false
 }
 
-// over reports whether a replica is known to have replayed its log and to have caught up.
+// over reports whether a replica has replayed its log and caught up, or was created after the start.
 func (r *replays) over(key raft.ReplicaKey) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	end, seen := r.end[key]
 	_, behind := r.behind[key]
-	return seen && end == 0 && !behind
+	return !behind
 }
 
 // indexReader is the part of multiraft.Host that caughtUp uses.
@@ -235,6 +264,9 @@ func (r *replays) caughtUp(host indexReader, key raft.ReplicaKey) bool {
 func (r *replays) done(s multiraft.GroupStatus) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if _, behind := r.behind[s.Key]; !behind {
+		return true
+	}
 	end, seen := r.end[s.Key]
 	if !seen {
 		end = s.Last

@@ -3,9 +3,14 @@ package node
 import (
 	"bytes"
 	"fmt"
+	"net/http"
+	"slices"
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -37,5 +42,56 @@ func TestReadyMeansCaughtUp(t *testing.T) {
 				t.Errorf("the node is ready, but its replica of group %d has applied %d of %d entries", group, status.Applied, index)
 			}
 		}
+	})
+}
+
+// A node stays ready and serves while it receives a replica, and is ready again if it restarts meanwhile.
+func TestALearnerLeavesItsNodeReady(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		key := cl.fillShard(10)
+		first.cutLogs()
+		second := cl.add()
+		cl.Settle()
+		cl.Net.Limit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
+		cl.drain(0)
+		servesDuringCopy := func(n testNode) {
+			t.Helper()
+			for range 30 {
+				time.Sleep(100 * time.Millisecond)
+				if status, body := n.get("/readyz"); status != http.StatusOK {
+					t.Fatalf("/readyz answers %d: %s", status, body)
+				}
+			}
+			succeed(n.redis().Incr(t.Context(), key+"counter").Result())(t)
+			if members := cl.Map().Groups[1].Members; !slices.ContainsFunc(members, (*flotillav1.GroupMember).GetLearner) {
+				t.Fatalf("the node was ready only after the copy: %v", members)
+			}
+		}
+		servesDuringCopy(second)
+		if report := succeed(second.ctrl.GetNodeReport(t.Context(), new(flotillav1.GetNodeReportRequest)))(t); len(report.WaitingFor) == 0 {
+			t.Error("the node's report does not mention the copy")
+		}
+		second.stop()
+		second = cl.start(1)
+		cl.WaitReady(1)
+		servesDuringCopy(second)
+	})
+}
+
+func TestANewGroupLeavesItsNodesReady(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.foundAs(3, cluster.Shape{Groups: 1})
+		cl.Delay(20 * time.Millisecond)
+		add := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}
+		added := raft.GroupID(succeed(cl.Operator(0).ChangeCluster(t.Context(), add))(t).Groups[0])
+		wait.For(t, "the new group starts", func() bool {
+			for _, n := range nodes {
+				if waiting := n.WaitingFor(); len(waiting) > 0 {
+					t.Fatalf("node %d waits for %q", n.id(), waiting)
+				}
+			}
+			return nodes[0].kv.Born(added)
+		})
 	})
 }

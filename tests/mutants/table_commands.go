@@ -18,6 +18,12 @@ func commandMutants() []*mutant {
 			killers: by("./node", "TestReadyMeansCaughtUp"),
 		},
 		{
+			name:    "new-replicas-count-for-readiness",
+			breaks:  "a node stays ready while it receives a replica",
+			changes: in("node/ready.go", " && !n.isNew(m, key)", ""),
+			killers: by("./node", "TestALearnerLeavesItsNodeReady"),
+		},
+		{
 			name:    "command-without-its-term",
 			breaks:  "a command is delivered with its own term",
 			changes: in("raft/peer/applier.go", ", CommandTerm: int(d.entries[i].Term)", ""),
