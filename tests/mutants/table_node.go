@@ -25,8 +25,14 @@ func nodeMutants() []*mutant {
 		{
 			name:    "half-open-connections-are-kept",
 			breaks:  "connections to a node that no longer responds end at once",
-			changes: in("node/internal/relay/direct.go", "if c.to == node {", "if false {"),
+			changes: in("node/internal/relay/direct.go", "if c.node() == node {", "if false {"),
 			killers: by(relay, "TestAThirdNodeConnects"),
+		},
+		{
+			name:    "joining-connection-is-not-watched",
+			breaks:  "the connection over which a node has joined also ends if its link is cut",
+			changes: in("node/internal/relay/route.go", "return t.keep(0, addr, conn), nil", "return conn, nil"),
+			killers: by("./tests/virtual", "TestRedisOrdersAvoidACutLink"),
 		},
 		{
 			name:    "healing-breaks-calls",

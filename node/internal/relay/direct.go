@@ -1,7 +1,9 @@
 package relay
 
 import (
+	"maps"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -24,8 +26,10 @@ func (r *Relay) doubtAfter() time.Duration { return doubtTime + r.options.Pings.
 // would wait for long. So if an answer is overdue it has the node pinged, and closes itself if that is silent.
 type directConn struct {
 	net.Conn
-	route  *Route
-	to     raft.NodeID
+	route *Route
+	addr  string
+	// to is the ID of the node at addr, or 0 while that is unknown.
+	to     atomic.Uint64
 	opened time.Time
 	readAt atomic.Int64 // when bytes last arrived, as the time since opened
 
@@ -37,8 +41,10 @@ type directConn struct {
 	closed  bool
 }
 
-func (t *Route) keep(to raft.NodeID, conn net.Conn) net.Conn {
-	c := &directConn{Conn: conn, route: t, to: to, opened: time.Now()}
+// keep makes conn the route's direct connection. to is 0 if the node at addr is unknown.
+func (t *Route) keep(to raft.NodeID, addr string, conn net.Conn) net.Conn {
+	c := &directConn{Conn: conn, route: t, addr: addr, opened: time.Now()}
+	c.to.Store(uint64(to))
 	t.mu.Lock()
 	t.direct = c
 	if t.pending > 0 {
@@ -49,6 +55,17 @@ func (t *Route) keep(to raft.NodeID, conn net.Conn) net.Conn {
 	defer t.relay.mu.Unlock()
 	t.relay.direct[c] = struct{}{}
 	return c
+}
+
+// node returns the node at the other end, or 0 if the shard map does not list it yet. A connection can be older than
+// that entry: a node joins its cluster over one, and keeps using it afterwards. The caller must hold no lock.
+func (c *directConn) node() raft.NodeID {
+	if c.to.Load() == 0 {
+		if id, known := c.route.relay.asksFor(c.addr); known {
+			c.to.Store(uint64(id))
+		}
+	}
+	return raft.NodeID(c.to.Load())
 }
 
 // Sent counts requests that are sent. Answered must follow for each. With 0 it tells of a message
@@ -111,12 +128,12 @@ func (c *directConn) look() {
 // isUseless reports whether the connection is unused, or has brought nothing for too long while its node is
 // silent. Otherwise it plans the next look, if one is needed.
 func (c *directConn) isUseless() bool {
-	t, pings := c.route, c.route.relay.options.Pings
+	t, to, pings := c.route, c.node(), c.route.relay.options.Pings
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if c.since.IsZero() {
 		unused := t.resends && time.Since(c.usedAt) >= unusedTime
-		if unused && pings.Alive(c.to) {
+		if unused && pings.Alive(to) {
 			c.stopLocked()
 			return false
 		}
@@ -127,17 +144,19 @@ func (c *directConn) isUseless() bool {
 	}
 	left := t.relay.doubtAfter() - time.Since(c.since)
 	switch {
-	case t.pending == 0 && (!c.doubted || pings.Alive(c.to)):
+	case t.pending == 0 && (!c.doubted || to == 0 || pings.Alive(to)):
 		c.stopLocked()
 	case left > 0:
 		c.watchLocked(left)
-	case pings.Silent(c.to):
+	case to == 0:
+		c.watchLocked(askAgain)
+	case pings.Silent(to):
 		return true
-	case pings.Alive(c.to): // PeerDown tells if that ends
-		pings.Ask(c.to)
+	case pings.Alive(to): // PeerDown tells if that ends
+		pings.Ask(to)
 		c.watchLocked(askAgain)
 	default:
-		pings.Ask(c.to)
+		pings.Ask(to)
 		c.watchLocked(lookEvery)
 	}
 	return false
@@ -171,15 +190,12 @@ func (c *directConn) Close() error {
 // so that their owners dial again. The others end only if the node stays silent.
 func (r *Relay) PeerDown(node raft.NodeID) {
 	r.mu.Lock()
-	var conns []*directConn
-	for c := range r.direct {
-		if c.to == node {
-			conns = append(conns, c)
-		}
-	}
+	conns := slices.Collect(maps.Keys(r.direct))
 	r.mu.Unlock()
 	for _, c := range conns {
-		c.doubt()
+		if c.node() == node {
+			c.doubt()
+		}
 	}
 }
 

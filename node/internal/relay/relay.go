@@ -171,8 +171,8 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", to.ID, err)
 	}
 	carried := r.NewRoute(false)
-	carried.Sent(1)                      // nobody knows here whether its ends wait for something
-	socket = carried.keep(to.ID, socket) // the caller dials again if it ends
+	carried.Sent(1)                               // nobody knows here whether its ends wait for something
+	socket = carried.keep(to.ID, to.Addr, socket) // the caller dials again if it ends
 	defer socket.Close()
 	if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
 		return err

@@ -66,11 +66,15 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	defer cancel()
 	to, asks := r.asksFor(addr)
 	if !asks {
-		return r.options.Dial(ctx, addr)
+		conn, err := r.options.Dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		return t.keep(0, addr, conn), nil
 	}
 	direct := r.dialUnlessSilent(ctx, to, addr)
 	if !r.options.Pings.Silent(to) && direct.ended() && direct.err == nil {
-		return t.keep(to, direct.conn), nil
+		return t.keep(to, addr, direct.conn), nil
 	}
 	thirds := r.thirds(to)
 	if t.hasty {
@@ -87,7 +91,7 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		return t.keep(to, conn), nil
+		return t.keep(to, addr, conn), nil
 	}
 	direct.abandon()
 	t.relayed.Store(true)
