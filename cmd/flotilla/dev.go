@@ -253,9 +253,21 @@ func startNodes(ctx context.Context, logger *slog.Logger, dir string, o devOptio
 	failed := slices.IndexFunc(errs, func(err error) bool { return err != nil })
 	nodes = slices.DeleteFunc(nodes, func(n *node.Node) bool { return n == nil })
 	if failed >= 0 {
-		return nodes, fmt.Errorf("%s: %w", devNodeName(failed), errs[failed]) // the other errors are mostly the same
+		return nodes, fmt.Errorf("%s: %w", devNodeName(failed), withPortAdvice(errs[failed])) // the other errors are mostly the same
 	}
 	return nodes, nil
+}
+
+// withPortAdvice names the flag to change if err says that a port is taken. It goes by the text, because the gossip
+// library does not wrap its errors.
+func withPortAdvice(err error) error {
+	switch text := err.Error(); {
+	case !strings.Contains(text, "already in use"):
+		return err
+	case strings.Contains(text, "etcd port"):
+		return fmt.Errorf("%w (see --etcd-listen)", err)
+	}
+	return fmt.Errorf("%w (--base-port moves the ports of all nodes)", err)
 }
 
 func devNodeName(i int) string { return "node" + strconv.Itoa(i+1) }

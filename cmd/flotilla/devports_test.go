@@ -1,0 +1,27 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+)
+
+func TestDevNamesTheFlagForATakenPort(t *testing.T) {
+	const etcdOffset = 5
+	base := porttest.Block(t)
+	at := func(offset int) string { return fmt.Sprint("127.0.0.1:", base+offset) }
+	for offset, flag := range map[int]string{0: "--base-port", 1: "--base-port", 2: "--base-port", etcdOffset: "--etcd-listen"} {
+		taken, err := net.Listen("tcp", at(offset))
+		if err != nil {
+			t.Fatal(err)
+		}
+		code, _, notes := tool(t, "dev", "--nodes", "1", "--base-port", fmt.Sprint(base), "--etcd-listen", at(etcdOffset))
+		taken.Close()
+		if code != exitFailed || !strings.Contains(notes, flag) {
+			t.Errorf("with %s taken: exit %d, %s; want advice to use %s", at(offset), code, notes, flag)
+		}
+	}
+}
