@@ -12,6 +12,8 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // etcdTempDir is where the data dir has the snapshots of virtual etcds while they are sent.
@@ -35,6 +37,7 @@ func (n *Node) serveEtcd(clients int) error {
 		Nodes:      n.etcdAddresses,
 		Ready:      n.serves,
 		Refusal:    n.closures.Refusal,
+		HasQuorum:  func(id raft.GroupID) bool { return n.hasQuorum(id) && !isMostlyDown(n.ctrl.Maps().Current(), id) },
 		Observe:    n.etcdCallMetrics(),
 		Logger:     n.logger,
 	}
@@ -56,6 +59,26 @@ func (n *Node) serveEtcd(clients int) error {
 	gauge("etcd_active", "Virtual etcds that clients have called at this node in about the last minute.", func(s door.Stats) int { return s.Etcds })
 	gauge("etcd_watchers", "Watchers at the etcd port.", func(s door.Stats) int { return s.Watchers })
 	return nil
+}
+
+// isMostlyDown reports whether the map lists so many voters of a group as down that the rest is no majority. A node of
+// a large cluster may know that from the map alone, because it pings only a few others.
+func isMostlyDown(m *shardmap.Map, id raft.GroupID) bool {
+	if m == nil {
+		return false
+	}
+	group, _ := m.Group(id)
+	voters, down := 0, 0
+	for _, member := range group.Members {
+		if member.Learner {
+			continue
+		}
+		voters++
+		if node, _ := m.Node(member.Node); node.State == shardmap.NodeDown {
+			down++
+		}
+	}
+	return down > 0 && 2*down >= voters
 }
 
 // etcdAddress is where clients reach the etcd port, "" if it is closed.

@@ -3,10 +3,13 @@
 package node
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
 // TestLongEtcdKeepsManyLeases: one client has 25,000 leases of 10 s, and each message between nodes takes 5 ms.
@@ -17,5 +20,27 @@ func TestLongEtcdKeepsManyLeases(t *testing.T) {
 		cl.Delay(5 * time.Millisecond)
 		follower := nodes[(cl.LeaderOf(store.Key("a"))+1)%len(nodes)]
 		dialEtcd(t, follower, "a"+etcdDomain).keepLeases(25_000, 10, 3)
+	})
+}
+
+// TestLongEtcdReadsBeforeALongHistory reads revisions after which the keys have changed by more than a request may read.
+func TestLongEtcdReadsBeforeALongHistory(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.etcdCluster(1, nil)[0]
+		for _, test := range []struct{ keys, rounds, bytes int }{{1, 300, 1 << 20}, {1, 5000, 20_000}, {500, 10, 20_000}} {
+			c := newEtcd(t, n, fmt.Sprint("e", test.rounds), store.Settings{})
+			var revision int64
+			for i := range test.keys {
+				revision = c.put(fmt.Sprint(i), "first")
+			}
+			value := strings.Repeat("x", test.bytes)
+			for i := range test.keys * test.rounds {
+				c.put(fmt.Sprint(i%test.keys), value)
+			}
+			a := succeed(c.Range(c.ctx, virtual.All(revision)))(t)
+			if len(a.Kvs) != test.keys || int(a.Count) != test.keys || string(a.Kvs[test.keys-1].Value) != "first" {
+				t.Errorf("%+v: got %.200v", test, a)
+			}
+		}
 	})
 }

@@ -373,7 +373,7 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 		for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) { // more etcds than both groups have turns; they need not exist
 			other := dialEtcd(t, nodes[0], fmt.Sprint("other-", i, etcdDomain))
 			calls.Go(func() {
-				if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
+				if _, err := other.Put(other.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
 					refused.Add(1)
 				}
 			})

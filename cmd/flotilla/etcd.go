@@ -384,7 +384,8 @@ func newEtcdDeleteCommand(g *globals) *cobra.Command {
 		Use:   "delete NAME...",
 		Short: "Delete virtual etcds with all their keys",
 		Long: `Delete virtual etcds with their keys, history and leases. Nothing is deleted if one
-of them does not exist, or if one has keys and --accept-loss is not given.
+of them does not exist, or if one has keys and --accept-loss is not given. An
+incomplete import does not need that flag.
 
 Users keep their rules, so they can use a new etcd of the same name. The etcd
 default is created again, empty, when a client uses it.`,
@@ -416,7 +417,7 @@ func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLo
 		switch {
 		case store.IsMissing(err):
 			return nil, fmt.Errorf("there is no virtual etcd %s: see flotilla etcd list", e.Name)
-		case err == nil && info.Keys > 0 && !acceptLoss:
+		case err == nil && info.HasData() && !acceptLoss:
 			return nil, fmt.Errorf("the virtual etcd %s has %s: add --accept-loss to delete it", e.Name, report.Counted(int(info.Keys), "key"))
 		}
 		return info, err
@@ -427,7 +428,7 @@ func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLo
 	return eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 		info, err := describe(e)
 		if err == nil {
-			_, err = virtual.Call(ctx, e, store.Drop, new(store.Nothing))
+			err = e.Drop(ctx, store.Deletion{ID: info.ID, AcceptLoss: acceptLoss})
 		}
 		if err != nil {
 			return nil, err

@@ -5,6 +5,24 @@ func etcdMutants() []*mutant {
 	const store = "./internal/etcd/store"
 	return []*mutant{
 		{
+			name:    "etcd-old-read-follows-all-links",
+			breaks:  "a read of an old revision skips most later changes",
+			changes: in("internal/etcd/store/range.go", "e.earliestAfter(c.key, revision, c.at)", "c.at"),
+			killers: by(store, "TestOldRevisionsSkipLaterChanges"),
+		},
+		{
+			name:    "etcd-deletion-ignores-new-keys",
+			breaks:  "an etcd that has just got a key is not deleted as empty",
+			changes: in("internal/etcd/store/manage.go", " || info.HasData() && !q.AcceptLoss", ""),
+			killers: by(store, "TestDeletionChecksItsConditions"),
+		},
+		{
+			name:    "etcd-watcher-resumes-lost-history",
+			breaks:  "a watcher that is ahead of an imported etcd reads its keys again",
+			changes: in("internal/etcd/door/watch.go", "return w.info.Rewound &&", "return false &&"),
+			killers: by("./node", "TestEtcdParity"),
+		},
+		{
 			name:    "etcd-writes-travel-alone",
 			breaks:  "writes to a virtual etcd may share a frame",
 			changes: in("internal/etcd/virtual/virtual.go", "Quick: store.IsQuick(args)", "Quick: false"),

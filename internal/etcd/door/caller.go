@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"net"
+	"slices"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -101,6 +102,35 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 		return nil
 	}
 	return u
+}
+
+// identify returns the sender of a call, and whether it may use its virtual etcd. Unlike permit, it records no refusal.
+func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, may bool) {
+	c, err := callerOf(ctx)
+	t := s.options.Users.Table()
+	c.chooseEtcd(t)
+	if err != nil || t.Provisional {
+		return c, false
+	}
+	u := s.userOf(t, &c)
+	return c, u != nil && (u.Unrestricted() || u.PermitKey(asEtcd, use, []byte(store.Key(c.etcd))) == nil)
+}
+
+// isOpen reports whether clients need no login.
+func (s *Server) isOpen(t *access.Table) bool {
+	return s.userOf(t, &caller{user: access.Default, anonymous: true}) != nil
+}
+
+// ignoresLogin reports whether a failed login is answered as by an etcd without authentication. Clients then go on
+// anonymously. That must not happen if users select the etcd: a mistyped login would lead to the wrong one.
+func (s *Server) ignoresLogin(t *access.Table, c *caller) bool {
+	if !s.isOpen(t) || t.User(c.user) != nil {
+		return false
+	}
+	return c.etcd != "" || !slices.ContainsFunc(t.Users(), func(u *access.User) bool {
+		name, selects := store.NameOf(u.OnlyKey(asEtcd, store.KeyPrefix))
+		return selects && name != store.Default
+	})
 }
 
 // errStarting refuses calls until the node knows the users. Before that, everybody would be the user default with all rights.

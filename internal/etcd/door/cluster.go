@@ -204,6 +204,9 @@ func (v *authService) Authenticate(ctx context.Context, q *pb.AuthenticateReques
 	}
 	c, _ := callerOf(ctx) // an old token does not matter
 	c.login(q.Name, q.Password)
+	if v.s.ignoresLogin(v.s.options.Users.Table(), &c) {
+		return nil, rpctypes.ErrGRPCAuthNotEnabled
+	}
 	if v.s.userOf(v.s.options.Users.Table(), &c) == nil {
 		v.s.refused(&c, &access.Refusal{User: q.Name, Reason: access.ReasonAuth, Object: "Authenticate"})
 		return nil, rpctypes.ErrGRPCAuthFailed
@@ -215,6 +218,6 @@ func (v *authService) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.Au
 	if v.s.options.Users.Table().Provisional {
 		return nil, errStarting
 	}
-	open := v.s.userOf(v.s.options.Users.Table(), &caller{user: access.Default, anonymous: true}) != nil
+	open := v.s.isOpen(v.s.options.Users.Table())
 	return &pb.AuthStatusResponse{Header: store.Header(0, 0), Enabled: !open}, nil
 }

@@ -6,6 +6,8 @@
 //	caller.go    who has sent a call, and whether that is allowed
 //	default.go   the virtual etcd of a call that names none
 //	tenant.go    the limits of a virtual etcd at this node; virtual.Turns limits all together
+//	leader.go    calls that must fail at once without a leader
+//	health.go    /health
 //	room.go      the memory of large responses
 //	kv.go        keys
 //	lease.go     leases

@@ -22,8 +22,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
-
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
 // gateway serves gRPC services as JSON, at the paths that their descriptions name. etcd's own gateway would call them over another
@@ -56,18 +54,6 @@ func newGateway(s *Server) *gateway {
 		g.HandleFunc("GET "+path+"/{check}", probe(passes))
 	}
 	return g
-}
-
-// health reads the caller's virtual etcd. A load balancer names none, and only needs to know that the read was
-// answered.
-func (g *gateway) health(w http.ResponseWriter, r *http.Request) {
-	p := purpose{turns: g.s.turns, use: catalog.Read, need: needsAnswer}
-	if _, err := g.s.admitAndDescribeAs(contextOf(r), p); err != nil {
-		writeJSON(w, http.StatusServiceUnavailable,
-			map[string]string{"health": "false", "reason": status.Convert(err).Message()})
-		return
-	}
-	writeJSON(w, http.StatusOK, map[string]string{"health": "true", "reason": ""})
 }
 
 // probe answers a question about the node. It tells nothing of a virtual etcd, so it needs no rights.

@@ -40,6 +40,11 @@ func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest
 // LeaseKeepAlive renews together all leases that the client has named during the writes before. So a stream keeps
 // thousands of leases, however long a write takes, and each costs less the further the stream is behind.
 func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
+	if c, may := v.s.identify(stream.Context(), useOf(false)); may { // otherwise the first request fails
+		if err := v.s.checkLeader(stream.Context(), c.etcd); err != nil {
+			return err
+		}
+	}
 	waiting, ended := &keepAlives{added: newSignal(), taken: newSignal()}, make(chan error, 1)
 	go func() { ended <- waiting.receive(stream) }() // it ends with the call
 	for {
@@ -110,7 +115,7 @@ func (k *keepAlives) take() (ids []int64) {
 // second. It renews them in the order of their IDs, so that each write changes few pages.
 func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests []int64) error {
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
-		a, err := v.s.admitAs(stream.Context(), purpose{turns: v.s.leaseTurns, use: useOf(false)})
+		a, err := v.s.admitAs(stream.Context(), purpose{turns: v.s.leaseTurns, use: useOf(false), continues: true})
 		if err != nil {
 			return err
 		}

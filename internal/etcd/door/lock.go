@@ -255,9 +255,12 @@ func holderOf(h *pb.ResponseHeader, kv *mvccpb.KeyValue) *lockpb.Holder {
 	}}
 }
 
+// detached is a key in the contexts that detach returns.
+type detached struct{}
+
 // detach returns the context of a call that goes on without its client, until the server closes.
 func (s *Server) detach(call context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(call))
+	ctx, cancel := context.WithCancel(context.WithValue(context.WithoutCancel(call), detached{}, true))
 	stop := context.AfterFunc(s.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
 }

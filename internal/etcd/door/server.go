@@ -26,6 +26,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -37,7 +38,7 @@ type Client interface {
 	WatchNamesWithPrefix(ctx context.Context, prefix string) (*client.Watcher, error)
 }
 
-// Options of a Server. All but TLS and Passwords are required.
+// Options of a Server. All but TLS, Passwords and HasQuorum are required.
 type Options struct {
 	Listener  net.Listener
 	TLS       *tls.Config // it should verify certificates that clients show; nil: plain text
@@ -53,6 +54,8 @@ type Options struct {
 	Ready func() bool
 	// Refusal returns why clients belong at another cluster, or "" if they may stay. It must not block.
 	Refusal func() string
+	// HasQuorum returns false if most replicas of a group seem to be down or out of reach. It must not block.
+	HasQuorum func(raft.GroupID) bool
 	// Observe is told each call that has ended, with the full name of its method. For a stream, took is negative.
 	Observe func(method string, took time.Duration, err error)
 	Logger  *slog.Logger
@@ -79,6 +82,10 @@ type Server struct {
 	watchers   atomic.Int64
 	calls      atomic.Int64  // in progress, without streams
 	snapshots  chan struct{} // has an element for each snapshot that is being sent
+
+	// healthTurns limits the health checks of callers without rights.
+	healthTurns *virtual.Turns
+	leaders     leaderProbes
 }
 
 // Limits of the port.
@@ -103,7 +110,9 @@ func Serve(o Options) *Server {
 	s.feeds.names = s.newNames()
 	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
 	s.turns, s.leaseTurns = virtual.NewTurns(turns, s.groupOf), virtual.NewTurns(turns, s.groupOf)
+	s.healthTurns = virtual.NewTurns(1, s.groupOf)
 	s.grpc = grpc.NewServer(
+		acceptGzip(),
 		grpc.Creds(handshaken{}), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(messageBytesMax), grpc.MaxConcurrentStreams(streamsMax), grpc.ReadBufferSize(bufferBytes), grpc.NumStreamWorkers(workers),
 		grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(8<<20), grpc.ForceServerCodecV2(s.outbox),
@@ -133,6 +142,13 @@ func Serve(o Options) *Server {
 	s.running.Go(s.followNodes)
 	s.running.Go(func() { s.tenants.forgetIdle(s.ctx) })
 	return s
+}
+
+// acceptGzip lets clients compress their requests. gRPC stops decompressing at messageBytesMax. Package encoding/gzip
+// would turn gzip on for all ports of the process, and compress responses, whose memory outbox could then not follow.
+func acceptGzip() grpc.ServerOption {
+	//lint:ignore SA1019 gRPC supports this throughout 1.x, and has no other option for a single server.
+	return grpc.RPCDecompressor(grpc.NewGZIPDecompressor())
 }
 
 // errStopping ends streams when the node stops. Clients go on at another one.

@@ -61,6 +61,8 @@ type purpose struct {
 	turns *virtual.Turns
 	use   catalog.Use
 	need  need
+	// continues is true for later requests of a stream. They wait for a leader, even if the stream requires one.
+	continues bool
 }
 
 // admitted is a call that may go on.
@@ -89,6 +91,11 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: p.turns}, p.need}
 	if err := s.permit(users, &a.caller, p.use); err != nil {
 		return nil, err
+	}
+	if !p.continues {
+		if err := s.checkLeader(ctx, a.Name); err != nil {
+			return nil, err
+		}
 	}
 	return a, s.count(ctx, a)
 }

@@ -61,7 +61,7 @@ type watcher struct {
 func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 	ctx := stream.Context()
 	w := &watchStream{s: v.s, ctx: ctx, stream: stream, wake: newSignal(), watchers: make(map[int64]*watcher)}
-	w.wantsLeader = header(ctx, rpctypes.MetadataRequireLeaderKey) == rpctypes.MetadataHasLeader
+	w.wantsLeader = requiresLeader(ctx)
 	err := w.serve()
 	switch { // after these errors clients would give up their watches
 	case errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader:
@@ -164,8 +164,10 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 		return status.Error(codes.DeadlineExceeded, err.Error())
 	}
 	create := q.GetCreateRequest()
-	if create.GetStartRevision() > 0 { // what it gets does not depend on the current revision, and thousands resume at once
-		return w.create(create, max(w.info.Revision, w.feed.now().revision))
+	known := max(w.info.Revision, w.feed.now().revision)
+	// What such a watcher gets does not depend on the current revision, and thousands resume at once.
+	if create.GetStartRevision() > 0 && !w.resumesLostHistory(create, known) {
+		return w.create(create, known)
 	}
 	if err := w.describe(); err != nil {
 		return err
@@ -175,6 +177,12 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	}
 	w.progressAt = cmp.Or(w.progressAt, w.info.Revision)
 	return nil
+}
+
+// resumesLostHistory reports whether a watcher seems to have seen revisions that an import or a restore has undone.
+// It would keep its outdated keys, and miss all events until the etcd reaches its revision again.
+func (w *watchStream) resumesLostHistory(q *pb.WatchCreateRequest, revision int64) bool {
+	return w.info.Rewound && q.StartRevision > revision+1
 }
 
 // describe reads the state of the virtual etcd, whose revision the feed will reach.
@@ -228,7 +236,11 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 		x.next = revision + 1
 	}
 	w.watchers[q.WatchId] = x
-	return w.send(revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
+	err := w.send(revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
+	if err == nil && w.resumesLostHistory(q, revision) { // after a compaction clients read their keys again
+		return w.cancel(q.WatchId, revision, "the virtual etcd was imported or restored at an earlier revision")
+	}
+	return err
 }
 
 // cancel ends a watcher. compacted is the first revision that could be watched, if that is the reason.

@@ -39,10 +39,10 @@ func abandon(ctx context.Context, e virtual.Etcd, id uint64, cause error) (*stor
 	case err == nil && !info.Loading: // only the answer to the last part was lost
 		return info, nil
 	case err == nil:
-		_, err = virtual.Call(ctx, e, store.Drop, new(store.Nothing))
+		err = e.Drop(ctx, store.Deletion{ID: id})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w; the incomplete etcd is left: remove it with flotilla etcd delete %s --accept-loss", cause, e.Name)
+		return nil, fmt.Errorf("%w; if flotilla etcd list shows the etcd as importing, remove it with flotilla etcd delete %s", cause, e.Name)
 	}
 	return nil, cause
 }

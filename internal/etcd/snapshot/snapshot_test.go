@@ -275,10 +275,10 @@ func TestFailedImportRemovesOnlyItsOwnEtcd(t *testing.T) {
 		cluster     losing
 		calls, want string
 	}{
-		{losing{after: store.Info{ID: 1, Loading: true}}, "create load describe drop", "lost"},
+		{losing{after: store.Info{ID: 1, Loading: true}}, "create load describe dropif", "lost"},
 		{losing{after: store.Info{ID: 2, Loading: true}}, "create load describe", "lost"},
 		{losing{after: store.Info{ID: 1}}, "create load describe", "<nil>"},
-		{losing{after: store.Info{ID: 1, Loading: true}, fails: "drop"}, "create load describe drop", "flotilla etcd delete a"},
+		{losing{after: store.Info{ID: 1, Loading: true}, fails: "dropif"}, "create load describe dropif", "flotilla etcd delete a"},
 		{losing{fails: "create"}, "create", "lost"},
 	} {
 		_, err := f.Load(context.Background(), virtual.Etcd{Cluster: &c.cluster, Name: "a"}, store.Settings{})

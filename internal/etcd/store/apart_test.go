@@ -30,6 +30,9 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 	r.Kind, r.Body = keyspace.Kind(kind), body
 	w.records[Key(testName)] = r
 
+	if !w.info().Rewound {
+		t.Error("a restored etcd does not count as rewound")
+	}
 	want.Header.Revision += RestoreRaises
 	a := must(w, ReadEvents, &EventsQuery{End: everything, From: before.Revision + 5})
 	if a.Compacted != want.Header.Revision {

@@ -14,6 +14,7 @@ const (
 	leases     = 'l'
 	leaseEnds  = 'd'
 	leasedKeys = 'a'
+	shortcuts  = 's'
 )
 
 // indexed is a key of the index.
@@ -28,8 +29,11 @@ func (s keyRange) has(key []byte) bool {
 	if len(s.end) == 0 {
 		return string(key) == string(s.key)
 	}
-	return string(key) >= string(s.key) && (string(s.end) == "\x00" || string(key) < string(s.end))
+	return string(key) >= string(s.key) && (s.isOpenEnded() || string(key) < string(s.end))
 }
+
+// isOpenEnded reports whether the range has all keys from its first one on.
+func (s keyRange) isOpenEnded() bool { return string(s.end) == "\x00" }
 
 // InRange reports whether a range, as requests give it, has a key.
 func InRange(from, end, key []byte) bool { return keyRange{from, end}.has(key) }
@@ -177,6 +181,7 @@ func (e *etcd) write(old, c *change) {
 		}
 	}
 	e.history.Put(c.at.key(), c.forHistory())
+	e.addShortcut(c)
 	if c.exists() {
 		e.index.Put(indexed(liveKeys, c.key), c.forIndex())
 	} else {

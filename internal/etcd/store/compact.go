@@ -57,12 +57,14 @@ func (e *etcd) sweepHistory() {
 			e.swept, e.sweepAt = c.at, e.now+1
 			break
 		}
-		e.history.Delete(c.before.key())
+		if c.before.revision < e.sweepTo { // a transaction can change a key twice
+			e.forget(c.key, c.before)
+		}
 		if c.exists() {
 			continue
 		}
 		if c.at.revision < e.sweepTo {
-			e.history.Delete(c.at.key())
+			e.forget(c.key, c.at)
 		}
 		gone := indexed(goneKeys, c.key)
 		if at, _ := e.index.Get(gone); placeOf(at) == c.at {

@@ -12,6 +12,7 @@
 //	l LEASE          time to live, and when the lease ends
 //	d TIME LEASE     the leases in the order in which they end
 //	a LEASE KEY      the keys of a lease
+//	s SIZE KEY PLACE a shortcut into the history of a key, from feature level 5 on; see shortcut.go
 //
 // The second map is the history: each change under its place, which is the revision and the number within it. A change names the place
 // of the key's change before. That chain gives old revisions, previous values, and what a compaction may remove.

@@ -24,6 +24,9 @@ type etcd struct {
 	random     *rand.Rand
 	changes    uint32 // that the operation has made; they have the next revision
 	room       int    // bytes of keys and values that its response may still take
+
+	// addsShortcuts is false while a leader of an earlier release might run a sweep, which would leave them behind.
+	addsShortcuts bool
 }
 
 // head is what a virtual etcd stores beside its maps.
@@ -36,6 +39,8 @@ type head struct {
 	leaseEnds int64           // when the first lease ends; 0: there is none
 	loading   int64           // 1 until an import is complete
 	Settings
+	// importedAt is when the import of the etcd was completed, in unix ms. It is stored last, and only if it is not 0.
+	importedAt int64
 }
 
 // numbers are the fields in the order in which they are stored. Later releases may add some at the end.
@@ -54,6 +59,7 @@ func (e *etcd) open() {
 		*n = r.int()
 	}
 	e.swept.number = uint32(number)
+	e.importedAt = r.int()
 }
 
 // save ends an operation that has changed something.
@@ -63,6 +69,9 @@ func (e *etcd) save() {
 	b := make([]byte, 0, 64)
 	for _, n := range e.numbers(&number) {
 		b = binary.AppendVarint(b, *n)
+	}
+	if e.importedAt != 0 {
+		b = binary.AppendVarint(b, e.importedAt)
 	}
 	due := e.leaseEnds
 	if due == 0 || e.sweepAt != 0 && e.sweepAt < due {

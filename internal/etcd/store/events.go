@@ -64,7 +64,7 @@ func (e *etcd) eventOf(c *change, previous bool) *mvccpb.Event {
 		event.Type = mvccpb.Event_DELETE
 	}
 	if previous && c.version != 1 {
-		if before := e.changeAt(c.before); before.exists() {
+		if before := e.asOf(e.changeAt(c.before), c.at.revision-1); before.exists() {
 			event.PrevKv = e.keyValue(&before, true)
 		}
 	}

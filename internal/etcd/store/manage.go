@@ -22,6 +22,8 @@ type Info struct {
 	Leases    int64  `json:"leases"`
 	Bytes     int64  `json:"bytes"`
 	Loading   bool   `json:"loading"` // an import has begun and is not complete
+	// Rewound is true if the etcd comes from a backup or a recent import, so that clients may know later revisions.
+	Rewound bool `json:"rewound,omitempty"`
 	Settings
 }
 
@@ -43,7 +45,16 @@ type Part struct {
 func (e *etcd) runDescribe(*Nothing) (*Info, error) {
 	all := keyRange{end: []byte{0}}
 	return &Info{ID: e.tables.ID(), Revision: e.revision, Compacted: e.compacted, Keys: int64(e.count(all, liveKeys)),
-		Leases: int64(e.count(all, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0, Settings: e.Settings}, nil
+		Leases: int64(e.count(all, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0,
+		Rewound: e.isRewound(), Settings: e.Settings}, nil
+}
+
+// rewoundMs is how long after an import watchers of the original etcd are expected to come back.
+const rewoundMs = 24 * 60 * 60 * 1000
+
+// isRewound computes Info.Rewound. A restore stores no time, and is recognized by the revision that it has raised.
+func (e *etcd) isRewound() bool {
+	return e.compacted >= RestoreRaises || e.importedAt != 0 && e.now < e.importedAt+rewoundMs
 }
 
 func (e *etcd) runCreate(q *Creation) (*Info, error) {
@@ -72,6 +83,24 @@ func (e *etcd) runConfigure(q *Settings) (*Info, error) {
 func (e *etcd) runDrop(*Nothing) (*Nothing, error) {
 	e.key.Delete()
 	return new(Nothing), nil
+}
+
+// Deletion says under which conditions DropIf deletes a virtual etcd.
+type Deletion struct {
+	// ID is the ID that the etcd must have.
+	ID uint64
+	// AcceptLoss allows the deletion even if Info.HasData is true.
+	AcceptLoss bool
+}
+
+// HasData reports whether deleting the etcd would lose keys. Those of an incomplete import are still in its file.
+func (i *Info) HasData() bool { return i.Keys > 0 && !i.Loading }
+
+func (e *etcd) runDropIf(q *Deletion) (*Nothing, error) {
+	if info, _ := e.runDescribe(nil); info.ID != q.ID || info.HasData() && !q.AcceptLoss {
+		return nil, status.Errorf(codes.Aborted, "the virtual etcd %s has just changed, and was not deleted", e.name)
+	}
+	return e.runDrop(nil)
 }
 
 func (e *etcd) runLoad(q *Part) (*Info, error) {
@@ -115,6 +144,7 @@ func (e *etcd) checkPart(q *Part) error {
 // finishLoad opens an imported etcd. Its leases get their whole time, because their holders could not renew them so far.
 func (e *etcd) finishLoad(revision int64) {
 	e.revision, e.compacted, e.swept, e.loading = revision, revision, historyPosition{revision: revision}, 0
+	e.importedAt = e.now
 	all, _ := e.runLeases(nil)
 	for _, l := range all.Leases {
 		e.renew(e.lease(l.ID))

@@ -121,7 +121,8 @@ func (m *model) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	old := m.open.between(q.Key, q.RangeEnd)
 	for _, kv := range old {
 		delete(m.open.keys, string(kv.Key))
-		m.open.events = append(m.open.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.last() + 1}, PrevKv: kv})
+		m.open.events = append(m.open.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.last() + 1},
+			PrevKv: m.revisions[m.last()].keys[string(kv.Key)]})
 	}
 	a := &pb.DeleteRangeResponse{Header: m.header(), Deleted: int64(len(old))}
 	if q.PrevKv {
@@ -163,11 +164,16 @@ func flatten(op *pb.RequestOp) []*pb.RequestOp {
 	return all
 }
 
-// overwrites reports whether an operation may write a key that another one may put.
-func overwrites(one, other *pb.RequestOp) bool {
+// overwrites reports whether an operation may write a key that another one may put. An open-ended deletion only
+// counts if it comes first, and the put needs the old key.
+func overwrites(one, other *pb.RequestOp, first bool) bool {
 	for _, x := range flatten(one) {
 		for _, y := range flatten(other) {
 			p, d, key := x.GetRequestPut(), x.GetRequestDeleteRange(), y.GetRequestPut().GetKey()
+			needsOld := y.GetRequestPut().GetIgnoreValue() || y.GetRequestPut().GetIgnoreLease()
+			if bytes.Equal(d.GetRangeEnd(), everything) && (!first || !needsOld) {
+				continue
+			}
 			if key != nil && (p != nil && bytes.Equal(p.Key, key) || d != nil && covers(d.Key, d.RangeEnd, key)) {
 				return true
 			}
@@ -181,7 +187,7 @@ func hasDuplicates(op *pb.RequestOp) bool {
 		for _, ops := range [][]*pb.RequestOp{inner.GetRequestTxn().GetSuccess(), inner.GetRequestTxn().GetFailure()} {
 			for i := range ops {
 				for j := range ops {
-					if i != j && overwrites(ops[i], ops[j]) {
+					if i != j && overwrites(ops[i], ops[j], i < j) {
 						return true
 					}
 				}

@@ -42,6 +42,7 @@ var (
 	Configure = define("configure", manages, (*etcd).runConfigure)
 	Load      = define("load", manages, (*etcd).runLoad)
 	Drop      = define("drop", manages, (*etcd).runDrop)
+	DropIf    = define("dropif", manages, (*etcd).runDropIf) // since 0.5.0
 )
 
 // Op is an operation with a request Q and a response A. It travels as the command
@@ -211,7 +212,7 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
 	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random,
-		room: limits.ProgramResultBytesMax}
+		room: limits.ProgramResultBytesMax, addsShortcuts: env.Level >= protocol.Level5}
 }
 
 // Sweep ends leases and removes compacted history. It returns false if the key is no virtual etcd.

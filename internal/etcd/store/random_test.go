@@ -140,6 +140,9 @@ func (x *trial) compare() *pb.Compare {
 
 func (x *trial) step() {
 	switch n := x.IntN(100); {
+	case n < 2: // a key may change twice in one revision
+		ops := []*pb.RequestOp{deleteOp(&pb.DeleteRangeRequest{Key: x.key(), RangeEnd: everything}), x.op(1)}
+		x.call(txnOp(then(ops[n], ops[1-n])))
 	case n < 60:
 		x.call(x.op(0))
 	case n < 65: // a program that the leader refuses

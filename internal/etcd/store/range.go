@@ -13,6 +13,14 @@ import (
 // response says that there are more.
 var PageBytes = 2 << 20
 
+// Limits that keep a read of an old revision within the work that one operation may do.
+const (
+	// pageMemoryMax ends a page early that has read much of the history for few keys.
+	pageMemoryMax = 32 << 20
+	// countBytesMax is the size of later changes above which a count prefers to read the keys.
+	countBytesMax = 8 << 20
+)
+
 // keyWork is what a key costs besides its bytes, when it is visited or put into a response.
 const keyWork = 64
 
@@ -34,6 +42,11 @@ func (e *etcd) tell(bytes int) bool {
 
 // each visits the keys of a range as they were at a revision, until visit returns false.
 func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
+	e.eachWith(e.asOf, s, revision, visit)
+}
+
+// eachWith is each with the function that finds the old state of a key.
+func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision int64, visit func(*change) bool) {
 	var c change
 	from, to := s.in(liveKeys)
 	if revision >= e.current() {
@@ -42,15 +55,15 @@ func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
 	}
 	more := true
 	visitOld := func(last change) {
-		if c, more = e.asOf(last, revision), e.spend(0); more && c.exists() {
+		if c, more = asOf(last, revision), e.spend(0); more && c.exists() {
 			more = visit(&c)
 		}
 	}
 	goneFrom, goneTo := s.in(goneKeys)
 	visitGone := func(before []byte) { // no key is in both parts of the index
-		e.index.Each(goneFrom, before, func(_, at []byte) bool {
+		e.index.Each(goneFrom, before, func(key, at []byte) bool {
 			if p := placeOf(at); p.revision > revision {
-				visitOld(change{at: p})
+				visitOld(change{at: p, key: key[1:]})
 			}
 			return more && e.spend(0)
 		})
@@ -74,12 +87,20 @@ func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
 // asOf goes back from a change of a key to the last one up to a revision.
 func (e *etcd) asOf(c change, revision int64) change {
 	if c.at.revision > revision {
-		c = e.changeAt(c.at)
+		c = e.changeAt(e.earliestAfter(c.key, revision, c.at))
 	}
 	for c.at.revision > revision && e.spend(0) {
 		c = e.changeAt(c.before)
 	}
 	return c
+}
+
+// existenceAsOf is asOf for a caller that only asks whether the key existed. That rarely needs the history.
+func (e *etcd) existenceAsOf(c change, revision int64) change {
+	if c.exists() && c.created <= revision {
+		return c
+	}
+	return e.asOf(c, revision)
 }
 
 // count is the number of keys in a range of a part of the index.
@@ -88,14 +109,15 @@ func (e *etcd) count(s keyRange, letter byte) int {
 	return max(e.index.Rank(to)-e.index.Rank(from), 0)
 }
 
-// countAt is the number of keys that a range had at a revision. It reads the keys or the changes since, whichever are fewer.
+// countAt is the number of keys that a range had at a revision. It reads the keys or the changes since, whichever is less work.
 func (e *etcd) countAt(s keyRange, revision int64) (n int) {
 	now, since := e.count(s, liveKeys), historyPosition{revision: revision + 1}.key()
 	if revision >= e.current() {
 		return now
 	}
-	if e.history.Len()-e.history.Rank(since) > now {
-		e.each(s, revision, func(*change) bool { n++; return true })
+	later := e.history.Len() - e.history.Rank(since)
+	if later > now || later*(e.tables.Bytes()/max(e.history.Len(), 1)) > max(countBytesMax, now*smallBytesMax) {
+		e.eachWith(e.existenceAsOf, s, revision, func(*change) bool { n++; return true })
 		return n
 	}
 	e.history.Each(since, historyEnd, func(at, b []byte) bool {
@@ -148,14 +170,15 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 	}
 	sorted := q.SortTarget != pb.RangeRequest_KEY || q.SortOrder == pb.RangeRequest_DESCEND
 	var found []change
-	size := 0
+	size, memoryMax := 0, e.space.Memory()+pageMemoryMax
 	e.each(s, revision, func(c *change) bool {
 		a.Count++
 		switch {
 		case !within(c.at.revision, q.MinModRevision, q.MaxModRevision) || !within(c.created, q.MinCreateRevision, q.MaxCreateRevision):
 		case sorted:
 			found = append(found, *c)
-		case q.Limit > 0 && int64(len(a.Kvs)) == q.Limit, inPages && size > PageBytes:
+		case q.Limit > 0 && int64(len(a.Kvs)) == q.Limit, inPages && size > PageBytes,
+			inPages && size > 0 && revision < e.current() && e.space.Memory() > memoryMax:
 			a.More = true
 		default:
 			kv := e.keyValue(c, !q.KeysOnly)

@@ -81,7 +81,7 @@ func TestErrors(t *testing.T) {
 		{"compare without a key", calling(Txn, &pb.TxnRequest{Compare: []*pb.Compare{{}}}), rpctypes.ErrGRPCEmptyKey},
 		{"empty operation", calling(Txn, then(put, &pb.RequestOp{})), rpctypes.ErrGRPCKeyNotFound},
 		{"two puts", calling(Txn, then(put, txnOp(then(put)))), rpctypes.ErrGRPCDuplicateKey},
-		{"put and delete", calling(Txn, then(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: everything}))), rpctypes.ErrGRPCDuplicateKey},
+		{"put and delete", calling(Txn, then(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: []byte("z")}))), rpctypes.ErrGRPCDuplicateKey},
 		{"a put in each branch", calling(Txn, &pb.TxnRequest{Success: []*pb.RequestOp{put}, Failure: []*pb.RequestOp{put}}), nil},
 		{"fault in the other branch", calling(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
 		{"fault after a put", calling(Txn, then(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},

@@ -55,29 +55,40 @@ func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 
 // written are the keys that operations may write.
 type written struct {
-	puts    [][]byte // sorted, because nested transactions can have a hundred thousand
+	puts sortedKeys
+	// updates are the puts that keep the value or the lease, so their key must exist.
+	updates sortedKeys
 	deletes []keyRange
 }
 
-// hits reports whether these operations write a key that others put.
-func (w *written) hits(others *written) bool {
-	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.putsIn(keyRange{key: key}) }) ||
-		slices.ContainsFunc(w.deletes, others.putsIn)
+// sortedKeys are sorted, because nested transactions can have a hundred thousand.
+type sortedKeys [][]byte
+
+func (keys sortedKeys) anyIn(s keyRange) bool {
+	i, _ := slices.BinarySearchFunc(keys, s.key, bytes.Compare)
+	return i < len(keys) && s.has(keys[i])
 }
 
-func (w *written) putsIn(s keyRange) bool {
-	i, _ := slices.BinarySearchFunc(w.puts, s.key, bytes.Compare)
-	return i < len(w.puts) && s.has(w.puts[i])
-}
-
-func (w *written) add(more *written) {
-	w.puts, w.deletes = append(w.puts, more.puts...), append(w.deletes, more.deletes...)
-	if len(more.puts) > 0 {
-		slices.SortFunc(w.puts, bytes.Compare)
+func (keys *sortedKeys) add(more sortedKeys) {
+	if len(more) > 0 {
+		*keys = append(*keys, more...)
+		slices.SortFunc(*keys, bytes.Compare)
 	}
 }
 
-// checkTxn checks a transaction. No key may change twice in a revision.
+// hits reports whether these operations write a key that others put. As in etcd, an open-ended deletion does not count.
+func (w *written) hits(others *written) bool {
+	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.puts.anyIn(keyRange{key: key}) }) ||
+		slices.ContainsFunc(w.deletes, func(s keyRange) bool { return !s.isOpenEnded() && others.puts.anyIn(s) })
+}
+
+func (w *written) add(more *written) {
+	w.puts.add(more.puts)
+	w.updates.add(more.updates)
+	w.deletes = append(w.deletes, more.deletes...)
+}
+
+// checkTxn checks a transaction. No key may change twice in a revision, except by an open-ended deletion.
 func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
 	ops := max(len(q.Compare), len(q.Success), len(q.Failure))
 	if ops > opsMax {
@@ -93,7 +104,7 @@ func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
 			if err != nil {
 				return all, err
 			}
-			if before.hits(&w) || w.hits(&before) {
+			if before.hits(&w) || w.hits(&before) || slices.ContainsFunc(before.deletes, w.updates.anyIn) {
 				return all, rpctypes.ErrGRPCDuplicateKey
 			}
 			before.add(&w)
@@ -108,7 +119,12 @@ func checkOp(op *pb.RequestOp, opsMax int) (written, error) {
 	case *pb.RequestOp_RequestRange:
 		return written{}, checkRange(op.RequestRange)
 	case *pb.RequestOp_RequestPut:
-		return written{puts: [][]byte{op.RequestPut.Key}}, checkPut(op.RequestPut)
+		q := op.RequestPut
+		w := written{puts: sortedKeys{q.Key}}
+		if q.IgnoreValue || q.IgnoreLease {
+			w.updates = sortedKeys{q.Key}
+		}
+		return w, checkPut(q)
 	case *pb.RequestOp_RequestDeleteRange:
 		q := op.RequestDeleteRange
 		return written{deletes: []keyRange{{q.Key, q.RangeEnd}}}, checkDelete(q)

@@ -29,7 +29,7 @@ type world struct {
 
 // newWorld returns a world with an empty virtual etcd.
 func newWorld(t testing.TB, s Settings) *world {
-	w := &world{t: t, records: make(map[string]keyspace.Stored), now: 1e12, level: protocol.Level3, random: rand.New(rand.NewPCG(1, 2))}
+	w := &world{t: t, records: make(map[string]keyspace.Stored), now: 1e12, level: protocol.Level5, random: rand.New(rand.NewPCG(1, 2))}
 	must(w, Create, &Creation{Settings: s})
 	return w
 }

@@ -147,6 +147,16 @@ func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
 	return Call(ctx, e, store.Describe, new(store.Nothing))
 }
 
+// Drop deletes the etcd if it meets the conditions. The caller must have checked them just before, because a leader of
+// release 0.4.0 cannot.
+func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
+	_, err := Call(ctx, e, store.DropIf, &q)
+	if status.Code(err) == codes.Unimplemented {
+		_, err = Call(ctx, e, store.Drop, new(store.Nothing))
+	}
+	return err
+}
+
 // KeepAlive renews up to store.RenewalsMax leases, at least one.
 func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
 	if len(ids) == 1 { // the leader runs such calls of many etcds together

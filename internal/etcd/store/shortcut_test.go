@@ -1,0 +1,64 @@
+package store
+
+import (
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// TestOldRevisionsSkipLaterChanges checks that a read loads only a small part of a key's history, and that a
+// compaction leaves no shortcuts behind.
+func TestOldRevisionsSkipLaterChanges(t *testing.T) {
+	key := []byte("k")
+	for name, test := range map[string]struct {
+		puts, bytes int
+		deletes     bool
+	}{
+		"small values":           {3000, 500, false},
+		"large values":           {60, shortcutBytes + 1, false},
+		"deleted after each put": {3000, 500, true},
+	} {
+		w := newWorld(t, Settings{})
+		for range test.puts {
+			w.put("k", make([]byte, test.bytes))
+			if test.deletes {
+				must(w, Delete, &pb.DeleteRangeRequest{Key: key})
+			}
+			w.commit()
+		}
+		for _, revision := range []int64{2, int64(test.puts / 2)} {
+			a, err := attemptOp(w, Range, &pb.RangeRequest{Key: key, Revision: revision})
+			if err != nil || len(a.Kvs) != 1 || a.Kvs[0].ModRevision != revision {
+				t.Fatalf("%s: revision %d: %.100v, %v", name, revision, a, err)
+			}
+			if used, all := w.batch.Space.Memory(), test.puts*test.bytes; used > all/4 {
+				t.Errorf("%s: revision %d needs %d bytes, with a history of %d", name, revision, used, all)
+			}
+			w.keep()
+			w.commit()
+		}
+		must(w, Delete, &pb.DeleteRangeRequest{Key: key})
+		w.put("z", nil)
+		must(w, Compact, &pb.CompactionRequest{Revision: w.info().Revision})
+		for w.due() != 0 {
+			w.pass(sweepAfterMs)
+		}
+		if left := w.info().Bytes; left > 50 {
+			t.Errorf("%s: %d bytes are left after a compaction", name, left)
+		}
+	}
+}
+
+func TestShortcutsNeedLevel5(t *testing.T) {
+	w := newWorld(t, Settings{})
+	w.commit()
+	w.level = protocol.Level4
+	for range 3 {
+		w.put("k", make([]byte, shortcutBytes+1))
+	}
+	if index, _ := w.env().Space.Key([]byte(Key(testName))).Tables().Maps(); index.Len() != 1 {
+		t.Errorf("the index has %d entries for one key", index.Len())
+	}
+}

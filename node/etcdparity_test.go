@@ -1,0 +1,144 @@
+package node
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+)
+
+func TestEtcdParity(t *testing.T) {
+	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
+		"gzip": testEtcdGzip, "login": testEtcdNeedlessLogin, "health": testEtcdHealthWithoutLogin,
+		"delete and put": testEtcdDeleteAndPut, "older import": testEtcdOlderImport,
+	})
+}
+
+func testEtcdGzip(t *testing.T, n testNode) {
+	plain := newEtcd(t, n, "a", store.Settings{})
+	//lint:ignore SA1019 Package encoding/gzip would also install gzip in the server under test.
+	c := dialEtcd(t, n, plain.host, grpc.WithCompressor(grpc.NewGZIPCompressor()))
+	w := c.watch(allKeysFrom(0))
+	c.put("k", "v")
+	w.expect("PUT k 2")
+	_, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 2*store.RequestBytesMax)})
+	if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "decompression") {
+		t.Errorf("a request that is small only while it is compressed: %v", err)
+	}
+}
+
+func testEtcdNeedlessLogin(t *testing.T, n testNode) {
+	named, unnamed := newEtcd(t, n, "a", store.Settings{}), dialEtcd(t, n, n.Addresses().Etcd)
+	expect := func(c *etcdClient, user string, want error) {
+		t.Helper()
+		if _, err := c.login(user, "wrong"); !errors.Is(err, want) {
+			t.Errorf("%s at %s: got %v, want %v", user, c.host, err, want)
+		}
+	}
+	expect(unnamed, "root", rpctypes.ErrGRPCAuthNotEnabled)
+	setEtcdUser(t, n, "tenant", "on >secret ~etcd:{a} +flotilla|etcd")
+	expect(named, "root", rpctypes.ErrGRPCAuthNotEnabled)
+	expect(named, "tenant", rpctypes.ErrGRPCAuthFailed)
+	expect(unnamed, "mistyped", rpctypes.ErrGRPCAuthFailed)
+	setEtcdUser(t, n, "default", "resetpass >secret")
+	expect(named, "root", rpctypes.ErrGRPCAuthFailed)
+}
+
+func testEtcdHealthWithoutLogin(t *testing.T, n testNode) {
+	newEtcd(t, n, "a", store.Settings{MaxRate: 1})
+	setEtcdUser(t, n, "default", "resetpass >secret")
+	for _, host := range []string{"a", "a", "a", "absent", n.Addresses().Etcd} {
+		if r := dialEtcd(t, n, host).request("GET", "/health", nil); r.StatusCode != http.StatusOK {
+			t.Errorf("%s: %s", host, r.Status)
+		}
+	}
+	if refusals := n.users.Log.Entries(); len(refusals) > 0 {
+		t.Errorf("the checks are logged as refusals: %v", refusals)
+	}
+}
+
+func testEtcdDeleteAndPut(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "a", store.Settings{})
+	c.put("k", "old")
+	w := c.watch(allKeysFrom(0))
+	fromA := &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}}
+	succeed(c.Txn(c.ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
+		{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: fromA}},
+		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}},
+	}}))(t)
+	w.expect("DELETE k 3 old", "PUT k 3")
+}
+
+// testEtcdOlderImport checks that a watcher who knows later revisions than an imported snapshot has to start over.
+func testEtcdOlderImport(t *testing.T, n testNode) {
+	c := dialEtcd(t, n, "a"+etcdDomain)
+	info := succeed(virtual.Call(c.ctx, c.inner, store.Create, &store.Creation{Loading: true}))(t)
+	succeed(virtual.Call(c.ctx, c.inner, store.Load, &store.Part{ID: info.ID, Revision: 10}))(t)
+	level, ahead := c.watch(allKeysFrom(11)), c.watch(allKeysFrom(12))
+	if r := ahead.next(); !r.Canceled || r.CompactRevision != 10 {
+		t.Errorf("the watcher that is ahead got %v", r)
+	}
+	c.put("k", "")
+	level.expect("PUT k 11")
+}
+
+func (c *etcdClient) requireLeader() {
+	c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+}
+
+func TestEtcdCallsThatRequireALeaderFailAtOnce(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		c := newEtcd(t, cl.etcdCluster(3, nil)[0], "a", store.Settings{})
+		c.requireLeader()
+		c.put("k", "before")
+		cl.Isolate(0)
+		time.Sleep(time.Second)
+		began := time.Now()
+		_, put := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
+		_, get := c.Range(c.ctx, virtual.All(0))
+		_, watch := succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t).Recv()
+		_, keepAlive := succeed(c.LeaseKeepAlive(c.ctx))(t).Recv()
+		for i, err := range []error{put, get, watch, keepAlive} {
+			if !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+				t.Errorf("call %d: %v", i, err)
+			}
+		}
+		if took := time.Since(began); took > 300*time.Millisecond {
+			t.Errorf("the calls took %v", took)
+		}
+		if r := c.request("GET", "/health", nil, "Authorization", "invalid"); r.StatusCode != http.StatusServiceUnavailable {
+			t.Errorf("/health without rights: %s", r.Status)
+		}
+		cl.Heal()
+		cl.Settle()
+		if got := c.value("k"); got != "before" {
+			t.Errorf("the refused put has stored %q", got)
+		}
+	})
+}
+
+func TestEtcdFindsItsLeaderThroughAThirdNode(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		cl.openEtcd(nil)
+		nodes := cl.foundAs(3, cluster.Shape{Groups: 1, Replicas: 1})
+		leader := cl.LeaderOf(store.Key("a"))
+		from := (leader + 1) % len(nodes)
+		c := newEtcd(t, nodes[from], "a", store.Settings{})
+		c.requireLeader()
+		cl.Cut(from, leader)
+		time.Sleep(3 * time.Second)
+		c.put("k", "")
+	})
+}
