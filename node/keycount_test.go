@@ -25,10 +25,15 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 				t.Errorf("after %v: %q, want %q", took, got, want)
 			}
 		}
-		check("db0:keys=100,expires=0,avg_ttl=0\r\n")
+		succeed(r.Info(t.Context(), "server", "replication").Result())(t) // must not count, or the next reply would be old
+		for i := range 30 {
+			succeed(r.Expire(t.Context(), fmt.Sprint("key", i), time.Hour).Result())(t)
+		}
+		check("db0:keys=100,expires=30,avg_ttl=0\r\n")
 		succeed(r.Move(t.Context(), "key7", 5).Result())(t)
+		succeed(r.Persist(t.Context(), "key8").Result())(t)
 		cl.Unplug(2)
 		time.Sleep(3 * keyCountLife)
-		check("db0:keys=99,expires=0,avg_ttl=0\r\ndb5:keys=1,expires=0,avg_ttl=0\r\n")
+		check("db0:keys=99,expires=28,avg_ttl=0\r\ndb5:keys=1,expires=1,avg_ttl=0\r\n")
 	})
 }

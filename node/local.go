@@ -165,9 +165,15 @@ func (b *backend) FollowNames(ctx context.Context, tell func(resp.Change)) error
 
 // Info returns what the command INFO tells about the node.
 func (b *backend) Info() resp.Info {
+	info := b.Identity()
+	info.Keys, info.Others, info.Expiring = b.node.keys.about(b.node.ctrl)
+	return info
+}
+
+// Identity is Info without the numbers of keys.
+func (b *backend) Identity() resp.Info {
 	id, _ := b.node.ctrl.Identity()
-	keys, others := b.node.keys.about(b.node.ctrl)
-	return resp.Info{ClusterID: id.ClusterID, NodeID: uint64(id.Node), NodeName: b.node.options.Name, Keys: keys, Others: others}
+	return resp.Info{ClusterID: id.ClusterID, NodeID: uint64(id.Node), NodeName: b.node.options.Name, Keys: -1}
 }
 
 // newHub returns what passes messages between the clients of all nodes.

@@ -3,6 +3,7 @@ package resp
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"runtime"
@@ -85,7 +86,7 @@ func asksFor(args [][]byte, section infoSection) bool {
 
 func serverLines(s *Server) []string {
 	up := time.Since(s.stats.started)
-	info := s.options.Backend.Info()
+	info := identityOf(s.options.Backend)
 	port := 0
 	if tcp, ok := s.options.Listener.Addr().(*net.TCPAddr); ok {
 		port = tcp.Port
@@ -201,7 +202,7 @@ func cpuLines(*Server) []string {
 }
 
 func replicationLines(s *Server) []string {
-	info := s.options.Backend.Info()
+	info := identityOf(s.options.Backend)
 	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + runID(info.ClusterID, info.NodeID),
 		"master_repl_offset:0", "second_repl_offset:-1", "repl_backlog_active:0"}
 }
@@ -218,12 +219,16 @@ func keyspaceLines(s *Server, r *roster) []string {
 	}
 	var lines []string
 	for db, n := range keys {
-		if r != nil {
+		expiring := min(info.Expiring[db], n)
+		if r != nil && n > 0 {
 			from, to := r.share(int(n))
+			// The shares of all nodes add up, and none has more expiring keys than keys.
+			before := func(keys int) int64 { return int64(math.Round(float64(keys) * float64(expiring) / float64(n))) }
+			expiring = before(to) - before(from)
 			n = int64(to - from)
 		}
 		if n > 0 {
-			lines = append(lines, fmt.Sprintf("db%d:keys=%d,expires=0,avg_ttl=0", db, n))
+			lines = append(lines, fmt.Sprintf("db%d:keys=%d,expires=%d,avg_ttl=0", db, n, expiring))
 		}
 	}
 	return lines

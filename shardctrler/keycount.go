@@ -19,16 +19,23 @@ type KeyCounter interface {
 // CountKeys returns about how many keys each database has, nil if no leader has told. Few keys are counted exactly.
 // It waits for 500 ms at most.
 func (c *Controller) CountKeys(ctx context.Context) []int64 {
+	keys, _ := c.CountKeyspace(ctx)
+	return keys
+}
+
+// CountKeyspace is like CountKeys, and also returns how many of the keys have an expiry time.
+func (c *Controller) CountKeyspace(ctx context.Context) (keys, expiring []int64) {
 	m := c.maps.Current()
 	if m == nil {
-		return nil
+		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	up := *m
 	up.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
 	// Nodes of release 0.3.0 list their shards instead.
-	return sumKeys(m, answered(c.collect(ctx, &up, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true})))
+	reports := answered(c.collect(ctx, &up, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true}))
+	return sumKeys(m, reports), sumExpiring(m, reports)
 }
 
 // reportKeys counts the keys in the groups that this node leads.
@@ -83,4 +90,15 @@ func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 		sum[db] = sum[db] * int64(len(m.Shards)) / counted
 	}
 	return sum
+}
+
+// sumExpiring is sumKeys for the keys that have an expiry time.
+func sumExpiring(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
+	expiring := new(flotillav1.KeyCounts)
+	for _, r := range reports {
+		for _, g := range r.GetKeys().GetGroups() {
+			expiring.Groups = append(expiring.Groups, &flotillav1.GroupKeys{Group: g.Group, Databases: g.Expiring})
+		}
+	}
+	return sumKeys(m, []*flotillav1.NodeReport{{Keys: expiring}})
 }

@@ -1,8 +1,8 @@
 package shardkv
 
 import (
-	"slices"
 	"sync"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -15,11 +15,17 @@ const (
 	keysReadOfGroup = 1 << 10
 )
 
+// keyCountKept is how long a count is reused that took its whole budget. A cheaper one is reused for a shorter time.
+// This bounds the share of CPU time for counts, however many nodes ask for them.
+const keyCountKept = 10 * time.Second
+
 // keyCount is the last count of a group's keys.
 type keyCount struct {
 	mu      sync.Mutex // guards what follows; held while keys are counted, which delays only other counts
 	applied raft.Index
-	keys    machine.KeyCount
+	keys    machine.Census
+	// keepUntil is the time until which the count is used even if keys have changed.
+	keepUntil time.Time
 }
 
 // CountKeys returns the numbers of keys in groups: exact if they are few, otherwise estimates. Its time does not
@@ -35,23 +41,32 @@ func (s *Server) CountKeys(groups []raft.GroupID) (all []*flotillav1.GroupKeys) 
 			s.logger.Warn("cannot count the keys of a group", "group", id, "error", err)
 			continue
 		}
-		used := len(keys)
-		for used > 0 && keys[used-1] == 0 {
-			used--
-		}
-		all = append(all, &flotillav1.GroupKeys{Group: uint64(id), Databases: slices.Clone(keys[:used])})
+		all = append(all, &flotillav1.GroupKeys{Group: uint64(id),
+			Databases: usedDatabases(keys.Keys), Expiring: usedDatabases(keys.Expiring)})
 	}
 	return all
 }
 
-// countKeys counts only if something was applied since the last time.
-func (g *group) countKeys(budget int) (machine.KeyCount, error) {
+// usedDatabases returns a count without the empty databases at its end.
+func usedDatabases(keys machine.KeyCount) []int64 {
+	used := len(keys)
+	for used > 0 && keys[used-1] == 0 {
+		used--
+	}
+	return keys[:used]
+}
+
+// countKeys counts only if something was applied since the last time, and that count is no longer kept.
+func (g *group) countKeys(budget int) (machine.Census, error) {
 	c := &g.keyCount
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if time.Now().Before(c.keepUntil) {
+		return c.keys, nil
+	}
 	view, err := g.replica.View()
 	if err != nil {
-		return machine.KeyCount{}, err
+		return machine.Census{}, err
 	}
 	defer view.Close()
 	applied, err := view.Index()
@@ -61,6 +76,7 @@ func (g *group) countKeys(budget int) (machine.KeyCount, error) {
 	keys, err := machine.CountKeys(g.replica, view, budget)
 	if err == nil {
 		c.applied, c.keys = applied, keys
+		c.keepUntil = time.Now().Add(keyCountKept * time.Duration(min(keys.Cost, budget)) / time.Duration(budget))
 	}
 	return keys, err
 }

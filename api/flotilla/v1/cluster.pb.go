@@ -2398,9 +2398,11 @@ func (x *KeyCounts) GetGroups() []*GroupKeys {
 
 // GroupKeys is the number of keys in a group: exact if they are few, otherwise an estimate.
 type GroupKeys struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Databases     []int64                `protobuf:"varint,2,rep,packed,name=databases,proto3" json:"databases,omitempty"` // keys in database 0, 1 and so on
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Group     uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Databases []int64                `protobuf:"varint,2,rep,packed,name=databases,proto3" json:"databases,omitempty"` // keys in database 0, 1 and so on
+	// How many of these keys have an expiry time. Nodes up to release 0.4.0 leave it empty.
+	Expiring      []int64 `protobuf:"varint,3,rep,packed,name=expiring,proto3" json:"expiring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2445,6 +2447,13 @@ func (x *GroupKeys) GetGroup() uint64 {
 func (x *GroupKeys) GetDatabases() []int64 {
 	if x != nil {
 		return x.Databases
+	}
+	return nil
+}
+
+func (x *GroupKeys) GetExpiring() []int64 {
+	if x != nil {
+		return x.Expiring
 	}
 	return nil
 }
@@ -6077,10 +6086,11 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x0eplanner_advice\x18\x1d \x03(\tR\rplannerAdvice\x12*\n" +
 	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\";\n" +
 	"\tKeyCounts\x12.\n" +
-	"\x06groups\x18\x01 \x03(\v2\x16.flotilla.v1.GroupKeysR\x06groups\"?\n" +
+	"\x06groups\x18\x01 \x03(\v2\x16.flotilla.v1.GroupKeysR\x06groups\"[\n" +
 	"\tGroupKeys\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1c\n" +
-	"\tdatabases\x18\x02 \x03(\x03R\tdatabases\"\x86\x01\n" +
+	"\tdatabases\x18\x02 \x03(\x03R\tdatabases\x12\x1a\n" +
+	"\bexpiring\x18\x03 \x03(\x03R\bexpiring\"\x86\x01\n" +
 	"\x10SnapshotProgress\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1d\n" +
 	"\n" +

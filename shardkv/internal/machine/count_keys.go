@@ -20,12 +20,41 @@ func (c *KeyCount) add(other *KeyCount, factor float64) {
 	}
 }
 
+func (c *KeyCount) sum() (all int64) {
+	for _, n := range c {
+		all += n
+	}
+	return all
+}
+
+// Census is the result of CountKeys.
+type Census struct {
+	Keys KeyCount
+	// Expiring counts those of the keys that have an expiry time.
+	Expiring KeyCount
+	// Cost is how much of the budget the count has used.
+	Cost int
+}
+
+// add adds a multiple of the keys of another census.
+func (c *Census) add(other *Census, factor float64) {
+	c.Keys.add(&other.Keys, factor)
+	c.Expiring.add(&other.Expiring, factor)
+}
+
+// The smallest sample has sampleShardsMin shards and sampleKeysMin keys, and costs the budget divided by sampleDivisor.
+const (
+	sampleShardsMin = 3
+	sampleKeysMin   = 256
+	sampleDivisor   = 32
+)
+
 // CountKeys returns how many keys the served shards have, including expired ones that are not removed yet. It reads
 // little more than budget keys; see [ReadCost]. With up to half as many in the group, the result is exact.
 //
-// Otherwise the first shards stand for all, because a hash spreads the keys. Of one shard it reads half of the budget
-// at most, and estimates the rest by its size in the store.
-func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (KeyCount, error) {
+// Otherwise the first shards stand for all, because a hash spreads the keys. If they are alike, a small sample is
+// enough. Of one shard it reads half of the budget at most, and estimates the rest by its size in the store.
+func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (Census, error) {
 	var copies []Copy
 	err := EachShard(view, func(shard shardmap.ShardID, record ShardRecord) {
 		if record.State.Serves() {
@@ -33,14 +62,39 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 		}
 	})
 	if err != nil {
-		return KeyCount{}, err
+		return Census{}, err
 	}
-	c := keyCounter{replica: replica, keys: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
+	c := keyCounter{replica: replica, costMin: math.MaxInt, keys: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
 	c.keys.First()
-	for len(copies) > 0 && c.read < budget && err == nil {
-		err, copies = c.shard(copies[0], budget/2), copies[1:]
+	unread := copies
+	for len(unread) > 0 && !c.hasEnough(budget, len(copies)) && err == nil {
+		err, unread = c.shard(unread[0], budget/2), unread[1:]
 	}
-	return c.total(len(copies)), errors.Join(err, c.keys.Close())
+	total := c.total(len(unread))
+	total.Cost = c.read
+	// The start of a large shard is no fair sample, because the name of a key often decides whether it expires.
+	unsure := c.large.shards > 0 || len(unread) > 0 && c.small.keys.Expiring.sum() < expiringSampleMin
+	if err == nil && unsure {
+		err = total.recountExpiring(replica, view, copies, budget)
+	}
+	return total, errors.Join(err, c.keys.Close())
+}
+
+// hasEnough reports whether the count should stop. It does if the budget is used up, or if the shards so far are alike
+// and show that the group has too many keys for an exact count.
+func (c *keyCounter) hasEnough(budget, shards int) bool {
+	if c.read >= budget {
+		return true
+	}
+	if c.large.shards > 0 || c.small.shards < sampleShardsMin || c.read < budget/sampleDivisor ||
+		c.small.keys.Keys.sum() < sampleKeysMin {
+		return false
+	}
+	const chance = 16 // keys by which tiny shards differ
+	mean := c.read / c.small.shards
+	alike := c.costMin >= mean/2-chance && c.costMax <= mean*3/2+chance
+	// The margin above half of the budget covers the error of the sample.
+	return alike && c.read*shards/c.small.shards > budget*9/16
 }
 
 // keyCounter counts the keys of shards, in their order.
@@ -51,12 +105,14 @@ type keyCounter struct {
 	space   []byte // scratch memory
 
 	small, large shardSample // shards that were read to their end, and the others
+	// costMin and costMax are the extremes among the costs of the small shards.
+	costMin, costMax int
 }
 
 // shardSample is the sum of some shards.
 type shardSample struct {
 	shards int
-	keys   KeyCount
+	keys   Census
 }
 
 // shard counts the keys of a copy. It reads at most so many.
@@ -65,7 +121,8 @@ func (c *keyCounter) shard(of Copy, most int) error {
 	if c.keys.Valid() && bytes.Compare(c.keys.Key(), c.space) < 0 {
 		c.keys.SeekGE(c.space)
 	}
-	var found KeyCount
+	var found Census
+	began := c.read
 	for end := c.read + most; c.keys.Valid() && bytes.HasPrefix(c.keys.Key(), c.space); {
 		name := c.keys.Key()[spaceBytes:]
 		if db, _ := keyname.Split(name); keyname.Hidden(name) {
@@ -74,13 +131,17 @@ func (c *keyCounter) shard(of Copy, most int) error {
 		} else if c.read >= end {
 			return c.addLarge(of, &found, c.keys.Key())
 		} else {
-			found[db]++
+			found.Keys[db]++
+			if r, _ := decodeRecord(c.keys.Value()); r.Expires != 0 {
+				found.Expiring[db]++
+			}
 			c.read += ReadCost(1, len(c.keys.Value()))
 			c.keys.Next()
 		}
 	}
 	c.small.shards++
-	if found != (KeyCount{}) {
+	c.costMin, c.costMax = min(c.costMin, c.read-began), max(c.costMax, c.read-began)
+	if found != (Census{}) {
 		c.small.keys.add(&found, 1)
 	}
 	return nil
@@ -103,16 +164,21 @@ func hiddenIn(of Copy) storedRange {
 }
 
 // addLarge adds a copy of which only the keys before next were read. The others count as keys of the same databases.
-func (c *keyCounter) addLarge(of Copy, found *KeyCount, next []byte) error {
+func (c *keyCounter) addLarge(of Copy, found *Census, next []byte) error {
 	part, err := c.bytesBefore(of, next)
 	whole, wholeErr := c.bytesBefore(of, successor(c.space))
-	factor := 1.0 // if the keys are still in memory
-	if part > 0 {
-		factor = max(1, float64(whole)/float64(part))
-	}
 	c.large.shards++
-	c.large.keys.add(found, factor)
+	c.large.keys.add(found, sizeRatio(whole, part))
 	return errors.Join(err, wholeErr)
+}
+
+// sizeRatio returns how many times as large a range of the store is as a part of it. Keys that are still in memory
+// have no size.
+func sizeRatio(whole, part int64) float64 {
+	if part <= 0 {
+		return 1
+	}
+	return max(1, float64(whole)/float64(part))
 }
 
 // bytesBefore estimates the size of a copy's keys before a place in the store, without pages.
@@ -128,7 +194,7 @@ func (c *keyCounter) bytesBefore(of Copy, end []byte) (int64, error) {
 
 // total adds so many shards that were not read. They count like the kind that most of the others were, so that a
 // single shard with a popular tag does not stand for them.
-func (c *keyCounter) total(unread int) KeyCount {
+func (c *keyCounter) total(unread int) Census {
 	total, usual := c.small.keys, &c.small
 	total.add(&c.large.keys, 1)
 	if c.large.shards > c.small.shards {

@@ -13,6 +13,11 @@ import (
 
 func (r *rig) countKeys(t *testing.T, budget int) KeyCount {
 	t.Helper()
+	return r.census(t, budget).Keys
+}
+
+func (r *rig) census(t *testing.T, budget int) Census {
+	t.Helper()
 	view, err := r.replica.View()
 	if err != nil {
 		t.Fatal(err)
@@ -87,5 +92,50 @@ func TestLargeValuesUseUpTheBudget(t *testing.T) {
 	r.one(t, epoch, plain(1, put("b", "1"), put("c", "1")))
 	if got := r.countKeys(t, 20); got[0] != 2 {
 		t.Errorf("got %v, want twice the first shard", got)
+	}
+}
+
+// fillShards stores keys in each shard. expires says which of them get an expiry time.
+func (r *rig) fillShards(t *testing.T, shards, keys int, expires func(shard, i int) bool) {
+	for shard := range shards {
+		ops := make([]Op, keys)
+		for i := range ops {
+			ops[i] = put(fmt.Sprintf("%06d", i), "x")
+			if expires(shard, i) {
+				ops[i].TTL = 60_000
+			}
+		}
+		r.one(t, epoch, plain(shardmap.ShardID(shard), ops...))
+	}
+}
+
+func TestExpiringKeysAmongMany(t *testing.T) {
+	const shards, keys, budget = 64, 200, 16_000
+	for name, test := range map[string]struct {
+		expires func(shard, i int) bool
+		want    int64
+	}{
+		"none":                     {func(_, _ int) bool { return false }, 0},
+		"a few in the sample":      {func(shard, i int) bool { return shard == 0 && i < 7 }, 7},
+		"a few outside the sample": {func(shard, i int) bool { return shard == 50 && i < 7 }, 7},
+		"half":                     {func(_, i int) bool { return i%2 == 0 }, shards * keys / 2},
+	} {
+		r := newRig(t)
+		r.born(t, epoch, shards)
+		r.fillShards(t, shards, 1, func(_, _ int) bool { return true }) // leaves outdated entries in the expiry index
+		r.fillShards(t, shards, keys, test.expires)
+		got := r.census(t, budget)
+		if got.Keys[0] != shards*keys || got.Expiring[0] != test.want || got.Cost > budget/16 {
+			t.Errorf("%s: %d keys, %d expire, cost %d; want %d to expire", name, got.Keys[0], got.Expiring[0], got.Cost, test.want)
+		}
+	}
+}
+
+func TestExpiringKeysAtTheEndOfALargeShard(t *testing.T) {
+	r := newRig(t)
+	r.born(t, epoch, 1)
+	r.fillShards(t, 1, 3000, func(_, i int) bool { return i >= 2700 })
+	if got := r.census(t, 4000).Expiring[0]; got != 300 {
+		t.Errorf("%d keys expire, want 300", got)
 	}
 }

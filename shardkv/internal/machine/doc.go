@@ -35,7 +35,7 @@
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
-//	count_keys.go                                               about how many keys a group has
+//	count_keys.go, count_expiring.go                            about how many keys a group has
 //	restore.go                                                  rebuilds the memory after a start or a snapshot
 //
 // # Feature levels
