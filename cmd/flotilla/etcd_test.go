@@ -169,6 +169,16 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.expect("etcd import new whole --max-bytes 2MiB", exitFailed, "raise --max-bytes")
 	e.expect("etcd import old whole", exitFailed, "exists already")
 	e.expect("etcd import other bare", exitOK, "has no checksum")
+	e.must(os.MkdirAll("member/snap", 0o700))
+	e.must(os.MkdirAll("member/wal", 0o700))
+	e.must(os.Rename("bare", "member/snap/db"))
+	// This frame of etcd's log holds entry 127, a put of the key k.
+	const frame = "\x0d\x00\x00\x00\x00\x00\x00\x83" + "\x08\x02\x1a\x09" + "\x18\x7f\x22\x05" + "\x22\x03\x0a\x01k" + "\x00\x00\x00"
+	applied, torn := strings.Replace(frame, "\x7f", "\x00", 1), frame[:12]
+	v2 := strings.Replace(frame, "\x22\x03\x0a\x01k", "\x12\x01P\x22\x00", 1)
+	e.must(os.WriteFile("member/wal/0-0.wal", []byte(applied+v2+frame+torn), 0o400))
+	e.expect("etcd import crashed member/snap/db", exitFailed, "lacks 1 write ")
+	e.expect("etcd import crashed member/snap/db --accept-loss", exitOK)
 	e.expect("etcd import later whole --bump-revision -1", exitUsage, "want a number from 1")
 	e.expect("etcd import later whole --bump-revision 1000", exitOK, "at revision 1014")
 	e.expect("etcd import new whole", exitOK, "imported new: 8 keys and 2 leases at revision 14")

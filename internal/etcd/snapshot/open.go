@@ -23,6 +23,8 @@ type File struct {
 	Revision    int64 // the current one
 	HasChecksum bool  // false for the database of a member, in which damage to a value goes unnoticed
 	HasAuth     bool  // it has users, which Load ignores
+	// LaterWrites counts the writes that the database of a member lacks, according to the log beside it.
+	LaterWrites int
 
 	file    *os.File
 	lock    *bbolt.DB // keeps an etcd from opening the file
@@ -30,6 +32,8 @@ type File struct {
 	buckets map[string][]byte
 	latest  map[string]int64 // for each key that exists, the position of its last change in the key bucket
 	leases  map[int64]int64  // time to live by ID
+	// applied is the index of the last Raft entry that the database contains.
+	applied uint64
 }
 
 // Open reads and checks the file of etcdctl snapshot save, or the file member/snap/db of an etcd that is stopped.
@@ -45,6 +49,9 @@ func Open(ctx context.Context, path string) (*File, error) {
 	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if !f.HasChecksum {
+		f.LaterWrites = laterWrites(ctx, path, f.applied)
 	}
 	return f, nil
 }
@@ -190,7 +197,11 @@ func revisionOf(key []byte) (revision int64, deleted, ok bool) {
 }
 
 // readMeta raises the revision to that of the last compaction, which may have removed the last changes if they were deletions.
+// It also reads the applied index.
 func (f *File) readMeta(key, value []byte) error {
+	if string(key) == "consistent_index" && len(value) == 8 {
+		f.applied = binary.BigEndian.Uint64(value)
+	}
 	if !bytes.Equal(key, compactionFinished) && !bytes.Equal(key, compactionScheduled) {
 		return nil
 	}
