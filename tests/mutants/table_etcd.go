@@ -49,7 +49,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-sweep-keeps-deletions",
 			breaks:  "a compaction frees all that no revision needs",
-			changes: in("internal/etcd/store/compact.go", "\t\t\te.history.Delete(c.at.key())\n", ""),
+			changes: in("internal/etcd/store/compact.go", "\t\t\te.forget(c.key, c.at)\n", ""),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
