@@ -60,6 +60,7 @@ func withPort(t *testing.T, test func(*stuckCluster)) {
 		c.server = Serve(Options{
 			Listener: newBranch(t.Context(), new(net.TCPAddr)), Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
 			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.up, Observe: func(string, time.Duration, error) {},
+			Refusal: func() string { return "" },
 		})
 		t.Cleanup(func() { // t.Context has ended all calls by now
 			c.calls.Wait()
