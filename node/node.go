@@ -113,7 +113,7 @@ func (n *Node) open() error {
 		return err
 	}
 	n.identity.log = n.stores.log
-	identity, err := n.identity.own(n.options)
+	identity, err := n.ownDataDir()
 	if err != nil {
 		return err
 	}

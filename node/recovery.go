@@ -165,9 +165,15 @@ const followArrow = "/"
 
 // FollowConfig moves a stopped node to the cluster in which the config group was recovered. follow
 // comes from RecoverConfig. The node must belong to the cluster from which that one was recovered.
-func FollowConfig(dataDir, follow string) (err error) {
+func FollowConfig(dataDir, follow string) error { return followConfig(dataDir, follow, false) }
+
+// FollowConfigInstead is FollowConfig for a node at which RecoverConfig or FollowConfig was called by
+// mistake. It gives up that other recovery, unless the node has taken part in the resulting cluster.
+func FollowConfigInstead(dataDir, follow string) error { return followConfig(dataDir, follow, true) }
+
+func followConfig(dataDir, follow string, instead bool) (err error) {
 	from, to, is := strings.Cut(follow, followArrow)
-	if !is || from == "" || to == "" {
+	if !is || from == "" || len(to) != len(shardctrler.NewClusterID()) {
 		return fmt.Errorf("%q is invalid: use the text that the recovery has printed", follow)
 	}
 	log, err := openStoppedLog(dataDir)
@@ -179,8 +185,17 @@ func FollowConfig(dataDir, follow string) (err error) {
 	switch {
 	case known && identity.ClusterID == to:
 		return nil
-	case !known || identity.ClusterID != from:
-		return fmt.Errorf("the node in %s belongs to cluster %q, not %q: it may have followed another recovery. With an empty data dir it can join as a new node", dataDir, identity.ClusterID, from)
+	case known && identity.ClusterID == from:
+	case !canLeaveRecovery(log, dataDir, from):
+		return fmt.Errorf("the node in %s belongs to cluster %q, not %q: check --data-dir and --follow. If the node has run "+
+			"after another recovery, it cannot follow this one. Keep its data, which may be the only copy",
+			dataDir, identity.ClusterID, from)
+	case !instead:
+		return fmt.Errorf("the node in %s is prepared for another recovery, as cluster %q. If that was a mistake, "+
+			"add --instead, and use the same --follow on all nodes", dataDir, identity.ClusterID)
+	default:
+		identity.ClusterID = from
+		identity.Before = identity.Before[:len(identity.Before)-1]
 	}
 	if key, there := configReplica(log); there {
 		// This replica may have entries that the recovered one does not have. They must not come
@@ -191,6 +206,20 @@ func FollowConfig(dataDir, follow string) (err error) {
 	}
 	identity.Recovery = nil // this node may have begun a recovery of its own before
 	return moveTo(log, identity, to)
+}
+
+// canLeaveRecovery reports whether a node was moved out of the cluster from, and has not taken part in its
+// new cluster: it has neither received a shard map nor run a replica of the new config group.
+func canLeaveRecovery(log *logstore.Store, dataDir, from string) bool {
+	identity, _ := log.Identity()
+	if n := len(identity.Before); n == 0 || identity.Before[n-1] != from {
+		return false
+	}
+	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil && m.Revision != 0 {
+		return false
+	}
+	r, err := inspect(log, dataDir)
+	return err == nil && (r.Replica == 0 || identity.Recovery != nil && r.memberships.Epoch < identity.Recovery.Epoch)
 }
 
 // moveTo stores an identity with a new cluster id. It keeps the shard map in the identity, because

@@ -67,3 +67,36 @@ func TestARecoveryIsOver(t *testing.T) {
 		cl.Start(2)
 	})
 }
+
+// TestAMistakenRecoveryIsCorrected: one node was recovered too, and another follows that one. Both can still join the
+// right recovery, but not after they have run in it.
+func TestAMistakenRecoveryIsCorrected(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.found(3)
+		succeed(nodes[0].client().Put(patient(t), "key", []byte("value")))(t)
+		for _, n := range nodes {
+			n.kill()
+		}
+		right, wrong := succeed(RecoverConfig(nodes[0].dir()))(t), succeed(RecoverConfig(nodes[1].dir()))(t)
+		if FollowConfig(nodes[2].dir(), right[:len(right)-1]) == nil {
+			t.Fatal("a truncated value was accepted")
+		}
+		if err := FollowConfig(nodes[2].dir(), wrong); err != nil {
+			t.Fatal(err)
+		}
+		for _, n := range nodes {
+			if err := FollowConfigInstead(n.dir(), right); err != nil {
+				t.Fatal(err)
+			}
+			cl.Start(n.index)
+		}
+		cl.Settle()
+		succeed(cl.Client().Get(patient(t), "key"))(t)
+		for _, n := range nodes {
+			n.kill()
+			if FollowConfigInstead(n.dir(), wrong) == nil {
+				t.Errorf("node %d has left a cluster in which it has run", n.index)
+			}
+		}
+	})
+}

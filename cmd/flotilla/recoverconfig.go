@@ -40,7 +40,8 @@ their majority.
  7. If you make backups, run "flotilla backup create DEST --take-over" once.
 
 The nodes now form a new cluster with a new id. Use --accept-loss on one node
-only: on two nodes it makes two clusters, which never join again.`,
+only: on two nodes it makes two clusters, which never join again. If you notice
+the mistake before step 5, repeat step 4 with --instead.`,
 		Example: `  flotilla config recover --data-dir /var/lib/flotilla/n1
   flotilla config recover --data-dir /var/lib/flotilla/n1 --accept-loss
   flotilla config recover --data-dir /var/lib/flotilla/n2 --follow OLD/NEW`,
@@ -49,14 +50,22 @@ only: on two nodes it makes two clusters, which never join again.`,
 	dir := command.Flags().String("data-dir", "", "`DIR` with the data of a stopped node (required)")
 	accept := command.Flags().Bool("accept-loss", false, "continue the config group from this node, and accept that decisions may be lost")
 	follow := command.Flags().String("follow", "", "make this node follow the recovery on another node; --accept-loss printed the `VALUE` there")
+	instead := command.Flags().Bool("instead", false, "with --follow, give up another recovery for which this node was prepared by mistake")
 	if err := command.MarkFlagRequired("data-dir"); err != nil {
 		panic(err)
 	}
 	command.MarkFlagsMutuallyExclusive("accept-loss", "follow")
 	command.RunE = func(c *cobra.Command, _ []string) error {
 		out := c.OutOrStdout()
+		if *instead && *follow == "" {
+			return usagef("--instead needs --follow")
+		}
 		if *follow != "" {
-			if err := node.FollowConfig(*dir, *follow); err != nil {
+			followConfig := node.FollowConfig
+			if *instead {
+				followConfig = node.FollowConfigInstead
+			}
+			if err := followConfig(*dir, *follow); err != nil {
 				return err
 			}
 			_, err := fmt.Fprintln(out, "this node now belongs to the recovered cluster: start it")
