@@ -123,6 +123,9 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 // moveShown is the age at which status shows a move that has met no obstacle.
 const moveShown = 10 * time.Second
 
+// lostShardsPrefix begins the lines of Waits that report lost shards.
+const lostShardsPrefix = "an operator: shards "
+
 // Waits lists what the pending operations and moves wait for, with their age.
 func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	var waits []string
@@ -137,7 +140,7 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	}
 	for _, u := range s.Doubts {
 		if _, more := s.Unreported(u.Group); u.Settled && !more {
-			waits = append(waits, fmt.Sprintf("an operator: shards %v of group %d are lost; `flotilla shard remake` creates them again without keys", u.Missing, u.Group))
+			waits = append(waits, lostShardsPrefix+fmt.Sprintf("%v of group %d are lost; `flotilla shard remake` creates them again without keys", u.Missing, u.Group))
 		}
 	}
 	for _, m := range s.MovesUnderWay() {

@@ -36,7 +36,11 @@ func (c *Controller) foreseeChange(ctx context.Context, r *flotillav1.ChangeClus
 	if err != nil {
 		return nil, err
 	}
-	return foreseen(ctx, s, c.asked(ctx, s), r)
+	seen := c.asked(ctx, s)
+	if err := c.checkRemoval(ctx, s, seen, raft.NodeID(r.GetRemoveNode())); err != nil {
+		return nil, err
+	}
+	return foreseen(ctx, s, seen, r)
 }
 
 // changeCluster makes a change at the leader.
@@ -54,6 +58,9 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		}
 		if command == nil {
 			return nil, topology.Invalidf("the request names no change")
+		}
+		if err := c.checkRemoval(ctx, s, seen, raft.NodeID(r.GetRemoveNode())); err != nil {
+			return nil, err
 		}
 		return command, topology.CheckRoom(s, seen, command)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -58,8 +59,10 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Cores = uint32(max(1, c.options.Cores))
 	report.WaitingFor = slices.Concat(report.WaitingFor, c.awaitedReports())
-	_, notes := c.planned()
-	report.PlannerWarnings, report.PlannerAdvice = notes.Warnings, notes.Advice
+	waits, notes := c.planned()
+	lost, _ := splitLostShards(waits)
+	report.PlannerWarnings = slices.Concat(notes.Warnings, lost)
+	report.PlannerAdvice = notes.Advice
 	if c.options.Requests != nil && r.RequestsAfterMs > 0 {
 		report.Requests = c.options.Requests(r.RequestsAfterMs)
 	}
@@ -182,6 +185,7 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 	slices.SortStableFunc(s.Slow, func(a, b *flotillav1.SlowRequest) int { return cmp.Compare(a.EndMs, b.EndMs) })
 	addAbsences(s.Nodes, reports)
 	waits, _ := c.planned()
+	_, waits = splitLostShards(waits) // They are taken from the leader's report below.
 	s.WaitingFor = append(missing(m, s.Groups), namesInMap(m).inAll(waits)...)
 	if len(s.WaitingFor) == 0 {
 		s.WaitingFor = fromNodes(m, reports, (*flotillav1.NodeReport).GetWaitingFor)
@@ -189,7 +193,10 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 	s.Warnings = fromNodes(m, reports, (*flotillav1.NodeReport).GetWarnings)
 	for _, r := range reports {
 		if leads(r.node, groups, uint64(raft.ConfigGroup)) {
-			s.Warnings, s.Advice = append(s.Warnings, r.report.GetPlannerWarnings()...), r.report.GetPlannerAdvice()
+			lost, warnings := splitLostShards(r.report.GetPlannerWarnings())
+			s.WaitingFor = append(lost, s.WaitingFor...)
+			s.Warnings = append(s.Warnings, warnings...)
+			s.Advice = r.report.GetPlannerAdvice()
 		}
 	}
 	if r.Shards {
@@ -201,6 +208,19 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 	s.Moves = c.movesUnderWay(ctx, reports)
 	s.TxnWaits = txnWaits(s.Groups, reports)
 	return s
+}
+
+// splitLostShards separates the lines that report lost shards from the others. Only the leader of the config group
+// knows of lost shards. It sends these lines with its warnings, so that nodes of release 0.4.0 show them too.
+func splitLostShards(lines []string) (lost, others []string) {
+	for _, line := range lines {
+		if strings.HasPrefix(line, lostShardsPrefix) {
+			lost = append(lost, line)
+		} else {
+			others = append(others, line)
+		}
+	}
+	return lost, others
 }
 
 // LastSeen returns the nodes and groups as this node has seen them some seconds ago, if it leads the config group, and nil

@@ -1,0 +1,61 @@
+package shardctrler
+
+import (
+	"context"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// checkRemoval refuses to remove a node that a group needs to elect a leader. The state machine only counts the nodes
+// that are up. It does not know that some of their replicas have lost log entries and cannot vote. The node may then
+// have the only copy of these entries, and could never return after a removal. node is 0 for other changes.
+func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen topology.Observed, node raft.NodeID) error {
+	if s.IsUp(node) {
+		return nil // The state machine refuses unless the node is drained.
+	}
+	for _, g := range s.Groups {
+		votes := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node && !m.Learner })
+		if !votes || !g.Born || slices.ContainsFunc(seen.Groups, func(led topology.ObservedGroup) bool { return led.ID == g.ID }) {
+			continue
+		}
+		members := *s.Map()
+		members.Nodes = slices.DeleteFunc(slices.Clone(members.Nodes), func(n shardmap.Node) bool {
+			return !s.IsUp(n.ID) || !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
+		})
+		reports := answered(c.collect(ctx, &members, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
+		if damaged := blockingVoters(g, reports); len(damaged) > 0 {
+			return topology.Stalef("group %d cannot elect a leader without node %d, because nodes %v have lost log entries: "+
+				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, node, damaged, g.ID)
+		}
+	}
+	return nil
+}
+
+// blockingVoters returns the nodes whose voters have lost log entries, unless the intact voters that have reported are
+// a majority.
+func blockingVoters(g topology.Group, reports []*flotillav1.NodeReport) (damaged []raft.NodeID) {
+	voters, intact := 0, 0
+	for _, m := range g.Members {
+		if m.Learner {
+			continue
+		}
+		voters++
+		i := slices.IndexFunc(reports, func(r *flotillav1.NodeReport) bool { return raft.NodeID(r.GetNodeId()) == m.Node })
+		if i < 0 {
+			continue
+		}
+		if replica := reports[i].GetReplica(); replica.GetReplicaId() == uint64(m.Replica) && !replica.GetSuspect() {
+			intact++
+		} else {
+			damaged = append(damaged, m.Node)
+		}
+	}
+	if intact > voters/2 {
+		return nil
+	}
+	return damaged
+}
