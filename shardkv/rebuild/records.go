@@ -24,6 +24,13 @@ func (r Record) Level() uint32 {
 // Records and KeySum.
 func (c *Cluster) RaiseRevisions(by int64) { c.raise = by }
 
+// RaiseRevisionsAt is like RaiseRevisions, but counts from a base that grows with the time of the restore (unix ms). So a
+// second restore does not reuse the revisions of the first.
+func (c *Cluster) RaiseRevisionsAt(time, by int64) {
+	c.raise = by
+	c.start = etcd.RestoreBase(time) + by
+}
+
 // Records visits what a shard held, in order of names, without the keys that expire until a time (unix ms). With pages it visits the pages of large collections, and
 // otherwise the keys. Whoever stores the pages first never has a collection without them. Goroutines may call it at the
 // same time. visit must not keep the record's bytes. A virtual etcd comes with a raised revision, as it is to be
@@ -40,7 +47,7 @@ func (c *Cluster) Records(shard shardmap.ShardID, time int64, pages bool, visit 
 			r.Version = 0
 		}
 		if !pages {
-			r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.raise)
+			r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.start, c.raise)
 		}
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	}))
@@ -68,7 +75,7 @@ func (c *Cluster) KeySum(key []byte) (s Sum, there bool, err error) {
 	defer view.Close()
 	r, there, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
 	if there {
-		r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.raise)
+		r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.start, c.raise)
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
 	return s, there, c.failure(err)

@@ -174,7 +174,15 @@ func TestEtcdSurvivesBackup(t *testing.T) {
 	needsEtcd(t)
 	from, before := startEtcdDev(t, cluster.Shape{Shards: 4, Groups: 2})
 	before.fill(t)
-	want := strings.Replace(before.content(t), "revision 10,", fmt.Sprintf("revision %d,", 10+store.RestoreRaises), 1)
+	_, want, _ := strings.Cut(before.content(t), ",")
+	expectRestored := func(e etcdctl, above int64) (revision int64) {
+		t.Helper()
+		head, got, _ := strings.Cut(e.content(t), ",")
+		if _, err := fmt.Sscanf(head, "revision %d", &revision); err != nil || revision <= above || got != want {
+			t.Fatalf("the restored etcd has %s,%.1000s\nwant a revision above %d,%.1000s", head, got, above, want)
+		}
+		return revision
+	}
 	dir := filepath.Join(t.TempDir(), "backups")
 	restored := func() etcdctl {
 		runBackup(t, from, "create", dir)
@@ -184,21 +192,19 @@ func TestEtcdSurvivesBackup(t *testing.T) {
 		return after
 	}
 	after := restored()
-	after.expect(t, "the restored etcd", want)
+	revision := expectRestored(after, 10+store.RestoreRaises)
 	if stdout, stderr, _ := after.try(t, "watch", "key0", "--rev=12"); !strings.Contains(stdout+stderr, "compacted") {
 		t.Errorf("a watcher that resumes after the backup gets %s%s", stdout, stderr)
 	}
 	from.Must("etcd", "delete", "default", "--accept-loss")
-	runBackup(t, from, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir(), "--bump-revision", "90")
-	want = strings.Replace(want, fmt.Sprintf("revision %d,", 10+store.RestoreRaises), "revision 100,", 1)
-	before.expect(t, "the etcd that was restored by itself", want)
+	runBackup(t, from, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir())
+	expectRestored(before, revision)
 
 	lease := before.grant(t, "6")
 	processes.Launch(t, "etcdctl", "keep-alive", append(before, "lease", "keep-alive", lease)...)
 	before.run(t, "put", "short", "x", "--lease", lease)
 	after = restored()
-	if got := after.run(t, "get", "short", fmt.Sprint("--rev=", 101+store.RestoreRaises),
-		"--print-value-only"); got != "x\n" {
+	if got := after.run(t, "get", "short", "--print-value-only"); got != "x\n" {
 		t.Fatalf("the key with a short lease is %q after the restore", got)
 	}
 	wait.NoError(t, func() error {

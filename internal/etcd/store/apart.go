@@ -42,18 +42,23 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 }
 
 // RestoreRaises is how far a restore raises the revision by default. Clients may know later revisions than a backup has.
-//
-// It is a constant, because a restore that is resumed must write what it wrote before. So it does not get past the
-// revisions that were given after another restore, unless the backup was made after that restore.
 const RestoreRaises = 10_000_000_000
+
+// RestoreBase returns the revision from which a restore at that time counts. It grows by 100,000 a second, which is
+// more than an etcd sustains. So a restore gets past the revisions that were used after all earlier restores, without
+// knowing of them. It has at most 14 digits until 2056, which Lua programs still print exactly.
+func RestoreBase(unixMs int64) int64 {
+	const startOf2025, revisionsPerMs = 1_735_689_600_000, 100
+	return max(0, unixMs-startOf2025) * revisionsPerMs
+}
 
 // RaiseMax limits how far an operator can raise a revision at once. It stays far from an overflow.
 const RaiseMax = 1_000_000_000_000_000
 
 // Restored returns the type and value with which a key of a backup is restored. The revision of a virtual etcd is
-// raised, and all earlier ones count as compacted. So watchers that resume learn that they have to read everything
-// again. Other keys stay as they are.
-func Restored(kind byte, value []byte, raise int64) (byte, []byte) {
+// raised to start, or by raise if it has reached start already. All earlier revisions count as compacted, so watchers
+// that resume learn that they have to read everything again. Other keys stay as they are.
+func Restored(kind byte, value []byte, start, raise int64) (byte, []byte) {
 	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
 		return kind, value
 	}
@@ -63,7 +68,11 @@ func Restored(kind byte, value []byte, raise int64) (byte, []byte) {
 	if e.open(); e.loading != 0 {
 		return kind, value
 	}
-	e.revision += raise
+	if e.revision < start {
+		e.revision = start
+	} else {
+		e.revision += raise
+	}
 	e.compacted = e.revision
 	e.planSweep()
 	e.save()

@@ -23,8 +23,8 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 	before, want := w.info(), must(w, Range, all)
 	w.commit()
 	r := w.records[Key(testName)]
-	kind, body := Restored(byte(r.Kind), r.Body, RestoreRaises)
-	if _, again := Restored(byte(r.Kind), r.Body, RestoreRaises); string(again) != string(body) {
+	kind, body := Restored(byte(r.Kind), r.Body, 0, RestoreRaises)
+	if _, again := Restored(byte(r.Kind), r.Body, 0, RestoreRaises); string(again) != string(body) {
 		t.Error("a restore that is repeated writes something else")
 	}
 	r.Kind, r.Body = keyspace.Kind(kind), body
@@ -47,7 +47,7 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 		w.lostPages() != 0 {
 		t.Errorf("%v, %d keys, %+v; before %+v", got.Header, len(got.Kvs), w.info(), before)
 	}
-	if kind, body := Restored(byte(keyspace.KindHash), []byte("x"), 1); kind != byte(keyspace.KindHash) ||
+	if kind, body := Restored(byte(keyspace.KindHash), []byte("x"), 0, 1); kind != byte(keyspace.KindHash) ||
 		string(body) != "x" {
 		t.Errorf("a hash is restored as %d %q", kind, body)
 	}

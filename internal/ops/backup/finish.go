@@ -143,7 +143,7 @@ func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID,
 		}
 		for _, key := range page.GetRecords() {
 			r := rebuild.Record{Name: key.GetName(), Expires: key.GetExpireAt()}
-			r.Type, r.Value = store.Restored(byte(key.GetType()), key.GetValue(), store.RestoreRaises)
+			r.Type, r.Value = store.Restored(byte(key.GetType()), key.GetValue(), 0, store.RestoreRaises)
 			if err := w.Put(r); err != nil {
 				return err
 			}

@@ -79,7 +79,26 @@ func (b *Rebuilt) loadAll(ctx context.Context, to Cluster, progress Progress) (C
 	if err != nil {
 		return l.has, err
 	}
+	if err := l.checkStillClosed(ctx, m); err != nil {
+		return l.has, err
+	}
 	return l.has, l.openAll(ctx, m)
+}
+
+// checkStillClosed returns an error if Abandon has emptied a group since its shards were compared. It sends each group
+// a load that changes nothing, and that only a closed group accepts.
+func (l *loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
+	checked := make(map[raft.GroupID]bool)
+	for shard, at := range m.Shards {
+		if checked[at.Group] {
+			continue
+		}
+		checked[at.Group] = true
+		if err := l.load(ctx, shardmap.ShardID(shard), &flotillav1.LoadRequest{VersionsAfter: 1}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // loader writes what a backup has into a cluster.

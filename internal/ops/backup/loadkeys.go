@@ -73,6 +73,10 @@ func (l *loader) fill(ctx context.Context, i int, there, until int64) error {
 			return nil
 		}
 	}
+	// The first check may be minutes old, and the write would replace what clients have written since.
+	if _, err := l.restored(ctx, i, until); err != nil {
+		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
+	}
 	l.written.measure(has.Bytes)
 	has, err = l.write(ctx, i)
 	if err == nil {
@@ -113,8 +117,14 @@ func (l *loader) isRestored(k *flotillav1.KeyDigest) error {
 	if err != nil || there && s == sumOf(k.GetSum()) {
 		return err
 	}
+	why := "differs"
+	if !there {
+		why = "is not in this backup at all"
+	}
 	_, name := keyname.Split(k.GetName())
-	return fmt.Errorf("the key %.200q in the cluster is not from this backup: delete all %s first", name, l.only)
+	return fmt.Errorf("the key %.200q in the cluster is not from this backup (it %s), so the cluster may have its only copy. "+
+		"Choose a longer prefix or another cluster. To replace the %s, make a new backup, delete them, "+
+		"and select the old backup with --backup or --at", name, why, l.only)
 }
 
 // list asks for keys of a shard after one of them.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/encoding/protodelim"
@@ -59,8 +60,11 @@ func Rebuild(ctx context.Context, from *repository.Repository, name string, p *P
 	return r, nil
 }
 
-// RaiseRevisions says how far the revisions of virtual etcds are raised. Call it before anything else.
-func (b *Rebuilt) RaiseRevisions(by int64) { b.cluster.RaiseRevisions(by) }
+// RaiseRevisions makes virtual etcds start so many revisions above the base for the current time. Call it before
+// anything else.
+func (b *Rebuilt) RaiseRevisions(by int64) {
+	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), by)
+}
 
 // Close frees what Rebuild has stored. The directory can then be deleted.
 func (b *Rebuilt) Close() error { return b.cluster.Close() }

@@ -177,3 +177,18 @@ func FuzzDamage(f *testing.F) {
 		replace(sealed, sealedPaths, secret, bs)
 	})
 }
+
+// TestADamagedPieceIsNotReused: the next backup stores the piece again, which repairs the earlier backup too.
+func TestADamagedPieceIsNotReused(t *testing.T) {
+	eachKey(t, func(t *testing.T, key []byte) {
+		m, data := newMemory(), content(1, 1000)
+		r := openMemory(t, m, key)
+		unlock := lockFor(t, r)
+		earlier := write(t, r, data)
+		unlock()
+		m.files[earlier.Pieces[0]].data[100] ^= 1
+		lockFor(t, r)
+		wantContent(t, r, write(t, r, data), data)
+		wantContent(t, r, earlier, data)
+	})
+}

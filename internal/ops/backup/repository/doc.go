@@ -70,6 +70,6 @@
 //
 // A directory or prefix that has other files, a repository of a newer version, a wrong or missing
 // key, and a second record of the same name. It changes nothing then. Each read checks what it gets,
-// and an error names the file that is missing or damaged. If a damaged piece is deleted, the next
-// backup stores it again if the content still exists.
+// and an error names the file that is missing or damaged. The next backup stores a damaged piece again
+// if the content still exists. In a bucket, the piece must be deleted first.
 package repository

@@ -144,7 +144,7 @@ func (r *Repository) storePiece(ctx context.Context, folder string, content []by
 		return "", err
 	}
 	path, there := r.claim(folder, r.keys.name(content), suffix, own)
-	if there {
+	if there && r.isReusable(ctx, path) {
 		return path, r.confirm(path)
 	}
 	data := r.keys.seal(path, r.zip.EncodeAll(content, r.buffer()))
@@ -156,6 +156,17 @@ func (r *Repository) storePiece(ctx context.Context, folder string, content []by
 	r.added.Add(int64(len(content)))
 	r.stored.Add(int64(len(data)))
 	return path, nil
+}
+
+// isReusable reports whether a stored piece is intact. A damaged one would spoil every later backup of the same data.
+// Buckets are trusted, because their servers keep checksums, and a download of all pieces would cost time and money.
+func (r *Repository) isReusable(ctx context.Context, path string) bool {
+	if _, isBucket := r.files.(*bucket); isBucket {
+		return true
+	}
+	content, err := r.loadPiece(ctx, path)
+	r.recycle(content)
+	return err == nil
 }
 
 // buffer returns memory for a piece, that of an earlier one if possible.
