@@ -123,12 +123,23 @@ func deleteOutdated(ctx context.Context, at *repository.Repository, keep time.Du
 		return 0, err
 	}
 	var names []string
+	oldest := time.Now().Add(-keep).Add(-clockLead(records))
 	for own := range backup.ByCluster(records) {
-		for _, r := range backup.Outdated(own, time.Now().Add(-keep).UnixMilli()) {
+		for _, r := range backup.Outdated(own, oldest.UnixMilli()) {
 			names = append(names, r.Name)
 		}
 	}
 	return len(names), at.Delete(ctx, names...)
+}
+
+// clockLead returns how far the clock of the machine that made the last record was ahead of the nodes' clocks. Records
+// are dated by the nodes, so such a machine would otherwise delete them too early.
+func clockLead(records []*backup.Record) time.Duration {
+	if len(records) == 0 {
+		return 0
+	}
+	last := records[len(records)-1]
+	return max(0, last.Ended.Sub(last.Time()))
 }
 
 func newBackupListCommand() *cobra.Command {

@@ -36,12 +36,16 @@ keys the nodes counted, and its size.`,
 				return err
 			}
 			b.out, b.notes = c.OutOrStdout(), c.ErrOrStderr()
+			b.confirm = func(warning string) error { return confirm(c, warning) }
 			return b.run(c.Context(), args[0])
 		},
 	}
 	b.at.addFlags(command)
 	b.paced.addFlags(command)
 	command.Flags().BoolVar(&b.options.TakeOver, "take-over", false, "take DEST over from the cluster that owns it. That cluster can then no longer store backups there")
+	command.Flags().BoolVar(&b.acceptLoss, "accept-loss", false,
+		"with --take-over, continue even if this cluster has no keys or is frozen")
+	addYesFlag(command)
 	g.addOutputFlag(command)
 	return command
 }
@@ -53,6 +57,9 @@ type creation struct {
 	paced   pacing
 	keep    time.Duration
 	options backup.Options
+
+	acceptLoss bool
+	confirm    func(warning string) error
 
 	out, notes io.Writer
 	nodes      backup.Cluster
@@ -72,6 +79,9 @@ func (b *creation) run(ctx context.Context, dest string) (err error) {
 	}
 	defer nodes.close()
 	b.nodes = nodes
+	if err := b.check(ctx); err != nil {
+		return err
+	}
 	if err := b.lock(ctx); err != nil {
 		return err
 	}

@@ -30,6 +30,9 @@ type moment struct {
 	occurrence int
 	cluster    string
 	temp       string
+
+	// omitsArchive is set by plan if it chose the last backup by default, although an archive continues after it.
+	omitsArchive bool
 }
 
 func (m *moment) addFlags(c *cobra.Command) {
@@ -65,6 +68,7 @@ func (m *moment) plan(records []*backup.Record, owner string, notes io.Writer) (
 	}
 	for _, r := range slices.Backward(records) {
 		if r.IsWhole() && (r.Name == m.name || m.name == "") {
+			m.omitsArchive = m.name == "" && warnOfArchive(notes, records, r)
 			p, err = backup.At([]*backup.Record{r}, r.Cut)
 			return r.Name, p, err
 		}
@@ -73,6 +77,18 @@ func (m *moment) plan(records []*backup.Record, owner string, notes io.Writer) (
 		return "", nil, errors.New("there is no backup")
 	}
 	return "", nil, fmt.Errorf("there is no backup %q: see flotilla backup list", m.name)
+}
+
+// warnOfArchive warns if a time after a backup can be restored, and reports whether it did. All records are of one cluster.
+func warnOfArchive(notes io.Writer, records []*backup.Record, last *backup.Record) bool {
+	spans, periods := backup.Spans(records), backup.Periods(records)
+	if len(spans) == 0 || len(periods) == 0 || spans[len(spans)-1].To <= last.Cut {
+		return false
+	}
+	later := time.Duration(spans[len(spans)-1].To-last.Cut) * time.Millisecond
+	fmt.Fprintf(notes, "flotilla: warning: the archive continues for %v after backup %s. To include these writes, add --at %s\n",
+		later, last.Name, backup.TimeText(periods[len(periods)-1].To))
+	return true
 }
 
 // planAt is plan for a time. The name distinguishes moments that have the same time.
@@ -147,6 +163,9 @@ func newBackupRestoreCommand(g *globals) *cobra.Command {
 		Long: `Write a backup into a cluster without keys. It can have any number of nodes,
 groups and shards. Expiries keep their time.
 
+By default the command restores the last backup. If an archive continues after it,
+the command prints the value of --at that includes these writes.
+
 Until all keys are there and have been compared with the backup, the cluster does
 not serve clients. If the command breaks off, run it again with the same flags:
 it continues.
@@ -182,13 +201,18 @@ writes nothing.`,
 			if err != nil {
 				return err
 			}
+			if to.omitsArchive {
+				if err := confirm(c, "The writes after this backup will not be restored."); err != nil {
+					return err
+				}
+			}
 			if some {
 				if _, err := nodes.Map(ctx); err != nil { // reading the backup may take long
 					return err
 				}
 				return to.rebuild(ctx, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
 					b.RaiseRevisions(int64(bump))
-					return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.LoadKeys(ctx, only, nodes, p) })
+					return restoreSome(c, b, only, nodes)
 				})
 			}
 			if err := restoreAll(c, to.temp, from, name, p, nodes, bump); err != nil {
@@ -200,7 +224,8 @@ writes nothing.`,
 	}
 	at.addFlags(command)
 	to.addFlags(command)
-	command.Flags().Var(&bump, "bump-revision", "raise the revisions of virtual etcds by `N`; each further restore of a backup needs more")
+	addYesFlag(command)
+	command.Flags().Var(&bump, "bump-revision", "start virtual etcds `N` revisions above a base that grows with the time of the restore")
 	command.Flags().StringVar(&only.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
 	command.Flags().IntVar(&only.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
 	return command
@@ -264,6 +289,18 @@ func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name
 	return rebuildIn(ctx, dir, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
 		b.RaiseRevisions(int64(bump))
 		return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.Load(ctx, nodes, p) })
+	})
+}
+
+// restoreSome restores some keys into a cluster that keeps serving.
+func restoreSome(c *cobra.Command, b *backup.Rebuilt, only backup.Keys, nodes *clusterNodes) error {
+	return runLoad(c, b.Name, func(p backup.Progress) (backup.Contents, error) {
+		has, err := b.LoadKeys(c.Context(), only, nodes, p)
+		if err == nil && has.Keys == 0 && only.Prefix != "" { // Empty databases are normal.
+			err = fmt.Errorf("nothing was restored: backup %s has no %v, or they have expired. "+
+				"Check the prefix, or choose an earlier backup", b.Name, &only)
+		}
+		return has, err
 	})
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"strings"
 
@@ -119,8 +120,29 @@ func verifyFiles(c *cobra.Command, from *repository.Repository, asJSON bool) err
 		return err
 	case len(result.Damaged) > 0:
 		return fmt.Errorf("%d of %d records are damaged", len(result.Damaged), len(names))
-	case !asJSON:
+	}
+	if err := verifyChains(c.Context(), from); err != nil {
+		return err
+	}
+	if !asJSON {
 		fmt.Fprintf(c.OutOrStdout(), "all files of %d records are intact\n", len(names))
+	}
+	return nil
+}
+
+// verifyChains returns an error if whole records are missing, so that the latest one cannot be restored.
+func verifyChains(ctx context.Context, from *repository.Repository) error {
+	records, err := backup.Records(ctx, from)
+	if err != nil {
+		return err
+	}
+	if len(records) == 0 {
+		return fmt.Errorf("%s has no backup", from)
+	}
+	last := records[len(records)-1]
+	if _, err := backup.At(backup.Of(last.ClusterID, records), last.Cut); err != nil {
+		return fmt.Errorf("the last record, %s, cannot be restored, because earlier records are missing. "+
+			"Make a new backup, and check what deletes files there: %w", last.Name, err)
 	}
 	return nil
 }

@@ -25,6 +25,7 @@ type benchOptions struct {
 	load.Workload
 	duringMovesN int
 	keep         bool
+	acceptLoss   bool
 }
 
 func newBenchCommand(g *globals) *cobra.Command {
@@ -42,7 +43,8 @@ it delays.
 
 The keys are named bench-NUMBER. Keys that are to be read are written first, and
 all are deleted at the end, also after Ctrl-C; that time is not measured. With
---keep they stay in the store.
+--keep they stay in the store. The command refuses to run if it finds such keys
+that another program has written.
 
 With --txn N, each request reads or writes N keys in one transaction. Each key
 is in another shard. To learn what a transaction costs, compare the result with
@@ -74,6 +76,7 @@ paused, and counts increments that failed, were lost, or were applied twice.`,
 	flags.IntVar(&o.Txn, "txn", 0, "read or write this many `KEYS` in each request, all in different shards (0 means single keys)")
 	flags.BoolVar(&o.Hot, "hot", false, "with --txn, make one key part of every transaction")
 	flags.BoolVar(&o.keep, "keep", false, "leave the keys in the store")
+	flags.BoolVar(&o.acceptLoss, "accept-loss", false, "overwrite keys named bench-NUMBER even if another program has written them")
 	g.addOutputFlag(command)
 	return command
 }
@@ -106,6 +109,9 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 			return usageError{err}
 		}
 	}
+	if err := o.refuseForeignKeys(ctx, c); err != nil {
+		return err
+	}
 	written := load.NewWritten(o.Keys)
 	defer o.deleteKeys(c, written, progress)
 	if err := load.Prepare(ctx, written.Through(c), o.Workload); err != nil {
@@ -121,6 +127,24 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 		fmt.Fprintf(progress, "flotilla: %d requests failed; one error: %s\n", result.Failed, oneLine(err))
 	}
 	return o.print(out, result)
+}
+
+// foreignKeysTimeout limits the search for keys of other programs.
+const foreignKeysTimeout = 5 * time.Second
+
+// refuseForeignKeys returns an error if the workload would overwrite the keys of another program. It ignores a failed
+// search, because a benchmark must also run while a group is down, and for a user that may not scan.
+func (o *benchOptions) refuseForeignKeys(ctx context.Context, c *client.Client) error {
+	if o.acceptLoss {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, foreignKeysTimeout)
+	defer cancel()
+	if key, _ := load.ForeignKey(ctx, c, o.Workload); key != "" {
+		return fmt.Errorf("the key %s was not written by flotilla bench, and would be overwritten: "+
+			"use another cluster, or add --accept-loss", key)
+	}
+	return nil
 }
 
 // fillRoom is how many requests the client admits on top of the workload's own.

@@ -74,6 +74,9 @@ func (o *benchOptions) duringMoves(ctx context.Context, out, progress io.Writer)
 	if len(groups) < 2 {
 		return errors.New("--during-moves needs two groups and there is only one: run flotilla group add")
 	}
+	if err := o.refuseForeignKeys(ctx, c); err != nil {
+		return err
+	}
 	written := load.NewWritten(o.Keys)
 	defer o.deleteKeys(c, written, progress, movingNames()...)
 	if err := load.Prepare(ctx, written.Through(c), o.Workload); err != nil {

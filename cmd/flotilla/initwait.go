@@ -36,9 +36,9 @@ func initAndWait(ctx context.Context, g *globals, r *flotillav1.InitRequest, not
 		return "", err
 	}
 	for told := ""; ; {
-		cluster, waits, denied := lookForCluster(ctx, g, servers, creds)
-		if denied != nil {
-			return "", denied
+		cluster, waits, err := lookForCluster(ctx, g, servers, creds)
+		if err != nil {
+			return "", err
 		}
 		if cluster != "" && waits == "" {
 			return cluster, nil
@@ -82,8 +82,8 @@ func createAt(ctx context.Context, g *globals, server string, creds credentials.
 
 // lookForCluster asks all servers at once. It returns the cluster to which one of them
 // belongs, or "" if none does. waits is what the cluster, or its creation, still waits for.
-// denied says that the user may not see the status.
-func lookForCluster(ctx context.Context, g *globals, servers []string, creds credentials.TransportCredentials) (cluster, waits string, denied error) {
+// It fails if the user may not see the status, or if the servers belong to different clusters.
+func lookForCluster(ctx context.Context, g *globals, servers []string, creds credentials.TransportCredentials) (cluster, waits string, _ error) {
 	states := make([]*flotillav1.ClusterStatus, len(servers))
 	errs := make([]error, len(servers))
 	var asking sync.WaitGroup
@@ -107,6 +107,9 @@ func lookForCluster(ctx context.Context, g *globals, servers []string, creds cre
 	if i := slices.IndexFunc(errs, isDenied); i >= 0 {
 		return "", "", errs[i]
 	}
+	if err := checkOneCluster(servers, states); err != nil {
+		return "", "", err
+	}
 	for _, s := range states {
 		if s.GetClusterId() == "" {
 			continue
@@ -126,6 +129,19 @@ func lookForCluster(ctx context.Context, g *globals, servers []string, creds cre
 		}
 	}
 	return "", strings.Join(missing, "; "), nil
+}
+
+// checkOneCluster returns an error if the servers belong to different clusters. Clients that use all of them would
+// spread their writes over these clusters.
+func checkOneCluster(servers []string, states []*flotillav1.ClusterStatus) error {
+	first := slices.IndexFunc(states, func(s *flotillav1.ClusterStatus) bool { return s.GetClusterId() != "" })
+	for i, s := range states {
+		if id := s.GetClusterId(); id != "" && id != states[first].GetClusterId() {
+			return fmt.Errorf("%s and %s belong to different clusters, %s and %s: check --server and their data directories",
+				servers[first], servers[i], states[first].GetClusterId(), id)
+		}
+	}
+	return nil
 }
 
 // servesNot says why a cluster does not serve all keys yet; "" if it does. Nodes that are

@@ -30,7 +30,7 @@ cluster serves.`,
 }
 
 func newSetCommand(g *globals) *cobra.Command {
-	return &cobra.Command{
+	command := &cobra.Command{
 		Use:   "set NAME VALUE",
 		Short: "Change a setting of the cluster",
 		Long: `Change a setting of the cluster. The command returns when the change is recorded,
@@ -58,6 +58,9 @@ and does not wait for the copies that follow from it.
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			r := &flotillav1.SetSettingRequest{Name: strings.ToValidUTF8(args[0], "?"), Value: strings.ToValidUTF8(args[1], "?")}
+			if err := confirmSetting(c, r); err != nil {
+				return err
+			}
 			all, err := askSettings(c.Context(), g, flotillav1.SettingsClient.SetSetting, r)
 			if err != nil {
 				return err
@@ -66,6 +69,16 @@ and does not wait for the copies that follow from it.
 			return nil
 		},
 	}
+	addYesFlag(command)
+	return command
+}
+
+// confirmSetting asks before a setting ends all redundancy.
+func confirmSetting(c *cobra.Command, r *flotillav1.SetSettingRequest) error {
+	if r.Name != "replicas" || r.Value != "1" {
+		return nil
+	}
+	return confirm(c, "The cluster will keep only one copy of each key. If any disk fails, its keys are lost.")
 }
 
 // askSettings is ask for the Settings service.

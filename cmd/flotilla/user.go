@@ -93,7 +93,7 @@ passwords; keep it as secret as those.
 
 The user default is a comment as long as nobody has changed it, so that loading
 the list does not count as a change.`,
-		Example: "  flotilla user list > users.acl",
+		Example: "  flotilla user list > users.new && mv users.new users.acl",
 	}, func(ctx context.Context, g *globals, _ []string) (users, error) { return getUsers(ctx, g) },
 		func(us users) []userJSON { return report.Each(us.all, toUserJSON) }, printUsers)
 }

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// check refuses a backup that would do harm, before the location is locked or changes its owner.
+func (b *creation) check(ctx context.Context) error {
+	s, err := getStatus(ctx, b.g, false)
+	if err != nil && b.options.TakeOver && !isDenied(err) {
+		return err
+	}
+	// The backup itself does not need the status, and its user may lack the right to see it. Then s is nil.
+	if err := refuseLostShards(s); err != nil {
+		return err
+	}
+	warnOfNewLocation(ctx, b.notes, b.to, s)
+	if b.options.TakeOver && !backup.Owns(ctx, b.nodes, b.to) {
+		return b.checkTakeOver(ctx, s)
+	}
+	return nil
+}
+
+// lostShardsText is part of the line with which the status of any release reports lost shards.
+const lostShardsText = "are lost; `flotilla shard remake`"
+
+// refuseLostShards returns an error if no group has some of the shards. A restore needs all shards, so with --keep
+// useless backups would replace the ones that still have the lost keys.
+func refuseLostShards(s *flotillav1.ClusterStatus) error {
+	for _, line := range s.GetWaitingFor() {
+		if strings.Contains(line, lostShardsText) {
+			return fmt.Errorf("no backup was made, because it could not be restored. The cluster is waiting for %s", line)
+		}
+	}
+	return nil
+}
+
+// warnOfNewLocation warns if the cluster's earlier backups are not at the location. Some scripts use a new location
+// each time, so this is not an error.
+func warnOfNewLocation(ctx context.Context, notes io.Writer, at *repository.Repository, s *flotillav1.ClusterStatus) {
+	if !slices.ContainsFunc(s.GetGroups(), func(g *flotillav1.GroupStatus) bool { return g.GetBackedUp() != 0 }) {
+		return
+	}
+	if names, err := at.Names(ctx); err == nil && len(names) == 0 {
+		fmt.Fprintf(notes, "flotilla: warning: %s has no backups yet, although this cluster was backed up before. "+
+			"If you expected some, check the path, and that its disk is mounted\n", at)
+	}
+}
+
+// checkTakeOver returns an error unless the cluster can plausibly replace the owner of the location. After a take-over,
+// a restore chooses this cluster's backups by default, and the owner can make no more.
+func (b *creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatus) error {
+	doubt := ""
+	for _, g := range s.GetGroups() {
+		switch closure := g.GetClosure(); {
+		case closure == nil:
+		case closure.GetReason() == flotillav1.Closure_FREEZE:
+			doubt = "is frozen"
+		default:
+			return fmt.Errorf("nothing was changed: this cluster cannot be backed up while it is a standby, or during "+
+				"a restore or an import (%s). A standby is opened with flotilla take-over", closure.GetName())
+		}
+	}
+	if b.acceptLoss {
+		return nil
+	}
+	records, err := backup.Records(ctx, b.to)
+	if err != nil || len(records) == 0 {
+		return err
+	}
+	if doubt == "" && askKeys(ctx, b.g) == 0 {
+		doubt = "has no keys"
+	}
+	last := records[len(records)-1]
+	if doubt != "" {
+		return fmt.Errorf("nothing was changed: the cluster at %s %s, and restores would use its backups instead of those "+
+			"of cluster %s. Check --server, restore a backup first, or add --accept-loss", b.g.server, doubt, last.ClusterID)
+	}
+	return b.confirm(fmt.Sprintf("Cluster %s last wrote to %s at %s. Its backups and its archive will stop, "+
+		"and restores will use the backups of the cluster at %s.",
+		last.ClusterID, b.to, backup.TimeText(last.Time().UnixMilli()), b.g.server))
+}

@@ -1,0 +1,293 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+)
+
+// backedUp starts the cluster with one node and one key, and returns a location with a backup of it.
+func (c operated) backedUp() (dir string) {
+	c.Found(1, smallShape)
+	dir = c.t.TempDir()
+	c.must("put old 1", "backup create "+dir)
+	return dir
+}
+
+// archive runs an archive for a few records.
+func (c operated) archive(dir string) {
+	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
+	defer cancel()
+	c.run(ctx, "backup archive --every 1s "+dir, nil, io.Discard)
+}
+
+// eachFile calls do for the files that match a pattern. There must be at least one.
+func eachFile(t *testing.T, pattern string, do func(path string) error) {
+	t.Helper()
+	paths, err := filepath.Glob(pattern)
+	for _, path := range paths {
+		err = errors.Join(err, do(path))
+	}
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("%d files match %s: %v", len(paths), pattern, err)
+	}
+}
+
+func TestARestoreNamesTheLaterWritesOfAnArchive(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		c.must("put new 2")
+		c.archive(dir)
+		c.expect("backup verify "+dir, exitOK, "the archive continues")
+		said := c.another().expect("backup restore "+dir, exitOK, "the archive continues")
+		c.another().expect("backup restore "+dir+regexp.MustCompile(` --at \S+Z`).FindString(said), exitOK, "2 keys")
+	})
+}
+
+func TestVerifyAllNoticesMissingRecords(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		c.archive(dir)
+		c.must("backup verify --all " + dir)
+		eachFile(t, dir+"/records/2*", os.Remove)
+		c.expect("backup verify --all "+dir, exitFailed, "cannot be restored")
+		eachFile(t, dir+"/records/*", os.Remove)
+		c.expect("backup verify --all "+dir, exitFailed, "no backup")
+	})
+}
+
+func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		takeOver := "backup create --take-over " + dir
+		other := c.another()
+		other.expect(takeOver, exitFailed, "has no keys")
+		if _, err := backup.Close(t.Context(), "interrupted", other.nodes()); err != nil {
+			t.Fatal(err)
+		}
+		other.expect(takeOver+" --accept-loss", exitFailed, "cannot be backed up")
+		c.must("backup create " + dir)
+
+		other.expect("backup abandon mistyped", exitFailed, "interrupted")
+		other.must("backup abandon interrupted", "backup restore "+dir, takeOver, takeOver)
+		c.expect("backup create --keep 1s "+dir, exitFailed, "another cluster")
+		c.must("freeze")
+		c.expect(takeOver, exitFailed, "is frozen")
+		c.must(takeOver + " --accept-loss")
+	})
+}
+
+func TestABackupWithLostShardsIsRefused(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
+		c.Set("balancing", "off")
+		group, nodes := c.groupToLose()
+		shard, owner := uint64(0), group
+		for i := 0; owner == group; i++ {
+			shard, owner = c.Locate(fmt.Sprint(i))
+		}
+		c.Stop(nodes[2])
+		c.must(fmt.Sprint("shard move ", shard, group), "move wait")
+		c.Kill(nodes[0])
+		c.Kill(nodes[1])
+		c.Start(nodes[2])
+		time.Sleep(20 * time.Second)
+		c.must("group recover --all --accept-loss")
+		time.Sleep(20 * time.Second)
+		for _, i := range c.Running() {
+			c.expect("status --check --server "+c.GRPC(i), exitFailed, "are lost")
+		}
+		dir := t.TempDir()
+		c.expect("backup create "+dir, exitFailed, "could not be restored")
+		c.must(fmt.Sprint("shard remake ", shard))
+		time.Sleep(10 * time.Second)
+		c.must("backup create "+dir, "backup verify "+dir)
+	})
+}
+
+func TestABackupNamesANewLocation(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.backedUp()
+		c.expect("backup create "+t.TempDir(), exitOK, "has no backups yet")
+	})
+}
+
+func TestKeepWithAClockThatIsAhead(t *testing.T) {
+	at, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer at.Close()
+	const day = 24 * time.Hour
+	for age := range time.Duration(5) {
+		ended := time.Now().Add(-age * day)
+		r := &backup.Record{ClusterID: "c", Cut: ended.Add(-365 * day).UnixMilli(), Ended: ended,
+			Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}}
+		if err := backup.Save(t.Context(), at, r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if deleted, err := deleteOutdated(t.Context(), at, 2*day+day/2); deleted != 1 || err != nil {
+		t.Errorf("deleted %d backups, want only the oldest: %v", deleted, err)
+	}
+}
+
+func TestRestoringAPrefixThatTheBackupLacks(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		restore := "backup restore " + c.backedUp()
+		c.expect(restore+" --prefix typo", exitFailed, "has no keys")
+		c.must("put new 2", "put old 2", restore+" --database 3")
+		c.expect(restore+" --prefix new", exitFailed, "is not in this backup")
+		c.expect(restore+" --prefix old", exitFailed, "make a new backup")
+	})
+}
+
+func TestEachRestoreGivesHigherRevisions(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		first, second := t.TempDir(), t.TempDir()
+		c.must("etcd create a", "backup create "+first)
+		last := int64(store.RestoreRaises)
+		restore := func(to operated, args string) {
+			t.Helper()
+			time.Sleep(time.Second)
+			to.must("backup restore " + args)
+			info, err := virtual.Etcd{Cluster: to.Client(), Name: "a"}.Describe(t.Context())
+			if err != nil || info.Revision <= last || info.Compacted != info.Revision {
+				t.Fatalf("restore %s: %+v, %v; want a revision above %d", args, info, err, last)
+			}
+			last = info.Revision + 50_000 // Clients may write that often until the next restore.
+		}
+		other := c.another()
+		restore(other, first)
+		other.must("backup create " + second)
+		only := " --prefix " + store.Key("a")
+		for _, args := range []string{first, second, first + only, first + only + " --bump-revision 20000000000"} {
+			other.must("etcd delete a")
+			restore(other, args)
+		}
+		c.expect("backup restore "+first+only, exitFailed, "differs")
+		other.must("backup create --take-over " + first) // A cluster with only etcds is not empty.
+	})
+}
+
+// withBackup calls do with the last backup at a location, and with connections to the cluster.
+func (c operated) withBackup(dir string, do func(*backup.Rebuilt, backup.Cluster) error) error {
+	ctx, last := c.t.Context(), moment{temp: c.t.TempDir()}
+	from, err := repository.Open(ctx, dir, repository.Options{})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer from.Close()
+	name, p, err := last.find(ctx, from, io.Discard)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return last.rebuild(ctx, from, name, p, io.Discard, func(b *backup.Rebuilt) error { return do(b, c.nodes()) })
+}
+
+// nodes returns connections to the cluster, which are closed when the test ends.
+func (c operated) nodes() *clusterNodes {
+	nodes, err := newClusterNodes(&globals{server: c.GRPC(0), dial: c.dial})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(nodes.close)
+	return nodes
+}
+
+// watchedCluster calls after with the request of each call that has ended.
+type watchedCluster struct {
+	backup.Cluster
+	grpc.ClientConnInterface
+	after func(request any)
+}
+
+func (w watchedCluster) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
+	w.ClientConnInterface, err = w.Cluster.Conn(addr)
+	return w, err
+}
+
+func (w watchedCluster) Invoke(ctx context.Context, method string, request, reply any, o ...grpc.CallOption) error {
+	defer w.after(request)
+	return w.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
+}
+
+func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		c.must("del old")
+		shard, _ := c.Locate("old")
+		var written atomic.Bool
+		write := func(request any) {
+			if q, lists := request.(*flotillav1.ListKeysRequest); lists && uint64(q.Shard) == shard && !written.Swap(true) {
+				c.run(t.Context(), "put old newer", nil, io.Discard)
+			}
+		}
+		if c.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, after: write}, nil)
+			return err
+		}) == nil {
+			t.Error("the restore has succeeded")
+		}
+		c.expect("get old", exitOK, "newer")
+	})
+}
+
+// TestARestoreOfEtcdsIsResumed: the first attempt has written the etcd with another revision.
+func TestARestoreOfEtcdsIsResumed(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		dir, other := t.TempDir(), c.another()
+		c.must("etcd create a", "backup create "+dir)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		interrupt := func(request any) {
+			if q, loads := request.(*flotillav1.LoadRequest); loads && len(q.Records) > 0 {
+				cancel()
+			}
+		}
+		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
+			_, err := b.Load(ctx, watchedCluster{Cluster: to, after: interrupt}, nil)
+			return err
+		}) == nil {
+			t.Fatal("the restore was not interrupted")
+		}
+		other.must("backup restore "+dir, "etcd list a")
+	})
+}
+
+func TestARestoreThatIsAbandonedAtItsEndFails(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir, other := c.backedUp(), c.another()
+		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
+			var sums atomic.Int64
+			abandon := func(request any) { // Each shard is summed before and after it is written.
+				if _, is := request.(*flotillav1.SumRequest); is && int(sums.Add(1)) == 2*smallShape.Shards {
+					other.run(t.Context(), "backup abandon "+b.Name, nil, io.Discard)
+				}
+			}
+			_, err := b.Load(t.Context(), watchedCluster{Cluster: to, after: abandon}, nil)
+			return err
+		}) == nil {
+			t.Fatal("the restore reports success, but its keys are deleted")
+		}
+		other.must("backup restore "+dir, "get old")
+	})
+}

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// terminalWith returns a new pseudo-terminal on which a line was typed.
+func terminalWith(t *testing.T, line string) *os.File {
+	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
+	if err != nil {
+		t.Skip("there are no pseudo-terminals:", err)
+	}
+	t.Cleanup(func() { keyboard.Close() })
+	if err := unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0); err != nil {
+		t.Fatal(err)
+	}
+	number, err := unix.IoctlGetUint32(int(keyboard.Fd()), unix.TIOCGPTN)
+	if err != nil {
+		t.Fatal(err)
+	}
+	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { terminal.Close() })
+	fmt.Fprintln(keyboard, line)
+	return terminal
+}
+
+func TestQuestionsOnATerminal(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		old := c.another()
+		dir := t.TempDir()
+		old.must("put key 1", "backup create "+dir)
+		old.archive(dir)
+		c.Found(3, smallShape)
+		for _, x := range []struct {
+			line, typed string
+			want        int
+		}{
+			{"backup restore " + dir, "", exitFailed},
+			{"backup restore " + dir, "y", exitOK},
+			{"backup create --take-over " + dir, "no", exitFailed},
+			{"backup create " + dir, "yes", exitFailed},
+			{"backup create --take-over " + dir, " Yes", exitOK},
+			{"backup create --take-over " + dir, "no", exitOK},
+			{"settings set replicas 3", "no", exitOK},
+			{"settings set replicas 1", "no", exitFailed},
+			{"settings set replicas 1 --yes", "no", exitOK},
+		} {
+			terminal := terminalWith(t, x.typed)
+			if got := c.run(t.Context(), x.line, terminal, terminal); got != x.want {
+				t.Fatalf("%s, answered with %q: exit %d, want %d", x.line, x.typed, got, x.want)
+			}
+		}
+	})
+}

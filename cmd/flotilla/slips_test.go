@@ -1,0 +1,168 @@
+package main
+
+import (
+	"context"
+	"io"
+	"net"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// operated is a cluster in virtual time, at which a test runs commands.
+type operated struct {
+	*nodetest.Cluster
+	t *testing.T
+}
+
+// smallShape makes a cluster cheap to start.
+var smallShape = cluster.Shape{Shards: 4, Groups: 1}
+
+// operate runs a test in virtual time, with a cluster that has no nodes yet.
+func operate(t *testing.T, test func(*testing.T, operated)) {
+	// The first call starts goroutines that never end, so it must not be made in a bubble.
+	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
+	stop()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) { test(t, operated{c, t}) })
+}
+
+// another starts a further cluster of one node.
+func (c operated) another() operated {
+	other := operated{nodetest.Another(c.t), c.t}
+	other.Found(1, smallShape)
+	return other
+}
+
+func (c operated) dial(ctx context.Context, addr string) (net.Conn, error) {
+	return c.Dial(ctx, "tcp", addr)
+}
+
+// run runs a command line, and writes both of its outputs to out.
+func (c operated) run(ctx context.Context, line string, in io.Reader, out io.Writer) int {
+	args := append([]string{"--server=" + strings.Join(c.Servers(), ",")}, strings.Fields(line)...)
+	return execute(ctx, rootCommandOf(&globals{dial: c.dial}), args, in, out, out)
+}
+
+// expect runs a command line, which must exit with code and print want. It returns the output.
+func (c operated) expect(line string, code int, want string) string {
+	c.t.Helper()
+	out, err := os.CreateTemp(c.t.TempDir(), "out") // Commands write from several goroutines.
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer out.Close()
+	got := c.run(c.t.Context(), line, strings.NewReader(""), out)
+	said, err := os.ReadFile(out.Name())
+	if err != nil || got != code || !strings.Contains(string(said), want) {
+		c.t.Fatalf("%s: exit %d, %q, %v; want exit %d and %q", line, got, said, err, code, want)
+	}
+	return string(said)
+}
+
+// must runs command lines that must succeed.
+func (c operated) must(lines ...string) {
+	c.t.Helper()
+	for _, line := range lines {
+		c.expect(line, exitOK, "")
+	}
+}
+
+func TestBenchLeavesTheKeysOfOthersAlone(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		const bench = "bench --keys 10 --clients 1 --duration 10ms"
+		c.must("put bench-00000003:a mine", "put bench-00000010 mine", bench+" --keep", bench+" --value-size 9")
+		for _, value := range []string{"1", "a-longer-value"} {
+			c.must("put bench-00000009 " + value)
+			c.expect(bench, exitFailed, "bench-00000009")
+			c.expect("get bench-00000009", exitOK, value)
+		}
+		c.must(bench + " --accept-loss")
+	})
+}
+
+func TestInitWaitNoticesTwoClusters(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.must("init --wait")
+		other := c.another()
+		other.Stop(0)
+		stray := c.Add()
+		c.Nodes[stray].Name, c.Nodes[stray].DataDir = other.Nodes[0].Name, other.Nodes[0].DataDir
+		c.Start(stray)
+		c.WaitReady(stray)
+		c.expect("init --wait", exitFailed, "different clusters")
+		c.Stop(stray)
+	})
+}
+
+func TestAnEmptyFileOfUsersIsRefused(t *testing.T) {
+	if _, err := readUsers(strings.NewReader("")); err == nil {
+		t.Error("the file that a failed flotilla user list leaves was accepted")
+	}
+	if _, err := readUsers(strings.NewReader("# unchanged: user default on\n")); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestANodeThatAGroupNeedsIsNotRemoved: two of three nodes are up, but one of them has lost log entries and cannot vote.
+func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
+		c.Set("balancing", "off")
+		_, nodes := c.groupToLose()
+		older, needed := nodes[0], nodes[1]
+		c.Stop(older)
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, os.DirFS(c.Nodes[older].DataDir)); err != nil {
+			t.Fatal(err)
+		}
+		c.Start(older)
+		c.Settle()
+		c.must("bench --keys 40 --clients 1 --duration 10ms")
+		c.Settle()
+		c.Stop(older)
+		c.Nodes[older].DataDir = dir
+		c.Start(older)
+		t.Log(c.Failure(older))
+		c.Kill(needed)
+		time.Sleep(10 * time.Second)
+		c.Start(older)
+		time.Sleep(10 * time.Second)
+		remove := "node remove " + c.Nodes[needed].Name
+		c.expect(remove+" --dry-run", exitFailed, "lost log entries")
+		c.expect(remove, exitFailed, "lost log entries")
+		c.Start(needed)
+		c.Settle()
+		c.Kill(needed)
+		time.Sleep(10 * time.Second)
+		c.must(remove)
+		c.Stop(older)
+	})
+}
+
+// groupToLose returns a group and its three nodes. The config group keeps its majority without the first two.
+func (c operated) groupToLose() (group uint64, nodes []int) {
+	groups := c.Map().Groups
+	has := func(g *flotillav1.Group, i int) bool {
+		return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == c.ID(i) })
+	}
+	for _, g := range groups[1:] {
+		nodes = slices.DeleteFunc(c.Running(), func(i int) bool { return !has(g, i) })
+		for at, i := range nodes {
+			if len(groups[0].Members) == 5 || !has(groups[0], i) {
+				nodes[0], nodes[at] = nodes[at], nodes[0]
+				return g.Id, nodes
+			}
+		}
+	}
+	c.t.Fatal("all groups are on the nodes of the config group")
+	return 0, nil
+}

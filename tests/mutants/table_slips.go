@@ -1,0 +1,77 @@
+package main
+
+// slipMutants returns bugs in the guards against mistakes of operators.
+func slipMutants() []*mutant {
+	const tool = "./cmd/flotilla"
+	return []*mutant{
+		{
+			name:    "slip-damaged-piece-reused",
+			breaks:  "a backup does not build on a damaged file",
+			changes: in("internal/ops/backup/repository/writer.go", "there && r.isReusable(ctx, path)", "there"),
+			killers: by("./internal/ops/backup/repository", "TestADamagedPieceIsNotReused"),
+		},
+		{
+			name:    "slip-keep-trusts-the-clock",
+			breaks:  "a clock that is ahead deletes no backups",
+			changes: in("cmd/flotilla/backup.go", ".Add(-clockLead(records))", ""),
+			killers: by(tool, "TestKeepWithAClockThatIsAhead"),
+		},
+		{
+			name:    "slip-revisions-repeat",
+			breaks:  "a second restore does not reuse the revisions of the first",
+			changes: in("internal/etcd/store/apart.go", "e.revision < start", "false"),
+			killers: by(tool, "TestEachRestoreGivesHigherRevisions"),
+		},
+		{
+			name:   "slip-restore-overwrites",
+			breaks: "a restore of some keys checks a shard again before it writes",
+			changes: in("internal/ops/backup/loadkeys.go",
+				"l.restored(ctx, i, until); err != nil", "l.restored(ctx, i, until); false"),
+			killers: by(tool, "TestARestoreOfSomeKeysNoticesANewWrite"),
+		},
+		{
+			name:    "slip-abandoned-restore-succeeds",
+			breaks:  "a restore whose keys were deleted fails",
+			changes: in("internal/ops/backup/load.go", "if checked[at.Group] {", "if true {"),
+			killers: by(tool, "TestARestoreThatIsAbandonedAtItsEndFails"),
+		},
+		{
+			name:   "slip-closed-cluster-takes-location",
+			breaks: "a cluster that cannot be backed up takes no location over",
+			changes: in("cmd/flotilla/backupguards.go",
+				"case closure == nil:", "case closure.GetReason() != flotillav1.Closure_FREEZE:"),
+			killers: by(tool, "TestTheWrongClusterDoesNotTakeALocationOver"),
+		},
+		{
+			name:   "slip-lost-shards-hidden",
+			breaks: "every node reports lost shards",
+			changes: in("shardctrler/status.go",
+				"slices.Concat(notes.Warnings, lost)", "slices.Concat(notes.Warnings, lost[:0])"),
+			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
+		},
+		{
+			name:    "slip-needed-node-removed",
+			breaks:  "a replica that has lost entries does not count towards a majority",
+			changes: in("shardctrler/removal.go", " && !replica.GetSuspect()", ""),
+			killers: by(tool, "TestANodeThatAGroupNeedsIsNotRemoved"),
+		},
+		{
+			name:    "slip-any-answer-confirms",
+			breaks:  "only yes confirms",
+			changes: in("cmd/flotilla/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
+			killers: by(tool, "TestQuestionsOnATerminal"),
+		},
+		{
+			name:    "slip-foreign-state-opened",
+			breaks:  "a node refuses the state of another",
+			changes: in("node/stateowner.go", "case owner == randomID:", "case owner != \"\":"),
+			killers: by("./node", "TestLogAndStateMustBelongTogether"),
+		},
+		{
+			name:    "slip-node-changes-sides",
+			breaks:  "a node that has run after one recovery follows no other",
+			changes: in("node/recovery.go", "case !canLeaveRecovery(log, dataDir, from):", "case false:"),
+			killers: by("./node", "TestAMistakenRecoveryIsCorrected"),
+		},
+	}
+}
