@@ -146,6 +146,18 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAbandonKeepsTheOnlyCopyOfAnImport"),
 		},
 		{
+			name:    "import-keeps-trim-limit",
+			breaks:  "an import applies XADD with LIMIT",
+			changes: in(files+"rewrite.go", `case isOneOf(option, "limit"):`, "case false:"),
+			killers: by("./internal/ops/importer", "TestCommandsOfAMasterAreRewritten"),
+		},
+		{
+			name:    "export-ignores-evictions",
+			breaks:  "an export fails if the server evicts its keys",
+			changes: in("internal/ops/exporter/server.go", "s.evicted; n > 0", "s.evicted; n < 0"),
+			killers: by("./internal/ops/exporter", "TestAnExportNoticesEviction"),
+		},
+		{
 			name:    "import-fetches-pages",
 			breaks:  "an import needs no round trips for the pages of large collections",
 			changes: in("shardkv/batch_replay.go", "b.Current[shard] = free", "b.Current[shard] = false"),

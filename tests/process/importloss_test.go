@@ -52,8 +52,14 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 // TestImportFinishAfterAFailover follows the advice of the refusal. After that the source fails over again.
 func TestImportFinishAfterAFailover(t *testing.T) {
 	s := startSource(t, "redis-server")
-	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica("redis-server")
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, s.url())
+	s.must("FAILOVER") // The import is the only replica so far.
+	importer.WaitLine("FAILOVER ABORT", wait.Deadline)
+	s.must("FAILOVER", "ABORT")
+	importer.Kill()
+	importer = startImport(t, c, s.url())
+	replica := s.replica("redis-server")
 	s.must("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
 	s.waitInfo("master_link_status:up")
 	for i := range 100 {

@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"crypto/tls"
 	"maps"
 	"strings"
 	"testing"
@@ -137,6 +138,11 @@ func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
 		failsWith(s.t, s.command(func(im *importer.Import) error {
 			return im.Finish(s.t.Context(), s.master.server().At("typo:6379"), true)
 		}), "imports from redis:6379")
+		secure := s.master.server()
+		secure.TLS = new(tls.Config)
+		failsWith(s.t, s.command(func(im *importer.Import) error {
+			return im.Finish(s.t.Context(), secure, true)
+		}), "same scheme")
 		time.AfterFunc(time.Second/2, func() { s.master.send("PING") })
 		succeeds(s.t, s.finish(true))
 		s.has(s.master.counters)
@@ -208,6 +214,8 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 		}
 		succeeds(s.t, withPassword())
 		s.master.restartEmpty()
+		s.master.report("aof_enabled:1")
+		s.master.increment("new")
 		failsWith(s.t, s.checkAbandon(), "only copy")
 		s.start().ends("only copy")
 		failsWith(s.t, withPassword(), "only copy")

@@ -68,7 +68,7 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 		}
 		if slices.ContainsFunc(found, evicts) || !slices.ContainsFunc(found, p.isKeptBy) {
 			return fmt.Errorf("the cluster may have the only copy of some keys: the source (%s) does not answer, "+
-				"or has lost or evicted them", strings.ReplaceAll(p.Servers, " ", ", "))
+				"or may have lost or evicted them", strings.ReplaceAll(p.Servers, " ", ", "))
 		}
 	}
 	return nil
@@ -87,8 +87,9 @@ func (p *position) isKeptBy(f finding) bool {
 	case f.knows(p.ID):
 		return f.mayReplace(*p) == nil || f.forkOffset() >= p.Offset
 	}
-	// A master also forgets its replication ID if it has no replicas for an hour, or restarts from its AOF.
-	return isOwn && f.hasKeys() && (f.runID() == p.Evictions.Server || f.info.Int("aof_enabled") != 0)
+	// A master also forgets its replication ID if it has no replicas for an hour. If it has restarted, its keys prove
+	// nothing, even with an AOF: programs may have written them since.
+	return isOwn && f.hasKeys() && f.runID() == p.Evictions.Server
 }
 
 // adviseToKeep returns the error with which an import ends if the cluster may have the only copy, and nil otherwise. It
@@ -98,7 +99,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 		cause = fmt.Errorf("%w. The import has stopped, so that you can still read evicted keys from the cluster. "+
 			"To delete them there too and continue, run the command again with --accept-loss", cause)
 	} else if doubt := im.checkOtherCopy(ctx, im.source, positions); doubt != nil {
-		cause = fmt.Errorf("%w. Note that %w. %s", cause, doubt, keepAdvice)
+		cause = fmt.Errorf("%w. Note that %w. %s. To start over instead, see docs/migrate.md", cause, doubt, keepAdvice)
 	} else {
 		return nil
 	}

@@ -115,8 +115,15 @@ func (m *master) checkVersion() error {
 	return nil
 }
 
+// errFailsOverToImport means that a plain FAILOVER has chosen the import as the new master. Redis never gives that up.
+var errFailsOverToImport = errors.New("blocks all writes, because it tries to fail over to the import: " +
+	"run FAILOVER ABORT there, and then FAILOVER TO HOST PORT")
+
 // checkRole fails if the server is no master, or has other slots than expected.
 func (m *master) checkRole(ctx context.Context) error {
+	if m.info["master_failover_state"] == "failover-in-progress" && m.info["master_port"] == "0" {
+		return fmt.Errorf("%s %w", m.server.Addr, errFailsOverToImport)
+	}
 	if m.info["role"] != "master" {
 		return fmt.Errorf("%s is not a master", m.server.Addr)
 	}

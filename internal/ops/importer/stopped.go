@@ -67,8 +67,16 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 	return im.unlessAccepted(im.checkEvictions(masters, positions))
 }
 
+var errOtherScheme = errors.New("cannot tell whether the source is lost: " +
+	"use the same scheme as the import, either redis:// or rediss://")
+
 // awaitLost waits until the cluster has all that is left of a source which has lost a master.
 func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions []position) error {
+	if p := positions[0]; p.Servers != "" && p.TLS != (source.TLS != nil) { // Then every server would look lost.
+		if err := im.unlessAccepted(errOtherScheme); err != nil {
+			return err
+		}
+	}
 	survivors, err := im.checkRemains(ctx, source)
 	if err == nil {
 		err = im.awaitQuiet(ctx, survivors)

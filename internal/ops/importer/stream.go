@@ -242,13 +242,18 @@ func (s *stream) findMaster(ctx context.Context, last remote.Server, tries int) 
 
 // measure feeds the gauge. While the master is out of reach the lag grows, and receive says why.
 func (s *stream) measure(ctx context.Context) error {
-	for {
+	for warned := false; ; {
 		server, _ := s.link()
 		m, err := dialMaster(ctx, server, s.slots)
 		if err == nil {
 			err = s.sampleFrom(ctx, m)
 			m.conn.Close()
 		}
+		blocked := errors.Is(err, errFailsOverToImport) // The link stays up, so receive does not notice that.
+		if blocked && !warned {
+			s.im.note("WARNING: %v", err)
+		}
+		warned = blocked
 		if isLasting(err) {
 			return err
 		}
