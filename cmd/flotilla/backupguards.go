@@ -76,10 +76,14 @@ func (b *creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatu
 	if err != nil || len(records) == 0 {
 		return err
 	}
+	last := records[len(records)-1]
+	if last.ClusterID == s.GetClusterId() { // This is how a primary gets its location back from an abandoned standby.
+		return b.confirm(fmt.Sprintf("Another cluster has taken %s over, and has stored nothing there yet. "+
+			"If it serves clients, it can then make no backups.", b.to))
+	}
 	if doubt == "" && askKeys(ctx, b.g) == 0 {
 		doubt = "has no keys"
 	}
-	last := records[len(records)-1]
 	if doubt != "" {
 		return fmt.Errorf("nothing was changed: the cluster at %s %s, and restores would use its backups instead of those "+
 			"of cluster %s. Check --server, restore a backup first, or add --accept-loss", b.g.server, doubt, last.ClusterID)

@@ -93,6 +93,22 @@ func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
 	})
 }
 
+func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		c.must("freeze")
+		at, err := repository.Open(t.Context(), dir, repository.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer at.Close()
+		if err := backup.Own(t.Context(), at, "abandoned standby", true); err != nil {
+			t.Fatal(err)
+		}
+		c.must("backup create --take-over " + dir)
+	})
+}
+
 func TestABackupWithLostShardsIsRefused(t *testing.T) {
 	operate(t, func(t *testing.T, c operated) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
