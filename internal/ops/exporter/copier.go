@@ -35,6 +35,10 @@ type copier struct {
 	large map[string]*largeKey
 	bytes int64 // sent
 	keys  int64 // that the server has, after finish
+
+	// backlen is the form that the server expects. It is a guess until probed is true.
+	backlen rdb.Backlen
+	probed  bool
 }
 
 // largeKey is a key that was large when it was sent last.
@@ -87,6 +91,9 @@ type encoded struct {
 	payload []byte   // for RESTORE; nil if the key has expired or is left out
 	fields  [][]byte // of a hash, with their values
 	expire  []int64  // when each field expires, 0 for never
+
+	// needsBacklen is true if the payload is valid only for servers with one form of [rdb.Backlen].
+	needsBacklen bool
 }
 
 // readPerPayload is how many times the largest payload a key may take in the cluster. Reading ends there, so that a
@@ -112,7 +119,8 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err er
 	v, exists, err := commands.Value(from, r.Name, c.now)
 	if err == nil && exists {
 		e.fields, e.expire, v.Expiries = v.Items, v.Expiries, nil // Valkey refuses the format that Redis has for them
-		e.payload = rdb.Encode(v)
+		e.payload = rdb.EncodeWith(v, c.backlen)
+		e.needsBacklen = v.DependsOnBacklen()
 	}
 	if from.room < 0 || int64(len(e.payload)) > c.to.payloadBytesMax {
 		return e, lasting("the key %.200q has more than the %s that %s takes: "+
@@ -210,6 +218,13 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 	r, exists, err := view.Get(name)
 	var e encoded
 	if exists {
+		e, err = c.encode(view, r)
+	}
+	if err == nil && e.needsBacklen && !c.probed {
+		if c.backlen, err = c.to.probeBacklen(ctx, db, key); err != nil {
+			return err
+		}
+		c.probed = true
 		e, err = c.encode(view, r)
 	}
 	delete(c.large, string(name))

@@ -75,8 +75,11 @@ const (
 	specialLZF
 )
 
-// Encode returns the payload of a value.
-func Encode(v Value) []byte {
+// Encode returns the payload of a value, with the backlens of Redis 7.0.
+func Encode(v Value) []byte { return EncodeWith(v, PaddedBacklen) }
+
+// EncodeWith returns the payload of a value for a server that expects the given form of backlens.
+func EncodeWith(v Value, form Backlen) []byte {
 	if v.hasExpiries() {
 		return withFooter(encodeTimed(v), versionTimed)
 	}
@@ -88,7 +91,7 @@ func Encode(v Value) []byte {
 	switch v.Kind {
 	case keyspace.String:
 	case keyspace.KindStream:
-		b = appendStream(b, v.Stream)
+		b = appendStream(b, v.Stream, form)
 	case keyspace.KindHash:
 		b = appendLength(b, len(v.Items)/2)
 	default:

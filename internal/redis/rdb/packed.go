@@ -31,7 +31,7 @@ func intset(b []byte, add func(item []byte) bool) bool {
 //
 //	size      4   of all
 //	elements  2   their number, 65535 if there are more
-//	element ...   encoding, content, and the size of both in a form to be read backwards
+//	element ...   encoding, content, and the size of both; see backlen.go
 //	end       1   255
 func listpack(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 7 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
@@ -45,24 +45,9 @@ func listpack(b []byte, add func(item []byte) bool) bool {
 		if !add(d.listpackItem()) {
 			return false
 		}
-		d.take(backwardsBytes(before - len(d.rest)))
+		d.skipBacklen(before - len(d.rest))
 	}
 	return d.fault == "" && (count == 65535 || int(count) == n)
-}
-
-// backwardsBytes is how many bytes a listpack needs for the size of an element: 7 bits each.
-func backwardsBytes(size int) uint64 {
-	switch {
-	case size <= 127:
-		return 1
-	case size < 16383:
-		return 2
-	case size < 2097151:
-		return 3
-	case size < 268435455:
-		return 4
-	}
-	return 5
 }
 
 func (d *decoder) listpackItem() []byte {
@@ -140,6 +125,7 @@ func (d *decoder) ziplistItem() []byte {
 type packer struct {
 	b     []byte
 	count int
+	form  Backlen
 }
 
 func (p *packer) ints(list ...int64) {
@@ -166,12 +152,5 @@ func (p *packer) string(s []byte) {
 func (p *packer) element(encoding, content []byte) {
 	p.count++
 	p.b = append(append(p.b, encoding...), content...)
-	size := len(encoding) + len(content)
-	for i := int(backwardsBytes(size)) - 1; i >= 0; i-- {
-		part := byte(size>>(7*i)) & 0x7f
-		if i < int(backwardsBytes(size))-1 {
-			part |= 0x80
-		}
-		p.b = append(p.b, part)
-	}
+	p.b = p.form.append(p.b, len(encoding)+len(content))
 }

@@ -56,12 +56,12 @@ const (
 // nodeEntries is how many entries a node has that we write.
 const nodeEntries = 100
 
-func appendStream(b []byte, s *Stream) []byte {
+func appendStream(b []byte, s *Stream, form Backlen) []byte {
 	b = appendLength(b, (len(s.Entries)+nodeEntries-1)/nodeEntries)
 	var first keyspace.EntryID
 	for entries := range slices.Chunk(s.Entries, nodeEntries) {
 		b = appendString(b, appendRawID(nil, entries[0].ID))
-		b = appendString(b, packEntries(entries))
+		b = appendString(b, packEntries(entries, form))
 	}
 	if len(s.Entries) > 0 {
 		first = s.Entries[0].ID
@@ -109,8 +109,8 @@ func appendNumber(b []byte, n uint64) []byte {
 }
 
 // packEntries returns the listpack of a node. It has no common fields.
-func packEntries(entries []Entry) []byte {
-	p := packer{b: make([]byte, 6)}
+func packEntries(entries []Entry, form Backlen) []byte {
+	p := packer{b: make([]byte, 6), form: form}
 	p.ints(int64(len(entries)), 0, 0, 0)
 	for _, e := range entries {
 		p.ints(0, int64(e.ID.Time-entries[0].ID.Time), int64(e.ID.Number-entries[0].ID.Number), int64(len(e.Fields)/2))

@@ -1,0 +1,30 @@
+package exporter
+
+import (
+	"context"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
+)
+
+// probeBacklen finds out which form of listpacks the server reads, by looking at one that it has written. It overwrites
+// the given key, which the caller must send next.
+func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Backlen, error) {
+	if err := s.queue(ctx, db, []byte("UNLINK"), key); err != nil {
+		return 0, err
+	}
+	if err := s.queue(ctx, db, []byte("XADD"), key, number(1), []byte("probe"), rdb.BacklenProbe()); err != nil {
+		return 0, err
+	}
+	if err := s.flush(ctx); err != nil {
+		return 0, err
+	}
+	replies, err := s.exchange(ctx, selects(db), [][]byte{[]byte("DUMP"), key})
+	if err != nil {
+		return 0, err
+	}
+	form, err := rdb.BacklenOf(replies[1].Data)
+	if err != nil {
+		return 0, lasting("cannot send the stream %.200q to %s: %w", key, s.addr, err)
+	}
+	return form, nil
+}
