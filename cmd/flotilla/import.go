@@ -62,7 +62,7 @@ modules, and databases above 15.`,
 }
 
 func importFile(c *cobra.Command, g *globals, path string) error {
-	if given := givenFlags(c, "redis-user", "redis-password-file", "redis-ca"); given != "" {
+	if given := new(redisFlags).given(c); given != "" {
 		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", path, given)
 	}
 	return runImport(c, g, "", func(im *importer.Import) (string, error) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 
@@ -11,12 +12,19 @@ import (
 )
 
 // redisFlags are the flags of commands that connect to a Redis or Valkey.
-type redisFlags struct{ user, passwordFile, ca string }
+type redisFlags struct{ user, passwordFile, ca, cert, key string }
 
 func (f *redisFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.user, "redis-user", "", "`NAME` of the user at the Redis server (default: its default user)")
 	c.Flags().StringVar(&f.passwordFile, "redis-password-file", "", "`FILE` with the password of that user")
 	c.Flags().StringVar(&f.ca, "redis-ca", "", "PEM `FILE` with the CAs that rediss:// trusts (default: the system's)")
+	c.Flags().StringVar(&f.cert, "redis-cert", "", "PEM `FILE` with the client certificate for rediss://")
+	c.Flags().StringVar(&f.key, "redis-key", "", "PEM `FILE` with the private key of that certificate")
+}
+
+// given returns those of the flags that the command line has, each after a space.
+func (f *redisFlags) given(c *cobra.Command) string {
+	return givenFlags(c, "redis-user", "redis-password-file", "redis-ca", "redis-cert", "redis-key")
 }
 
 // server returns the server of a URL.
@@ -25,7 +33,12 @@ func (f *redisFlags) server(url string) (remote.Server, error) {
 	if err != nil {
 		return s, usageError{err}
 	}
-	if f.ca != "" && s.TLS == nil {
+	switch {
+	case (f.cert == "") != (f.key == ""):
+		return s, usagef("--redis-cert and --redis-key must be used together")
+	case f.cert != "" && s.TLS == nil:
+		return s, usagef("--redis-cert needs a URL that begins with rediss://")
+	case f.ca != "" && s.TLS == nil:
 		return s, usagef("--redis-ca needs a URL that begins with rediss://")
 	}
 	if s.User = f.user; f.passwordFile != "" {
@@ -46,5 +59,25 @@ func (f *redisFlags) server(url string) (remote.Server, error) {
 			return s, fmt.Errorf("--redis-ca %s has no certificate in PEM format", f.ca)
 		}
 	}
-	return s, nil
+	if f.cert != "" {
+		err = f.addCertificate(s.TLS)
+	}
+	return s, err
+}
+
+func (f *redisFlags) addCertificate(config *tls.Config) error {
+	cert, err := textfile.Read(f.cert)
+	if err != nil {
+		return fmt.Errorf("--redis-cert: %w", err)
+	}
+	key, err := textfile.Read(f.key)
+	if err != nil {
+		return fmt.Errorf("--redis-key: %w", err)
+	}
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return fmt.Errorf("--redis-cert %s with --redis-key %s: %w", f.cert, f.key, err)
+	}
+	config.Certificates = []tls.Certificate{pair}
+	return nil
 }
