@@ -1,0 +1,74 @@
+package aof
+
+import (
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Expiry returns the time at which the command makes a key or a field expire, in unix ms, or 0 if it names none. If the
+// command gives a duration instead, relative is true. Servers log absolute times, except for RESTORE before Redis 7.0.
+func (c *Command) Expiry() (at int64, relative bool) {
+	if len(c.Args) < 3 {
+		return 0, false
+	}
+	switch strings.ToLower(string(c.Args[0])) {
+	case "expire", "pexpire", "hexpire", "hpexpire", "setex", "psetex":
+		return 0, true
+	case "expireat", "hexpireat":
+		return millis(c.Args[2], 1000), false
+	case "pexpireat", "hpexpireat":
+		return millis(c.Args[2], 1), false
+	case "set":
+		return expiryOption(c.Args[3:], 0)
+	case "getex", "hgetex":
+		return expiryOption(c.Args[2:], 1)
+	case "hsetex":
+		return expiryOption(c.Args[2:], 2)
+	case "msetex":
+		return expiryOption(afterList(c.Args[1:], 2), 0)
+	case "restore":
+		if string(c.Args[2]) == "0" {
+			return 0, false
+		}
+		if slices.ContainsFunc(c.Args[3:], func(arg []byte) bool { return is(arg, "absttl") }) {
+			return millis(c.Args[2], 1), false
+		}
+		return 0, true
+	}
+	return 0, false
+}
+
+// expiryOption finds the expiry among options. Each field after the word FIELDS takes perField arguments.
+func expiryOption(options [][]byte, perField int) (at int64, relative bool) {
+	for len(options) >= 2 {
+		word := strings.ToLower(string(options[0]))
+		options = options[1:]
+		switch word {
+		case "ex", "px":
+			return 0, true
+		case "exat":
+			return millis(options[0], 1000), false
+		case "pxat":
+			return millis(options[0], 1), false
+		case "ifeq", "ifne", "ifdeq", "ifdne":
+			options = options[1:]
+		case "fields":
+			options = afterList(options, perField)
+		}
+	}
+	return 0, false
+}
+
+// afterList skips a count and that many items, each of which takes width arguments.
+func afterList(args [][]byte, width int) [][]byte {
+	n, _ := strconv.ParseUint(string(args[0]), 10, 24)
+	return args[min(len(args), 1+int(n)*width):]
+}
+
+// millis converts a time to unix ms. It returns 0 unless the text is a positive number.
+func millis(text []byte, unit int64) int64 {
+	n, _ := strconv.ParseInt(string(text), 10, 64)
+	return max(0, min(n, math.MaxInt64/unit)) * unit
+}
