@@ -256,7 +256,7 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.Block(t))
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key,
-		"--tls-auth-clients", "no", "--min-replicas-max-lag", "0")
+		"--tls-ca-cert-file", files.CA, "--min-replicas-max-lag", "0")
 	s.must("SET", "k", "v")
 	s.must("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() end)")
 	s.must("ACL", "SETUSER", "flotilla", "on", ">secret", "+info", "+time", "+replconf", "+cluster|nodes")
@@ -266,7 +266,10 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	c.waitUsers()
 	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret",
 		"secret\n")
-	source := login + " --redis-ca " + files.CA
+	own := tlstest.FilesIn(t.TempDir())
+	own.Write(t, ca.Client(t), ca)
+	source := login + " --redis-ca " + files.CA + " --redis-cert " + own.Cert + " --redis-key " + own.Key
+	c.want("restore", "import "+login+" --redis-ca "+files.CA, 1, "--redis-cert")
 	c.want("restore", "import "+login, 1, "certificate")
 	c.want("restore", "import "+s.url()+" --redis-user flotilla", 1, "WRONGPASS")
 	c.want("restore", "import "+source, 1, "NOPERM", "The cluster is open, and has no keys")

@@ -51,6 +51,9 @@ type Conn struct {
 	nc       net.Conn
 	in       *bufio.Reader
 	patience time.Duration // for each read
+
+	// lacksCertificate is true if the server has asked for a client certificate in vain, and has not replied since.
+	lacksCertificate bool
 }
 
 // patientReader reads from a connection, and fails if that is silent for too long.
@@ -97,8 +100,9 @@ func (c *Conn) Pipeline(ctx context.Context, commands ...[][]byte) (replies []re
 		replies = append(replies, r)
 	}
 	if err != nil {
-		return nil, c.failed(ctx, err)
+		return nil, c.withCertificateHint(c.failed(ctx, err))
 	}
+	c.lacksCertificate = false
 	return replies, nil
 }
 

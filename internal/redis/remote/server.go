@@ -60,11 +60,11 @@ func (s Server) At(addr string) Server {
 
 // Dial connects and logs in.
 func (s Server) Dial(ctx context.Context) (*Conn, error) {
-	nc, err := s.connect(ctx)
-	if err != nil {
-		return nil, err
+	c := &Conn{addr: s.Addr, patience: replyTimeout}
+	var err error
+	if c.nc, err = s.connect(ctx, func() { c.lacksCertificate = true }); err != nil {
+		return nil, c.withCertificateHint(err)
 	}
-	c := &Conn{addr: s.Addr, nc: nc, patience: replyTimeout}
 	c.in = bufio.NewReaderSize(patientReader{c}, lineBytesMax)
 	switch {
 	case s.User != "":
@@ -79,7 +79,17 @@ func (s Server) Dial(ctx context.Context) (*Conn, error) {
 	return c, nil
 }
 
-func (s Server) connect(ctx context.Context) (net.Conn, error) {
+// withCertificateHint adds the likely reason to the failure of a new connection. With TLS 1.3, a server that wants a
+// certificate hangs up only after the handshake, and its alert is often lost.
+func (c *Conn) withCertificateHint(err error) error {
+	if c.lacksCertificate {
+		return fmt.Errorf("%w (the server asks for a client certificate: use --redis-cert and --redis-key)", err)
+	}
+	return err
+}
+
+// connect calls onNoCertificate if the server asks for a client certificate, and there is none.
+func (s Server) connect(ctx context.Context, onNoCertificate func()) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	connect := s.Connect
@@ -92,6 +102,13 @@ func (s Server) connect(ctx context.Context) (net.Conn, error) {
 	}
 	config := s.TLS.Clone()
 	config.ServerName, _, _ = net.SplitHostPort(s.Addr)
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		if len(config.Certificates) == 0 {
+			onNoCertificate()
+			return new(tls.Certificate), nil
+		}
+		return &config.Certificates[0], nil
+	}
 	secure := tls.Client(nc, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		nc.Close()
