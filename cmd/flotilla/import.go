@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,68 +18,132 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-func newImportCommand(g *globals) *cobra.Command {
-	var (
-		redis redisFlags
-		temp  string
-	)
-	command := &cobra.Command{
-		Use:   "import SOURCE",
-		Short: "Import a running Redis or Valkey, or an RDB file",
-		Long: `Import a running Redis or Valkey, or an RDB file, into a cluster without keys.
-SOURCE is redis://HOST:PORT, rediss://HOST:PORT for TLS, or the name of a file.
-For a Redis Cluster, give any of its nodes.
+// importFlags are the flags of flotilla import.
+type importFlags struct {
+	redis  redisFlags
+	temp   string
+	dryRun bool
+}
 
-The command copies a server as a replica would, and then applies its writes until
-"flotilla import finish" has run. The server keeps serving. Meanwhile clients can
-read from the cluster, but not write to it. If the command breaks off, run it
-again: it continues. "flotilla backup abandon import" gives up, and deletes what
-was imported.
+func newImportCommand(g *globals) *cobra.Command {
+	var f importFlags
+	command := &cobra.Command{
+		Use:   "import SOURCE...",
+		Short: "Import a running Redis or Valkey, or its RDB or AOF files",
+		Long: `Import a running Redis or Valkey, or its files, into a cluster without keys.
+
+A server is redis://HOST:PORT, or rediss://HOST:PORT for TLS. For a Redis Cluster,
+give any of its nodes. The command copies the server as a replica would, and then
+applies its writes until "flotilla import finish" has run. The server keeps serving.
+
+Any other SOURCE is an RDB file, an AOF, or the directory or manifest of an AOF. A
+file may be gzipped or a pipe, and - is the standard input. For a Redis Cluster,
+give one SOURCE for each master, all in one command.
+
+During an import, clients can read from the cluster, but not write to it. If the
+command is interrupted, run it again. "flotilla backup abandon import" gives up, and
+deletes what was imported.
 
 What cannot be imported is named before any key is written: functions, keys of
-modules, and databases above 15.`,
-		Example: `  flotilla import redis://redis.internal:6379
+modules, and databases above 15. With --dry-run, the command only checks. A server
+still has to make a copy of its data for that.`,
+		Example: `  flotilla import --dry-run redis://redis.internal:6379
+  flotilla import redis://redis.internal:6379
   flotilla import finish redis://redis.internal:6379
-  flotilla import dump.rdb`,
+  flotilla import shard-1.rdb.gz shard-2.rdb.gz shard-3.rdb.gz
+  flotilla import /var/lib/redis/appendonlydir
+  redis-cli --rdb - | flotilla import -`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			if !remote.IsURL(args[0]) {
-				return importFile(c, g, args[0])
+			switch {
+			case !slices.ContainsFunc(args, remote.IsURL):
+				return f.importFiles(c, g, args)
+			case len(args) > 1:
+				return usagef("a server must be the only SOURCE: for a Redis Cluster, give one of its nodes")
 			}
-			source, err := redis.server(args[0])
-			if err != nil {
-				return err
-			}
-			return runImport(c, g, temp, func(im *importer.Import) (string, error) {
-				return "The import has ended, and the cluster is open", im.Live(c.Context(), source)
-			})
+			return f.importServer(c, g, args[0])
 		},
 	}
-	redis.addFlags(command)
-	command.Flags().StringVar(&temp, "temp", "",
+	f.redis.addFlags(command)
+	command.Flags().StringVar(&f.temp, "temp", "",
 		"`DIR` for temporary files, about as large as an RDB file of the source (default: the system's)")
-	command.Flags().Bool("accept-loss", false, "import even if the source evicts keys, or has no room for its backlog")
+	command.Flags().BoolVar(&f.dryRun, "dry-run", false, "change nothing, and name all that would stop the import")
+	command.Flags().Bool("accept-loss", false,
+		"import even if the files are incomplete, or the server evicts keys or has no room for its backlog")
 	command.AddCommand(newImportFinishCommand(g))
 	return command
 }
 
-func importFile(c *cobra.Command, g *globals, path string) error {
-	if given := new(redisFlags).given(c); given != "" {
-		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", path, given)
+func (f *importFlags) importServer(c *cobra.Command, g *globals, url string) error {
+	source, err := f.redis.server(url)
+	if err != nil {
+		return err
 	}
-	return runImport(c, g, "", func(im *importer.Import) (string, error) {
-		began := time.Now()
-		n, err := im.File(c.Context(), path)
-		if n.Earlier {
-			return "This run has stored nothing, because an earlier import had stored all of its keys. " +
-				"The cluster is open now. If that import had another source, the keys of this file are missing", err
+	return runImport(c, g, f.temp, func(im *importer.Import) (string, error) {
+		if f.dryRun {
+			n, err := im.CheckLive(c.Context(), source)
+			return dryRunText(n), err
 		}
-		text := fmt.Sprintf("Imported %v in %v", n, time.Since(began).Round(100*time.Millisecond))
-		if n.Expired > 0 {
-			text += fmt.Sprintf(". %d more had expired", n.Expired)
-		}
-		return text, err
+		return "The import has ended, and the cluster is open", im.Live(c.Context(), source)
 	})
+}
+
+func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) error {
+	if given := f.redis.given(c); given != "" {
+		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", paths[0], given)
+	}
+	from := importer.Files{Paths: paths, Stdin: c.InOrStdin()}
+	if slices.Contains(paths, importer.StdinPath) && isTerminal(from.Stdin) {
+		return usagef("the standard input is a terminal: pipe a file into the command, or name one")
+	}
+	return runImport(c, g, f.temp, func(im *importer.Import) (string, error) {
+		if f.dryRun {
+			n, err := im.CheckFiles(c.Context(), from)
+			return dryRunText(n), err
+		}
+		began := time.Now()
+		n, err := im.Files(c.Context(), from)
+		return importedText(n, time.Since(began).Round(100*time.Millisecond)), err
+	})
+}
+
+func dryRunText(n importer.Counts) string {
+	text := fmt.Sprintf("The dry run found nothing that would stop the import. Keys to copy: %d", n.Keys)
+	if n.Commands > 0 {
+		text += fmt.Sprintf(". AOF commands to apply after that: %d", n.Commands)
+	}
+	if n.Expired > 0 {
+		text += fmt.Sprintf(". Expired keys: %d", n.Expired)
+	}
+	return text
+}
+
+func importedText(n importer.Counts, took time.Duration) string {
+	if n.Earlier {
+		return "This run has stored nothing, because an earlier import had stored all of its keys. " +
+			"The cluster is open now. If that import had another source, the keys of this one are missing"
+	}
+	text := fmt.Sprintf("Imported %v in %v", n, took)
+	if n.Commands > 0 {
+		text = fmt.Sprintf("Imported all files in %v. Keys copied: %d. AOF commands applied after that: %d",
+			took, n.Keys, n.Commands)
+	}
+	if n.Expired > 0 {
+		text += fmt.Sprintf(". %d more had expired", n.Expired)
+	}
+	return text
+}
+
+// listProblems prints each line of an error that has several, and returns a summary in its place.
+func listProblems(to io.Writer, err error) error {
+	if err == nil || !strings.Contains(err.Error(), "\n") {
+		return err
+	}
+	problems := strings.Split(err.Error(), "\n")
+	for _, problem := range problems {
+		fmt.Fprintln(to, "-", problem)
+	}
+	return fmt.Errorf("found the %d problems above", len(problems))
 }
 
 // runImport connects to the cluster, and shows the progress of do. It prints what that returns if it succeeds.
@@ -105,7 +171,7 @@ func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Impo
 	if err == nil {
 		view.note(done)
 	}
-	return err
+	return listProblems(c.ErrOrStderr(), err)
 }
 
 // importView shows how far an import is: on a terminal in a line that changes, elsewhere in a line every 10 seconds.
@@ -159,6 +225,8 @@ func (v *importView) text(s importer.Status, now time.Time) string {
 		return "checked " + v.pace.text(now, s.Done, s.Total)
 	case importer.Writing:
 		return "written " + v.pace.text(now, s.Done, s.Total)
+	case importer.Replaying:
+		return "applied " + v.pace.text(now, s.Done, s.Total)
 	case importer.Following:
 		text := fmt.Sprintf("lag %.1fs, %d commands applied", s.Lag.Seconds(), s.Commands)
 		if s.Backlog > 0 {

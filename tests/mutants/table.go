@@ -9,7 +9,7 @@ func allMutants() []*mutant {
 		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), collectionMutants(), fieldMutants(),
-		stringMutants(), backupMutants(), slipMutants(), importMutants(),
+		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
 		standbyMutants(),

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -320,19 +318,14 @@ func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
 
 func TestAFileIsImported(t *testing.T) {
 	testImport(t, 1, func(s *importing) {
-		importFile := func(content []byte) error {
-			path := filepath.Join(s.temp, "dump.rdb")
-			succeeds(s.t, os.WriteFile(path, content, 0o600))
-			return s.command(func(im *importer.Import) error { _, err := im.File(s.t.Context(), path); return err })
-		}
 		file := s.master.file()
-		failsWith(s.t, importFile(file[:len(file)-20]), "damaged or cut off")
-		failsWith(s.t, importFile(nil), "not an RDB file")
+		failsWith(s.t, s.importFiles(file[:len(file)-20]), "damaged or cut off")
+		failsWith(s.t, s.importFiles(nil), "not an RDB file")
 		s.has(nil)
 		expired := "REDIS0010\xfc\x01\x00\x00\x00\x00\x00\x00\x00\x00\x03old\x011"
-		succeeds(s.t, importFile(append([]byte(expired), file[9:]...)))
+		succeeds(s.t, s.importFiles(append([]byte(expired), file[9:]...)))
 		s.has(s.master.counters)
-		failsWith(s.t, importFile(file), "has keys")
+		failsWith(s.t, s.importFiles(file), "has keys")
 		s.has(s.master.counters)
 	})
 }

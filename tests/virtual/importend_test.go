@@ -3,8 +3,6 @@ package virtual
 import (
 	"context"
 	"errors"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -179,37 +177,25 @@ func TestAnAbandonDuringTheCopy(t *testing.T) {
 // TestAFileImportIsRunAgain after it has broken off while it opened the cluster.
 func TestAFileImportIsRunAgain(t *testing.T) {
 	testImport(t, 1, func(s *importing) {
-		importFile := func(ctx context.Context, nodes backup.Cluster, content []byte) (n importer.Counts, err error) {
-			path := filepath.Join(s.temp, "dump.rdb")
-			succeeds(s.t, os.WriteFile(path, content, 0o600))
-			err = s.commandThrough(nodes, func(im *importer.Import) (err error) {
-				n, err = im.File(ctx, path)
-				return err
-			})
-			return n, err
-		}
 		breakOff := func(n int, step flotillav1.CloseRequest_Step) {
 			_, err := s.keys.Clear(s.t.Context())
 			succeeds(s.t, err)
-			ctx, cancel := context.WithCancel(s.t.Context())
-			defer cancel()
-			nodes, _ := s.pausedAt(n, isStep(step), cancel)
-			_, err = importFile(ctx, nodes, s.master.file())
-			failsWith(s.t, err, "run the command again")
+			s.interruptImport(n, isStep(step), s.master.file())
 		}
 		for _, step := range []flotillav1.CloseRequest_Step{
 			flotillav1.CloseRequest_OPEN_SOON, flotillav1.CloseRequest_OPEN_RESTORED,
 		} {
 			for n := 1; n <= 2; n++ {
 				breakOff(n, step)
-				if n, err := importFile(s.t.Context(), backupNodes{s.c}, s.master.file()); err != nil || !n.Earlier {
+				n, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(s.master.file()))
+				if err != nil || !n.Earlier {
 					s.t.Fatalf("after %v: %+v, %v", step, n, err)
 				}
 				s.has(s.master.counters)
 			}
 		}
 		breakOff(1, flotillav1.CloseRequest_OPEN_SOON)
-		_, err := importFile(s.t.Context(), backupNodes{s.c}, newRedisMaster().file())
+		err := s.importFiles(newRedisMaster().file())
 		failsWith(s.t, err, "keys of another run")
 	})
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
@@ -40,6 +41,35 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 		return nil, nil
 	}
 	return t, nil
+}
+
+// CheckImport changes nothing, and returns an error if CloseForImport would refuse the cluster. If groups are already
+// closed under this name, heldUntil is the latest time that one of their clocks may show (unix ms). Otherwise it is 0.
+func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil int64, err error) {
+	l, m, err := newCloser(ctx, name, cluster)
+	if err == nil {
+		err = needsLevel4(m)
+	}
+	if err != nil {
+		return 0, err
+	}
+	answers, err := l.checkEach(ctx, m.Groups)
+	if err != nil {
+		return 0, err
+	}
+	complete := false
+	for _, a := range answers {
+		if l.isImport(a) {
+			heldUntil = max(heldUntil, a.GetClosure().GetUntil())
+			complete = complete || a.GetRestored()
+		} else if a != nil && err == nil {
+			err = answered(a, nil)
+		}
+	}
+	if err != nil && !complete {
+		return heldUntil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
+	}
+	return heldUntil, nil
 }
 
 // LastReport returns when an importer has last called Hold, and up to what time the cluster had all writes of the

@@ -52,10 +52,7 @@ func (s *stream) apply(ctx context.Context, at position) (err error) {
 	for err == nil {
 		arrived, known := s.spool.size(), len(a.queue.lacking)
 		a.queue.fill()
-		for _, feature := range a.queue.lacking[known:] {
-			s.im.note("WARNING: a program uses %s, which Flotilla lacks. Its writes are imported, "+
-				"but it will get errors after the switch", feature)
-		}
+		s.im.warnOfLacking(a.queue.lacking[known:])
 		switch steps := a.queue.next(a.wanted, a.most); {
 		case len(steps) > 0 && a.mustAnnounce(steps):
 			err = a.announce(ctx)

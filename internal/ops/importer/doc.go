@@ -31,6 +31,13 @@
 // master and its replicas. These servers are asked before the cluster's keys are deleted (lastcopy.go), and before the
 // cluster opens without the master (stopped.go). [Options.AcceptLoss] overrides the refusals.
 //
+// # Files
+//
+// Each input of [Import.Files] holds the data of one server: a copy, logs of commands (see package aof), or both. All
+// inputs are checked before the cluster is closed. No key may occur in two of them, so their order does not matter.
+// The logs are applied like a stream, while the cluster's clock is held before the earliest expiry in the AOFs. The
+// position says that there is no whole copy until the last command is applied, so an interrupted import starts over.
+//
 // # The end
 //
 // [Import.Finish] runs in another process. It makes the source refuse writes, waits until the positions have reached

@@ -41,7 +41,7 @@ type Options struct {
 	AcceptLoss bool
 }
 
-// Import is one run of an import. Call one of File, Live and Finish, once.
+// Import is one run of an import. Call one of Files, Live, Finish, CheckFiles and CheckLive, once.
 type Import struct {
 	o      Options
 	run    string         // names this process in positions
@@ -72,6 +72,7 @@ const (
 	Checking
 	Writing
 	Following // the stream
+	Replaying
 )
 
 // Status says how far an import is.

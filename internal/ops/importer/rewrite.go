@@ -76,3 +76,11 @@ func rewriteSet(args [][]byte) (_ [][]byte, lacking string) {
 func isOneOf(arg []byte, words ...string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return syntax.IsWord(arg, word) })
 }
+
+// warnOfLacking tells the operator about features that rewrite has removed.
+func (im *Import) warnOfLacking(features []string) {
+	for _, feature := range features {
+		im.note("WARNING: a program uses %s, which Flotilla lacks. Its writes are imported, "+
+			"but it will get errors after the switch", feature)
+	}
+}

@@ -43,21 +43,11 @@ type File struct {
 
 // OpenFile checks the header and the checksum of a file. It keeps data.
 func OpenFile(data []byte) (*File, error) {
-	header := data[:min(len(data), headerBytes)]
-	digits, known := bytes.CutPrefix(header, []byte("REDIS"))
-	if !known {
-		digits, known = bytes.CutPrefix(header, []byte("VALKEY"))
+	version, err := readHeader(data)
+	if err != nil {
+		return nil, err
 	}
-	version, err := strconv.ParseUint(string(digits), 10, 16)
 	end := len(data) - checksumBytes
-	switch {
-	case !known:
-		return nil, errors.New("not an RDB file: it does not begin with REDIS or VALKEY")
-	case err != nil || end <= headerBytes:
-		return nil, fmt.Errorf("%w: it has no complete header and checksum", ErrDamaged)
-	case version < fileVersionMin:
-		return nil, fmt.Errorf("version %d of the RDB format is too old: load and save it with a later Redis", version)
-	}
 	// A server with "rdbchecksum no" writes 0.
 	if sum := binary.LittleEndian.Uint64(data[end:]); sum != 0 && sum != checksum(data[:end]) {
 		return nil, fmt.Errorf("%w: its checksum is wrong", ErrDamaged)
@@ -65,7 +55,26 @@ func OpenFile(data []byte) (*File, error) {
 	if data[end-1] != opEnd { // a crash may leave zeros at the end, which look like no checksum
 		return nil, fmt.Errorf("%w: it has no end mark", ErrDamaged)
 	}
-	return &File{body: data[headerBytes:end], version: uint16(version)}, nil
+	return &File{body: data[headerBytes:end], version: version}, nil
+}
+
+// readHeader returns the version of a file.
+func readHeader(data []byte) (uint16, error) {
+	header := data[:min(len(data), headerBytes)]
+	digits, known := bytes.CutPrefix(header, []byte("REDIS"))
+	if !known {
+		digits, known = bytes.CutPrefix(header, []byte("VALKEY"))
+	}
+	version, err := strconv.ParseUint(string(digits), 10, 16)
+	switch {
+	case !known:
+		return 0, errors.New("not an RDB file: it does not begin with REDIS or VALKEY")
+	case err != nil || len(data) <= headerBytes+checksumBytes:
+		return 0, fmt.Errorf("%w: it has no complete header and checksum", ErrDamaged)
+	case version < fileVersionMin:
+		return 0, fmt.Errorf("version %d of the RDB format is too old: load and save it with a later Redis", version)
+	}
+	return uint16(version), nil
 }
 
 // Key is a key in a file. It may share memory with the file.
@@ -83,21 +92,30 @@ type Extras struct {
 	Libraries []string // the first line of each library of functions
 	Modules   []string // that have stored something outside of keys, such as the definition of an index
 	Database  uint64   // that is selected where the master's stream continues
+
+	// HasSlots is true if the file says that it is from a node of a Redis Cluster. Files before Redis 7.4 never do.
+	HasSlots bool
 }
 
 // Walk visits the keys in the order of the file, until visit returns an error. Like a server, it leaves out empty
 // collections. It fails at a type that it does not know, because it cannot find the end of such a value.
-func (f *File) Walk(visit func(*Key) error) (x Extras, err error) {
+func (f *File) Walk(visit func(*Key) error) (Extras, error) {
+	x, left, err := f.walk(visit)
+	if err == nil && left > 0 {
+		err = fmt.Errorf("%w: %d bytes follow its end mark", ErrDamaged, left)
+	}
+	return x, err
+}
+
+// walk reads up to the first end mark, and returns how many bytes of the body are left.
+func (f *File) walk(visit func(*Key) error) (x Extras, left int, err error) {
 	d := decoder{rest: f.body, left: Limits{Bytes: math.MaxInt}}
 	var k Key
 	for {
 		began := f.offset(&d)
 		switch op := d.byte(); op {
 		case opEnd:
-			if len(d.rest) == 0 {
-				return x, nil
-			}
-			d.fail(errFormat)
+			return x, len(d.rest), nil
 		case opDatabase:
 			k.Database = d.number()
 		case opExpiry:
@@ -113,10 +131,10 @@ func (f *File) Walk(visit func(*Key) error) (x Extras, err error) {
 			k = Key{Database: k.Database}
 		}
 		if err != nil {
-			return x, err
+			return x, 0, err
 		}
 		if d.fault != "" {
-			return x, fmt.Errorf("%w: what begins at byte %d is malformed", ErrDamaged, began)
+			return x, 0, fmt.Errorf("%w: what begins at byte %d is malformed", ErrDamaged, began)
 		}
 	}
 }
@@ -158,8 +176,12 @@ func (d *decoder) extra(op byte, x *Extras) (err error) {
 			x.Modules = append(x.Modules, name)
 		}
 	case opField:
-		if name, value := d.string(), d.string(); d.fault == "" && string(name) == "repl-stream-db" {
+		switch name, value := d.string(), d.string(); {
+		case d.fault != "":
+		case string(name) == "repl-stream-db":
 			x.Database, err = streamDatabase(string(value))
+		case string(name) == "slot-info": // Valkey writes this instead of opSlotInfo.
+			x.HasSlots = true
 		}
 	case opFrequency:
 		d.byte()
@@ -168,6 +190,7 @@ func (d *decoder) extra(op byte, x *Extras) (err error) {
 	case opSizes:
 		d.id()
 	case opSlotInfo:
+		x.HasSlots = true
 		d.id()
 		d.number()
 	}

@@ -1,0 +1,103 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// CheckFiles makes the checks of [Import.Files], and changes nothing. It continues after a problem, and returns all of
+// them in one error. The counts have no bytes.
+func (im *Import) CheckFiles(ctx context.Context, from Files) (Counts, error) {
+	found := &findings{im: im, namesAll: true}
+	found.ok(im.findTarget(ctx))
+	v := found.inspectFiles(ctx, from)
+	defer v.close()
+	if im.target != nil {
+		if id, err := v.id(); found.ok(err) {
+			_, _, err = v.checkEarlierImport(ctx, id)
+			found.ok(err)
+		}
+	}
+	found.ok(v.checkUnchanged())
+	return v.counts, found.err(ctx)
+}
+
+// CheckLive is like CheckFiles for [Import.Live]. It has each master send a copy, unless that could harm the master.
+func (im *Import) CheckLive(ctx context.Context, source remote.Server) (n Counts, err error) {
+	found := &findings{im: im, namesAll: true}
+	found.ok(im.findTarget(ctx))
+	l, err := layoutAt(ctx, source)
+	if !found.ok(err) {
+		return n, found.err(ctx)
+	}
+	var masters []*master
+	for i, shard := range l.shards { // One at a time, so that a single copy is on the disk.
+		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); found.ok(err) {
+			m.index = i
+			masters = append(masters, m)
+			n.Keys += found.checkMaster(ctx, m)
+		}
+	}
+	if im.target != nil && len(masters) == len(l.shards) {
+		found.ok(im.checkContinues(ctx, masters))
+	}
+	return n, found.err(ctx)
+}
+
+// findTarget fails if the cluster would refuse an import. It sets im.target if one is under way.
+func (im *Import) findTarget(ctx context.Context) error {
+	heldUntil, err := backup.CheckImport(ctx, im.o.Nodes, Name)
+	if err != nil {
+		return err
+	}
+	if heldUntil != 0 {
+		im.note("An import into this cluster has already begun")
+		if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil {
+			return err
+		}
+	}
+	_, err = im.readPosition(ctx, 0) // The user may lack the right to use keys.
+	return err
+}
+
+// checkContinues fails if the cluster has a whole copy that cannot be continued from these masters.
+func (im *Import) checkContinues(ctx context.Context, masters []*master) error {
+	positions, err := im.readPositions(ctx)
+	if err != nil || positions[0].copying() {
+		return err
+	}
+	if err := checkMasters(masters, positions); err != nil {
+		return err
+	}
+	return im.checkEvictions(masters, positions)
+}
+
+// checkMaster checks a master and its copy, and closes the connection. It returns the number of keys that can be stored.
+func (f *findings) checkMaster(ctx context.Context, m *master) (keys int64) {
+	defer m.conn.Close()
+	f.im.note("Checking %v", m)
+	if _, err := getSetting(ctx, m.conn, replicasSetting); errors.As(err, new(*remote.Error)) {
+		f.im.note("WARNING: flotilla import finish will need --source-stopped, because %v", err)
+	}
+	f.ok(f.im.checkSource([]*master{m}))
+	if m.checkBacklog() != nil { // A dry run must not cause evictions, even if the import may.
+		f.ok(fmt.Errorf("the keys of %s were not checked, because a copy would fill its backlog", m.server.Addr))
+		return 0
+	}
+	d := &dump{name: "the copy from " + m.server.Addr, time: m.at.source, slots: m.slots}
+	defer d.close()
+	f.im.begin(Receiving, 0)
+	link, err := f.im.fetch(ctx, m, d)
+	if !f.ok(err) {
+		return 0
+	}
+	link.Close() // Otherwise the master would buffer its writes during the check.
+	f.im.begin(Checking, int64(len(d.data)))
+	f.checkDump(ctx, d, func(*rdb.Key) { keys++ })
+	return keys
+}

@@ -1,0 +1,179 @@
+package importer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+)
+
+// StdinPath stands for [Files.Stdin] among the paths of an import.
+const StdinPath = "-"
+
+// Files is the source of an import from files.
+type Files struct {
+	// Paths has one entry for each master: an RDB file, an AOF, or the directory or manifest of an AOF. A file may be
+	// a pipe, and may be compressed with gzip.
+	Paths []string
+	Stdin io.Reader
+}
+
+var (
+	errOtherImport = errors.New("the cluster has the keys of an import from a server: " +
+		"finish that import, or use another cluster")
+	errOtherRun = errors.New("the cluster has the keys of another run of flotilla import")
+)
+
+// Files imports files, and opens the cluster. If a file is damaged or incomplete, or has what cannot be stored, the
+// cluster is not touched.
+func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
+	// Reading the files may take long, so refuse the wrong cluster first. If some of its groups are closed,
+	// closeCluster has to open them again.
+	if heldUntil, err := backup.CheckImport(ctx, im.o.Nodes, Name); err != nil && heldUntil == 0 {
+		return n, err
+	}
+	found := &findings{im: im}
+	v := found.inspectFiles(ctx, from)
+	defer v.close()
+	if err := found.err(ctx); err != nil {
+		return n, err
+	}
+	id, err := v.id()
+	if err != nil {
+		return n, err
+	}
+	if err := im.closeCluster(ctx, time.UnixMilli(min(v.now.UnixMilli(), v.firstExpiry))); err != nil {
+		return n, err
+	}
+	own, stored, err := v.checkEarlierImport(ctx, id)
+	switch {
+	case errors.Is(err, errOtherRun): // That run was complete, and whoever finds that out opens the cluster.
+		return n, cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and these files were not imported", err))
+	case err != nil:
+		return n, err
+	case stored:
+		return Counts{Earlier: true}, im.open(ctx)
+	}
+	if n, err = im.loadFiles(ctx, v, own, id); err == nil {
+		return n, im.open(ctx)
+	}
+	if err = im.giveUp(ctx, err); errors.Is(err, errEnded) {
+		return n, errors.New("the cluster is open, with the keys of another run of flotilla import")
+	}
+	return n, err
+}
+
+// id tells these files from others, whatever their order. It stands for the replication ID in the position.
+func (v *inventory) id() (string, error) {
+	size, sum := int64(0), uint32(0)
+	err := guarded(func() error {
+		for _, in := range v.inputs {
+			for _, f := range in.files {
+				size += int64(len(f.data))
+				sum += crc32.ChecksumIEEE(f.data)
+			}
+		}
+		return nil
+	})
+	return fmt.Sprintf("file %d %08x", size, sum), err
+}
+
+// checkEarlierImport reads the positions of a closed cluster, and fails if the files must not replace its keys. If an
+// earlier run has written all keys of the files, stored is true.
+func (v *inventory) checkEarlierImport(ctx context.Context, id string) (own []position, stored bool, err error) {
+	own, err = v.im.readPositions(ctx)
+	switch {
+	case err != nil:
+		return nil, false, err
+	case own[0].ID == id:
+		return own, true, nil
+	case v.im.target.Complete && own[0].version == 0:
+		return own, true, v.checkSamples(ctx)
+	case own[0].sealed:
+		return nil, false, errOtherRun
+	case !own[0].copying():
+		return nil, false, errOtherImport
+	}
+	return own, false, v.checkClock(ctx)
+}
+
+// checkSamples fails if the cluster lacks a key of the files. An import deletes its position just before it opens the
+// cluster. If it was interrupted then, only the keys can tell which files it had.
+func (v *inventory) checkSamples(ctx context.Context) error {
+	for _, key := range v.samples {
+		missing := false
+		err := persist(ctx, func(ctx context.Context) error {
+			_, err := v.im.o.Client.Get(ctx, key)
+			if missing = errors.Is(err, client.ErrNotFound); missing {
+				return nil
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if missing {
+			return fmt.Errorf("the key %.200q is missing, so %w", key, errOtherRun)
+		}
+	}
+	return nil
+}
+
+// checkClock fails if an earlier import has left the clock too late for the logs. A held clock cannot go back.
+func (v *inventory) checkClock(ctx context.Context) error {
+	heldUntil, err := backup.CheckImport(ctx, v.im.o.Nodes, Name)
+	if err == nil && heldUntil > max(1, v.firstExpiry-backup.ClockMargin.Milliseconds()) {
+		return errors.New("an unfinished import from another source has left the cluster's clock so late that keys " +
+			"of the AOF would expire too early: first run " + abandonCommand)
+	}
+	return err
+}
+
+// loadFiles replaces the keys of the cluster with those of the files, and seals the position.
+func (im *Import) loadFiles(ctx context.Context, v *inventory, own []position, id string) (n Counts, err error) {
+	if own[0].version != 0 {
+		im.note("Starting over: these files replace all keys of an unfinished import")
+	}
+	var bases []*dump
+	logBytes := int64(0)
+	for _, in := range v.inputs {
+		if in.base != nil {
+			bases = append(bases, in.base)
+		}
+		for _, l := range in.logs {
+			logBytes += int64(len(l.data) - l.from)
+		}
+	}
+	if own, n, err = im.replace(ctx, own, bases); err != nil {
+		return n, err
+	}
+	if logBytes > 0 {
+		im.begin(Replaying, logBytes)
+		own[0], err = im.replay(ctx, v.inputs, own[0])
+		if errors.As(err, new(stuckError)) || errors.As(err, new(copyAgainError)) {
+			err = fmt.Errorf("%w: %s", err, rdbAdvice)
+		}
+		n.Commands = im.commands.Load()
+	}
+	if err == nil {
+		err = v.checkUnchanged()
+	}
+	if err == nil {
+		_, err = im.swap(ctx, own, []position{{ID: id, sealed: true}})
+	}
+	return n, err
+}
+
+// checkUnchanged fails if a server has appended to one of the AOFs since it was opened.
+func (v *inventory) checkUnchanged() (err error) {
+	for _, in := range v.inputs {
+		err = errors.Join(err, v.im.unlessAccepted(in.laterWrites()))
+	}
+	return err
+}

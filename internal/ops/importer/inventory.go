@@ -1,0 +1,251 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/redis/aof"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
+)
+
+const (
+	// duplicatesNamed is how many common keys of two inputs are named. Often they have all keys in common.
+	duplicatesNamed = 10
+	// samplesPerInput is how many keys of each input are remembered for checkSamples.
+	samplesPerInput = 8
+
+	rdbAdvice = "import an RDB file of the server instead"
+)
+
+// inventory checks all inputs of an import from files, and keeps what the import has to know about them.
+type inventory struct {
+	*findings
+	inputs []*input
+	now    time.Time
+
+	// firstExpiry is the earliest expiry in the inputs that have logs (unix ms). A later command may extend it, so the
+	// cluster's clock must not reach it before all commands are applied.
+	firstExpiry int64
+	// counts has the number of keys in the bases, and of commands in the logs.
+	counts Counts
+	// samples are some strings of database 0 that the cluster must have after the import.
+	samples []string
+	// lacking lists the features that the logs use and Flotilla lacks, although their writes can be imported.
+	lacking []string
+
+	slots coverage
+	// names is nil if there is only one input.
+	names *nameIndex
+}
+
+// inspectFiles opens and checks the inputs. The caller must close the result.
+func (f *findings) inspectFiles(ctx context.Context, from Files) *inventory {
+	f.im.begin(Receiving, 0)
+	before := len(f.errs)
+	v := &inventory{findings: f, inputs: f.openInputs(ctx, from), now: time.Now(), firstExpiry: math.MaxInt64}
+	size := int64(0)
+	for _, in := range v.inputs {
+		for _, file := range in.files {
+			size += int64(len(file.data))
+		}
+	}
+	f.im.begin(Checking, size)
+	if len(v.inputs) > 1 {
+		var err error
+		if v.names, err = newNameIndex(f.im.o.Temp, size); f.ok(err) {
+			defer v.names.close()
+		}
+	}
+	for i, in := range v.inputs {
+		if f.ok(guarded(func() error { return v.prepare(ctx, in) })) {
+			v.checkBase(ctx, i)
+			v.checkLogs(ctx, i)
+		}
+	}
+	if len(f.errs) == before { // The keys of a file that could not be read would look like a gap.
+		v.checkSlots()
+	}
+	if v.names != nil {
+		v.checkDuplicates(ctx)
+	}
+	if v.counts == (Counts{}) && f.err(ctx) == nil {
+		f.im.note("WARNING: the files have no keys")
+	}
+	f.im.warnOfLacking(v.lacking)
+	return v
+}
+
+func (v *inventory) close() {
+	for _, in := range v.inputs {
+		in.close()
+	}
+}
+
+// lacks records that the import would lack data, unless loss is nil or the operator accepts it.
+func (v *inventory) lacks(loss error) { v.ok(v.im.unlessAccepted(loss)) }
+
+// prepare finds out what an input consists of. It returns an error if the input cannot be read.
+func (v *inventory) prepare(ctx context.Context, in *input) error {
+	v.lacks(in.missingFiles())
+	if err := in.split(ctx); err != nil {
+		return err
+	}
+	tail, err := in.scan(ctx)
+	if tail > 0 {
+		v.lacks(fmt.Errorf("%s ends with %d bytes of an unfinished command or transaction: unless its server has "+
+			"crashed, it was cut off and should be copied again", in.logs[len(in.logs)-1].name, tail))
+	}
+	return err
+}
+
+// seeKey notes that an input has a key with the given stored name.
+func (v *inventory) seeKey(input int, stored []byte) {
+	if v.names != nil {
+		v.names.add(input, stored)
+	}
+}
+
+func (v *inventory) seeExpiries(times ...int64) {
+	for _, at := range times {
+		if at != 0 {
+			v.firstExpiry = min(v.firstExpiry, at)
+		}
+	}
+}
+
+func (v *inventory) checkBase(ctx context.Context, input int) {
+	in := v.inputs[input]
+	d, hasLogs, sampled := in.base, len(in.logs) > 0, len(v.samples)
+	if d == nil {
+		return
+	}
+	d.flushes = in.flushes
+	if !hasLogs { // Otherwise a command may still renew an expired key.
+		d.time = v.now.UnixMilli()
+	}
+	x := v.checkDump(ctx, d, func(k *rdb.Key) {
+		v.slots.used[hashslot.Of(k.Name)] = true
+		isLasting := k.Expires == 0 && k.Value.Kind == keyspace.String
+		switch {
+		case hasLogs:
+			v.seeExpiries(k.Expires)
+			v.seeExpiries(k.Value.Expiries...)
+		case k.Expires != 0 && k.Expires <= d.time:
+			v.counts.Expired++
+			return
+		case isLasting && k.Database == 0 && len(v.samples) < sampled+samplesPerInput:
+			v.samples = append(v.samples, string(k.Name))
+		}
+		v.counts.Keys++
+		v.seeKey(input, keyname.In(int(k.Database), k.Name))
+	})
+	v.slots.isCluster = v.slots.isCluster || x.HasSlots
+}
+
+func (v *inventory) checkLogs(ctx context.Context, input int) {
+	in, refused := v.inputs[input], 0
+	v.ok(v.im.eachCommand(ctx, in, func(l *log, c *aof.Command) error {
+		run, err := v.checkCommand(c)
+		if err != nil {
+			refused++
+			v.name("the command at byte %d of %s: %v", c.End-len(c.Raw), l.name, err)
+		} else if run != nil {
+			v.counts.Commands++
+			for stored := range keyname.Of(run) {
+				_, name := keyname.Split(stored)
+				v.slots.used[hashslot.Of(name)] = true
+				v.seeKey(input, stored)
+			}
+		}
+		return nil
+	}))
+	if refused > 0 {
+		v.ok(fmt.Errorf("%s has commands that Flotilla cannot apply (%d in all): %s", in.name, refused, rdbAdvice))
+	}
+}
+
+// checkCommand returns what the cluster will run for a command of a log. That is nil if the command changes no key.
+func (v *inventory) checkCommand(c *aof.Command) (*flotillav1.Run, error) {
+	expiry, relative := c.Expiry()
+	v.seeExpiries(expiry)
+	q := queue{end: cursor{Database: c.Database}, lacking: v.lacking}
+	err := q.add(c.Args, len(c.Raw))
+	v.lacking = q.lacking
+	if err != nil || q.steps[0].run == nil {
+		return nil, err
+	}
+	step := q.steps[0]
+	why := ""
+	switch {
+	case step.flushes && len(v.inputs) > 1:
+		return nil, errors.New("FLUSHDB would also delete the keys of the other files")
+	case relative:
+		why = "its expiry is relative, and the file does not say when it ran"
+	case len(c.Raw) > limits.RequestBytesMax:
+		why = fmt.Sprintf("it has more than %d MiB", limits.RequestBytesMax>>20)
+	default:
+		why = tryCommand(step.run)
+	}
+	if why != "" {
+		return nil, fmt.Errorf("cannot apply %v: %s", step, why)
+	}
+	return step.run, nil
+}
+
+// tryCommand runs a command in an empty database. It returns the error if the command would fail whatever the keys
+// hold, for example because it has an option of a later Redis.
+func tryCommand(run *flotillav1.Run) string {
+	space := keyspace.New(keyspace.Empty{}, 1)
+	space.AllowLargeStrings()
+	space.Select(int(run.Database))
+	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(0, 0)), Level: protocol.Level4, Replays: true}
+	r := commands.Run(env, run.Args)
+	for _, prefix := range []string{syntax.ErrSyntax, reply.Unsupported, "ERR wrong number", "ERR DB index",
+		"ERR Invalid stream ID", "ERR DUMP payload", "ERR Bad data format"} {
+		if r.IsError() && strings.HasPrefix(r.Text, prefix) {
+			return r.Text
+		}
+	}
+	return ""
+}
+
+func (v *inventory) checkSlots() {
+	if isCertain, loss := v.slots.missingMasters(len(v.inputs)); isCertain {
+		v.lacks(loss)
+	} else if loss != nil {
+		v.im.note("WARNING: %v", loss)
+	}
+}
+
+func (v *inventory) checkDuplicates(ctx context.Context) {
+	byPair, total, advice := make(map[[2]int]int), 0, "name one file for each master, saved while no slots move"
+	v.ok(v.names.duplicates(ctx, func(stored []byte, first, second int) {
+		a, b, pair := v.inputs[first], v.inputs[second], [2]int{first, second}
+		total++
+		byPair[pair]++
+		if byPair[pair] <= duplicatesNamed || v.namesAll {
+			db, name := keyname.Split(stored)
+			v.name("the key %.200q of database %d: it is in both %s and %s", name, db, a.name, b.name)
+		}
+		if len(a.logs)+len(b.logs) > 0 {
+			advice = "name one AOF for each master. If slots have moved, import RDB files instead"
+		}
+	}))
+	if total > 0 {
+		v.ok(fmt.Errorf("the files have keys in common (%d in all): %s", total, advice))
+	}
+}

@@ -1,0 +1,215 @@
+package importer
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// rdbOf returns an RDB file without a checksum. An entry is the name of a string, or a field as NAME=VALUE.
+func rdbOf(entries ...string) string {
+	file := []byte("REDIS0010")
+	for _, entry := range entries {
+		name, value, isField := strings.Cut(entry, "=")
+		code := byte(0)
+		if isField {
+			code = 250
+		}
+		file = fmt.Appendf(append(file, code), "%c%s%c%s", len(name), name, len(value), value)
+	}
+	return string(file) + "\xff\x00\x00\x00\x00\x00\x00\x00\x00"
+}
+
+func logOf(commands ...string) string {
+	var data []byte
+	for _, command := range commands {
+		data = remote.AppendCommand(data, strings.Fields(command)...)
+	}
+	return string(data)
+}
+
+func gzipped(data string) string {
+	var b bytes.Buffer
+	w := gzip.NewWriter(&b)
+	io.WriteString(w, data)
+	w.Close()
+	return b.String()
+}
+
+// keysIn returns those of n numbered keys that are in a range of slots.
+func keysIn(n, first, last int) (keys []string) {
+	for i := range n {
+		if key := fmt.Appendf(nil, "key:%d", i); first <= hashslot.Of(key) && hashslot.Of(key) <= last {
+			keys = append(keys, string(key))
+		}
+	}
+	return keys
+}
+
+// directory maps the names of files to their content. The name - stands for the standard input.
+type directory map[string]string
+
+// inspect returns all that the check of some files says.
+func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (said string, err error) {
+	t.Chdir(t.TempDir())
+	for name, content := range d {
+		if err := os.WriteFile(name, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	found := &findings{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { said += text + "\n" }})}
+	v := found.inspectFiles(t.Context(), Files{Paths: strings.Fields(paths), Stdin: strings.NewReader(d[StdinPath])})
+	defer v.close()
+	err = found.err(t.Context())
+	return fmt.Sprintf("%s%d keys, %d commands: %v", said, v.counts.Keys, v.counts.Commands, err), err
+}
+
+type fileCase struct {
+	files       directory
+	paths, want string
+}
+
+func aofOf(base, increment string) directory {
+	const manifest = "file a.1.base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type i\n"
+	return directory{"a.manifest": manifest, "a.1.base.rdb": base, "a.1.incr.aof": increment}
+}
+
+func (d directory) with(name, content string) directory {
+	d[name] = content
+	return d
+}
+
+func TestWholeDataSetsAreAccepted(t *testing.T) {
+	base, write := rdbOf("aof-base=1", "a"), logOf("set b 1")
+	for i, c := range []fileCase{
+		{directory{"f": rdbOf()}, "f", "WARNING: the files have no keys"},
+		{directory{"f": rdbOf("a"), "g": gzipped(rdbOf("b")), "-": gzipped(rdbOf("c"))}, "f g -", "3 keys"},
+		{directory{"-": rdbOf("a") + strings.Repeat("0f", 20)}, "-", "1 keys"},
+		{directory{"f": rdbOf("df-ver=1", "aof-preamble=0", "a")}, "f", "1 keys"},
+		{directory{"f": rdbOf(keysIn(999, 0, 8191)...), "g": rdbOf(keysIn(999, 8192, 16383)...)}, "f g", "999 keys"},
+		{directory{"f": rdbOf("aof-preamble=1", "a") + write}, "f", "1 keys, 1 commands"},
+		{directory{"f": rdbOf("b"), "g": "#TS:1\r\n" + logOf("select 1") + write}, "f g", "1 keys, 1 commands"},
+		{aofOf(base, write), ".", "1 keys, 1 commands"},
+		{aofOf(write, write), "a.manifest", "0 keys, 2 commands"},
+		{aofOf(base, ""), "a.1.base.rdb", "1 keys"},
+		{aofOf(base, logOf("json.set j . 1", "flushall")+write), ".", "0 keys, 1 commands"},
+		{aofOf(base, logOf("select 1", "set c 1", "flushdb")+write), ".", "1 keys, 1 commands"},
+	} {
+		if said, err := c.files.inspect(t, c.paths, false); err != nil || !strings.HasPrefix(said, c.want) {
+			t.Errorf("case %d: got %s, want %s", i, said, c.want)
+		}
+	}
+}
+
+func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
+	base, write := rdbOf("aof-base=1", "a"), logOf("set b 1")
+	upgraded := directory{"a": write, "i": write, "a.manifest": "file a seq 1 type b\nfile i seq 1 type i\n"}
+	for i, c := range []fileCase{
+		{aofOf(base, write), "a.1.base.rdb", "import a.manifest instead"},
+		{aofOf(base, write), "a.1.incr.aof", "import a.manifest instead"},
+		{upgraded, "a", "import a.manifest instead"},
+		{directory{"dump.rdb": base}, "dump.rdb", "only a part of an AOF"},
+		{directory{"-": gzipped(base)}, "-", "only a part of an AOF"},
+		{directory{"a.3.base.aof": write}, "a.3.base.aof", "only a part of an AOF"},
+		{aofOf(base, write).with("a.2.incr.aof", write), ".", "does not list the newer file"},
+		{aofOf(base, write+write[:9]), ".", "ends with 9 bytes"},
+		{aofOf(base, write+logOf("multi", "flushall")), ".", "1 keys, 1 commands"},
+		{directory{"f": rdbOf("df-ver=1", "shard-count=2")}, "f", "Dragonfly"},
+		{directory{"f": rdbOf("df-ver=1", "shard-id=0", "a")}, "f", "Dragonfly"},
+		{directory{"d-summary.dfs": rdbOf()}, "d-summary.dfs", "Dragonfly"},
+		{directory{"f": rdbOf(keysIn(999, 5461, 10922)...)}, "f", "master of a Redis Cluster"},
+		{directory{"f": rdbOf(append(keysIn(99, 0, 5460), "slot-info=0,1,0")...)}, "f", "master of a Redis Cluster"},
+		{directory{"f": rdbOf(keysIn(999, 0, 5460)...), "g": rdbOf(keysIn(999, 10923, 16383)...)}, "f g", "slots 54"},
+	} {
+		for _, accept := range []bool{false, true} {
+			if said, err := c.files.inspect(t, c.paths, accept); (err == nil) != accept || !strings.Contains(said, c.want) {
+				t.Errorf("case %d with AcceptLoss %v: got %s, want %s", i, accept, said, c.want)
+			}
+		}
+	}
+}
+
+func TestBadFilesAreRefusedDespiteAcceptLoss(t *testing.T) {
+	one, write := rdbOf("a"), logOf("set a 1")
+	for i, c := range []fileCase{
+		{directory{"f": one}, "f ./f", "are the same file"},
+		{directory{"-": one}, "- -", "are the same file"},
+		{directory{"f": one, "g": rdbOf("b", "a")}, "f g", `"a" of database 0: it is in both f and g`},
+		{directory{"f": one, "g": write}, "f g", "keys in common"},
+		{directory{"-": one + rdbOf("b")}, "-", "follow its end mark"},
+		{directory{"-": ""}, "-", "is empty"},
+		{directory{"-": "SYNC failed"}, "-", "not an RDB file or an AOF"},
+		{directory{"f": strings.TrimRight(gzipped(write), "\x00")}, "f", "damaged or cut off"},
+		{directory{"f": one}, ".", "has 0 AOF manifests"},
+		{directory{"a.manifest": "file gone seq 1 type i\n"}, ".", "open gone"},
+		{aofOf("", write), ".", "is empty"},
+		{aofOf(write[:9], write), ".", "not the last file"},
+		{aofOf(one, write+"x"+write), ".", "damaged at byte 27"},
+		{aofOf(one, logOf("swapdb 0 1", "flushdb")), ".", "SWAPDB"},
+		{aofOf(one, logOf("function load x", "flushall")), ".", "FUNCTION"},
+		{aofOf(one, logOf("set a 1 unheard")), ".", "syntax error"},
+		{aofOf(one, logOf("setex a 1 v")), ".", "relative"},
+		{directory{"f": one, "g": logOf("move b 1", "flushdb")}, "f g", "keys of the other files"},
+	} {
+		if said, err := c.files.inspect(t, c.paths, true); err == nil || !strings.Contains(said, c.want) {
+			t.Errorf("case %d: got %s, want %s", i, said, c.want)
+		}
+	}
+}
+
+// Numbered keys leave much wider gaps between their slots than random ones.
+func TestNumberedKeysAreNoMissingMaster(t *testing.T) {
+	for _, format := range []string{"key:%d%s", "%08d%s", "%06x%s"} {
+		for suffix := range 32 {
+			var c coverage
+			for i, next := 1, 1; i < 3000; i++ {
+				c.used[hashslot.Of(fmt.Appendf(nil, format, i, strings.Repeat("s", suffix)))] = true
+				if i < next {
+					continue
+				}
+				next += 1 + i/2
+				if isCertain, loss := c.missingMasters(1); isCertain {
+					t.Errorf("%d keys like %s with a suffix of %d bytes: %v", i, format, suffix, loss)
+				}
+			}
+		}
+	}
+}
+
+func TestASilentPipeCanBeInterrupted(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	r, w := io.Pipe()
+	defer w.Close()
+	go func() {
+		io.WriteString(w, "R")
+		cancel()
+	}()
+	found := &findings{im: New(Options{})}
+	found.inspectFiles(ctx, Files{Paths: []string{StdinPath}, Stdin: r}).close()
+	if err := found.err(ctx); !errors.Is(err, context.Canceled) {
+		t.Error(err)
+	}
+}
+
+// FuzzInput checks that no file causes a panic.
+func FuzzInput(f *testing.F) {
+	f.Add([]byte(rdbOf("aof-preamble=1", "a") + "#TS:1\r\n" + logOf("multi", "copy a b db 1", "flushdb", "exec")))
+	f.Add([]byte(logOf("copy", "select 99", "hsetex k fields 1 a b pxat 5", "xadd s maxlen = 1 limit 1 1 a b")))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		in := &input{name: "f", files: []*file{{data: data}}}
+		v := &inventory{findings: &findings{im: New(Options{Note: func(string) {}})}, inputs: []*input{in}}
+		if v.prepare(t.Context(), in) == nil {
+			v.checkBase(t.Context(), 0)
+			v.checkLogs(t.Context(), 0)
+		}
+	})
+}

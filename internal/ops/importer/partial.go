@@ -1,0 +1,138 @@
+package importer
+
+import (
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/aof"
+	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
+)
+
+// This file recognizes inputs that are valid, but hold only a part of a data set.
+
+// dragonflyName matches the files of Dragonfly's own format. Those of early versions have no fields that say so.
+var dragonflyName = regexp.MustCompile(`-(summary|\d{4})\.dfs(\.gz)?$`)
+
+// missingFiles returns nil unless the input needs further files.
+func (in *input) missingFiles() error {
+	if in.manifest != "" {
+		return in.unlistedFiles()
+	}
+	origin := rdb.OriginOf(in.files[0].data)
+	if origin == rdb.DragonflyPart || dragonflyName.MatchString(in.name) {
+		return fmt.Errorf("%s is only a part of a Dragonfly snapshot: run SAVE RDB there, and import that", in.name)
+	}
+	part, isPart := aof.ParseName(filepath.Base(in.name))
+	manifest := in.name + aof.ManifestSuffix // The AOF of Redis 6 keeps its name when it becomes a base.
+	if isPart {
+		manifest = filepath.Join(filepath.Dir(in.name), part.Manifest)
+	}
+	listed, err := readManifest(manifest)
+	hasMore := func(path string) bool { return path != filepath.Clean(in.name) && !isEmptyFile(path) }
+	switch {
+	case slices.ContainsFunc(listed, hasMore):
+		return fmt.Errorf("%s is only a part of an AOF: import %s instead", in.name, manifest)
+	case err != nil && (isPart || origin == rdb.AOFBase):
+		return fmt.Errorf("%s is only a part of an AOF: import the whole AOF directory instead", in.name)
+	}
+	return nil
+}
+
+func isEmptyFile(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Size() == 0
+}
+
+// unlistedFiles looks for writes that are newer than the manifest. A directory has them if it was copied during a
+// rewrite, or if the manifest was cut off.
+func (in *input) unlistedFiles() error {
+	last, _ := aof.ParseName(filepath.Base(in.files[len(in.files)-1].name))
+	dir := filepath.Dir(in.manifest)
+	entries, _ := os.ReadDir(dir) // The listed files may be readable although the directory is not.
+	for _, e := range entries {
+		part, _ := aof.ParseName(e.Name())
+		isNewer := part.Incremental && (!last.Incremental || part.Seq > last.Seq)
+		if isNewer && part.Manifest == filepath.Base(in.manifest) && !isEmptyFile(filepath.Join(dir, e.Name())) {
+			return fmt.Errorf("%s does not list the newer file %s: %s", in.manifest, e.Name(), stopServer)
+		}
+	}
+	return nil
+}
+
+const stopServer = "shut the server down and import its AOF again"
+
+// laterWrites returns nil unless the input is an AOF to which a server still appends.
+func (in *input) laterWrites() error {
+	changed := (in.manifest != "" || len(in.logs) > 0) && slices.ContainsFunc(in.files, (*file).hasChanged)
+	if in.manifest != "" { // A rewrite continues in a new file.
+		listed, err := readManifest(in.manifest)
+		changed = changed || err != nil || len(listed) != len(in.files)
+	}
+	if changed {
+		return fmt.Errorf("%s has changed since the import began: %s", in.name, stopServer)
+	}
+	return nil
+}
+
+// No file says which slots its master had, or how many masters there were. But keys spread evenly over all slots, so a
+// missing master leaves a range of slots without keys. These are numbers of keys that one would expect in that range.
+// They are high because the slots of numbered keys are far from random: 100 such keys may leave half of the slots empty.
+const (
+	gapSuspicious = 30
+	gapCertain    = 300
+)
+
+// coverage is the slots in which the inputs have keys.
+type coverage struct {
+	used [hashslot.Count]bool
+	// isCluster is true if an input says that it is from a Redis Cluster.
+	isCluster bool
+}
+
+// widestGap returns the longest range of unused slots, which may wrap around. It also estimates how many keys the
+// range would have if it was as full as the other slots.
+func (c *coverage) widestGap() (first, last int, expected float64) {
+	start := slices.Index(c.used[:], true)
+	width, used, previous := 0, 0, start
+	for slot := start + 1; start >= 0 && slot <= start+hashslot.Count; slot++ {
+		if !c.used[slot%hashslot.Count] {
+			continue
+		}
+		if gap := slot - previous - 1; gap > width {
+			first, width = previous+1, gap
+		}
+		used++
+		previous = slot
+	}
+	// A few keys say nothing, even if their slots are neighbors. So the other slots count as at least 256.
+	share := float64(used) / float64(max(hashslot.Count-width, 256)+1)
+	expected = min(-math.Log1p(-share)*float64(width), float64(used*used)/4)
+	return first % hashslot.Count, (first + width - 1) % hashslot.Count, expected
+}
+
+// missingMasters returns an error if the inputs seem to lack a master of a Redis Cluster. Unless isCertain is true,
+// that is only a suspicion.
+func (c *coverage) missingMasters(inputs int) (isCertain bool, loss error) {
+	const advice = "name the files of all masters in one command"
+	first, last, expected := c.widestGap()
+	ranges := fmt.Sprintf("%d-%d", first, last)
+	if last < first {
+		ranges = fmt.Sprintf("0-%d and %d-%d", last, first, hashslot.Count-1)
+	}
+	gap := fmt.Errorf("no key is in the slots %s, as if a master of a Redis Cluster was missing: %s", ranges, advice)
+	isOneMaster := c.isCluster && inputs == 1
+	switch {
+	case expected >= gapCertain, expected >= gapSuspicious && isOneMaster:
+		return true, gap
+	case expected >= gapSuspicious:
+		return false, gap
+	case isOneMaster:
+		return false, fmt.Errorf("the file is from one node of a Redis Cluster: if that has other masters, %s", advice)
+	}
+	return false, nil
+}

@@ -1,0 +1,142 @@
+package importer
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"sync"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/redis/aof"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// flushes says where an AOF has last emptied its databases. An import leaves out what precedes a flush instead of
+// running it, because a flush may be too large for a transaction, and would delete the keys of other inputs too.
+//
+// The commands of an AOF are numbered from 1, and its base has the number 0.
+type flushes struct {
+	all        int64
+	byDatabase map[int]int64
+	// crossed is true if a key has been moved or copied between databases since the last FLUSHALL. Such a key may
+	// outlive the database that it came from, so each later FLUSHDB has to run.
+	crossed bool
+}
+
+// see takes note of the command with the given number.
+func (f *flushes) see(number int64, c *aof.Command) {
+	switch {
+	case c.Is("flushall"):
+		*f = flushes{all: number}
+	case c.Is("flushdb") && !f.crossed:
+		if f.byDatabase == nil {
+			f.byDatabase = make(map[int]int64)
+		}
+		f.byDatabase[c.Database] = number
+	case c.Is("swapdb"), c.Is("move"), c.Is("copy") && catalog.FindAtLeader(c.Args).Others(c.Args) != nil:
+		f.crossed = true
+	}
+}
+
+// erase reports whether a flush undoes what the command with the given number has written to a database.
+func (f *flushes) erase(number int64, database int) bool {
+	last := max(f.all, f.byDatabase[database])
+	return last > 0 && number <= last
+}
+
+// scan finds the flushes of the logs. If the last log ends within a command or a transaction, scan drops that tail as
+// a server would, and returns its size.
+func (in *input) scan(ctx context.Context) (tail int, err error) {
+	in.flushes = flushes{}
+	number := int64(0)
+	for i, l := range in.logs {
+		complete, err := aof.Walk(l.data, l.from, func(c *aof.Command) error {
+			number++
+			in.flushes.see(number, c)
+			return ctx.Err()
+		})
+		switch {
+		case err != nil:
+			return 0, fmt.Errorf("%s: %w", l.name, err)
+		case complete == len(l.data):
+		case i < len(in.logs)-1:
+			return 0, fmt.Errorf("%s is cut off after byte %d, and is not the last file of its AOF", l.name, complete)
+		default:
+			in.logs[i].data = l.data[:complete]
+			_, err = in.scan(ctx) // The tail may have had a flush.
+			return len(l.data) - complete, err
+		}
+	}
+	return 0, nil
+}
+
+// eachCommand visits the commands of an input that no flush undoes, and counts the bytes of its logs as done.
+func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *aof.Command) error) error {
+	number := int64(0)
+	for _, l := range in.logs {
+		counted := l.from
+		each := func(c *aof.Command) error {
+			number++
+			im.done.Add(int64(c.End - counted))
+			counted = c.End
+			if err := ctx.Err(); err != nil || in.flushes.erase(number, c.Database) && !c.Is("function") {
+				return err
+			}
+			return visit(&l, c)
+		}
+		err := guarded(func() error {
+			complete, err := aof.Walk(l.data, l.from, each)
+			if err == nil && complete < len(l.data) {
+				return errFileChanged
+			}
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", l.name, err)
+		}
+	}
+	return nil
+}
+
+// replay applies the logs of the inputs as if a master had sent them. It returns the position after the last command,
+// which still says that the cluster has no whole copy.
+func (im *Import) replay(ctx context.Context, inputs []*input, at position) (position, error) {
+	r, w := io.Pipe()
+	var feeding sync.WaitGroup
+	defer feeding.Wait()
+	defer r.Close()
+	feeding.Go(func() { w.CloseWithError(im.feed(ctx, inputs, w)) })
+	a := applier{stream: &stream{im: im}, queue: queue{take: r.Read}, at: at, wanted: stepsMin, most: stepsMax}
+	for a.queue.fill(); len(a.queue.steps) > 0; a.queue.fill() {
+		if err := a.try(ctx, a.queue.next(a.wanted, a.most)); err != nil {
+			return a.at, err
+		}
+	}
+	if !errors.Is(a.queue.stop, io.EOF) {
+		return a.at, a.queue.stop
+	}
+	return a.at, nil
+}
+
+// feed writes the commands of the inputs as one stream.
+func (im *Import) feed(ctx context.Context, inputs []*input, to io.Writer) error {
+	out, selected := bufio.NewWriterSize(to, readBytes), 0
+	for _, in := range inputs {
+		err := im.eachCommand(ctx, in, func(_ *log, c *aof.Command) error {
+			b := out.AvailableBuffer()
+			if c.Database != selected {
+				b = remote.AppendCommand(b, "SELECT", strconv.Itoa(c.Database))
+				selected = c.Database
+			}
+			_, err := out.Write(append(b, c.Raw...)) // Only this goroutine is guarded, so it must do the copying.
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return out.Flush()
+}

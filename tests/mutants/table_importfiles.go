@@ -1,0 +1,42 @@
+package main
+
+// importFileMutants returns bugs in imports from files.
+func importFileMutants() []*mutant {
+	const (
+		files    = "internal/ops/importer/"
+		importer = "./internal/ops/importer"
+		virtual  = "./tests/virtual"
+	)
+	return []*mutant{
+		{
+			name:    "files-part-accepted",
+			breaks:  "the base of an AOF is not imported as if it were complete",
+			changes: in(files+"inventory.go", "v.lacks(in.missingFiles())", ""),
+			killers: by(importer, "TestPartsOfDataSetsNeedAcceptLoss"),
+		},
+		{
+			name:    "files-overwrite-each-other",
+			breaks:  "a key that is in two files stops the import",
+			changes: in(files+"inventory.go", "v.checkDuplicates(ctx)", ""),
+			killers: by(importer, "TestBadFilesAreRefusedDespiteAcceptLoss"),
+		},
+		{
+			name:    "files-expire-early",
+			breaks:  "a key does not expire before a later command of its AOF renews it",
+			changes: in(files+"inventory.go", "v.seeExpiries(expiry)", "_ = expiry"),
+			killers: by(virtual, "TestAnAOFKeepsRenewedKeys"),
+		},
+		{
+			name:    "files-ignore-late-clock",
+			breaks:  "an AOF is not applied with the clock that another import has left",
+			changes: in(files+"files.go", "return own, false, v.checkClock(ctx)", "return own, false, nil"),
+			killers: by(virtual, "TestAnInterruptedImportGetsOtherFiles"),
+		},
+		{
+			name:    "files-one-listpack-form",
+			breaks:  "listpacks of both Redis 7 and Redis 8.8 are read",
+			changes: in("internal/redis/rdb/backlen.go", "len(d.rest) > 0 && d.rest[0] == 0", "true"),
+			killers: by("./internal/redis/rdb", "TestBacklensOfRealServers"),
+		},
+	}
+}

@@ -1,0 +1,174 @@
+package virtual
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
+)
+
+// files writes a file for each of the contents.
+func (s *importing) files(contents ...[]byte) (from importer.Files) {
+	dir := s.t.TempDir()
+	for i, content := range contents {
+		from.Paths = append(from.Paths, filepath.Join(dir, fmt.Sprint("file", i)))
+		succeeds(s.t, os.WriteFile(from.Paths[i], content, 0o600))
+	}
+	return from
+}
+
+func (s *importing) importThrough(ctx context.Context, nodes backup.Cluster,
+	from importer.Files) (n importer.Counts, err error) {
+	err = s.commandThrough(nodes, func(im *importer.Import) (err error) {
+		n, err = im.Files(ctx, from)
+		return err
+	})
+	return n, err
+}
+
+func (s *importing) importFiles(contents ...[]byte) error {
+	_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(contents...))
+	return err
+}
+
+func (s *importing) checkFiles(contents ...[]byte) error {
+	return s.command(func(im *importer.Import) error {
+		_, err := im.CheckFiles(s.t.Context(), s.files(contents...))
+		return err
+	})
+}
+
+// interruptImport imports files, and breaks off before the nth request that counts.
+func (s *importing) interruptImport(n int, counts func(any) bool, contents ...[]byte) {
+	s.t.Helper()
+	ctx, cancel := context.WithCancel(s.t.Context())
+	defer cancel()
+	nodes, _ := s.pausedAt(n, counts, cancel)
+	_, err := s.importThrough(ctx, nodes, s.files(contents...))
+	failsWith(s.t, err, "run the command again")
+}
+
+func hasRecords(request any) bool {
+	q, _ := request.(*flotillav1.LoadRequest)
+	return len(q.GetRecords()) > 0
+}
+
+// aofWith returns an AOF whose preamble has the key base, with the value 1 and the given expiry.
+func aofWith(expires time.Time, commands ...string) []byte {
+	file := binary.LittleEndian.AppendUint64([]byte("REDIS0009\xfa\x0caof-preamble\x011\xfc"), uint64(expires.UnixMilli()))
+	return slices.Concat(file, []byte("\x00\x04base\x011\xff"), make([]byte, 8), commandLog(commands...))
+}
+
+func commandLog(commands ...string) (file []byte) {
+	for _, command := range commands {
+		file = remote.AppendCommand(file, strings.Fields(command)...)
+	}
+	return file
+}
+
+func TestAnAOFKeepsRenewedKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		at := func(hours time.Duration) time.Time { return time.Now().Add(hours * time.Hour) }
+		for _, baseExpires := range []time.Time{at(-9), at(-1)} {
+			succeeds(s.t, s.importFiles(aofWith(baseExpires, "INCR base", "PERSIST base",
+				fmt.Sprint("SET renewed 7 PXAT ", at(-5).UnixMilli()), fmt.Sprint("EXPIREAT renewed ", at(1).Unix()),
+				fmt.Sprint("SET expired 1 PXAT ", at(-2).UnixMilli()), "INCR expired")))
+			s.has(map[string]int{"base": 2, "renewed": 7})
+			_, err := s.keys.Clear(s.t.Context())
+			succeeds(s.t, err)
+		}
+	})
+}
+
+func TestAFlushInAnAOFSparesOtherFiles(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		flushed := aofWith(time.Now().Add(time.Hour), "SET early 1", "FLUSHALL", "INCR late", "SELECT 1", "SET k 1")
+		many := commandLog(slices.Repeat([]string{"INCR many"}, 1000)...)
+		succeeds(s.t, s.importFiles(s.master.file(), flushed, many))
+		s.master.counters["late"], s.master.counters["many"] = 1, 1000
+		s.has(s.master.counters)
+	})
+}
+
+func TestAKeyOfAnAOFOutlivesItsFirstDatabase(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		succeeds(s.t, s.importFiles(commandLog("SELECT 1", "MSET a 1 b 2", "MOVE a 0", "FLUSHDB", "MOVE b 0")))
+		s.has(map[string]int{"a": 1})
+	})
+}
+
+func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		failsWith(s.t, s.importFiles(commandLog("SET a 1", "LPUSH a x")), "WRONGTYPE", "is open, and has no keys")
+		s.has(nil)
+
+		from := s.files(commandLog("SET a 1"))
+		grows, _ := s.pausedAt(1, isClear, func() { os.WriteFile(from.Paths[0], commandLog("SET a 1", "INCR a"), 0) })
+		_, err := s.importThrough(s.t.Context(), grows, from)
+		failsWith(s.t, err, "has changed since the import began", "is open, and has no keys")
+		s.has(nil)
+	})
+}
+
+func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		renewed := aofWith(time.Now().Add(-time.Hour), "INCR base", "PERSIST base")
+		s.interruptImport(4, hasRecords, s.master.file())
+		failsWith(s.t, s.checkFiles(renewed), "would expire too early")
+		failsWith(s.t, s.importFiles(renewed), "would expire too early")
+		succeeds(s.t, s.abandon())
+
+		s.interruptImport(4, hasRecords, s.master.file(), renewed)
+		failsWith(s.t, s.finish(true), "no whole copy")
+		succeeds(s.t, s.importFiles(renewed))
+		s.has(map[string]int{"base": 2})
+
+		_, err := s.keys.Clear(s.t.Context())
+		succeeds(s.t, err)
+		s.interruptImport(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), renewed)
+		failsWith(s.t, s.importFiles(s.master.file()), "these files were not imported")
+		s.has(map[string]int{"base": 2})
+	})
+}
+
+func TestFilesDoNotDisturbALiveImport(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		live := s.start().inStep()
+		failsWith(s.t, s.checkFiles(commandLog("SET a 1")), "an import from a server")
+		failsWith(s.t, s.importFiles(commandLog("SET a 1")), "an import from a server")
+		live.inStep()
+		succeeds(s.t, s.finish(false))
+		s.has(s.master.counters)
+	})
+}
+
+func TestADryRunNamesAllAndChangesNothing(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		checkLive := func(im *importer.Import) error {
+			_, err := im.CheckLive(s.t.Context(), s.master.server())
+			return err
+		}
+		succeeds(s.t, s.checkFiles(s.master.file()))
+		succeeds(s.t, s.command(checkLive))
+		s.has(nil)
+
+		succeeds(s.t, s.importFiles(commandLog("SET own 1")))
+		s.master.increment("", backup.ImportKey)
+		failsWith(s.t, s.command(checkLive), "has keys", "cannot store (2 in all)")
+		file := s.master.file()
+		failsWith(s.t, s.checkFiles(file[:30], file, commandLog("SWAPDB 0 1", "EVAL x 0", "INCR counter0", "MULTI")),
+			"has keys", "file0: damaged", "cannot store (2 in all)", "cannot apply (2 in all)", "keys in common",
+			"unfinished command")
+		s.has(map[string]int{"own": 1})
+	})
+}
