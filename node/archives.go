@@ -46,8 +46,9 @@ type archives struct {
 type archive struct {
 	logstore.Archive
 	cut    int64
-	frozen bool                        // The record of cut shows that the cluster is frozen.
 	stored map[raft.GroupID]raft.Index // nil after a restart
+	// frozen and exported are what the archive has said about the record of cut.
+	frozen, exported bool
 }
 
 // openArchives remembers the archives that the node knew before it was restarted.
@@ -105,6 +106,7 @@ func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (note boo
 	}
 	if q.GetCut() == own.cut {
 		own.frozen = q.GetFrozen()
+		own.exported = q.GetExported()
 	}
 	own.Heard, own.Every = now, time.Duration(q.GetEvery())*time.Millisecond
 	own.stored = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
@@ -153,7 +155,8 @@ func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 	defer a.mu.Unlock()
 	for name, own := range a.known {
 		if now.Sub(own.Heard) <= archiveForget {
-			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: own.cut, Every: own.Every.Milliseconds(), Frozen: own.frozen})
+			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: own.cut, Every: own.Every.Milliseconds(),
+				Frozen: own.frozen, Exported: own.exported})
 		}
 	}
 	return all

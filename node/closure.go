@@ -95,11 +95,16 @@ func (c *closures) Describe(ctx context.Context, q *flotillav1.DescribeClosureRe
 	if self, known := n.ctrl.Identity(); !known || self.ClusterID != q.GetClusterId() {
 		return nil, status.Error(codes.FailedPrecondition, "the node does not belong to that cluster")
 	}
-	return &flotillav1.DescribeClosureResponse{
-		Closure:   c.firstClosure(c.witnesses()),
+	groups := c.witnesses()
+	r := &flotillav1.DescribeClosureResponse{
+		Closure:   c.firstClosure(groups),
 		Archives:  n.archives.describe(time.Now()),
 		MayFreeze: n.servers.guard.Allows(ctx, flotillav1.Backup_Close_FullMethodName),
-	}, nil
+	}
+	if len(groups) > 0 { // The first group is the oldest.
+		r.Restored, r.Followed = n.kv.Origin(groups[0])
+	}
+	return r, nil
 }
 
 // checkOpen returns an error unless the cluster is known to take writes from clients.

@@ -61,3 +61,22 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 		Source: c.Standby.Source, Cut: c.Standby.Cut, Rewriting: c.Standby.ClearedRound != 0, Finishing: c.Standby.Finishing,
 	}
 }
+
+// Origin returns the name of the restore, import or standby that has last filled a group, and for a standby the
+// location that it has followed. Both are "" if there was none, or if this node cannot tell.
+func (s *Server) Origin(id raft.GroupID) (name, location string) {
+	g := s.group(id)
+	if g == nil {
+		return "", ""
+	}
+	view, err := g.replica.View()
+	if err != nil {
+		return "", ""
+	}
+	defer view.Close()
+	state, err := machine.ReadGroup(view)
+	if err != nil {
+		return "", ""
+	}
+	return state.Restored, state.Followed
+}

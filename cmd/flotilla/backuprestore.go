@@ -329,7 +329,7 @@ func newBackupAbandonCommand(g *globals) *cobra.Command {
 		Long: `End a restore that broke off, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
 name the backup. A standby or an import is given up in the same way, but the command
-refuses if that may have the only copy of the keys.
+refuses if the cluster may hold the only copy of the keys.
 
 If the restore broke off when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,
@@ -350,13 +350,15 @@ nothing is deleted, and the cluster serves them all.`,
 				if err != nil {
 					return err
 				}
-				return backup.AbandonStandby(c.Context(), args[0], nodes, location, acceptLoss)
+				return backup.AbandonStandby(c.Context(), args[0], nodes, backup.AbandonOptions{Archive: location, AcceptLoss: acceptLoss,
+					Warn: warnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
 			}
 			return backup.Abandon(c.Context(), args[0], nodes)
 		},
 	}
 	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "delete the keys even if they may be the only copy")
 	command.Flags().StringVar(&archive, "archive", "", "for a standby, the `LOCATION` of the archive that it follows")
+	addYesFlag(command)
 	at.addFlags(command)
 	return command
 }

@@ -55,3 +55,11 @@ func awaitYes(ctx context.Context, in io.Reader) error {
 	}
 	return errNotConfirmed
 }
+
+// warnAndConfirm returns a function that prints a warning, also in scripts, and then calls confirm with its consequence.
+func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) error {
+	return func(warning string) error {
+		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", warning)
+		return confirm(c, consequence)
+	}
+}

@@ -44,10 +44,7 @@ the running archive, or reads the archive's location itself.`,
 			if o.Archive, err = at.named(archive); err != nil {
 				return err
 			}
-			o.Warn = func(warning string) error {
-				fmt.Fprintln(c.ErrOrStderr(), "WARNING:", warning)
-				return confirm(c, "If flotilla take-over --accept-loss has run, both clusters will take writes.")
-			}
+			o.Warn = warnAndConfirm(c, "If a standby has taken over, both clusters will take writes.")
 			if err := backup.Thaw(c.Context(), nodes, o); err != nil {
 				return err
 			}
@@ -56,7 +53,7 @@ the running archive, or reads the archive's location itself.`,
 		},
 	}
 	command.Flags().BoolVar(&undo, "undo", false, "serve clients again")
-	command.Flags().StringVar(&archive, "archive", "", "with --undo, the `LOCATION` of the cluster's archive, if that does not run")
+	command.Flags().StringVar(&archive, "archive", "", "with --undo, the `LOCATION` of the cluster's archive, if no archive process is running")
 	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "with --undo, serve even if another cluster or a Redis may have replaced this one")
 	at.addFlags(command)
 	addYesFlag(command)

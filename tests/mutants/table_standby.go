@@ -161,7 +161,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "archive-does-not-revoke",
 			breaks:  "an undo through the archive makes running take-overs fail",
-			changes: in(backup+"archive.go", "wasFrozen && !r.Frozen {", "wasFrozen && false {"),
+			changes: in(backup+"archive.go", "case previous.Frozen && !r.Frozen, ", "case "),
 			killers: by(virtual, "TestAnUndoRevokesAClaimThatIsOnItsWay"),
 		},
 		{
@@ -173,7 +173,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "last-copy-abandoned",
 			breaks:  "a standby with the only copy is not abandoned",
-			changes: in(backup+"lastcopy.go", "if !acceptLoss {", "if false {"),
+			changes: in(backup+"lastcopy.go", "if !o.AcceptLoss {", "if false {"),
 			killers: by(virtual, "TestRandomSwitches"),
 		},
 		{

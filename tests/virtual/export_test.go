@@ -114,13 +114,15 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 			server := redistest.Start(t)
 			inRegions(t, 1, func(r *regions) {
 				r.key = key
-				r.archive(r.primary)
+				r.followed()
 				r.freeze()
 				succeeds(r.t, r.export(server, func() {}).wait())
 				for range 2 {
 					failsWith(r.t, r.undo(backup.ThawOptions{}), "an export of this cluster has finished")
 				}
+				failsWith(r.t, r.takeOver(false).wait(), "was exported")
 				succeeds(r.t, r.undo(backup.ThawOptions{AcceptLoss: true}))
+				r.catchesUp()
 				r.freeze()
 				succeeds(r.t, r.undo(backup.ThawOptions{}))
 			})

@@ -42,7 +42,8 @@ func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
 	if err != nil || closed == nil {
 		return err
 	}
-	return backup.AbandonStandby(r.t.Context(), closed.GetName(), backupNodes{r.standby}, archive, acceptLoss)
+	return backup.AbandonStandby(r.t.Context(), closed.GetName(), backupNodes{r.standby},
+		backup.AbandonOptions{Archive: archive, AcceptLoss: acceptLoss})
 }
 
 func (r *regions) standbyHas(key string) {
@@ -99,6 +100,8 @@ func TestAMistakeIsNoLostLocation(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.key = locationKey
 		_, follower := r.followed()
+		_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
+		failsWith(r.t, err, "still receives new records")
 		follower.stop()
 		for name, want := range map[string]string{r.dir + "x": "This standby follows " + r.dir, r.dir: "no key was given"} {
 			_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})

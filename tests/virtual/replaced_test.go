@@ -3,6 +3,7 @@ package virtual
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -194,6 +195,8 @@ func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 		takeOver.stop()
 		succeeds(r.t, r.abandon(backup.Location{}, false))
 		failsWith(r.t, r.undo(backup.ThawOptions{}), "has taken over")
+		failsWith(r.t, r.backUpPrimary(backup.Options{TakeOver: true}), "may have newer writes")
+		failsWith(r.t, r.takeOver(true).wait(), "was abandoned")
 		succeeds(r.t, r.backUpPrimary(backup.Options{TakeOver: true}))
 		succeeds(r.t, r.undo(backup.ThawOptions{}))
 		if !takesWrites(r.t, r.primary) {
@@ -217,5 +220,69 @@ func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
 		if r.times("could not freeze the primary") != 1 || !strings.Contains(fmt.Sprint(result.Warnings), "lacks the rights") {
 			r.t.Errorf("the take-over warns of %q", result.Warnings)
 		}
+	})
+}
+
+// TestANewLocationOfTheSameNameFreezesTheOldPrimary, whichever archive gets there first.
+func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
+	for _, oldIsFirst := range []bool{true, false} {
+		t.Run(fmt.Sprint(oldIsFirst), func(t *testing.T) {
+			inRegions(t, 1, func(r *regions) {
+				archive, _ := r.followed()
+				archive.stop()
+				r.loseLocation()
+				succeeds(r.t, r.takeOver(true).wait())
+				order := []*nodetest.Cluster{r.standby, r.primary}
+				if oldIsFirst {
+					slices.Reverse(order)
+				}
+				for _, c := range order {
+					r.archive(c)
+				}
+				r.primaryIsRetired()
+			})
+		})
+	}
+}
+
+// TestADrillDoesNotStopThePrimary, even if its cluster is pointed at the real location afterwards.
+func TestADrillDoesNotStopThePrimary(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		archive, _ := r.followed()
+		archive.stop()
+		succeeds(r.t, r.takeOver(true).wait())
+		r.dir = r.t.TempDir()
+		r.archive(r.primary)
+		failsWith(r.t, r.archive(r.standby).wait(), "belong to another cluster")
+		failsWith(r.t, r.takeOver(false).wait(), "no standby")
+	})
+}
+
+// TestNoPlannedTakeOverFromAReplacedPrimary, although it is frozen, and this location does not know its successor.
+func TestNoPlannedTakeOverFromAReplacedPrimary(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		r.followed()
+		second := &regions{t: r.t, primary: r.primary, dir: r.t.TempDir()}
+		second.archive(r.primary).stop()
+		r.freeze()
+		current, err := second.place().Ownership(r.t.Context())
+		succeeds(r.t, err)
+		succeeds(r.t, second.place().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
+		succeeds(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, second.dir))
+		failsWith(r.t, r.takeOver(false).wait(), "cluster third has replaced it")
+	})
+}
+
+// TestTakingTheLocationBackFreezesTheSuccessor, so that again only one cluster takes writes.
+func TestTakingTheLocationBackFreezesTheSuccessor(t *testing.T) {
+	inRegions(t, 1, func(r *regions) {
+		r.followed()
+		succeeds(r.t, r.takeOver(true).wait())
+		r.primaryIsRetired()
+		successor := r.archive(r.standby)
+		succeeds(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
+		succeeds(r.t, r.undo(backup.ThawOptions{}))
+		failsWith(r.t, successor.wait(), "frozen now")
+		failsWith(r.t, r.takeOver(true).wait(), "no standby")
 	})
 }

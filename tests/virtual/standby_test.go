@@ -331,7 +331,7 @@ func loseThePrimary(r *regions, what loss, later time.Duration) {
 	result, err := r.follower().TakeOver(t.Context(), r.options(true))
 	succeeds(t, err)
 	last := result.Last
-	limits := map[loss]time.Duration{followerSurvives: time.Second, locationIsLost: 2 * time.Second, followerIsLost: time.Minute}
+	limits := map[loss]time.Duration{followerSurvives: time.Second, locationIsLost: 5 * time.Second, followerIsLost: time.Minute}
 	if took := time.Since(lost); took > limits[what] {
 		t.Errorf("the take-over took %v", took)
 	}

@@ -88,12 +88,13 @@ func (CloseRequest_Step) EnumDescriptor() ([]byte, []int) {
 type KeepLogRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Archive       string                 `protobuf:"bytes,2,opt,name=archive,proto3" json:"archive,omitempty"` // PLACE@ID of its repository; only PLACE if it has ended: then those of all repositories there have
-	Cut           int64                  `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`        // of the last record that it has stored, unix milliseconds; 0: none yet
-	Every         int64                  `protobuf:"varint,4,opt,name=every,proto3" json:"every,omitempty"`    // how often it stores one, in milliseconds
-	Logs          []*StoredLog           `protobuf:"bytes,5,rep,name=logs,proto3" json:"logs,omitempty"`       // what it has stored. Of groups that are not listed it needs all that there is
-	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"`    // the archive is given up: forget it
-	Frozen        bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`  // the last record shows that the cluster is frozen
+	Archive       string                 `protobuf:"bytes,2,opt,name=archive,proto3" json:"archive,omitempty"`    // PLACE@ID of its repository; only PLACE if it has ended: then those of all repositories there have
+	Cut           int64                  `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`           // of the last record that it has stored, unix milliseconds; 0: none yet
+	Every         int64                  `protobuf:"varint,4,opt,name=every,proto3" json:"every,omitempty"`       // how often it stores one, in milliseconds
+	Logs          []*StoredLog           `protobuf:"bytes,5,rep,name=logs,proto3" json:"logs,omitempty"`          // what it has stored. Of groups that are not listed it needs all that there is
+	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"`       // the archive is given up: forget it
+	Frozen        bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`     // the last record shows that the cluster is frozen
+	Exported      bool                   `protobuf:"varint,8,opt,name=exported,proto3" json:"exported,omitempty"` // an export has finished during that freeze
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -173,6 +174,13 @@ func (x *KeepLogRequest) GetEnded() bool {
 func (x *KeepLogRequest) GetFrozen() bool {
 	if x != nil {
 		return x.Frozen
+	}
+	return false
+}
+
+func (x *KeepLogRequest) GetExported() bool {
+	if x != nil {
+		return x.Exported
 	}
 	return false
 }
@@ -724,14 +732,16 @@ func (x *MarkRequest) GetBackedUp() int64 {
 }
 
 type MarkResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"` // OK, NOT_LEADER, UNAVAILABLE, UNKNOWN, BUSY, or INVALID
-	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	LeaderNode    uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`   // entries after this one are later than the cut
-	Moment        int64                  `protobuf:"varint,5,opt,name=moment,proto3" json:"moment,omitempty"` // of the group
-	Clock         int64                  `protobuf:"varint,6,opt,name=clock,proto3" json:"clock,omitempty"`   // of the group, unix milliseconds; 0: not known
-	Frozen        bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"` // the group is frozen, and was so before its moment
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"` // OK, NOT_LEADER, UNAVAILABLE, UNKNOWN, BUSY, or INVALID
+	Message    string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	LeaderNode uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
+	Index      uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`   // entries after this one are later than the cut
+	Moment     int64                  `protobuf:"varint,5,opt,name=moment,proto3" json:"moment,omitempty"` // of the group
+	Clock      int64                  `protobuf:"varint,6,opt,name=clock,proto3" json:"clock,omitempty"`   // of the group, unix milliseconds; 0: not known
+	Frozen     bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"` // the group is frozen, and was so before its moment
+	// freeze is the name of the group's freeze. It is also set while the freeze is being undone, when frozen is false.
+	Freeze        string `protobuf:"bytes,8,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -813,6 +823,13 @@ func (x *MarkResponse) GetFrozen() bool {
 		return x.Frozen
 	}
 	return false
+}
+
+func (x *MarkResponse) GetFreeze() string {
+	if x != nil {
+		return x.Freeze
+	}
+	return ""
 }
 
 type CloseRequest struct {
@@ -1631,7 +1648,7 @@ var File_flotilla_v1_backup_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xcb\x01\n" +
+	"\x18flotilla/v1/backup.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x14flotilla/v1/kv.proto\x1a\x1bflotilla/v1/migration.proto\"\xe7\x01\n" +
 	"\x0eKeepLogRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -1640,7 +1657,8 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05every\x18\x04 \x01(\x03R\x05every\x12*\n" +
 	"\x04logs\x18\x05 \x03(\v2\x16.flotilla.v1.StoredLogR\x04logs\x12\x14\n" +
 	"\x05ended\x18\x06 \x01(\bR\x05ended\x12\x16\n" +
-	"\x06frozen\x18\a \x01(\bR\x06frozen\"5\n" +
+	"\x06frozen\x18\a \x01(\bR\x06frozen\x12\x1a\n" +
+	"\bexported\x18\b \x01(\bR\bexported\"5\n" +
 	"\tStoredLog\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\"\x11\n" +
@@ -1683,7 +1701,7 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x10\n" +
 	"\x03cut\x18\x03 \x01(\x03R\x03cut\x12\x1b\n" +
-	"\tbacked_up\x18\x04 \x01(\x03R\bbackedUp\"\xcc\x01\n" +
+	"\tbacked_up\x18\x04 \x01(\x03R\bbackedUp\"\xe4\x01\n" +
 	"\fMarkResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -1692,7 +1710,8 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06moment\x18\x05 \x01(\x03R\x06moment\x12\x14\n" +
 	"\x05clock\x18\x06 \x01(\x03R\x05clock\x12\x16\n" +
-	"\x06frozen\x18\a \x01(\bR\x06frozen\"\xb3\x03\n" +
+	"\x06frozen\x18\a \x01(\bR\x06frozen\x12\x16\n" +
+	"\x06freeze\x18\b \x01(\tR\x06freeze\"\xb3\x03\n" +
 	"\fCloseRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +

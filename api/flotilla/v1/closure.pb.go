@@ -245,7 +245,11 @@ type DescribeClosureResponse struct {
 	Closure  *Closure        `protobuf:"bytes,1,opt,name=closure,proto3" json:"closure,omitempty"`
 	Archives []*KnownArchive `protobuf:"bytes,2,rep,name=archives,proto3" json:"archives,omitempty"`
 	// may_freeze is true if the caller has the rights to freeze the cluster.
-	MayFreeze     bool `protobuf:"varint,3,opt,name=may_freeze,json=mayFreeze,proto3" json:"may_freeze,omitempty"`
+	MayFreeze bool `protobuf:"varint,3,opt,name=may_freeze,json=mayFreeze,proto3" json:"may_freeze,omitempty"`
+	// restored is the name under which the cluster was last closed and completely filled.
+	Restored string `protobuf:"bytes,4,opt,name=restored,proto3" json:"restored,omitempty"`
+	// followed is Closure.source of that time, if the cluster was a standby.
+	Followed      string `protobuf:"bytes,5,opt,name=followed,proto3" json:"followed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -301,6 +305,20 @@ func (x *DescribeClosureResponse) GetMayFreeze() bool {
 	return false
 }
 
+func (x *DescribeClosureResponse) GetRestored() string {
+	if x != nil {
+		return x.Restored
+	}
+	return ""
+}
+
+func (x *DescribeClosureResponse) GetFollowed() string {
+	if x != nil {
+		return x.Followed
+	}
+	return ""
+}
+
 // KnownArchive has the fields of an archive's latest KeepLogRequest.
 type KnownArchive struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -309,6 +327,7 @@ type KnownArchive struct {
 	Cut           int64 `protobuf:"varint,2,opt,name=cut,proto3" json:"cut,omitempty"`
 	Every         int64 `protobuf:"varint,3,opt,name=every,proto3" json:"every,omitempty"`
 	Frozen        bool  `protobuf:"varint,4,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	Exported      bool  `protobuf:"varint,5,opt,name=exported,proto3" json:"exported,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -371,6 +390,13 @@ func (x *KnownArchive) GetFrozen() bool {
 	return false
 }
 
+func (x *KnownArchive) GetExported() bool {
+	if x != nil {
+		return x.Exported
+	}
+	return false
+}
+
 var File_flotilla_v1_closure_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_closure_proto_rawDesc = "" +
@@ -398,17 +424,20 @@ const file_flotilla_v1_closure_proto_rawDesc = "" +
 	"\x06FREEZE\x10\x03\"7\n" +
 	"\x16DescribeClosureRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\x9f\x01\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xd7\x01\n" +
 	"\x17DescribeClosureResponse\x12.\n" +
 	"\aclosure\x18\x01 \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\x125\n" +
 	"\barchives\x18\x02 \x03(\v2\x19.flotilla.v1.KnownArchiveR\barchives\x12\x1d\n" +
 	"\n" +
-	"may_freeze\x18\x03 \x01(\bR\tmayFreeze\"h\n" +
+	"may_freeze\x18\x03 \x01(\bR\tmayFreeze\x12\x1a\n" +
+	"\brestored\x18\x04 \x01(\tR\brestored\x12\x1a\n" +
+	"\bfollowed\x18\x05 \x01(\tR\bfollowed\"\x84\x01\n" +
 	"\fKnownArchive\x12\x18\n" +
 	"\aarchive\x18\x01 \x01(\tR\aarchive\x12\x10\n" +
 	"\x03cut\x18\x02 \x01(\x03R\x03cut\x12\x14\n" +
 	"\x05every\x18\x03 \x01(\x03R\x05every\x12\x16\n" +
-	"\x06frozen\x18\x04 \x01(\bR\x06frozen2a\n" +
+	"\x06frozen\x18\x04 \x01(\bR\x06frozen\x12\x1a\n" +
+	"\bexported\x18\x05 \x01(\bR\bexported2a\n" +
 	"\bClosures\x12U\n" +
 	"\bDescribe\x12#.flotilla.v1.DescribeClosureRequest\x1a$.flotilla.v1.DescribeClosureResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 

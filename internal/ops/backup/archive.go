@@ -11,7 +11,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -22,6 +21,9 @@ const archiveLock = "archive"
 
 // archivePause is the time until an archive tries again after it has failed.
 const archivePause = 5 * time.Second
+
+// frozenEveryMax limits the time between records of a frozen cluster, because Thaw may wait for the next one.
+const frozenEveryMax = 10 * time.Second
 
 // Archive adds to a repository what happens in a cluster.
 type Archive struct {
@@ -172,14 +174,17 @@ func (a *Archive) run(ctx context.Context) error {
 	if len(s.before) > 0 && s.before[0].Archived {
 		a.keeper.has(s.before[0], s.m)
 	}
-	wasFrozen := len(s.before) > 0 && s.before[0].Frozen
+	previous := new(Record)
+	if len(s.before) > 0 {
+		previous = s.before[0]
+	}
 	var rights freezeRights
 	for {
 		began := time.Now()
 		rights.refresh(ctx, a.Cluster, s.m)
 		r, err := s.next()
-		if err == nil && wasFrozen && !r.Frozen {
-			err = a.revokeFreeze(ctx, s.m)
+		if err == nil {
+			err = a.followFreeze(ctx, previous, r)
 		}
 		if err == nil {
 			r.Archived = true
@@ -190,7 +195,7 @@ func (a *Archive) run(ctx context.Context) error {
 			return s.cause(err)
 		}
 		a.begun = true
-		wasFrozen = r.Frozen
+		previous = r
 		a.shardMap.Store(s.m)
 		unlock()
 		a.keeper.has(r, s.m)
@@ -198,7 +203,11 @@ func (a *Archive) run(ctx context.Context) error {
 		if err := a.Saved(ctx, r); err != nil {
 			return s.cause(err)
 		}
-		if err := s.rest(began.Add(a.Every)); err != nil {
+		every := a.Every
+		if r.isClosed() {
+			every = min(every, frozenEveryMax)
+		}
+		if err := s.rest(began.Add(every)); err != nil {
 			return s.cause(err)
 		}
 	}
@@ -209,7 +218,7 @@ func (a *Archive) checkOwner(ctx context.Context) error {
 	m, err := a.Cluster.Map(ctx)
 	if err == nil {
 		a.shardMap.Store(m)
-		err = takeOwnership(ctx, a.Cluster, m.ClusterID, a.To, Options{})
+		err = takeOwnership(ctx, a.Cluster, m, a.To, Options{})
 	}
 	if err != nil && !a.begun && !errors.Is(err, ErrOtherCluster) {
 		records, _ := Records(ctx, a.To) // Without records the archive ends with err.
@@ -223,15 +232,22 @@ func (a *Archive) noteBegun(records []*Record) {
 	a.begun = a.begun || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
 }
 
-// revokeFreeze does its part for a Thaw that cannot reach the location.
-func (a *Archive) revokeFreeze(ctx context.Context, m *shardmap.Map) error {
-	_, err := revokeFreeze(ctx, a.To, m.ClusterID, func() error {
-		if err := renameFreeze(ctx, a.Cluster, m, protocol.Exported); !IsLasting(err) {
+// followFreeze does the archive's part for a Thaw that cannot reach the location, before r is saved. It revokes a
+// freeze that has ended, and passes on the note of an export. That note stays until the cluster serves again.
+func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
+	switch {
+	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
+		_, err := revokeFreeze(ctx, a.To, r.ClusterID, !r.isClosed())
+		r.Exported = errors.Is(err, errExported)
+		if !r.Exported {
 			return err
 		}
-		return nil // An archive without the rights for that must go on.
-	})
-	return err
+	case r.isClosed():
+		o, err := a.To.Ownership(ctx)
+		r.Exported = o.ExportedTo != ""
+		return err
+	}
+	return nil
 }
 
 // rightsCheckEvery is how often an archive checks whether its user could freeze the cluster.
@@ -285,6 +301,15 @@ func EndArchive(ctx context.Context, cluster Cluster, place string) error {
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return err
+	}
+	// Afterwards neither an archive nor Thaw would look for a successor there.
+	if at, err := (Location{}).orDirectory(place).open(ctx); err == nil {
+		defer at.Close()
+		if replaced, is := errors.AsType[replacedError](checkNotReplaced(ctx, at, m.ClusterID)); is {
+			if err := retireIfFrozen(ctx, cluster, m, replaced.successor); err != nil && !IsLasting(err) {
+				return err
+			}
+		}
 	}
 	return tellNodes(ctx, cluster, m, &flotillav1.KeepLogRequest{ClusterId: m.ClusterID, Archive: place, Ended: true})
 }

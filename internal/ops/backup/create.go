@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -41,7 +42,7 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 		return nil, err
 	}
 	defer s.stop()
-	if err := takeOwnership(ctx, cluster, s.clusterID, to, o); err != nil {
+	if err := takeOwnership(ctx, cluster, s.m, to, o); err != nil {
 		if replaced, is := errors.AsType[replacedError](err); is {
 			return nil, replaced.afterRetiring(retire(ctx, cluster, s.m, replaced.successor))
 		}
@@ -72,6 +73,8 @@ type series struct {
 	options   Options
 	clocks    reading // at the last cut
 	frozen    bool    // all groups were frozen before the last cut
+	// freeze is Record.Freeze for the last cut.
+	freeze string
 }
 
 // follow begins a series. It continues the last record of an archive of this cluster, or the last backup, as far as there is still a log.
@@ -109,11 +112,13 @@ func continued(own []*Record) (records []*Record) {
 func (s *series) next() (*Record, error) {
 	r := &Record{Version: recordVersion, ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards)}
 	before := s.clocks
+	s.freeze = ""
 	cut, at, err := s.cut()
 	if err != nil {
 		return nil, err
 	}
 	r.Cut, r.Ended, r.Frozen = cut, time.Now(), s.frozen
+	r.Freeze = s.freeze
 	r.Clock, r.Leap = s.clocks.shown, s.clocks.leapSince(before)
 	for _, id := range slices.Sorted(maps.Keys(s.copiers)) {
 		g, err := s.copiers[id].takeSealed(at[id].attempt)
@@ -273,6 +278,9 @@ func (s *series) mark() (cut int64, err error) {
 	s.clocks, s.frozen = reading{at: time.Now()}, len(now) > 0
 	for id, r := range now {
 		s.frozen = s.frozen && (r.GetFrozen() || !s.hasShards(id))
+		if name := r.GetFreeze(); name != "" && (s.freeze == "" || protocol.MayRenameFreeze(s.freeze, name)) {
+			s.freeze = name
+		}
 		if r.GetClock() != 0 { // otherwise it is not known
 			s.clocks.shown = max(s.clocks.shown, r.GetClock()+cutAhead.Milliseconds())
 		}

@@ -29,19 +29,10 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A follower needs no write access. If it has none, the take-over makes this note afterwards.
-	switch err := f.noteOpened(ctx); {
-	case errors.Is(err, errTakenBack):
-		return broken(err)
-	case errors.Is(err, repository.ErrInUse):
-		return err
+	if !f.isClaimed(claim) {
+		return broken(errTakenBack)
 	}
 	return f.finish(ctx, claim.FrozenAt != 0 && f.standby.mirror.Last.Cut >= claim.FrozenAt)
-}
-
-// noteOpened keeps the old primary from taking the location back.
-func (f *Follower) noteOpened(ctx context.Context) error {
-	return f.amendClaim(ctx, func(o *repository.Ownership) { o.Opened = true })
 }
 
 // amendClaim changes what the location says about the take-over.
@@ -68,7 +59,7 @@ func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Owner
 func (f *Follower) finishFromMirror(ctx context.Context) error {
 	trying, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
-	f.tryToClaim(trying)
+	_ = f.tryToClaim(trying) // The take-over warns that the old primary may go on.
 	s := f.standby
 	if s == nil {
 		return errCannotFinish
@@ -82,13 +73,13 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 	return f.finish(ctx, false)
 }
 
-// tryToClaim claims the location for a standby that opens in any case, and reports whether that has worked.
-func (f *Follower) tryToClaim(ctx context.Context) bool {
+// tryToClaim claims the location for a standby that opens in any case.
+func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
 	if err == nil && !(f.isClaimed(current) && current.Unread) {
-		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.own, Replaces: f.primary, Unread: true, Opened: true})
+		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.own, Replaces: f.primary, Unread: true})
 	}
-	return err == nil
+	return err
 }
 
 // finish ends the transactions that were under way at the last cut, and marks the standby as complete. lossless says

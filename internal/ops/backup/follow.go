@@ -44,6 +44,8 @@ type Follower struct {
 	unusable     int // see isStuck
 	// takeOver has the options of TakeOver, if that does the follower's work.
 	takeOver TakeOverOptions
+	// claimed is true while that take-over relies on its claim of the location.
+	claimed bool
 	// intact has the records up to the cut to which a take-over has gone back. It is nil unless it has.
 	intact []*Record
 	// warned is true if the user knows that the primary's archive cannot freeze it.
@@ -216,7 +218,8 @@ func (f *Follower) goBack(ctx context.Context) error {
 	at := last.Time().UnixMilli()
 	if has-last.Cut > goBackMax.Milliseconds() && !f.takeOver.GoBack {
 		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
-			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete",
+			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
+			"The help describes the alternative",
 			TimeText(at), TimeText(has))}
 	}
 	if lost || last.Cut < has {
@@ -296,6 +299,9 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		return false, err
 	}
 	last := f.isClaimed(o)
+	if f.claimed && !last {
+		return false, finalError{errTakenBack}
+	}
 	moved, err := s.mirror.CatchUp(ctx, last)
 	if err != nil {
 		return false, err

@@ -46,14 +46,6 @@ func freezeAs(ctx context.Context, cluster Cluster, m *shardmap.Map, name string
 	})
 }
 
-// renameFreeze gives the frozen groups another name, if the cluster has the level for that.
-func renameFreeze(ctx context.Context, cluster Cluster, m *shardmap.Map, name string) error {
-	if m.Level < protocol.Level5 {
-		return nil
-	}
-	return freezeAs(ctx, cluster, m, name)
-}
-
 // replacedError means that a standby has taken over from a cluster. It matches ErrOtherCluster.
 type replacedError struct{ successor string }
 
@@ -79,7 +71,7 @@ func checkNotReplaced(ctx context.Context, at *repository.Repository, cluster st
 	return err
 }
 
-// retire freezes a cluster that has been replaced, so that not both take writes. m may be out of date.
+// retire freezes a cluster that has been replaced, so that only its successor takes writes. m may be out of date.
 func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
 	failed := freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
 	if IsLasting(failed) {
@@ -90,6 +82,14 @@ func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor str
 		return errors.Join(failed, err)
 	}
 	return freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
+}
+
+// retireIfFrozen is retire for a caller that must not stop a cluster that serves.
+func retireIfFrozen(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
+	if closure, err := Closed(ctx, cluster); closure.GetReason() != flotillav1.Closure_FREEZE {
+		return err
+	}
+	return retire(ctx, cluster, m, successor)
 }
 
 // afterRetiring adds the result of retire to the error.

@@ -72,7 +72,8 @@ func (k *logKeeper) run(ctx context.Context) {
 		if r == nil {
 			continue
 		}
-		q := &flotillav1.KeepLogRequest{ClusterId: r.ClusterID, Archive: archive, Every: k.every.Milliseconds(), Cut: r.Cut, Frozen: r.Frozen}
+		q := &flotillav1.KeepLogRequest{ClusterId: r.ClusterID, Archive: archive, Every: k.every.Milliseconds(), Cut: r.Cut,
+			Frozen: r.Frozen, Exported: r.Exported}
 		for _, g := range r.Groups {
 			q.Logs = append(q.Logs, &flotillav1.StoredLog{Group: g.ID, Last: g.Last})
 		}

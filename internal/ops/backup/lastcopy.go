@@ -21,16 +21,25 @@ const stoppedRecently = time.Minute
 // IsStandbyName reports whether a cluster that is closed under this name is a standby.
 func IsStandbyName(name string) bool { return strings.HasPrefix(name, standbyPrefix) }
 
-// AbandonStandby is Abandon for a standby. Unless acceptLoss is set, it refuses without evidence that the primary or its
-// archive still exists. The default of archive is the directory that the follower has read.
-func AbandonStandby(ctx context.Context, name string, cluster Cluster, archive Location, acceptLoss bool) error {
+// AbandonOptions are the options of AbandonStandby.
+type AbandonOptions struct {
+	// Archive is the location that the standby follows. The default is the directory that the follower has read.
+	Archive Location
+	// AcceptLoss deletes the keys even if they may be the only copy.
+	AcceptLoss bool
+	// Warn, if not nil, is called if the archive probably exists, but cannot be checked. An error cancels the command.
+	Warn func(warning string) error
+}
+
+// AbandonStandby is Abandon for a standby. It refuses without evidence that the primary or its archive still exists.
+func AbandonStandby(ctx context.Context, name string, cluster Cluster, o AbandonOptions) error {
 	state, _, err := readStandby(ctx, cluster)
 	if err != nil {
 		return err
 	}
 	if state.filled && name == standbyPrefix+state.primary {
-		if !acceptLoss {
-			if err := findOtherCopy(ctx, cluster, state, archive); err != nil {
+		if !o.AcceptLoss {
+			if err := findOtherCopy(ctx, cluster, state, o); err != nil {
 				return fmt.Errorf("nothing was deleted, because this standby may have the only copy of cluster %s: %w. "+
 					"If the archive exists, name it with --archive. If it is lost with the primary, "+
 					"flotilla take-over --accept-loss opens the standby", state.primary, err)
@@ -45,29 +54,33 @@ func AbandonStandby(ctx context.Context, name string, cluster Cluster, archive L
 }
 
 // findOtherCopy returns nil if the primary still archives, or if its archive has all that the standby has.
-func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, archive Location) error {
-	advances, followerRuns, err := awaitNewRecord(ctx, cluster, state)
+func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o AbandonOptions) error {
+	advances, followerRuns, err := awaitNewRecord(ctx, cluster, state, newRecordTimeout)
 	if advances || err != nil {
 		return err
 	}
-	at, err := archive.orDirectory(state.source).open(ctx)
+	at, err := o.Archive.orDirectory(state.source).open(ctx)
 	if err == nil {
 		defer at.Close()
 		return checkArchiveCovers(ctx, at, state)
 	}
 	// A script that stops the follower and then abandons the standby names no bucket and no key.
-	uncheckable := archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
+	uncheckable := o.Archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
 	wasHealthy := state.reported-state.reached < newRecordTimeout.Milliseconds()
 	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reported)) < stoppedRecently {
-		return nil
+		if o.Warn == nil {
+			return nil
+		}
+		return o.Warn("the archive was healthy when the follower stopped, but cannot be checked without --archive and its key")
 	}
 	return err
 }
 
 // awaitNewRecord reports whether the standby gets a record that was made after its state before was read.
-func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState) (advances, followerRuns bool, err error) {
+func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState,
+	timeout time.Duration) (advances, followerRuns bool, err error) {
 	since := int64(0) // This becomes the time of the first new report, by the standby's clocks.
-	for began := time.Now(); time.Since(began) < newRecordTimeout; {
+	for began := time.Now(); time.Since(began) < timeout; {
 		now, err := Closed(ctx, cluster)
 		switch {
 		case err != nil:

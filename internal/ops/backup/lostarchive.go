@@ -35,6 +35,14 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 	if !meansArchiveLost(failure) {
 		return fmt.Errorf("%w. %s", failure, advice)
 	}
+	if errors.Is(failure, errNoLocation) && state.source != "" {
+		return fmt.Errorf("this standby follows %s: name that location, with its endpoint. %s", state.source, advice)
+	}
+	if state.reported-state.reached < followerDeadAfter.Milliseconds() {
+		if advances, _, _ := awaitNewRecord(ctx, f.Standby, state, followerDeadAfter); advances {
+			return fmt.Errorf("%w. But the follower still receives new records: name the location that it reads", failure)
+		}
+	}
 	named, err := repository.Place(f.takeOver.Archive.Name)
 	if err != nil || state.source == "" || named == state.source { // No name is an error, too.
 		return nil
@@ -88,7 +96,13 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	}
 	claiming, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
-	if f.From == nil || !f.tryToClaim(claiming) {
+	unclaimed := errNoLocation
+	if f.From != nil {
+		unclaimed = f.tryToClaim(claiming)
+	}
+	if errors.Is(unclaimed, ErrOtherCluster) {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("another successor may be taking writes, so switch it off (%v)", unclaimed))
+	} else if unclaimed != nil {
 		r.Warnings = append(r.Warnings, "without the archive's location, this command cannot stop the old primary. "+
 			switchOffAdvice+". If the location comes back, run this command again with it")
 	}

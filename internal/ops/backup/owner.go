@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // ErrOtherCluster: the place belongs to another cluster.
@@ -36,49 +37,60 @@ func Own(ctx context.Context, at *repository.Repository, cluster string, takeOve
 }
 
 // takeOwnership is Own for a cluster that may have replaced the location's owner, or may have been replaced itself.
-func takeOwnership(ctx context.Context, cluster Cluster, id string, at *repository.Repository, o Options) error {
-	mention, err := lastMention(ctx, at, id)
+func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, at *repository.Repository, o Options) error {
+	mention, err := lastMention(ctx, at, m.ClusterID)
 	switch {
 	case err != nil:
 		return err
 	case mention.ID == "":
-		// A user without the rights of a restore cannot ask the groups. Own then names the owner.
-		if err := claimLate(ctx, cluster, id, at); err != nil && !IsLasting(err) {
+		if err := claimLate(ctx, cluster, m, at, false); err != nil {
 			return err
 		}
-	case mention.Replaces != id:
-	case !o.TakeOver:
+	case mention.Replaces == m.ClusterID && o.TakeOver:
+		return takeBack(ctx, at, mention, o.AcceptLoss)
+	case mention.Replaces == m.ClusterID:
 		return replacedError{mention.ID}
-	case !o.AcceptLoss:
-		return takeBack(ctx, at, mention)
 	}
-	return Own(ctx, at, id, o.TakeOver)
+	return Own(ctx, at, m.ClusterID, o.TakeOver)
 }
 
-// takeBack returns a location to the cluster that a standby was about to replace, unless that standby has opened.
-func takeBack(ctx context.Context, at *repository.Repository, claim repository.Ownership) error {
-	_, err := lastRecord(ctx, at, claim.ID) // Release 0.4.0 does not set Opened.
-	if claim.Opened || err == nil {
-		return fmt.Errorf("cluster %s has taken over from this one, and may have newer writes. Taking %s back would end "+
-			"its archive. If that cluster is permanently lost, add --accept-loss", claim.ID, at)
-	}
-	if !errors.Is(err, errNoArchive) {
-		return err
-	}
-	return at.SwapOwnership(ctx, claim, repository.Ownership{ID: claim.Replaces})
-}
-
-// claimLate claims a location for a cluster that has taken over from its owner while the location was unreachable. The
-// old primary's archive then freezes that cluster. For any other cluster it does nothing.
-func claimLate(ctx context.Context, cluster Cluster, id string, at *repository.Repository) error {
+// takeBack returns a location to the cluster from which a standby has claimed it. Unless that standby is known to be
+// abandoned, this needs acceptLoss, and the current owner counts as replaced in turn.
+func takeBack(ctx context.Context, at *repository.Repository, claim repository.Ownership, acceptLoss bool) error {
 	current, err := at.Ownership(ctx)
-	if err != nil || current.ID == "" || current.ID == id {
+	switch {
+	case err != nil:
 		return err
+	case current.Abandoned && current.ID == claim.ID:
+		return at.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces})
+	case acceptLoss:
+		return at.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces, Replaces: current.ID, TakenBack: true})
 	}
-	if complete, err := wasCompleted(ctx, cluster, current.ID); err != nil || !complete {
-		return err
+	return fmt.Errorf("cluster %s has taken over from this one, and may have newer writes. Taking %s back would "+
+		"freeze that cluster. If it is permanently lost or was abandoned, add --accept-loss", claim.ID, at)
+}
+
+// claimLate records a take-over at a location that was lost at the time, and has come back or has been made anew. The
+// old primary's archive then freezes that cluster. Unless anyLocation is set, it must be the location that the standby
+// has followed: a drill with a copy of the archive must not stop the primary. For other clusters it does nothing.
+func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, at *repository.Repository, anyLocation bool) error {
+	responses, _ := describe(ctx, cluster, m) // If no node answers, the caller fails in its next step.
+	for _, r := range responses {
+		primary, wasStandby := strings.CutPrefix(r.GetRestored(), standbyPrefix)
+		if !wasStandby || !anyLocation && r.GetFollowed() != at.String() {
+			continue
+		}
+		current, err := at.Ownership(ctx)
+		if err != nil {
+			return err
+		}
+		isNew := current.ID == "" || current.ID == m.ClusterID && current.Replaces == ""
+		if !isNew && (current.ID != primary || current.TakenBack) {
+			return nil
+		}
+		return at.SwapOwnership(ctx, current, repository.Ownership{ID: m.ClusterID, Replaces: primary, Unread: true})
 	}
-	return at.SwapOwnership(ctx, current, repository.Ownership{ID: id, Replaces: current.ID, Unread: true, Opened: true})
+	return nil
 }
 
 // Owns reports whether a place belongs to a cluster. It stores nothing, so it works on a full disk too.

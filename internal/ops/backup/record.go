@@ -30,9 +30,16 @@ type Record struct {
 	Bytes     int64     `json:"bytes"`  // of all streams
 	Stored    int64     `json:"stored"` // that this backup has added to the repository
 
+	// Freeze is the name of the freeze, if any group was frozen; see protocol.Frozen.
+	Freeze string `json:"freeze,omitempty"`
+	// Exported is true if the location showed that an export had finished during that freeze.
+	Exported bool `json:"exported,omitempty"`
 	// CannotFreeze is true if the archive's user lacks the rights to freeze the cluster after a take-over.
 	CannotFreeze bool `json:"cannot_freeze,omitempty"`
 }
+
+// isClosed reports whether some groups were frozen, or were being thawed.
+func (r *Record) isClosed() bool { return r.Frozen || r.Freeze != "" }
 
 // HasState reports whether the record has the state of a group, besides logs.
 func (r *Record) HasState() bool {

@@ -98,6 +98,8 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 	if err != nil {
 		return TakeOverResult{}, err
 	}
+	f.claimed = true
+	defer func() { f.claimed = false }()
 	if err := f.awaitOpening(ctx); err != nil {
 		return TakeOverResult{}, f.afterClaim(err)
 	}
@@ -106,9 +108,9 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 
 // repeatTakeOver handles a cluster that is open. It may have taken over before, with or without the location.
 func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
-	mention, err := lastMention(ctx, f.From, f.own)
-	if err == nil && mention.ID == "" {
-		err = claimLate(ctx, f.Standby, f.own, f.From)
+	m, err := f.Standby.Map(ctx)
+	if err == nil {
+		err = claimLate(ctx, f.Standby, m, f.From, f.takeOver.AcceptLoss)
 	}
 	if err != nil {
 		return TakeOverResult{}, err
@@ -117,7 +119,7 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 	if err != nil {
 		return TakeOverResult{}, err
 	}
-	if current.ID != f.own || current.Replaces == "" {
+	if current.ID != f.own || current.Replaces == "" || current.TakenBack {
 		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
 	}
 	f.primary = current.Replaces
@@ -128,11 +130,12 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 func (f *Follower) conclude(ctx context.Context, before *Record) (r TakeOverResult, err error) {
 	complete, err := wasCompleted(ctx, f.Standby, f.primary)
 	if err == nil && !complete {
+		if _, err := lastRecord(ctx, f.From, f.own); errors.Is(err, errNoArchive) { // Otherwise the cluster is in use.
+			// Without this note, taking the location back needs --accept-loss.
+			_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Abandoned = true })
+		}
 		return r, fmt.Errorf("%w. %s is claimed for it. If the primary still exists, give the location back with "+
 			"flotilla backup create --take-over there. Otherwise restore its archive", errAbandoned, f.From)
-	}
-	if err == nil {
-		err = f.noteOpened(ctx)
 	}
 	if err == nil {
 		r.Last, err = f.reached(ctx, before)
@@ -223,13 +226,17 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 			if last, err = awaitFreeze(ctx, f.From, last); err != nil {
 				return nil, err
 			}
+			if last.Freeze != "" && last.Freeze != protocol.Frozen { // That has happened at another location.
+				return nil, fmt.Errorf("the primary is %s. If that successor is not in use, add --accept-loss",
+					protocol.FreezeText(last.Freeze))
+			}
 			claim.FrozenAt = last.Cut
 		}
 		switch err := f.From.SwapOwnership(ctx, current, claim); {
 		case err == nil:
 			return last, nil
 		case !errors.Is(err, repository.ErrInUse) || try == swapTries:
-			return nil, fmt.Errorf("%w. %s may be claimed for the standby all the same: run flotilla take-over again. "+
+			return nil, fmt.Errorf("%w. The claim of %s may have succeeded: run flotilla take-over again. "+
 				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.From)
 		}
 	}
@@ -283,6 +290,9 @@ func (f *Follower) awaitFollower(ctx context.Context) (open bool, err error) {
 			return err == nil, err
 		}
 		if closed.GetReported() != reported {
+			if f.claimed && f.isTakenBack(ctx) {
+				return false, errTakenBack
+			}
 			reported, heard = closed.GetReported(), time.Now()
 		}
 		if time.Since(heard) > followerDeadAfter {
@@ -292,6 +302,14 @@ func (f *Follower) awaitFollower(ctx context.Context) (open bool, err error) {
 			return false, err
 		}
 	}
+}
+
+// isTakenBack reports whether the location is known to belong to the primary.
+func (f *Follower) isTakenBack(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, reportEvery)
+	defer cancel()
+	owner, err := f.From.Owner(ctx)
+	return err == nil && owner == f.primary
 }
 
 // awaitOpening waits while a follower reports, and otherwise follows itself.

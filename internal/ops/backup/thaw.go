@@ -36,7 +36,7 @@ type ThawOptions struct {
 	Archive Location
 	// AcceptLoss thaws the cluster even if another one may have replaced it.
 	AcceptLoss bool
-	// Warn, if not nil, is called if only a take-over with --accept-loss cannot be ruled out. An error cancels the thaw.
+	// Warn, if not nil, is called if a take-over is unlikely, but cannot be ruled out. An error cancels the thaw.
 	Warn func(warning string) error
 }
 
@@ -59,7 +59,7 @@ func Thaw(ctx context.Context, cluster Cluster, o ThawOptions) error {
 	if o.AcceptLoss {
 		_, _ = t.revokeEverywhere(ctx) // This removes the note of an export, if the location can be reached.
 	} else if err := t.excludeSuccessors(ctx); err != nil {
-		return fmt.Errorf("%w. The cluster stays frozen, so that not both take writes. If you are sure that "+
+		return fmt.Errorf("%w. The cluster stays frozen, so that only one side takes writes. If you are sure that "+
 			"no successor is in use, add --accept-loss", err)
 	}
 	return t.stepFrozen(ctx, flotillav1.CloseRequest_THAW)
@@ -74,6 +74,8 @@ type thaw struct {
 	names map[raft.GroupID]string
 	// successor is the cluster that the groups name as their replacement, until a location shows that it was given back.
 	successor string
+	// oldNodes is true if no node could name the cluster's archives.
+	oldNodes bool
 }
 
 // stepFrozen sends a step to each frozen group, with its entry of names.
@@ -135,11 +137,14 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	if t.successor != "" {
 		return replacedError{t.successor}
 	}
+	if t.oldNodes && t.Archive.Name == "" && t.Warn != nil {
+		return t.Warn("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
+	}
 	if err := t.awaitArchives(ctx, left); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(left)) {
-		problem := fmt.Sprintf("cannot check whether a standby has taken over: the archive at %s saves no records, "+
+		problem := fmt.Sprintf("cannot check whether a standby has taken over: the archive at %s has saved no new record, "+
 			"and this command cannot reach that location", locationOf(name))
 		if last := left[name]; last.GetFrozen() || last.GetCut() == 0 {
 			return fmt.Errorf("%s. Start the archive, or pass --archive and its --key-file", problem)
@@ -159,6 +164,7 @@ func locationOf(archive string) string { return archive[:max(0, strings.LastInde
 // knownArchives returns the latest state of each archive that the nodes know, by name.
 func (t *thaw) knownArchives(ctx context.Context) (map[string]*flotillav1.KnownArchive, error) {
 	responses, err := describe(ctx, t.cluster, t.m)
+	t.oldNodes = len(responses) == 0
 	known := make(map[string]*flotillav1.KnownArchive)
 	for _, r := range responses {
 		for _, a := range r.GetArchives() {
@@ -203,16 +209,11 @@ func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) 
 		return "", err
 	}
 	defer at.Close()
-	id, err = revokeFreeze(ctx, at, t.m.ClusterID, func() error {
-		if t.AcceptLoss {
-			return nil
-		}
-		return errExported
-	})
+	id, err = revokeFreeze(ctx, at, t.m.ClusterID, t.AcceptLoss)
 	if err != nil || t.successor == "" {
 		return id, err
 	}
-	earlier, err := lastMention(ctx, at, t.successor)
+	earlier, err := at.FindOwnership(ctx, func(o repository.Ownership) bool { return o.ID == t.successor })
 	if earlier.Replaces == t.m.ClusterID {
 		t.successor = ""
 	}
@@ -223,8 +224,8 @@ func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) 
 const swapTries = 5
 
 // revokeFreeze makes the claims of all running take-overs fail, and returns the location's ID. It returns a
-// replacedError if it comes too late. If an export has finished, it calls exported first, which may object.
-func revokeFreeze(ctx context.Context, at *repository.Repository, cluster string, exported func() error) (id string, err error) {
+// replacedError if it comes too late. If an export has finished, it returns errExported unless forgetExport is set.
+func revokeFreeze(ctx context.Context, at *repository.Repository, cluster string, forgetExport bool) (id string, err error) {
 	for try := 1; ; try++ {
 		current, err := lastMention(ctx, at, cluster)
 		switch {
@@ -234,10 +235,8 @@ func revokeFreeze(ctx context.Context, at *repository.Repository, cluster string
 			return "", replacedError{current.ID}
 		case current.ID != cluster:
 			return "", fmt.Errorf("%s has no archive of this cluster", at)
-		case current.ExportedTo != "":
-			if err := exported(); err != nil {
-				return "", err
-			}
+		case current.ExportedTo != "" && !forgetExport:
+			return "", errExported
 		}
 		next := current
 		next.ExportedTo = ""
@@ -268,6 +267,8 @@ func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.Kn
 		for name, before := range left {
 			switch now := known[name]; {
 			case now.GetCut() <= before.GetCut():
+			case now.GetExported():
+				return errExported
 			case before.GetCut() == 0, now.GetFrozen() && t.m.Level >= protocol.Level5: // It may be an earlier record.
 				left[name] = now
 			default:
@@ -281,9 +282,6 @@ func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.Kn
 // checkStillThawing returns an error if an archive has found a successor, and has renamed the freeze.
 func (t *thaw) checkStillThawing(ctx context.Context) error {
 	closure, err := Closed(ctx, t.cluster)
-	if closure.GetName() == protocol.Exported {
-		return errExported
-	}
 	if successor, replaced := protocol.Successor(closure.GetName()); replaced {
 		return replacedError{successor}
 	}

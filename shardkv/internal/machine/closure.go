@@ -232,6 +232,7 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 		m.state.Closed = Closure{For: c.For, Why: c.Why, Until: c.Until}
 		if c.Why != ForFreeze {
 			m.state.Restored = ""
+			m.state.Followed = ""
 		}
 	}
 	return &Answer{Round: now.grant(c)}, nil
@@ -313,6 +314,7 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 		return now.superseded(), nil // it was meant for an earlier import
 	case c.How == OpenSoon:
 		m.state.Restored, now.Opens = c.For, now.Why == ForImport
+		m.state.Followed = now.Standby.Source
 		return &Answer{Restored: c.Round != 0}, nil
 	case c.How != OpenRestored && !now.Frozen():
 		if a, err := m.empty(b, c); a != nil || err != nil {

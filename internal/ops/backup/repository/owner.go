@@ -34,8 +34,10 @@ type Ownership struct {
 	LostAfter int64 `json:"lost_after,omitempty"`
 	// Unread is true if the standby has taken over without reading the archive to its end.
 	Unread bool `json:"unread,omitempty"`
-	// Opened is true if the standby may have served clients.
-	Opened bool `json:"opened,omitempty"`
+	// Abandoned is true if the standby was given up before it opened.
+	Abandoned bool `json:"abandoned,omitempty"`
+	// TakenBack is true if this owner was no standby, but the primary before the one that it Replaces.
+	TakenBack bool `json:"taken_back,omitempty"`
 
 	// ExportedTo is the address of the Redis to which the owner was exported during its current freeze.
 	ExportedTo string `json:"exported_to,omitempty"`
