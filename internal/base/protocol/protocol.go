@@ -34,6 +34,7 @@ const (
 	// Level5 brings
 	//   - frozen groups that remember that their cluster was replaced
 	//   - standbys that know their source and how complete they are
+	//   - shortcuts in the index of virtual etcds
 	Level5 = 5
 )
 
