@@ -43,8 +43,8 @@ keys the nodes counted, and its size.`,
 	b.at.addFlags(command)
 	b.paced.addFlags(command)
 	command.Flags().BoolVar(&b.options.TakeOver, "take-over", false, "take DEST over from the cluster that owns it. That cluster can then no longer store backups there")
-	command.Flags().BoolVar(&b.acceptLoss, "accept-loss", false,
-		"with --take-over, continue even if this cluster has no keys or is frozen")
+	command.Flags().BoolVar(&b.options.AcceptLoss, "accept-loss", false,
+		"with --take-over, continue even if this cluster has no keys, is frozen, or was replaced by a standby")
 	addYesFlag(command)
 	g.addOutputFlag(command)
 	return command
@@ -58,8 +58,7 @@ type creation struct {
 	keep    time.Duration
 	options backup.Options
 
-	acceptLoss bool
-	confirm    func(warning string) error
+	confirm func(warning string) error
 
 	out, notes io.Writer
 	nodes      backup.Cluster

@@ -69,7 +69,7 @@ func (b *creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatu
 				"a restore or an import (%s). A standby is opened with flotilla take-over", closure.GetName())
 		}
 	}
-	if b.acceptLoss {
+	if b.options.AcceptLoss || backup.IsReplaced(ctx, b.to, s.GetClusterId()) { // backup.Create judges the second case.
 		return nil
 	}
 	records, err := backup.Records(ctx, b.to)
@@ -77,7 +77,7 @@ func (b *creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatu
 		return err
 	}
 	last := records[len(records)-1]
-	if last.ClusterID == s.GetClusterId() { // This is how a primary gets its location back from an abandoned standby.
+	if last.ClusterID == s.GetClusterId() {
 		return b.confirm(fmt.Sprintf("Another cluster has taken %s over, and has stored nothing there yet. "+
 			"If it serves clients, it can then make no backups.", b.to))
 	}

@@ -1,8 +1,12 @@
 package main
 
 import (
+	"context"
+	"io"
+	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 )
@@ -21,4 +25,31 @@ func TestOnlyAFreezeThatWasSeenLosesNothing(t *testing.T) {
 			t.Errorf("frozen %v, seen %v: %q, want %q", c.frozen, c.seen, got, c.want)
 		}
 	}
+}
+
+// standbyOf returns a standby that has followed the archive in dir. Its follower has stopped.
+func (c operated) standbyOf(dir string) operated {
+	standby := c.another()
+	ctx, cancel := context.WithTimeout(c.t.Context(), 3*time.Second)
+	defer cancel()
+	standby.run(ctx, "follow --temp "+c.t.TempDir()+" "+dir, nil, io.Discard)
+	return standby
+}
+
+func TestTheOnlyCopyOpensAndReplacesItsPrimary(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		standby := c.standbyOf(dir)
+		eachFile(t, dir, os.RemoveAll)
+		standby.expect("follow "+dir, exitFailed, "take-over --accept-loss")
+		standby.expect("backup abandon standby-of-"+c.Map().GetClusterId(), exitFailed, "only copy")
+		standby.expect("take-over --accept-loss "+dir, exitOK, "cannot stop the old primary")
+		standby.must("get old", "backup create "+dir)
+
+		c.expect("backup archive "+dir, exitFailed, "frozen now")
+		c.expect("freeze --undo", exitFailed, "has taken over")
+		c.expect("backup create --take-over "+dir, exitFailed, "may have newer writes")
+		c.must("backup create --take-over --accept-loss "+dir, "freeze --undo --archive "+dir, "put old 2")
+		standby.expect("backup create "+dir, exitFailed, "frozen now")
+	})
 }

@@ -118,6 +118,7 @@ func (f *Follower) raiseRevisions(ctx context.Context) error {
 
 func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID, w *Writer) error {
 	q := &flotillav1.ListKeysRequest{ClusterId: f.own, Shard: uint32(shard), Prefix: []byte(store.KeyPrefix), WithRecords: true}
+	start := store.RestoreBase(time.Now().UnixMilli()) + store.RestoreRaises
 	for {
 		var page *flotillav1.ListKeysResponse
 		err := f.target.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
@@ -134,7 +135,7 @@ func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID,
 		}
 		for _, key := range page.GetRecords() {
 			r := rebuild.Record{Name: key.GetName(), Expires: key.GetExpireAt()}
-			r.Type, r.Value = store.Restored(byte(key.GetType()), key.GetValue(), 0, store.RestoreRaises)
+			r.Type, r.Value = store.Restored(byte(key.GetType()), key.GetValue(), start, store.RestoreRaises)
 			if err := w.Put(r); err != nil {
 				return err
 			}

@@ -71,6 +71,11 @@ func checkNotReplaced(ctx context.Context, at *repository.Repository, cluster st
 	return err
 }
 
+// IsReplaced reports whether a location is known to show that a standby has taken over from a cluster.
+func IsReplaced(ctx context.Context, at *repository.Repository, cluster string) bool {
+	return cluster != "" && errors.As(checkNotReplaced(ctx, at, cluster), new(replacedError))
+}
+
 // retire freezes a cluster that has been replaced, so that only its successor takes writes. m may be out of date.
 func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
 	failed := freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
