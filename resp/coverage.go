@@ -35,6 +35,28 @@ func (j *job) coverage(pattern []byte) coverage {
 // lists reports whether a key belongs into the reply, if it is in a shard that the command reads.
 func (j *job) lists(c coverage, key []byte) bool { return c != ownSlots || j.c.mailbox.tellsOf(key) }
 
+// widenIfSlotsMoved restarts a scan of this node's slots as a scan of all keys if slots have moved since it began. A
+// slot may have moved to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must
+// not miss any. A scan restarts at most once.
+func (j *job) widenIfSlotsMoved(s *keyScan) {
+	began := s.at.roster
+	if began == nil || began == j.c.roster() {
+		return
+	}
+	now, from, to := j.c.roster(), 0, slots
+	if hasLiteralTag(s.prefix) { // All keys of the scan are in one slot.
+		from = hashslot.Of(s.prefix)
+		to = from + 1
+	}
+	for slot := from; slot < to; slot++ {
+		if began.all[began.owner(slot)].id != now.all[now.owner(slot)].id {
+			s.at = position{order: s.at.order, coverage: allKeys}
+			return
+		}
+	}
+	s.at.roster = now
+}
+
 // hasLiteralTag reports whether a pattern has a {tag} without wildcards.
 func hasLiteralTag(pattern []byte) bool {
 	tag := hashslot.Tag(pattern)

@@ -29,6 +29,8 @@ type position struct {
 	start []byte
 
 	coverage coverage // a scan keeps it if the feature level rises
+	// roster assigns the slots that the scan has covered so far. It is nil unless the coverage is ownSlots.
+	roster *roster
 }
 
 // shardOrder has the shards of a scan in the order in which it reads them. A scan keeps its order if shards move.

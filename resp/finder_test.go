@@ -161,6 +161,46 @@ func TestAScanKeepsItsShareIfTheUpgradeIsFinished(t *testing.T) {
 	c.expect(fmt.Sprintf(":%d\r\n", got), "dbsize")
 }
 
+func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
+	nodes := &threeNodes{model: newModel(16, 4)}
+	nodes.level = protocol.Level4
+	t.Cleanup(nodes.close)
+	_, addr := serveFinder(t, nodes, nil)
+	c, listener := dial(t, addr), dial(t, addr)
+	tag := "{0}"
+	for i := 1; hashslot.Of([]byte(tag)) >= slots/9; i++ { // This node never gives these slots away.
+		tag = fmt.Sprintf("{%d}", i)
+	}
+	var keys []string
+	for i := range 20 {
+		keys = append(keys, fmt.Sprint("key", i), fmt.Sprint(tag, i))
+	}
+	for _, key := range keys {
+		c.expect("+OK\r\n", "set", key, "v")
+	}
+	// begin reads the first page of a scan. The function that it returns reads the rest, and returns all replies.
+	begin := func(pattern string) func() string {
+		all := c.do("scan", "0", "match", pattern)
+		return func() string {
+			for page := all; strings.Fields(page)[2] != "0"; all += page {
+				page = c.do("scan", strings.Fields(page)[2], "match", pattern)
+			}
+			return all
+		}
+	}
+	finishAll, finishTag := begin("*"), begin(tag+"*")
+	listener.do("subscribe", "+sdown")
+	nodes.silent[3].Store(true) // Node 3 is the master for 127.0.0.1, so the listener hears of the new roster.
+	listener.reply()
+	got := finishAll()
+	if missed := slices.DeleteFunc(keys, func(key string) bool { return strings.Contains(got, bulkOf(key)) }); len(missed) > 0 {
+		t.Errorf("the scan has missed %v", missed)
+	}
+	if n := strings.Count(finishTag(), tag); n != 20 {
+		t.Errorf("the scan of a slot that has not moved returned %d keys, want 20", n)
+	}
+}
+
 func TestALostNode(t *testing.T) {
 	nodes, redisAddr, finderAddr := startFinder(t)
 	plain, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)

@@ -207,6 +207,7 @@ func runScan(j *job) {
 	if !ok {
 		return
 	}
+	j.widenIfSlotsMoved(s)
 	next := uint64(0)
 	if !s.done() {
 		next = j.c.server.cursors.keep(id, s.at)
@@ -262,6 +263,9 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 	s := &keyScan{db: j.c.session.database, prefix: glob.Prefix(pattern)}
 	if id == 0 {
 		s.at.coverage = j.coverage(pattern)
+		if s.at.coverage == ownSlots {
+			s.at.roster = j.c.roster()
+		}
 		s.at.order, ok = j.share(s.at.coverage)
 		return s, ok
 	}
