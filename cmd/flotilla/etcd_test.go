@@ -177,7 +177,7 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	applied, torn := strings.Replace(frame, "\x7f", "\x00", 1), frame[:12]
 	v2 := strings.Replace(frame, "\x22\x03\x0a\x01k", "\x12\x01P\x22\x00", 1)
 	e.must(os.WriteFile("member/wal/0-0.wal", []byte(applied+v2+frame+torn), 0o400))
-	e.expect("etcd import crashed member/snap/db", exitFailed, "lacks 1 write ")
+	e.expect("etcd import crashed member/snap/db", exitFailed, "may lack 1 write ")
 	e.expect("etcd import crashed member/snap/db --accept-loss", exitOK)
 	e.expect("etcd import later whole --bump-revision -1", exitUsage, "want a number from 1")
 	e.expect("etcd import later whole --bump-revision 1000", exitOK, "at revision 1014")

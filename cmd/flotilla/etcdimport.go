@@ -55,7 +55,7 @@ the etcd is removed again.`,
 		}
 		defer file.Close()
 		if file.LaterWrites > 0 && !*accept {
-			return fmt.Errorf("%s lacks %s that its etcd has logged: start that etcd and use etcdctl snapshot save, or add --accept-loss",
+			return fmt.Errorf("%s may lack %s that its etcd has logged: start that etcd and use etcdctl snapshot save, or add --accept-loss",
 				path, report.Counted(file.LaterWrites, "write"))
 		}
 		file.Revision += int64(bump)

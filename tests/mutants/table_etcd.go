@@ -19,7 +19,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-watcher-resumes-lost-history",
 			breaks:  "a watcher that is ahead of an imported etcd reads its keys again",
-			changes: in("internal/etcd/door/watch.go", "return w.info.Rewound &&", "return false &&"),
+			changes: in("internal/etcd/door/watch.go", "return q.StartRevision > 0 &&", "return false &&"),
 			killers: by("./node", "TestEtcdParity"),
 		},
 		{

@@ -165,7 +165,7 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	}
 	create := q.GetCreateRequest()
 	known := max(w.info.Revision, w.feed.now().revision)
-	// What such a watcher gets does not depend on the current revision, and thousands resume at once.
+	// A watcher with a start revision does not need the current one. That saves reads when thousands resume at once.
 	if create.GetStartRevision() > 0 && !w.resumesLostHistory(create, known) {
 		return w.create(create, known)
 	}
@@ -182,7 +182,7 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 // resumesLostHistory reports whether a watcher seems to have seen revisions that an import or a restore has undone.
 // It would keep its outdated keys, and miss all events until the etcd reaches its revision again.
 func (w *watchStream) resumesLostHistory(q *pb.WatchCreateRequest, revision int64) bool {
-	return w.info.Rewound && q.StartRevision > revision+1
+	return q.StartRevision > 0 && w.info.IsLostHistory(q.StartRevision-1, revision)
 }
 
 // describe reads the state of the virtual etcd, whose revision the feed will reach.

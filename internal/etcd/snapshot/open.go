@@ -23,7 +23,7 @@ type File struct {
 	Revision    int64 // the current one
 	HasChecksum bool  // false for the database of a member, in which damage to a value goes unnoticed
 	HasAuth     bool  // it has users, which Load ignores
-	// LaterWrites counts the writes that the database of a member lacks, according to the log beside it.
+	// LaterWrites counts the writes in a member's log that are later than its database. Some may have changed nothing.
 	LaterWrites int
 
 	file    *os.File

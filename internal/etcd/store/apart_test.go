@@ -30,8 +30,10 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 	r.Kind, r.Body = keyspace.Kind(kind), body
 	w.records[Key(testName)] = r
 
-	if !w.info().Rewound {
-		t.Error("a restored etcd does not count as rewound")
+	for ahead, want := range map[int64]bool{0: false, 1000: false, RestoreRaises: true} {
+		if info := w.info(); info.IsLostHistory(info.Revision+ahead, info.Revision) != want {
+			t.Errorf("a watcher that is %d revisions ahead is canceled: %v, want %v", ahead, !want, want)
+		}
 	}
 	want.Header.Revision += RestoreRaises
 	a := must(w, ReadEvents, &EventsQuery{End: everything, From: before.Revision + 5})

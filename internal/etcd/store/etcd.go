@@ -25,8 +25,8 @@ type etcd struct {
 	changes    uint32 // that the operation has made; they have the next revision
 	room       int    // bytes of keys and values that its response may still take
 
-	// addsShortcuts is false while a leader of an earlier release might run a sweep, which would leave them behind.
-	addsShortcuts bool
+	// level is the cluster's feature level.
+	level uint32
 }
 
 // head is what a virtual etcd stores beside its maps.

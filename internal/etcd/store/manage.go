@@ -22,7 +22,7 @@ type Info struct {
 	Leases    int64  `json:"leases"`
 	Bytes     int64  `json:"bytes"`
 	Loading   bool   `json:"loading"` // an import has begun and is not complete
-	// Rewound is true if the etcd comes from a backup or a recent import, so that clients may know later revisions.
+	// Rewound is true for a day after an import. Clients of the original etcd may know later revisions.
 	Rewound bool `json:"rewound,omitempty"`
 	Settings
 }
@@ -46,15 +46,20 @@ func (e *etcd) runDescribe(*Nothing) (*Info, error) {
 	all := keyRange{end: []byte{0}}
 	return &Info{ID: e.tables.ID(), Revision: e.revision, Compacted: e.compacted, Keys: int64(e.count(all, liveKeys)),
 		Leases: int64(e.count(all, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0,
-		Rewound: e.isRewound(), Settings: e.Settings}, nil
+		Rewound: e.importedAt != 0 && e.now < e.importedAt+rewoundMs, Settings: e.Settings}, nil
 }
 
 // rewoundMs is how long after an import watchers of the original etcd are expected to come back.
 const rewoundMs = 24 * 60 * 60 * 1000
 
-// isRewound computes Info.Rewound. A restore stores no time, and is recognized by the revision that it has raised.
-func (e *etcd) isRewound() bool {
-	return e.compacted >= RestoreRaises || e.importedAt != 0 && e.now < e.importedAt+rewoundMs
+// futureRevisionsMax is how far ahead of a restored etcd a watch may start. A restore begins above the revisions that
+// clients know, unless an earlier restore had a later clock or a larger bump. Its clients are then far ahead.
+const futureRevisionsMax = 1_000_000
+
+// IsLostHistory reports whether a watcher that has seen the revision seen probably got it before an import or a
+// restore. current is the etcd's revision. A restore is recognized by the high revision that it has compacted.
+func (i *Info) IsLostHistory(seen, current int64) bool {
+	return seen > current && (i.Rewound || i.Compacted >= RestoreRaises && seen-current > futureRevisionsMax)
 }
 
 func (e *etcd) runCreate(q *Creation) (*Info, error) {

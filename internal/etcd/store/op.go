@@ -212,7 +212,7 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
 	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random,
-		room: limits.ProgramResultBytesMax, addsShortcuts: env.Level >= protocol.Level5}
+		room: limits.ProgramResultBytesMax, level: env.Level}
 }
 
 // Sweep ends leases and removes compacted history. It returns false if the key is no virtual etcd.

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // Each change of a key links to the previous one. A read of an old revision cannot follow a long chain of these links,
@@ -28,9 +30,10 @@ func needsShortcut(p historyPosition, bytes int) bool {
 	return bytes > shortcutBytes || xxhash.Sum64(p.key())%shortcutEvery == 0
 }
 
-// addShortcut adds a shortcut to a new change, if it needs one. The first change of a key does not.
+// addShortcut adds a shortcut to a new change, if it needs one. The first change of a key does not. Below
+// level 5 there are none, because the sweeps of an earlier release would leave them behind.
 func (e *etcd) addShortcut(c *change) {
-	if e.addsShortcuts && c.before.revision != 0 && needsShortcut(c.at, len(c.value)) {
+	if e.level >= protocol.Level5 && c.before.revision != 0 && needsShortcut(c.at, len(c.value)) {
 		e.index.Put(shortcutKey(c.key, c.at), nil)
 	}
 }

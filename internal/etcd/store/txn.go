@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // A transaction runs in three steps, so that nothing has changed if it fails: checkTxn looks at the request, choose finds the branches
@@ -42,8 +44,13 @@ func txnPuts(q *pb.TxnRequest) bool {
 }
 
 func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if _, err := checkTxn(q, txnOpsMax); err != nil {
+	w, err := checkTxn(q, txnOpsMax)
+	if err != nil {
 		return nil, err
+	}
+	// A leader of release 0.4.0 would lose the first change in a compaction, and report wrong previous values.
+	if w.twice && e.level < protocol.Level5 {
+		return nil, rpctypes.ErrGRPCDuplicateKey
 	}
 	a, err := e.choose(q)
 	if err != nil {
@@ -59,6 +66,8 @@ type written struct {
 	// updates are the puts that keep the value or the lease, so their key must exist.
 	updates sortedKeys
 	deletes []keyRange
+	// twice is true if a key may be both put and deleted.
+	twice bool
 }
 
 // sortedKeys are sorted, because nested transactions can have a hundred thousand.
@@ -86,6 +95,7 @@ func (w *written) add(more *written) {
 	w.puts.add(more.puts)
 	w.updates.add(more.updates)
 	w.deletes = append(w.deletes, more.deletes...)
+	w.twice = w.twice || more.twice
 }
 
 // checkTxn checks a transaction. No key may change twice in a revision, except by an open-ended deletion.
@@ -106,6 +116,9 @@ func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
 			}
 			if before.hits(&w) || w.hits(&before) || slices.ContainsFunc(before.deletes, w.updates.anyIn) {
 				return all, rpctypes.ErrGRPCDuplicateKey
+			}
+			if slices.ContainsFunc(before.deletes, w.puts.anyIn) || slices.ContainsFunc(w.deletes, before.puts.anyIn) {
+				before.twice = true
 			}
 			before.add(&w)
 		}
