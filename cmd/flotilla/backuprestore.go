@@ -292,16 +292,19 @@ func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name
 	})
 }
 
-// restoreSome restores some keys into a cluster that keeps serving.
+// restoreSome restores some keys into a cluster that keeps serving. A prefix without keys is not an error, because a
+// script may restore the prefixes of many tenants, some of which are empty.
 func restoreSome(c *cobra.Command, b *backup.Rebuilt, only backup.Keys, nodes *clusterNodes) error {
-	return runLoad(c, b.Name, func(p backup.Progress) (backup.Contents, error) {
-		has, err := b.LoadKeys(c.Context(), only, nodes, p)
-		if err == nil && has.Keys == 0 && only.Prefix != "" { // Empty databases are normal.
-			err = fmt.Errorf("nothing was restored: backup %s has no %v, or they have expired. "+
-				"Check the prefix, or choose an earlier backup", b.Name, &only)
-		}
+	var has backup.Contents
+	err := runLoad(c, b.Name, func(p backup.Progress) (_ backup.Contents, err error) {
+		has, err = b.LoadKeys(c.Context(), only, nodes, p)
 		return has, err
 	})
+	if err == nil && has.Keys == 0 && only.Prefix != "" {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
+			"Check the prefix, or choose an earlier backup\n", b.Name, &only)
+	}
+	return err
 }
 
 // runLoad shows the progress of load, and what it has restored.

@@ -167,7 +167,7 @@ func TestKeepWithAClockThatIsAhead(t *testing.T) {
 func TestRestoringAPrefixThatTheBackupLacks(t *testing.T) {
 	operate(t, func(t *testing.T, c operated) {
 		restore := "backup restore " + c.backedUp()
-		c.expect(restore+" --prefix typo", exitFailed, "has no keys")
+		c.expect(restore+" --prefix typo", exitOK, "has no keys")
 		c.must("put new 2", "put old 2", restore+" --database 3")
 		c.expect(restore+" --prefix new", exitFailed, "is not in this backup")
 		c.expect(restore+" --prefix old", exitFailed, "make a new backup")

@@ -103,13 +103,12 @@ func TestInitWaitNoticesTwoClusters(t *testing.T) {
 	})
 }
 
-func TestAnEmptyFileOfUsersIsRefused(t *testing.T) {
-	if _, err := readUsers(strings.NewReader("")); err == nil {
-		t.Error("the file that a failed flotilla user list leaves was accepted")
-	}
-	if _, err := readUsers(strings.NewReader("# unchanged: user default on\n")); err != nil {
-		t.Error(err)
-	}
+// TestAnEmptyFileOfUsersGetsAWarning checks that the file is not refused, because an aclfile of Redis may be empty.
+func TestAnEmptyFileOfUsersGetsAWarning(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.expect("user set --file -", exitOK, "has no users")
+	})
 }
 
 // TestANodeThatAGroupNeedsIsNotRemoved: two of three nodes are up, but one of them has lost log entries and cannot vote.

@@ -57,9 +57,6 @@ func readUsers(file io.Reader) ([]userChange, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(content) == 0 { // Even the list of a new cluster has a line.
-		return nil, errors.New("the file is empty, so the command that wrote it has probably failed")
-	}
 	if len(content) > userFileBytesMax {
 		return nil, fmt.Errorf("the file has more than %s", bytesize.Text(userFileBytesMax))
 	}

@@ -142,6 +142,9 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("--file %s: %w; nothing was changed", s.file, err)
 	}
+	if len(changes) == 0 {
+		fmt.Fprintf(s.notes, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
+	}
 	own := s.g.userName()
 	if i := slices.IndexFunc(changes, func(c userChange) bool { return c.name == own }); i >= 0 { // last, because it may lose the right to go on
 		changes = slices.Concat(changes[:i], changes[i+1:], changes[i:i+1])
