@@ -43,6 +43,9 @@ type Options struct {
 	// Warnings lists problems that will do harm unless they are solved. It is called for
 	// each node report. nil: there are none.
 	Warnings func() []string
+	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
+	// on probation. It is called for each node report, and may be nil.
+	Failures func() []*flotillav1.NodeFailure
 	// Disk returns the free and the whole size of the disk with the data, in bytes; 0, 0: unknown.
 	// nil: likewise.
 	Disk func() (free, total uint64)

@@ -76,7 +76,7 @@ type TurnOutput struct {
 //
 //  1. forgets operations and moves that have ended;
 //  2. records the results of earlier attempts, and reports what is done (reconciler_results.go);
-//  3. observes the cluster (reconciler_observe.go), and reports new memberships;
+//  3. observes the cluster (reconciler_observe.go), and reports new memberships and failures of nodes;
 //  4. plans operations, if there is nothing to report (package topology);
 //  5. sends each pending operation and move to its group, if that is due (reconciler_send.go).
 func (r *Reconciler) Turn(in TurnInput) TurnOutput {
@@ -92,6 +92,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	}
 	seen := r.observe(in)
 	out.Commands = append(out.Commands, topology.Observations(in.State, seen)...)
+	out.Commands = append(out.Commands, probationCommands(in)...)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
 		if planned, r.notes = topology.PlanWithNotes(in.State, seen); len(planned) > 0 {

@@ -51,6 +51,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.Warnings != nil {
 		report.Warnings = c.options.Warnings()
 	}
+	if c.options.Failures != nil {
+		report.Failures = c.options.Failures()
+	}
 	if c.options.Disk != nil {
 		report.DiskFree, report.DiskTotal = c.options.Disk()
 	}

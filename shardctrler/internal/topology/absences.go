@@ -25,7 +25,7 @@ func (s *State) Absences() (absences []Absence) {
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
 		if replaces && s.hasSpare(n.ID) {
-			a.ReplacedAt = a.Since + s.Policy.replaceAfter().Milliseconds()
+			a.ReplacedAt = a.Since + s.silenceAllowed(n).Milliseconds()
 		}
 		absences = append(absences, a)
 	}

@@ -45,6 +45,12 @@ func (d *draft) apply(c Command) any {
 		return outcome(d.reportMove(c))
 	case StallMove:
 		return outcome(d.stallMove(c))
+	case ReportFailures:
+		d.reportFailures(c)
+		return nil
+	case EndProbation:
+		d.endProbation(c)
+		return nil
 	case TakeOver:
 		return outcome(d.takeOver(c))
 	case ReportShards:

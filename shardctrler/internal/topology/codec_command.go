@@ -42,6 +42,9 @@ const (
 	// From feature level 4 on.
 	tagSet
 	tagOnce
+	// From feature level 5 on.
+	tagReportFailures
+	tagEndProbation
 )
 
 // Likewise for the body of an operation.
@@ -176,6 +179,13 @@ func (c *codec) command(tag byte, v Command) Command {
 		return coded(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
 	case tagOnce:
 		return coded(v, c.once)
+	case tagReportFailures:
+		return coded(v, func(v *ReportFailures) {
+			c.fields(&v.Node)
+			list(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause) })
+		})
+	case tagEndProbation:
+		return coded(v, func(v *EndProbation) { c.fields(&v.Node, &v.Number) })
 	}
 	c.failTag("a command", tag)
 	return nil

@@ -45,6 +45,8 @@ func everyCommand() []Command {
 		ReportShards{Operation: 9, Epoch: 300, Shards: []Claim{{Shard: 300, Generation: 4, Serves: true}, {Shard: 2}}},
 		AdoptGroup{Group: 300, Epoch: 5, Members: members},
 		RemakeShard{Shard: 300},
+		ReportFailures{Node: 300, Failures: []Failure{{Number: 1 << 40, Age: 1 << 35, Cause: "a crash"}, {Number: 2}}},
+		EndProbation{Node: 300, Number: 1 << 40},
 		StallMove{Move: 300, Stalled: true},
 		Observe{Group: 1, Epoch: 2, Members: members},
 		Prefer{Group: 3, Node: 4},

@@ -44,7 +44,8 @@ type Registered struct {
 	Node      raft.NodeID
 }
 
-// Prefer sets the preferred leader of a group, on an operator's request. Answer: nil.
+// Prefer sets the preferred leader of a group, on an operator's request. It ends the node's
+// probation, because the planner would otherwise undo the order. Answer: nil.
 type Prefer struct {
 	Group raft.GroupID
 	Node  raft.NodeID

@@ -58,6 +58,7 @@
 //	plan_load.go      which shards leave a busy group
 //	plan_bytes.go     which shards leave a large group
 //
+// All steps avoid nodes that keep failing; see plan_probation.go.
 // No step depends on the small differences that a later one makes, so the cluster comes to rest.
 //
 // # Where to add things
@@ -105,6 +106,8 @@
 //	28 Set          name t, number u, text t; from level 4 on
 //	29 Once         id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
 //	                command; likewise
+//	30 ReportFailures node u, (number u, age in nanoseconds i, cause t)*; from level 5 on
+//	31 EndProbation node u, number u; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
@@ -144,5 +147,6 @@
 //	't' 0          auto groups b, paused b, copy rate u, leader zone t, rights timeout u, master name t;
 //	               from level 4 on
 //	'r' receipt    number u, id u, subject t, config u, move u, group u*, deleted u, groups fixed b, note t; likewise
+//	'x' node       failures: id u, number u, cause t, count u, since i, time i*; from level 5 on
 //	'u' group      in doubt: id u, members b, flags b (1 settled, 2 told), missing shard u*, shard to remake u*
 package topology

@@ -60,6 +60,7 @@ func (d *draft) setTime(stamp int64) {
 			d.putMove(m)
 		}
 	}
+	d.setFailuresBack()
 	d.addEvent("clocks-set-back", "cluster", fmt.Sprintf("the clocks were ahead by %v and are right again: the times of events before this one may be too late by that",
 		time.Duration(ahead)*time.Millisecond))
 }

@@ -249,9 +249,12 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 	case n.State == shardmap.NodeDraining:
 		c.con("it is being drained")
 	case n.State == shardmap.NodeDown:
-		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.Policy.replaceAfter())
-	case !p.isLive(n.ID):
+		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.silenceAllowed(n))
+	case !p.heard(n.ID).Alive:
 		c.con("it does not respond")
+	}
+	if r, onProbation := p.state.probation(n.ID); onProbation {
+		c.con("it is %s", r.text())
 	}
 	if n.State == shardmap.NodeDown && p.tooManyDown {
 		c.pro("more than a third of the nodes are down, so nothing is replaced")
@@ -305,6 +308,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		zone = fmt.Sprintf(" in zone %q", n.Zone)
 	}
 	x.fact("%s%s has been %v since %s", n.Name, zone, n.State, TimeText(n.Since))
+	x.probation(p, n)
 	var has, leads, shouldLead []string
 	for _, g := range s.Groups {
 		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id }) {
@@ -333,8 +337,8 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		x.fact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
 	case n.State == shardmap.NodeDown && p.tooManyDown:
 		x.fact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
-	case n.State == shardmap.NodeDown && heard.Silent < s.Policy.replaceAfter():
-		x.fact("it has been down for %v; its replicas are replaced after %v", heard.Silent.Round(time.Second), s.Policy.replaceAfter())
+	case n.State == shardmap.NodeDown && !p.unfit[id] && heard.Silent < s.silenceAllowed(n):
+		x.fact("it has been down for %v; its replicas are replaced after %v", heard.Silent.Round(time.Second), s.silenceAllowed(n))
 	case n.State == shardmap.NodeDown && len(has) > 0:
 		x.fact("its replicas are being replaced on other nodes, if there are enough")
 	}

@@ -44,7 +44,7 @@ type fleet struct {
 }
 
 func newFleet(t testing.TB, first Init, bytes int64, nodes []machine) *fleet {
-	first.ClusterID, first.Level, first.First = "fleet", protocol.Level4, registrationOf("n1")
+	first.ClusterID, first.Level, first.First = "fleet", max(first.Level, protocol.Level4), registrationOf("n1")
 	first.First.Zone = nodes[0].zone
 	f := &fleet{t: t, foresee: newForesee(new(State), Observed{}), spoil: func(*Observed) {}}
 	f.bytes = make([]int64, first.Shards)
@@ -84,7 +84,7 @@ func (f *fleet) join(nodes ...machine) {
 	for _, m := range nodes {
 		r := registrationOf(fmt.Sprint("n", f.state.LastNode+1))
 		r.Zone = m.zone
-		f.must(Register{Registration: r, Highest: protocol.Level4})
+		f.must(Register{Registration: r, Highest: f.state.Level})
 		f.start(m)
 	}
 }
@@ -151,7 +151,7 @@ func (f *fleet) step() bool {
 		commit = CommitPlan(f.state, o, planned)
 	}
 	f.index++
-	next, answers, _ := apply(f.state, f.index, 0, []Command{commit})
+	next, answers, _ := apply(f.state, f.index, f.state.Time, []Command{commit})
 	for i, err := range answers[0].(Committed).Refused {
 		if err != nil {
 			f.t.Fatalf("%s (%s) is refused: %v", OperationText(planned[i]), planned[i].Reason, err)

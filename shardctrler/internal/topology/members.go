@@ -64,6 +64,7 @@ func (d *draft) prefer(c Prefer) error {
 		g.Preferred = c.Node
 		d.putGroup(g)
 	}
+	d.liftProbation(c.Node, fmt.Sprintf("an operator wants it to lead group %d", g.ID))
 	d.addEvent("prefer-leader", subjectGroup(g.ID), fmt.Sprintf("an operator wants node %d to lead", c.Node))
 	return nil
 }

@@ -64,14 +64,14 @@ func (p *planner) placeGroups(n int) []NewGroup {
 		}
 		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
-	groups := make([]NewGroup, n)
+	groups, sites := make([]NewGroup, n), p.trusted(p.live, int(p.state.Policy.Replicas))
 	for i := range groups {
-		for _, s := range pickSites(p.live, nil, int(p.state.Policy.Replicas), compare) {
+		for _, s := range pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
 			p.at(s.ID).add(1, 1)
 		}
 		partners.add(groups[i].Nodes)
-		e.add(p.inLeaderZone(groups[i].Nodes), 0)
+		e.add(p.bestLeaders(groups[i].Nodes), 0)
 	}
 	e.fill()
 	e.even()

@@ -27,6 +27,7 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	}
 	p := newPlanner(s, o)
 	p.nodeStates()
+	p.warnOfProbations()
 	p.createGroups()
 	p.births()
 	if !p.regroup() { // all that follows depends on the groups

@@ -145,8 +145,8 @@ func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 	band := deadBand
 	if p.state.Policy.AutoGroups {
 		band += shareOff
-		// While a node is down, others have its replicas and leaders, perhaps only for minutes.
-		if p.demand().down == 0 {
+		// While a node is down or on probation, others have its replicas and leaders, perhaps only for minutes.
+		if p.demand().down == 0 && !slices.ContainsFunc(p.state.Failures, FailureRecord.onProbation) {
 			nodes = p.nodeGauges(groups)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// leaders transfers leadership to the preferred nodes.
+// leaders transfers leadership to the preferred nodes, and away from nodes on probation.
 func (p *planner) leaders() {
 	under := 0
 	for _, o := range p.state.Operations {
@@ -22,9 +22,15 @@ func (p *planner) leaders() {
 			return
 		}
 		seen, known := p.group(g.ID)
-		if known && g.Born && !p.pending[g.ID] && !p.prefers[g.ID] && p.shouldTransfer(g, seen) {
+		if !known || !g.Born || p.pending[g.ID] || p.prefers[g.ID] {
+			continue
+		}
+		if p.shouldTransfer(g, seen) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: g.Preferred},
 				"node %d leads, but node %d is preferred", seen.Leader, g.Preferred)
+			under++
+		} else if to, ok := p.reliefFor(g, seen); ok {
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", seen.Leader)
 			under++
 		}
 	}
@@ -35,7 +41,7 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 	if g.Preferred == 0 || seen.Leader == 0 || seen.Leader == g.Preferred || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(g.Preferred) || !p.heard(g.Preferred).Ready {
+	if !p.isLive(g.Preferred) || !p.heard(g.Preferred).Ready || !p.trusts(g.Preferred) && p.trusts(seen.Leader) {
 		return false
 	}
 	copies := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
@@ -74,12 +80,15 @@ func (p *planner) preferences() {
 	for i, to := range e.leaders {
 		if g := groups[i]; to != g.Preferred && len(p.prefers) < preferencesMax {
 			p.prefers[g.ID] = true
-			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.leadersText(), g.Preferred)
+			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.leadersText(g), g.Preferred)
 		}
 	}
 }
 
-func (p *planner) leadersText() string {
+func (p *planner) leadersText(g Group) string {
+	if !p.trusts(g.Preferred) {
+		return "avoid leaders that are on probation"
+	}
 	if zone := p.state.Policy.LeaderZone; zone != "" {
 		return fmt.Sprintf("spread leaders evenly over the nodes that are up, in zone %q if possible", zone)
 	}
@@ -97,19 +106,22 @@ func (p *planner) couldLead(g Group) (able []raft.NodeID) {
 			able = append(able, m.Node)
 		}
 	}
-	return p.inLeaderZone(able)
+	return p.bestLeaders(able)
 }
 
-// inLeaderZone returns those of the nodes that are in the zone for leaders; all if none is.
-func (p *planner) inLeaderZone(nodes []raft.NodeID) []raft.NodeID {
+// bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders.
+func (p *planner) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	zone := p.state.Policy.LeaderZone
-	if zone == "" {
+	return preferring(preferring(nodes, p.trusts), func(id raft.NodeID) bool { return zone == "" || p.at(id).zone == zone })
+}
+
+// preferring returns the nodes that are good, or all of them if none is.
+func preferring(nodes []raft.NodeID, good func(raft.NodeID) bool) []raft.NodeID {
+	bad := func(id raft.NodeID) bool { return !good(id) }
+	if !slices.ContainsFunc(nodes, good) || !slices.ContainsFunc(nodes, bad) {
 		return nodes
 	}
-	if there := slices.DeleteFunc(slices.Clone(nodes), func(id raft.NodeID) bool { return p.at(id).zone != zone }); len(there) > 0 {
-		return there
-	}
-	return nodes
+	return slices.DeleteFunc(slices.Clone(nodes), bad)
 }
 
 // hotGroups returns the groups that have long had far more load than the others, with how many times the

@@ -86,10 +86,10 @@ func (p *planner) lacks(g Group) int {
 func (p *planner) keeps(id raft.NodeID) bool {
 	n, ok := p.state.node(id)
 	switch {
-	case !ok || n.State == shardmap.NodeRemoved || n.Drain:
+	case !ok || n.State == shardmap.NodeRemoved || n.Drain || p.unfit[id]:
 		return false
 	case n.State == shardmap.NodeDown:
-		return p.tooManyDown || p.heard(id).Silent < p.state.Policy.replaceAfter()
+		return p.tooManyDown || p.heard(id).Silent < p.state.silenceAllowed(n)
 	}
 	return true
 }
@@ -152,7 +152,7 @@ func (p *planner) hasLost(voters []ObservedMember) bool {
 }
 
 // shrink removes the voters that a group has too many: first those that do not respond, then those in the
-// zone with the most, then those on the fullest nodes. The leader stays if it can.
+// zone with the most, then those on probation, then those on the fullest nodes. The leader stays if it can.
 func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int, why string) {
 	p.lacking = true
 	if p.changes >= changesMax {
@@ -166,6 +166,7 @@ func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, siz
 		inZone := zonesOf(p.sitesOf(kept))
 		out := slices.MaxFunc(kept, func(a, b ObservedMember) int {
 			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]),
+				falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
 		p.release(g.ID, out.Node)
@@ -179,7 +180,8 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	if g.ID != raft.ConfigGroup {
 		return int(p.state.Policy.Replicas)
 	}
-	if size := nextConfigSize(len(voters), len(p.live)); size > 0 && !p.weakensZones(len(voters), size) {
+	candidates := p.trusted(p.live, ConfigReplicasMin)
+	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !p.weakensZones(len(voters), size) {
 		return size
 	}
 	// Except for its zones, the config group shrinks only if an operator drains or removes nodes and no others
@@ -211,7 +213,7 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 // learners that stay, no more than it needs.
 func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
-	takers := p.takers(g.ID, seen.Members)
+	takers := p.trusted(p.takers(g.ID, seen.Members), missing)
 	// Balancing waits for repairs, but not for those that cannot be done.
 	p.lacking = p.lacking || g.ID != raft.ConfigGroup && len(usable)+len(takers) > 0
 	if missing > 0 && len(takers) == 0 && p.informed && len(p.live) >= len(seen.Members)+missing-(len(voters)-len(kept)) {
@@ -249,7 +251,7 @@ func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []Obser
 func (p *planner) badness(id raft.NodeID) int {
 	n, _ := p.state.node(id)
 	switch n.State {
-	case shardmap.NodeDraining:
+	case shardmap.NodeDraining, shardmap.NodeUp:
 		return 0
 	case shardmap.NodeDown:
 		return 1
@@ -317,14 +319,18 @@ func (p *planner) countPresent(g Group, voters []ObservedMember) (there int) {
 	return there
 }
 
-// successor returns a voter that could lead at once.
+// successor returns a voter that could lead at once, if possible one that is not on probation.
 func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
+	var able []raft.NodeID
 	for _, m := range voters {
 		if !m.Learner && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.heard(m.Node).Ready {
-			return m.Node, true
+			able = append(able, m.Node)
 		}
 	}
-	return 0, false
+	if len(able) == 0 {
+		return 0, false
+	}
+	return preferring(able, p.trusts)[0], true
 }
 
 // takers returns the nodes that have room for a replica of a group, and are not among its members.

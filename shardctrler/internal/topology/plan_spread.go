@@ -54,7 +54,7 @@ func (p *planner) relieve(from Site, groups []quietGroup, sites []Site) bool {
 		}
 		for _, q := range allowed[to.Zone] {
 			id := q.group.ID
-			fits := target.incoming < incomingMax && target.roomForBalance() >= p.bytesOf(id)
+			fits := p.trusts(to.ID) && target.incoming < incomingMax && target.roomForBalance() >= p.bytesOf(id)
 			if fits && !hasMember(q.group, to.ID) && (urgent || evens(source, target, p.of(id).replica)) {
 				why := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdsText(from.ID), to.ID, p.holdsText(to.ID))
 				p.release(id, from.ID)
@@ -95,6 +95,11 @@ func (l *layout) sizeText(id raft.GroupID) string {
 // has too many, or else the voter on the fullest node. If that no longer
 // improves anything, the learner is removed.
 func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in ObservedMember) {
+	if !p.trusts(in.Node) {
+		p.release(g.ID, in.Node)
+		p.replaceVoters(g, seen, kept, nil, "the learner's node is on probation")
+		return
+	}
 	out, better := p.outFor(in, kept)
 	if out.Node == 0 || !better && !p.at(out.Node).overfull() && p.at(out.Node).fill(0) < p.at(in.Node).fill(0) {
 		p.release(g.ID, in.Node)

@@ -130,7 +130,7 @@ func (p *planner) swapConfig(g Group, seen ObservedGroup, kept []ObservedMember,
 func (p *planner) betterZone(q quietGroup) (from, to Site, ok bool) {
 	sites := p.sitesOf(q.voters)
 	inZone := zonesOf(sites)
-	picked := p.pickNow(p.takers(q.group.ID, q.voters), sites, 1)
+	picked := p.pickNow(p.trusted(p.takers(q.group.ID, q.voters), 0), sites, 1)
 	if len(picked) == 0 || len(sites) == 0 {
 		return Site{}, Site{}, false
 	}

@@ -15,7 +15,10 @@ type planner struct {
 	state    *State
 	observed Observed
 	layout
-	live []Site // nodes that are up and respond, ascending
+	// live has the nodes that are up, respond and are not unfit, ascending.
+	live []Site
+	// unfit has the nodes that lose their replicas because they keep failing.
+	unfit map[raft.NodeID]bool
 	// informed: all live nodes have reported their disks and cores, or the cluster's level has none.
 	informed    bool
 	tooManyDown bool
@@ -40,8 +43,9 @@ func newPlanner(s *State, o Observed) *planner {
 	o = o.atLevel(s)
 	p := &planner{state: s, observed: o, layout: layoutOf(s, o), informed: true, tooManyDown: s.tooManyDown()}
 	p.progress = progress{pending: s.groupsWithPending(), giving: make(map[raft.GroupID]bool), prefers: make(map[raft.GroupID]bool)}
+	p.unfit = p.findUnfit()
 	for _, n := range s.Nodes {
-		if n.State == shardmap.NodeUp && p.heard(n.ID).Alive {
+		if n.State == shardmap.NodeUp && p.heard(n.ID).Alive && !p.unfit[n.ID] {
 			p.live = append(p.live, Site{ID: n.ID, Zone: n.Zone, Load: p.at(n.ID).count})
 			p.informed = p.informed && p.described(n.ID)
 		}
@@ -104,7 +108,7 @@ func (p *planner) sitesOf(members []ObservedMember) []Site {
 
 func (p *planner) zoneOf(m ObservedMember) string { return p.at(m.Node).zone }
 
-// isLive reports whether a node is up and responds.
+// isLive reports whether a node is up, responds and is not unfit.
 func (p *planner) isLive(id raft.NodeID) bool {
 	_, is := slices.BinarySearchFunc(p.live, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
 	return is

@@ -34,6 +34,7 @@ const (
 	recordAccess    recordKind = 'a' // likewise
 	recordSettings  recordKind = 't' // from level 4 on
 	recordReceipt   recordKind = 'r' // likewise
+	recordFailures  recordKind = 'x' // from level 5 on
 )
 
 // shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
@@ -72,6 +73,8 @@ func (d Decision) key() recordKey  { return recordKey{recordDecision, uint64(d.I
 func (u User) key() recordKey      { return recordKey{recordUser, u.ID} }
 func (r Receipt) key() recordKey   { return recordKey{recordReceipt, r.Number} }
 func (u Doubt) key() recordKey     { return recordKey{recordDoubt, uint64(u.Group)} }
+
+func (r FailureRecord) key() recordKey { return recordKey{recordFailures, uint64(r.Node)} }
 
 // search returns the place of an element in the ascending s.
 func search[T stored](s []T, id uint64) (int, bool) {
@@ -149,6 +152,8 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return s.Access.Revision != 0
 	case recordReceipt:
 		return element(c, &s.Receipts, k, c.receipt)
+	case recordFailures:
+		return element(c, &s.Failures, k, c.failures)
 	case recordSettings:
 		c.settings(&s.Policy)
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
@@ -220,6 +225,11 @@ func (c *codec) node(n *Node) {
 	c.fields(&n.ID)
 	c.registration(&n.Registration)
 	c.fields(&n.State, &n.Drain, &n.Since)
+}
+
+func (c *codec) failures(r *FailureRecord) {
+	c.fields(&r.Node, &r.Number, &r.Cause, &r.Count, &r.Since)
+	list(c, &r.Times, c.int)
 }
 
 func (c *codec) group(g *Group) {

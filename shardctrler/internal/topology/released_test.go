@@ -8,6 +8,7 @@ import (
 	"hash/fnv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -20,7 +21,7 @@ var releasedSums = map[uint32][]uint64{
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
 	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
-	5: {0x6f2ef11712cd411e, 0x98ae4794cc6be45d, 0x92c005e0cabdc524}, // 0.5.0; they may change until it is released
+	5: {0x0abc9c6c3c781cca, 0x4b34dbbde22f9d80, 0x61e20b2cc9007495}, // 0.5.0; they may change until it is released
 }
 
 // TestRecordsOfARelease: nodes of different releases form one config group, so the
@@ -46,7 +47,7 @@ func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 	for i := range 8_000 {
 		var encoded [][]byte
 		for range 1 + h.below(3)/2 {
-			command := EncodeCommand(h.atLevel(h.next()))
+			command := EncodeCommand(h.orFailure(h.atLevel(h.next())))
 			if level > protocol.Level1 { // the sums of level 1 are without the commands
 				sum.Write(command)
 			}
@@ -475,4 +476,19 @@ func (h *history) startMove() Body {
 		}
 	}
 	return StartMove{Shard: h.shard(), From: h.group(), To: h.group(), Generation: 1}
+}
+
+// orFailure sometimes replaces a command by one about probation, from level 5 on.
+func (h *history) orFailure(c Command) Command {
+	if !h.state.Has(protocol.Level5) {
+		return c
+	}
+	switch h.below(200) {
+	case 0, 1:
+		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Age: time.Duration(h.below(100)) * time.Second, Cause: "a crash"}}}
+	case 2:
+		r := pick(h, h.state.Failures)
+		return EndProbation{Node: r.Node, Number: r.Number}
+	}
+	return c
 }

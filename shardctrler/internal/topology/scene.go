@@ -57,6 +57,9 @@ func (c *codec) scene(s *State, o *Observed) {
 		c.settings(&s.Policy)
 		c.capacities(o)
 	}
+	if s.Has(protocol.Level5) && more(len(s.Failures) > 0) {
+		list(c, &s.Failures, c.failures)
+	}
 }
 
 // packers are reused, because each takes a megabyte.

@@ -62,6 +62,8 @@ type State struct {
 	Users      []User // ascending by ID
 	Access     Access
 	Receipts   []Receipt // of the latest orders, ascending by number, without gaps
+	// Failures has a record for each node that has ever reported a failure and is not removed, ascending by node.
+	Failures []FailureRecord
 
 	LastNode      raft.NodeID // the highest ID ever given; likewise below
 	LastGroup     raft.GroupID

@@ -1,0 +1,96 @@
+package topology
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file has what the steps of a plan need to avoid nodes on probation. Such a node is the last choice, but it
+// remains a choice: an unreliable replica or leader is better than none.
+
+// shortLife is how long a node on probation must run after a failure for its next absence to count as a new one.
+const shortLife = time.Minute
+
+// trusts reports whether a node is not on probation.
+func (p *planner) trusts(id raft.NodeID) bool {
+	_, onProbation := p.state.probation(id)
+	return !onProbation
+}
+
+// trusted returns the sites that are not on probation. If those are fewer than needed, it adds some of the others.
+func (p *planner) trusted(sites []Site, needed int) []Site {
+	chosen := slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !p.trusts(s.ID) })
+	for _, s := range sites {
+		if len(chosen) < needed && !p.trusts(s.ID) {
+			chosen = append(chosen, s)
+		}
+	}
+	return chosen
+}
+
+// findUnfit returns the nodes on probation that have kept failing for replace-after. Their replicas are replaced
+// even while they run. It returns none if the other nodes are too few to hold all replicas of a group.
+func (p *planner) findUnfit() map[raft.NodeID]bool {
+	unfit, others := make(map[raft.NodeID]bool), uint64(0)
+	for _, n := range p.state.Nodes {
+		switch r, onProbation := p.state.probation(n.ID); {
+		case !onProbation && p.keeps(n.ID):
+			others++
+		case onProbation && r.last()-r.Since >= p.state.Policy.replaceAfter().Milliseconds():
+			unfit[n.ID] = true
+		}
+	}
+	if p.tooManyDown || others < p.state.Policy.Replicas {
+		return nil
+	}
+	return unfit
+}
+
+// silenceAllowed returns how long a node that is down may be silent before its replicas are replaced. If a node on
+// probation goes down after a short life, the time since its first failure counts toward replace-after.
+func (s *State) silenceAllowed(n Node) time.Duration {
+	r, onProbation := s.probation(n.ID)
+	silentSince := n.Since - DownAfter.Milliseconds()
+	if !onProbation || silentSince-r.last() >= shortLife.Milliseconds() {
+		return s.Policy.replaceAfter()
+	}
+	failing := time.Duration(max(0, silentSince-r.Since)) * time.Millisecond
+	return max(0, s.Policy.replaceAfter()-failing).Round(time.Second)
+}
+
+// reliefFor returns the node that should take over a group now, because its leader is on probation.
+func (p *planner) reliefFor(g Group, seen ObservedGroup) (raft.NodeID, bool) {
+	if p.trusts(seen.Leader) || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
+		return 0, false
+	}
+	to, ok := p.successor(seen.Members)
+	return to, ok && p.trusts(to)
+}
+
+// warnOfProbations lists the nodes on probation for the status.
+func (p *planner) warnOfProbations() {
+	for _, r := range p.state.Failures {
+		if n, _ := p.state.node(r.Node); r.onProbation() {
+			p.warn("node %d (%s) is %s", n.ID, n.Name, r.text())
+		}
+	}
+}
+
+// probation adds why a node is on probation, and what follows from that.
+func (x *Explanation) probation(p *planner, n Node) {
+	r, onProbation := p.state.probation(n.ID)
+	if !onProbation {
+		return
+	}
+	x.fact("it is %s", r.text())
+	x.fact("until then it leads groups and gets new replicas only if no other node can; each failure prolongs the probation")
+	switch after := p.state.Policy.replaceAfter(); {
+	case p.unfit[n.ID]:
+		x.fact("it has kept failing for at least %v, so its replicas move to other nodes", after)
+	case n.State == shardmap.NodeUp:
+		x.fact("if it keeps failing for %v and there are enough other nodes, its replicas move to them", after)
+	}
+}

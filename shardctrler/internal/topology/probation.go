@@ -1,0 +1,205 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file records the failures of nodes, and decides which nodes are on probation. What the planner does with
+// those nodes is in plan_probation.go. The commands and the record need feature level 5.
+
+// A node is put on probation if it fails probationFailures times within probationTime, and stays there until it
+// has not failed for probationTime. All replicas must apply the same rule, so a change needs a new feature level.
+const (
+	probationFailures = 3
+	probationTime     = 15 * time.Minute
+)
+
+// Failure is a crash of a node, or something else that speaks against it, as the node reports it.
+type Failure struct {
+	// Number is higher than that of all earlier failures of the node.
+	Number uint64
+	// Age is how long ago the node noticed the failure. It notices a crash when it starts again.
+	Age time.Duration
+	// Cause is a short noun phrase, such as "a crash".
+	Cause string
+}
+
+// FailureRecord is what the config group remembers of the failures of a node. Times are Unix milliseconds.
+type FailureRecord struct {
+	Node raft.NodeID
+	// Number and Cause are those of the latest failure.
+	Number uint64
+	Cause  string
+	// Times has the times of up to probationFailures failures, the latest last.
+	Times []int64
+	// Count is the number of failures that began or prolonged the probation. It is 0 if the node is not on probation.
+	Count uint64
+	// Since is the time of the first failure that Count includes.
+	Since int64
+}
+
+func (r FailureRecord) onProbation() bool { return r.Count > 0 }
+
+// last returns the time of the latest failure.
+func (r FailureRecord) last() int64 {
+	if len(r.Times) == 0 {
+		return 0
+	}
+	return r.Times[len(r.Times)-1]
+}
+
+// until returns when the probation ends if the node does not fail again.
+func (r FailureRecord) until() int64 { return r.last() + probationTime.Milliseconds() }
+
+// recent counts the failures within probationTime before now.
+func (r FailureRecord) recent(now int64) (n int) {
+	for _, at := range r.Times {
+		if now-at < probationTime.Milliseconds() {
+			n++
+		}
+	}
+	return n
+}
+
+// text says why a node is on probation, and until when. It is stored in events, so it must not change.
+func (r FailureRecord) text() string {
+	return fmt.Sprintf("on probation until %s: it has failed %d times since %s, most recently with %s",
+		TimeText(r.until()/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
+}
+
+// probation returns the record of a node, and whether the node is on probation.
+func (s *State) probation(id raft.NodeID) (FailureRecord, bool) {
+	r, _ := find(s.Failures, id)
+	return r, r.onProbation()
+}
+
+// ReportFailures records failures of a node, the oldest first. It skips those that are recorded already. Answer: nil.
+type ReportFailures struct {
+	Node     raft.NodeID
+	Failures []Failure
+}
+
+// EndProbation ends the probation of a node, unless the node has failed again since the failure with this
+// Number. Answer: nil.
+type EndProbation struct {
+	Node   raft.NodeID
+	Number uint64
+}
+
+func (ReportFailures) tag() byte { return tagReportFailures }
+func (EndProbation) tag() byte   { return tagEndProbation }
+
+// NewFailures returns those of a node's failures that are recent and not recorded yet.
+func (s *State) NewFailures(id raft.NodeID, reported []Failure) (fresh []Failure) {
+	if n, known := s.node(id); !known || n.State == shardmap.NodeRemoved {
+		return nil
+	}
+	r, _ := find(s.Failures, id)
+	for _, f := range reported {
+		if f.Number > r.Number && f.Age < probationTime {
+			fresh = append(fresh, f)
+			r.Number = f.Number
+		}
+	}
+	return fresh
+}
+
+// ExpiredProbations returns the commands that end the probations whose time is up.
+func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
+	for _, r := range s.Failures {
+		if r.onProbation() && now.UnixMilli() >= r.until() {
+			commands = append(commands, EndProbation{Node: r.Node, Number: r.Number})
+		}
+	}
+	return commands
+}
+
+func (d *draft) reportFailures(c ReportFailures) {
+	for _, f := range d.NewFailures(c.Node, c.Failures) {
+		d.addFailure(c.Node, f)
+		d.reviewProbation(c.Node)
+	}
+}
+
+func (d *draft) addFailure(id raft.NodeID, f Failure) {
+	r, onProbation := d.probation(id)
+	at := max(r.last(), d.Time-max(0, f.Age.Milliseconds()))
+	r.Node, r.Number, r.Cause = id, f.Number, clip(f.Cause)
+	r.Times = append(slices.Clone(r.Times), at)
+	r.Times = r.Times[max(0, len(r.Times)-probationFailures):]
+	if onProbation {
+		r.Count++ // There is no event, because a crash loop would push all others out of the log.
+	} else {
+		d.addEvent("node-failure", subjectNode(id), "it reports "+r.Cause)
+	}
+	put(d, &d.Failures, r)
+}
+
+// reviewProbation puts a node that has just failed on probation, if it fails often and most others do not.
+func (d *draft) reviewProbation(id raft.NodeID) {
+	if d.mostNodesFail() {
+		for _, r := range slices.Clone(d.Failures) {
+			d.liftProbation(r.Node, "most nodes have failed repeatedly, so the cause is probably not this one")
+		}
+		return
+	}
+	if r, onProbation := d.probation(id); !onProbation && r.recent(d.Time) >= probationFailures {
+		r.Count, r.Since = probationFailures, r.Times[0]
+		put(d, &d.Failures, r)
+		d.addEvent("probation", subjectNode(id), r.text())
+	}
+}
+
+// mostNodesFail reports whether more than half of the nodes are on probation, or one failure short of it. The
+// nodes report a power cut one after the other, and the first to do so must not be taken for the worst.
+func (s *State) mostNodesFail() bool {
+	failing, others := 0, 0
+	for _, n := range s.Nodes {
+		switch r, onProbation := s.probation(n.ID); {
+		case onProbation || r.recent(s.Time) >= probationFailures-1:
+			failing++
+		case s.IsUp(n.ID) || n.State == shardmap.NodeDown && s.holdsData(n.ID):
+			others++
+		}
+	}
+	return failing > others
+}
+
+func (d *draft) endProbation(c EndProbation) {
+	if r, _ := d.probation(c.Node); r.Number == c.Number {
+		d.liftProbation(c.Node, fmt.Sprintf("it has reported no failure for %v", probationTime))
+	}
+}
+
+// liftProbation ends the probation of a node, if it is on probation. Its recent failures still count toward the next one.
+func (d *draft) liftProbation(id raft.NodeID, why string) {
+	if r, onProbation := d.probation(id); onProbation {
+		r.Count, r.Since = 0, 0
+		put(d, &d.Failures, r)
+		d.addEvent("probation-ended", subjectNode(id), why)
+	}
+}
+
+// forgetFailures deletes the record of a node, if there is one.
+func (d *draft) forgetFailures(id raft.NodeID) {
+	if _, exists := find(d.Failures, id); exists {
+		remove(d, &d.Failures, id)
+	}
+}
+
+// setFailuresBack moves the failures that lie in the future to the present; see setTime.
+func (d *draft) setFailuresBack() {
+	for _, r := range slices.Clone(d.Failures) {
+		r.Since = min(r.Since, d.Time)
+		r.Times = slices.Clone(r.Times)
+		for i, at := range r.Times {
+			r.Times[i] = min(at, d.Time)
+		}
+		put(d, &d.Failures, r)
+	}
+}

@@ -1,0 +1,236 @@
+package topology
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// probationFleet returns a small cluster with feature level 5.
+func probationFleet(t testing.TB, nodes int) *fleet {
+	first := auto(64)
+	first.Level = protocol.Level5
+	f := newFleet(t, first, gb, machines(nodes, "a", 2, 100*gb))
+	f.pass(24 * time.Hour)
+	return f
+}
+
+// pass lets time pass, and ends the probations whose time is up.
+func (f *fleet) pass(d time.Duration) {
+	now := time.UnixMilli(f.state.Time).Add(d)
+	f.index++
+	f.state, _, _ = apply(f.state, f.index, now.UnixMilli(), f.state.ExpiredProbations(now))
+}
+
+// crash lets a node report some crashes, each after a pause.
+func (f *fleet) crash(id raft.NodeID, times int, pause time.Duration) {
+	for range times {
+		f.pass(pause)
+		f.must(ReportFailures{Node: id, Failures: []Failure{{Number: uint64(f.index), Cause: "a crash"}}})
+	}
+}
+
+func (f *fleet) wantOnProbation(want ...raft.NodeID) {
+	f.t.Helper()
+	var got []raft.NodeID
+	for _, r := range f.state.Failures {
+		if r.onProbation() {
+			got = append(got, r.Node)
+		}
+	}
+	if !slices.Equal(got, want) {
+		f.t.Fatalf("nodes %v are on probation, want %v", got, want)
+	}
+}
+
+func (f *fleet) leadsAny(id raft.NodeID) bool {
+	return slices.ContainsFunc(f.state.Groups, func(g Group) bool { return f.leader(g.ID) == id })
+}
+
+func only(id raft.NodeID) func(Node) bool { return func(n Node) bool { return n.ID == id } }
+
+func TestProbationBeginsAndEnds(t *testing.T) {
+	f := probationFleet(t, 3)
+	f.crash(1, 5, probationTime/2)
+	f.wantOnProbation()
+	f.crash(1, 1, time.Second)
+	f.wantOnProbation(1)
+	late := EndProbation{Node: 1, Number: f.state.Failures[0].Number}
+	f.crash(1, 1, probationTime-time.Second)
+	f.must(late)
+	f.pass(probationTime - time.Second)
+	f.wantOnProbation(1)
+
+	key, loaded := f.state.Failures[0].key(), new(State)
+	value, _ := f.state.record(key)
+	if err := loaded.load(key.encode(), value); err != nil || !reflect.DeepEqual(loaded.Failures, f.state.Failures) {
+		t.Errorf("%+v is loaded as %+v: %v", f.state.Failures, loaded.Failures, err)
+	}
+	f.pass(time.Second)
+	f.wantOnProbation()
+
+	f.crash(1, 3, time.Second)
+	f.must(Prefer{Group: 2, Node: 1})
+	f.wantOnProbation()
+	f.crash(1, 1, time.Second)
+	f.pass(-10 * time.Hour) // The clocks were ahead.
+	f.wantOnProbation(1)
+	f.pass(probationTime)
+	f.wantOnProbation()
+}
+
+func TestProbationIgnoresOldAndRepeatedReports(t *testing.T) {
+	f := probationFleet(t, 3)
+	for _, id := range []raft.NodeID{1, 1, 1, 99} {
+		f.must(ReportFailures{Node: id, Failures: []Failure{{Number: 1, Age: probationTime}, {Number: 2}, {Number: 3}, {Number: 3}}})
+	}
+	f.wantOnProbation()
+}
+
+func TestProbationMovesLeadersButNoData(t *testing.T) {
+	f := probationFleet(t, 4)
+	bad := f.leader(raft.ConfigGroup)
+	f.crash(bad, 3, time.Second)
+	if copies := f.copies(); copies > 0 || f.leadsAny(bad) {
+		t.Errorf("the data was copied %.2f times, and the leaders are %v", copies, f.leaders)
+	}
+	const why = "on probation until 1970-01-02T00:15:03Z: it has failed 3 times since 1970-01-02T00:00:01Z, most recently with a crash"
+	x, err := ExplainNode(f.state, f.see(), bad)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, lines := range [][]string{x.Facts, f.notes.Warnings, {x.Events[len(x.Events)-1].Reason}} {
+		if !strings.Contains(strings.Join(lines, "\n"), why) {
+			t.Errorf("%q lacks %q", lines, why)
+		}
+	}
+	f.pass(probationTime)
+	f.settle()
+	if !f.leadsAny(bad) {
+		t.Error("the node leads nothing after its probation")
+	}
+}
+
+func TestProbationMakesANodeTheLastChoice(t *testing.T) {
+	f := probationFleet(t, 4)
+	f.join(machine{"b", 2, 100 * gb})
+	f.crash(5, 3, time.Second)
+	f.settle()
+	f.silence(replaceAfter, only(4))
+	f.settle()
+	if f.state.replicasAt(5) > 0 || f.state.holdsData(4) {
+		t.Fatalf("three good nodes should have all replicas: %+v", f.state.Groups)
+	}
+	f.crash(5, 1, replaceAfter)
+	f.silence(replaceAfter, only(3))
+	f.settle()
+	if f.state.holdsData(3) {
+		t.Error("the groups stay short of a replica, although the node on probation could take it")
+	}
+}
+
+func TestProbationOutlastsShortLives(t *testing.T) {
+	for nodes, replaced := range map[int]bool{3: false, 4: true, 5: true} {
+		f := probationFleet(t, nodes)
+		f.crash(1, 10, replaceAfter/10)
+		if f.copies() > 0 {
+			t.Errorf("%d nodes: data is copied before replace-after", nodes)
+		}
+		f.crash(1, 1, replaceAfter/10)
+		f.settle()
+		if f.state.holdsData(1) == replaced || len(f.notes.Warnings) != 1 {
+			t.Errorf("%d nodes: the node has %d replicas, and the warnings are %q", nodes, f.state.replicasAt(1), f.notes.Warnings)
+		}
+	}
+}
+
+func TestProbationShortensTheNextAbsence(t *testing.T) {
+	for life, allowed := range map[time.Duration]time.Duration{10 * time.Second: replaceAfter - 130*time.Second, shortLife: replaceAfter} {
+		f := probationFleet(t, 4)
+		f.crash(1, 3, time.Minute)
+		f.pass(life + DownAfter)
+		f.silence(allowed-time.Second, only(1))
+		f.settle()
+		if a := f.state.Absences()[0]; a.ReplacedAt-a.Since != allowed.Milliseconds() {
+			t.Errorf("after a life of %v: %+v, want a replacement after %v", life, a, allowed)
+		}
+		f.silence(allowed, only(1))
+		f.settle()
+		if f.state.holdsData(1) {
+			t.Errorf("after a life of %v, the replicas are not replaced within %v", life, allowed)
+		}
+	}
+}
+
+func TestNoProbationIfAllNodesCrash(t *testing.T) {
+	f := probationFleet(t, 5)
+	for range 10 {
+		for _, n := range f.state.Nodes {
+			f.crash(n.ID, 1, 10*time.Second)
+			f.wantOnProbation()
+		}
+	}
+	f.pass(probationTime)
+	f.crash(1, 3, 0)
+	f.crash(2, 3, 0)
+	f.wantOnProbation(1, 2)
+	f.crash(3, 3, 0)
+	f.wantOnProbation()
+}
+
+// Whichever nodes crash, die and are drained, the plans come to rest and can be replayed and explained. Then each
+// group has three voters that run, and a node on probation leads only where no other can.
+func TestProbationInAnyHistory(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		nodes := rapid.IntRange(4, 7).Draw(rt, "nodes")
+		f := probationFleet(t, nodes)
+		for range 10 {
+			id := raft.NodeID(rapid.IntRange(1, nodes).Draw(rt, "node"))
+			switch event := rapid.IntRange(0, 5).Draw(rt, "event"); event {
+			case 3:
+				f.pass(probationTime / 2)
+			case 4, 5:
+				for _, n := range f.state.Nodes {
+					f.silence(0, only(n.ID))
+					if n.Drain {
+						f.must(DrainNode{Node: n.ID, Back: true})
+					}
+				}
+				f.settle()
+				if event == 4 {
+					f.silence(replaceAfter, only(id))
+				} else {
+					f.must(DrainNode{Node: id})
+				}
+			default:
+				f.crash(id, 3, time.Duration(event)*replaceAfter/4)
+			}
+			if rapid.Bool().Draw(rt, "the next comes meanwhile") {
+				f.step()
+				continue
+			}
+			f.settle()
+			p := newPlanner(f.state, f.see())
+			for _, g := range f.state.Groups {
+				for _, m := range g.Members {
+					if m.Learner || g.ID != raft.ConfigGroup && (len(g.Members) != 3 || !p.isLive(m.Node)) {
+						rt.Fatalf("group %d has the members %s", g.ID, membersText(g.Members))
+					}
+					if !p.trusts(f.leader(g.ID)) && p.trusts(m.Node) && p.isLive(m.Node) {
+						rt.Fatalf("node %d leads group %d, although node %d could", f.leader(g.ID), g.ID, m.Node)
+					}
+				}
+			}
+		}
+		if _, err := CheckExplained(f.state, f.see(), f.state.LastDecision-2); err != nil {
+			rt.Fatal(err)
+		}
+	})
+}

@@ -1,0 +1,33 @@
+package shardctrler
+
+import (
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+func TestProbationCommands(t *testing.T) {
+	r := newRun(t, 3, 16, 3, 2)
+	reports := []*flotillav1.NodeReport{{NodeId: 2, Failures: []*flotillav1.NodeFailure{{Number: 1}, {Number: 2}, {Number: 3}}}}
+	expect := func(when string, later time.Duration, want int) {
+		t.Helper()
+		commands := probationCommands(TurnInput{Now: time.UnixMilli(r.state.Time).Add(later), State: r.state, Reports: reports})
+		if len(commands) != want {
+			t.Fatalf("%s: %+v, want %d commands", when, commands, want)
+		}
+		for _, c := range commands {
+			r.apply(t, c)
+		}
+	}
+	r.apply(t, topology.RaiseLevel{Level: protocol.Level4, Nodes: []raft.NodeID{1, 2, 3}})
+	expect("while nodes of 0.4.0 may run", 0, 0)
+	r.apply(t, topology.RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3}})
+	expect("after the upgrade", 0, 1)
+	expect("during the probation", 14*time.Minute, 0)
+	expect("at its end", 15*time.Minute, 1)
+	expect("afterwards", 15*time.Minute, 0)
+}
