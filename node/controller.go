@@ -58,6 +58,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			return true, n.newReplicasWaitFor()
 		},
 		Warnings: n.warnings,
+		Failures: n.failures.report,
 		Disk:     n.stores.room.space.Size,
 		Reserve:  disk.Reserve,
 		Cores:    cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)),

@@ -16,6 +16,8 @@ type life struct {
 	stopping atomic.Bool // the node no longer serves
 	failing  sync.Once   // only the first fatal error is reported
 	failed   chan error  // delivers it; see Node.Failed
+	// crashed is true after a fatal error. The stop that follows does not count as orderly.
+	crashed atomic.Bool
 
 	closing  sync.Once     // Stop closes the parts once
 	closed   chan struct{} // closed when that is done

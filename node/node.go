@@ -36,6 +36,7 @@ type Node struct {
 	stores    stores
 	levels    *protocol.Levels
 	identity  identity
+	failures  *failures
 	transport *transport.Transport
 	gossip    neighbours
 	reach     reach
@@ -123,6 +124,7 @@ func (n *Node) open() error {
 			return err
 		}
 	}
+	n.failures = openFailures(n.options.DataDir, n.logger)
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
 		Credentials: n.security.credentials(),
@@ -165,6 +167,7 @@ func (n *Node) open() error {
 func (n *Node) fail(err error) {
 	n.life.failing.Do(func() {
 		n.life.stopping.Store(true)
+		n.life.crashed.Store(true)
 		err = n.explain(err)
 		n.logger.Error("node must stop because of a fatal error", "error", err)
 		n.life.failed <- err
@@ -226,6 +229,9 @@ func (n *Node) Stop(ctx context.Context) error {
 // do it, and the stores last.
 func (n *Node) closeAll(ctx context.Context) error {
 	n.life.end()
+	if n.failures != nil && !n.life.crashed.Load() {
+		n.failures.recordOrderlyStop()
+	}
 	errs := []error{n.servers.closeToClients(ctx)}
 	if n.gossip.Gossip != nil {
 		errs = append(errs, n.gossip.Stop())

@@ -71,7 +71,7 @@ func deleteMarked(dataDir string) error {
 	if err != nil {
 		return err
 	}
-	paths := []string{filepath.Join(dataDir, "state")}
+	paths := []string{filepath.Join(dataDir, "state"), filepath.Join(dataDir, runningMark), filepath.Join(dataDir, failuresFile)}
 	for _, f := range files {
 		if f.Name() != "LOCK" {
 			paths = append(paths, filepath.Join(log, f.Name()))

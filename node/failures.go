@@ -1,0 +1,119 @@
+package node
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+const (
+	// runningMark is an empty file in the data dir. It exists from the node's start until its orderly stop.
+	runningMark = "running"
+	// failuresFile has the node's latest failures as JSON, the oldest first.
+	failuresFile = "failures"
+	// failuresKept bounds that file. Several lives may end before the config group has asked for a report.
+	failuresKept = 8
+)
+
+// failures remembers the node's crashes across restarts. The config group reads them in the node's reports, and puts a
+// node that keeps failing on probation. No data depends on them, so errors of their files are only logged.
+type failures struct {
+	dir    string
+	logger *slog.Logger
+
+	adding sync.Mutex
+	// latest is replaced under adding, and read without it, so that a report never waits for the disk.
+	latest atomic.Pointer[[]failure]
+}
+
+type failure struct {
+	Number uint64    `json:"number"`
+	At     time.Time `json:"at"`
+	Cause  string    `json:"cause"`
+}
+
+// openFailures records a crash if the node's last life did not end with an orderly stop. The caller must have locked
+// the data dir.
+func openFailures(dir string, logger *slog.Logger) *failures {
+	f := &failures{dir: dir, logger: logger}
+	f.latest.Store(new([]failure))
+	f.logError(f.load())
+	if _, err := os.Stat(filepath.Join(dir, runningMark)); err == nil {
+		logger.Info("the node's last run ended without an orderly stop")
+		f.add("a crash")
+	} else {
+		f.write(runningMark, nil)
+	}
+	return f
+}
+
+func (f *failures) load() error {
+	encoded, err := os.ReadFile(filepath.Join(f.dir, failuresFile))
+	if err != nil {
+		return err
+	}
+	var stored []failure
+	if err := json.Unmarshal(encoded, &stored); err != nil {
+		return err
+	}
+	f.latest.Store(&stored)
+	return nil
+}
+
+// add counts a failure toward the node's probation. It waits for the disk. The cause is a short noun phrase that
+// appears in the status and in events, so it must not contain keys or values.
+func (f *failures) add(cause string) {
+	f.adding.Lock()
+	defer f.adding.Unlock()
+	before, now := *f.latest.Load(), time.Now()
+	// The numbers follow the clock, so that they still rise if the file was lost.
+	next := failure{Number: uint64(max(1, now.UnixMilli())), At: now, Cause: cause}
+	var kept []failure
+	for _, earlier := range before[max(0, len(before)+1-failuresKept):] {
+		next.Number = max(next.Number, earlier.Number+1)
+		kept = append(kept, earlier)
+	}
+	kept = append(kept, next)
+	f.latest.Store(&kept)
+	encoded, err := json.Marshal(kept)
+	if err != nil {
+		f.logError(err)
+		return
+	}
+	f.write(failuresFile, encoded)
+}
+
+// report returns the failures for a node report.
+func (f *failures) report() (all []*flotillav1.NodeFailure) {
+	for _, one := range *f.latest.Load() {
+		all = append(all, &flotillav1.NodeFailure{Number: one.Number, AgeMs: time.Since(one.At).Abs().Milliseconds(), Cause: one.Cause})
+	}
+	return all
+}
+
+// recordOrderlyStop keeps the next start from counting a crash. It needs no free space on the disk.
+func (f *failures) recordOrderlyStop() {
+	f.logError(os.Remove(filepath.Join(f.dir, runningMark)))
+	f.logError(disk.SyncDir(vfs.Default, f.dir))
+}
+
+func (f *failures) write(name string, content []byte) {
+	f.logError(disk.WriteFile(disk.Private(vfs.Default), filepath.Join(f.dir, name), content))
+}
+
+func (f *failures) logError(err error) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		f.logger.Warn("could not keep the record of this node's failures", "error", err)
+	}
+}

@@ -1,0 +1,118 @@
+package node
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// live starts nodes, and lets them run until the config group has seen their reports.
+func (cl *world) live(nodes ...int) {
+	for _, i := range nodes {
+		cl.start(i)
+	}
+	time.Sleep(5 * time.Second)
+}
+
+func (cl *world) countEvents(kind string) (n int) {
+	for _, e := range succeed(cl.Operator(0).ListEvents(cl.t.Context(), &flotillav1.ListEventsRequest{Limit: 1000}))(cl.t).Events {
+		if e.Kind == kind {
+			n++
+		}
+	}
+	return n
+}
+
+func TestProbationOfACrashingNode(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		cl.found(4)
+		cl.Set("replace-after", "1m")
+		const bad = 1
+		status := func() *flotillav1.NodeStatus {
+			nodes, id := cl.Status().Nodes, cl.ID(bad)
+			return nodes[slices.IndexFunc(nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.Id == id })]
+		}
+		onProbation := func() bool {
+			return strings.Contains(strings.Join(cl.Status().Warnings, "\n"), "(n2) is on probation until") && status().Leaders == 0
+		}
+		for range 3 {
+			cl.Kill(bad)
+			cl.live(bad)
+		}
+		wait.For(t, "the node is on probation and leads nothing", onProbation)
+
+		leader := cl.Leader(uint64(raft.ConfigGroup))
+		cl.Kill(leader)
+		time.Sleep(3 * time.Second)
+		cl.live(leader)
+		wait.For(t, "the same under another leader of the config group", onProbation)
+		if status().Replicas == 0 {
+			t.Fatal("the replicas were replaced before replace-after")
+		}
+
+		for range 2 {
+			time.Sleep(20 * time.Second)
+			cl.Kill(bad)
+			cl.live(bad)
+		}
+		wait.For(t, "the replicas are replaced, although the node was never down for long", func() bool { return status().Replicas == 0 })
+		if n := cl.countEvents("probation"); n != 1 {
+			t.Errorf("%d probations began, want 1", n)
+		}
+	})
+}
+
+func TestNoProbationAfterRestartsAndPowerCuts(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		cl.foundAs(3, cluster.Shape{Groups: 1})
+		for range 3 {
+			cl.Stop(1)
+			cl.live(1)
+		}
+		for range 3 {
+			for i := range 3 {
+				cl.Kill(i)
+			}
+			cl.live(0, 1, 2)
+		}
+		cl.Settle()
+		if failures, probations := cl.countEvents("node-failure"), cl.countEvents("probation"); failures != 9 || probations != 0 {
+			t.Errorf("%d failures and %d probations, want 9 and 0", failures, probations)
+		}
+	})
+}
+
+func TestAFatalErrorCountsTowardProbation(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		n.fail(errors.New("the disk has failed"))
+		<-n.Failed()
+		n.stop()
+		if got := cl.start(0).failures.report(); len(got) != 1 {
+			t.Errorf("the node reports the failures %v, want one", got)
+		}
+	})
+}
+
+func TestFailuresAreBoundedAndSurviveADamagedFile(t *testing.T) {
+	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
+	if err := os.WriteFile(filepath.Join(dir, failuresFile), []byte("[{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for crashes := range failuresKept + 2 {
+		got := openFailures(dir, logger).report()
+		if len(got) != min(crashes, failuresKept) || len(got) > 1 && got[len(got)-1].Number <= got[len(got)-2].Number {
+			t.Fatalf("after %d crashes: %v", crashes, got)
+		}
+	}
+}
