@@ -8,7 +8,7 @@ func allMutants() []*mutant {
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
 		commandMutants(), nameMutants(), diskMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
-		lineMutants(), collectionMutants(), fieldMutants(),
+		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),

@@ -415,7 +415,7 @@ func (n *node) askReports(r *leaderTerm) {
 				return
 			}
 			report := shardctrler.Report(o.id, shardctrler.OverMultiraft(o.host), o.kv, new(flotillav1.GetNodeReportRequest))
-			report.Ready = true
+			report.Ready, report.Failures = true, o.failures()
 			if w.machines != nil && o.control.current != nil {
 				w.machines.describe(o, report)
 			}
@@ -425,6 +425,14 @@ func (n *node) askReports(r *leaderTerm) {
 			o.send(n, func() { r.reports = newestReports(r.reports, report) })
 		})
 	}
+}
+
+// failures returns the node's crashes for its report.
+func (n *node) failures() (all []*flotillav1.NodeFailure) {
+	for i, at := range n.crashes {
+		all = append(all, &flotillav1.NodeFailure{Number: uint64(i + 1), AgeMs: (n.w.now - at).Milliseconds(), Cause: "a crash"})
+	}
+	return all
 }
 
 func newestReports(all []*flotillav1.NodeReport, come *flotillav1.NodeReport) []*flotillav1.NodeReport {

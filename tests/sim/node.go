@@ -53,6 +53,7 @@ type node struct {
 
 	*process // nil if it is down
 	boots    uint64
+	crashes  []time.Duration
 	id       raft.NodeID // as stored on its disk; 0 if it is not registered
 }
 
@@ -380,6 +381,7 @@ func (n *node) crash() {
 	keep := w.rng.IntN(n.log.Queued() + 1)
 	w.note("crash", n.place, uint64(keep), uint64(n.log.Queued()), nil)
 	w.counts.Crashes++
+	n.crashes = append(n.crashes, w.now)
 	life := n.process
 	n.process = nil
 	if many := n.states.Unflushed(); many > 0 && w.chance(30) {

@@ -1,0 +1,44 @@
+package main
+
+// probationMutants are bugs in the treatment of nodes that keep failing.
+func probationMutants() []*mutant {
+	const topology = "shardctrler/internal/topology"
+	return []*mutant{
+		{
+			name:    "orderly-stop-counts-as-a-crash",
+			breaks:  "an orderly restart does not count toward probation",
+			changes: in("node/node.go", "\t\tn.failures.recordOrderlyStop()\n", ""),
+			killers: by("./node", "TestNoProbationAfterRestartsAndPowerCuts"),
+		},
+		{
+			name:    "probation-after-power-cuts",
+			breaks:  "no node is put on probation if most nodes fail",
+			changes: in(topology+"/probation.go", "return failing > others", "return false"),
+			killers: by("./"+topology, "TestNoProbationIfAllNodesCrash"),
+		},
+		{
+			name:    "leads-on-probation",
+			breaks:  "a node on probation leads nothing that another node can lead",
+			changes: in(topology+"/plan_probation.go", "return to, ok && p.trusts(to)", "return to, ok && false"),
+			killers: by("./"+topology, "TestProbationMovesLeadersButNoData"),
+		},
+		{
+			name:    "new-replicas-on-probation",
+			breaks:  "a node on probation gets no replica that another node can take",
+			changes: in(topology+"/plan_probation.go", "len(chosen) < needed && ", ""),
+			killers: by("./"+topology, "TestProbationMakesANodeTheLastChoice"),
+		},
+		{
+			name:    "short-lives-reset-replace-after",
+			breaks:  "the replicas of a node that keeps failing are replaced",
+			changes: in(topology+"/plan_probation.go", "unfit[n.ID] = true", "unfit[n.ID] = false"),
+			killers: by("./"+topology, "TestProbationOutlastsShortLives"),
+		},
+		{
+			name:    "probation-before-the-upgrade",
+			breaks:  "nodes of 0.4.0 get no command that they do not know",
+			changes: in("shardctrler/reconciler_probation.go", "protocol.Level5", "protocol.Level4"),
+			killers: by("./shardctrler", "TestProbationCommands"),
+		},
+	}
+}
