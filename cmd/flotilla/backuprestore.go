@@ -325,6 +325,7 @@ func newBackupAbandonCommand(g *globals) *cobra.Command {
 		acceptLoss bool
 		at         backupLocation
 		archive    string
+		redis      redisFlags
 	)
 	command := &cobra.Command{
 		Use:   "abandon NAME",
@@ -332,7 +333,8 @@ func newBackupAbandonCommand(g *globals) *cobra.Command {
 		Long: `End a restore that broke off, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
 name the backup. A standby or an import is given up in the same way, but the command
-refuses if the cluster may hold the only copy of the keys.
+refuses if the cluster may hold the only copy of the keys. To let it check the source
+of an import, give it the same --redis-* flags as the import.
 
 If the restore broke off when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,
@@ -344,7 +346,7 @@ nothing is deleted, and the cluster serves them all.`,
 			}
 			defer nodes.close()
 			if args[0] == importer.Name && !acceptLoss {
-				if err := checkAbandonImport(c.Context(), g, nodes); err != nil {
+				if err := checkAbandonImport(c, g, nodes, &redis); err != nil {
 					return err
 				}
 			}
@@ -361,6 +363,7 @@ nothing is deleted, and the cluster serves them all.`,
 	}
 	command.Flags().BoolVar(&acceptLoss, "accept-loss", false, "delete the keys even if they may be the only copy")
 	command.Flags().StringVar(&archive, "archive", "", "for a standby, the `LOCATION` of the archive that it follows")
+	redis.addFlags(command)
 	addYesFlag(command)
 	at.addFlags(command)
 	return command

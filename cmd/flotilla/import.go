@@ -120,8 +120,7 @@ func dryRunText(n importer.Counts) string {
 
 func importedText(n importer.Counts, took time.Duration) string {
 	if n.Earlier {
-		return "This run has stored nothing, because an earlier import had stored all of its keys. " +
-			"The cluster is open now. If that import had another source, the keys of this one are missing"
+		return "This run has stored nothing, because an earlier one had stored all keys of these files. The cluster is open now"
 	}
 	text := fmt.Sprintf("Imported %v in %v", n, took)
 	if n.Commands > 0 {
@@ -159,8 +158,11 @@ func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Impo
 	}
 	defer keys.Close()
 	view := &importView{notes: c.OutOrStdout(), progress: c.ErrOrStderr(), live: newBar(c.ErrOrStderr())}
-	acceptLoss, _ := c.Flags().GetBool("accept-loss") // Both import and import finish have the flag.
-	im := importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: temp, Note: view.note, AcceptLoss: acceptLoss})
+	options := importer.Options{Nodes: nodes, Client: keys, Temp: temp, Note: view.note}
+	// A flag that the command lacks counts as not set.
+	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
+	options.RewriteConfig, _ = c.Flags().GetBool("rewrite-config")
+	im := importer.New(options)
 	ctx, stop := context.WithCancel(c.Context())
 	var showing sync.WaitGroup
 	showing.Go(func() { view.run(ctx, im) })

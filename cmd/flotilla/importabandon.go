@@ -1,7 +1,9 @@
 package main
 
 import (
-	"context"
+	"crypto/tls"
+
+	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -10,11 +12,16 @@ import (
 )
 
 // checkAbandonImport fails if abandoning the import may delete the only copy of its keys.
-func checkAbandonImport(ctx context.Context, g *globals, nodes backup.Cluster) error {
+func checkAbandonImport(c *cobra.Command, g *globals, nodes backup.Cluster, redis *redisFlags) error {
+	via, err := redis.withCredentials(remote.Server{TLS: &tls.Config{MinVersion: tls.VersionTLS12}})
+	if err != nil {
+		return err
+	}
 	keys, err := g.newClient(client.Options{})
 	if err != nil {
 		return err
 	}
 	defer keys.Close()
-	return importer.New(importer.Options{Nodes: nodes, Client: keys}).CheckAbandon(ctx, remote.Server{})
+	warn := warnAndConfirm(c, "If the source has lost its data, this deletes the only copy.")
+	return importer.New(importer.Options{Nodes: nodes, Client: keys}).CheckAbandon(c.Context(), via, warn)
 }

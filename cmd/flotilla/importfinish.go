@@ -10,6 +10,7 @@ func newImportFinishCommand(g *globals) *cobra.Command {
 	var (
 		redis   redisFlags
 		stopped bool
+		rewrite bool
 	)
 	command := &cobra.Command{
 		Use:   "finish SOURCE",
@@ -26,13 +27,16 @@ unexpectedly, or if a server of the source has writes that were not imported, as
 after a failover. That also holds with --source-stopped.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
+			if stopped && rewrite {
+				return usagef("--rewrite-config cannot be used with --source-stopped, which changes nothing at the source")
+			}
 			source, err := redis.server(args[0])
 			if err != nil {
 				return err
 			}
 			return runImport(c, g, "", func(im *importer.Import) (string, error) {
 				err := im.Finish(c.Context(), source, stopped)
-				return finishedText(stopped, im.MayLackWrites()), err
+				return finishedText(im, stopped), err
 			})
 		},
 	}
@@ -40,16 +44,21 @@ after a failover. That also holds with --source-stopped.`,
 	command.Flags().BoolVar(&stopped, "source-stopped", false,
 		"change nothing at the source, because nothing writes to it any more, or it is down")
 	command.Flags().Bool("accept-loss", false, "open the cluster even if it may lack writes of the source")
+	command.Flags().BoolVar(&rewrite, "rewrite-config", false,
+		"run CONFIG REWRITE at the source, so that it also refuses writes after a restart")
 	return command
 }
 
 // finishedText is the last line of a successful import finish.
-func finishedText(sourceStopped, mayLackWrites bool) string {
-	const next = "The source refuses writes until it restarts: switch your programs now"
+func finishedText(im *importer.Import, sourceStopped bool) string {
+	next := "The source refuses writes until it restarts: switch your programs now"
+	if im.HasSavedRefusal() {
+		next = "The source refuses writes, also after a restart: switch your programs now"
+	}
 	switch {
 	case sourceStopped:
 		return "The cluster is open. What is written to the source from now on does not reach it"
-	case mayLackWrites:
+	case im.MayLackWrites():
 		return "The cluster is open, but note the warnings above. " + next
 	}
 	return "The cluster has all writes, and is open. " + next

@@ -33,6 +33,11 @@ func (f *redisFlags) server(url string) (remote.Server, error) {
 	if err != nil {
 		return s, usageError{err}
 	}
+	return f.withCredentials(s)
+}
+
+// withCredentials adds the login and the TLS files of the flags to a server.
+func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err error) {
 	switch {
 	case (f.cert == "") != (f.key == ""):
 		return s, usagef("--redis-cert and --redis-key must be used together")

@@ -146,6 +146,30 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAbandonKeepsTheOnlyCopyOfAnImport"),
 		},
 		{
+			name:    "import-keeps-no-spare",
+			breaks:  "a second copy outlives the import until it is written",
+			changes: in(files+"spare.go", "!d.isSpare", "true"),
+			killers: by(virtual, "TestASecondCopyOutlivesTheImportAndTheSource"),
+		},
+		{
+			name:    "import-copies-evictions",
+			breaks:  "a copy without evicted keys does not replace one that has them",
+			changes: in(files+"live.go", "err = guard.check(ctx)", ""),
+			killers: by(virtual, "TestASecondCopyDoesNotHideEvictions"),
+		},
+		{
+			name:    "import-trusts-restarted-source",
+			breaks:  "a source that has restarted without its data does not count as a copy",
+			changes: in(files+"eviction.go", "g.master.runID() == g.count.Server", "true"),
+			killers: by(virtual, "TestARestartedSourceIsNoCopy"),
+		},
+		{
+			name:    "import-forgets-its-files",
+			breaks:  "a run after an interruption knows which files were imported",
+			changes: in(files+"importer.go", "case p.isFromFiles():", "case false:"),
+			killers: by(virtual, "TestOnlyTheSameFilesCompleteAnImport"),
+		},
+		{
 			name:    "import-keeps-trim-limit",
 			breaks:  "an import applies XADD with LIMIT",
 			changes: in(files+"rewrite.go", `case isOneOf(option, "limit"):`, "case false:"),

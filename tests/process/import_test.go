@@ -34,7 +34,8 @@ type source struct {
 	start     func() // starts it again, after it has ended
 }
 
-// startSource starts a server on a port of its own. program is a path, or a name in PATH.
+// startSource starts a server on a port of its own. program is a path, or a name in PATH. The first option may
+// be a configuration file.
 func startSource(t *testing.T, program string, options ...string) *source {
 	t.Helper()
 	path, err := exec.LookPath(program)
@@ -43,11 +44,15 @@ func startSource(t *testing.T, program string, options ...string) *source {
 	}
 	port := porttest.Block(t)
 	s := &source{t: t, addr: fmt.Sprint("127.0.0.1:", port), dir: t.TempDir()}
+	var config []string
+	if len(options) > 0 && filepath.IsAbs(options[0]) {
+		config, options = options[:1], options[1:]
+	}
 	s.start = func() {
-		s.process = processes.Launch(t, path, filepath.Base(path), append([]string{
+		s.process = processes.Launch(t, path, filepath.Base(path), slices.Concat(config, []string{
 			"--port", fmt.Sprint(port), "--cluster-port", fmt.Sprint(port + 1), "--bind", "127.0.0.1", "--dir", s.dir,
 			"--save", "", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb",
-		}, options...)...)
+		}, options)...)
 		s.process.WaitLine("Ready to accept connections", wait.Deadline)
 		s.Client = plainRedis(t, s.addr, 0)
 	}

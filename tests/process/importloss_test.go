@@ -4,10 +4,15 @@ package process
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
@@ -103,5 +108,46 @@ func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	c.Must("import", "finish", "--source-stopped", nodes[1].url())
 	if n, err := c.Redis(0).Exists(t.Context(), "a", "b", "{b}lost").Result(); n != 3 {
 		t.Errorf("the cluster has %d of 3 keys: %v", n, err)
+	}
+}
+
+func TestASourceRefusesWritesAfterARestart(t *testing.T) {
+	config := filepath.Join(t.TempDir(), "redis.conf")
+	if err := os.WriteFile(config, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s, c := startSource(t, "redis-server", config), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	finishImport(t, c, startImport(t, c, s.url()), s.url(), "--rewrite-config")
+	s.process.Kill()
+	s.start()
+	if err := s.Set(t.Context(), "late", 1, 0).Err(); !strings.Contains(fmt.Sprint(err), "NOREPLICAS") {
+		t.Errorf("a write after the restart: %v", err)
+	}
+}
+
+// TestAbandonChecksASourceWithTLS empties the source while no import runs.
+func TestAbandonChecksASourceWithTLS(t *testing.T) {
+	ca, port := tlstest.NewCA(t, "source"), fmt.Sprint(porttest.Block(t))
+	server, own := tlstest.FilesIn(t.TempDir()), tlstest.FilesIn(t.TempDir())
+	server.Write(t, ca.Node(t, "127.0.0.1"), ca)
+	own.Write(t, ca.Client(t), ca)
+	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", server.Cert, "--tls-key-file", server.Key,
+		"--tls-ca-cert-file", server.CA)
+	s.must("SET", "k", "v")
+	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	url, abandon := []string{"rediss://127.0.0.1:" + port}, []string{"backup", "abandon", "import"}
+	trust := []string{"--redis-ca", own.CA}
+	login := slices.Concat(trust, []string{"--redis-cert", own.Cert, "--redis-key", own.Key})
+
+	startImport(t, c, slices.Concat(url, login)...).Kill()
+	refusesLoss(t, c, "client certificate", slices.Concat([]string{"import", "finish", "--source-stopped"}, url, trust)...)
+	c.Must(slices.Concat(abandon, login)...)
+
+	startImport(t, c, slices.Concat(url, login)...).Kill()
+	s.process.Kill()
+	s.start()
+	refusesLoss(t, c, "only copy", slices.Concat(abandon, login)...)
+	if _, stderr, code := c.Run(abandon...); code != 0 || !strings.Contains(stderr, "WARNING") {
+		t.Errorf("without credentials, abandon has ended with %d, and should only warn: %s", code, stderr)
 	}
 }

@@ -112,11 +112,13 @@ func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
 		failsWith(s.t, s.importFiles(commandLog("SET a 1", "LPUSH a x")), "WRONGTYPE", "is open, and has no keys")
 		s.has(nil)
 
-		from := s.files(commandLog("SET a 1"))
-		grows, _ := s.pausedAt(1, isClear, func() { os.WriteFile(from.Paths[0], commandLog("SET a 1", "INCR a"), 0) })
-		_, err := s.importThrough(s.t.Context(), grows, from)
-		failsWith(s.t, err, "has changed since the import began", "is open, and has no keys")
-		s.has(nil)
+		for _, file := range [][]byte{commandLog("SET a 1"), aofWith(time.Now().Add(time.Hour))} {
+			from := s.files(file)
+			grows, _ := s.pausedAt(1, isClear, func() { os.WriteFile(from.Paths[0], append(file, commandLog("INCR a")...), 0) })
+			_, err := s.importThrough(s.t.Context(), grows, from)
+			failsWith(s.t, err, "has changed since the import began", "is open, and has no keys")
+			s.has(nil)
+		}
 	})
 }
 
@@ -132,12 +134,37 @@ func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
 		failsWith(s.t, s.finish(true), "no whole copy")
 		succeeds(s.t, s.importFiles(renewed))
 		s.has(map[string]int{"base": 2})
+	})
+}
 
-		_, err := s.keys.Clear(s.t.Context())
+// TestOnlyTheSameFilesCompleteAnImport interrupts an import before its last group opens.
+func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		for _, again := range []func(){
+			func() { succeeds(s.t, s.importFiles(commandLog("SET a 1"))) },
+			func() { failsWith(s.t, s.importFiles(commandLog("SET a 2")), "these files were not imported") },
+			func() { s.start().ends("this run has imported nothing") },
+		} {
+			s.interruptImport(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), commandLog("SET a 1"))
+			time.Sleep(70 * time.Second) // In an open group, the position would expire.
+			again()
+			s.has(map[string]int{"a": 1})
+			_, err := s.keys.Clear(s.t.Context())
+			succeeds(s.t, err)
+		}
+	})
+}
+
+// TestThePositionOfFilesExpires cuts the import off from the keys just before the cluster opens.
+func TestThePositionOfFilesExpires(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		keys, err := s.writer()
 		succeeds(s.t, err)
-		s.interruptImport(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), renewed)
-		failsWith(s.t, s.importFiles(s.master.file()), "these files were not imported")
-		s.has(map[string]int{"base": 2})
+		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { keys.Close() })
+		_, err = importer.New(importer.Options{Nodes: nodes, Client: keys}).Files(s.t.Context(), s.files(s.master.file()))
+		succeeds(s.t, err)
+		time.Sleep(70 * time.Second)
+		s.has(s.master.counters)
 	})
 }
 

@@ -1,8 +1,11 @@
 package virtual
 
 import (
+	"context"
 	"crypto/tls"
+	"errors"
 	"maps"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -18,8 +21,14 @@ func (s *importing) accepting() *importing {
 	return &accepting
 }
 
-func (s *importing) checkAbandon() error {
-	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), s.master.server().At("")) })
+func (s *importing) checkAbandon() error { return s.checkAbandonWith("") }
+
+// checkAbandonWith returns a warning as an error that begins with "warning".
+func (s *importing) checkAbandonWith(password string) error {
+	via := s.master.server().At("")
+	via.Password = password
+	warn := func(text string) error { return errors.New("warning: " + text) }
+	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), via, warn) })
 }
 
 // finishWithLoss finishes the import, which must not claim to have all writes.
@@ -165,9 +174,10 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 	testImport(t, 1, func(s *importing) {
 		live, stranger := s.start().inStep(), s.master.addReplica()
 		stranger.report("role:master master_replid:other")
+		s.master.with(func() { s.master.down = true }) // Only the running import still reaches the source.
 		failsWith(s.t, s.command(func(im *importer.Import) error {
 			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
-		}), "has not got the history")
+		}), "has not got the history", "Another import is running")
 		s.master.increment("later")
 		live.inStep()
 	})
@@ -207,17 +217,88 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 		failsWith(s.t, s.checkAbandon(), "only copy", "--accept-loss")
 		live.kill()
 		s.master.cut(false)
-		withPassword := func() error {
+		withPassword := func(password string) error {
 			s.master.with(func() { s.master.locked = true })
 			defer s.master.with(func() { s.master.locked = false })
-			return s.checkAbandon()
+			return s.checkAbandonWith(password)
 		}
-		succeeds(s.t, withPassword())
+		succeeds(s.t, withPassword(masterPassword))
+		failsWith(s.t, withPassword(""), "warning", "--redis-")
+		failsWith(s.t, withPassword("wrong"), "cannot find out", "--accept-loss")
 		s.master.restartEmpty()
 		s.master.report("aof_enabled:1")
 		s.master.increment("new")
 		failsWith(s.t, s.checkAbandon(), "only copy")
+		failsWith(s.t, withPassword(masterPassword), "only copy")
 		s.start().ends("only copy")
-		failsWith(s.t, withPassword(), "only copy")
+		failsWith(s.t, withPassword(""), "only copy")
+	})
+}
+
+// TestARestartedSourceIsNoCopy lets the import ask for evictions only after the source has lost its data.
+func TestARestartedSourceIsNoCopy(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		nodes, _ := s.pausedAt(1, isClear, func() {
+			s.master.send("DEL counter0")
+			time.Sleep(time.Second)
+			s.master.restartEmpty()
+			s.master.increment("new")
+		})
+		s.startThrough(nodes).ends("only copy")
+		failsWith(s.t, s.checkAbandon(), "only copy")
+	})
+}
+
+// needSecondCopy leaves the cluster with a whole copy that the master cannot continue.
+func (s *importing) needSecondCopy() {
+	s.start().inStep().kill()
+	s.master.increment("missed")
+	s.master.with(func() { s.master.first = len(s.master.stream) })
+}
+
+// leftFiles returns the files in the temporary directory, and checks their number.
+func (s *importing) leftFiles(want int) []string {
+	s.t.Helper()
+	paths, err := filepath.Glob(filepath.Join(s.temp, "*"))
+	if err != nil || len(paths) != want {
+		s.t.Fatalf("the import has left %v, want %d files: %v", paths, want, err)
+	}
+	return paths
+}
+
+func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		for range 2 {
+			s.needSecondCopy()
+			s.leftFiles(0)
+			ctx, cancel := context.WithCancel(s.t.Context())
+			nodes, _ := s.pausedAt(1, hasRecords, cancel)
+			err := s.commandThrough(nodes, func(im *importer.Import) error { return im.Live(ctx, s.master.server()) })
+			failsWith(s.t, err, "interrupted")
+		}
+		want := maps.Clone(s.master.counters)
+		s.master.restartEmpty()
+		s.start().inStep().kill() // A supervisor starts the import again, which copies the empty source.
+		succeeds(s.t, s.abandon())
+		_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, importer.Files{Paths: s.leftFiles(1)})
+		succeeds(s.t, err)
+		s.has(want)
+	})
+}
+
+// TestASecondCopyDoesNotHideEvictions evicts all keys between the request for the copy and the fork.
+func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.needSecondCopy()
+		s.master.with(func() {
+			s.master.spoil = func([]byte) []byte {
+				s.master.evicted = 21
+				return append([]byte("$18\r\n"), newRedisMaster().file()...)
+			}
+		})
+		s.start().ends("has evicted 21 of")
+		_, err := s.keys.Get(s.t.Context(), "counter0")
+		succeeds(s.t, err)
+		s.leftFiles(0)
 	})
 }

@@ -38,7 +38,7 @@ type redisMaster struct {
 	restarts, changes, evicted int
 	// reported has further lines of INFO, which override the usual ones.
 	reported string
-	// locked is true if the master wants a password.
+	// locked is true if the master wants masterPassword.
 	locked bool
 	// replica is the server at replicaAddr, or nil.
 	replica *redisMaster
@@ -129,6 +129,8 @@ func (m *redisMaster) restartEmpty() {
 	})
 }
 
+const masterPassword = "secret"
+
 const masterAddr, replicaAddr = "redis:6379", "replica:6379"
 
 // addReplica returns a replica that has what the master has now. It gets no later writes.
@@ -171,14 +173,20 @@ func (m *redisMaster) connect(ctx context.Context, network, addr string) (net.Co
 
 func (m *redisMaster) serve(c net.Conn) {
 	defer c.Close()
+	loggedIn := false
 	for buffer := make([]byte, 1024); ; {
 		n, err := c.Read(buffer) // a pipe keeps each command apart
 		args, _, _ := remote.ParseCommand(buffer[:n])
 		if err != nil || len(args) == 0 {
 			return
 		}
-		reply, from := "", -1
-		m.with(func() { reply, from = m.reply(args) })
+		loggedIn = loggedIn || string(args[0]) == "AUTH" && string(args[1]) == masterPassword
+		reply, from := "-NOAUTH Authentication required.\r\n", -1
+		m.with(func() {
+			if loggedIn || !m.locked {
+				reply, from = m.reply(args)
+			}
+		})
 		if _, err := io.WriteString(c, reply); err != nil || strings.HasSuffix(reply, hangUp) {
 			return
 		}
@@ -194,9 +202,6 @@ const hangUp = "cut off"
 
 // reply answers a command. from is where the stream goes on after it, -1 if it does not.
 func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
-	if m.locked {
-		return "-NOAUTH Authentication required.\r\n", -1
-	}
 	switch now := time.Now(); string(args[0]) {
 	case "TIME":
 		return string(remote.AppendCommand(nil, fmt.Sprint(now.Unix()), fmt.Sprint(now.Nanosecond()/1000))), -1

@@ -115,9 +115,22 @@ func (l *loader) decideComplete(ctx context.Context, isWhole func() (bool, error
 	return ErrOutranked
 }
 
-// OpenImport releases the clock, and opens the cluster to all clients. CompleteImport must have succeeded.
+// OpenImport releases the clock, and opens the cluster to all clients. CompleteImport must have succeeded. The group
+// of ImportKey opens last, so that this key cannot expire while any group is closed.
 func (t *Target) OpenImport(ctx context.Context) error {
-	return t.stepEach(ctx, t.closed.Groups, flotillav1.CloseRequest_OPEN_RESTORED, 0)
+	_, decider := t.decider()
+	var first, last []shardmap.Group
+	for _, g := range t.closed.Groups {
+		if g.ID == decider {
+			last = append(last, g)
+		} else {
+			first = append(first, g)
+		}
+	}
+	if err := t.stepEach(ctx, first, flotillav1.CloseRequest_OPEN_RESTORED, 0); err != nil {
+		return err
+	}
+	return t.stepEach(ctx, last, flotillav1.CloseRequest_OPEN_RESTORED, 0)
 }
 
 // ClearImport deletes all keys, before an import writes a copy. It fails if the import is complete.

@@ -28,6 +28,10 @@ type dump struct {
 
 	// flushes says which databases the commands that follow the dump in an AOF have emptied. Their keys are left out.
 	flushes flushes
+	// isSpare is true if the file must outlive the process; see spare.go.
+	isSpare bool
+	// sparePath names that file once it exists.
+	sparePath string
 }
 
 // Counts says how much a copy had.

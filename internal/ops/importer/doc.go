@@ -43,4 +43,5 @@
 // [Import.Finish] runs in another process. It makes the source refuse writes, waits until the positions have reached
 // the source's offsets, and seals the first one. Whoever finds the seal marks the groups as complete, deletes the
 // positions, and opens the cluster. The first mark is the decision. Until then the import can be abandoned.
+// The position of files is deleted only after the cluster has opened, so that a later run can recognize them.
 package importer

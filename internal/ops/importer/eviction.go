@@ -81,6 +81,11 @@ func (g *evictionGuard) admit(ctx context.Context, steps []step) error {
 	}
 	_, start := g.link()
 	g.checked = start.Offset + g.spool.size()
+	return g.check(ctx)
+}
+
+// check returns an evictedError if the master answers, and has evicted keys unexpectedly.
+func (g *evictionGuard) check(ctx context.Context) error {
 	if !g.ask(ctx) {
 		return nil
 	}
@@ -98,7 +103,8 @@ func (g *evictionGuard) ask(ctx context.Context) bool {
 	}
 	g.close()
 	g.master, _ = dialServer(ctx, server) // If the master is gone, receive says so.
-	return g.master != nil
+	// If the position named a server that has restarted without its data, that server would pass for a copy.
+	return g.master != nil && (g.master.knows(start.ID) || g.master.runID() == g.count.Server)
 }
 
 func (g *evictionGuard) close() {

@@ -9,7 +9,6 @@ import (
 	"io"
 	"time"
 
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 )
 
@@ -81,7 +80,7 @@ func (v *inventory) id() (string, error) {
 		}
 		return nil
 	})
-	return fmt.Sprintf("file %d %08x", size, sum), err
+	return fmt.Sprintf("%s%d %08x", filesPrefix, size, sum), err
 }
 
 // checkEarlierImport reads the positions of a closed cluster, and fails if the files must not replace its keys. If an
@@ -93,36 +92,12 @@ func (v *inventory) checkEarlierImport(ctx context.Context, id string) (own []po
 		return nil, false, err
 	case own[0].ID == id:
 		return own, true, nil
-	case v.im.target.Complete && own[0].version == 0:
-		return own, true, v.checkSamples(ctx)
-	case own[0].sealed:
+	case own[0].sealed, v.im.target.Complete:
 		return nil, false, errOtherRun
 	case !own[0].copying():
 		return nil, false, errOtherImport
 	}
 	return own, false, v.checkClock(ctx)
-}
-
-// checkSamples fails if the cluster lacks a key of the files. An import deletes its position just before it opens the
-// cluster. If it was interrupted then, only the keys can tell which files it had.
-func (v *inventory) checkSamples(ctx context.Context) error {
-	for _, key := range v.samples {
-		missing := false
-		err := persist(ctx, func(ctx context.Context) error {
-			_, err := v.im.o.Client.Get(ctx, key)
-			if missing = errors.Is(err, client.ErrNotFound); missing {
-				return nil
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		if missing {
-			return fmt.Errorf("the key %.200q is missing, so %w", key, errOtherRun)
-		}
-	}
-	return nil
 }
 
 // checkClock fails if an earlier import has left the clock too late for the logs. A held clock cannot go back.

@@ -165,6 +165,7 @@ func (im *Import) retire(ctx context.Context, masters []*master) error {
 	if err := checkRefusals(ctx, masters); err != nil {
 		return mayLackWrites(err)
 	}
+	im.saveRefusal(ctx, masters)
 	im.extendRefusal(ctx, masters)
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,6 +40,8 @@ type Options struct {
 	Note   func(text string) // gets messages for the operator, from several goroutines
 	// AcceptLoss turns the refusals that protect against a loss of data into warnings.
 	AcceptLoss bool
+	// RewriteConfig makes Finish save the source's settings in its configuration files.
+	RewriteConfig bool
 }
 
 // Import is one run of an import. Call one of Files, Live, Finish, CheckFiles and CheckLive, once.
@@ -50,6 +53,8 @@ type Import struct {
 	source remote.Server
 	// losses has the texts that warnOfLoss has printed.
 	losses []string
+	// savedRefusal is true if all masters have saved the settings of Finish.
+	savedRefusal bool
 
 	done, total atomic.Int64 // see Status
 	commands    atomic.Int64
@@ -169,15 +174,40 @@ func (im *Import) open(ctx context.Context) error {
 		return err
 	}
 	if err == nil {
-		err = im.deletePositions(ctx)
-	}
-	if err == nil {
-		err = im.target.OpenImport(ctx)
+		err = im.openComplete(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("the cluster has all keys, but is not open yet; run the command again: %w", err)
 	}
 	return nil
+}
+
+// receiptTime is how long the position of files stays in an open cluster if the import dies before it deletes it.
+const receiptTime = time.Minute
+
+// openComplete opens the groups of a complete import, and deletes its positions.
+//
+// The position of files stays until all groups are open, because nothing else tells a later run which files were
+// imported. It cannot expire before that, because the clock of its group is held, and that group opens last.
+func (im *Import) openComplete(ctx context.Context) error {
+	p, err := im.readPosition(ctx, 0)
+	switch {
+	case err != nil:
+	case p.isFromFiles():
+		at := time.Now().Add(receiptTime).UnixMilli()
+		err = im.runOnPosition(ctx, p, "PEXPIREAT", strconv.FormatInt(at, 10))
+	default:
+		err = im.deletePositions(ctx)
+	}
+	if err == nil {
+		err = im.target.OpenImport(ctx)
+	}
+	if err == nil && p.isFromFiles() {
+		if now, _ := im.readPosition(ctx, 0); now.Run == p.Run {
+			_ = im.runOnPosition(ctx, now, "DEL") // If this fails, the key expires.
+		}
+	}
+	return err
 }
 
 // Errors that decide what becomes of the cluster.

@@ -25,6 +25,8 @@ type input struct {
 	base    *dump
 	logs    []log
 	flushes flushes
+	// hasPreamble is true if the base begins an AOF that is a single file, even if no commands follow it yet.
+	hasPreamble bool
 }
 
 // log is the commands in data[from:].
@@ -181,7 +183,9 @@ func (in *input) split(ctx context.Context) error {
 func (in *input) splitBase(ctx context.Context, f *file) (err error) {
 	in.base = &dump{name: f.name, data: rdb.TrimMark(f.data)}
 	in.base.file, err = rdb.OpenFile(in.base.data)
-	if origin := rdb.OriginOf(f.data); err == nil || origin != rdb.AOFBase && origin != rdb.AOFPreamble {
+	origin := rdb.OriginOf(f.data)
+	in.hasPreamble = origin == rdb.AOFPreamble
+	if err == nil || origin != rdb.AOFBase && !in.hasPreamble {
 		return err
 	}
 	size, err := rdb.PreambleSize(f.data, func(*rdb.Key) error { return ctx.Err() })

@@ -25,8 +25,6 @@ import (
 const (
 	// duplicatesNamed is how many common keys of two inputs are named. Often they have all keys in common.
 	duplicatesNamed = 10
-	// samplesPerInput is how many keys of each input are remembered for checkSamples.
-	samplesPerInput = 8
 
 	rdbAdvice = "import an RDB file of the server instead"
 )
@@ -42,8 +40,6 @@ type inventory struct {
 	firstExpiry int64
 	// counts has the number of keys in the bases, and of commands in the logs.
 	counts Counts
-	// samples are some strings of database 0 that the cluster must have after the import.
-	samples []string
 	// lacking lists the features that the logs use and Flotilla lacks, although their writes can be imported.
 	lacking []string
 
@@ -129,7 +125,7 @@ func (v *inventory) seeExpiries(times ...int64) {
 
 func (v *inventory) checkBase(ctx context.Context, input int) {
 	in := v.inputs[input]
-	d, hasLogs, sampled := in.base, len(in.logs) > 0, len(v.samples)
+	d, hasLogs := in.base, len(in.logs) > 0
 	if d == nil {
 		return
 	}
@@ -139,7 +135,6 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 	}
 	x := v.checkDump(ctx, d, func(k *rdb.Key) {
 		v.slots.used[hashslot.Of(k.Name)] = true
-		isLasting := k.Expires == 0 && k.Value.Kind == keyspace.String
 		switch {
 		case hasLogs:
 			v.seeExpiries(k.Expires)
@@ -147,8 +142,6 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 		case k.Expires != 0 && k.Expires <= d.time:
 			v.counts.Expired++
 			return
-		case isLasting && k.Database == 0 && len(v.samples) < sampled+samplesPerInput:
-			v.samples = append(v.samples, string(k.Name))
 		}
 		v.counts.Keys++
 		v.seeKey(input, keyname.In(int(k.Database), k.Name))

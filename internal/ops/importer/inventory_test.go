@@ -185,6 +185,19 @@ func TestNumberedKeysAreNoMissingMaster(t *testing.T) {
 	}
 }
 
+// Many keys with few hash tags leave most slots empty.
+func TestHashTagsAreNoMissingMaster(t *testing.T) {
+	for _, tags := range []int{1, 2, 16, 100, 1000} {
+		var keys []string
+		for i := range 2000 {
+			keys = append(keys, fmt.Sprintf("{queue:%d}:%d", i%tags, i))
+		}
+		if _, err := (directory{"f": rdbOf(keys...)}).inspect(t, "f", false); err != nil {
+			t.Errorf("with %d tags: %v", tags, err)
+		}
+	}
+}
+
 func TestASilentPipeCanBeInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	r, w := io.Pipe()

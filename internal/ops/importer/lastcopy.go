@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -16,9 +15,10 @@ import (
 // keepAdvice replaces the advice to abandon an import if the source may have lost its data.
 const keepAdvice = "To keep the cluster's keys and open it, run flotilla import finish --source-stopped"
 
-// CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. via says how to
-// connect to the servers that the import remembers. It needs no address, and no credentials.
-func (im *Import) CheckAbandon(ctx context.Context, via remote.Server) (err error) {
+// CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. via has the
+// credentials for the servers that the import remembers. It needs no address, and its TLS settings apply only if the
+// import has used TLS. If a server demands credentials that via lacks, the result is that of warn.
+func (im *Import) CheckAbandon(ctx context.Context, via remote.Server, warn func(warning string) error) (err error) {
 	if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil || im.target == nil || im.target.Complete {
 		return err
 	}
@@ -29,14 +29,28 @@ func (im *Import) CheckAbandon(ctx context.Context, via remote.Server) (err erro
 	if err != nil {
 		return fmt.Errorf("cannot find out whether the source still has the keys (--accept-loss skips that): %w", err)
 	}
-	doubt := im.checkOtherCopy(ctx, via, positions)
-	if doubt == nil {
+	if !positions[0].TLS {
+		via.TLS = nil
+	}
+	refusal, doubt := im.checkOtherCopy(ctx, via, positions)
+	if doubt == nil && refusal == "" {
 		return nil
 	}
 	if follows, err := im.stillFollows(ctx); err != nil || follows { // Its machine may be the only one with access.
 		return err
 	}
-	return fmt.Errorf("nothing was deleted, because %w. %s. To delete them anyway, add --accept-loss", doubt, keepAdvice)
+	const unknown = "cannot find out whether the source still has the keys"
+	switch {
+	case doubt != nil:
+		return fmt.Errorf("nothing was deleted, because %w. %s. To delete them anyway, add --accept-loss", doubt, keepAdvice)
+	case hasCredentials(via):
+		return fmt.Errorf("%s (--accept-loss skips that): %s", unknown, refusal)
+	}
+	return warn(fmt.Sprintf("%s without the --redis-* flags of the import: %s", unknown, refusal))
+}
+
+func hasCredentials(s remote.Server) bool {
+	return s.User != "" || s.Password != "" || s.TLS != nil && (s.TLS.RootCAs != nil || len(s.TLS.Certificates) > 0)
 }
 
 // stillFollows reports whether a running import catches up with the source within a few seconds.
@@ -55,10 +69,11 @@ func (im *Import) stillFollows(ctx context.Context) (bool, error) {
 	return reached > first, err
 }
 
-// checkOtherCopy fails unless the source still seems to have the data that the cluster has at these positions.
-func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, positions []position) error {
+// checkOtherCopy fails unless the source still seems to have the data that the cluster has at these positions. If
+// it has to assume that of a server which refuses to be asked, it returns the text of the refusal.
+func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, positions []position) (refusal string, _ error) {
 	if positions[0].copying() || positions[0].Servers == "" { // Imports of files and of release 0.4.0 name no servers.
-		return nil
+		return "", nil
 	}
 	found := survey(ctx, source, positions)
 	for _, p := range positions {
@@ -66,20 +81,23 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 			return f.err == nil && f.info["role"] == "master" && (f.knows(p.ID) || f.runID() == p.Evictions.Server) &&
 				im.countEvictions(p.Evictions, f.master).check(f.master) != nil
 		}
-		if slices.ContainsFunc(found, evicts) || !slices.ContainsFunc(found, p.isKeptBy) {
-			return fmt.Errorf("the cluster may have the only copy of some keys: the source (%s) does not answer, "+
+		keeper := slices.IndexFunc(found, p.isKeptBy)
+		if slices.ContainsFunc(found, evicts) || keeper < 0 {
+			return "", fmt.Errorf("the cluster may have the only copy of some keys: the source (%s) does not answer, "+
 				"or may have lost or evicted them", strings.ReplaceAll(p.Servers, " ", ", "))
 		}
+		if !slices.ContainsFunc(found, func(f finding) bool { return f.err == nil && p.isKeptBy(f) }) {
+			refusal = found[keeper].err.Error()
+		}
 	}
-	return nil
+	return refusal, nil
 }
 
 // isKeptBy reports whether a server seems to have the data of a position, or a later state of it.
 func (p *position) isKeptBy(f finding) bool {
 	isOwn := slices.Contains(strings.Fields(p.Servers), f.addr)
 	if f.err != nil { // Without credentials, the only evidence is that the server runs, and what the import has seen.
-		wantsTLS := p.TLS && (errors.Is(f.err, remote.ErrClosed) || errors.Is(f.err, syscall.ECONNRESET))
-		return isOwn && !p.OnlyCopy && (f.refuses() || wantsTLS)
+		return isOwn && !p.OnlyCopy && f.refuses()
 	}
 	switch {
 	case f.id() == p.ID:
@@ -98,7 +116,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 	if errors.As(cause, new(evictedError)) {
 		cause = fmt.Errorf("%w. The import has stopped, so that you can still read evicted keys from the cluster. "+
 			"To delete them there too and continue, run the command again with --accept-loss", cause)
-	} else if doubt := im.checkOtherCopy(ctx, im.source, positions); doubt != nil {
+	} else if _, doubt := im.checkOtherCopy(ctx, im.source, positions); doubt != nil {
 		cause = fmt.Errorf("%w. Note that %w. %s. To start over instead, see docs/migrate.md", cause, doubt, keepAdvice)
 	} else {
 		return nil

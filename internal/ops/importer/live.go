@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -43,11 +44,11 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	if err := im.closeCluster(ctx, time.UnixMilli(earliest(masters))); err != nil {
 		return err
 	}
-	if im.target.Complete {
-		return im.open(ctx)
-	}
 	if err := im.checkResume(ctx, masters); err != nil {
 		return err
+	}
+	if im.target.Complete {
+		return im.open(ctx)
 	}
 	if err = im.giveUp(ctx, im.follow(ctx, source, masters)); errors.Is(err, errEnded) {
 		return nil
@@ -59,11 +60,20 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 // wrong address does not end a running import, which may still have writes to apply.
 func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
-	if err != nil || positions[0].copying() || positions[0].sealed {
+	if err != nil || positions[0].copying() {
 		return err
 	}
 	if err = checkMasters(masters, positions); err == nil {
 		return nil
+	}
+	if positions[0].sealed { // That run was complete, and whoever finds that out opens the cluster.
+		return cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and this run has imported nothing", errOtherRun))
+	}
+	switch follows, failed := im.stillFollows(ctx); {
+	case failed != nil:
+		return failed
+	case follows: // This process may be unable to reach the real source, and would take it for lost.
+		return fmt.Errorf("%w. Another import is running: check the addresses of the source and of the cluster", err)
 	}
 	return cmp.Or(im.adviseToKeep(ctx, err, positions), fmt.Errorf("%w. %s", err, startOver))
 }
@@ -210,13 +220,57 @@ func (im *Import) hold(ctx context.Context, streams []*stream) error {
 // receive the streams. What the cluster had is deleted only after all copies were checked.
 func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master,
 	streams []*stream) ([]position, error) {
-	im.begin(Receiving, 0)
 	began := time.Now()
-	dumps, next := make([]*dump, len(masters)), make([]position, len(masters))
+	own, err := im.readPositions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	isSecond := !own[0].copying()
+	if isSecond {
+		removeSpares(im.sparesOf(masters))
+	}
+	dumps := make([]*dump, len(masters))
+	for i, m := range masters {
+		dumps[i] = &dump{name: "the copy from " + m.server.Addr, time: m.at.source, slots: m.slots, isSpare: isSecond}
+		defer dumps[i].close()
+	}
+	next, err := im.fetchAll(ctx, loops, masters, streams, dumps)
+	if err == nil {
+		err = im.check(ctx, dumps)
+	}
+	if err == nil {
+		own, err = im.prepareReplace(ctx, masters, streams, next)
+	}
+	switch {
+	case err != nil:
+		removeSpares(sparesIn(dumps))
+		return nil, err
+	case isSecond:
+		im.note("Replacing the cluster's keys. If this is interrupted and the source is lost, run flotilla import %s",
+			strings.Join(sparesIn(dumps), " "))
+	}
+	own, n, err := im.replace(ctx, own, dumps)
+	if err != nil {
+		return nil, err
+	}
+	for i := range next {
+		next[i].Database = dumps[i].database
+	}
+	if own, err = im.swap(ctx, own, next); err == nil {
+		im.note("Copied %v in %v", n, time.Since(began).Round(100*time.Millisecond))
+		removeSpares(im.sparesOf(masters))
+		im.warnOfSpares()
+	}
+	return own, err
+}
+
+// fetchAll receives the copies of all masters, and returns the positions at which their streams begin.
+func (im *Import) fetchAll(ctx context.Context, loops *errgroup.Group, masters []*master, streams []*stream,
+	dumps []*dump) ([]position, error) {
+	im.begin(Receiving, 0)
+	next := make([]position, len(masters))
 	fetches, fetching := errgroup.WithContext(ctx)
 	for i, m := range masters {
-		dumps[i] = &dump{name: "the copy from " + m.server.Addr, time: m.at.source, slots: m.slots}
-		defer dumps[i].close()
 		fetches.Go(func() error {
 			link, err := im.fetch(fetching, m, dumps[i])
 			if err == nil {
@@ -228,12 +282,13 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 			return err
 		})
 	}
-	if err := fetches.Wait(); err != nil {
-		return nil, err
-	}
-	if err := im.check(ctx, dumps); err != nil {
-		return nil, err
-	}
+	return next, fetches.Wait()
+}
+
+// prepareReplace returns the present positions, and carries their counts of evictions over to the next ones. It fails
+// if a second copy may lack keys of the first, because a master has evicted them while it prepared the copy.
+func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams []*stream,
+	next []position) ([]position, error) {
 	own, err := im.readPositions(ctx)
 	if err != nil {
 		return nil, err
@@ -241,28 +296,23 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 	if slices.ContainsFunc(own, func(p position) bool { return p.Run != im.run }) {
 		return nil, errRival
 	}
-	for i, m := range masters {
+	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(own) {
 			next[i].Evictions = own[i].Evictions
 		}
-		next[i].Evictions = im.countEvictions(next[i].Evictions, m)
-	}
-	own, n, err := im.replace(ctx, own, dumps)
-	if err != nil {
-		return nil, err
-	}
-	for i := range next {
-		next[i].Database = dumps[i].database
-	}
-	if own, err = im.swap(ctx, own, next); err == nil {
-		im.note("Copied %v in %v", n, time.Since(began).Round(100*time.Millisecond))
+		next[i].Evictions = im.countEvictions(next[i].Evictions, masters[i])
+		if !own[0].copying() {
+			guard := evictionGuard{stream: streams[i], count: next[i].Evictions}
+			err = guard.check(ctx)
+			guard.close()
+		}
 	}
 	return own, err
 }
 
 // fetch turns the connection to a master into a link, and receives its copy.
 func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Link, error) {
-	f, err := tempFile(im.o.Temp)
+	f, err := im.createCopyFile(m, into)
 	if err != nil {
 		return nil, err
 	}
@@ -273,6 +323,11 @@ func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Lin
 	}
 	if err == nil {
 		err = link.ReadCopy(ctx, countedFile{f, im}, func(bytes int64) { im.total.Add(bytes) })
+	}
+	if err == nil && into.isSpare {
+		if err = f.Sync(); err != nil {
+			err = fmt.Errorf("%w: %w", errTemp, err)
+		}
 	}
 	switch {
 	case err == nil:

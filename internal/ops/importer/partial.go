@@ -68,7 +68,8 @@ const stopServer = "shut the server down and import its AOF again"
 
 // laterWrites returns nil unless the input is an AOF to which a server still appends.
 func (in *input) laterWrites() error {
-	changed := (in.manifest != "" || len(in.logs) > 0) && slices.ContainsFunc(in.files, (*file).hasChanged)
+	isAOF := in.manifest != "" || in.hasPreamble || len(in.logs) > 0
+	changed := isAOF && slices.ContainsFunc(in.files, (*file).hasChanged)
 	if in.manifest != "" { // A rewrite continues in a new file.
 		listed, err := readManifest(in.manifest)
 		changed = changed || err != nil || len(listed) != len(in.files)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -70,6 +71,11 @@ type position struct {
 const sealMark = " sealed"
 
 func (p *position) copying() bool { return p.ID == "" }
+
+// filesPrefix begins the ID in the position of an import from files.
+const filesPrefix = "file "
+
+func (p *position) isFromFiles() bool { return strings.HasPrefix(p.ID, filesPrefix) }
 
 func (p *position) point() remote.Point { return remote.Point{ID: p.ID, Offset: p.Offset} }
 
@@ -256,6 +262,26 @@ func (im *Import) commit(ctx context.Context, master int, version uint64, next p
 	// The position comes last, because FLUSHDB deletes it.
 	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}})
 	q.TimeoutMs = uint32((requestTimeout + limits.ExtraTime(bytesOf(steps))).Milliseconds())
+	return im.submit(ctx, q)
+}
+
+// runOnPosition runs a Redis command on the key of the first position, unless that has changed since p was read.
+func (im *Import) runOnPosition(ctx context.Context, p position, command string, args ...string) error {
+	key := []byte(firstKey)
+	run := &flotillav1.Run{Args: [][]byte{[]byte(command), key}, Keys: []uint32{1}}
+	for _, arg := range args {
+		run.Args = append(run.Args, []byte(arg))
+	}
+	return persist(ctx, func(ctx context.Context) error {
+		return im.submit(ctx, &flotillav1.Request{
+			Compares:  []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: p.version}},
+			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
+			TimeoutMs: uint32(requestTimeout.Milliseconds()),
+		})
+	})
+}
+
+func (im *Import) submit(ctx context.Context, q *flotillav1.Request) error {
 	answer := make(chan error, 1)
 	im.o.Client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })
 	select {

@@ -74,20 +74,20 @@ func checkRefusals(ctx context.Context, masters []*master) error {
 }
 
 // extendRefusal gives the settings to the replicas of the masters, so that the source also refuses writes after a
-// failover. They have no effect until then. It does not rewrite configuration files, which other tools may own.
+// failover. They have no effect until then.
 func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 	var replicas []string
 	for _, m := range masters {
 		replicas = appendNew(replicas, m.replicas(), surveyedMax)
-		if m.info["config_file"] != "" {
-			im.note("To make %s refuse writes after a restart too, run CONFIG REWRITE there", m.server.Addr)
-		}
 	}
 	refuse := func(ctx context.Context, replica *master) error {
 		if !slices.ContainsFunc(masters, func(m *master) bool { return replica.knows(m.id()) }) {
 			return errors.New("the server at this address has other data")
 		}
 		_, err := replica.conn.Do(ctx, "CONFIG", "SET", replicasSetting, replicasNeeded, lagSetting, strconv.Itoa(tokenMin))
+		if err == nil && im.o.RewriteConfig {
+			im.rewriteConfig(ctx, replica)
+		}
 		return err
 	}
 	for _, f := range visit(ctx, masters[0].server, replicas, replicaTimeout, refuse) {
@@ -97,6 +97,35 @@ func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 			im.note("The replica %s will refuse writes if it is promoted", f.addr)
 		}
 	}
+}
+
+// saveRefusal makes the masters refuse writes after a restart too, or says how to. It does not do that unasked: other
+// tools may own the files, and a source that is used again after a rehearsal would stop at its next restart.
+func (im *Import) saveRefusal(ctx context.Context, masters []*master) {
+	saved := 0
+	for _, m := range masters {
+		switch {
+		case im.o.RewriteConfig:
+			if im.rewriteConfig(ctx, m) {
+				saved++
+			}
+		case m.info["config_file"] != "":
+			im.note("To make %s refuse writes after a restart too, run CONFIG REWRITE there", m.server.Addr)
+		}
+	}
+	im.savedRefusal = saved == len(masters)
+}
+
+// HasSavedRefusal reports whether Finish has made all masters refuse writes after a restart too.
+func (im *Import) HasSavedRefusal() bool { return im.savedRefusal }
+
+// rewriteConfig has a server save its settings, and reports whether it did.
+func (im *Import) rewriteConfig(ctx context.Context, m *master) bool {
+	_, err := m.conn.Do(ctx, "CONFIG", "REWRITE")
+	if err != nil {
+		im.note("WARNING: %s will stop refusing writes if it restarts: %v", m.server.Addr, err)
+	}
+	return err == nil
 }
 
 // checkOwn fails unless the master still has the settings of this process. Otherwise it may have taken writes.

@@ -81,6 +81,7 @@ type finding struct {
 func (f finding) refuses() bool {
 	var op *net.OpError
 	return errors.As(f.err, new(*remote.Error)) || errors.Is(f.err, remote.ErrProtocol) ||
+		errors.Is(f.err, remote.ErrNoCertificate) ||
 		errors.As(f.err, new(stuckError)) || errors.As(f.err, new(*tls.CertificateVerificationError)) ||
 		errors.As(f.err, new(tls.RecordHeaderError)) || errors.As(f.err, &op) && op.Op == "remote error" // a TLS alert
 }

@@ -79,11 +79,14 @@ func (s Server) Dial(ctx context.Context) (*Conn, error) {
 	return c, nil
 }
 
+// ErrNoCertificate is part of the error of a connection that has failed after the server asked for a certificate.
+var ErrNoCertificate = errors.New("the server asks for a client certificate: use --redis-cert and --redis-key")
+
 // withCertificateHint adds the likely reason to the failure of a new connection. With TLS 1.3, a server that wants a
 // certificate hangs up only after the handshake, and its alert is often lost.
 func (c *Conn) withCertificateHint(err error) error {
 	if c.lacksCertificate {
-		return fmt.Errorf("%w (the server asks for a client certificate: use --redis-cert and --redis-key)", err)
+		return fmt.Errorf("%w (%w)", err, ErrNoCertificate)
 	}
 	return err
 }
