@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -126,7 +125,7 @@ func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
 	})
 }
 
-// TestAStandbyKeepsWhatTheArchiveHasLost: neither a follower nor a take-over silently goes back by more than a minute.
+// TestAStandbyKeepsWhatTheArchiveHasLost: neither a follower nor a take-over goes back to an old copy unasked.
 func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t := r.t
@@ -134,7 +133,6 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 		archive.stop()
 		early, err := backup.Records(t.Context(), r.place())
 		succeeds(t, err)
-		time.Sleep(time.Minute)
 		command(t, r.primary.Client(), "SET", "late", "v")
 		archive = r.archive(r.primary)
 		r.catchesUp()

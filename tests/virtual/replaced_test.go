@@ -79,11 +79,15 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 			time.Sleep(15 * time.Second)
 			r.primary.Start(0)
 		},
-		"daily backup": func(r *regions) {
+		"backup with --take-over": func(r *regions) {
 			r.primary.Start(0)
 			r.primary.WaitReady(0)
 			failsWith(r.t, r.backUpPrimary(backup.Options{TakeOver: true}), "may have newer writes")
-			failsWith(r.t, r.backUpPrimary(backup.Options{}), "frozen now")
+		},
+		"end of the archive": func(r *regions) {
+			r.primary.Start(0)
+			r.primary.WaitReady(0)
+			succeeds(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, r.dir))
 		},
 		"after another switch": func(r *regions) {
 			current, err := r.place().Ownership(r.t.Context())

@@ -34,7 +34,8 @@ const (
 	// Level5 brings
 	//   - frozen groups that remember that their cluster was replaced
 	//   - standbys that know their source and how complete they are
-	//   - shortcuts in the index of virtual etcds
+	//   - shortcuts in the index of virtual etcds, and transactions that put a key and delete from it on
+	//   - failures of nodes, and probation
 	Level5 = 5
 )
 

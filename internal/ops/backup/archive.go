@@ -297,6 +297,7 @@ func (s *series) cause(err error) error {
 
 // EndArchive makes the nodes forget an archive that will not continue: they keep no log for it, and do not miss it.
 // The place may be gone. If an archive at another place of the same name still runs, it registers at the nodes again.
+// If the location is a directory that shows a successor, the cluster is frozen first.
 func EndArchive(ctx context.Context, cluster Cluster, place string) error {
 	m, err := cluster.Map(ctx)
 	if err != nil {
@@ -306,8 +307,8 @@ func EndArchive(ctx context.Context, cluster Cluster, place string) error {
 	if at, err := (Location{}).orDirectory(place).open(ctx); err == nil {
 		defer at.Close()
 		if replaced, is := errors.AsType[replacedError](checkNotReplaced(ctx, at, m.ClusterID)); is {
-			if err := retireIfFrozen(ctx, cluster, m, replaced.successor); err != nil && !IsLasting(err) {
-				return err
+			if err := retire(ctx, cluster, m, replaced.successor); err != nil && !IsLasting(err) {
+				return replaced.afterRetiring(err)
 			}
 		}
 	}

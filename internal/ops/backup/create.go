@@ -44,7 +44,10 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 	defer s.stop()
 	if err := takeOwnership(ctx, cluster, s.m, to, o); err != nil {
 		if replaced, is := errors.AsType[replacedError](err); is {
-			return nil, replaced.afterRetiring(retire(ctx, cluster, s.m, replaced.successor))
+			if failed := retire(ctx, cluster, s.m, replaced.successor); failed != nil || !o.TakeOver {
+				return nil, replaced.afterRetiring(failed)
+			}
+			return nil, fmt.Errorf("%w. Until then this cluster is frozen", err)
 		}
 		return nil, err
 	}

@@ -184,7 +184,7 @@ func (f *Follower) followArchive(ctx context.Context) error {
 			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. "+
 				"With --accept-loss, flotilla take-over goes back to the last time before damaged files", err)
 		case err != nil:
-			f.waits.note(f, WithTakeOverAdvice(err))
+			f.waits.note(f, f.withAdvice(err))
 			pause = followPause
 		default:
 			f.waits.over(f)
@@ -201,7 +201,8 @@ func (f *Follower) followArchive(ctx context.Context) error {
 // isUnusable reports whether an error may mean that the archive is damaged.
 func isUnusable(err error) bool { return errors.Is(err, ErrGap) || isDamage(err) }
 
-// goBackMax is how much of the standby's own copy a take-over may discard without TakeOverOptions.GoBack.
+// goBackMax is how much of the standby's own copy a take-over may discard because of damaged files, without
+// TakeOverOptions.GoBack.
 const goBackMax = time.Minute
 
 // goBack chooses the latest cut that needs no damaged file. If that loses writes, it notes so at the place first, so
@@ -216,13 +217,17 @@ func (f *Follower) goBack(ctx context.Context) error {
 	}
 	last, has := intact[len(intact)-1], f.report.current().cut
 	at := last.Time().UnixMilli()
-	if has-last.Cut > goBackMax.Milliseconds() && !f.takeOver.GoBack {
+	ahead := time.Duration(has-last.Cut) * time.Millisecond
+	if (ahead > goBackMax || ahead > 0 && !lost) && !f.takeOver.GoBack {
 		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
 			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
 			"The help describes the alternative",
 			TimeText(at), TimeText(has))}
 	}
-	if lost || last.Cut < has {
+	if ahead > 0 {
+		f.Say("WARNING: to have only complete transactions, the standby discards the writes of its last %v", ahead)
+	}
+	if lost || ahead > 0 {
 		f.Say("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(at))
 		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = at }); err != nil {
 			return err
@@ -248,6 +253,14 @@ func (f *Follower) isStuck(ctx context.Context, err error) bool {
 func IsLasting(err error) bool {
 	return errors.As(err, new(finalError)) || errors.Is(err, ErrOtherCluster) ||
 		errors.Is(err, raft.ErrNewerVersion) || errors.Is(err, errNewerRecord)
+}
+
+// withAdvice says what the operator can do about an error for which the follower waits.
+func (f *Follower) withAdvice(err error) error {
+	if errors.Is(err, errNoArchive) {
+		err = fmt.Errorf("%w: check that flotilla backup archive runs at the primary", err)
+	}
+	return WithTakeOverAdvice(err)
 }
 
 func (f *Follower) sayWaits(reason error, waited time.Duration) {

@@ -89,14 +89,6 @@ func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor str
 	return freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
 }
 
-// retireIfFrozen is retire for a caller that must not stop a cluster that serves.
-func retireIfFrozen(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
-	if closure, err := Closed(ctx, cluster); closure.GetReason() != flotillav1.Closure_FREEZE {
-		return err
-	}
-	return retire(ctx, cluster, m, successor)
-}
-
 // afterRetiring adds the result of retire to the error.
 func (e replacedError) afterRetiring(failure error) error {
 	if failure != nil {

@@ -37,7 +37,10 @@ func AbandonStandby(ctx context.Context, name string, cluster Cluster, o Abandon
 	if err != nil {
 		return err
 	}
-	if state.filled && name == standbyPrefix+state.primary {
+	if state.primary != "" && name != standbyPrefix+state.primary {
+		return fmt.Errorf("nothing was deleted: this standby is named %s%s, not %.200q", standbyPrefix, state.primary, name)
+	}
+	if state.filled {
 		if !o.AcceptLoss {
 			if err := findOtherCopy(ctx, cluster, state, o); err != nil {
 				return fmt.Errorf("nothing was deleted, because this standby may have the only copy of cluster %s: %w. "+

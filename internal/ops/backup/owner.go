@@ -66,8 +66,8 @@ func takeBack(ctx context.Context, at *repository.Repository, claim repository.O
 	case acceptLoss:
 		return at.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces, Replaces: current.ID, TakenBack: true})
 	}
-	return fmt.Errorf("cluster %s has taken over from this one, and may have newer writes. Taking %s back would "+
-		"freeze that cluster. If it is permanently lost or was abandoned, add --accept-loss", claim.ID, at)
+	return fmt.Errorf("%w, and may have newer writes. Taking %s back would freeze that cluster. "+
+		"If it is permanently lost or was abandoned, add --accept-loss", replacedError{claim.ID}, at)
 }
 
 // claimLate records a take-over at a location that was lost at the time, and has come back or has been made anew. The

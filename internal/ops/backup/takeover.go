@@ -251,7 +251,7 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record)
 	if err != nil {
 		return nil, err
 	}
-	t, why, found := newTail(from, last.ClusterID, names), "it has stored nothing", 0
+	t, why, found := newTail(from, last.ClusterID, names), "it has stored nothing. Start flotilla backup archive at the primary", 0
 	for began := time.Now(); time.Since(began) < freezeTimeout; {
 		records, err := t.next(ctx, false)
 		if err != nil {
@@ -259,20 +259,20 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record)
 		}
 		for _, r := range records {
 			if r.Archived && r.Cut > last.Cut { // joined records are new, too
-				last, why = r, "it stores records too seldom"
+				last, why = r, "it stores records too seldom. Run it with --every 1s"
 				found++
 			}
 		}
 		if found > 1 && last.Frozen {
 			return last, nil
 		} else if found > 0 && !last.Frozen {
-			why = "the primary still serves"
+			why = "the primary still serves. Run flotilla freeze there"
 		}
 		if err := tick.Sleep(ctx, LookEvery); err != nil {
 			return nil, err
 		}
 	}
-	return nil, fmt.Errorf("%w after %v: %s. Run flotilla freeze at the primary, or use --accept-loss if that is lost",
+	return nil, fmt.Errorf("%w after %v: %s, or use --accept-loss if the primary is lost",
 		ErrNotFrozen, freezeTimeout, why)
 }
 

@@ -74,6 +74,8 @@ type thaw struct {
 	names map[raft.GroupID]string
 	// successor is the cluster that the groups name as their replacement, until a location shows that it was given back.
 	successor string
+	// reached has the names of the locations at which the freeze has been revoked.
+	reached []string
 	// oldNodes is true if no node could name the cluster's archives.
 	oldNodes bool
 }
@@ -146,8 +148,13 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	for _, name := range slices.Sorted(maps.Keys(left)) {
 		problem := fmt.Sprintf("cannot check whether a standby has taken over: the archive at %s has saved no new record, "+
 			"and this command cannot reach that location", locationOf(name))
+		advice := "Start the archive, or pass --archive and its --key-file"
+		if slices.Contains(t.reached, locationOf(name)) {
+			problem = fmt.Sprintf("%s was lost and made anew, so it cannot show whether a standby has taken over", locationOf(name))
+			advice = "Run flotilla status at the standby"
+		}
 		if last := left[name]; last.GetFrozen() || last.GetCut() == 0 {
-			return fmt.Errorf("%s. Start the archive, or pass --archive and its --key-file", problem)
+			return fmt.Errorf("%s. %s", problem, advice)
 		}
 		if t.Warn != nil { // The location has never shown this freeze.
 			if err := t.Warn(problem); err != nil {
@@ -210,6 +217,9 @@ func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) 
 	}
 	defer at.Close()
 	id, err = revokeFreeze(ctx, at, t.m.ClusterID, t.AcceptLoss)
+	if err == nil {
+		t.reached = append(t.reached, at.String())
+	}
 	if err != nil || t.successor == "" {
 		return id, err
 	}
