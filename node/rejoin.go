@@ -10,7 +10,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // deletingMark is a file in the data dir while DeleteData runs. Without it, a node that starts after
@@ -107,4 +110,53 @@ func (n *Node) IsRemoved(ctx context.Context) bool {
 		n.logger.Warn("could not ask whether the cluster has removed this node", "error", err)
 	}
 	return removed
+}
+
+// spareTimeout is how long CheckDataIsSpare waits for gossip, which knows no other node right after a start.
+const spareTimeout = 15 * time.Second
+
+// CheckDataIsSpare returns an error if a removed node still has replicas, and the cluster may have lost its own copies
+// since the removal. It checks all groups, because shards may have moved.
+func (n *Node) CheckDataIsSpare(ctx context.Context) error {
+	if len(n.stores.log.Replicas()) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
+	defer cancel()
+	m, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
+	if err != nil {
+		return fmt.Errorf("the config group does not answer: %w", err)
+	}
+	for {
+		if err := n.checkMajorities(m.GetClusterId(), m.GetGroups()); err == nil || tick.Sleep(ctx, followRetry) != nil {
+			return err
+		}
+	}
+}
+
+// checkMajorities returns an error unless most voters of each group are on other nodes that are alive. It relies on
+// gossip, because a removed node may have lost the right to ask for the status.
+func (n *Node) checkMajorities(clusterID string, groups []*flotillav1.Group) error {
+	alive := make(map[raft.NodeID]bool)
+	for _, member := range n.gossip.Members() {
+		if member.ClusterID == clusterID {
+			alive[member.Node] = true
+		}
+	}
+	for _, g := range groups {
+		voters, up := 0, 0
+		for _, member := range g.GetMembers() {
+			if member.GetLearner() {
+				continue
+			}
+			voters++
+			if alive[raft.NodeID(member.GetNodeId())] {
+				up++
+			}
+		}
+		if up <= voters/2 {
+			return fmt.Errorf("only %d of the %d replicas of group %d are up", up, voters, g.GetId())
+		}
+	}
+	return nil
 }

@@ -71,6 +71,7 @@ func serveOnce(ctx context.Context, out io.Writer, options node.Options, how ser
 	}
 	cancelReady()
 	<-announced
+	failure = protectLastCopy(ctx, n, failure)
 	if how.rejoin && errors.Is(failure, shardctrler.ErrNodeRemoved) && n.IsRemoved(ctx) {
 		// The data must not be deleted before all of the node has stopped.
 		if err := stopNode(n, stopTimeout, false); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
@@ -84,6 +85,19 @@ func serveOnce(ctx context.Context, out io.Writer, options node.Options, how ser
 		return failure
 	}
 	return stopNode(n, stopTimeout, true)
+}
+
+// protectLastCopy replaces the failure of a removed node whose data may still be needed. The new error does not match
+// ErrNodeRemoved, so --rejoin deletes nothing, and it does not advise emptying the data dir.
+func protectLastCopy(ctx context.Context, n *node.Node, failure error) error {
+	if !errors.Is(failure, shardctrler.ErrNodeRemoved) {
+		return failure
+	}
+	if err := n.CheckDataIsSpare(ctx); err != nil {
+		return fmt.Errorf("this node was removed from the cluster, but keep its data directory, which may have the "+
+			"last copy of some keys: %w. Start the missing nodes or recover the group, and then start this node again", err)
+	}
+	return failure
 }
 
 // announce prints what the node waits for until it is ready.

@@ -1,0 +1,46 @@
+package main
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+)
+
+func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
+		c.Set("balancing", "off")
+		_, nodes := c.groupToLose()
+		removed := nodes[2]
+		spare := c.Add()
+		c.Start(spare)
+		c.Settle()
+		c.Kill(removed)
+		time.Sleep(10 * time.Second)
+		c.must("node remove " + c.Nodes[removed].Name)
+		c.Settle()
+		comeBack := func() error {
+			time.Sleep(30 * time.Second)
+			c.Start(removed)
+			n := c.Node(removed)
+			wait.For(t, "the node learns of its removal", func() bool { return len(n.Failed()) > 0 })
+			defer c.Failure(removed)
+			return protectLastCopy(t.Context(), n, shardctrler.ErrNodeRemoved)
+		}
+		_, nodes = c.groupToLose()
+		c.Kill(nodes[0])
+		c.Kill(nodes[1])
+		if err := comeBack(); errors.Is(err, shardctrler.ErrNodeRemoved) || !strings.Contains(err.Error(), "only 1 of the 3") {
+			t.Errorf("while a group has no majority: %v", err)
+		}
+		c.Start(nodes[0])
+		if err := comeBack(); !errors.Is(err, shardctrler.ErrNodeRemoved) {
+			t.Errorf("after the majority has returned: %v", err)
+		}
+	})
+}
