@@ -66,6 +66,7 @@ every day too.`,
 				copying: beginStage(c.ErrOrStderr(), "copied"), nodes: nodes, to: to}
 			defer a.copying.end()
 			open := func(ctx context.Context) (*repository.Repository, error) { return at.open(ctx, args[0]) }
+			a.shards = lostShardsWatch{g: g, out: a.out}
 			a.tidier = &tidier{out: a.out, keep: keep, open: open}
 			o.BytesPerSecond, o.Sizes, o.Progress = rate, groupSizes(ctx, g), a.copying.progress
 			return a.run(ctx, every, o)
@@ -107,6 +108,7 @@ type archiver struct {
 	to     *repository.Repository
 	groups int // in the last record
 	tidier *tidier
+	shards lostShardsWatch
 	stored int64
 }
 
@@ -169,15 +171,24 @@ func archiveReport(own []*backup.Record, r *backup.Record) string {
 // save saves a record.
 func (a *archiver) save(ctx context.Context, r *backup.Record) (err error) {
 	a.copying.end()
+	if r.IsWhole() { // With --keep, such a record replaces the earlier backups.
+		a.shards.check(ctx)
+		r.LacksShards = a.shards.lost
+	}
 	a.stored, err = saveBackup(ctx, a.to, r, a.stored)
 	return err
 }
 
 // saved says what the archive has if that has changed, and tidies up now and then.
 func (a *archiver) saved(ctx context.Context, r *backup.Record) error {
-	telling, cancel := context.WithTimeout(ctx, completeTimeout)
-	_ = backup.Complete(telling, a.nodes, r) // for flotilla status. The next record tells it too
-	cancel()
+	if time.Since(a.shards.checked) >= lostShardsEvery {
+		a.shards.check(ctx)
+	}
+	if !a.shards.lost {
+		telling, cancel := context.WithTimeout(ctx, completeTimeout)
+		_ = backup.Complete(telling, a.nodes, r) // This is for flotilla status, and the next record repeats it.
+		cancel()
+	}
 	if r.HasState() || len(r.Groups) != a.groups { // the first, or groups were founded or removed, or lost their log
 		records, err := backup.Records(ctx, a.to)
 		if err != nil {

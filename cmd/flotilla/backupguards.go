@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -35,12 +36,54 @@ const lostShardsText = "are lost; `flotilla shard remake`"
 // refuseLostShards returns an error if no group has some of the shards. A restore needs all shards, so with --keep
 // useless backups would replace the ones that still have the lost keys.
 func refuseLostShards(s *flotillav1.ClusterStatus) error {
-	for _, line := range s.GetWaitingFor() {
-		if strings.Contains(line, lostShardsText) {
-			return fmt.Errorf("no backup was made, because it could not be restored. The cluster is waiting for %s", line)
-		}
+	if line := lostShardsLine(s); line != "" {
+		return fmt.Errorf("no backup was made, because it could not be restored. The cluster is waiting for %s", line)
 	}
 	return nil
+}
+
+// lostShardsLine returns the first line of the status that reports lost shards, or "".
+func lostShardsLine(s *flotillav1.ClusterStatus) string {
+	for _, line := range s.GetWaitingFor() {
+		if strings.Contains(line, lostShardsText) {
+			return line
+		}
+	}
+	return ""
+}
+
+// An archive asks for the status only now and then, because that involves all nodes.
+const (
+	lostShardsEvery   = time.Minute
+	lostShardsTimeout = 5 * time.Second
+)
+
+// lostShardsWatch tells the user of an archive when shards are lost, and when that is over.
+type lostShardsWatch struct {
+	g       *globals
+	out     io.Writer
+	lost    bool
+	checked time.Time
+}
+
+// check asks for the status. Without an answer, the last result stands.
+func (w *lostShardsWatch) check(ctx context.Context) {
+	w.checked = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, lostShardsTimeout)
+	defer cancel()
+	s, err := getStatus(ctx, w.g, false)
+	if err != nil {
+		return
+	}
+	line := lostShardsLine(s)
+	switch {
+	case line != "" && !w.lost:
+		fmt.Fprintf(w.out, "The archive continues, but times at which shards are lost cannot be restored. "+
+			"The cluster is waiting for %s\n", line)
+	case line == "" && w.lost:
+		fmt.Fprintln(w.out, "The cluster no longer reports lost shards. Make a new backup with flotilla backup create")
+	}
+	w.lost = line != ""
 }
 
 // warnOfNewLocation warns if the cluster's earlier backups are not at the location. Some scripts use a new location

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -30,11 +31,13 @@ func (c operated) backedUp() (dir string) {
 	return dir
 }
 
-// archive runs an archive for a few records.
-func (c operated) archive(dir string) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
+// archive runs an archive for a few records, and returns its output.
+func (c operated) archive(dir string) string {
+	ctx, cancel := context.WithTimeout(c.t.Context(), 15*time.Second)
 	defer cancel()
-	c.run(ctx, "backup archive --every 1s "+dir, nil, io.Discard)
+	var out strings.Builder
+	c.run(ctx, "backup archive --every 1s "+dir, nil, &lockedWriter{to: &out})
+	return out.String()
 }
 
 // eachFile calls do for the files that match a pattern. There must be at least one.
@@ -131,10 +134,32 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 		}
 		dir := t.TempDir()
 		c.expect("backup create "+dir, exitFailed, "could not be restored")
+		if said := c.archive(dir); !strings.Contains(said, "cannot be restored") {
+			t.Errorf("the archive says %q", said)
+		}
+		expectNothingOutdated(t, dir)
 		c.must(fmt.Sprint("shard remake ", shard))
 		time.Sleep(10 * time.Second)
 		c.must("backup create "+dir, "backup verify "+dir)
 	})
+}
+
+// expectNothingOutdated checks that --keep would not delete an older backup for the records at a location.
+func expectNothingOutdated(t *testing.T, dir string) {
+	t.Helper()
+	at, err := repository.Open(t.Context(), dir, repository.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer at.Close()
+	records, err := backup.Records(t.Context(), at)
+	if err != nil || len(records) == 0 {
+		t.Fatalf("%d records, %v", len(records), err)
+	}
+	older := &backup.Record{Cut: 1, Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}}
+	if len(backup.Outdated(append(records, older), time.Now().UnixMilli())) > 0 {
+		t.Error("--keep would delete the last backup that can be restored")
+	}
 }
 
 func TestABackupNamesANewLocation(t *testing.T) {

@@ -36,6 +36,8 @@ type Record struct {
 	Exported bool `json:"exported,omitempty"`
 	// CannotFreeze is true if the archive's user lacks the rights to freeze the cluster after a take-over.
 	CannotFreeze bool `json:"cannot_freeze,omitempty"`
+	// LacksShards is true if the record has the states of all groups, but shards were lost at the time.
+	LacksShards bool `json:"lacks_shards,omitempty"`
 }
 
 // isClosed reports whether some groups were frozen, or were being thawed.
@@ -46,9 +48,9 @@ func (r *Record) HasState() bool {
 	return slices.ContainsFunc(r.Groups, func(g Group) bool { return g.State.Bytes > 0 })
 }
 
-// IsWhole reports whether the record alone is a backup. Others have only logs, which continue earlier ones.
+// IsWhole reports whether the record alone is a backup. Others continue earlier ones, or lack shards.
 func (r *Record) IsWhole() bool {
-	return !slices.ContainsFunc(r.Groups, func(g Group) bool { return g.State.Bytes == 0 })
+	return !r.LacksShards && !slices.ContainsFunc(r.Groups, func(g Group) bool { return g.State.Bytes == 0 })
 }
 
 // Group is the copy of a group: a state, and the log after it.
