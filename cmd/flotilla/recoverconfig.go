@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/node"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 func newRecoverConfigCommand() *cobra.Command {
@@ -51,6 +52,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 	accept := command.Flags().Bool("accept-loss", false, "continue the config group from this node, and accept that decisions may be lost")
 	follow := command.Flags().String("follow", "", "make this node follow the recovery on another node; --accept-loss printed the `VALUE` there")
 	instead := command.Flags().Bool("instead", false, "with --follow, give up another recovery for which this node was prepared by mistake")
+	lastEntry := command.Flags().String("last-entry", "", "with --follow, refuse if this node has a later entry than `TERM:INDEX`, the last one of the recovered node")
 	if err := command.MarkFlagRequired("data-dir"); err != nil {
 		panic(err)
 	}
@@ -59,6 +61,11 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		out := c.OutOrStdout()
 		if *instead && *follow == "" {
 			return usagef("--instead needs --follow")
+		}
+		if *lastEntry != "" {
+			if err := checkNoLaterLog(*dir, *follow, *lastEntry); err != nil {
+				return err
+			}
 		}
 		if *follow != "" {
 			followConfig := node.FollowConfig
@@ -90,11 +97,38 @@ the mistake before step 5, repeat step 4 with --instead.`,
 			return err
 		}
 		_, err = fmt.Fprintf(out, "\nthe config group continues from this node. Run this on the data directory of each other remaining node:\n"+
-			"  flotilla config recover --data-dir DIR --follow %s\nThen start all nodes and run flotilla status.\n"+
-			"If you make backups, run flotilla backup create DEST --take-over once: they belong to the cluster id from before.\n", what)
+			"  flotilla config recover --data-dir DIR --last-entry %d:%d --follow %s\nThen start all nodes and run flotilla status.\n"+
+			"If you make backups, run flotilla backup create DEST --take-over once: they belong to the cluster id from before.\n",
+			remains.LastTerm, remains.Last, what)
 		return err
 	}
 	return command
+}
+
+// checkNoLaterLog returns an error if following a recovery would delete a later log of the config group than the
+// recovered node has. A damaged log does not count, because it is the last choice for a recovery.
+func checkNoLaterLog(dir, follow, lastEntry string) error {
+	if follow == "" {
+		return usagef("--last-entry needs --follow")
+	}
+	var term raft.Term
+	var index raft.Index
+	if _, err := fmt.Sscanf(lastEntry+"\n", "%d:%d\n", &term, &index); err != nil {
+		return usagef("--last-entry %q: want TERM:INDEX", lastEntry)
+	}
+	r, err := node.InspectConfig(dir)
+	if err != nil {
+		return fmt.Errorf("cannot compare the logs (leave out --last-entry to follow anyway): %w", err)
+	}
+	from, to, _ := strings.Cut(follow, "/")
+	sameHistory := r.ClusterID == from || r.ClusterID != to && strings.HasPrefix(r.Follow, from+"/")
+	later := r.LastTerm > term || r.LastTerm == term && r.Last > index
+	if !sameHistory || !later || r.Cut {
+		return nil
+	}
+	return fmt.Errorf("nothing was changed: node %s has a later log (term %d, last entry %d) than the recovered node. "+
+		"If you have not started the nodes yet, recover from this one with --accept-loss, and let all others follow "+
+		"with --instead. To give up the later entries, leave out --last-entry", r.Name, r.LastTerm, r.Last)
 }
 
 // printRemains prints what a data directory has of the config group, and what would be
