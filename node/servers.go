@@ -132,6 +132,7 @@ func (n *Node) startServers(each clients) error {
 	n.life.running.Go(func() { n.serveFinder(ctx) })
 	if n.security.files != nil {
 		n.life.running.Go(func() { n.security.files.Watch(ctx) })
+		n.life.running.Go(func() { n.watchTrust(ctx) })
 	}
 	n.life.running.Go(func() { n.saveClients(ctx) })
 	n.life.running.Go(func() { n.assigned.follow(ctx) })

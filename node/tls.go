@@ -3,6 +3,7 @@ package node
 import (
 	"crypto/tls"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -20,6 +21,8 @@ import (
 // (docs/decisions/0005).
 type security struct {
 	files *tlsfiles.Files // nil: plain text
+	// mismatch holds the warning of watchTrust, if there is one. The field is nil without TLS.
+	mismatch *atomic.Pointer[string]
 }
 
 // openSecurity loads the TLS files, if there are any.
@@ -27,6 +30,7 @@ func (n *Node) openSecurity() error {
 	if !n.options.TLS.Given() {
 		return nil
 	}
+	n.security.mismatch = new(atomic.Pointer[string])
 	var err error
 	n.security.files, err = n.loadTLS()
 	if err != nil {

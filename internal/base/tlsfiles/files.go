@@ -60,6 +60,7 @@ type Files struct {
 	callers failures // of handshakes that others have begun
 
 	current atomic.Pointer[set]
+	changes atomic.Uint64
 	looked  atomic.Int64 // when the files were last checked, unix nanoseconds
 
 	mu        sync.Mutex // held while the files are checked; guards what follows
@@ -127,6 +128,7 @@ func (f *Files) look(now time.Time) {
 	}
 	before := f.current.Swap(s)
 	if f.complaint != "" || !before.says(s) {
+		f.changes.Add(1)
 		f.logger.Info("now using new TLS files", "serial", s.leaf.SerialNumber.Text(16), "not_after", s.expires.UTC().Format(time.RFC3339))
 	}
 	f.complaint = ""
@@ -157,6 +159,9 @@ func sameStamps(a, b [3]os.FileInfo) bool {
 
 // Expires returns when the certificate expires, or a CA that it depends on, whichever is first.
 func (f *Files) Expires() time.Time { return f.latest().expires }
+
+// Changes returns how often new files have come into use.
+func (f *Files) Changes() uint64 { return f.changes.Load() }
 
 // Watch checks the files regularly until ctx is done, and logs a warning before they expire.
 func (f *Files) Watch(ctx context.Context) {

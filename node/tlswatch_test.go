@@ -1,0 +1,36 @@
+package node
+
+import (
+	"crypto/tls"
+	"strings"
+	"testing"
+	"time"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+)
+
+func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
+		cl.adjust = func(i int, o *Options) { o.TLS = tlsFiles(t, old, cl.Nodes[i].Host) }
+		cl.TLS = &tls.Config{RootCAs: old.Pool(), Certificates: []tls.Certificate{old.Client(t).TLS(t)}}
+		nodes := cl.found(3)
+		step := func(what string, warns bool, at []testNode, signer *tlstest.CA, trusted ...*tlstest.CA) {
+			t.Helper()
+			for _, n := range at {
+				tlstest.Files(n.options.TLS).Write(t, signer.Node(t, hostOf(n)), trusted...)
+			}
+			time.Sleep(3 * trustCheckEvery)
+			warnings := succeed(nodes[0].ctrl.GetStatus(t.Context(), new(v1.GetStatusRequest)))(t).Warnings
+			if strings.Contains(strings.Join(warnings, " "), "new TLS connections") != warns {
+				t.Errorf("%s: the warnings are %q", what, warnings)
+			}
+		}
+		step("a certificate that the node itself does not trust is ignored", false, nodes[:1], next, old)
+		step("a new certificate before the others trust it", true, nodes[:1], next, old, next)
+		step("all trust both", false, nodes[1:], old, old, next)
+		step("the old CA is removed too early", true, nodes[:1], next, next)
+		step("all have new certificates", false, nodes[1:], next, old, next)
+	})
+}
