@@ -162,7 +162,7 @@ func Abandon(ctx context.Context, name string, cluster Cluster) error {
 			return err
 		}
 	}
-	restored, err := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	restored, err := l.decideAbandon(ctx, m)
 	switch {
 	case restored:
 		if err := l.openAll(ctx, m); err != nil {

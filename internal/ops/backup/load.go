@@ -82,6 +82,9 @@ func (b *Rebuilt) loadAll(ctx context.Context, to Cluster, progress Progress) (C
 	if err := l.checkStillClosed(ctx, m); err != nil {
 		return l.has, err
 	}
+	if err := l.markRestored(ctx, m); err != nil {
+		return l.has, err
+	}
 	return l.has, l.openAll(ctx, m)
 }
 

@@ -145,7 +145,7 @@ func (c *Closure) superseded() *Answer {
 	return refused("another process has taken over writing for %s", c.For)
 }
 
-// complete is the answer to a command that would delete keys of an import after OpenSoon.
+// complete is the answer to a command that would delete keys of an import or a restore after OpenSoon.
 func (c *Closure) complete() *Answer { return refused("%s is complete, and keeps its keys", c.For) }
 
 // RefuseRead returns the refusal of a read or a watch, nil if the group serves it.
@@ -310,6 +310,10 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 		return now.superseded(), nil
 	case now.Opens && (c.How == OpenCleared || c.How == OpenEmpty):
 		return now.complete(), nil
+	case c.How == OpenCleared && now.Why == ForRestore && m.state.Restored == c.For && m.state.Level >= protocol.Level5:
+		a := now.complete()
+		a.Restored = true
+		return a, nil
 	case now.Why == ForImport && (c.How == OpenSoon && c.Round > now.Round || c.How == OpenCleared && c.Round == 0):
 		return now.superseded(), nil // it was meant for an earlier import
 	case c.How == OpenSoon:

@@ -94,10 +94,10 @@ func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
 	r := levelled(t, 2)
 	r.one(t, epoch, plain(0, put("k", "v"), del("k")))
 	r.one(t, epoch, &Close{For: "monday"})
-	r.apply(t, newEntry(epoch, &Load{For: "monday", After: 1000}, &Load{For: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{For: "monday", After: 1000, Write: Write{Shard: 1}}))
-	for shard, through := range []uint64{1001, 1000} {
-		if now, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); now.Begin != 1000 || now.Through != through {
-			t.Errorf("shard %d: the history goes from %d to %d, want 1000 to %d", shard, now.Begin, now.Through, through)
+	r.apply(t, newEntry(epoch, &Load{For: "monday", After: 1 << 50}, &Load{For: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{For: "monday", After: 1 << 50, Write: Write{Shard: 1}}))
+	for shard, through := range []uint64{1<<50 + 1, 1 << 50} {
+		if now, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); now.Begin != 1<<50 || now.Through != through {
+			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, now.Begin, now.Through, through)
 		}
 	}
 }

@@ -63,7 +63,7 @@ func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	m.state.lastIncarnation++
 	sh.State, sh.Generation, sh.Incarnation, sh.Migration = ShardOwned, c.Generation, m.state.lastIncarnation, max(sh.Migration, c.ID)
 	sh.sessions = newSessions(new(tally))
-	sh.Writes = c.Generation * remadeWrites
+	sh.Writes = m.versionBase() + c.Generation*remadeWrites
 	sh.historyBegin = sh.Writes
 	m.save(sh)
 	m.serve(sh, 0)

@@ -1,0 +1,101 @@
+package main
+
+import (
+	"io"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// TestARestoreIsEitherCompletedOrAbandoned lets both commands send one request a second, and starts the abandon at each
+// offset from the last steps of the restore.
+func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		dir, keys := t.TempDir(), []string{"a", "b", "c", "d", "e", "f"}
+		for _, key := range keys {
+			c.must("put " + key + " 1")
+		}
+		c.must("backup create " + dir)
+		other := operated{nodetest.Another(t), t}
+		other.Found(1, cluster.Shape{Shards: smallShape.Shards, Groups: 2})
+		outcomes := make(map[bool]bool)
+		for offset := range time.Duration(9) {
+			var abandonErr error
+			restoreErr := other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
+				var abandoning sync.WaitGroup
+				defer abandoning.Wait()
+				var sums atomic.Int64
+				allSums := int64(2 * smallShape.Shards) // Each shard is summed before and after it is written.
+				slowly := watchedCluster{Cluster: to, after: func(any) { time.Sleep(time.Second) }}
+				_, err := b.Load(t.Context(), watchedCluster{Cluster: to, after: func(request any) {
+					if _, is := request.(*flotillav1.SumRequest); is && sums.Add(1) == allSums {
+						abandoning.Go(func() { abandonErr = backup.Abandon(t.Context(), b.Name, slowly) })
+						time.Sleep(offset*time.Second/2 + time.Second/4)
+					} else if sums.Load() == allSums {
+						time.Sleep(time.Second)
+					}
+				}}, nil)
+				return err
+			})
+			restored := restoreErr == nil
+			outcomes[restored] = true
+			if restored == (abandonErr == nil) {
+				t.Fatalf("offset %d: the restore ends with %v, and the abandon with %v", offset, restoreErr, abandonErr)
+			}
+			for _, key := range keys {
+				if found := other.run(t.Context(), "get "+key, nil, io.Discard) == exitOK; found != restored {
+					t.Fatalf("offset %d: key %s found: %t, but the restore ends with %v", offset, key, found, restoreErr)
+				}
+				other.must("put "+key+" 2", "del "+key)
+			}
+		}
+		if len(outcomes) != 2 {
+			t.Errorf("the same command has always won: %v", outcomes)
+		}
+	})
+}
+
+func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		c.must("del old")
+		shard, _ := c.Locate("old")
+		var checks atomic.Int64
+		write := func(request any) {
+			if q, lists := request.(*flotillav1.ListKeysRequest); lists && uint64(q.Shard) == shard && checks.Add(1) == 2 {
+				c.run(t.Context(), "put old newer", nil, io.Discard)
+			}
+		}
+		if c.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, after: write}, nil)
+			return err
+		}) == nil {
+			t.Error("the restore has succeeded")
+		}
+		c.expect("get old", exitOK, "newer")
+	})
+}
+
+func TestEachRestoreGivesHigherVersions(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		dir := c.backedUp()
+		var last uint64
+		for range 2 {
+			time.Sleep(time.Second)
+			other := c.another()
+			other.must("backup restore " + dir)
+			item, err := other.Client().Get(t.Context(), "old")
+			if err != nil || item.Version <= last {
+				t.Fatalf("version %d, %v; want one above %d", item.Version, err, last)
+			}
+			last = item.Version + 500_000 // Clients may write that often until the next restore.
+		}
+	})
+}

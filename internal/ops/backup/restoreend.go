@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"context"
+	"errors"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// From level 5 on, the group of shard 0 decides whether a restore is completed or abandoned. Both commands go to that
+// group first, and it accepts only the earlier one.
+
+// restoreRound makes a group say in its response whether it has the complete backup. Restores have no other rounds.
+const restoreRound = 1
+
+// markRestored tells the groups with shards that the restore is complete. It fails if Abandon was earlier.
+func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
+	if m.Level < protocol.Level5 {
+		return nil
+	}
+	marked := make(map[raft.GroupID]bool)
+	for _, at := range m.Shards {
+		if marked[at.Group] {
+			continue
+		}
+		marked[at.Group] = true
+		a, err := l.step(ctx, at.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
+		if err != nil {
+			return err
+		}
+		if !a.GetRestored() {
+			return errors.New("the restore was abandoned, and its keys are deleted")
+		}
+	}
+	return nil
+}
+
+// decideAbandon reports whether the restore is complete. If not, it clears the deciding group, so that the restore can
+// no longer complete. The error matches errRefused if a group has keys that are not from this restore.
+func (l *loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
+	decider := m.Shards[0].Group
+	var closure *flotillav1.Closure
+	if m.Level >= protocol.Level5 {
+		a, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
+		if err != nil && !errors.Is(err, errRefused) {
+			return false, err
+		}
+		closure = a.GetClosure()
+	}
+	decides := closure != nil && closure.GetName() == l.backup && closure.GetReason() == flotillav1.Closure_RESTORE
+	restored, checkErr := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	if restored || !decides || checkErr != nil && !errors.Is(checkErr, errRefused) {
+		return restored, checkErr
+	}
+	a, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})
+	if err != nil {
+		return a.GetRestored(), err
+	}
+	return a.GetRestored(), checkErr
+}
