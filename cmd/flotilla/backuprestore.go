@@ -350,6 +350,9 @@ nothing is deleted, and the cluster serves them all.`,
 					return err
 				}
 			}
+			if args[0] == importer.Name {
+				return importer.Abandon(c.Context(), nodes)
+			}
 			if backup.IsStandbyName(args[0]) {
 				location, err := at.named(archive)
 				if err != nil {

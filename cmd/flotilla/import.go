@@ -4,7 +4,10 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
+	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -69,7 +72,7 @@ still has to make a copy of its data for that.`,
 		"`DIR` for temporary files, about as large as an RDB file of the source (default: the system's)")
 	command.Flags().BoolVar(&f.dryRun, "dry-run", false, "change nothing, and name all that would stop the import")
 	command.Flags().Bool("accept-loss", false,
-		"import even if the files are incomplete, or the server evicts keys or has no room for its backlog")
+		"import even if the files are incomplete, or the server evicts keys, has no room for its backlog, or loses writes in a failover")
 	command.AddCommand(newImportFinishCommand(g))
 	return command
 }
@@ -92,6 +95,9 @@ func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) 
 	if given := f.redis.given(c); given != "" {
 		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", paths[0], given)
 	}
+	if isBareAddress(paths[0]) {
+		return usagef("there is no file %s: for a server, write redis://%[1]s", paths[0])
+	}
 	from := importer.Files{Paths: paths, Stdin: c.InOrStdin()}
 	if slices.Contains(paths, importer.StdinPath) && isTerminal(from.Stdin) {
 		return usagef("the standard input is a terminal: pipe a file into the command, or name one")
@@ -105,6 +111,16 @@ func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) 
 		n, err := im.Files(c.Context(), from)
 		return importedText(n, time.Since(began).Round(100*time.Millisecond)), err
 	})
+}
+
+// isBareAddress reports whether an argument looks like HOST:PORT, and names no file.
+func isBareAddress(arg string) bool {
+	_, port, _ := net.SplitHostPort(arg) // The port is empty after an error.
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return false
+	}
+	_, err := os.Stat(arg)
+	return err != nil
 }
 
 func dryRunText(n importer.Counts) string {

@@ -36,6 +36,7 @@ func TestUsageErrors(t *testing.T) {
 		{"import redis://a/3", "the URL must end after the port: all databases are copied (see flotilla import --help)"},
 		{"import finish dump.rdb", "want redis://HOST:PORT, or rediss://HOST:PORT for TLS (see flotilla import finish --help)"},
 		{"import a:6379 --redis-user u", `"a:6379" is taken for a file, which needs no --redis-user u: a server begins with redis:// (see flotilla import --help)`},
+		{"import 127.0.0.1:1", "there is no file 127.0.0.1:1: for a server, write redis://127.0.0.1:1 (see flotilla import --help)"},
 		{"init --shards 100", "--shards 100: want a power of two from 1 to 65536 (see flotilla init --help)"},
 		{"init --replicas 4", "--replicas 4: want an odd number; 4 replicas tolerate no more failed nodes than 3 (see flotilla init --help)"},
 	} {

@@ -146,6 +146,18 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAbandonKeepsTheOnlyCopyOfAnImport"),
 		},
 		{
+			name:    "import-copies-lagging-replica",
+			breaks:  "a new master that lacks writes does not replace what the cluster has",
+			changes: in(files+"fork.go", "err != nil && im.o.AcceptLoss", "err != nil"),
+			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
+		},
+		{
+			name:    "abandon-trusts-lagging-replica",
+			breaks:  "a new master that lacks writes does not count as a copy",
+			changes: in(files+"lastcopy.go", "f.lacks(*p) == 0", "true"),
+			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
+		},
+		{
 			name:    "import-keeps-no-spare",
 			breaks:  "a second copy outlives the import until it is written",
 			changes: in(files+"spare.go", "!d.isSpare", "true"),

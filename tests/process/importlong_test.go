@@ -229,7 +229,7 @@ func TestImportFromARedisCluster(t *testing.T) {
 	defer all.Close()
 	keepWriting(t, all)
 	wait.For(t, "there are keys", func() bool { return nodes[0].DBSize(t.Context()).Val() > 10 })
-	importer := startImport(t, c, nodes[0].url())
+	importer := startImport(t, c, nodes[0].url(), "--accept-loss") // The replica may miss the last writes.
 	nodes[0].process.Kill()
 	var masters []*source
 	wait.For(t, "a replica has taken over", func() bool {

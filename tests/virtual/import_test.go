@@ -32,6 +32,8 @@ type importing struct {
 	temp   string
 
 	acceptLoss bool
+	// onNote gets the messages of commands, unless it is nil.
+	onNote func(string)
 }
 
 func testImport(t *testing.T, nodes int, test func(*importing)) {
@@ -65,6 +67,9 @@ func (s *importing) commandThrough(nodes backup.Cluster, do func(*importer.Impor
 	}
 	defer keys.Close()
 	note := func(text string) { s.t.Log(text) }
+	if s.onNote != nil {
+		note = s.onNote
+	}
 	return do(importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: s.temp, Note: note, AcceptLoss: s.acceptLoss}))
 }
 
@@ -339,9 +344,13 @@ func TestAnImportCopiesAgain(t *testing.T) {
 			s.master.with(func() { s.master.first, s.master.down = len(s.master.stream), false })
 		}
 		live := s.start().inStep()
-		s.master.send("SET lost 1")
-		live.inStep()
-		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlost\r\n$1\r\n1\r\n"))
+		s.master.increment("total")
+		shared := len(s.master.stream)
+		for _, command := range []string{"PING", "PUBLISH news hello", "REPLCONF GETACK *"} {
+			s.master.send(command)
+			live.inStep()
+		}
+		s.master.failOver(len(s.master.stream) - shared) // The new master lacks no write.
 		live.inStep()
 		overrun()
 		if live.inStep(); s.master.copies != 3 {

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"maps"
+	"net"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -179,7 +180,14 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
 		}), "has not got the history", "Another import is running")
 		s.master.increment("later")
-		live.inStep()
+		live.inStep().kill()
+		s.master.cut(false)
+		typo := s.master.server().At("typo:6379")
+		typo.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			return s.master.connect(ctx, network, strings.Replace(addr, "typo", "replica", 1))
+		}
+		failsWith(s.t, s.command(func(im *importer.Import) error { return im.Live(s.t.Context(), typo) }),
+			"imports from redis://redis:6379")
 	})
 }
 
@@ -300,5 +308,107 @@ func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
 		_, err := s.keys.Get(s.t.Context(), "counter0")
 		succeeds(s.t, err)
 		s.leftFiles(0)
+	})
+}
+
+// TestALaggingReplicaIsPromoted checks that only --accept-loss gives up a side, and that either side can be kept.
+func TestALaggingReplicaIsPromoted(t *testing.T) {
+	const keep = "import finish redis://redis:6379 --source-stopped --accept-loss"
+	t.Run("keep the cluster", func(t *testing.T) {
+		testImport(t, 1, func(s *importing) {
+			replica := s.master.addReplica()
+			live := s.start().inStep()
+			s.master.increment("paid")
+			s.master.send("PING")
+			live.inStep()
+			s.master.cut(true)
+			s.master.promote()
+			replica.increment("new")
+			failsWith(s.t, s.checkAbandon(), "only copy", keep)
+			failsWith(s.t, s.finish(true), "lacks writes that the cluster has", keep)
+			failsWith(s.t, s.command(func(im *importer.Import) error {
+				ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+				defer cancel()
+				return im.Live(ctx, s.master.server().At(replicaAddr))
+			}), "(39 bytes", "(52 bytes", keep)
+			s.accepting().finishWithLoss(true)
+			s.has(s.master.counters)
+		})
+	})
+	t.Run("keep the new master", func(t *testing.T) {
+		testImport(t, 1, func(s *importing) {
+			live := s.start().inStep()
+			shared := len(s.master.stream)
+			s.master.send("SET paid 1")
+			live.inStep()
+			s.master.failOver(len(s.master.stream) - shared)
+			live.ends("lacks writes that the cluster has", keep)
+			failsWith(s.t, s.finish(false), keep)
+			s.accepting().start().inStep()
+			s.finishWithLoss(false)
+			s.has(s.master.counters)
+		})
+	})
+}
+
+func TestAbandonKnowsWhatFinishHasSeen(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		s.master.restartEmpty()
+		failsWith(s.t, s.finish(false), "finish redis://redis:6379 --source-stopped")
+		s.master.with(func() { s.master.locked = true })
+		failsWith(s.t, s.checkAbandon(), "nothing was deleted", "only copy")
+	})
+}
+
+func TestFinishWarnsOfAnotherFinish(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		for _, want := range []bool{false, true} {
+			_, err := s.keys.Clear(s.t.Context())
+			succeeds(s.t, err)
+			s.start().inStep().kill()
+			watched, notes := *s, ""
+			watched.onNote = func(text string) { notes += text }
+			succeeds(s.t, watched.finish(false))
+			if strings.Contains(notes, "already refuses writes") != want {
+				s.t.Errorf("finish says %q; want a warning: %v", notes, want)
+			}
+		}
+		for range 2 {
+			failsWith(s.t, importer.Abandon(s.t.Context(), backupNodes{s.c}), "has already finished")
+		}
+		s.has(s.master.counters)
+	})
+}
+
+func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		const keep = "import finish redis://redis:6379 --source-stopped --accept-loss"
+		live, want := s.start().inStep(), maps.Clone(s.master.counters)
+		s.master.evict("counter0")
+		live.ends(keep)
+		failsWith(s.t, s.checkAbandon(), keep)
+		failsWith(s.t, s.finish(false), keep)
+		failsWith(s.t, s.accepting().finish(false), keep)
+		began := time.Now()
+		s.accepting().finishWithLoss(true)
+		if took := time.Since(began); took > 5*time.Second {
+			s.t.Errorf("finish has waited %v for an import that has ended", took)
+		}
+		s.has(want)
+	})
+}
+
+func TestASourceThatHangsIsNotLost(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		hanging := s.master.server()
+		hanging.Connect = func(context.Context, string, string) (net.Conn, error) {
+			conn, _ := net.Pipe()
+			return conn, nil
+		}
+		finish := func(im *importer.Import) error { return im.Finish(s.t.Context(), hanging, true) }
+		failsWith(s.t, s.command(finish), "may still run", "--accept-loss")
+		succeeds(s.t, s.accepting().command(finish))
 	})
 }

@@ -121,9 +121,13 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 	next.Servers = a.knownServers()
 	next.TLS = server.TLS != nil
 	next.Evictions = a.guard.count
-	if len(steps) > 0 {
-		next.cursor = steps[len(steps)-1].after
+	for _, s := range steps {
+		next.cursor = s.after
 		next.OnlyCopy = false
+		next.Idle += int64(s.bytes)
+		if s.run != nil {
+			next.Idle = 0
+		}
 	}
 	began := time.Now()
 	failure := a.im.commit(ctx, a.index, before, next, steps)

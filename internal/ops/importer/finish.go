@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
@@ -43,6 +44,9 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	}
 	if err == nil {
 		im.reportEvictions(positions)
+		if slices.ContainsFunc(positions, func(p position) bool { return p.Discarded }) {
+			im.warnOfLoss(errors.New("the cluster lacks writes that the source has lost in a failover"))
+		}
 	}
 	return err
 }
@@ -88,10 +92,15 @@ func (im *Import) finishRunning(ctx context.Context, source remote.Server, posit
 	masters, err := dialMasters(ctx, source)
 	defer hangUp(masters)
 	if err == nil {
-		err = checkMasters(masters, positions)
+		err = checkHistory(masters, positions)
 	}
-	if err == nil {
+	switch lost := im.markLost(ctx, masters, positions); {
+	case err == nil:
 		err = im.checkLosses(ctx, masters, positions)
+	case errors.As(err, new(forkError)):
+		err = withForkAdvice(err, positions)
+	case lost:
+		err = fmt.Errorf("%w. %s", err, keepAdvice(positions, false))
 	}
 	if err == nil {
 		err = im.await(ctx, masters, lagMax, lagMax)
@@ -113,9 +122,22 @@ func checkMasters(masters []*master, positions []position) error {
 	return err
 }
 
+// checkHistory fails if the masters are other servers than those of the positions, or lack some of their writes.
+func checkHistory(masters []*master, positions []position) error {
+	if err := checkMasters(masters, positions); err != nil {
+		return err
+	}
+	return checkForks(masters, positions)
+}
+
 // checkLosses fails if the cluster would lack writes even with the whole streams of the masters.
 func (im *Import) checkLosses(ctx context.Context, masters []*master, positions []position) error {
-	if err := im.unlessAccepted(im.checkEvictions(masters, positions)); err != nil {
+	im.warnOfEarlierFinish(ctx, masters)
+	evicted := im.checkEvictions(masters, positions)
+	if evicted != nil && positions[0].hasEnded() {
+		return fmt.Errorf("%w. %s", evicted, keepAdvice(positions, true))
+	}
+	if err := im.unlessAccepted(evicted); err != nil {
 		return err
 	}
 	return im.unlessAccepted(checkNotReplaced(ctx, masters, positions))
@@ -217,6 +239,10 @@ func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.
 			i++
 		case p.ID == m.id() && lag > 0 && m.at.source-p.Time < lag.Milliseconds():
 			i++
+		case p.hasEnded() && lag == 0:
+			return behindError{fmt.Errorf("flotilla import has stopped, and the cluster lacks the later writes of %s", m.server.Addr)}
+		case p.hasEnded() && late:
+			return behindError{fmt.Errorf("flotilla import has stopped: run it again to see why. %s", keepAdvice([]position{p}, true))}
 		case late:
 			return behindError{fmt.Errorf("the cluster is more than %v behind %s: see whether flotilla import runs, "+
 				"and try again when its lag is low", limit, m.server.Addr)}

@@ -254,6 +254,9 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
 		}
 	case errors.As(cause, new(stuckError)):
+		if positions[0].Run == im.run {
+			im.markEnded(ctx, positions, false)
+		}
 		return fmt.Errorf("%w. %s", cause, startOver)
 	}
 	return fmt.Errorf("%w. %s", cause, goOn)

@@ -13,7 +13,34 @@ import (
 )
 
 // keepAdvice replaces the advice to abandon an import if the source may have lost its data.
-const keepAdvice = "To keep the cluster's keys and open it, run flotilla import finish --source-stopped"
+// isAhead says that the source has commands which the cluster will not get.
+func keepAdvice(positions []position, isAhead bool) string {
+	command := "flotilla import finish " + positions[0].sourceURL() + " --source-stopped"
+	if isAhead {
+		return "To keep the cluster's keys and open it without the source's later writes, run " + command + " --accept-loss"
+	}
+	return "To keep the cluster's keys and open it, run " + command
+}
+
+// showsSourceAhead reports whether an error means that the source has commands which the cluster must not follow.
+func showsSourceAhead(err error) bool {
+	return errors.As(err, new(evictedError)) || errors.As(err, new(forkError))
+}
+
+// Abandon deletes the keys of an unfinished import, and opens the cluster. Call CheckAbandon first.
+func Abandon(ctx context.Context, nodes backup.Cluster) error {
+	failure := backup.Abandon(ctx, Name, nodes)
+	if failure == nil {
+		return nil
+	}
+	if target, err := backup.FindImport(ctx, nodes, Name); err != nil || target != nil {
+		return failure
+	}
+	if finished, _ := backup.HasImported(ctx, nodes, Name); finished {
+		return errors.New("nothing was deleted, because the import has already finished")
+	}
+	return failure
+}
 
 // CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. via has the
 // credentials for the servers that the import remembers. It needs no address, and its TLS settings apply only if the
@@ -42,7 +69,8 @@ func (im *Import) CheckAbandon(ctx context.Context, via remote.Server, warn func
 	const unknown = "cannot find out whether the source still has the keys"
 	switch {
 	case doubt != nil:
-		return fmt.Errorf("nothing was deleted, because %w. %s. To delete them anyway, add --accept-loss", doubt, keepAdvice)
+		return fmt.Errorf("nothing was deleted, because %w. %s. To delete the keys anyway, add --accept-loss to this command",
+			doubt, keepAdvice(positions, showsSourceAhead(doubt)))
 	case hasCredentials(via):
 		return fmt.Errorf("%s (--accept-loss skips that): %s", unknown, refusal)
 	}
@@ -82,9 +110,15 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 				im.countEvictions(p.Evictions, f.master).check(f.master) != nil
 		}
 		keeper := slices.IndexFunc(found, p.isKeptBy)
-		if slices.ContainsFunc(found, evicts) || keeper < 0 {
-			return "", fmt.Errorf("the cluster may have the only copy of some keys: the source (%s) does not answer, "+
-				"or may have lost or evicted them", strings.ReplaceAll(p.Servers, " ", ", "))
+		const onlyCopy = "the cluster may have the only copy of some keys"
+		switch fork := findFork(found, p); {
+		case slices.ContainsFunc(found, evicts):
+			return "", evictedError{errors.New(onlyCopy + ": the source has evicted them")}
+		case keeper < 0 && fork != nil:
+			return "", fmt.Errorf("%s: %w", onlyCopy, fork)
+		case keeper < 0:
+			return "", fmt.Errorf("%s: the source (%s) does not answer, or may have lost them",
+				onlyCopy, strings.ReplaceAll(p.Servers, " ", ", "))
 		}
 		if !slices.ContainsFunc(found, func(f finding) bool { return f.err == nil && p.isKeptBy(f) }) {
 			refusal = found[keeper].err.Error()
@@ -95,19 +129,19 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 
 // isKeptBy reports whether a server seems to have the data of a position, or a later state of it.
 func (p *position) isKeptBy(f finding) bool {
-	isOwn := slices.Contains(strings.Fields(p.Servers), f.addr)
+	isOwn := p.remembers(f.addr)
 	if f.err != nil { // Without credentials, the only evidence is that the server runs, and what the import has seen.
 		return isOwn && !p.OnlyCopy && f.refuses()
 	}
 	switch {
 	case f.id() == p.ID:
-		return f.at.offset >= p.Offset
+		return f.at.offset >= p.lastWrite()
 	case f.knows(p.ID):
-		return f.mayReplace(*p) == nil || f.forkOffset() >= p.Offset
+		return f.lacks(*p) == 0
 	}
 	// A master also forgets its replication ID if it has no replicas for an hour. If it has restarted, its keys prove
 	// nothing, even with an AOF: programs may have written them since.
-	return isOwn && f.hasKeys() && f.runID() == p.Evictions.Server
+	return isOwn && !p.OnlyCopy && f.hasKeys() && f.runID() == p.Evictions.Server
 }
 
 // adviseToKeep returns the error with which an import ends if the cluster may have the only copy, and nil otherwise. It
@@ -115,18 +149,44 @@ func (p *position) isKeptBy(f finding) bool {
 func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []position) error {
 	if errors.As(cause, new(evictedError)) {
 		cause = fmt.Errorf("%w. The import has stopped, so that you can still read evicted keys from the cluster. "+
-			"To delete them there too and continue, run the command again with --accept-loss", cause)
+			"%s. To delete the evicted keys there too and continue, run this command again with --accept-loss",
+			cause, keepAdvice(positions, true))
+	} else if errors.As(cause, new(forkError)) {
+		cause = withForkAdvice(cause, positions)
 	} else if _, doubt := im.checkOtherCopy(ctx, im.source, positions); doubt != nil {
-		cause = fmt.Errorf("%w. Note that %w. %s. To start over instead, see docs/migrate.md", cause, doubt, keepAdvice)
+		cause = fmt.Errorf("%w. Note that %w. %s. To start over instead, see docs/migrate.md",
+			cause, doubt, keepAdvice(positions, showsSourceAhead(doubt)))
 	} else {
 		return nil
 	}
 	if positions[0].Run == im.run || !slices.ContainsFunc(positions, func(p position) bool { return p.More }) {
-		marked := slices.Clone(positions)
-		for i := range marked {
-			marked[i].OnlyCopy = true
-		}
-		_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
+		im.markEnded(ctx, positions, true)
 	}
 	return cause
+}
+
+// markEnded takes the positions, and records that nothing applies commands any more, so that Finish need not wait.
+func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy bool) {
+	marked := slices.Clone(positions)
+	for i := range marked {
+		marked[i].Ended = im.run
+		marked[i].OnlyCopy = marked[i].OnlyCopy || onlyCopy
+	}
+	_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
+}
+
+// markLost records which of the source's own masters have lost data, because CheckAbandon may lack the credentials to
+// see that. It does not end a running import. It reports whether there is such a master.
+func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
+	for _, m := range masters[:min(len(masters), len(positions))] {
+		p := positions[m.index]
+		if p.remembers(m.server.Addr) && !p.isKeptBy(finding{master: m, addr: m.server.Addr}) {
+			lost = true
+			if !p.OnlyCopy {
+				p.OnlyCopy = true
+				_ = im.commit(ctx, m.index, p.version, p, nil) // Without the mark, CheckAbandon still warns.
+			}
+		}
+	}
+	return lost
 }

@@ -63,7 +63,10 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 	if err != nil || positions[0].copying() {
 		return err
 	}
-	if err = checkMasters(masters, positions); err == nil {
+	if err = checkMasters(masters, positions); err == nil && !positions[0].sealed {
+		err = im.refuseForks(masters, positions)
+	}
+	if err == nil {
 		return nil
 	}
 	if positions[0].sealed { // That run was complete, and whoever finds that out opens the cluster.
@@ -75,7 +78,12 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 	case follows: // This process may be unable to reach the real source, and would take it for lost.
 		return fmt.Errorf("%w. Another import is running: check the addresses of the source and of the cluster", err)
 	}
-	return cmp.Or(im.adviseToKeep(ctx, err, positions), fmt.Errorf("%w. %s", err, startOver))
+	advice := startOver
+	known := remembered(positions)
+	if len(known) > 0 && !slices.ContainsFunc(masters, func(m *master) bool { return slices.Contains(known, m.server.Addr) }) {
+		advice = "This cluster imports from " + positions[0].sourceURL() + ": check the addresses of the source and of the cluster"
+	}
+	return cmp.Or(im.adviseToKeep(ctx, err, positions), fmt.Errorf("%w. %s", err, advice))
 }
 
 // earliest is the time of the master whose clock is behind all others.
@@ -135,7 +143,7 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 	if err != nil {
 		return err
 	}
-	return im.checkEvictions(masters, positions)
+	return cmp.Or(im.refuseForks(masters, positions), im.checkEvictions(masters, positions))
 }
 
 // redial connects to the masters again. The node that the operator has named may be the one that has failed.
@@ -299,6 +307,7 @@ func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams
 	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(own) {
 			next[i].Evictions = own[i].Evictions
+			next[i].Discarded = own[i].Discarded || !own[i].copying() && masters[i].lacks(own[i]) > 0
 		}
 		next[i].Evictions = im.countEvictions(next[i].Evictions, masters[i])
 		if !own[0].copying() {

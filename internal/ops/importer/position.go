@@ -59,9 +59,15 @@ type position struct {
 	Servers string `json:"servers,omitempty"`
 	// TLS is true if the import connects to them with TLS.
 	TLS bool `json:"tls,omitempty"`
-	// OnlyCopy is true if an import has stopped, and found that the source may have lost keys which the cluster has.
+	// OnlyCopy is true if a command has found that the source may have lost keys which the cluster has.
 	OnlyCopy  bool      `json:"only_copy,omitempty"`
 	Evictions evictions `json:"evictions,omitzero"`
+	// Idle is how many bytes just before Offset are known to change no key, such as those of pings.
+	Idle int64 `json:"idle,omitempty"`
+	// Discarded is true if a copy from a new master has replaced writes that this master lacked.
+	Discarded bool `json:"discarded,omitempty"`
+	// Ended is the Run of the last process that has stopped by itself.
+	Ended string `json:"ended,omitempty"`
 
 	version uint64 // of the key; 0 if it does not exist
 	sealed  bool   // see seal
@@ -71,6 +77,29 @@ type position struct {
 const sealMark = " sealed"
 
 func (p *position) copying() bool { return p.ID == "" }
+
+// lastWrite returns the offset that a server must have reached to have all writes of the position.
+func (p *position) lastWrite() int64 { return p.Offset - p.Idle }
+
+// hasEnded reports whether it is certain that no process applies commands at the position.
+func (p *position) hasEnded() bool { return p.Ended != "" && p.Ended == p.Run }
+
+// remembers reports whether an address is among Servers.
+func (p *position) remembers(addr string) bool {
+	return slices.Contains(strings.Fields(p.Servers), addr)
+}
+
+// sourceURL returns the SOURCE for a command that a message suggests.
+func (p *position) sourceURL() string {
+	switch addr, _, _ := strings.Cut(p.Servers, " "); {
+	case addr == "":
+		return "SOURCE"
+	case p.TLS:
+		return "rediss://" + addr
+	default:
+		return "redis://" + addr
+	}
+}
 
 // filesPrefix begins the ID in the position of an import from files.
 const filesPrefix = "file "

@@ -59,6 +59,17 @@ func (m *master) refuseWrites(ctx context.Context, undo *[]settings) (err error)
 	return err
 }
 
+// warnOfEarlierFinish warns if a master already has the settings of a Finish. They do not say for which cluster.
+func (im *Import) warnOfEarlierFinish(ctx context.Context, masters []*master) {
+	for _, m := range masters {
+		if replicas, _ := getSetting(ctx, m.conn, replicasSetting); replicas == replicasNeeded { // CONFIG may be forbidden.
+			im.note("WARNING: %s already refuses writes because of another flotilla import finish. If that was for "+
+				"another cluster, your programs may be writing there, and this cluster lacks those writes", m.server.Addr)
+			return
+		}
+	}
+}
+
 // checkRefusals fails if one of the masters takes writes.
 func checkRefusals(ctx context.Context, masters []*master) error {
 	for _, m := range masters {

@@ -21,9 +21,10 @@ func (im *Import) finishStopped(ctx context.Context, source remote.Server, posit
 	masters, err := dialMasters(ctx, source)
 	defer hangUp(masters)
 	if err == nil {
-		err = checkMasters(masters, positions)
+		err = checkHistory(masters, positions)
 	}
 	if err != nil {
+		im.markLost(ctx, masters, positions)
 		im.note("Cannot ask the source for its last write: %v", err)
 		err = im.awaitLost(ctx, source, positions)
 	} else if err = im.checkLosses(ctx, masters, positions); err == nil {
@@ -123,6 +124,9 @@ func (im *Import) checkRemains(ctx context.Context, source remote.Server) (survi
 			doubts = append(doubts, f.checkCovered(positions))
 		} else if f.refuses() {
 			doubts = append(doubts, fmt.Errorf("%s answers, and may have writes that the cluster lacks: %w", f.addr, f.err))
+		} else if f.hangs() {
+			doubts = append(doubts, fmt.Errorf("%s accepts connections but does not answer, so it may still run, "+
+				"and have writes that the cluster lacks", f.addr))
 		}
 	}
 	doubt := summarize(doubts)
@@ -133,6 +137,11 @@ func (im *Import) checkRemains(ctx context.Context, source remote.Server) (survi
 		doubt = fmt.Errorf("this cluster imports from %s, which still answers: check the addresses of the source "+
 			"and of the cluster", survivors[0])
 	case doubt != nil && !im.o.AcceptLoss:
+		for _, p := range positions {
+			if fork := findFork(found, p); fork != nil {
+				return nil, withForkAdvice(fmt.Errorf("%w. Note that %w", doubt, fork), positions)
+			}
+		}
 		doubt = fmt.Errorf("%w. %s", doubt, importFromMaster)
 	}
 	return survivors, im.unlessAccepted(doubt)
@@ -156,6 +165,10 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 	before, err := read()
 	if err != nil || len(before) == 0 {
 		return err
+	}
+	if !slices.ContainsFunc(before, func(p position) bool { return !p.hasEnded() }) {
+		im.reportReached(before)
+		return nil
 	}
 	quiet := quietTime
 	if slices.ContainsFunc(before, func(p position) bool { return p.More }) {
@@ -186,7 +199,13 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 	if quiet > quietTime && last-first > outageMax.Milliseconds() {
 		return errStillApplies
 	}
-	for _, p := range before {
+	im.reportReached(before)
+	return nil
+}
+
+// reportReached says which writes the cluster has at these positions.
+func (im *Import) reportReached(positions []position) {
+	for _, p := range positions {
 		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
 			backup.TimeText(p.Time))
 		if p.More {
@@ -196,12 +215,11 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 			im.note("It has only a part of the last transaction")
 		}
 	}
-	return nil
 }
 
 // sameProgress reports whether an importer has neither applied nor announced commands between two positions.
 func sameProgress(a, b position) bool {
-	if b.OnlyCopy && !a.OnlyCopy { // The importer has only noted why it ends.
+	if b.hasEnded() || b.OnlyCopy && !a.OnlyCopy { // A command has only noted why the import ends.
 		return a.point() == b.point() && a.More == b.More
 	}
 	return a == b

@@ -192,7 +192,7 @@ func (m *master) canContinue(p remote.Point) error {
 	case !m.knows(p.ID):
 		return m.lostHistory()
 	case p.ID != m.id() && p.Offset > m.forkOffset():
-		why := fmt.Errorf("the new master %s lacks writes that the old one has sent", m.server.Addr)
+		why := fmt.Errorf("the new master %s lacks the end of the old one's stream", m.server.Addr)
 		return copyAgainError{why, false}
 	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"): // PSYNC would make it write a copy in vain
 		return m.overrun()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -84,6 +85,15 @@ func (f finding) refuses() bool {
 		errors.Is(f.err, remote.ErrNoCertificate) ||
 		errors.As(f.err, new(stuckError)) || errors.As(f.err, new(*tls.CertificateVerificationError)) ||
 		errors.As(f.err, new(tls.RecordHeaderError)) || errors.As(f.err, &op) && op.Op == "remote error" // a TLS alert
+}
+
+// hangs reports whether a server has accepted the connection, but has not answered in time.
+func (f finding) hangs() bool {
+	var op *net.OpError
+	if errors.As(f.err, &op) && op.Op == "dial" {
+		return false
+	}
+	return errors.Is(f.err, os.ErrDeadlineExceeded) || errors.Is(f.err, context.DeadlineExceeded)
 }
 
 // summarize joins what is wrong with several servers in one line. It returns nil if all errors are nil.

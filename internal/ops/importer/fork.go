@@ -1,0 +1,63 @@
+package importer
+
+import "fmt"
+
+// If a lagging replica is promoted, the source's history forks. The cluster has the last writes of the old master, and
+// the new master takes others. They cannot be merged, so the operator has to choose.
+
+// forkError means that a new master lacks writes that the cluster has.
+type forkError struct{ error }
+
+// lacks returns how many bytes of the stream lie between the server's fork and the last write of a position.
+func (m *master) lacks(p position) int64 {
+	if m.id() == p.ID || !m.knows(p.ID) {
+		return 0
+	}
+	return max(0, p.lastWrite()-m.forkOffset())
+}
+
+// checkFork returns a forkError if the server was promoted without all writes of a position.
+func (m *master) checkFork(p position) error {
+	if m.lacks(p) == 0 {
+		return nil
+	}
+	return forkError{fmt.Errorf("the new master %s lacks writes that the cluster has (%d bytes of the old master's "+
+		"commands), and the cluster lacks what it has run since the failover (%d bytes)",
+		m.server.Addr, m.lacks(p), m.at.offset-m.forkOffset())}
+}
+
+// checkForks calls checkFork for masters that have passed checkLayout.
+func checkForks(masters []*master, positions []position) error {
+	var forks []error
+	for _, m := range masters {
+		forks = append(forks, m.checkFork(positions[m.index]))
+	}
+	return summarize(forks)
+}
+
+// findFork returns the forkError of the first promoted replica in a survey that lacks writes of a position.
+func findFork(found []finding, p position) error {
+	for _, f := range found {
+		if f.err == nil && f.info["role"] == "master" && f.mayReplace(p) == nil && f.lacks(p) > 0 {
+			return f.checkFork(p)
+		}
+	}
+	return nil
+}
+
+// refuseForks is like checkForks, but only warns with Options.AcceptLoss.
+func (im *Import) refuseForks(masters []*master, positions []position) error {
+	err := checkForks(masters, positions)
+	if err != nil && im.o.AcceptLoss {
+		im.warnOfLoss(err)
+		return nil
+	}
+	return err
+}
+
+// withForkAdvice adds to a forkError how to keep either side.
+func withForkAdvice(fork error, positions []position) error {
+	return fmt.Errorf("%w. %s, which deletes nothing on either side. To keep the new master's keys instead, first "+
+		"save what you need from the cluster: flotilla import --accept-loss with the new master's address deletes "+
+		"the writes that only the cluster has", fork, keepAdvice(positions, true))
+}
