@@ -71,7 +71,8 @@ func (r *Raft) followCommit(commit Index) {
 func (r *Raft) deliverable() Index { return min(r.log.commit, r.log.durable) }
 
 func (r *Raft) canDeliver() bool {
-	return r.delivery.handedOut < r.deliverable() && r.delivery.bytes < r.options.MaxUnappliedBytes && !r.readFailed
+	return r.delivery.handedOut < r.deliverable() && r.delivery.bytes < r.options.MaxUnappliedBytes && !r.readFailed &&
+		r.Applies()
 }
 
 // takeCommitted returns the next committed entries.
@@ -128,7 +129,7 @@ func (r *Raft) Applied(i Index) {
 // skipTo records that a snapshot has moved the state machine to i. Entries that
 // were handed out before must not be applied any more.
 func (r *Raft) skipTo(i Index) {
-	if i > r.delivery.handedOut {
+	if r.replacesState(i) {
 		r.delivery = delivery{handedOut: i, applied: i}
 	}
 }

@@ -61,6 +61,8 @@ type AppendEntriesReply struct {
 	// MatchIndex and the conflict fields only to decide what to send. The reply
 	// does not count for commitment, read rounds or check-quorum.
 	Suspect bool
+	// Damage is the condition of the follower's state machine. The reply counts in any case.
+	Damage Damage
 }
 
 // InstallSnapshot tells a follower that its state machine contains everything

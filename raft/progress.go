@@ -49,6 +49,11 @@ type progress struct {
 	awaited    bool   // the leader waits for it before it falls asleep
 	asleep     bool   // it has replied that it fell asleep
 	suspect    bool   // its log was cut: it does not count for any decision until repaired
+
+	// damage is what the follower has reported last.
+	damage Damage
+	// repairing is true from the request for a snapshot that repairs the follower until SnapshotDone.
+	repairing bool
 }
 
 // probe switches to Probe and continues at next.

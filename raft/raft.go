@@ -53,6 +53,8 @@ type Raft struct {
 	leading     *leadership // nil unless role is Leader
 	forwarded   forwardedReads
 	suspicion   suspicion
+	damage      Damage
+	holding     bool // see HoldEntries
 	asleep      bool
 	neededFrom  Index // as the leader last said; see NeededFrom
 	readFailed  bool  // the log could not be read; retried at the next tick
@@ -301,6 +303,7 @@ func (r *Raft) Recycle(messages []Message) {
 // Entries and their data are shared and must not be modified.
 func (r *Raft) Ready() Ready {
 	r.replicate()
+	r.reportDamage()
 	rd := Ready{
 		Write:      r.takeWrite(),
 		Messages:   r.out.messages,

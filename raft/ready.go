@@ -100,8 +100,8 @@ type Ready struct {
 	Messages   []Message   // send these at once
 	Committed  []Entry     // committed, and durable at this replica: apply in order
 	ReadStates []ReadState // answers to ReadIndex
-	// Snapshots lists followers that need entries which the log no longer has.
-	// Stream a snapshot to each, then call SnapshotDone.
+	// Snapshots lists followers that need entries which the log no longer has,
+	// or that are damaged. Stream a snapshot to each, then call SnapshotDone.
 	Snapshots []Member
 }
 

@@ -109,6 +109,7 @@ func (r *Raft) beat() {
 	for i := range l.progress {
 		p := &l.progress[i]
 		p.beat()
+		r.requestRepair(p)
 		if p.state == Snapshot && !p.requested {
 			r.requestSnapshot(p)
 		}
@@ -269,6 +270,7 @@ func (r *Raft) handleAppendEntriesReply(m *Message, b *AppendEntriesReply) error
 			ErrBadMessage, m.From, b.MatchIndex, b.ReadRound, r.log.last, l.reads.round)
 	}
 	r.updateSuspect(p, b)
+	p.damage = b.Damage
 	p.asleep = b.Asleep && l.fallingAsleep
 	l.due = true
 	if b.Success {

@@ -17,11 +17,11 @@ package raft
 func (r *Raft) Asleep() bool { return r.asleep }
 
 // CanSleep reports whether the leader is idle and every member on a live node has
-// the whole log, all of it committed.
+// the whole log, all of it committed. A group with a damaged replica stays awake.
 func (r *Raft) CanSleep(alive func(NodeID) bool) bool {
 	l := r.leading
 	switch {
-	case l == nil || l.transferee != 0 || l.reads.len() > 0:
+	case l == nil || l.transferee != 0 || l.reads.len() > 0 || r.damage != Whole:
 		return false
 	case !r.committedOwnTerm() || r.log.commit != r.log.last || r.log.durable != r.log.last:
 		return false
@@ -29,7 +29,7 @@ func (r *Raft) CanSleep(alive func(NodeID) bool) bool {
 		return false
 	}
 	for i := range l.progress {
-		if p := &l.progress[i]; alive(p.member.Node) && (p.match != r.log.last || p.suspect) {
+		if p := &l.progress[i]; alive(p.member.Node) && (p.match != r.log.last || p.suspect || p.damage != Whole) {
 			return false
 		}
 	}
@@ -82,6 +82,7 @@ func (r *Raft) fallAsleep(a *AppendEntries) bool {
 	ready := a.PrevLogIndex == r.log.last && r.log.durable == r.log.last &&
 		r.log.commit == r.log.last && a.LeaderCommit == r.log.last &&
 		len(r.forwarded.reads) == 0 && !r.suspicion.on && !r.writePending()
+	ready = ready && r.damage == Whole
 	if !ready {
 		r.Wake()
 	}

@@ -17,7 +17,11 @@ func (r *Raft) SnapshotDone(to ReplicaID, index Index, ok bool) {
 		return
 	}
 	p := r.leading.find(to)
-	if p == nil || p.state != Snapshot {
+	if p == nil {
+		return
+	}
+	p.repairing = false
+	if p.state != Snapshot {
 		return
 	}
 	if !ok {
@@ -38,11 +42,11 @@ func (r *Raft) maybeEndSnapshot(p *progress) {
 }
 
 // WantsSnapshot reports whether a snapshot at index, from the leader of term,
-// would bring this replica forward. The driver asks before it installs one.
+// would bring this replica forward or repair it. The driver asks before it installs one.
 // Between the answer and the InstallSnapshot message the replica must not process
 // any other input. The driver steps that message only if the state was installed.
 func (r *Raft) WantsSnapshot(from ReplicaID, term Term, index Index) bool {
-	return !r.memberships.current().lost(from) && index > r.delivery.handedOut && (r.role != Leader || term > r.currentTerm)
+	return !r.memberships.current().lost(from) && r.replacesState(index) && (r.role != Leader || term > r.currentTerm)
 }
 
 // handleInstallSnapshot handles a snapshot that the driver has installed durably.

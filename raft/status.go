@@ -43,6 +43,7 @@ type ProgressStatus struct {
 	Next    Index
 	Active  bool // heard from in the current check-quorum period
 	Suspect bool
+	Damage  Damage
 }
 
 // Status returns the complete status. The methods below are cheaper.
@@ -60,6 +61,7 @@ func (r *Raft) Status() Status {
 		for i := range l.progress {
 			p := &l.progress[i]
 			s.Progress[i] = ProgressStatus{Member: p.member, State: p.state, Match: p.match, Next: p.next, Active: p.active, Suspect: p.suspect}
+			s.Progress[i].Damage = p.damage
 		}
 	}
 	return s

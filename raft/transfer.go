@@ -15,6 +15,9 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 	if p == nil || p.suspect || !holds(r.memberships.current().Voters, to) {
 		return fmt.Errorf("%w: %d is not another voter with an intact log", ErrUnknownReplica, to)
 	}
+	if p.damage > r.damage {
+		return fmt.Errorf("%w: the data of replica %d is damaged", ErrNotCaughtUp, to)
+	}
 	if l.transferee == to {
 		return nil
 	}

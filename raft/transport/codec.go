@@ -159,6 +159,7 @@ func (e *batchEncoder) appendEntriesReply(body *raft.AppendEntriesReply) *flotil
 	f.body.ConflictTerm, f.body.ConflictIndex = uint64(body.ConflictTerm), uint64(body.ConflictIndex)
 	f.body.RejectedPrev, f.body.ReadRound = uint64(body.RejectedPrev), body.ReadRound
 	f.body.Asleep, f.body.Suspect = body.Asleep, body.Suspect
+	f.body.Damage = uint32(body.Damage)
 	return &f.message
 }
 
@@ -305,6 +306,7 @@ func decodeAppendEntriesReply(b *flotillav1.AppendEntriesReply) (raft.Body, erro
 		ReadRound:     b.GetReadRound(),
 		Asleep:        b.GetAsleep(),
 		Suspect:       b.GetSuspect(),
+		Damage:        raft.Damage(min(b.GetDamage(), uint32(raft.Halted))),
 	}, bounded(b.GetMatchIndex(), b.GetConflictTerm(), b.GetConflictIndex(), b.GetRejectedPrev())
 }
 

@@ -200,7 +200,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "snapshot-of-the-lost-taken",
 			breaks:  "a recovered group does not install snapshots of replicas from before its recovery",
-			changes: in("raft/snapshot.go", "return !r.memberships.current().lost(from) && index >", "return index >"),
+			changes: in("raft/snapshot.go", "return !r.memberships.current().lost(from) && r.replacesState", "return r.replacesState"),
 			killers: by("./raft/multiraft", "TestASnapshotOfTheLostIsNotTaken"),
 		},
 		{

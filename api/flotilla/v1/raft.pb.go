@@ -702,6 +702,7 @@ type AppendEntriesReply struct {
 	ReadRound     uint64                 `protobuf:"varint,6,opt,name=read_round,json=readRound,proto3" json:"read_round,omitempty"`
 	Asleep        bool                   `protobuf:"varint,7,opt,name=asleep,proto3" json:"asleep,omitempty"`
 	Suspect       bool                   `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"` // the sender's log was cut: steers what to send it, counts for nothing
+	Damage        uint32                 `protobuf:"varint,9,opt,name=damage,proto3" json:"damage,omitempty"`   // 0: the state of the sender is whole; 1: a part is unreadable; 2: it also applies no entries
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -790,6 +791,13 @@ func (x *AppendEntriesReply) GetSuspect() bool {
 		return x.Suspect
 	}
 	return false
+}
+
+func (x *AppendEntriesReply) GetDamage() uint32 {
+	if x != nil {
+		return x.Damage
+	}
+	return 0
 }
 
 type SnapshotMark struct {
@@ -1549,7 +1557,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x05sleep\x18\x06 \x01(\bR\x05sleep\x12\x1f\n" +
 	"\vneeded_from\x18\a \x01(\x04R\n" +
 	"neededFrom\x12\"\n" +
-	"\facknowledged\x18\b \x01(\x04R\facknowledged\"\x91\x02\n" +
+	"\facknowledged\x18\b \x01(\x04R\facknowledged\"\xa9\x02\n" +
 	"\x12AppendEntriesReply\x12\x18\n" +
 	"\asuccess\x18\x01 \x01(\bR\asuccess\x12\x1f\n" +
 	"\vmatch_index\x18\x02 \x01(\x04R\n" +
@@ -1560,7 +1568,8 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\n" +
 	"read_round\x18\x06 \x01(\x04R\treadRound\x12\x16\n" +
 	"\x06asleep\x18\a \x01(\bR\x06asleep\x12\x18\n" +
-	"\asuspect\x18\b \x01(\bR\asuspect\"X\n" +
+	"\asuspect\x18\b \x01(\bR\asuspect\x12\x16\n" +
+	"\x06damage\x18\t \x01(\rR\x06damage\"X\n" +
 	"\fSnapshotMark\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +

@@ -1,0 +1,62 @@
+package raft
+
+// Damage says how much of a replica's state machine is out of order. Higher values are worse.
+//
+// The log, term and vote of a damaged replica are intact, so it votes, acknowledges and campaigns like any other. It
+// reports its damage in each AppendEntriesReply. A whole leader then asks its driver to send a snapshot, and continues
+// to replicate meanwhile. The snapshot replaces the state, and the follower keeps the entries after it.
+type Damage uint8
+
+const (
+	// Whole means that no damage is known.
+	Whole Damage = iota
+	// Unreadable means that a part of the state cannot be read. The replica still applies entries.
+	Unreadable
+	// Halted means that the replica cannot apply entries until a snapshot has replaced its state.
+	Halted
+)
+
+// SetDamage reports the condition of the state machine. The core does not store it, so the driver repeats the call
+// after a restart. After a repair, the driver steps InstallSnapshot first, and then reports Whole.
+func (r *Raft) SetDamage(d Damage) {
+	if d != r.damage {
+		r.damage = d
+		r.Wake()
+	}
+}
+
+// Damage returns what SetDamage has reported last.
+func (r *Raft) Damage() Damage { return r.damage }
+
+// HoldEntries stops or resumes handing out committed entries. A snapshot must not be older than the state that it
+// replaces, so the driver of a damaged follower holds entries while it waits for one. A leader ignores the hold.
+func (r *Raft) HoldEntries(hold bool) { r.holding = hold }
+
+// Applies reports whether the replica hands out committed entries. It does unless it has halted or holds them.
+func (r *Raft) Applies() bool { return r.damage != Halted && (!r.holding || r.role == Leader) }
+
+// replacesState reports whether a snapshot at index may replace the state. A damaged replica also takes one that
+// brings nothing new, because an idle group has no other.
+func (r *Raft) replacesState(index Index) bool {
+	return index > r.delivery.handedOut || index == r.delivery.handedOut && r.damage != Whole
+}
+
+// reportDamage adds the damage to the replies that are about to leave.
+func (r *Raft) reportDamage() {
+	if r.damage == Whole {
+		return
+	}
+	for _, m := range r.out.messages {
+		if reply, ok := m.Body.(*AppendEntriesReply); ok {
+			reply.Damage = r.damage
+		}
+	}
+}
+
+// requestRepair asks the driver for a snapshot if a follower is damaged and this leader is whole.
+func (r *Raft) requestRepair(p *progress) {
+	if p.damage != Whole && r.damage == Whole && !p.repairing && p.state != Snapshot {
+		p.repairing = true
+		r.out.snapshots = append(r.out.snapshots, p.member)
+	}
+}
