@@ -20,6 +20,7 @@ const runBytesMin = 256 << 10
 // ingest writes the sorted content of a table as finished files, and adds them to
 // Pebble atomically and durably. It returns false, and changes nothing, if the
 // table has no long run or the disk has no room for the files.
+// The same holds near damage, because an ingest reads tables and a memtable does not.
 //
 // A run is a series of keys with no stored key among them. Pebble puts a file with
 // just one run into its last level, where nothing has to be merged with it. A
@@ -30,7 +31,13 @@ const runBytesMin = 256 << 10
 // has written the applied record, and Pebble flushes a memtable before it ingests
 // a file that overlaps it.
 func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool, err error) {
+	if e.damage.marks.has(splitPrefix(prefix)) {
+		return false, nil
+	}
 	parts, err := e.splitAtRuns(prefix, t, sorted)
+	if IsDamage(err) && e.contains() {
+		return false, nil
+	}
 	if err != nil || parts == nil {
 		return false, err
 	}

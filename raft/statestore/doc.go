@@ -62,11 +62,20 @@
 // last level and need not be compacted. If there is no long run, or the disk is
 // full, the buffer is drained as usual. See docs/decisions/0022.
 //
+// # Damage
+//
+// A read of a damaged block fails with an error for which IsDamage is true. By default the store then stops. With
+// Options.OnDamage it finds the replica that the block belongs to, marks it durably, and continues. All other blocks
+// stay readable. An Install removes the damage, and then the mark.
+//
+// The store still stops if replicas share the damaged block, or if failing compactions block all writes.
+//
 // # Files
 //
 //	DIR/LOCK, DIR/FORMAT  package disk; kind "statestore"
 //	DIR/pebble/           the Pebble store
 //	DIR/install/          incoming snapshots and bulk data; emptied by Open
+//	DIR/DAMAGED-G-R       an empty file that marks replica R of group G
 //
 // # Keys
 //

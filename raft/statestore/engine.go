@@ -1,5 +1,7 @@
 package statestore
 
+import "github.com/flotilla-kv/flotilla/raft"
+
 // engine is an ordered key-value store. Commits are atomic, visible at once and
 // durable later. Keys include the replica's prefix. Ranges do not include their
 // upper bound, and a nil bound means no bound.
@@ -27,6 +29,11 @@ type engine interface {
 	bufferedBytes(prefix []byte) int
 	// excise durably removes lo..hi.
 	excise(lo, hi []byte) error
+
+	// damaged has the marked replicas. An install or an excise removes a mark.
+	damaged() *marks
+	// contain durably marks a replica. It returns false if damage stops the store.
+	contain(id raft.ReplicaKey, cause error) bool
 
 	// level is the feature level that the store is prepared for. prepare raises it durably.
 	level() uint32

@@ -1,12 +1,20 @@
 package statestore
 
+import "cmp"
+
 // Iter iterates over keys of a replica in order. A new Iter has no position: call
 // First, Last or a Seek method first. Key and Value are valid until the next
 // move. Only one goroutine may use it at a time.
+//
+// After a move has failed, all further moves fail, and Error and Close return the cause.
 type Iter struct {
 	replica *Replica
 	raw     rawIter
 	seek    []byte // scratch for whole keys
+	// err is the first failure. Pebble forgets it with the next seek.
+	err error
+	// batch is the batch that the iterator reads, or nil.
+	batch *Batch
 }
 
 func newIter(r *Replica, lo, hi []byte, open func(lo, hi []byte) (rawIter, error)) *Iter {
@@ -18,22 +26,34 @@ func newIter(r *Replica, lo, hi []byte, open func(lo, hi []byte) (rawIter, error
 }
 
 // First moves to the first key. Like all moves it returns false if there is none.
-func (i *Iter) First() bool { return i.raw.First() }
+func (i *Iter) First() bool { return i.err == nil && i.moved(i.raw.First()) }
 
 // Last moves to the last key.
-func (i *Iter) Last() bool { return i.raw.Last() }
+func (i *Iter) Last() bool { return i.err == nil && i.moved(i.raw.Last()) }
 
 // Next moves to the next key.
-func (i *Iter) Next() bool { return i.raw.Next() }
+func (i *Iter) Next() bool { return i.err == nil && i.moved(i.raw.Next()) }
 
 // Prev moves to the previous key.
-func (i *Iter) Prev() bool { return i.raw.Prev() }
+func (i *Iter) Prev() bool { return i.err == nil && i.moved(i.raw.Prev()) }
 
 // SeekGE moves to the first key greater than or equal to key.
-func (i *Iter) SeekGE(key []byte) bool { return i.raw.SeekGE(i.whole(key)) }
+func (i *Iter) SeekGE(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekGE(i.whole(key))) }
 
 // SeekLT moves to the last key less than key.
-func (i *Iter) SeekLT(key []byte) bool { return i.raw.SeekLT(i.whole(key)) }
+func (i *Iter) SeekLT(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekLT(i.whole(key))) }
+
+// moved records why a move has found no key, and returns found.
+func (i *Iter) moved(found bool) bool {
+	if found {
+		return true
+	}
+	i.err = i.raw.Error()
+	if i.batch != nil {
+		i.batch.note(i.err)
+	}
+	return false
+}
 
 func (i *Iter) whole(key []byte) []byte {
 	i.seek = append(append(i.seek[:0], i.replica.prefix...), key...)
@@ -54,7 +74,7 @@ func (i *Iter) Value() []byte { return i.raw.Value() }
 func (i *Iter) Error() error { return i.raw.Error() }
 
 // Close releases the iterator and returns its Error.
-func (i *Iter) Close() error { return i.raw.Close() }
+func (i *Iter) Close() error { return cmp.Or(i.err, i.raw.Close()) }
 
 // brokenIter takes the place of an iterator that could not be created.
 type brokenIter struct{ err error }

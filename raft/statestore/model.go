@@ -22,6 +22,7 @@ type Model struct {
 	flushWanted bool
 	level       uint32 // 0: never prepared for one
 	generation  uint64 // number of crashes; stores from before the last one have no effect
+	damage      modelDamage
 }
 
 type modelTree = btree.BTreeG[modelPair]
@@ -136,6 +137,8 @@ func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair) err
 		m.mu.Unlock()
 		return ErrClosed
 	}
+	delete(m.damage.spans, splitPrefix(lo))
+	m.damage.marks.remove(splitPrefix(lo))
 	for _, tree := range append(m.versions, m.durable) {
 		deleteSpan(tree, lo, hi)
 		for _, p := range pairs {
@@ -179,9 +182,13 @@ func treeGet(tree *modelTree, key []byte) ([]byte, bool) {
 type modelEngine struct {
 	model      *Model
 	generation uint64
+	inspects   bool // see Model.Inspect
 }
 
 func (e modelEngine) get(key, _ []byte) ([]byte, bool, error) {
+	if err := e.check(key); err != nil {
+		return nil, false, err
+	}
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	value, ok := treeGet(e.model.newest(), key)
@@ -189,11 +196,12 @@ func (e modelEngine) get(key, _ []byte) ([]byte, bool, error) {
 }
 
 func (e modelEngine) newIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{tree: e.model.read(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: e, tree: e.model.read(), lo: lo, hi: hi}, nil
 }
 
 func (e modelEngine) estimateBytes(lo, hi []byte) (n int64, err error) {
-	it := &modelIter{tree: e.model.read(), lo: lo, hi: hi}
+	e.inspects = true // An estimate reads no blocks of keys.
+	it := &modelIter{engine: e, tree: e.model.read(), lo: lo, hi: hi}
 	for ok := it.First(); ok; ok = it.Next() {
 		n += int64(len(it.Key()) + len(it.Value()))
 	}
@@ -201,7 +209,7 @@ func (e modelEngine) estimateBytes(lo, hi []byte) (n int64, err error) {
 }
 
 func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{tree: e.model.readDurable(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: e, tree: e.model.readDurable(), lo: lo, hi: hi}, nil
 }
 
 func (e modelEngine) prefetch([]byte, []uint32) {}
@@ -210,12 +218,14 @@ func (e modelEngine) bufferedBytes([]byte) int { return 0 }
 
 func (e modelEngine) newBatch(r *Replica) rawBatch { return &modelBatch{engine: e, prefix: r.prefix} }
 
-func (e modelEngine) newView([]byte, []byte) (rawView, error) { return modelView{e.model.read()}, nil }
+func (e modelEngine) newView([]byte, []byte) (rawView, error) {
+	return modelView{e, e.model.read()}, nil
+}
 
 func (e modelEngine) newReader(lo, hi []byte) (rawView, error) { return e.newView(lo, hi) }
 
 func (e modelEngine) newSnapshot([]byte, []byte) (rawView, error) {
-	return modelView{e.model.read()}, nil
+	return modelView{e, e.model.read()}, nil
 }
 
 func (e modelEngine) newInstall(lo, hi []byte) rawInstall {
@@ -315,12 +325,15 @@ func (b *modelBatch) read() *modelTree {
 }
 
 func (b *modelBatch) get(key, _ []byte) ([]byte, bool, error) {
+	if err := b.engine.check(slices.Concat(b.prefix, key)); err != nil {
+		return nil, false, err
+	}
 	value, ok := treeGet(b.read(), slices.Concat(b.prefix, key))
 	return value, ok, nil
 }
 
 func (b *modelBatch) newIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{tree: b.read().Clone(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: b.engine, tree: b.read().Clone(), lo: lo, hi: hi}, nil
 }
 
 func (b *modelBatch) commit() error {
@@ -329,15 +342,21 @@ func (b *modelBatch) commit() error {
 
 func (b *modelBatch) close() {}
 
-type modelView struct{ tree *modelTree }
+type modelView struct {
+	engine modelEngine
+	tree   *modelTree
+}
 
 func (v modelView) get(key, _ []byte) ([]byte, bool, error) {
+	if err := v.engine.check(key); err != nil {
+		return nil, false, err
+	}
 	value, ok := treeGet(v.tree, key)
 	return value, ok, nil
 }
 
 func (v modelView) newIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{tree: v.tree.Clone(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: v.engine, tree: v.tree.Clone(), lo: lo, hi: hi}, nil
 }
 
 func (v modelView) close() error { return nil }

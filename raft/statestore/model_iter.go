@@ -5,13 +5,23 @@ import "bytes"
 // modelIter iterates over its own tree. Like Pebble's iterator, it is not valid
 // before the first and after the last key, and one step leads back from there.
 type modelIter struct {
+	engine modelEngine
 	tree   *modelTree
 	lo, hi []byte
 	at     *modelPair
 	before bool // if not valid: it is before the first key, not after the last
+	// err is the failure of the last move. As in Pebble, the next seek forgets it.
+	err error
 }
 
 func (i *modelIter) take(p *modelPair, before bool) bool {
+	i.err = nil
+	if p != nil {
+		i.err = i.engine.check(p.key)
+	}
+	if i.err != nil {
+		p = nil
+	}
 	i.at, i.before = p, before
 	return p != nil
 }
@@ -78,5 +88,5 @@ func (i *modelIter) Prev() bool {
 func (i *modelIter) Valid() bool   { return i.at != nil }
 func (i *modelIter) Key() []byte   { return i.at.key }
 func (i *modelIter) Value() []byte { return i.at.value }
-func (i *modelIter) Error() error  { return nil }
-func (i *modelIter) Close() error  { return nil }
+func (i *modelIter) Error() error  { return i.err }
+func (i *modelIter) Close() error  { return i.err }

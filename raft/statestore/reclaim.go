@@ -44,6 +44,9 @@ func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 		if enough() || ctx.Err() != nil {
 			return nil
 		}
+		if e.damage.marks.has(id) {
+			continue // Its compaction would fail.
+		}
 		lo := appendPrefix(nil, id)
 		err := e.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true) })
 		var full *disk.FullError

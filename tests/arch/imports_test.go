@@ -76,7 +76,7 @@ var arrows = map[string][]string{
 	"raft/rafttest":                {"raft", "internal/base/assert"},
 	"raft/peer":                    {"raft"},
 	"raft/logstore":                {"raft", "internal/base/disk", "internal/base/assert"},
-	"raft/statestore":              {"raft", "internal/base/disk", "internal/base/assert", "internal/base/limits"},
+	"raft/statestore":              {"raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits"},
 	"raft/transport":               {"internal/base/backoff", "internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
 	"raft/multiraft":               {"internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"raft/rsm":                     {"gossip", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "raft/transport", "internal/base/backoff", "internal/base/disk", "internal/base/hosts", "internal/base/tick"},

@@ -1,0 +1,61 @@
+package statestore
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// IsDamage reports whether a read failed because the disk returned something other than what was written. The store
+// then stops or marks the replica: see Options.OnDamage.
+func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
+
+// Damaged lists the replicas that are marked as damaged, sorted by id.
+func (s *Store) Damaged() []raft.ReplicaKey { return s.engine.damaged().list() }
+
+// Damaged reports whether the replica is marked as damaged. Only an Install or Destroy removes the mark.
+func (r *Replica) Damaged() bool { return r.engine.damaged().has(r.id) }
+
+// Contain durably marks the replica as damaged after a read has failed with err. It returns false if err is another
+// kind of failure, or if damage stops this store.
+func (r *Replica) Contain(err error) bool { return IsDamage(err) && r.engine.contain(r.id, err) }
+
+// marks is the set of damaged replicas.
+type marks struct {
+	mu  sync.Mutex // guards ids
+	ids map[raft.ReplicaKey]bool
+}
+
+func (m *marks) has(id raft.ReplicaKey) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.ids[id]
+}
+
+func (m *marks) add(id raft.ReplicaKey) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.ids == nil {
+		m.ids = make(map[raft.ReplicaKey]bool)
+	}
+	m.ids[id] = true
+}
+
+func (m *marks) remove(id raft.ReplicaKey) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.ids, id)
+}
+
+func (m *marks) list() []raft.ReplicaKey {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.SortedFunc(maps.Keys(m.ids), func(a, b raft.ReplicaKey) int {
+		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Replica, b.Replica))
+	})
+}
