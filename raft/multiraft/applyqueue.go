@@ -16,6 +16,8 @@ type applyQueue struct {
 	stage   applyStage
 	paused  bool
 	closed  bool
+	// halted is true from a failure on damaged data until a snapshot has replaced the state.
+	halted bool
 }
 
 // applyStage says whether an applier works on a replica.
@@ -53,7 +55,7 @@ func (q *applyQueue) start() (schedule bool) {
 // claim reports whether the caller has to put the replica into the pool, and records that it is
 // there.
 func (q *applyQueue) claim() bool {
-	if q.stage != notScheduled || q.paused || q.closed || len(q.entries) == 0 {
+	if q.stage != notScheduled || q.paused || q.closed || q.halted || len(q.entries) == 0 {
 		return false
 	}
 	q.stage = scheduled
@@ -65,7 +67,7 @@ func (q *applyQueue) claim() bool {
 func (q *applyQueue) nextBatch(maxBytes int) []raft.Entry {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.paused || q.closed || len(q.entries) == 0 {
+	if q.paused || q.closed || q.halted || len(q.entries) == 0 {
 		q.stage = notScheduled
 		return nil
 	}
@@ -90,11 +92,12 @@ func (q *applyQueue) noteApplied(index raft.Index) (idle bool) {
 }
 
 // finishBatch ends the work that begin has started. If it returns true, the caller has to put the replica
-// back into the pool. If the work has failed, the replica applies nothing any more.
+// back into the pool. If the work has failed, the replica applies nothing any more, or nothing until
+// jump if it has halted.
 func (q *applyQueue) finishBatch(ok bool) (again bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.closed = q.closed || !ok
+	q.closed = q.closed || !ok && !q.halted
 	q.stage = notScheduled
 	q.idle.Broadcast()
 	return q.claim()
@@ -125,9 +128,23 @@ func (q *applyQueue) jump(index raft.Index) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.applied = index
+	q.halted = false
 	for len(q.entries) > 0 && q.entries[0].Index <= index {
 		q.entries = q.entries[1:]
 	}
+}
+
+// halt stops applying until jump.
+func (q *applyQueue) halt() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.halted = true
+}
+
+func (q *applyQueue) hasHalted() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.halted
 }
 
 // close stops applying for good. It waits for a running batch and for the end of a pause.

@@ -93,6 +93,9 @@ func (h *Host) Applied(g raft.GroupID, after raft.Index, term raft.Term, bytesMa
 	if !ok {
 		return nil, 0, ErrNoGroup
 	}
+	if r.repair.stalled.Load() {
+		return nil, 0, ErrDamaged
+	}
 	log := h.opts.Log.Reader(r.key)
 	applied = r.apply.appliedIndex()
 	if after > applied {

@@ -105,6 +105,16 @@
 // replicas of the node are suspect: each neither votes nor acknowledges until a leader has caught
 // it up.
 //
+// # Damage
+//
+// If the state store marks a replica as damaged, its owner calls [Host.Damaged]. The replica still votes and
+// acknowledges, and it applies and serves what it can read. If applying fails, it halts and refuses all requests; see
+// ReplicaSpec.HaltOnDamage. It stands for election last. If it leads, it hands over to a voter with less damage.
+//
+// A whole leader offers snapshots to a damaged follower. From the first offer on, the follower applies nothing, so
+// that a later snapshot is at least as new as its state. It installs that one as usual, but keeps its log. If the
+// offers end, it applies again. If no replica is whole, none is replaced.
+//
 // # How much of the log is kept
 //
 // The log keeps the entries that the state store has not flushed, and those that a member of the

@@ -162,7 +162,7 @@ func (r *replica) rank() int {
 		return -1
 	}
 	self := r.worker.h.opts.Self
-	if r.worker.h.SlowDisk() {
+	if r.worker.h.SlowDisk() || r.core.Damage() != raft.Whole {
 		return len(m.Voters) // after all others
 	}
 	if r.spec.Preferred == self {

@@ -21,6 +21,8 @@ var (
 	ErrNoGroup = errors.New("no replica of the group on this node")
 	// ErrStopped: the host or the replica was stopped before.
 	ErrStopped = errors.New("stopped")
+	// ErrDamaged means that the replica cannot serve until it is repaired. Try another one.
+	ErrDamaged = errors.New("the replica's data is damaged")
 	// ErrNoQuorum: a read failed, because a majority did not confirm the leader in time.
 	ErrNoQuorum = errors.New("leadership not confirmed in time")
 	// ErrTooLarge: the command is larger than CommandBytesMax.

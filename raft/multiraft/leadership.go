@@ -81,13 +81,21 @@ func (r *replica) awaitsSuccessor() bool {
 
 // successor returns the voter with the longest log, among those on live nodes that are not about to
 // stop; 0 if there is none. If several have equally long logs, it prefers the one on the preferred
-// node.
+// node. It leaves out voters with more damage than this replica.
 func (r *replica) successor() raft.ReplicaID {
+	return r.successorAmong(func(p raft.ProgressStatus) bool { return p.Damage <= r.core.Damage() })
+}
+
+// successorAmong is successor for the voters that fit.
+func (r *replica) successorAmong(fits func(raft.ProgressStatus) bool) raft.ReplicaID {
 	var best raft.ReplicaID
 	var bestMatch raft.Index
 	m, nodes := r.core.Membership(), r.worker.h.opts.Transport
 	for _, p := range r.core.Status().Progress {
 		if !m.IsVoter(p.Member.Replica) || p.Member.Replica == r.key.Replica || p.Suspect || !nodes.Alive(p.Member.Node) || nodes.Leaving(p.Member.Node) {
+			continue
+		}
+		if !fits(p) {
 			continue
 		}
 		if best == 0 || p.Match > bestMatch || p.Match == bestMatch && p.Member.Node == r.spec.Preferred {

@@ -121,10 +121,11 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	r.published.Store(&LeaderView{})
 	r.learnMembers()
 	r.machine = spec.NewStateMachine(state)
-	if err := r.machine.Restored(state); err != nil {
+	if err := r.machine.Restored(state); err == nil {
+		r.machine.Committed(applied)
+	} else if !r.halt(err) {
 		return nil, err
 	}
-	r.machine.Committed(applied)
 	return r, nil
 }
 
@@ -165,6 +166,7 @@ func (w *worker) add(r *replica) {
 	w.groups[r.key.Group] = r
 	r.peers.counted = true
 	w.h.replacePartners(nil, r.peers.members)
+	r.learnDamage()
 	r.standLater(0, startGap)
 	w.touch(r)
 }

@@ -43,6 +43,10 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 		done(&EpochError{Group: r.key.Group, Asked: epoch, Have: have})
 		return
 	}
+	if err := r.keepsWholeVoter(voters); err != nil {
+		done(err)
+		return
+	}
 	index, term, err := r.core.ProposeMembership(voters, learners)
 	if errors.Is(err, raft.ErrNotLeader) {
 		err = r.notLeader()

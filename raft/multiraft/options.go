@@ -77,6 +77,9 @@ type Limits struct {
 	// FollowerKeepBytes is how much of its flushed log a follower keeps even if no member needs it,
 	// because what the leader has told it about that is slightly old. Default 4 MiB.
 	FollowerKeepBytes int64
+	// HaltedLogBytes limits the log of a replica that damage has halted, which cannot be cut. Beyond it the
+	// replica accepts no entries. Default 1 GiB.
+	HaltedLogBytes int64
 }
 
 func (l Limits) withDefaults() Limits {
@@ -95,6 +98,7 @@ func (l Limits) withDefaults() Limits {
 	l.SnapshotSendsMax = cmp.Or(l.SnapshotSendsMax, 2)
 	l.LogKeepBytes = cmp.Or(l.LogKeepBytes, 2<<30)
 	l.FollowerKeepBytes = cmp.Or(l.FollowerKeepBytes, 4<<20)
+	l.HaltedLogBytes = cmp.Or(l.HaltedLogBytes, 1<<30)
 	return l
 }
 

@@ -17,6 +17,9 @@ import (
 // sendPause is the pause before a failed snapshot is sent again.
 const sendPause = time.Second
 
+// damagedSendPause replaces sendPause at a damaged replica, whose next attempt will probably fail at the same block.
+const damagedSendPause = 10 * time.Second
+
 // send is a snapshot for a follower.
 type send struct {
 	r         *replica
@@ -24,6 +27,8 @@ type send struct {
 	notBefore time.Time
 	began     time.Time // the last attempt
 	failed    bool      // the last attempt, and not because the receiver was busy
+	// repairs is true if the follower is damaged, and otherwise needs no snapshot.
+	repairs bool
 }
 
 // sends streams snapshots to followers, at most max at a time. It has at most one send for each
@@ -54,11 +59,11 @@ func newSends(h *Host) *sends {
 }
 
 // enqueue adds a snapshot that a core has asked for.
-func (s *sends) enqueue(r *replica, to raft.Member) {
+func (s *sends) enqueue(r *replica, to raft.Member, repairs bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		s.waiting = append(s.waiting, send{r: r, to: to})
+		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs})
 	}
 	s.mu.Unlock()
 	// If the node is dead, its return starts the send. Until then thousands of groups may ask for
@@ -66,6 +71,13 @@ func (s *sends) enqueue(r *replica, to raft.Member) {
 	if s.h.alive(to.Node) {
 		s.startDue()
 	}
+}
+
+// needsSnapshot reports whether the log no longer has a follower's next entry. Only the worker may call it.
+func (r *replica) needsSnapshot(m raft.Member) bool {
+	return slices.ContainsFunc(r.core.Status().Progress, func(p raft.ProgressStatus) bool {
+		return p.Member == m && p.State == raft.Snapshot
+	})
 }
 
 // setMark records the index of a snapshot. The caller holds mu.
@@ -132,6 +144,10 @@ func (s *sends) sendNext() bool {
 		s.forgetMark(next)
 		return true
 	}
+	if next.repairs && next.r.state.Damaged() {
+		s.reportResult(next, 0, false) // Further offers would only keep the follower from applying.
+		return true
+	}
 	next.began = s.h.now()
 	index, err := s.stream(next)
 	switch {
@@ -189,6 +205,9 @@ func (s *sends) stream(next send) (raft.Index, error) {
 // retryLater schedules another attempt after a failure.
 func (s *sends) retryLater(next send) {
 	next.notBefore = s.h.now().Add(sendPause)
+	if next.r.state.Damaged() {
+		next.notBefore = s.h.now().Add(damagedSendPause)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.setMark(next.r.key, next.to.Replica, 0)
@@ -295,6 +314,7 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 			refused = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
+		r.holdForRepair()
 		refused = r.wants(s)
 		r.installing = refused == nil
 	})
@@ -332,7 +352,10 @@ func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeade
 		}
 	}
 	arrivals.end(r.key)
-	r.worker.run(func() { r.installing = false })
+	r.worker.run(func() {
+		r.installing = false
+		r.repair.holdUntil = time.Time{} // If repairs keep failing, the replica must apply between them.
+	})
 	return err
 }
 
@@ -423,6 +446,7 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, inPlace bool) {
 	for _, a := range acks {
 		r.core.Persisted(a)
 	}
+	r.learnDamage()
 }
 
 func (r *replica) stepInstalled(s transport.SnapshotHeader) {

@@ -14,7 +14,7 @@ type StateMachine interface {
 	// Apply applies the commands of one entry and writes the changes to b, which also contains the
 	// applied index. An entry must have the same effect at every replica. results has one element
 	// for each command. If Apply returns an error, the node stops, because the state machine has
-	// met a command that it must not skip.
+	// met a command that it must not skip. For an exception see ReplicaSpec.HaltOnDamage.
 	Apply(b *statestore.Batch, e Applied, results []any) error
 	// Finish is called once for each batch, after its last entry and before the commit. It writes
 	// values that every entry changes, so that the batch contains them only once. The resulting
@@ -55,6 +55,10 @@ type ReplicaSpec struct {
 	// for the tick if a read or a proposal waits for it. With Lazy, group 1 is like all other groups. Otherwise it
 	// counts as raft.ConfigGroup, whose leader tells the followers of each commit at once.
 	Lazy bool
+	// HaltOnDamage makes only this replica halt if Apply or the first Restored meets damaged data. Otherwise the host
+	// stops. It needs statestore.Options.OnDamage. The next call of the state machine is Restored, which must discard
+	// whatever the failed call has left in memory.
+	HaltOnDamage bool
 	// NewStateMachine is called once, by Start.
 	NewStateMachine func(*statestore.Replica) StateMachine
 }

@@ -39,6 +39,7 @@ type GroupStatus struct {
 	Waiting    int  // unanswered proposals here
 	Installing bool // the replica is receiving a snapshot
 	Members    []MemberStatus
+	Damage     raft.Damage
 }
 
 // MemberStatus describes a member of a group. Only the leader knows Match of other members.
@@ -53,6 +54,8 @@ type MemberStatus struct {
 	// Suspect means that the member's log has lost entries, so it does not count until the leader has caught it up. Only
 	// the leader knows it of others.
 	Suspect bool
+	// Damage is the condition of the member's state. Only the leader knows it of others.
+	Damage raft.Damage
 }
 
 // Runs reports whether a replica runs here.
@@ -118,15 +121,18 @@ func (r *replica) status() GroupStatus {
 		HasQuorum:  r.quorumAlive(),
 		Waiting:    proposals + len(r.queuedProposals),
 		Installing: r.installing,
+		Damage:     r.core.Damage(),
 	}
 	for _, m := range s.Membership.All() {
 		member := MemberStatus{Member: m, Learner: !s.Membership.IsVoter(m.Replica), Alive: r.worker.h.alive(m.Node)}
 		if m.Replica == r.key.Replica {
 			member.Match, member.MatchKnown, member.Suspect = s.Last, true, s.Suspect
+			member.Damage = s.Damage
 		}
 		for _, p := range core.Progress {
 			if p.Member.Replica == m.Replica {
 				member.Match, member.MatchKnown, member.Suspect = p.Match, true, p.Suspect
+				member.Damage = p.Damage
 				if p.State == raft.Replicate && member.Alive {
 					member.UnderWay = p.Next - 1 - p.Match
 				}

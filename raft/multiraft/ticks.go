@@ -72,6 +72,9 @@ func (r *replica) tick(n, excused int, now time.Time) {
 		r.expire(now)
 	}
 	r.watchDisk(now)
+	if r.core.Damage() != raft.Whole {
+		r.tendDamage()
+	}
 	r.idle += n
 	r.trySleep()
 }

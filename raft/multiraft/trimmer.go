@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // trimmer deletes the part of the log that is not needed any more, and flushes the state store. One
@@ -120,6 +121,7 @@ func (t *trimmer) trim() {
 	t.looked = now
 	defer func() { t.rest = min(trimRest*t.h.now().Sub(now), trimRestMax) }()
 	sizes := t.h.opts.Log.Sizes()
+	t.h.limitHaltedLogs(sizes)
 	keep, archives := t.h.opts.Limits.LogKeepBytes, t.archiveMax.Load()
 	if t.full.Load() {
 		keep, archives = min(keep, keepBytesFull), 0
@@ -195,6 +197,14 @@ func (t *trimmer) flush() {
 
 func (t *trimmer) learnDurable() {
 	err := t.h.opts.States.EachDurable(func(key raft.ReplicaKey, index raft.Index) { t.durable[key] = index })
+	if statestore.IsDamage(err) { // One damaged replica must not keep the logs of the others from being cut.
+		for _, key := range t.h.Running() {
+			if index, err := t.h.opts.States.Replica(key).DurableApplied(); err == nil {
+				t.durable[key] = index
+			}
+		}
+		return
+	}
 	if err != nil {
 		t.h.log.Warn("could not read the durable indexes of the state store", "err", err)
 	}

@@ -163,7 +163,7 @@ func TestManySnapshotsForADeadNodeBeginWithoutCost(t *testing.T) {
 	took := cputime.Of(func() {
 		s := newSends(&Host{opts: opts})
 		for i := range 10_000 {
-			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3})
+			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3}, false)
 		}
 	})
 	if took > 300*time.Millisecond { // it takes three

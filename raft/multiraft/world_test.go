@@ -94,6 +94,7 @@ type world struct {
 	slow  time.Duration // how long a parcel travels at most
 	trace []string
 	line  *narrowLine // if a link is narrow
+	halts bool        // see ReplicaSpec.HaltOnDamage
 }
 
 type worldNode struct {
@@ -173,6 +174,7 @@ func (w *world) up(id raft.NodeID) {
 		w.t.Fatal(err)
 	}
 	n.host = h
+	n.states.OnDamage(h.Damaged)
 	for _, record := range h.Recorded() {
 		if record.Lost {
 			continue
@@ -197,6 +199,7 @@ func (w *world) meet(a, b raft.NodeID) {
 func (w *world) startOn(id raft.NodeID, spec ReplicaSpec) {
 	w.t.Helper()
 	n := w.nodes[id]
+	spec.HaltOnDamage = w.halts
 	spec.NewStateMachine = func(*statestore.Replica) StateMachine {
 		m := &tally{}
 		n.tally[spec.Group] = m

@@ -1,0 +1,159 @@
+package multiraft
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// repairHold is how long a damaged follower applies nothing after a snapshot was offered. The next
+// offer comes sooner, unless the leader has turned out to be damaged too.
+const repairHold = 3 * time.Second
+
+// repair is what a replica keeps while it is damaged.
+type repair struct {
+	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
+	holdUntil time.Time
+	// stalled is true while the replica applies no entries.
+	stalled atomic.Bool
+	// logFull is true if the log is larger than Limits.HaltedLogBytes.
+	logFull atomic.Bool
+}
+
+// Damaged must be called when the state store has marked a replica; see statestore.Options.OnDamage. It does not
+// block.
+func (h *Host) Damaged(key raft.ReplicaKey) {
+	w := h.workerOf(key.Group)
+	w.inbox.call(func() {
+		if r := w.groups[key.Group]; r != nil {
+			r.learnDamage()
+		}
+	})
+}
+
+// halt stops applying after the state machine has failed with err. It returns false if the whole host has to stop.
+// Only the owner of the state machine may call it.
+func (r *replica) halt(err error) bool {
+	if !r.spec.HaltOnDamage || !r.state.Contain(err) {
+		return false
+	}
+	r.apply.halt()
+	r.worker.h.Damaged(r.key)
+	return true
+}
+
+// learnDamage tells the core the condition of the state. A frozen replica does that when it continues.
+func (r *replica) learnDamage() {
+	damage := raft.Whole
+	switch {
+	case r.apply.hasHalted():
+		damage = raft.Halted
+	case r.state.Damaged():
+		damage = raft.Unreadable
+	}
+	if r.phase != running || damage == r.core.Damage() {
+		return
+	}
+	h := r.worker.h
+	log := h.log.With("group", r.key.Group, "replica", r.key.Replica, "applied", r.apply.appliedIndex())
+	switch damage {
+	case raft.Whole:
+		log.Info("damaged replica has been repaired")
+		r.repair.holdUntil = time.Time{}
+	case raft.Unreadable:
+		log.Warn("replica is damaged and waits for a snapshot from a whole one")
+	case raft.Halted:
+		log.Warn("replica is damaged and applies nothing until it has a snapshot from a whole one")
+	}
+	r.core.SetDamage(damage)
+	r.tendDamage()
+	r.worker.touch(r)
+}
+
+// holdForRepair makes a damaged replica stop applying, because a snapshot is on offer. Under load this snapshot is
+// too old already, but the next one is not. Without an offer the replica continues, since no replica may be whole.
+func (r *replica) holdForRepair() {
+	if r.phase == running && r.core.Damage() != raft.Whole {
+		r.repair.holdUntil = r.worker.now.Add(repairHold)
+		r.tendDamage()
+		r.worker.touch(r)
+	}
+}
+
+// tendDamage runs with each tick of a damaged replica, and whenever its condition changes.
+func (r *replica) tendDamage() {
+	h := r.worker.h
+	r.core.HoldEntries(r.core.Damage() != raft.Whole && (r.installing || r.worker.now.Before(r.repair.holdUntil)))
+	r.repair.stalled.Store(!r.core.Applies())
+	r.handOverDamaged()
+	if !r.core.Applies() {
+		lost, reads := r.outcomes.drain()
+		h.answerLost(lost, ErrUnknown)
+		h.answerReads(reads, 0, r.stalledError())
+	}
+}
+
+// stalledError is the answer of a replica that applies no entries.
+func (r *replica) stalledError() error {
+	if r.core.Role() != raft.Leader {
+		return r.notLeader()
+	}
+	return fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)
+}
+
+// refuseIfStalled answers the queued requests if the replica applies no entries, so that their callers try another.
+func (r *replica) refuseIfStalled() {
+	if r.core.Applies() {
+		return
+	}
+	reads := r.queuedReads
+	r.queuedReads = nil
+	r.worker.h.answerReads(reads, 0, r.stalledError())
+	r.refuseQueued(r.stalledError())
+}
+
+// handOverDamaged transfers the leadership to a voter with less damage, if there is one. Proposals wait during a
+// transfer, so there is a pause after one that has failed.
+func (r *replica) handOverDamaged() {
+	if r.core.Role() != raft.Leader || r.worker.now.Sub(r.transferredAt) < 2*r.worker.h.opts.Timing.Election {
+		return
+	}
+	to := r.successorAmong(func(p raft.ProgressStatus) bool { return p.Damage < r.core.Damage() && p.State == raft.Replicate })
+	if to != 0 {
+		_ = r.transfer(to) // A later tick tries again.
+	}
+}
+
+// keepsWholeVoter refuses to remove a voter if only damaged ones would remain. The removed replica would be deleted,
+// and it may have the last readable copy of a record.
+func (r *replica) keepsWholeVoter(voters []raft.Member) error {
+	core := r.core.Status()
+	damage := map[raft.ReplicaID]raft.Damage{r.key.Replica: r.core.Damage()}
+	for _, p := range core.Progress {
+		damage[p.Member.Replica] = p.Damage
+	}
+	whole := func(m raft.Member) bool { return damage[m.Replica] == raft.Whole }
+	leaves := func(m raft.Member) bool { return !slices.Contains(voters, m) }
+	if len(voters) > 0 && !slices.ContainsFunc(voters, whole) && slices.ContainsFunc(core.Membership.Voters, leaves) {
+		return fmt.Errorf("%w: all voters that would remain in group %d are damaged", raft.ErrNotCaughtUp, r.key.Group)
+	}
+	return nil
+}
+
+// limitHaltedLogs records which logs are too large for a halted replica.
+func (h *Host) limitHaltedLogs(sizes map[raft.ReplicaKey]int64) {
+	for key, size := range sizes {
+		if r, ok := h.find(key.Group); ok && r.key == key {
+			r.repair.logFull.Store(size > h.opts.Limits.HaltedLogBytes)
+		}
+	}
+}
+
+// refusesEntries reports whether the replica applies nothing and its log is full. During a repair it takes all entries,
+// because it will need them.
+func (r *replica) refusesEntries() bool {
+	return !r.core.Applies() && !r.installing && r.repair.logFull.Load()
+}
