@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -19,6 +20,9 @@ type stores struct {
 	room   *room             // on the disk
 	log    *logstore.Store   // of all groups, and the node's identity
 	states *statestore.Store // the data of all state machines
+
+	// damageFound counts the replicas that the state store has marked.
+	damageFound prometheus.Counter
 }
 
 // openStores opens the log and the state machines' data. The state store keeps at most
@@ -48,6 +52,7 @@ func (n *Node) openStores(filesMax int) error {
 	if err != nil {
 		return n.unopened(err)
 	}
+	s.damageFound = n.newDamageCounter()
 	s.states, err = statestore.Open(statestore.Options{
 		Dir:     filepath.Join(n.options.DataDir, "state"),
 		FS:      fs,
@@ -57,6 +62,7 @@ func (n *Node) openStores(filesMax int) error {
 
 		HotBytes:     hotBytes,
 		OpenFilesMax: filesMax,
+		OnDamage:     n.replicaDamaged,
 		OnFlushed: func() {
 			if host := n.host.Load(); host != nil {
 				host.Flushed()
@@ -69,6 +75,7 @@ func (n *Node) openStores(filesMax int) error {
 	if err := n.openLevels(); err != nil {
 		return n.unopened(err)
 	}
+	n.exportDamaged()
 	s.room.opened()
 	n.life.running.Go(n.watchRoom)
 	go s.reclaim(n.life.ctx, n.logger)

@@ -82,6 +82,8 @@ type GroupStatus struct {
 	UnderWay map[raft.ReplicaID]int64
 	// Cut are the members whose logs have lost entries and that do not count yet. Only the leader knows them.
 	Cut []raft.ReplicaID
+	// Damaged are the members with unreadable data. A follower only knows that of itself.
+	Damaged []raft.ReplicaID
 }
 
 // GroupChanges may be implemented by a Host, so that a report of what has changed costs little if

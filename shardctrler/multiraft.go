@@ -128,6 +128,11 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 		Applied:    s.Applied,
 		Suspect:    s.Suspect,
 	}
+	for _, m := range s.Members {
+		if m.Damage != raft.Whole {
+			st.Damaged = append(st.Damaged, m.Replica)
+		}
+	}
 	if s.Asleep && !s.HasQuorum {
 		// An idle leader does not notice that its followers are gone. It steps down with the
 		// next request, so it does not count as a leader.

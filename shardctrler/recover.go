@@ -137,14 +137,18 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 }
 
 // longestLog returns the replica that would win an election among these. It prefers
-// voters, and replicas whose log was not cut.
+// voters, and replicas whose log was not cut. Among those it prefers whole ones, because a damaged
+// replica cannot be copied.
 func longestLog(left []*flotillav1.LocalReplica) *flotillav1.LocalReplica {
 	rank := func(l *flotillav1.LocalReplica) (rank int) {
 		if slices.Contains(l.GetVoters(), l.GetReplicaId()) {
+			rank += 2
+		}
+		if !l.GetDamaged() {
 			rank++
 		}
 		if !l.GetSuspect() {
-			rank += 2
+			rank += 4
 		}
 		return rank
 	}

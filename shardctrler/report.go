@@ -67,7 +67,7 @@ func groupReport(st GroupStatus, born bool) *flotillav1.GroupStatus {
 	for _, m := range observedMembers(st) {
 		g.Replicas = append(g.Replicas, &flotillav1.ReplicaStatus{ReplicaId: uint64(m.Replica), NodeId: uint64(m.Node),
 			Role: roleOf(m, st.Leader.Replica), MatchLag: m.Lag, UnderWay: st.UnderWay[m.Replica],
-			Suspect: slices.Contains(st.Cut, m.Replica)})
+			Suspect: slices.Contains(st.Cut, m.Replica), Damaged: slices.Contains(st.Damaged, m.Replica)})
 	}
 	return g
 }
@@ -86,7 +86,7 @@ func roleOf(m topology.ObservedMember, leader raft.ReplicaID) string {
 func localReplica(node raft.NodeID, st GroupStatus) *flotillav1.LocalReplica {
 	l := &flotillav1.LocalReplica{Group: uint64(st.Group), ReplicaId: uint64(st.Self), NodeId: uint64(node), Leads: st.IsLeader,
 		LastIndex: uint64(st.Last), LastTerm: uint64(st.LastTerm), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Suspect: st.Suspect,
-		Epoch: st.Membership.Epoch}
+		Epoch: st.Membership.Epoch, Damaged: slices.Contains(st.Damaged, st.Self)}
 	for _, m := range st.Membership.Voters {
 		l.Voters = append(l.Voters, uint64(m.Replica))
 	}

@@ -58,9 +58,11 @@ func (g *group) leads() bool {
 	return leads
 }
 
+// group returns the replica of a group, or nil. It hides one that has started without its state machine, because
+// that one would deny the moves and transactions that its store has.
 func (s *Server) group(id raft.GroupID) *group {
 	g, ok := s.groups.Load(id)
-	if !ok {
+	if !ok || g.(*group).machine.unrestored.Load() {
 		return nil
 	}
 	return g.(*group)

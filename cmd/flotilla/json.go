@@ -94,6 +94,8 @@ type replicaJSON struct {
 	Role      string `json:"role"`
 	MatchLag  int64  `json:"match_lag"`
 	Suspect   bool   `json:"suspect"` // its log was cut: it does not count until the leader has caught it up
+	// Damaged is true if a part of its data is unreadable.
+	Damaged bool `json:"damaged,omitempty"`
 }
 
 type moveJSON struct {
@@ -211,7 +213,8 @@ func toGroupJSON(g *flotillav1.GroupStatus) groupJSON {
 		LeaderNode: g.LeaderNode,
 		Term:       g.Term,
 		Replicas: report.Each(g.Replicas, func(r *flotillav1.ReplicaStatus) replicaJSON {
-			return replicaJSON{ReplicaID: r.ReplicaId, NodeID: r.NodeId, Role: r.Role, MatchLag: r.MatchLag, Suspect: r.Suspect}
+			return replicaJSON{ReplicaID: r.ReplicaId, NodeID: r.NodeId, Role: r.Role, MatchLag: r.MatchLag, Suspect: r.Suspect,
+				Damaged: r.Damaged}
 		}),
 		Shards: g.Shards,
 	}

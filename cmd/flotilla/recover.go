@@ -212,6 +212,11 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	if chosen.GetSuspect() {
 		fmt.Fprintf(&b, "- the log on node %d is damaged: entries in the middle or at the end are missing\n", r.GetNode())
 	}
+	for _, l := range r.GetReplicas() {
+		if l.GetDamaged() {
+			fmt.Fprintf(&b, "- a part of the data on node %d is unreadable: a group that continues from there cannot copy it to new replicas\n", l.GetNodeId())
+		}
+	}
 	if len(r.GetMoving()) > 0 {
 		fmt.Fprintf(&b, "- shards %s are moving to or from the group\n", idsText(r.GetMoving()))
 	}

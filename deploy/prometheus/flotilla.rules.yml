@@ -89,6 +89,19 @@ groups:
         annotations:
           summary: 'The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a sync. Writes wait for it.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-disk-is-slow
+      - alert: FlotillaDamageFound
+        expr: increase(flotilla_damage_found_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} has returned damaged data.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
+      - alert: FlotillaDamageNotRepaired
+        expr: flotilla_replicas_damaged > 0
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} damaged replica(s) on {{ $labels.instance }} have not been repaired.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
       - alert: FlotillaStandstill
         expr: increase(flotilla_standstills_total[15m]) > 0
         labels: {severity: warning}

@@ -37,6 +37,15 @@ var cases = []struct {
 		`flotilla_groups_short_of_copies{job="a",instance="n1"} 0x20 5x60 0x120`,
 		`flotilla_groups_with_last_copy{job="a",instance="n1"} 0x200`,
 	}, at: "6m"},
+	{series: []string{ // n1 has repaired its replica, and n2 cannot
+		`flotilla_groups{job="a"} 5x500`,
+		`flotilla_damage_found_total{job="a",instance="n1"} 0x20 1x480`,
+		`flotilla_replicas_damaged{job="a",instance="n1"} 0x20 1x5 0x475`,
+		`flotilla_replicas_damaged{job="a",instance="n2"} 1x500`,
+	}, at: "35m", want: []raised{
+		{"FlotillaDamageFound", "job: a, instance: n1", "The disk of n1 has returned damaged data."},
+		{"FlotillaDamageNotRepaired", "job: a, instance: n2", "1 damaged replica(s) on n2 have not been repaired."},
+	}},
 	{recording: "disk-full.txt", at: "1m55s", want: []raised{
 		{"FlotillaDiskSpaceLow", "job: flotilla, instance: n1", "n1 has only 60MiB of disk space left, and will soon refuse new data."},
 		{"FlotillaWritesRefused", "job: flotilla, instance: n1", "n1 refuses new data, because most nodes of a group have no disk space left."},

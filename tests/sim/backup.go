@@ -171,6 +171,9 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 		if errors.Is(err, io.EOF) {
 			return c
 		}
+		if statestore.IsDamage(err) {
+			return nil
+		}
 		if err != nil {
 			n.w.fail("Assertion", "node %d cannot copy group %d: %v", n.place, id, err)
 			return nil

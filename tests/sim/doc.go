@@ -9,6 +9,7 @@
 //	make sim SEED=7                   replay seed 7 and print its timeline
 //	make sim ONLY=transactions        small clusters that carry out little else than transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
+//	make sim ONLY=unreadable          parts of the states become unreadable, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
 //	make soak LIMITS=tight            the same with very low limits in the code
 //	go test ./tests/sim               100 seeds and some scenarios

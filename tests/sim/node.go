@@ -180,6 +180,7 @@ func (n *node) openHost() {
 		return
 	}
 	n.host = host
+	n.states.OnDamage(host.Damaged)
 	n.kv.Attach(measuredHost{host, n})
 	for _, record := range host.Recorded() {
 		if !record.Lost {
@@ -198,6 +199,7 @@ func (n *node) startReplica(key raft.ReplicaKey, first raft.Membership, preferre
 		}
 	} else {
 		spec.LeaseReads = n.w.profile.leases
+		spec.HaltOnDamage = true
 		made := n.kv.NewStateMachine(key.Group)
 		spec.NewStateMachine = func(r *statestore.Replica) multiraft.StateMachine {
 			return watchedMachine{made(r), n, r}

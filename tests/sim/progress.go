@@ -240,6 +240,8 @@ func (w *world) groupWaits(n *node, g raft.GroupID) string {
 		return fmt.Sprintf("node %d believes that node %d leads group %d", n.place, leader.place, g)
 	case s.Suspect:
 		return fmt.Sprintf("the replica of node %d in group %d is still suspect", n.place, g)
+	case s.Damage != raft.Whole || n.findsDamage(s.Key):
+		return fmt.Sprintf("the replica of node %d in group %d is still damaged", n.place, g)
 	case s.Applied < l.Commit:
 		return fmt.Sprintf("node %d has applied %d of %d entries of group %d", n.place, s.Applied, l.Commit, g)
 	case s.Membership.Joint():

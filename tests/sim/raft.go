@@ -383,7 +383,9 @@ func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results 
 	m.n.w.levels.entry(m.n, m.state.ID().Group, e)
 	m.n.w.stepped(m.n, m.state.ID(), e)
 	err := m.StateMachine.Apply(b, e, results)
-	if err != nil { // the node would stop, and a restart could hide the cause
+	if statestore.IsDamage(err) {
+		m.n.w.counts.Halts++
+	} else if err != nil { // the node would stop, and a restart could hide the cause
 		m.n.w.fail("Clean Apply", "node %d, group %d, entry %d: %v", m.n.place, m.state.ID().Group, e.Index, err)
 	}
 	return err

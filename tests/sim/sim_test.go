@@ -42,6 +42,14 @@ func TestRaces(t *testing.T) {
 	}
 }
 
+// TestUnreadable does the same with runs in which parts of the states become unreadable.
+func TestUnreadable(t *testing.T) {
+	total := runSeeds(t, Options{Unreadable: true}, "make sim ONLY=unreadable")
+	if total.Unreadable == 0 || total.Halts == 0 {
+		t.Errorf("%d damaged replicas, %d halts: the test tests nothing", total.Unreadable, total.Halts)
+	}
+}
+
 func runSeeds(t *testing.T, o Options, called string) (total Counts) {
 	seeds := cmp.Or(*seedsFlag, size.Of(t, 10, 100))
 	for seed := *firstFlag; seed < *firstFlag+uint64(seeds); seed++ {

@@ -60,7 +60,7 @@ func (c *stateChecker) compare(n *node) {
 		}
 		key := record.ID
 		c.compareChanges(n, key)
-		index, sum, err := digestOf(n.data.Replica(key))
+		index, sum, err := digestOf(n.states.Inspect().Replica(key))
 		if err != nil {
 			c.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.place, key.Group, err)
 			return

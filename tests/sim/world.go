@@ -23,6 +23,8 @@ type Options struct {
 	Races bool
 	// Standby replaces the clients by a follower, which holds the clock of the cluster.
 	Standby bool
+	// Unreadable adds damage to the states of replicas; see unreadable.go.
+	Unreadable bool
 	// Timeline, if set, receives one line per event.
 	Timeline func(line string)
 	// Logs adds the nodes' log lines to the timeline.
@@ -58,6 +60,7 @@ type Counts struct {
 	Backups                             int // that were completed
 	Thaws                               int // that were asked for, of frozen groups
 	Held                                int // checks of a key that only a held clock has kept
+	Unreadable, Halts                   int // replicas that were damaged, and entries that failed because of it
 	Unchecked                           int // keys for which the search for a valid order took too long
 }
 
@@ -105,6 +108,8 @@ func (c *Counts) Add(o Counts) {
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames
 	c.Raced += o.Raced
+	c.Unreadable += o.Unreadable
+	c.Halts += o.Halts
 	c.Unchecked += o.Unchecked
 }
 
@@ -186,6 +191,9 @@ func newWorld(o Options) *world {
 	}
 	if o.Standby {
 		w.onlyStandby()
+	}
+	if o.Unreadable {
+		w.addUnreadable()
 	}
 	w.clocks = drawClocks(o.Seed, w.rollout, w.profile.sessions)
 	w.trace = trace{line: o.Timeline}

@@ -44,3 +44,5 @@ func TestLongZoneReadsThroughFaults(t *testing.T) {
 	zoneReads(t, isolatedLeader, silentMax)
 	zoneReads(t, movedShard, rollMax)
 }
+
+func TestLongAFlippedBitFailsNoRequest(t *testing.T) { TestAFlippedBitFailsNoRequest(t) }

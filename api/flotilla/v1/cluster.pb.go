@@ -1812,6 +1812,7 @@ type ReplicaStatus struct {
 	MatchLag      int64                  `protobuf:"varint,4,opt,name=match_lag,json=matchLag,proto3" json:"match_lag,omitempty"` // entries behind the leader; -1: unknown
 	Suspect       bool                   `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`                   // its log was cut: it does not count until the leader has caught it up
 	UnderWay      int64                  `protobuf:"varint,6,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"` // entries of match_lag that the leader has sent already
+	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`                   // a part of its data is unreadable: it votes, but does not count as a copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1886,6 +1887,13 @@ func (x *ReplicaStatus) GetUnderWay() int64 {
 		return x.UnderWay
 	}
 	return 0
+}
+
+func (x *ReplicaStatus) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
 }
 
 type ShardStatus struct {
@@ -5162,6 +5170,7 @@ type LocalReplica struct {
 	Epoch         uint64                 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"` // of the membership in effect here
 	Voters        []uint64               `protobuf:"varint,11,rep,packed,name=voters,proto3" json:"voters,omitempty"`
 	Outgoing      []uint64               `protobuf:"varint,12,rep,packed,name=outgoing,proto3" json:"outgoing,omitempty"` // voters of before, of a joint membership
+	Damaged       bool                   `protobuf:"varint,13,opt,name=damaged,proto3" json:"damaged,omitempty"`          // a part of its data is unreadable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5278,6 +5287,13 @@ func (x *LocalReplica) GetOutgoing() []uint64 {
 		return x.Outgoing
 	}
 	return nil
+}
+
+func (x *LocalReplica) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
 }
 
 // Foresight is what would come of a change if nothing else happened.
@@ -6094,7 +6110,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\aunusual\x18\x03 \x03(\v2\x16.flotilla.v1.ShardSizeR\aunusual\"7\n" +
 	"\tShardSize\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\xaf\x01\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\xc9\x01\n" +
 	"\rReplicaStatus\x12\x1d\n" +
 	"\n" +
 	"replica_id\x18\x01 \x01(\x04R\treplicaId\x12\x17\n" +
@@ -6102,7 +6118,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x1b\n" +
 	"\tmatch_lag\x18\x04 \x01(\x03R\bmatchLag\x12\x18\n" +
 	"\asuspect\x18\x05 \x01(\bR\asuspect\x12\x1b\n" +
-	"\tunder_way\x18\x06 \x01(\x03R\bunderWay\"\xb1\x01\n" +
+	"\tunder_way\x18\x06 \x01(\x03R\bunderWay\x12\x18\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\"\xb1\x01\n" +
 	"\vShardStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x1e\n" +
@@ -6394,7 +6411,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\breplicas\x18\x03 \x03(\v2\x19.flotilla.v1.LocalReplicaR\breplicas\x12\x1d\n" +
 	"\n" +
 	"lost_nodes\x18\x04 \x03(\x04R\tlostNodes\x12\x16\n" +
-	"\x06moving\x18\x05 \x03(\x04R\x06moving\"\xc4\x02\n" +
+	"\x06moving\x18\x05 \x03(\x04R\x06moving\"\xde\x02\n" +
 	"\fLocalReplica\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1d\n" +
 	"\n" +
@@ -6410,7 +6427,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05epoch\x18\n" +
 	" \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06voters\x18\v \x03(\x04R\x06voters\x12\x1a\n" +
-	"\boutgoing\x18\f \x03(\x04R\boutgoing\"\xb3\x02\n" +
+	"\boutgoing\x18\f \x03(\x04R\boutgoing\x12\x18\n" +
+	"\adamaged\x18\r \x01(\bR\adamaged\"\xb3\x02\n" +
 	"\tForesight\x120\n" +
 	"\x06shards\x18\x01 \x03(\v2\x18.flotilla.v1.ShardChangeR\x06shards\x126\n" +
 	"\breplicas\x18\x02 \x03(\v2\x1a.flotilla.v1.ReplicaChangeR\breplicas\x123\n" +

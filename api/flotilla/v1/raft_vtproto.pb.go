@@ -705,6 +705,11 @@ func (m *AppendEntriesReply) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Damage != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Damage))
+		i--
+		dAtA[i] = 0x48
+	}
 	if m.Suspect {
 		i--
 		if m.Suspect {
@@ -1849,6 +1854,9 @@ func (m *AppendEntriesReply) SizeVT() (n int) {
 	}
 	if m.Suspect {
 		n += 2
+	}
+	if m.Damage != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Damage))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -3682,6 +3690,25 @@ func (m *AppendEntriesReply) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.Suspect = bool(v != 0)
+		case 9:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Damage", wireType)
+			}
+			m.Damage = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Damage |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -46,7 +46,7 @@ const laggingMin = 1000
 // configReplicas is how many replicas the config group has if there are enough nodes for groups of that size.
 const configReplicas = 3
 
-// SurvivalOf counts the copies of each group. A replica is a copy if it votes, has caught up with its leader, and is on a
+// SurvivalOf counts the copies of each group. A replica is a copy if it votes, is not damaged, has caught up with its leader, and is on a
 // node that is up. While a node is being drained its replicas still serve, so they count for Failures, but they need
 // a place on another node.
 func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
@@ -74,7 +74,7 @@ func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
 			continue
 		}
 		places := max(0, n.wanted-c.up) // nodes that are missing: each takes one replica
-		if n.failures < (n.wanted-1)/2 || places > 0 {
+		if n.failures < (n.wanted-1)/2 || places > 0 || n.damaged > 0 {
 			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: n.copies, Replicas: n.wanted, Failures: n.failures, Remedy: c.remedy(g, places)})
 		}
 	}
@@ -113,8 +113,10 @@ func newCounting(s *flotillav1.ClusterStatus) *counting {
 
 // counted are the replicas of a group.
 type counted struct {
-	voters   int
-	holding  int // voters that answer and have everything
+	voters  int
+	holding int // voters that answer and have everything
+	// damaged voters answer and acknowledge, but are not among holding.
+	damaged  int
 	staying  int // voters on nodes that are not being drained
 	copies   int // voters of both kinds
 	wanted   int // copies that it should have
@@ -129,6 +131,9 @@ func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
 		n.voters++
 		if c.nodes[r.NodeId].GetState() != "draining" {
 			n.staying++
+		}
+		if r.Damaged && Serves(c.nodes[r.NodeId]) {
+			n.damaged++
 		}
 		if c.holds(g, r) {
 			n.holding++
@@ -146,12 +151,16 @@ func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
 		n.wanted = n.staying
 	}
 	n.failures = n.holding - n.voters/2 - 1
+	if n.failures < 0 {
+		n.failures = min(0, n.failures+n.damaged) // Damage does not cost a group its majority.
+	}
 	return n
 }
 
 // holds reports whether a replica answers and has everything. Without a leader it is not known how far it is.
 func (c *counting) holds(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) bool {
-	return Serves(c.nodes[r.NodeId]) && !r.Suspect && (g.LeaderNode == 0 || r.MatchLag >= 0 && r.MatchLag <= laggingMin)
+	return Serves(c.nodes[r.NodeId]) && !r.Suspect && !r.Damaged &&
+		(g.LeaderNode == 0 || r.MatchLag >= 0 && r.MatchLag <= laggingMin)
 }
 
 // Serves reports whether a node of a status is up. It also is while it is being drained.
@@ -159,23 +168,29 @@ func Serves(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetState
 
 // remedy says how a group gets its missing copies.
 func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
-	var down, behind []string
+	var down, behind, damaged []string
 	for _, r := range g.Replicas {
 		switch node := c.nodes[r.NodeId]; {
 		case r.Role == "learner" || c.holds(g, r):
 		case node.GetState() == "down":
 			down = append(down, NodeText(c.status, r.NodeId))
+		case r.Damaged:
+			damaged = append(damaged, NodeText(c.status, r.NodeId))
 		case Serves(node):
 			behind = append(behind, NodeText(c.status, r.NodeId))
 		}
 	}
 	switch {
+	case len(damaged) > 0 && len(damaged) == len(g.Replicas):
+		return "every replica is damaged: keep all data directories, and restore a backup into a new cluster"
 	case places > 0 && len(down) > 0:
 		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), Counted(places, "new node"))
 	case places > 0:
 		return "start " + Counted(places, "new node")
 	case len(down) > 0:
 		return fmt.Sprintf("start %s again, or wait until other nodes have the copies", strings.Join(down, " and "))
+	case len(damaged) > 0:
+		return fmt.Sprintf("wait until the damaged data on %s is repaired", strings.Join(damaged, " and "))
 	case len(behind) > 0:
 		return fmt.Sprintf("wait until the replica on %s has caught up", strings.Join(behind, " and "))
 	}

@@ -98,7 +98,7 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 			return fmt.Errorf("the membership of group %d is changing", g.Id)
 		}
 		for _, r := range g.Replicas {
-			if c.runsID(m, r.NodeId) && (r.Role == "learner" || r.Suspect || r.MatchLag < 0) {
+			if c.runsID(m, r.NodeId) && (r.Role == "learner" || r.Suspect || r.Damaged || r.MatchLag < 0) {
 				return fmt.Errorf("the replica of group %d on node %d is catching up", g.Id, r.NodeId)
 			}
 		}

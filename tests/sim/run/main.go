@@ -5,6 +5,7 @@
 //	run -for 2h               run seeds until the time is over or it is interrupted
 //	run -transactions ...     small clusters that carry out little else than transactions
 //	run -races ...            small clusters in which programs and plain writes use the same keys
+//	run -unreadable ...       parts of the states become unreadable
 //
 // Each violation is printed as "seed <n>: violation: <name>: <detail>", with the
 // command that replays it. Its timeline is stored in a file. The exit status is
@@ -41,6 +42,7 @@ func main() {
 	flag.Uint64Var(&o.seed, "seed", 0, "replay this `seed` and print its timeline")
 	flag.BoolVar(&o.transactions, "transactions", false, "run small clusters that carry out little else than transactions")
 	flag.BoolVar(&o.races, "races", false, "run small clusters in which programs and plain writes use the same keys")
+	flag.BoolVar(&o.unreadable, "unreadable", false, "let parts of the states become unreadable")
 	flag.BoolVar(&o.logs, "logs", false, "with -seed: include the nodes' log lines in the timeline")
 	flag.Uint64Var(&o.first, "first", 1, "the first `seed`")
 	flag.Uint64Var(&o.seeds, "seeds", 0, "the `number` of seeds; 0 means until the time is over")
@@ -67,6 +69,7 @@ type options struct {
 	logs         bool
 	transactions bool
 	races        bool
+	unreadable   bool
 	first        uint64
 	seeds        uint64
 	duration     time.Duration
@@ -77,7 +80,7 @@ type options struct {
 
 // of returns the options of a seed's run.
 func (o *options) of(seed uint64) sim.Options {
-	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races}
+	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Unreadable: o.unreadable}
 }
 
 // replay runs a seed and prints its timeline.
@@ -193,6 +196,9 @@ func (t *tally) add(r sim.Result, seed uint64) {
 		called := t.options.called
 		if t.options.transactions {
 			called += " ONLY=transactions"
+		}
+		if t.options.unreadable {
+			called += " ONLY=unreadable"
 		}
 		if t.options.races {
 			called += " ONLY=races"

@@ -1,0 +1,85 @@
+package main
+
+// damageMutants returns bugs in the handling of unreadable data.
+func damageMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "damage-forgotten-by-iterator",
+			breaks:  "an iterator reports every failed move",
+			changes: in("raft/statestore/iter.go", "i.err = i.raw.Error()", "i.err = nil"),
+			killers: by("./raft/statestore", "TestDamageIsNotForgottenByAReader"),
+		},
+		{
+			name:    "damage-committed",
+			breaks:  "a batch with a failed read is not committed",
+			changes: in("raft/statestore/batch.go", "b.note(err)", "b.note(nil)"),
+			killers: by("./raft/statestore", "TestDamageIsNotForgottenByAReader"),
+		},
+		{
+			name:    "damage-forgotten-by-restart",
+			breaks:  "a mark survives a restart",
+			changes: in("raft/statestore/pebble_damage.go", "c.marks.add(id)", "c.marks.has(id)"),
+			killers: by("./raft/statestore", "TestDamageMarksItsReplicaUntilItIsReplaced"),
+		},
+		{
+			name:    "damage-beside-old-release",
+			breaks:  "below level 5, damage stops the store",
+			changes: in("raft/statestore/pebble_damage.go", "protocol.Level5", "protocol.Level4"),
+			killers: by("./raft/statestore", "TestDamageThatStopsTheStore"),
+		},
+		{
+			name:    "damage-repaired-by-older-state",
+			breaks:  "a repair never takes a state back",
+			changes: in("raft/damage.go", "index == r.delivery.handedOut && r.damage", "r.damage"),
+			killers: by("./raft/multiraft", "TestAnOfferStopsADamagedFollowerForAWhile"),
+		},
+		{
+			name:    "damage-idle-not-repaired",
+			breaks:  "an idle group repairs its replicas",
+			changes: in("raft/damage.go", "index == r.delivery.handedOut &&", "false &&"),
+			killers: by("./raft/multiraft", "TestAnIdleGroupRepairsDamage"),
+		},
+		{
+			name:    "damage-outruns-snapshots",
+			breaks:  "a damaged follower waits for the snapshot that is on offer",
+			changes: in("raft/multiraft/snapshots.go", "r.holdForRepair()", ""),
+			killers: by("./raft/multiraft", "TestAnOfferStopsADamagedFollowerForAWhile"),
+		},
+		{
+			name:    "damage-keeps-leading",
+			breaks:  "a damaged leader hands over",
+			changes: in("raft/multiraft/damage.go", "_ = r.transfer(to)", "_ = to"),
+			killers: by("./tests/sim", "TestUnreadable"),
+		},
+		{
+			name:    "damage-not-reported",
+			breaks:  "a damaged follower tells its leader",
+			changes: in("raft/damage.go", "reply.Damage = r.damage", "reply.Damage = Whole"),
+			killers: by("./tests/sim", "TestUnreadable"),
+		},
+		{
+			name:    "damage-halts-for-ever",
+			breaks:  "a repaired replica applies again",
+			changes: in("raft/multiraft/applyqueue.go", "q.halted = false", ""),
+			killers: by("./tests/sim", "TestUnreadable"),
+		},
+		{
+			name:    "damage-last-whole-removed",
+			breaks:  "the last whole voter stays in its group",
+			changes: in("raft/multiraft/damage.go", "len(voters) > 0 &&", "false &&"),
+			killers: by("./raft/multiraft", "TestAHaltedReplicaVotesAndAcknowledges"),
+		},
+		{
+			name:    "damage-log-unbounded",
+			breaks:  "the log of a halted replica has a limit",
+			changes: in("raft/multiraft/damage.go", "&& r.repair.logFull.Load()", "&& false"),
+			killers: by("./raft/multiraft", "TestAHaltedReplicaVotesAndAcknowledges"),
+		},
+		{
+			name:    "damage-unrestored-answers",
+			breaks:  "a replica whose state machine could not be restored answers nothing",
+			changes: in("shardkv/machine.go", "m.unrestored.Store(true)", ""),
+			killers: by("./shardkv", "TestAReplicaThatCannotBeRestoredIsHidden"),
+		},
+	}
+}

@@ -1,0 +1,207 @@
+package virtual
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// coldRows is a cluster of three nodes and two groups. Each of its rows fills a block of a table.
+type coldRows struct {
+	*nodetest.Cluster
+	t *testing.T
+	// keys are those of the first group, in ascending order.
+	keys []string
+}
+
+// coldValue cannot be compressed, so that it can be found in a table.
+func coldValue(key string) []byte {
+	var seed [32]byte
+	copy(seed[:], key)
+	value := make([]byte, 20_000)
+	_, _ = rand.NewChaCha8(seed).Read(value)
+	return value
+}
+
+func newColdRows(t *testing.T, c *nodetest.Cluster) *coldRows {
+	c.Found(3, cluster.Shape{Shards: 2, Groups: 2})
+	r, kv := &coldRows{Cluster: c, t: t}, c.Client()
+	for i := range 40 {
+		key := fmt.Sprintf("cold%02d", i)
+		if _, err := kv.Put(t.Context(), key, coldValue(key)); err != nil {
+			t.Fatal(err)
+		}
+		if shard, _ := c.Locate(key); shard == 0 {
+			r.keys = append(r.keys, key)
+		}
+	}
+	for i := range 3 {
+		r.restart(i)
+	}
+	return r
+}
+
+// restart leaves all rows of a node in tables, and none in its caches.
+func (r *coldRows) restart(node int) {
+	r.Stop(node)
+	r.Start(node)
+	r.WaitReady(node)
+	r.Settle()
+}
+
+// flip flips one bit of a row on the disk of a running node.
+func (r *coldRows) flip(node int, key string) {
+	tables, _ := filepath.Glob(filepath.Join(r.Nodes[node].DataDir, "state", "pebble", "*.sst"))
+	for _, table := range tables {
+		text, _ := os.ReadFile(table)
+		at := bytes.Index(text, coldValue(key)[1000:1016])
+		if at < 0 {
+			continue
+		}
+		f, err := os.OpenFile(table, os.O_WRONLY, 0)
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := f.WriteAt([]byte{text[at] ^ 1}, int64(at)); err != nil {
+			r.t.Fatal(err)
+		}
+		return
+	}
+	r.t.Fatalf("no table of node %d has %s", node, key)
+}
+
+func (r *coldRows) check(kv *client.Client, key string, options ...client.ReadOption) {
+	r.t.Helper()
+	if item, err := kv.Get(r.t.Context(), key, options...); !bytes.Equal(item.Value, coldValue(key)) {
+		r.t.Errorf("%s has %d wrong bytes, %v", key, len(item.Value), err)
+	}
+}
+
+// load counts at each node until stop is called. Every command must succeed and take effect once.
+func (r *coldRows) load() (stop func()) {
+	var running sync.WaitGroup
+	done := make(chan struct{})
+	for i := range 6 {
+		running.Go(func() {
+			c := connTo(r.Cluster, i%3)
+			defer c.close()
+			for want := 1; ; want++ {
+				if got, err := c.do("INCR", fmt.Sprint("warm", i)); fmt.Sprint(got) != fmt.Sprint(want) {
+					r.t.Errorf("INCR at %v: %v, %v, want %d", c, got, err, want)
+					return
+				}
+				select {
+				case <-done:
+					return
+				case <-time.After(pace / 4):
+				}
+			}
+		})
+	}
+	return func() {
+		close(done)
+		running.Wait()
+	}
+}
+
+func (r *coldRows) waitRepaired(node int) {
+	r.t.Helper()
+	wait.For(r.t, "the repair", func() bool {
+		return r.Metric(node, "flotilla_damage_found_total") == 1 && r.Metric(node, "flotilla_replicas_damaged") == 0
+	})
+	r.Settle()
+}
+
+func TestAFlippedBitFailsNoRequest(t *testing.T) {
+	t.Parallel()
+	write := func(r *coldRows, key string) {
+		if n, err := r.Client().Append(r.t.Context(), key, nil); int(n) != len(coldValue(key)) {
+			r.t.Errorf("after an empty append %s has %d bytes, %v", key, n, err)
+		}
+	}
+	redis := func(args ...any) func(*coldRows, string) {
+		return func(r *coldRows, key string) {
+			c := connTo(r.Cluster, r.LeaderOf(key))
+			defer c.close()
+			if got, err := c.do(append(args, key)...); fmt.Sprintf("%s", got) != string(coldValue(key)) {
+				r.t.Errorf("%v: %.40q, %v", args, got, err)
+			}
+		}
+	}
+	for name, test := range map[string]struct {
+		afterLeader int
+		meet        func(r *coldRows, key string)
+	}{
+		"leader-reads":     {0, redis("GET")},
+		"leader-runs":      {0, redis("EVAL", `"local v = redis.pcall('GET', KEYS[1]) redis.call('SET', KEYS[1], v) return v"`, 1)},
+		"leader-applies":   {0, write},
+		"leader-moves":     {0, func(r *coldRows, key string) { r.MoveShardOf(key) }},
+		"follower-applies": {1, write},
+		"follower-reads": {1, func(r *coldRows, key string) {
+			kv := r.Client()
+			for range 60 {
+				r.check(kv, key, client.Follower())
+			}
+		}},
+	} {
+		if !size.Of(t, name == "leader-reads" || name == "leader-applies", true) {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+				r := newColdRows(t, c)
+				c.Delay(5 * time.Millisecond)
+				key := r.keys[len(r.keys)/2]
+				victim := (c.LeaderOf(key) + test.afterLeader) % 3
+				r.flip(victim, key)
+				defer r.load()()
+				test.meet(r, key)
+				r.waitRepaired(victim)
+				kv := c.Client()
+				for _, key := range r.keys {
+					r.check(kv, key)
+				}
+			})
+		})
+	}
+}
+
+func TestAFlippedBitOnEachNodeDeletesNothing(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		r := newColdRows(t, c)
+		damaged := r.keys[5:8]
+		for node, key := range damaged {
+			r.flip(node, key)
+		}
+		kv := c.Client()
+		r.check(kv, damaged[c.LeaderOf(damaged[0])])
+		for node := range 3 {
+			wait.For(t, "the mark", func() bool { return c.Metric(node, "flotilla_replicas_damaged") == 1 })
+		}
+		c.Kill(0)
+		c.Start(0)
+		c.WaitReady(0)
+		defer r.load()()
+		wait.For(t, "a status that counts no copy", func() bool {
+			v := report.SurvivalOf(c.Status())
+			return v.Failures == 0 && len(v.Short) == 1 && v.Short[0].Copies == 0
+		})
+		for _, key := range r.keys[9:] {
+			r.check(kv, key)
+		}
+	})
+}
