@@ -62,6 +62,7 @@ func (n *Node) openStores(filesMax int) error {
 
 		HotBytes:     hotBytes,
 		OpenFilesMax: filesMax,
+		ScrubEvery:   scrubEvery,
 		OnDamage:     n.replicaDamaged,
 		OnFlushed: func() {
 			if host := n.host.Load(); host != nil {

@@ -102,6 +102,12 @@ groups:
         annotations:
           summary: '{{ $value }} damaged replica(s) on {{ $labels.instance }} have not been repaired.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
+      - alert: FlotillaFileDamaged
+        expr: flotilla_files_damaged > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} has a damaged file that it cannot repair.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
       - alert: FlotillaStandstill
         expr: increase(flotilla_standstills_total[15m]) > 0
         labels: {severity: warning}

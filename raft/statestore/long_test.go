@@ -24,3 +24,5 @@ func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 // Property tests draw more cases here, because only the quick targets of the Makefile limit them.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
+
+func TestLongScrubOfEachBlock(t *testing.T) { TestScrubOfEachBlock(t) }

@@ -103,11 +103,21 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 	}
 }
 
-// rest waits for d, or until the store closes.
-func (e *pebbleEngine) rest(d time.Duration) {
+// rest waits for d. It returns false at once if the store closes.
+func (e *pebbleEngine) rest(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 	case <-e.closing:
+	}
+	return !e.isClosing()
+}
+
+func (e *pebbleEngine) isClosing() bool {
+	select {
+	case <-e.closing:
+		return true
+	default:
+		return false
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -28,14 +29,11 @@ func (e *pebbleEngine) locate(info pebble.DataCorruptionInfo) ([]raft.ReplicaKey
 	if !live {
 		return nil, err // An old view has read a table that was replaced since.
 	}
-	end := last
-	if !table.Largest.IsExclusiveSentinel() {
-		end = append(bytes.Clone(last), 0)
-	}
+	end := endOf(table)
 	if bytes.Compare(end, successor(first[:prefixBytes])) <= 0 {
 		return []raft.ReplicaKey{splitPrefix(first)}, nil
 	}
-	reader, err := e.openTable(info.Path)
+	reader, err := e.openTable(info.Path, func(f vfs.File) vfs.File { return f })
 	if err != nil {
 		if _, live, _ := e.liveTable(info.Path, first, last); !live {
 			return nil, nil // A compaction has just deleted it.
@@ -46,25 +44,35 @@ func (e *pebbleEngine) locate(info pebble.DataCorruptionInfo) ([]raft.ReplicaKey
 	return unreadableIn(reader, first, end)
 }
 
+// endOf returns the first key after a table.
+func endOf(t pebble.SSTableInfo) []byte {
+	if t.Largest.IsExclusiveSentinel() {
+		return t.Largest.UserKey
+	}
+	return append(bytes.Clone(t.Largest.UserKey), 0)
+}
+
+func fileName(t pebble.SSTableInfo) string { return t.BackingSSTNum.String() + ".sst" }
+
 // liveTable finds the table with this file and these bounds. Several tables share a file after a part was cut out.
 func (e *pebbleEngine) liveTable(path string, first, last []byte) (table pebble.SSTableInfo, live bool, err error) {
 	levels, err := e.db.SSTables()
 	for _, t := range slices.Concat(levels...) {
 		if bytes.Equal(t.Smallest.UserKey, first) && bytes.Equal(t.Largest.UserKey, last) &&
-			t.BackingSSTNum.String()+".sst" == e.fs.PathBase(path) {
+			fileName(t) == e.fs.PathBase(path) {
 			return t, true, nil
 		}
 	}
 	return table, false, err
 }
 
-// openTable opens a file for reads that bypass the block cache.
-func (e *pebbleEngine) openTable(path string) (*sstable.Reader, error) {
+// openTable opens a file for reads that bypass the block cache. They go through the result of wrap.
+func (e *pebbleEngine) openTable(path string, wrap func(vfs.File) vfs.File) (*sstable.Reader, error) {
 	file, err := e.fs.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	readable, err := sstable.NewSimpleReadable(file)
+	readable, err := sstable.NewSimpleReadable(wrap(file))
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}

@@ -42,7 +42,9 @@ var cases = []struct {
 		`flotilla_damage_found_total{job="a",instance="n1"} 0x20 1x480`,
 		`flotilla_replicas_damaged{job="a",instance="n1"} 0x20 1x5 0x475`,
 		`flotilla_replicas_damaged{job="a",instance="n2"} 1x500`,
+		`flotilla_files_damaged{job="a",instance="n3"} 1x500`,
 	}, at: "35m", want: []raised{
+		{"FlotillaFileDamaged", "job: a, instance: n3", "n3 has a damaged file that it cannot repair."},
 		{"FlotillaDamageFound", "job: a, instance: n1", "The disk of n1 has returned damaged data."},
 		{"FlotillaDamageNotRepaired", "job: a, instance: n2", "1 damaged replica(s) on n2 have not been repaired."},
 	}},

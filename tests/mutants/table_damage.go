@@ -4,6 +4,12 @@ package main
 func damageMutants() []*mutant {
 	return []*mutant{
 		{
+			name:    "damage-found-again",
+			breaks:  "the scrubber skips the parts of a file that a repair has cut out",
+			changes: in("raft/statestore/scrub.go", "if t.Virtual {", "if false {"),
+			killers: by("./raft/statestore", "TestScrubFindsColdDamageOnce"),
+		},
+		{
 			name:    "damage-forgotten-by-iterator",
 			breaks:  "an iterator reports every failed move",
 			changes: in("raft/statestore/iter.go", "i.err = i.raw.Error()", "i.err = nil"),
