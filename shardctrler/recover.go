@@ -91,13 +91,9 @@ func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1
 	if err := mayRecover(found.Replicas, command, silent); err != nil {
 		return nil, command, err
 	}
-	chosen := longestLog(found.Replicas)
-	if command.Node != 0 {
-		i := slices.IndexFunc(found.Replicas, func(l *flotillav1.LocalReplica) bool { return l.GetNodeId() == r.GetNode() })
-		if i < 0 {
-			return nil, command, topology.Stalef("node %d is down or has no replica of group %d: choose a node that \"flotilla group recover %d\" lists", command.Node, g.ID, g.ID)
-		}
-		chosen = found.Replicas[i]
+	chosen, err := chooseReplica(found.Replicas, command)
+	if err != nil {
+		return nil, command, err
 	}
 	command.Node, command.Replica = raft.NodeID(chosen.GetNodeId()), raft.ReplicaID(chosen.GetReplicaId())
 	found.Node = chosen.GetNodeId()
@@ -136,23 +132,43 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 	return nil
 }
 
-// longestLog returns the replica that would win an election among these. It prefers
-// voters, and replicas whose log was not cut. Among those it prefers whole ones, because a damaged
-// replica cannot be copied.
-func longestLog(left []*flotillav1.LocalReplica) *flotillav1.LocalReplica {
+// chooseReplica returns the replica on the node that the operator has named, or else the one with the best log.
+// If that one is damaged and a whole one has a worse log, either choice loses data, so the operator must choose.
+func chooseReplica(left []*flotillav1.LocalReplica, c topology.RecoverGroup) (*flotillav1.LocalReplica, error) {
+	if c.Node != 0 {
+		i := slices.IndexFunc(left, func(l *flotillav1.LocalReplica) bool { return raft.NodeID(l.GetNodeId()) == c.Node })
+		if i < 0 {
+			return nil, topology.Stalef("node %d is down or has no replica of group %d: "+
+				"choose a node that \"flotilla group recover %d\" lists", c.Node, c.Group, c.Group)
+		}
+		return left[i], nil
+	}
+	best := slices.MaxFunc(left, compareLogs)
+	whole := slices.DeleteFunc(slices.Clone(left), (*flotillav1.LocalReplica).GetDamaged)
+	if len(whole) == 0 {
+		return best, nil
+	}
+	bestWhole := slices.MaxFunc(whole, compareLogs)
+	if compareLogs(bestWhole, best) < 0 {
+		return nil, topology.Stalef("the replica of group %d on node %d has unreadable data, "+
+			"and the one on node %d may lack some of its writes: choose a node with --from, first without --accept-loss",
+			c.Group, best.GetNodeId(), bestWhole.GetNodeId())
+	}
+	return bestWhole, nil
+}
+
+// compareLogs orders replicas so that the greatest would win an election. It prefers
+// voters, and replicas whose log was not cut.
+func compareLogs(a, b *flotillav1.LocalReplica) int {
 	rank := func(l *flotillav1.LocalReplica) (rank int) {
 		if slices.Contains(l.GetVoters(), l.GetReplicaId()) {
-			rank += 2
-		}
-		if !l.GetDamaged() {
 			rank++
 		}
 		if !l.GetSuspect() {
-			rank += 4
+			rank += 2
 		}
 		return rank
 	}
-	return slices.MaxFunc(left, func(a, b *flotillav1.LocalReplica) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.GetLastTerm(), b.GetLastTerm()), cmp.Compare(a.GetLastIndex(), b.GetLastIndex()))
-	})
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.GetLastTerm(), b.GetLastTerm()),
+		cmp.Compare(a.GetLastIndex(), b.GetLastIndex()))
 }

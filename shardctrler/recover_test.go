@@ -41,6 +41,9 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		return &flotillav1.NodeReport{NodeId: node, Replica: l}
 	}
 	none := &flotillav1.NodeReport{NodeId: 2} // its log is lost
+	damagedBeside := func(last uint64) []*flotillav1.NodeReport {
+		return []*flotillav1.NodeReport{report(1, &local{LastIndex: 10, Damaged: true}), report(2, &local{LastIndex: last})}
+	}
 	for _, x := range []struct {
 		name    string
 		reports []*flotillav1.NodeReport
@@ -54,6 +57,11 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		{"a voter", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9, Voters: []uint64{2, 3, 4, 5}}), report(2, &local{LastTerm: 4})}, 0, 2, ""},
 		{"whom the operator says", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9}), report(2, &local{LastTerm: 4})}, 2, 2, ""},
 		{"the last, though it was cut", []*flotillav1.NodeReport{none, report(1, &local{Voters: []uint64{1}, Suspect: true})}, 0, 1, ""},
+		{"whole data, if the logs are equal", damagedBeside(10), 0, 2, ""},
+		{"whole data with the longer log", damagedBeside(11), 0, 2, ""},
+		{"whole data with the shorter log", damagedBeside(9), 0, 0, "--from"},
+		{"whole data with the shorter log, if the operator says so", damagedBeside(9), 2, 2, ""},
+		{"damaged data, if there is no other", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), none}, 0, 1, ""},
 		{"nobody", nil, 0, 0, "no running node"},
 		{"one leads", []*flotillav1.NodeReport{report(1, &local{Leads: true}), none}, 0, 0, "needs no recovery"},
 		{"a majority", []*flotillav1.NodeReport{report(1, &local{Voters: []uint64{1, 2, 3}}), report(2, &local{Voters: []uint64{1, 2, 3}})}, 0, 0, "needs no recovery"},
