@@ -13,10 +13,16 @@ import (
 // offer comes sooner, unless the leader has turned out to be damaged too.
 const repairHold = 3 * time.Second
 
+// repairRest is how long a damaged replica refuses snapshots after one did not fit beside its old copy. Each attempt
+// fills the disk, which harms the node's other groups.
+const repairRest = 15 * time.Minute
+
 // repair is what a replica keeps while it is damaged.
 type repair struct {
 	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
 	holdUntil time.Time
+	// restUntil is the end of repairRest. Only the worker uses it.
+	restUntil time.Time
 	// stalled is true while the replica applies no entries.
 	stalled atomic.Bool
 	// logFull is true if the log is larger than Limits.HaltedLogBytes.

@@ -314,6 +314,10 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 			refused = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
+		if r.worker.h.now().Before(r.repair.restUntil) {
+			refused = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
+			return
+		}
 		r.holdForRepair()
 		refused = r.wants(s)
 		r.installing = refused == nil
@@ -355,6 +359,9 @@ func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeade
 	r.worker.run(func() {
 		r.installing = false
 		r.repair.holdUntil = time.Time{} // If repairs keep failing, the replica must apply between them.
+		if errors.Is(err, statestore.ErrNoRoom) && r.core.Damage() != raft.Whole {
+			r.repair.restUntil = r.worker.h.now().Add(repairRest)
+		}
 	})
 	return err
 }

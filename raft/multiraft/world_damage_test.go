@@ -73,6 +73,24 @@ func TestAnOfferStopsADamagedFollowerForAWhile(t *testing.T) {
 	w.same(2, 2)
 }
 
+func TestARepairThatDoesNotFitRests(t *testing.T) {
+	w := newDamageWorld(t, withoutSnapshots)
+	w.damage("#a", 3)
+	offer := func(want error) {
+		t.Helper()
+		full := func() ([]byte, error) { return nil, statestore.ErrNoRoom }
+		header := transportHeader(w.statusOf(3), w.statusOf(3).Applied)
+		if err := w.nodes[3].host.HandleSnapshot(t.Context(), 1, header, full); !errors.Is(err, want) {
+			t.Fatalf("got %v, want %v", err, want)
+		}
+	}
+	offer(statestore.ErrNoRoom)
+	w.run(time.Minute)
+	offer(ErrSnapshotRefused)
+	w.run(repairRest)
+	offer(statestore.ErrNoRoom)
+}
+
 func transportHeader(s GroupStatus, index raft.Index) transport.SnapshotHeader {
 	mark := raft.SnapshotMark{Index: index, Term: s.Term, Membership: s.Membership}
 	return transport.SnapshotHeader{Group: s.Key.Group, From: s.Leader.Replica, To: s.Key.Replica, Term: s.Term, Mark: mark}
