@@ -117,6 +117,7 @@ func rpcs(n testNode) []rpc {
 		{"Backup/ReadLog", nil, backups},
 		{"Backup/Mark", nil, backups},
 		{"Backup/KeepLog", nil, backups},
+		{"Closures/Describe", nil, backups},
 		{"Backup/Sum", nil, backups},
 		{"Backup/ListKeys", nil, backups},
 		{"Backup/Close", nil, admins},

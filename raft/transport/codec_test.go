@@ -31,7 +31,7 @@ func everyMessage() []raft.Message {
 			{Index: 7, Term: 3, Kind: raft.EntryNoop},
 		}},
 		&raft.AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2},
-		&raft.AppendEntriesReply{Success: true, MatchIndex: 1, ConflictTerm: 2, ConflictIndex: 3, RejectedPrev: 4, ReadRound: 5, Asleep: true, Suspect: true},
+		&raft.AppendEntriesReply{Success: true, MatchIndex: 1, ConflictTerm: 2, ConflictIndex: 3, RejectedPrev: 4, ReadRound: 5, Asleep: true, Suspect: true, Damage: raft.Halted},
 		&raft.InstallSnapshot{Snapshot: mark},
 		&raft.TimeoutNow{Acknowledged: 5},
 		&raft.ReadIndexRequest{ID: math.MaxUint64},

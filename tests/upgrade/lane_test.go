@@ -14,6 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -120,8 +121,12 @@ func (s tappedStream) SendMsg(message any) error {
 	batch, _ := message.(*flotillav1.BatchRequest)
 	for _, q := range batch.GetRequests() {
 		<-s.open
+		framed := 0 // From level 4 on, calls share a frame.
+		for range frame.All(q.Frame) {
+			framed++
+		}
 		switch {
-		case len(q.Ops) <= laneOpsMax:
+		case len(q.Ops) <= laneOpsMax && framed <= 1:
 		case q.Session == nil:
 			s.mergedReads.Add(1)
 		default:

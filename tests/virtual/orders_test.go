@@ -173,7 +173,7 @@ func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 		c.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
 		register := func(addr string) (again func()) {
 			q := &v1.RegisterRequest{RandomId: strings.Repeat("0", 32), Name: "other", Addr: addr,
-				Protocol: protocol.Level4, OldestProtocol: protocol.Level1}
+				Protocol: protocol.Highest, OldestProtocol: protocol.Level1}
 			o, last := orderOf(v1.NewClusterClient, v1.ClusterClient.Register, q), t.Context()
 			if _, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
 				last = ctx
