@@ -272,3 +272,24 @@ func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
 		live.ends()
 	})
 }
+
+// TestAnImportThatOnlyOpensSaysSo names another server after a finish has deleted the positions and was interrupted.
+func TestAnImportThatOnlyOpensSaysSo(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		s.start().inStep().kill()
+		ctx, cancel := context.WithCancel(s.t.Context())
+		defer cancel()
+		nodes, _ := s.pausedAt(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), cancel)
+		failsWith(s.t, s.finishThrough(ctx, nodes), "run the command again")
+		other, notes := *s, ""
+		other.onNote = func(text string) { notes += text }
+		other.master = newRedisMaster()
+		other.master.report("master_replid:other")
+		other.master.increment("other")
+		other.start().ends()
+		if !strings.Contains(notes, "imported nothing from "+masterAddr) {
+			s.t.Errorf("the import says %q, want a warning that it has imported nothing", notes)
+		}
+		s.has(s.master.counters)
+	})
+}

@@ -8,11 +8,14 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
 // accepting returns the same setup for commands that run with --accept-loss.
@@ -410,5 +413,57 @@ func TestASourceThatHangsIsNotLost(t *testing.T) {
 		finish := func(im *importer.Import) error { return im.Finish(s.t.Context(), hanging, true) }
 		failsWith(s.t, s.command(finish), "may still run", "--accept-loss")
 		succeeds(s.t, s.accepting().command(finish))
+	})
+}
+
+// TestANewMasterWaitsForTheOldImport starts a second import while only the first has the last write of a dead master.
+func TestANewMasterWaitsForTheOldImport(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+		var old sync.WaitGroup
+		defer old.Wait()
+		defer cancel()
+		importFrom := func(source remote.Server) error {
+			return s.command(func(im *importer.Import) error { return im.Live(ctx, source) })
+		}
+		var stalls atomic.Bool
+		slow := s.master.server()
+		slow.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if stalls.Swap(false) {
+				time.Sleep(10 * time.Second)
+			}
+			return s.master.connect(ctx, network, addr)
+		}
+		s.master.addReplica()
+		old.Go(func() { _ = importFrom(slow) })
+		time.Sleep(5 * time.Second)
+		stalls.Store(true)
+		s.master.send("DEL missing") // Before it applies a deletion, the import connects to ask for evictions.
+		s.master.increment("paid")
+		time.Sleep(time.Second)
+		s.master.cut(true)
+		s.master.promote()
+		promoted := s.master.server().At(replicaAddr)
+		failsWith(s.t, importFrom(promoted), "still applies", "--accept-loss")
+		failsWith(s.t, importFrom(promoted), "lacks writes that the cluster has")
+		succeeds(s.t, s.finish(true))
+		s.has(s.master.counters)
+	})
+}
+
+func TestANewMasterTakesOverFromAnIdleImport(t *testing.T) {
+	testImport(t, 1, func(s *importing) {
+		next := *s
+		next.master = s.master.addReplica()
+		defer next.master.cut(true)
+		old := s.start().inStep()
+		s.master.cut(true)
+		s.master.promote()
+		next.master.increment("new")
+		live := next.start()
+		old.ends("taken over")
+		live.inStep()
+		succeeds(s.t, next.finish(false))
+		next.has(next.master.counters)
 	})
 }

@@ -1,6 +1,12 @@
 package importer
 
-import "fmt"
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
 
 // If a lagging replica is promoted, the source's history forks. The cluster has the last writes of the old master, and
 // the new master takes others. They cannot be merged, so the operator has to choose.
@@ -60,4 +66,51 @@ func withForkAdvice(fork error, positions []position) error {
 	return fmt.Errorf("%w. %s, which deletes nothing on either side. To keep the new master's keys instead, first "+
 		"save what you need from the cluster: flotilla import --accept-loss with the new master's address deletes "+
 		"the writes that only the cluster has", fork, keepAdvice(positions, true))
+}
+
+// awaitOldImport fails if another import still applies the commands of a master that has been replaced. Its temporary
+// files may have the only copy of them, and claiming the positions would end it. The masters have passed checkResume.
+func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
+	positions, err := im.readPositions(ctx)
+	if err != nil || im.o.AcceptLoss || positions[0].copying() || positions[0].sealed {
+		return err
+	}
+	safe, mayApply := make(map[int]string), false
+	for i, p := range positions {
+		if i < len(masters) && (masters[i].id() == p.ID || p.hasEnded()) {
+			safe[i] = masters[i].server.Addr
+		} else if p.More {
+			mayApply = true
+		}
+	}
+	if len(safe) == len(positions) {
+		return nil
+	}
+	if !mayApply {
+		mayApply, err = im.stillReports(ctx)
+	}
+	if err == nil && mayApply {
+		err = im.awaitQuiet(ctx, safe)
+	}
+	if errors.Is(err, errStillApplies) {
+		return im.unlessAccepted(errors.New("another flotilla import still applies commands that the new master may " +
+			"lack: leave it running, make sure that the old master has stopped, and try again later"))
+	}
+	if err != nil {
+		return err
+	}
+	return im.checkResume(ctx, masters) // The cluster may have passed the fork in the meantime.
+}
+
+// stillReports reports whether another import shows within a few seconds that it is running.
+func (im *Import) stillReports(ctx context.Context) (bool, error) {
+	first, _, err := im.target.LastReport(ctx)
+	if err == nil {
+		err = tick.Sleep(ctx, 3*holdEvery)
+	}
+	if err != nil {
+		return false, err
+	}
+	last, _, err := im.target.LastReport(ctx)
+	return last > first, err
 }

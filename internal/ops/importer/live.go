@@ -47,8 +47,13 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	if err := im.checkResume(ctx, masters); err != nil {
 		return err
 	}
-	if im.target.Complete {
+	if im.target.Complete { // The positions may be gone, and nothing else says which server was imported.
+		im.note("WARNING: this run has imported nothing from %s. It only opens the cluster, which has the keys of "+
+			"an earlier import, possibly from another server", source.Addr)
 		return im.open(ctx)
+	}
+	if err := im.awaitOldImport(ctx, masters); err != nil {
+		return err
 	}
 	if err = im.giveUp(ctx, im.follow(ctx, source, masters)); errors.Is(err, errEnded) {
 		return nil
