@@ -65,6 +65,7 @@ func TestImportFinishAfterAFailover(t *testing.T) {
 	importer.Kill()
 	importer = startImport(t, c, s.url())
 	replica := s.replica("redis-server")
+	s.waitInfo("port=" + strings.TrimPrefix(replica.addr, "127.0.0.1:") + ",state=online")
 	s.must("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
 	s.waitInfo("master_link_status:up")
 	for i := range 100 {
