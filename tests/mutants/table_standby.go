@@ -174,7 +174,7 @@ func standbyMutants() []*mutant {
 			name:    "last-copy-abandoned",
 			breaks:  "a standby with the only copy is not abandoned",
 			changes: in(backup+"lastcopy.go", "if !o.AcceptLoss {", "if false {"),
-			killers: by(virtual, "TestRandomSwitches"),
+			killers: by(virtual, "TestTheLastCopyOpens"),
 		},
 		{
 			name:    "follower-not-asked-to-finish",

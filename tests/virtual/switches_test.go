@@ -331,8 +331,8 @@ func (d *badDay) loseAllButTheStandby() {
 		d.toggleRegion()
 	}
 	time.Sleep(2 * time.Second)
-	d.listenToFollower()
 	d.tryAbandon(false)
+	d.listenToFollower()
 	if !d.standbyIsOpen() {
 		succeeds(d.t, d.takeOver(true).wait())
 	}

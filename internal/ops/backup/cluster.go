@@ -50,17 +50,11 @@ var errGroupGone = errors.New("the group has been removed")
 
 // nodes are the nodes of the group, the one that answered last first.
 func (r *replicas) nodes(ctx context.Context, anew bool) (nodes []shardmap.Node, err error) {
+	if err := r.loadMap(ctx, anew); err != nil {
+		return nil, err
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.current == nil || anew {
-		m, err := r.cluster.Map(ctx)
-		if err != nil && r.current == nil {
-			return nil, err
-		}
-		if err == nil { // otherwise the old map may do until the config group is back
-			r.current = m
-		}
-	}
 	g, there := r.current.Group(r.id)
 	if !there {
 		return nil, errGroupGone
@@ -72,6 +66,27 @@ func (r *replicas) nodes(ctx context.Context, anew bool) (nodes []shardmap.Node,
 		}
 	}
 	return nodes, nil
+}
+
+// loadMap gets a map if there is none yet, or if anew is set. It does not hold the lock meanwhile, so that other
+// callers can go on or give up.
+func (r *replicas) loadMap(ctx context.Context, anew bool) error {
+	r.mu.Lock()
+	before := r.current
+	r.mu.Unlock()
+	if before != nil && !anew {
+		return nil
+	}
+	m, err := r.cluster.Map(ctx)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil && r.current == before {
+		r.current = m
+	}
+	if r.current != nil { // An old map may do until the config group is back.
+		return nil
+	}
+	return err
 }
 
 func (r *replicas) answered(node raft.NodeID) {
