@@ -41,15 +41,15 @@ func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 // decideAbandon reports whether the restore is complete. If not, it clears the deciding group, so that the restore can
 // no longer complete. The error matches errRefused if a group has keys that are not from this restore.
 func (l *loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
-	decider := m.Shards[0].Group
-	var closure *flotillav1.Closure
-	if m.Level >= protocol.Level5 {
-		a, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
-		if err != nil && !errors.Is(err, errRefused) {
-			return false, err
-		}
-		closure = a.GetClosure()
+	if m.Level < protocol.Level5 || len(m.Shards) == 0 {
+		return l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	}
+	decider := m.Shards[0].Group
+	checked, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
+	if err != nil && !errors.Is(err, errRefused) {
+		return false, err
+	}
+	closure := checked.GetClosure()
 	decides := closure != nil && closure.GetName() == l.backup && closure.GetReason() == flotillav1.Closure_RESTORE
 	restored, checkErr := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	if restored || !decides || checkErr != nil && !errors.Is(checkErr, errRefused) {
