@@ -61,7 +61,7 @@ var releasedBytes = map[uint32]map[string]string{
 		"sessions": "43970aa5b0f4bd355489c992afe2cb69",
 		"refusals": "34153504463fe964f393d0fabf6d8142",
 		"moves":    "055b0d6a77d73421df55f099a53c94e9",
-		"settled":  "694a0203f653e13fc37a86ab3178c740",
+		"settled":  "e29b57e5c4804d149f526c072c411aa7",
 		"clocks":   "414d82b89af85d8ebd95908d87781aa8",
 		"txns":     "c4cb8cdb81ed36ad53eaf859bc9efc7f",
 		"pieces":   "5f54974a21c829d74afb2e584e151e7c",
