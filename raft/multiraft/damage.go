@@ -53,6 +53,9 @@ func (r *replica) halt(err error) bool {
 
 // learnDamage tells the core the condition of the state. A frozen replica does that when it continues.
 func (r *replica) learnDamage() {
+	if r.phase == running && r.state.Different() {
+		r.apply.halt()
+	}
 	damage := raft.Whole
 	switch {
 	case r.apply.hasHalted():

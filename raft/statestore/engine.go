@@ -34,6 +34,9 @@ type engine interface {
 	damaged() *marks
 	// contain durably marks a replica. It returns false if damage stops the store.
 	contain(id raft.ReplicaKey, cause error) bool
+	// different has the replicas that markDifferent has marked.
+	different() *marks
+	markDifferent(id raft.ReplicaKey) error
 
 	// level is the feature level that the store is prepared for. prepare raises it durably.
 	level() uint32

@@ -139,6 +139,7 @@ func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair) err
 	}
 	delete(m.damage.spans, splitPrefix(lo))
 	m.damage.marks.remove(splitPrefix(lo))
+	m.damage.different.remove(splitPrefix(lo))
 	for _, tree := range append(m.versions, m.durable) {
 		deleteSpan(tree, lo, hi)
 		for _, p := range pairs {

@@ -14,6 +14,8 @@ type modelDamage struct {
 	spans    map[raft.ReplicaKey]pebble.KeyRange
 	onDamage func(raft.ReplicaKey)
 	marks    marks
+
+	different marks
 }
 
 // Damage makes the keys in [lo, hi) of a replica unreadable, until its state is replaced. A nil bound means no bound.

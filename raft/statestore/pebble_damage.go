@@ -38,6 +38,8 @@ type containment struct {
 	turn chan struct{}
 	// retries is true if background work has failed on damage, and its next attempt has not been delayed yet.
 	retries atomic.Bool
+	// different has the replicas that differ from their groups. They are in marks too.
+	different marks
 }
 
 // openContainment reads the marks of a store.
@@ -57,6 +59,7 @@ func openContainment(o Options) (*containment, error) {
 			c.marks.add(id)
 		}
 	}
+	c.loadDifferent(names)
 	return c, nil
 }
 
@@ -179,6 +182,9 @@ func (e *pebbleEngine) mark(id raft.ReplicaKey, cause error) error {
 func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 	if !e.damage.marks.has(id) {
 		return nil
+	}
+	if err := e.unmarkDifferent(id); err != nil {
+		return err
 	}
 	err := e.fs.Remove(e.markPath(id))
 	if err == nil || isNotExist(err) {

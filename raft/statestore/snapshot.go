@@ -30,6 +30,9 @@ type Snapshot struct {
 // Snapshot returns a snapshot of the current state. It must be closed. The error
 // is ErrNoState if nothing was applied.
 func (r *Replica) Snapshot() (*Snapshot, error) {
+	if r.Different() {
+		return nil, fmt.Errorf("snapshot of group %d: %w", r.id.Group, ErrDifferent)
+	}
 	raw, err := r.engine.newSnapshot(r.prefix, r.end)
 	if err != nil {
 		return nil, fmt.Errorf("snapshot of group %d: %w", r.id.Group, err)

@@ -1,0 +1,87 @@
+package statestore
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// ErrDifferent is the error of Snapshot if the replica is marked as different.
+var ErrDifferent = errors.New("the replica differs from the majority of its group")
+
+var errNoMarks = errors.New("this store cannot mark replicas")
+
+// differentName is the name of the file that marks a replica as different, with its group and its replica id.
+const differentName = "DIFFERENT-%d-%d"
+
+// MarkDifferent durably records that the replica has wrong data with right checksums. It then counts as damaged too.
+// Only an Install or Destroy removes the mark. MarkDifferent needs Options.OnDamage.
+func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
+
+// Different reports whether the replica is marked as different.
+func (r *Replica) Different() bool { return r.engine.different().has(r.id) }
+
+func (e *pebbleEngine) different() *marks { return &e.damage.different }
+
+func (e *pebbleEngine) differentPath(id raft.ReplicaKey) string {
+	return e.fs.PathJoin(e.damage.dir, fmt.Sprintf(differentName, id.Group, id.Replica))
+}
+
+func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
+	if !e.contains() {
+		return errNoMarks
+	}
+	return e.damage.inTurn(func() error {
+		if e.different().has(id) {
+			return nil
+		}
+		if err := disk.WriteFile(e.fs, e.differentPath(id), nil); err != nil {
+			return e.failed(fmt.Errorf("mark a replica as different: %w", err))
+		}
+		e.different().add(id)
+		e.damaged().add(id)
+		e.damage.onDamage(id)
+		return nil
+	})
+}
+
+// loadDifferent marks the replicas that these file names stand for.
+func (c *containment) loadDifferent(names []string) {
+	for _, name := range names {
+		var id raft.ReplicaKey
+		_, err := fmt.Sscanf(name, differentName, &id.Group, &id.Replica)
+		if err == nil && name == fmt.Sprintf(differentName, id.Group, id.Replica) {
+			c.different.add(id)
+			c.marks.add(id)
+		}
+	}
+}
+
+// unmarkDifferent removes the mark after the whole state was replaced. The caller has the turn, and syncs the directory.
+func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
+	if !e.different().has(id) {
+		return nil
+	}
+	if err := e.fs.Remove(e.differentPath(id)); err != nil && !isNotExist(err) {
+		return e.failed(fmt.Errorf("remove the mark of a different replica: %w", err))
+	}
+	e.different().remove(id)
+	return nil
+}
+
+func (e modelEngine) different() *marks { return &e.model.damage.different }
+
+func (e modelEngine) markDifferent(id raft.ReplicaKey) error {
+	e.model.mu.Lock()
+	onDamage := e.model.damage.onDamage
+	e.model.mu.Unlock()
+	if onDamage == nil || !e.current() {
+		return errNoMarks
+	}
+	e.different().add(id)
+	e.damaged().add(id)
+	onDamage(id)
+	return nil
+}
