@@ -1,10 +1,13 @@
 package shardkv
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 func TestAReplicaThatCannotBeRestoredIsHidden(t *testing.T) {
@@ -26,5 +29,29 @@ func TestAReplicaThatCannotBeRestoredIsHidden(t *testing.T) {
 	}
 	if err := m.Restored(model.Inspect().Replica(key)); err != nil || s.group(key.Group) == nil {
 		t.Fatalf("the replica is hidden after Restored has returned %v", err)
+	}
+}
+
+func TestShardsIn(t *testing.T) {
+	s := &Server{options: Options{
+		Shards: func() int { return 6 },
+		Owner:  func(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(2 + shard%2) },
+	}}
+	at := func(shard shardmap.ShardID, key string) []byte {
+		return machine.AppendValueKey(nil, shard, 1, []byte(key))
+	}
+	for _, test := range []struct {
+		lo, hi []byte
+		want   string
+	}{
+		{nil, nil, "[0 2 4] true"},
+		{at(2, "a"), at(2, "b"), "[2] false"},
+		{at(0, "z"), at(2, "a"), "[0 2] false"},
+		{at(4, "a"), nil, "[4] true"},
+		{[]byte("a"), []byte("h"), "[] true"},
+	} {
+		if got := fmt.Sprint(s.ShardsIn(2, test.lo, test.hi)); got != test.want {
+			t.Errorf("%q to %q: %s, want %s", test.lo, test.hi, got, test.want)
+		}
 	}
 }

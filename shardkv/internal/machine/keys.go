@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"bytes"
 	"encoding/binary"
 
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -124,4 +125,16 @@ func successor(prefix []byte) []byte {
 		}
 	}
 	return nil
+}
+
+// CoversKeysOf reports whether the stored range [lo, hi) overlaps the range in which the keys of a shard are stored. A
+// nil bound means no bound.
+func CoversKeysOf(shard shardmap.ShardID, lo, hi []byte) bool {
+	prefix := binary.BigEndian.AppendUint32([]byte{kindValue}, uint32(shard))
+	return bytes.Compare(lo, successor(prefix)) < 0 && (hi == nil || bytes.Compare(prefix, hi) < 0)
+}
+
+// CoversOnlyKeys reports whether the stored range [lo, hi) can contain nothing but the keys of clients.
+func CoversOnlyKeys(lo, hi []byte) bool {
+	return bytes.Compare(lo, []byte{kindValue}) >= 0 && hi != nil && bytes.Compare(hi, []byte{kindValue + 1}) <= 0
 }
