@@ -40,7 +40,7 @@ func (n *Node) exportDamaged() {
 	n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "flotilla", Name: "files_damaged",
 		Help: "Files on this node with damage that the node cannot repair.",
-	}, func() float64 { return float64(len(n.stores.states.DamagedFiles())) }))
+	}, func() float64 { return float64(len(n.fileProblems())) }))
 }
 
 // damageWarnings names the groups whose replicas on this node are damaged.
@@ -58,9 +58,9 @@ func (n *Node) damageWarnings() []string {
 
 // fileWarnings reports damage that the node cannot repair.
 func (n *Node) fileWarnings() []string {
-	files := n.stores.states.DamagedFiles()
+	files := n.fileProblems()
 	if len(files) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s is damaged and cannot be repaired: add another node, and drain this one", files[0])}
+	return []string{fmt.Sprintf("%s is damaged and cannot be repaired: add another node, and drain this one", files[0].Path)}
 }

@@ -125,6 +125,8 @@ func (n *Node) open() error {
 		}
 	}
 	n.failures = openFailures(n.options.DataDir, n.logger)
+	n.openFileCheck()
+	n.setFileCheckPeriod(scrubEvery)
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
 		Credentials: n.security.credentials(),

@@ -74,7 +74,8 @@ func deleteMarked(dataDir string) error {
 	if err != nil {
 		return err
 	}
-	paths := []string{filepath.Join(dataDir, "state"), filepath.Join(dataDir, runningMark), filepath.Join(dataDir, failuresFile)}
+	paths := []string{filepath.Join(dataDir, "state"), filepath.Join(dataDir, runningMark), filepath.Join(dataDir, failuresFile),
+		filepath.Join(dataDir, checkedFile)}
 	for _, f := range files {
 		if f.Name() != "LOCK" {
 			paths = append(paths, filepath.Join(log, f.Name()))

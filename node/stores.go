@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -20,6 +21,9 @@ type stores struct {
 	room   *room             // on the disk
 	log    *logstore.Store   // of all groups, and the node's identity
 	states *statestore.Store // the data of all state machines
+
+	// checker reads the files of both stores to find damage.
+	checker *filecheck.Checker
 
 	// damageFound counts the replicas that the state store has marked.
 	damageFound prometheus.Counter
@@ -62,7 +66,6 @@ func (n *Node) openStores(filesMax int) error {
 
 		HotBytes:     hotBytes,
 		OpenFilesMax: filesMax,
-		ScrubEvery:   scrubEvery,
 		OnDamage:     n.replicaDamaged,
 		OnFlushed: func() {
 			if host := n.host.Load(); host != nil {

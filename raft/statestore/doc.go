@@ -77,7 +77,6 @@
 //	DIR/install/          incoming snapshots and bulk data; emptied by Open
 //	DIR/DAMAGED-G-R       an empty file that marks replica R of group G
 //	DIR/DIFFERENT-G-R     the same for a replica that differs from its group
-//	DIR/SCRUB             two decimal file numbers: the last one checked, and the last one of this pass
 //
 // # Keys
 //

@@ -1,201 +1,197 @@
 package statestore
 
 import (
+	"bytes"
 	"cmp"
+	"context"
+	"encoding/binary"
 	"fmt"
 	"slices"
-	"sync/atomic"
-	"time"
+	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/sstable/block/blockkind"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
-const (
-	// scrubName is the file with the scrubPosition.
-	scrubName = "SCRUB"
-	// scrubFirstPause leaves the disk to a node that has just started.
-	scrubFirstPause = time.Minute
-	// scrubPauseMax limits the pause after a file, so that a small store is read more often.
-	scrubPauseMax = time.Hour
-	// Within a file, the scrubber rests for scrubRest after each scrubStepBytes. That is at most 20 MiB/s.
-	scrubStepBytes = 1 << 20
-	scrubRest      = 50 * time.Millisecond
-	// scrubSaveWait is how long Close waits for a write of the position, which a full disk can block.
-	scrubSaveWait = 2 * time.Second
-)
-
-// scrubPosition says that the current pass has read the files through number done, and ends with number last. Without
-// that limit, new files could keep a pass from ever returning to the old ones.
-type scrubPosition struct{ done, last uint64 }
-
-// scrubber reads all tables in the background, so that damage is found while other replicas are still whole.
-type scrubber struct {
-	engine *pebbleEngine
-	every  time.Duration
-	at     scrubPosition
-	// beyondRepair has the paths for Store.DamagedFiles. The slice is never changed.
-	beyondRepair atomic.Pointer[[]string]
+// Files lists the files with data of a group, or all files for group 0, so that they can be checked for damage.
+// A check marks damaged replicas if Options.OnDamage allows that. Damage that it finds never stops the store.
+func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
+	e, ok := s.engine.(*pebbleEngine)
+	if !ok {
+		return nil, nil
+	}
+	if err := e.beginScrub(); err != nil {
+		return nil, err
+	}
+	defer e.scrubs.running.Done()
+	levels, err := e.db.SSTables()
+	tables := slices.DeleteFunc(slices.Concat(levels...), func(t pebble.SSTableInfo) bool { return !mayHold(t, group) })
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(fileNumber(a), fileNumber(b)) })
+	for _, t := range tables {
+		if last := len(files) - 1; last >= 0 && files[last].Number == fileNumber(t) {
+			files[last].Bytes += int64(t.Size)
+			continue
+		}
+		number, path := fileNumber(t), e.fs.PathJoin(e.damage.dir, "pebble", fileName(t))
+		check := func(_ context.Context, meter filecheck.Meter) (filecheck.Finding, error) {
+			return e.scrubFile(group, number, path, meter)
+		}
+		files = append(files, filecheck.File{Path: path, Bytes: int64(t.Size), Number: number, Check: check})
+	}
+	return files, err
 }
 
-// DamagedFiles lists the files in which the background check has found damage that no snapshot can repair. The
-// store stops if a read needs the damaged block. The list begins empty after each Open.
-func (s *Store) DamagedFiles() []string {
-	if e, ok := s.engine.(*pebbleEngine); ok {
-		return e.scrubber.damagedFiles()
+// scrubs keeps Pebble open while files are being listed or checked.
+type scrubs struct {
+	// mu orders additions to running with the wait for them.
+	mu      sync.Mutex
+	closed  bool
+	running sync.WaitGroup
+}
+
+// beginScrub adds one to scrubs.running, unless the store has ended.
+func (e *pebbleEngine) beginScrub() error {
+	if err := e.stop.Err(); err != nil {
+		return err
 	}
+	e.scrubs.mu.Lock()
+	defer e.scrubs.mu.Unlock()
+	if e.scrubs.closed {
+		return ErrClosed
+	}
+	e.scrubs.running.Add(1)
 	return nil
 }
 
-// damagedFiles returns a copy of beyondRepair, without the files that have been deleted.
-func (s *scrubber) damagedFiles() []string {
-	paths := s.beyondRepair.Load()
-	if paths == nil {
-		return nil
-	}
-	return slices.DeleteFunc(slices.Clone(*paths), func(path string) bool {
-		_, err := s.engine.fs.Stat(path)
-		return isNotExist(err)
-	})
-}
-
-func (s *scrubber) loop() {
-	e := s.engine
-	if s.every <= 0 {
-		return
-	}
-	s.load()
-	for pause := scrubFirstPause; e.rest(pause) && e.stop.Err() == nil; {
-		if e.contains() {
-			pause = s.step()
-		}
-	}
-}
-
-// step checks the next file. It returns the pause that makes a pass take about s.every.
-func (s *scrubber) step() time.Duration {
-	e := s.engine
-	levels, err := e.db.SSTables()
-	tables := slices.Concat(levels...)
-	if err != nil || len(tables) == 0 {
-		return scrubPauseMax
-	}
-	s.at = s.at.next(tables)
-	var read, total uint64
-	var beyondRepair bool
-	var path string
-	for _, t := range tables {
-		total += t.Size
-		if fileNumber(t) == s.at.done {
-			read += t.Size
-			path = e.fs.PathJoin(e.damage.dir, "pebble", fileName(t))
-			beyondRepair = s.check(t, path) || beyondRepair
-		}
-	}
-	paths := slices.DeleteFunc(s.damagedFiles(), func(p string) bool { return p == path })
-	if beyondRepair {
-		paths = append(paths, path)
-	}
-	s.beyondRepair.Store(&paths)
-	s.save()
-	share := float64(read) / float64(max(total, 1))
-	return min(max(time.Duration(share*float64(s.every)), scrubRest), scrubPauseMax)
+func (s *scrubs) close() {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	s.running.Wait()
 }
 
 func fileNumber(t pebble.SSTableInfo) uint64 { return uint64(t.BackingSSTNum) }
 
-// next returns the position after one more file. It sorts tables, which must not be empty.
-func (p scrubPosition) next(tables []pebble.SSTableInfo) scrubPosition {
-	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(fileNumber(a), fileNumber(b)) })
-	for _, t := range tables {
-		if n := fileNumber(t); p.done < n && n <= p.last {
-			return scrubPosition{done: n, last: p.last}
-		}
-	}
-	return scrubPosition{done: fileNumber(tables[0]), last: fileNumber(tables[len(tables)-1])}
+// mayHold reports whether a table may have data of a group. Group 0 stands for any group.
+func mayHold(t pebble.SSTableInfo, group raft.GroupID) bool {
+	return group == 0 || spansPrefix(t, binary.BigEndian.AppendUint64(nil, uint64(group)))
 }
 
-// check reads a table, and marks the replicas that are damaged. Other damage does not stop the store, because
-// no request has needed the block so far.
-func (s *scrubber) check(t pebble.SSTableInfo, path string) (beyondRepair bool) {
-	e := s.engine
-	cause := s.read(t, path)
-	if !IsDamage(cause) {
-		if cause != nil && !isNotExist(cause) && !e.isClosing() {
-			e.damage.log.Warn("could not check a file for damage", "file", path, "err", cause.Error())
-		}
-		return false
-	}
-	info := pebble.DataCorruptionInfo{Path: path, Details: cause}
-	info.Bounds.Start, info.Bounds.End.Key = t.Smallest.UserKey, t.Largest.UserKey
-	err := e.damage.inTurn(func() error { return e.markOwners(info) })
-	if err != nil {
-		e.damage.log.Error("a file is damaged and cannot be repaired", "file", path, "why", err, "err", cause.Error())
-	}
-	return err != nil
+// spansPrefix reports whether the bounds of a table include keys with a prefix.
+func spansPrefix(t pebble.SSTableInfo, prefix []byte) bool {
+	first := t.Smallest.UserKey
+	return bytes.Compare(first[:min(len(first), len(prefix))], prefix) <= 0 && bytes.Compare(prefix, endOf(t)) < 0
 }
 
-func (s *scrubber) read(t pebble.SSTableInfo, path string) error {
-	reader, err := s.engine.openTable(path, func(f vfs.File) vfs.File {
-		dropCachedPages(f)
-		return &scrubbedFile{File: f, engine: s.engine}
-	})
+// scrubFile checks the live tables in a file. There are several after a part was cut out, which may also happen
+// during the check.
+func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string, meter filecheck.Meter) (found filecheck.Finding, ended error) {
+	if err := e.beginScrub(); err != nil {
+		return found, err
+	}
+	defer e.scrubs.running.Done()
+	watch := func(bytes int) error {
+		if e.isClosing() {
+			ended = ErrClosed
+		}
+		ended = cmp.Or(ended, meter(bytes))
+		return ended
+	}
+	read := map[pebble.TableNum]bool{}
+	for again := true; again; {
+		again = false
+		levels, err := e.db.SSTables()
+		if err != nil {
+			return found, err
+		}
+		for _, t := range slices.Concat(levels...) {
+			if fileNumber(t) != number || read[t.FileNum] || !mayHold(t, group) {
+				continue
+			}
+			read[t.FileNum] = true
+			cause := e.scrubTable(t, path, watch)
+			if ended != nil {
+				return found, ended
+			}
+			if cause != nil {
+				again = true
+				marked, problem := e.handleUnreadable(t, path, cause)
+				found.Replicas = append(found.Replicas, marked...)
+				found.Cause = cmp.Or(found.Cause, problem)
+			}
+		}
+	}
+	return found, nil
+}
+
+// handleUnreadable marks the replicas whose repair will remove the damage from a table. If that is not possible, it
+// returns a problem.
+func (e *pebbleEngine) handleUnreadable(t pebble.SSTableInfo, path string, cause error) (marked []raft.ReplicaKey, problem error) {
+	if IsDamage(cause) && e.contains() {
+		info := pebble.DataCorruptionInfo{Path: path, Details: cause}
+		info.Bounds.Start, info.Bounds.End.Key = t.Smallest.UserKey, t.Largest.UserKey
+		err := e.damage.inTurn(func() error {
+			err := e.stop.Try(func() error { return e.markOwners(info) })
+			marked = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !spansPrefix(t, appendPrefix(nil, id)) })
+			return err
+		})
+		if err != nil {
+			cause = fmt.Errorf("%w: %w", err, cause)
+		} else if len(marked) > 0 {
+			return marked, nil
+		}
+	}
+	if _, live, err := e.liveTable(path, t.Smallest.UserKey, t.Largest.UserKey); !live && err == nil {
+		return marked, nil // A compaction or a repair has just removed it.
+	}
+	return marked, cause
+}
+
+// scrubTable reads all blocks that a table needs from the disk.
+func (e *pebbleEngine) scrubTable(t pebble.SSTableInfo, path string, meter filecheck.Meter) error {
+	reader, err := e.openTable(path, func(f vfs.File) vfs.File { return filecheck.Uncached(f, meter) })
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
 	if t.Virtual { // The rest of the file may have damage that was repaired long ago.
-		_, err := readKeys(reader, t.Smallest.UserKey, endOf(t))
-		return err
+		if _, err := readKeys(reader, t.Smallest.UserKey, endOf(t)); err != nil {
+			return err
+		}
+		return scrubSharedBlocks(reader)
 	}
 	return reader.ValidateBlockChecksums()
 }
 
-// scrubbedFile paces reads, and ends them when the store closes.
-type scrubbedFile struct {
-	vfs.File
-	engine   *pebbleEngine
-	unrested int
-}
-
-func (f *scrubbedFile) ReadAt(p []byte, at int64) (int, error) {
-	for f.unrested += len(p); f.unrested >= scrubStepBytes; f.unrested -= scrubStepBytes {
-		if !f.engine.rest(scrubRest) {
-			return 0, ErrClosed
+// scrubSharedBlocks reads the blocks that all tables in a file use, and that a scan of their keys does not touch.
+func scrubSharedBlocks(reader *sstable.Reader) error {
+	layout, err := reader.Layout()
+	if IsDamage(err) {
+		return nil // An index block is damaged. The scan has shown that this table does not need it.
+	}
+	if err != nil {
+		return err
+	}
+	handles := []block.Handle{layout.RangeDel, layout.Properties}
+	for _, filter := range layout.Filter {
+		handles = append(handles, filter.Handle)
+	}
+	for _, h := range handles {
+		if h.Length == 0 {
+			continue
 		}
-	}
-	return f.File.ReadAt(p, at)
-}
-
-// load reads the position. If that fails, a new pass begins.
-func (s *scrubber) load() {
-	e := s.engine
-	if f, err := e.fs.Open(e.fs.PathJoin(e.damage.dir, scrubName)); err == nil {
-		_, _ = fmt.Fscan(f, &s.at.done, &s.at.last)
-		_ = f.Close()
-	}
-}
-
-func (s *scrubber) save() {
-	e := s.engine
-	if e.isClosing() {
-		return // The file may not have been read to its end.
-	}
-	text, saved := fmt.Appendln(nil, s.at.done, s.at.last), make(chan struct{})
-	go func() {
-		defer close(saved)
-		if err := disk.WriteFile(e.fs, e.fs.PathJoin(e.damage.dir, scrubName), text); err != nil {
-			e.damage.log.Warn("could not store how far the files have been checked", "err", err)
+		content, err := reader.BlockReader().Read(context.Background(), block.NoReadEnv, nil, h, blockkind.Metadata,
+			func(*block.Metadata, []byte) error { return nil })
+		if err != nil {
+			return err
 		}
-	}()
-	select {
-	case <-saved:
-	case <-e.closing:
-		select {
-		case <-saved:
-		case <-time.After(scrubSaveWait):
-		}
+		content.Release()
 	}
+	return nil
 }

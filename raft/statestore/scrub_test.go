@@ -1,8 +1,9 @@
 package statestore
 
 import (
+	"context"
+	"errors"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -13,51 +14,103 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func TestScrubFindsColdDamageOnce(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		d := newDamageRig(t, protocol.Level5)
-		d.options.ScrubEvery = time.Minute
-		s := openTest(t, d.options)
-		defer closeTest(t, s)
-		expect := func(replicas, files int) {
-			t.Helper()
-			time.Sleep(2*time.Minute + time.Second)
-			if len(s.Damaged()) != replicas || len(s.DamagedFiles()) != files || len(d.fatal) > 0 {
-				t.Fatalf("damaged are %v and %v, with %d fatal errors", s.Damaged(), s.DamagedFiles(), len(d.fatal))
-			}
+// checkFiles checks files, and returns the replicas and the problems that were found.
+func (d *damageRig) checkFiles(files []filecheck.File) (replicas []raft.ReplicaKey, problems []filecheck.Finding) {
+	d.t.Helper()
+	for _, f := range files {
+		found, err := f.Check(d.t.Context(), filecheck.Unmetered)
+		d.must(err)
+		replicas = append(replicas, found.Replicas...)
+		if found.Cause != nil {
+			problems = append(problems, found)
 		}
-		expect(0, 0)
-		d.flip(2, 50)
-		expect(1, 0)
-		d.must(d.receive(s.Replica(key(2, 1))).Finish())
-		expect(0, 0)
-	})
+	}
+	return replicas, problems
 }
 
-func TestScrubContinuesAfterARestart(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		d := newDamageRig(t, protocol.Level5)
-		d.options.ScrubEvery = time.Hour
-		s := openTest(t, d.options)
-		putRows(t, s.Replica(key(5, 1)))
-		closeTest(t, s)
-		var done uint64
-		for range 2 {
-			s = openTest(t, d.options)
-			time.Sleep(2 * scrubFirstPause)
-			closeTest(t, s)
-			at := s.engine.(*pebbleEngine).scrubber.at
-			if at.done <= done {
-				t.Fatalf("at %+v after file %d", at, done)
-			}
-			done = at.done
+func (d *damageRig) files(s *Store, group raft.GroupID) []filecheck.File {
+	files, err := s.Files(group)
+	d.must(err)
+	return files
+}
+
+// expectScrub checks all files of a store.
+func (d *damageRig) expectScrub(s *Store, replicas, problems int) {
+	d.t.Helper()
+	damaged, found := d.checkFiles(d.files(s, 0))
+	if len(damaged) != replicas || len(s.Damaged()) != replicas || len(found) != problems || len(d.fatal) > 0 {
+		d.t.Fatalf("found %v and %v, marked %v, with %d fatal errors", damaged, found, s.Damaged(), len(d.fatal))
+	}
+}
+
+func TestScrubFindsColdDamageOnce(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	s := openTest(t, d.options)
+	defer closeTest(t, s)
+	d.expectScrub(s, 0, 0)
+	d.flip(2, 50)
+	d.expectScrub(s, 1, 0)
+	d.must(d.receive(s.Replica(key(2, 1))).Finish())
+	d.expectScrub(s, 0, 0)
+}
+
+func TestScrubOnlyReportsBelowLevel5(t *testing.T) {
+	d := newDamageRig(t, protocol.Level4)
+	s := openTest(t, d.options)
+	defer closeTest(t, s)
+	d.flip(2, 50)
+	d.expectScrub(s, 0, 1)
+}
+
+func TestScrubOfAGroup(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	s := openTest(t, d.options)
+	for group, want := range map[raft.GroupID]int{1: 0, 2: 1, 3: 1, 4: 1, 5: 0} {
+		if got := len(d.files(s, group)); got != want {
+			t.Errorf("group %d has %d files, want %d", group, got, want)
 		}
-	})
+	}
+	f := d.files(s, 2)[0]
+	if found, err := f.Check(t.Context(), func(int) error { return context.Canceled }); err == nil || found.Cause != nil {
+		t.Errorf("a cancelled check: %v, %v", found, err)
+	}
+	closeTest(t, s)
+	if _, err := f.Check(t.Context(), filecheck.Unmetered); !errors.Is(err, ErrClosed) {
+		t.Errorf("after Close: %v", err)
+	}
+}
+
+func TestScrubReadsTheFilterOfACutTable(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	s := openTest(t, d.options)
+	defer closeTest(t, s)
+	d.must(d.receive(s.Replica(key(3, 1))).Finish())
+	reader, err := s.engine.(*pebbleEngine).openTable(d.table, func(f vfs.File) vfs.File { return f })
+	d.must(err)
+	layout, err := reader.Layout()
+	d.must(errors.Join(err, reader.Close()))
+	d.flipByteOf(d.table, int64(layout.Filter[0].Offset))
+	if replicas, problems := d.checkFiles(d.files(s, 0)); len(replicas)+len(problems) == 0 {
+		t.Error("the check found nothing")
+	}
+}
+
+// flipByteOf flips a bit of a file that may be in use.
+func (d *damageRig) flipByteOf(path string, at int64) {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	d.must(err)
+	var b [1]byte
+	_, err = f.ReadAt(b[:], at)
+	d.must(err)
+	_, err = f.WriteAt([]byte{b[0] ^ 1}, at)
+	d.must(errors.Join(err, f.Close()))
 }
 
 // Whichever block of keys is damaged, the scrubber finds it. If it marks a replica, a snapshot removes the damage.
@@ -69,9 +122,8 @@ func TestScrubOfEachBlock(t *testing.T) {
 		text[at] ^= 1
 		d.must(os.WriteFile(d.table, text, 0o600))
 		s := openTest(t, d.options)
-		s.engine.(*pebbleEngine).scrubber.step()
-		if len(s.Damaged())+len(s.DamagedFiles()) != 1 {
-			t.Fatalf("byte %d: damaged are %v and %v", at, s.Damaged(), s.DamagedFiles())
+		if replicas, problems := d.checkFiles(d.files(s, 0)); len(replicas)+len(problems) == 0 {
+			t.Fatalf("byte %d: the check found nothing", at)
 		}
 		for _, id := range s.Damaged() {
 			d.must(d.receive(s.Replica(id)).Finish())
@@ -88,20 +140,16 @@ func TestScrubRaisesNoFalseAlarm(t *testing.T) {
 	defer closeTest(t, s)
 	e := s.engine.(*pebbleEngine)
 	var seen []pebble.SSTableInfo
+	var files []filecheck.File
 	checkAll := func() {
 		t.Helper()
 		d.must(s.Flush())
 		levels, err := e.db.SSTables()
 		d.must(err)
 		seen = append(seen, slices.Concat(levels...)...)
-		for _, table := range seen {
-			path := filepath.Join(filepath.Dir(d.table), fileName(table))
-			if err := e.scrubber.read(table, path); err != nil && !isNotExist(err) {
-				t.Fatalf("reading %s: %v", path, err)
-			}
-			if e.scrubber.check(table, path) || len(s.Damaged()) > 0 {
-				t.Fatalf("%s counts as damaged", path)
-			}
+		files = append(files, d.files(s, 0)...)
+		if replicas, problems := d.checkFiles(files); len(replicas)+len(problems) > 0 {
+			t.Fatalf("found %v and %v", replicas, problems)
 		}
 	}
 	d.must(d.receive(s.Replica(key(3, 1))).Finish())
@@ -122,24 +170,26 @@ func TestScrubRaisesNoFalseAlarm(t *testing.T) {
 	}
 }
 
-func TestScrubWithoutFileDescriptors(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		d := newDamageRig(t, protocol.Level5)
-		var exhausted atomic.Bool
-		d.options.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if exhausted.Load() && (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpCreate) {
-				return syscall.EMFILE
-			}
-			return nil
-		}))
-		s := openTest(t, d.options)
-		defer closeTest(t, s)
-		time.Sleep(time.Minute) // Pebble reads the statistics of its tables after it has opened.
-		exhausted.Store(true)
-		s.engine.(*pebbleEngine).scrubber.step()
-		exhausted.Store(false)
-		if len(s.Damaged())+len(s.DamagedFiles()) > 0 {
-			t.Errorf("damaged are %v and %v", s.Damaged(), s.DamagedFiles())
-		}
-	})
+func TestScrubReportsErrorsOfTheSystem(t *testing.T) {
+	for failure, kind := range map[error]errorfs.OpKind{
+		syscall.EMFILE: errorfs.OpOpen, syscall.ENOENT: errorfs.OpOpen, syscall.EIO: errorfs.OpFileReadAt,
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			d := newDamageRig(t, protocol.Level5)
+			var failing atomic.Bool
+			d.options.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if failing.Load() && op.Kind == kind && op.Path == d.table {
+					return failure
+				}
+				return nil
+			}))
+			s := openTest(t, d.options)
+			defer closeTest(t, s)
+			time.Sleep(time.Minute) // Pebble reads the statistics of its tables after it has opened.
+			failing.Store(true)
+			d.expectScrub(s, 0, 1)
+			failing.Store(false)
+			d.expectScrub(s, 0, 0)
+		})
+	}
 }

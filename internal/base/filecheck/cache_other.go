@@ -1,6 +1,6 @@
 //go:build !linux
 
-package statestore
+package filecheck
 
 import "github.com/cockroachdb/pebble/v2/vfs"
 

@@ -1,4 +1,4 @@
-package statestore
+package filecheck
 
 import (
 	"github.com/cockroachdb/pebble/v2/vfs"

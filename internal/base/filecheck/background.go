@@ -1,0 +1,185 @@
+package filecheck
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+const (
+	// firstPause leaves the disk to a node that has just started.
+	firstPause = time.Minute
+	// passShare is the part of the period over which a pass is spread. The rest is a reserve for restarts and slow disks.
+	passShare = 0.5
+	// pauseMax limits the pause after a file, so that the pass over a small store ends sooner.
+	pauseMax = time.Hour
+	// bytesPerSecond is the speed within a file, unless the period demands more.
+	bytesPerSecond = 20 << 20
+	// A file with a problem is checked again after retryMin. The pause doubles up to retryMax.
+	retryMin = 10 * time.Second
+	retryMax = 10 * time.Minute
+)
+
+var errTurnedOff = errors.New("the background check was turned off")
+
+// SetPeriod sets how often Run begins a pass, with immediate effect. 0 turns the passes off.
+func (c *Checker) SetPeriod(period time.Duration) {
+	if c.period.Swap(int64(period)) != int64(period) {
+		signal(c.periodChanged)
+	}
+}
+
+// Run does the background work until ctx ends.
+func (c *Checker) Run(ctx context.Context) {
+	var retries sync.WaitGroup
+	defer retries.Wait()
+	retries.Go(func() { c.retryProblems(ctx) })
+	for c.wait(ctx, time.Now(), func(period time.Duration) time.Duration { return min(period, firstPause) }) == nil {
+		var err error
+		for err == nil {
+			err = c.pass(ctx)
+		}
+		if ctx.Err() == nil && !errors.Is(err, errTurnedOff) {
+			c.options.Logger.Warn("could not check the files, will retry", "err", err)
+		}
+	}
+}
+
+// wait returns when the passes are on, and a pause that depends on their period has passed since from.
+func (c *Checker) wait(ctx context.Context, from time.Time, pause func(period time.Duration) time.Duration) error {
+	for ctx.Err() == nil {
+		var due <-chan time.Time
+		if period := time.Duration(c.period.Load()); period > 0 {
+			due = time.After(pause(period) - time.Since(from))
+		}
+		select {
+		case <-due:
+			return nil
+		case <-c.periodChanged:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
+
+// waitForPass waits until a period has passed since the last pass began, which may have been one on demand.
+func (c *Checker) waitForPass(ctx context.Context) error {
+	for {
+		began := c.Last().Began
+		if began.After(time.Now()) {
+			return nil // The clock was set back, so the age of that pass is unknown.
+		}
+		err := c.wait(ctx, began, func(period time.Duration) time.Duration { return period })
+		if err != nil || c.Last().Began.Equal(began) {
+			return err
+		}
+	}
+}
+
+// pass finishes the current pass, or else waits for the next one and does that.
+func (c *Checker) pass(ctx context.Context) error {
+	at := c.record.Load().Current
+	if at.Began.IsZero() {
+		if err := c.waitForPass(ctx); err != nil {
+			return err
+		}
+		at.Began = time.Now()
+	}
+	files, err := c.list(ctx, 0)
+	if err != nil {
+		return err
+	}
+	if at.Done == 0 {
+		for _, f := range files {
+			at.Through = max(at.Through, f.Number)
+		}
+	}
+	files = slices.DeleteFunc(files, func(f File) bool { return f.Number != 0 && (f.Number <= at.Done || f.Number > at.Through) })
+	total := max(1, at.Bytes+totalBytes(files))
+	for i, f := range files {
+		began := time.Now()
+		found, err := c.checkSlowly(ctx, f, total)
+		if err != nil {
+			return err
+		}
+		at.add(f, found)
+		if f.Number != 0 {
+			at.Done = f.Number
+			c.update(func(r *record) { r.Current = at })
+		}
+		if i == len(files)-1 {
+			break
+		}
+		pause := func(period time.Duration) time.Duration { return min(timeFor(f.Bytes, total, period), pauseMax) }
+		if err := c.wait(ctx, began, pause); err != nil {
+			return err
+		}
+	}
+	at.Ended = time.Now()
+	c.update(func(r *record) {
+		r.complete(at.Pass)
+		r.Current = position{}
+	})
+	return nil
+}
+
+// timeFor returns how long a pass over total bytes may take for some of them.
+func timeFor(bytes, total int64, period time.Duration) time.Duration {
+	return time.Duration(passShare * float64(period) * min(1, float64(bytes)/float64(total)))
+}
+
+// slowly returns how long it takes to read bytes at bytesPerSecond.
+func slowly(bytes int64) time.Duration { return time.Duration(bytes) * (time.Second / bytesPerSecond) }
+
+// checkSlowly checks a file as part of a pass over total bytes.
+func (c *Checker) checkSlowly(ctx context.Context, f File, total int64) (Finding, error) {
+	began := time.Now()
+	found, err := c.check(ctx, f, func(read int64) error {
+		period := time.Duration(c.period.Load())
+		if period <= 0 {
+			return errTurnedOff
+		}
+		return tick.Sleep(ctx, min(slowly(read), timeFor(read, total, period))-time.Since(began))
+	})
+	if err == nil {
+		c.note(f, found)
+	}
+	return found, err
+}
+
+// retryProblems checks files with open problems again, even if the passes are off. A repair may have become possible,
+// or the store may no longer need the file.
+func (c *Checker) retryProblems(ctx context.Context) {
+	for pause := retryMin; ; pause = min(2*pause, retryMax) {
+		var due <-chan time.Time
+		if len(c.Problems()) > 0 {
+			due = time.After(pause)
+		}
+		select {
+		case <-due:
+			c.retry(ctx)
+		case <-c.problemFound:
+			pause = retryMin / 2
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (c *Checker) retry(ctx context.Context) {
+	files, _ := c.list(ctx, 0) // If that fails, the problems stay open.
+	for _, f := range files {
+		if !slices.ContainsFunc(c.Problems(), f.has) {
+			continue
+		}
+		began := time.Now()
+		found, err := c.check(ctx, f, func(read int64) error { return tick.Sleep(ctx, slowly(read)-time.Since(began)) })
+		if err == nil {
+			c.note(f, found)
+		}
+	}
+}

@@ -1,0 +1,202 @@
+package filecheck
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// callersMax limits the calls of Check, of which one reads and the others wait.
+	callersMax = 16
+	// problemsMax limits each list of problems. Further ones are only logged.
+	problemsMax = 100
+	// stepBytes is how much is read between two reports of progress, or two rests.
+	stepBytes = 1 << 20
+)
+
+// ErrBusy means that too many calls of Check are waiting.
+var ErrBusy = errors.New("too many checks of this node's files are waiting: try again later")
+
+// Pass is the result of reading a set of files.
+type Pass struct {
+	Began time.Time `json:"began"`
+	Ended time.Time `json:"ended"`
+	Bytes int64     `json:"bytes"`
+	// Damaged lists the replicas that were found damaged, sorted by group.
+	Damaged []raft.ReplicaKey `json:"damaged,omitempty"`
+	// Problems lists what no repair of a replica will solve.
+	Problems []Problem `json:"problems,omitempty"`
+}
+
+// Problem describes a file that is damaged, missing or could not be read.
+type Problem struct {
+	Path     string `json:"path"`
+	Cause    string `json:"cause"`
+	Repaired bool   `json:"repaired,omitempty"`
+}
+
+// add records the check of a file. Copies of p are not affected.
+func (p *Pass) add(f File, found Finding) {
+	p.Bytes += f.Bytes
+	p.Damaged = slices.Concat(p.Damaged, found.Replicas)
+	slices.SortFunc(p.Damaged, func(a, b raft.ReplicaKey) int {
+		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Replica, b.Replica))
+	})
+	p.Damaged = slices.Compact(p.Damaged)
+	if found.Cause != nil && len(p.Problems) < problemsMax {
+		p.Problems = append(slices.Clip(p.Problems), found.problem(f))
+	}
+}
+
+func (found Finding) problem(f File) Problem {
+	return Problem{Path: f.Path, Cause: found.Cause.Error(), Repaired: found.Repaired}
+}
+
+// Options configures a Checker. All fields are required.
+type Options struct {
+	// FS and Path say where the Checker keeps its record.
+	FS     vfs.FS
+	Path   string
+	Logger *slog.Logger
+	// List returns the files with data of a group, or all files for group 0.
+	List func(context.Context, raft.GroupID) ([]File, error)
+	// OnProblem is called when a problem is first found, and when it is repaired. If both happen at once, there is
+	// one call. newDamage is true for the first call, unless the file may be intact; see IsDamage.
+	OnProblem func(p Problem, newDamage bool)
+}
+
+// Checker checks the files of a node. Its methods are safe for concurrent use.
+type Checker struct {
+	options Options
+	period  atomic.Int64
+	// periodChanged and problemFound wake the background work.
+	periodChanged, problemFound chan struct{}
+	// callers has an element for each call of Check, and reading has one for the call that reads.
+	callers, reading chan struct{}
+
+	// record is replaced under updating, and read without it, so that readers never wait for the disk.
+	updating sync.Mutex
+	record   atomic.Pointer[record]
+}
+
+// New returns a Checker whose period is 0.
+func New(options Options) *Checker {
+	c := &Checker{
+		options:       options,
+		periodChanged: make(chan struct{}, 1), problemFound: make(chan struct{}, 1),
+		callers: make(chan struct{}, callersMax), reading: make(chan struct{}, 1),
+	}
+	c.load()
+	return c
+}
+
+// Last returns the last complete pass over all files, or zero if there was none. The caller must not change it.
+func (c *Checker) Last() Pass { return c.record.Load().Last }
+
+// Problems returns the problems that are not solved yet. The caller must not change them.
+func (c *Checker) Problems() []Problem { return c.record.Load().Open }
+
+// Check reads the files of a group at full speed, or all files for group 0. Unless progress is nil, it is called with
+// numbers of bytes. After an error, the result has what was found until then.
+func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (Pass, error) {
+	select {
+	case c.callers <- struct{}{}:
+		defer func() { <-c.callers }()
+	default:
+		return Pass{}, ErrBusy
+	}
+	select {
+	case c.reading <- struct{}{}:
+		defer func() { <-c.reading }()
+	case <-ctx.Done():
+		return Pass{}, ctx.Err()
+	}
+	if progress == nil {
+		progress = func(_, _ int64) {}
+	}
+	pass := Pass{Began: time.Now()}
+	files, err := c.list(ctx, group)
+	if err != nil {
+		return pass, err
+	}
+	total := totalBytes(files)
+	progress(0, total)
+	for _, f := range files {
+		found, err := c.check(ctx, f, func(read int64) error {
+			progress(pass.Bytes+min(read, f.Bytes), total)
+			return nil
+		})
+		if err != nil {
+			return pass, err
+		}
+		if group == 0 || found.Cause != nil { // The check of a group may skip the damaged part of a file.
+			c.note(f, found)
+		}
+		pass.add(f, found)
+		progress(pass.Bytes, total)
+	}
+	pass.Ended = time.Now()
+	if group == 0 {
+		c.update(func(r *record) { r.complete(pass) })
+	}
+	return pass, nil
+}
+
+// list returns files in the order of a pass. It forgets the problems of files that are no longer needed.
+func (c *Checker) list(ctx context.Context, group raft.GroupID) ([]File, error) {
+	open := c.Problems()
+	files, err := c.options.List(ctx, group)
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range open {
+		if group == 0 && !slices.ContainsFunc(files, func(f File) bool { return f.Path == p.Path }) {
+			c.note(File{Path: p.Path}, Finding{})
+		}
+	}
+	slices.SortStableFunc(files, func(a, b File) int { return cmp.Compare(a.Number-1, b.Number-1) }) // 0 wraps around.
+	return files, nil
+}
+
+// check checks one file. After each stepBytes it calls step with the number of bytes so far.
+func (c *Checker) check(ctx context.Context, f File, step func(read int64) error) (Finding, error) {
+	var read, stepped int64
+	ended := ctx.Err()
+	if ended != nil {
+		return Finding{}, ended
+	}
+	found, err := f.Check(ctx, func(bytes int) error {
+		ended = cmp.Or(ended, ctx.Err())
+		read += int64(bytes)
+		if ended == nil && read-stepped >= stepBytes {
+			stepped = read
+			ended = step(read)
+		}
+		return ended
+	})
+	return found, cmp.Or(ended, err)
+}
+
+func totalBytes(files []File) (total int64) {
+	for _, f := range files {
+		total += f.Bytes
+	}
+	return total
+}
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,76 @@
+package filecheck
+
+import (
+	"context"
+	"errors"
+	"io"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// File is a file of a store.
+type File struct {
+	Path string
+	// Bytes is about how much Check reads.
+	Bytes int64
+	// Number is higher for newer files, which lets a pass continue after a restart. It is 0 for the files that each
+	// start reads anyway. A pass reads those last.
+	Number uint64
+	// Check reads the file, and repairs it if it can. It finds nothing if the store no longer needs the file.
+	// It returns an error only if ctx, the meter or the store has ended.
+	Check func(ctx context.Context, meter Meter) (Finding, error)
+}
+
+// Finding is the result of checking a file. It is zero if the file is intact.
+type Finding struct {
+	// Replicas are marked as damaged, and have data in the damaged file. Their repair removes the damage.
+	Replicas []raft.ReplicaKey
+	// Cause describes a problem that no repair of a replica will solve.
+	Cause error
+	// Repaired is true if the store has solved that problem.
+	Repaired bool
+}
+
+// Meter is called before each read. It may wait to slow the reader down. If it returns an error, the read fails.
+type Meter func(bytes int) error
+
+// Unmetered is a Meter that never waits.
+func Unmetered(int) error { return nil }
+
+// Uncached returns a file whose ReadAt is metered, and is served by the disk instead of the page cache.
+func Uncached(f vfs.File, meter Meter) vfs.File {
+	dropCachedPages(f)
+	return meteredFile{File: f, meter: meter}
+}
+
+type meteredFile struct {
+	vfs.File
+	meter Meter
+}
+
+func (f meteredFile) ReadAt(p []byte, at int64) (int, error) {
+	if err := f.meter(len(p)); err != nil {
+		return 0, err
+	}
+	return f.File.ReadAt(p, at)
+}
+
+// ReadSmall reads at most limit bytes of a file from the disk.
+func ReadSmall(fs vfs.FS, path string, limit int64) ([]byte, error) {
+	f, err := fs.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	content, err := io.ReadAll(io.NewSectionReader(Uncached(f, Unmetered), 0, limit))
+	return content, errors.Join(err, f.Close())
+}
+
+// IsDamage reports whether the cause of a problem lies in the file. It is false if the process merely lacks
+// permission or resources.
+func IsDamage(cause error) bool {
+	return cause != nil && (!disk.Refused(cause) || errors.Is(cause, syscall.EIO))
+}

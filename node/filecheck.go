@@ -1,0 +1,63 @@
+package node
+
+import (
+	"context"
+	"path/filepath"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// checkedFile is the file in the data dir that records how far the files have been checked.
+const checkedFile = "checked"
+
+// fileCheck is the result of reading the node's files.
+type fileCheck = filecheck.Pass
+
+// openFileCheck starts the background check, which reads nothing until it has a period. The stores and the record of
+// failures must be open.
+func (n *Node) openFileCheck() {
+	n.stores.checker = filecheck.New(filecheck.Options{
+		FS:        disk.Private(vfs.Default),
+		Path:      filepath.Join(n.options.DataDir, checkedFile),
+		Logger:    n.logger,
+		List:      n.stores.files,
+		OnProblem: n.fileHasProblem,
+	})
+	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
+}
+
+// files lists the files with the state of a group. For group 0 it lists all files, including those of the log.
+func (s *stores) files(_ context.Context, group raft.GroupID) ([]filecheck.File, error) {
+	return s.states.Files(group)
+}
+
+// fileHasProblem is called when a check finds a problem that is not confined to replicas, and when it repairs one.
+func (n *Node) fileHasProblem(_ filecheck.Problem, newDamage bool) {
+	if newDamage {
+		n.stores.damageFound.Inc()
+	}
+}
+
+// setFileCheckPeriod sets how often the node reads all its files, with immediate effect. 0 means never.
+func (n *Node) setFileCheckPeriod(d time.Duration) { n.stores.checker.SetPeriod(d) }
+
+// checkFiles reads the files of a group now, or all files for group 0. Calls take turns, and fail with
+// filecheck.ErrBusy if too many wait. progress may be nil.
+func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (fileCheck, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.life.ctx, cancel)()
+	return n.stores.checker.Check(ctx, group, progress)
+}
+
+// lastFileCheck returns the last complete pass over all files, or zero if there was none. It survives restarts.
+func (n *Node) lastFileCheck() fileCheck { return n.stores.checker.Last() }
+
+// fileProblems lists the files that are damaged, missing or unreadable now, and that the node could not repair.
+// It survives restarts.
+func (n *Node) fileProblems() []filecheck.Problem { return n.stores.checker.Problems() }
