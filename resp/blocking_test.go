@@ -186,15 +186,13 @@ func TestWorkersTakeTurns(t *testing.T) {
 	adder := dial(t, s.Addr().String())
 	adder.expect("+OK\r\n", "XGROUP", "CREATE", "k", "g", "$", "MKSTREAM")
 	clients := make([]*rawClient, workers)
-	block := func(i int) {
+	block := func(i, blocked int) {
 		clients[i].send(array("XREADGROUP", "GROUP", "g", fmt.Sprint(i), "COUNT", "1", "BLOCK", "0", "STREAMS", "k", ">"))
-		wait.For(t, "all clients are blocked", func() bool {
-			return s.blocked.blocked() == min(i+1, workers) || clients[workers-1] != nil && s.blocked.blocked() == workers
-		})
+		wait.For(t, "the worker is blocked", func() bool { return s.blocked.blocked() == blocked })
 	}
 	for i := range clients {
 		clients[i] = dial(t, s.Addr().String())
-		block(i)
+		block(i, i+1)
 	}
 	m.mu.Lock()
 	before := m.requests
@@ -204,7 +202,7 @@ func TestWorkersTakeTurns(t *testing.T) {
 		if got := clients[n%workers].reply(); !strings.Contains(got, fmt.Sprintf("\r\n%d\r\n", n)) {
 			t.Fatalf("the worker whose turn it was got %q, want entry %d", got, n)
 		}
-		block(n % workers)
+		block(n%workers, workers)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
