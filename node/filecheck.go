@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -32,8 +34,31 @@ func (n *Node) openFileCheck() {
 }
 
 // files lists the files with the state of a group. For group 0 it lists all files, including those of the log.
-func (s *stores) files(_ context.Context, group raft.GroupID) ([]filecheck.File, error) {
-	return s.states.Files(group)
+func (s *stores) files(ctx context.Context, group raft.GroupID) ([]filecheck.File, error) {
+	states, err := s.states.Files(group)
+	if err != nil || group != 0 {
+		return states, err
+	}
+	log, err := s.log.Files(ctx, s.flushState)
+	return append(states, log...), err
+}
+
+// flushState implements logstore.FlushState. It gives up after flushWait, because a flush needs room on the disk.
+func (s *stores) flushState(ctx context.Context, key raft.ReplicaKey) (raft.Index, error) {
+	const flushWait, flushPoll = time.Minute, 50 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, flushWait)
+	defer cancel()
+	state := s.states.Replica(key)
+	applied, _, _, err := state.Applied()
+	if err == nil {
+		err = s.states.AsyncFlush()
+	}
+	for ; err == nil; err = tick.Sleep(ctx, flushPoll) {
+		if durable, err := state.DurableApplied(); err != nil || durable >= applied {
+			return durable, err
+		}
+	}
+	return 0, fmt.Errorf("flush the state of group %d: %w", key.Group, err)
 }
 
 // fileHasProblem is called when a check finds a problem that is not confined to replicas, and when it repairs one.

@@ -39,8 +39,20 @@
 // groups.
 //
 // Open reads all files. Every frame must be intact and have the next number; the
-// log ends at the first one that is not. The store then continues in a new
-// segment.
+// log ends at the first one that is not, unless the later segments hold all entries
+// that are needed. The store then continues in a new segment.
+//
+// # Damage
+//
+// Store.Files lets the owner check all files while the store runs. A damaged side file is written again from memory.
+// A damaged segment is emptied, together with all older ones, and then deleted:
+//
+//   - Entries that are in memory, or whose own checksum is right, are copied to the end of the log.
+//   - Otherwise the replica's log is compacted past them, once its state machine has applied them durably. A follower
+//     that needs them gets a snapshot, and an archive reads them from another replica.
+//   - If the state machine has not applied them, the file stays, and the check reports it.
+//
+// A reader that meets a damaged entry before a check does stops the store.
 //
 // # After a failed sync
 //

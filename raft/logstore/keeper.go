@@ -10,9 +10,12 @@ import (
 // evidenceKeeper records each sync in the evidence file, at most one interval
 // later.
 type evidenceKeeper struct {
-	file  *evidenceFile
 	every time.Duration
 	stop  *disk.Stop
+
+	// using is held while file is written, checked or replaced.
+	using sync.Mutex
+	file  *evidenceFile
 
 	mu      sync.Mutex // guards latest
 	latest  evidence
@@ -63,10 +66,15 @@ func (k *evidenceKeeper) loop() {
 }
 
 func (k *evidenceKeeper) write() error {
+	k.using.Lock()
+	defer k.using.Unlock()
+	return k.file.write(k.noted())
+}
+
+func (k *evidenceKeeper) noted() evidence {
 	k.mu.Lock()
-	latest := k.latest
-	k.mu.Unlock()
-	return k.file.write(latest)
+	defer k.mu.Unlock()
+	return k.latest
 }
 
 // close writes the latest evidence. note must not be called afterwards.

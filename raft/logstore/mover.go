@@ -28,6 +28,9 @@ type moveItem struct {
 
 // encode adds some entries of the oldest segment to the turn.
 func (m *mover) encode(s *Store, t *turn) {
+	if s.files.used[0].damaged {
+		return // Only a rescue can handle unreadable entries.
+	}
 	if m.from != s.files.used[0] || m.number != m.from.header.number {
 		m.left = nil // it has become free in the meantime
 	}
@@ -61,23 +64,37 @@ func (m *mover) choose(s *Store) {
 
 // move adds one run to the turn, if it is still valid, and returns its size.
 func (m *mover) move(s *Store, t *turn, item moveItem) int {
-	g := item.g
-	g.mu.RLock()
-	i, ok := g.findRun(item.first)
-	if !ok || g.runs[i].segment != m.from {
-		g.mu.RUnlock()
+	r, ok := item.valid()
+	if !ok || r.segment != m.from {
 		return 0
 	}
-	r := g.runs[i]
-	lo := max(r.first, g.begin.index+1)
-	g.mu.RUnlock()
-	entries, err := r.read(g.id, lo, r.last)
+	entries, err := item.g.salvage(r)
 	if err != nil {
 		s.stop.Fail(err)
 		return 0
 	}
+	return s.encodeMove(t, item.g, entries)
+}
+
+// valid returns the run without its compacted entries, or false if none of its entries is left.
+func (item moveItem) valid() (run, bool) {
+	g := item.g
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	i, ok := g.findRun(item.first)
+	if !ok {
+		return run{}, false
+	}
+	r := g.runs[i]
+	r.first = max(r.first, g.begin.index+1)
+	return r, true
+}
+
+// encodeMove adds a copy of the valid entries of a run to the turn, and returns its size.
+func (s *Store) encodeMove(t *turn, g *group, entries []raft.Entry) int {
+	first, last := entries[0].Index, entries[len(entries)-1].Index
 	at, length := s.frame.entries(recordMoved, g.id, entries)
-	t.moved = append(t.moved, move{g, run{first: lo, last: r.last, segment: s.files.active(), at: t.base + int64(at), bytes: int32(length)}})
+	t.moved = append(t.moved, move{g, run{first: first, last: last, segment: s.files.active(), at: t.base + int64(at), bytes: int32(length)}})
 	return length
 }
 

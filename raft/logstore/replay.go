@@ -10,8 +10,8 @@ import (
 
 // replayAll rebuilds the in-memory state from the log. The log ends at the first
 // missing or damaged frame. Whether it should have been longer is decided with
-// the side files.
-func (s *Store) replayAll() error {
+// the side files. The frames through synced are known to have been durable.
+func (s *Store) replayAll(synced uint64) error {
 	for i, g := range s.files.used {
 		last := uint64(math.MaxUint64)
 		if i+1 < len(s.files.used) {
@@ -21,6 +21,9 @@ func (s *Store) replayAll() error {
 			return fmt.Errorf("%s: %w", g.name, err)
 		}
 		if last != math.MaxUint64 && g.header.first <= last && s.seq < last { // after a failure, a segment may have no frame that counts
+			if s.replayAfter(i, synced) {
+				return nil
+			}
 			s.log.Error("the log ends in the middle: the segments after this one are ignored", "file", g.name, "frame", s.seq, "should have", last)
 			s.files.discard(i + 1)
 			break
@@ -28,6 +31,30 @@ func (s *Store) replayAll() error {
 	}
 	s.logged = s.seq
 	return s.checkWhole()
+}
+
+// replayAfter starts over with the segments after a damaged one, and reports whether they hold the whole log. They do if
+// all earlier entries have been compacted or moved, because each segment begins with a checkpoint.
+func (s *Store) replayAfter(damaged int, synced uint64) bool {
+	rest := &Store{
+		log:     s.log,
+		files:   &segments{used: s.files.used[damaged+1:]},
+		highest: map[raft.GroupID]raft.ReplicaID{},
+		groups:  map[raft.ReplicaKey]*group{},
+	}
+	if rest.replayAll(synced) != nil || rest.seq < synced {
+		return false
+	}
+	g := s.files.used[damaged]
+	s.log.Warn("a file of the log is damaged, but none of its entries is needed", "file", g.name)
+	g.damaged = true
+	s.files.free = slices.Concat(s.files.free, s.files.used[:damaged+1], rest.files.free)
+	s.files.used = rest.files.used
+	s.seq, s.logged = rest.seq, rest.logged
+	s.groups, s.highest = rest.groups, rest.highest
+	s.identity, s.hasIdentity = rest.identity, rest.hasIdentity
+	s.lost = rest.lost
+	return true
 }
 
 // replaySegment replays the frames of one file, up to the one with the number

@@ -2,6 +2,7 @@ package logstore
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"time"
@@ -173,9 +174,19 @@ const controlBytes = 1 << 10
 // change runs control in the writer's next turn and waits until the turn is
 // durable. If control returns an error, it has changed nothing.
 func (s *Store) change(control func(*turn) error) error {
+	return s.changeWithin(context.Background(), control)
+}
+
+// changeWithin is like change, but stops waiting when ctx ends. control may then still run.
+func (s *Store) changeWithin(ctx context.Context, control func(*turn) error) error {
 	result := make(chan error, 1)
 	if err := s.queue.push(request{control: control, bytes: controlBytes, done: func(err error) { result <- err }}); err != nil {
 		return err
 	}
-	return <-result
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -159,7 +160,7 @@ func (s *segments) bytes() (size, live int64) {
 // next returns a file for the next segment: a free one, or a new one.
 func (s *segments) next(failed <-chan struct{}) (*segment, error) {
 	for i, g := range s.free {
-		if g.size >= s.wanted/segmentGrowth { // the first files are small and not worth reusing, because each segment needs a sync
+		if s.reusable(g) {
 			s.free = slices.Delete(s.free, i, i+1)
 			return g, nil
 		}
@@ -172,9 +173,18 @@ func (s *segments) next(failed <-chan struct{}) (*segment, error) {
 	return makeSegment(s.fs, s.newName(), s.wanted, func(time.Duration) error { return nil })
 }
 
+// reusable reports whether a free file may become the next segment. The first files are too small, because each
+// segment needs a sync.
+func (s *segments) reusable(g *segment) bool { return !g.damaged && g.size >= s.wanted/segmentGrowth }
+
+// has reports whether the file of a segment has not been deleted.
+func (s *segments) has(g *segment) bool {
+	return slices.Contains(s.used, g) || slices.Contains(s.free, g)
+}
+
 // prepare orders a new file for the next segment, unless a free one is suitable.
 func (s *segments) prepare() {
-	if s.asked || slices.ContainsFunc(s.free, func(g *segment) bool { return g.size >= s.wanted/segmentGrowth }) {
+	if s.asked || slices.ContainsFunc(s.free, s.reusable) {
 		return
 	}
 	s.asked = true
@@ -202,7 +212,31 @@ func (s *segments) retire() error {
 		s.used[0] = nil
 		s.used = s.used[1:]
 	}
+	if err := s.removeDamaged(); err != nil {
+		return err
+	}
 	return s.removeSurplus()
+}
+
+// removeDamaged durably deletes the free files that are damaged.
+func (s *segments) removeDamaged() error {
+	for i, g := range slices.Backward(s.free) {
+		if !g.damaged {
+			continue
+		}
+		s.free = slices.Delete(s.free, i, i+1)
+		if err := errors.Join(s.remove(g), disk.SyncDir(s.fs, s.dir)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *segments) remove(g *segment) error {
+	if err := errors.Join(g.file.Close(), s.fs.Remove(g.name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("remove %s: %w", g.name, err)
+	}
+	return nil
 }
 
 // removeSurplus deletes free files that have grown for a large frame, and those
@@ -219,8 +253,8 @@ func (s *segments) removeSurplus() error {
 	}
 	last := min(first+s.freeMax, len(s.free))
 	for _, g := range slices.Concat(s.free[:first], s.free[last:]) {
-		if err := errors.Join(g.file.Close(), s.fs.Remove(g.name)); err != nil {
-			return fmt.Errorf("remove %s: %w", g.name, err)
+		if err := s.remove(g); err != nil {
+			return err
 		}
 	}
 	s.free = slices.Clone(s.free[first:last])

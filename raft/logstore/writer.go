@@ -20,6 +20,10 @@ type turn struct {
 	moved   []move
 	bytes   int
 	started time.Time
+	// rescue, if set, moves entries in this turn instead of the mover.
+	rescue *rescue
+	// failure is a disk error that a request has met. It stops the store before the frame is written.
+	failure error
 }
 
 type answer struct {
@@ -63,6 +67,9 @@ func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]beginning) 
 		t.answer(s.stop.Err())
 		return nil
 	}
+	if t.failure != nil {
+		return t.failure
+	}
 	if err := s.write(t); err != nil {
 		return err
 	}
@@ -82,13 +89,13 @@ func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]beginning) 
 }
 
 // makeRoom starts the next segment if the queued requests do not fit into the
-// current one.
+// current one, or if that is damaged.
 func (s *Store) makeRoom(requests []request) error {
 	bytes := int64(frameHeaderBytes)
 	for _, r := range requests {
 		bytes += int64(r.bytes)
 	}
-	if active := s.files.active(); active.end+bytes <= active.size || active.end <= s.fresh {
+	if active := s.files.active(); !active.damaged && (active.end+bytes <= active.size || active.end <= s.fresh) {
 		return nil // a new segment grows if a frame is larger than the whole file
 	}
 	return s.roll()
@@ -106,7 +113,9 @@ func (s *Store) encode(requests []request, compact map[raft.ReplicaKey]beginning
 	for id, b := range compact {
 		s.encodeCompact(id, b)
 	}
-	if t.durable {
+	if t.rescue != nil {
+		t.rescue.encode(s, t)
+	} else if t.durable {
 		s.mover.encode(s, t)
 	}
 	return t

@@ -70,8 +70,7 @@ func (d *damageRig) must(err error) {
 func (d *damageRig) flip(g uint64, row int) {
 	text, err := os.ReadFile(d.table)
 	d.must(err)
-	text[bytes.Index(text, []byte(rowValue(g, row)))] ^= 1
-	d.must(os.WriteFile(d.table, text, 0o600))
+	d.flipByteOf(d.table, int64(bytes.Index(text, []byte(rowValue(g, row)))))
 }
 
 // meet reads a row that must be unreadable.

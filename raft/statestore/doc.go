@@ -70,6 +70,12 @@
 //
 // The store still stops if replicas share the damaged block, or if failing compactions block all writes.
 //
+// # Checking files
+//
+// Store.Files lets the owner read all files past the caches. Damage in a table marks replicas, as a failed read does.
+// A damaged manifest, OPTIONS or FORMAT file is written again from a copy in memory. Open refuses a manifest that is
+// damaged before its last record, and deletes nothing.
+//
 // # Files
 //
 //	DIR/LOCK, DIR/FORMAT  package disk; kind "statestore"

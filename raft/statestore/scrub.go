@@ -44,6 +44,9 @@ func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
 		}
 		files = append(files, filecheck.File{Path: path, Bytes: int64(t.Size), Number: number, Check: check})
 	}
+	if group == 0 {
+		files = append(files, e.startFiles()...)
+	}
 	return files, err
 }
 

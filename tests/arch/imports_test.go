@@ -76,7 +76,7 @@ var arrows = map[string][]string{
 	"raft":                         {},
 	"raft/rafttest":                {"raft", "internal/base/assert"},
 	"raft/peer":                    {"raft"},
-	"raft/logstore":                {"internal/base/filecheck", "raft", "internal/base/disk", "internal/base/assert"},
+	"raft/logstore":                {"internal/base/tick", "internal/base/filecheck", "raft", "internal/base/disk", "internal/base/assert"},
 	"raft/statestore":              {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits"},
 	"raft/transport":               {"internal/base/backoff", "internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
 	"raft/multiraft":               {"internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},

@@ -268,7 +268,7 @@ func TestDamagedFiles(t *testing.T) {
 	t.Log("data that Pebble refuses")
 	manifest := newest(t, c.Nodes[victim].DataDir, "state", "pebble", "MANIFEST-*")
 	whole := change(t, manifest, func(text []byte) []byte {
-		text[10] ^= 1 // in its first record: Pebble takes damage in a later one for the end of the file
+		text[10] ^= 1
 		return text
 	})
 	c.Start(victim)

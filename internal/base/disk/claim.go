@@ -85,6 +85,27 @@ func (c *Claim) Prepare(level uint32) error {
 	return nil
 }
 
+// CheckFormat returns an error unless the FORMAT file still names the directory's kind and level.
+func (c *Claim) CheckFormat() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	level, err := readFormat(c.fs, c.dir, c.kind)
+	if level == c.level || Refused(err) {
+		return err
+	}
+	return fmt.Errorf("it no longer says %q", formatText(c.kind, c.level))
+}
+
+// RewriteFormat durably writes the FORMAT file again.
+func (c *Claim) RewriteFormat() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.lock == nil {
+		return fmt.Errorf("%s: %w", c.dir, os.ErrClosed)
+	}
+	return writeFormat(c.fs, c.dir, c.kind, c.level)
+}
+
 // Close unlocks the directory.
 func (c *Claim) Close() error {
 	c.mu.Lock()

@@ -33,8 +33,10 @@ func (c *Checker) SetPeriod(period time.Duration) {
 	}
 }
 
-// Run does the background work until ctx ends.
+// Run does the background work until ctx ends. It then waits for the call of Check that is reading, and lets no
+// other one begin, so that the stores can be closed.
 func (c *Checker) Run(ctx context.Context) {
+	defer func() { c.reading <- struct{}{} }()
 	var retries sync.WaitGroup
 	defer retries.Wait()
 	retries.Go(func() { c.retryProblems(ctx) })

@@ -43,6 +43,8 @@ type Problem struct {
 	Path     string `json:"path"`
 	Cause    string `json:"cause"`
 	Repaired bool   `json:"repaired,omitempty"`
+	// Damage is false if the file may be intact; see IsDamage.
+	Damage bool `json:"damage,omitempty"`
 }
 
 // add records the check of a file. Copies of p are not affected.
@@ -59,7 +61,7 @@ func (p *Pass) add(f File, found Finding) {
 }
 
 func (found Finding) problem(f File) Problem {
-	return Problem{Path: f.Path, Cause: found.Cause.Error(), Repaired: found.Repaired}
+	return Problem{Path: f.Path, Cause: found.Cause.Error(), Repaired: found.Repaired, Damage: IsDamage(found.Cause)}
 }
 
 // Options configures a Checker. All fields are required.

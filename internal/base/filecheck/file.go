@@ -3,6 +3,7 @@ package filecheck
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"syscall"
 
@@ -73,4 +74,15 @@ func ReadSmall(fs vfs.FS, path string, limit int64) ([]byte, error) {
 // permission or resources.
 func IsDamage(cause error) bool {
 	return cause != nil && (!disk.Refused(cause) || errors.Is(cause, syscall.EIO))
+}
+
+// Repair calls repair if cause is damage, and returns the outcome. cause is nil for an intact file.
+func Repair(cause error, repair func() error) Finding {
+	if !IsDamage(cause) {
+		return Finding{Cause: cause}
+	}
+	if err := repair(); err != nil {
+		return Finding{Cause: fmt.Errorf("%w; it could not be repaired: %v", cause, err)}
+	}
+	return Finding{Cause: cause, Repaired: true}
 }

@@ -1,0 +1,21 @@
+package filecheck
+
+import (
+	"context"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// Format returns the FORMAT file of a store.
+func Format(claim *disk.Claim, fs vfs.FS, dir string) File {
+	path := fs.PathJoin(dir, "FORMAT")
+	return File{Path: path, Check: func(context.Context, Meter) (Finding, error) {
+		_, err := ReadSmall(fs, path, 1) // This replaces the cached content by that of the disk.
+		if err == nil {
+			err = claim.CheckFormat()
+		}
+		return Repair(err, claim.RewriteFormat), nil
+	}}
+}

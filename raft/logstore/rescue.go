@@ -1,0 +1,134 @@
+package logstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// rescueWait is the pause while a reader still uses a segment that is to be deleted.
+const rescueWait = 10 * time.Millisecond
+
+// rescue empties a damaged segment. It also empties all older ones, because the chain of segments cannot have a gap.
+// The writer uses it during a turn, and its owner between turns.
+type rescue struct {
+	target *segment
+	// durable has the indexes through which logs may be compacted.
+	durable map[raft.ReplicaKey]raft.Index
+	// left has the runs that are still to be moved, those of the oldest segment first.
+	left []rescueItem
+	// blocked is true if the first of them can be neither read nor compacted.
+	blocked bool
+	// done is true once the file has been deleted.
+	done bool
+}
+
+type rescueItem struct {
+	moveItem
+	segment uint64
+}
+
+// rescue returns when the writer has deleted a segment that is marked as damaged.
+func (s *Store) rescue(ctx context.Context, target *segment, flush FlushState) error {
+	r := &rescue{target: target, durable: map[raft.ReplicaKey]raft.Index{}}
+	for {
+		err := s.changeWithin(ctx, func(t *turn) error {
+			t.rescue = r // If two rescues share a turn, the other one gets no step.
+			return nil
+		})
+		switch {
+		case err != nil || r.done:
+			return err
+		case r.blocked:
+			err = r.unblock(ctx, flush)
+		case len(r.left) == 0:
+			err = tick.Sleep(ctx, rescueWait)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// unblock flushes the state machine whose unreadable entries hold the rescue up, unless that was done already.
+func (r *rescue) unblock(ctx context.Context, flush FlushState) (err error) {
+	id := r.left[0].g.id
+	if _, flushed := r.durable[id]; flushed {
+		return fmt.Errorf("group %d has not applied the unreadable entries from %d on", id.Group, r.left[0].first)
+	}
+	r.blocked = false
+	r.durable[id], err = flush(ctx, id)
+	return err
+}
+
+// encode adds the next step of the rescue to a turn, after the turn's requests.
+func (r *rescue) encode(s *Store, t *turn) {
+	r.done = !s.files.has(r.target)
+	if len(r.left) == 0 && slices.Contains(s.files.used, r.target) {
+		r.choose(s)
+	}
+	for moved := 0; len(r.left) > 0 && moved < moveBytesMax; r.left = r.left[1:] {
+		item := r.left[0]
+		old, valid := item.valid()
+		if !valid || old.segment.header.number != item.segment {
+			continue
+		}
+		if entries, err := item.g.salvage(old); err == nil {
+			moved += s.encodeMove(t, item.g, entries)
+			continue
+		}
+		old.segment.damaged = true
+		if moved > 0 {
+			return // The moves of a turn take effect after its frame, so they would undo a compaction.
+		}
+		b := item.g.beginningAfter(old)
+		if b.index > r.durable[item.g.id] {
+			r.blocked = true
+			return
+		}
+		s.log.Warn("compacting a log past unreadable entries, which the state machine has applied",
+			"group", item.g.id.Group, "replica", item.g.id.Replica, "through", b.index)
+		s.encodeCompact(item.g.id, b)
+	}
+}
+
+// choose lists the runs in the target and before it.
+func (r *rescue) choose(s *Store) {
+	for _, g := range s.all() {
+		g.mu.RLock()
+		for _, old := range g.runs {
+			if number := old.segment.header.number; number <= r.target.header.number {
+				r.left = append(r.left, rescueItem{moveItem{g, old.first}, number})
+			}
+		}
+		g.mu.RUnlock()
+	}
+	slices.SortStableFunc(r.left, func(a, b rescueItem) int { return cmp.Compare(a.segment, b.segment) })
+}
+
+// salvage returns the entries of a run from memory, or else from its file. Each run has its own checksum, so most
+// runs of a damaged segment are readable. Only the writer may call it.
+func (g *group) salvage(r run) ([]raft.Entry, error) {
+	if entries, _ := g.recent(r.first, r.last+1, math.MaxInt); entries != nil {
+		return entries, nil
+	}
+	return r.read(g.id, r.first, r.last)
+}
+
+// beginningAfter returns the earliest beginning of the log that leaves out an unreadable run. It needs an entry whose
+// term is still known. Only the writer may call it.
+func (g *group) beginningAfter(unreadable run) beginning {
+	i, _ := g.findRun(unreadable.last)
+	for _, next := range g.runs[i+1:] {
+		if entries, err := g.salvage(next); err == nil {
+			return beginning{index: entries[0].Index, term: entries[0].Term}
+		}
+	}
+	return beginning{index: g.last, term: g.lastTerm}
+}

@@ -1,0 +1,234 @@
+package statestore
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"math"
+	"math/bits"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+)
+
+// Pebble reads its manifest and its options only when it opens, and cannot be told to write them again. So the store
+// keeps both in memory, and replaces a damaged file itself.
+
+// manifestBytes is the size from which Pebble begins a new manifest, once the changes outweigh the list of tables.
+const manifestBytes = 1 << 20
+
+// mirrorFS keeps a copy of Pebble's current manifest and options.
+type mirrorFS struct {
+	vfs.FS
+	manifest atomic.Pointer[manifestFile]
+	// options has the content of the OPTIONS files by path. It does not change after Open.
+	options map[string][]byte
+	// repairing is held during a repair, because it uses a temporary file with a fixed name.
+	repairing sync.Mutex
+}
+
+// Unwrap implements vfs.FS.
+func (fs *mirrorFS) Unwrap() vfs.FS { return fs.FS }
+
+// Create implements vfs.FS.
+func (fs *mirrorFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := fs.FS.Create(name, category)
+	if err != nil || !strings.HasPrefix(fs.PathBase(name), "MANIFEST-") {
+		return f, err
+	}
+	m := &manifestFile{File: f, path: name}
+	m.content.Store(new([]byte))
+	fs.manifest.Store(m)
+	return m, nil
+}
+
+// Rename implements vfs.FS. Pebble writes its options to a temporary file first.
+func (fs *mirrorFS) Rename(from, to string) error {
+	if strings.HasPrefix(fs.PathBase(to), "OPTIONS-") {
+		content, err := filecheck.ReadSmall(fs.FS, from, math.MaxInt64)
+		if err != nil {
+			return err
+		}
+		fs.options = map[string][]byte{to: content}
+	}
+	return fs.FS.Rename(from, to)
+}
+
+// manifestFile is a manifest that Pebble writes. Pebble calls only Write, Sync and Close.
+type manifestFile struct {
+	path string
+	// content is what has been written. It only grows, and is replaced under mu.
+	content atomic.Pointer[[]byte]
+
+	mu sync.Mutex // guards all below
+	vfs.File
+	closed bool
+	// failed is set if a repair has left it unknown which file a crash would keep. Nothing may count as durable then.
+	failed error
+}
+
+func (m *manifestFile) Write(p []byte) (int, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	content := append(*m.content.Load(), p...)
+	n, err := m.File.Write(p)
+	if err == nil {
+		m.content.Store(&content)
+	}
+	return n, err
+}
+
+func (m *manifestFile) Sync() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.failed != nil {
+		return m.failed
+	}
+	return m.File.Sync()
+}
+
+func (m *manifestFile) Close() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.closed = true
+	return m.File.Close()
+}
+
+// startFiles lists the files other than tables that the next Open needs.
+func (e *pebbleEngine) startFiles() []filecheck.File {
+	m := e.mirror.manifest.Load()
+	files := []filecheck.File{
+		filecheck.Format(e.claim, e.fs, e.damage.dir),
+		e.mirroredFile(m.path, *m.content.Load(), func() bool { return e.mirror.manifest.Load() == m }, func() error { return e.rewriteManifest(m) }),
+	}
+	for path, content := range e.mirror.options {
+		rewrite := func() error { return disk.WriteFile(e.fs, path, bytes.Clone(content)) }
+		files = append(files, e.mirroredFile(path, content, func() bool { return true }, rewrite))
+	}
+	return files
+}
+
+// mirroredFile returns a file that must begin with a known content for as long as it is needed.
+func (e *pebbleEngine) mirroredFile(path string, content []byte, needed func() bool, rewrite func() error) filecheck.File {
+	check := func(context.Context, filecheck.Meter) (filecheck.Finding, error) {
+		if err := e.beginScrub(); err != nil {
+			return filecheck.Finding{}, err
+		}
+		defer e.scrubs.running.Done()
+		stored, cause := filecheck.ReadSmall(e.fs, path, int64(len(content)))
+		if cause == nil && !bytes.Equal(stored, content) {
+			cause = errors.New("its content differs from what was written")
+		}
+		if cause == nil || !needed() {
+			return filecheck.Finding{}, nil
+		}
+		e.mirror.repairing.Lock()
+		defer e.mirror.repairing.Unlock()
+		return filecheck.Repair(cause, rewrite), nil
+	}
+	return filecheck.File{Path: path, Bytes: int64(len(content)), Check: check}
+}
+
+// rewriteManifest replaces the file of a manifest. Most of it is written without the lock: on a full disk that write
+// waits for compactions to make room, and those need the manifest.
+func (e *pebbleEngine) rewriteManifest(m *manifestFile) error {
+	content := *m.content.Load()
+	if endOfChunks(content, 0) != len(content) {
+		return errors.New("the copy in memory is damaged")
+	}
+	dir := e.fs.PathDir(m.path)
+	temp := e.fs.PathJoin(dir, "manifest.tmp")
+	f, err := e.fs.Create(temp, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(bytes.Clone(content))
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err == nil {
+		_, err = f.Write(bytes.Clone((*m.content.Load())[len(content):]))
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	if err != nil || m.closed {
+		return errors.Join(err, f.Close(), e.fs.Remove(temp))
+	}
+	_ = m.File.Close() // Its content no longer matters.
+	m.File = f
+	if err := errors.Join(e.fs.Rename(temp, m.path), disk.SyncDir(e.fs, dir)); err != nil {
+		m.failed = fmt.Errorf("replace the manifest: %w", err)
+		e.stop.Fail(m.failed)
+	}
+	return m.failed
+}
+
+// A manifest consists of blocks, which are filled with chunks. A chunk has a checksum (4 bytes), a length (2), a
+// type (1), and a record or a part of one.
+const (
+	manifestBlockBytes = 32 << 10
+	chunkHeaderBytes   = 7
+	chunkWhole         = 1
+	chunkFirst         = 2
+	chunkChecksumMask  = 0xa282ead8
+)
+
+// checkManifest refuses a manifest in which intact records follow a damaged one. Pebble would take the damage for the
+// end of the file, open an old state, and delete all newer tables. A crash can only damage the last record, because
+// each one is synced before the next is written.
+func checkManifest(o Options, dir string) error {
+	name, err := atomicfs.ReadMarker(o.FS, dir, "manifest")
+	if err != nil || name == "" {
+		return nil // The store is new, or Pebble will report the error.
+	}
+	content, err := filecheck.ReadSmall(o.FS, o.FS.PathJoin(dir, name), math.MaxInt64)
+	if err != nil {
+		return nil
+	}
+	damage := endOfChunks(content, 0)
+	for at := damage + 1; at+chunkHeaderBytes < len(content); at++ {
+		if kind := content[at+chunkHeaderBytes-1]; kind != chunkWhole && kind != chunkFirst || inTrailer(at) {
+			continue
+		}
+		if at = endOfChunks(content, at); at == len(content) {
+			return &DamagedError{Dir: o.Dir, Err: fmt.Errorf("%s has a damaged record at offset %d", name, damage)}
+		}
+	}
+	return nil
+}
+
+// inTrailer reports whether the rest of a block is too short for a chunk.
+func inTrailer(at int) bool { return manifestBlockBytes-at%manifestBlockBytes < chunkHeaderBytes }
+
+// endOfChunks returns the end of the intact chunks that begin at an offset of a manifest.
+func endOfChunks(content []byte, at int) int {
+	for at < len(content) {
+		if inTrailer(at) {
+			at++
+			continue
+		}
+		chunk := content[at:]
+		if len(chunk) < chunkHeaderBytes {
+			break
+		}
+		end := chunkHeaderBytes + int(binary.LittleEndian.Uint16(chunk[4:]))
+		if end > len(chunk) {
+			break
+		}
+		sum := crc32.Checksum(chunk[chunkHeaderBytes-1:end], crc32.MakeTable(crc32.Castagnoli))
+		if bits.RotateLeft32(sum, -15)+chunkChecksumMask != binary.LittleEndian.Uint32(chunk) {
+			break
+		}
+		at += end
+	}
+	return at
+}

@@ -1,0 +1,77 @@
+package statestore
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	for i, spoil := range []func(path string){
+		func(path string) { d.flipByteOf(path, 10) },
+		func(path string) { d.must(os.Remove(path)) },
+	} {
+		s := openTest(t, d.options)
+		files := s.engine.(*pebbleEngine).startFiles()
+		for _, f := range files {
+			spoil(f.Path)
+		}
+		_, problems := d.checkFiles(d.files(s, 0))
+		if len(problems) != 3 || !problems[0].Repaired || !problems[1].Repaired || !problems[2].Repaired {
+			t.Fatalf("found %v", problems)
+		}
+		later := key(uint64(5+i), 1)
+		put(t, s.Replica(later), 1, "k=v")
+		d.must(s.Flush())
+		d.expectScrub(s, 0, 0)
+		closeTest(t, s)
+
+		s = openTest(t, d.options)
+		if _, found, err := s.Replica(later).Get([]byte("k")); !found || s.Level() != protocol.Level5 {
+			t.Errorf("a write after the repair: found %v, %v, at level %d", found, err, s.Level())
+		}
+		closeTest(t, s)
+	}
+}
+
+func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	s := openTest(t, d.options)
+	m := s.engine.(*pebbleEngine).mirror.manifest.Load()
+	var starts []int
+	for g := uint64(5); g < 8; g++ {
+		starts = append(starts, len(*m.content.Load()))
+		put(t, s.Replica(key(g, 1)), 1, strings.Repeat("k", 25_000)+"=v") // Such records span blocks.
+		d.must(s.Flush())
+	}
+	whole, dir := *m.content.Load(), filepath.Dir(m.path)
+	closeTest(t, s)
+	if end := endOfChunks(whole, 0); end != len(whole) || end < 2*manifestBlockBytes {
+		t.Fatalf("%d of %d bytes are intact", end, len(whole))
+	}
+	tables, _ := filepath.Glob(filepath.Join(dir, "*.sst"))
+	for _, at := range []int{starts[0], starts[0] + 5, starts[1] + 100, starts[2] - 1} {
+		d.flipByteOf(m.path, int64(at))
+		_, err := Open(d.options)
+		if left, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(left, tables) {
+			t.Fatalf("byte %d: %v; %d of %d tables are left", at, err, len(left), len(tables))
+		}
+		d.flipByteOf(m.path, int64(at))
+	}
+
+	options, err := d.options.withDefaults()
+	d.must(err)
+	holed := bytes.Clone(whole)
+	clear(holed[starts[2]:][:512])
+	for _, torn := range [][]byte{whole[:starts[2]+3], whole[:len(whole)-1], holed} {
+		d.must(os.WriteFile(m.path, torn, 0o600))
+		d.must(checkManifest(options, dir))
+	}
+}
