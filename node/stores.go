@@ -67,6 +67,12 @@ func (n *Node) openStores(filesMax int) error {
 		HotBytes:     hotBytes,
 		OpenFilesMax: filesMax,
 		OnDamage:     n.replicaDamaged,
+		Replicas:     s.replicas,
+		OnMended: func(key raft.ReplicaKey) {
+			if host := n.host.Load(); host != nil {
+				host.Damaged(key)
+			}
+		},
 		OnFlushed: func() {
 			if host := n.host.Load(); host != nil {
 				host.Flushed()
@@ -84,6 +90,14 @@ func (n *Node) openStores(filesMax int) error {
 	n.life.running.Go(n.watchRoom)
 	go s.reclaim(n.life.ctx, n.logger)
 	return nil
+}
+
+// replicas lists the replicas that have a log. Each gets it before it has any state.
+func (s *stores) replicas() (keys []raft.ReplicaKey) {
+	for _, record := range s.log.Replicas() {
+		keys = append(keys, record.ID)
+	}
+	return keys
 }
 
 // close closes the stores that are open.

@@ -49,7 +49,14 @@ func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool,
 			return false, e.giveUp(files, err)
 		}
 	}
-	if err := e.stop.Try(func() error { return e.db.Ingest(context.Background(), files) }); err != nil {
+	e.buffers.writes.RLock()
+	defer e.buffers.writes.RUnlock()
+	err = e.stop.Try(func() error { return e.db.Ingest(context.Background(), files) })
+	if IsDamage(err) && e.contains() {
+		e.removeAll(files)
+		return false, nil
+	}
+	if err != nil {
 		return false, e.failed(fmt.Errorf("ingest: %w", err))
 	}
 	e.signalFlushed()
@@ -91,6 +98,14 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 	if parts != nil && rest < len(sorted) {
 		parts = append(parts, sorted[rest:])
 	}
+	for _, part := range parts {
+		// To fill a gap, Pebble splits a table, and needs the block before the gap; see widen.
+		whole = append(whole[:prefixBytes], t.refKey(part[0])...)
+		stored.SeekLTWithLimit(whole, whole)
+		if err := stored.Error(); err != nil {
+			return nil, err
+		}
+	}
 	return parts, nil
 }
 
@@ -127,8 +142,12 @@ func (e *pebbleEngine) giveUp(files []string, err error) error {
 	if !errors.As(err, &full) {
 		return e.failed(fmt.Errorf("write bulk data: %w", err))
 	}
+	e.removeAll(files)
+	return nil
+}
+
+func (e *pebbleEngine) removeAll(files []string) {
 	for _, name := range files {
 		_ = e.fs.Remove(name) // the last one may not exist, and Open removes what is left
 	}
-	return nil
 }

@@ -15,10 +15,17 @@ import (
 // then stops or marks the replica: see Options.OnDamage.
 func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
 
+// damageError is an error for which IsDamage is true.
+type damageError struct{ error }
+
+func (e damageError) Unwrap() error        { return e.error }
+func (e damageError) Is(target error) bool { return target == pebble.ErrCorruption }
+
 // Damaged lists the replicas that are marked as damaged, sorted by id.
 func (s *Store) Damaged() []raft.ReplicaKey { return s.engine.damaged().list() }
 
-// Damaged reports whether the replica is marked as damaged. Only an Install or Destroy removes the mark.
+// Damaged reports whether the replica is marked as damaged. An Install or Destroy removes the mark. See also Patch
+// and Options.OnMended.
 func (r *Replica) Damaged() bool { return r.engine.damaged().has(r.id) }
 
 // Contain durably marks the replica as damaged after a read has failed with err. It returns false if err is another

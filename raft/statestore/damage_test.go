@@ -12,8 +12,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -44,6 +42,7 @@ func newDamageRig(t *testing.T, level uint32) *damageRig {
 	d.options = Options{
 		Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
 		OnFatal: func(err error) { d.fatal <- err }, OnDamage: func(raft.ReplicaKey) {},
+		Replicas: func() []raft.ReplicaKey { return []raft.ReplicaKey{key(2, 1), key(3, 1), key(4, 1), key(5, 1)} },
 	}
 	s := openTest(t, d.options)
 	d.must(s.Prepare(level))
@@ -136,9 +135,10 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 	d.must(err)
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
 	_, _, err = old.Get(rowKey(50))
-	if owners, err := s.engine.(*pebbleEngine).locate(*pebble.ExtractDataCorruptionInfo(err)); len(owners) > 0 || err != nil {
-		t.Errorf("a view from before the repair blames %v, %v", owners, err)
+	if !IsDamage(err) {
+		t.Errorf("a view from before the repair: %v", err)
 	}
+	d.expectScrub(s, 1, 0)
 	_ = old.Close()
 	d.must(s.Replica(key(4, 1)).Destroy())
 	d.must(d.compact(s))
@@ -178,7 +178,6 @@ func TestDamageThatStopsTheStore(t *testing.T) {
 	}{
 		"beside an older release": {level: protocol.Level4, row: 50},
 		"without OnDamage":        {level: protocol.Level5, row: 50, optOut: true},
-		"in a shared block":       {level: protocol.Level5, row: 99},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDamageRig(t, c.level)

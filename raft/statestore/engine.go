@@ -13,6 +13,8 @@ type engine interface {
 	newIter(lo, hi []byte) (rawIter, error)
 	// newDurableIter shows what would be left after a crash now.
 	newDurableIter(lo, hi []byte) (rawIter, error)
+	// durableApplied returns the applied record that would be left after a crash now.
+	durableApplied(prefix []byte) (value []byte, ok bool, err error)
 	// newBatch starts a batch for a replica.
 	newBatch(r *Replica) rawBatch
 	// newView shows the current state of lo..hi. It is for one goroutine and for
@@ -23,6 +25,8 @@ type engine interface {
 	// newSnapshot is like newView, but may be kept for long.
 	newSnapshot(lo, hi []byte) (rawView, error)
 	newInstall(lo, hi []byte) rawInstall
+	// newPatch is like newInstall for a part of a replica. It keeps the applied record.
+	newPatch(target span) rawInstall
 	// estimateBytes is about how much room lo..hi takes in files.
 	estimateBytes(lo, hi []byte) (int64, error)
 	// bufferedBytes is the size of the latest commits to a replica, which are only in memory.
@@ -32,6 +36,12 @@ type engine interface {
 
 	// damaged has the marked replicas. An install or an excise removes a mark.
 	damaged() *marks
+	// unreadable returns the damage that has been located.
+	unreadable() spans
+	// owners lists the replicas that may have data, without reading any.
+	owners() []raft.ReplicaKey
+	// contains reports whether the store continues after damage.
+	contains() bool
 	// contain durably marks a replica. It returns false if damage stops the store.
 	contain(id raft.ReplicaKey, cause error) bool
 	// different has the replicas that markDifferent has marked.

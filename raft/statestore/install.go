@@ -42,8 +42,9 @@ func (in *Install) record(key, value []byte) error {
 
 // Finish replaces the replica's state, atomically and durably. It verifies this
 // by reading the applied record back. After ErrBadStream (the stream is
-// incomplete) and ErrNoRoom nothing has changed. Nothing may be committed to the
-// replica during the call.
+// incomplete), ErrNoRoom and an error for which IsDamage is true, nothing has
+// changed, unless the store has stopped. Nothing may be committed to the replica
+// during the call.
 func (in *Install) Finish() error {
 	if in.err == nil && !in.stream.ended {
 		in.err = fmt.Errorf("%w: it ends after %d records without an end mark", ErrBadStream, in.stream.records)
@@ -65,7 +66,7 @@ func (in *Install) Finish() error {
 func (in *Install) verify() error {
 	a, ok, err := readApplied(in.replica.prefix, in.replica.engine.newDurableIter)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the installed state: %v", err) // IsDamage would say that nothing has changed.
 	}
 	if !ok || a.Index != in.mark.Index || a.Term != in.mark.Term {
 		return fmt.Errorf("installed the state at index %d, but the disk has that at index %d", in.mark.Index, a.Index)

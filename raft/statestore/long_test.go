@@ -26,3 +26,5 @@ func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
 
 func TestLongScrubOfEachBlock(t *testing.T) { TestScrubOfEachBlock(t) }
+
+func TestLongDamageOfEachBlock(t *testing.T) { TestDamageOfEachBlock(t) }

@@ -131,15 +131,13 @@ func (m *Model) change(generation uint64, ops []modelOp) error {
 
 // replace durably replaces lo..hi by pairs. Other data stays as durable as it
 // was.
-func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair) error {
+func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, repaired func(span)) error {
 	m.mu.Lock()
 	if generation != m.generation {
 		m.mu.Unlock()
 		return ErrClosed
 	}
-	delete(m.damage.spans, splitPrefix(lo))
-	m.damage.marks.remove(splitPrefix(lo))
-	m.damage.different.remove(splitPrefix(lo))
+	repaired(span{lo, hi})
 	for _, tree := range append(m.versions, m.durable) {
 		deleteSpan(tree, lo, hi)
 		for _, p := range pairs {
@@ -213,6 +211,10 @@ func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
 	return &modelIter{engine: e, tree: e.model.readDurable(), lo: lo, hi: hi}, nil
 }
 
+func (e modelEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
+	return modelView{e, e.model.readDurable()}.get(prefix, nil)
+}
+
 func (e modelEngine) prefetch([]byte, []uint32) {}
 
 func (e modelEngine) bufferedBytes([]byte) int { return 0 }
@@ -234,7 +236,7 @@ func (e modelEngine) newInstall(lo, hi []byte) rawInstall {
 }
 
 func (e modelEngine) excise(lo, hi []byte) error {
-	return e.model.replace(e.generation, lo, hi, nil)
+	return e.model.replace(e.generation, lo, hi, nil, e.model.damage.replaced)
 }
 
 func (e modelEngine) flush() error {
@@ -374,7 +376,26 @@ func (in *modelInstall) add(key, value []byte) error {
 }
 
 func (in *modelInstall) finish() error {
-	return in.engine.model.replace(in.engine.generation, in.lo, in.hi, in.pairs)
+	return in.engine.model.replace(in.engine.generation, in.lo, in.hi, in.pairs, in.engine.model.damage.replaced)
 }
 
 func (in *modelInstall) abort() error { return nil }
+
+type modelPatch struct{ modelInstall }
+
+func (e modelEngine) newPatch(target span) rawInstall {
+	return &modelPatch{modelInstall{engine: e, lo: target.lo, hi: target.hi}}
+}
+
+func (p *modelPatch) finish() error {
+	e := p.engine
+	applied, err := appliedToKeep(e, span{p.lo, p.hi})
+	if err != nil {
+		return err
+	}
+	if err := e.flush(); err != nil {
+		return err
+	}
+	pairs := append(p.pairs, modelPair{p.lo[:prefixBytes], applied})
+	return e.model.replace(e.generation, p.lo, p.hi, pairs, e.model.damage.patched)
+}

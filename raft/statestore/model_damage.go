@@ -1,7 +1,6 @@
 package statestore
 
 import (
-	"bytes"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -9,33 +8,65 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// modelDamage is the damage of a Model. The model's lock guards spans and onDamage.
+// modelDamage is the damage of a Model. The model's lock guards all but the marks.
 type modelDamage struct {
-	spans    map[raft.ReplicaKey]pebble.KeyRange
+	// spans is all damage, and located is the part that a read has met.
+	spans, located spans
+	// records has the unreadable version of a replica's applied record. Newer ones are readable.
+	records  map[raft.ReplicaKey]string
 	onDamage func(raft.ReplicaKey)
 	marks    marks
 
 	different marks
 }
 
-// Damage makes the keys in [lo, hi) of a replica unreadable, until its state is replaced. A nil bound means no bound.
-// The store notices it when such a key is read.
+// patched removes the damage from a span, and the mark if nothing else is known.
+func (d *modelDamage) patched(s span) {
+	id := splitPrefix(s.lo)
+	d.spans = d.spans.without(s)
+	d.located = d.located.without(s)
+	if !d.different.has(id) && !d.located.overlaps(spanOf(id)) {
+		d.marks.remove(id)
+	}
+}
+
+// replaced removes all damage of a replica.
+func (d *modelDamage) replaced(s span) {
+	d.different.remove(splitPrefix(s.lo))
+	delete(d.records, splitPrefix(s.lo))
+	d.patched(s)
+}
+
+// Damage makes the keys in [lo, hi) of a replica unreadable, until an Install or a Patch replaces them. A nil bound means
+// no bound. Each call adds a range, which the store notices when one of its keys is read.
 func (m *Model) Damage(id raft.ReplicaKey, lo, hi []byte) {
 	lo, hi = m.Inspect().Replica(id).bounds(lo, hi)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.damage.spans == nil {
-		m.damage.spans = make(map[raft.ReplicaKey]pebble.KeyRange)
+	m.damage.spans = m.damage.spans.with(span{lo, hi})
+}
+
+// DamageApplied makes the durable applied record of a replica unreadable. A later commit writes a readable one.
+func (m *Model) DamageApplied(id raft.ReplicaKey) {
+	prefix := spanOf(id).lo
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	record, ok := treeGet(m.durable, prefix)
+	if !ok {
+		return
 	}
-	m.damage.spans[id] = pebble.KeyRange{Start: lo, End: hi}
+	if m.damage.records == nil {
+		m.damage.records = make(map[raft.ReplicaKey]string)
+	}
+	m.damage.records[id] = string(record)
+	m.damage.spans = m.damage.spans.with(span{prefix, keyAfter(prefix)})
 }
 
 // HasDamage reports whether a replica has unreadable keys, whether or not the store has noticed.
 func (m *Model) HasDamage(id raft.ReplicaKey) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	_, has := m.damage.spans[id]
-	return has
+	return m.damage.spans.overlaps(spanOf(id))
 }
 
 // OnDamage is Options.OnDamage for all stores on the model, at any feature level.
@@ -54,16 +85,48 @@ func (m *Model) Inspect() *Store {
 
 // check returns an error if a key is unreadable, and marks its replica.
 func (e modelEngine) check(key []byte) error {
-	id := splitPrefix(key)
-	e.model.mu.Lock()
-	span, has := e.model.damage.spans[id]
-	e.model.mu.Unlock()
-	if !has || e.inspects || bytes.Compare(key, span.Start) < 0 || bytes.Compare(key, span.End) >= 0 {
+	if e.inspects || !e.model.locate(key) {
 		return nil
 	}
 	err := fmt.Errorf("key %x: %w", key, pebble.ErrCorruption)
-	e.contain(id, err)
+	e.contain(splitPrefix(key), err)
 	return err
+}
+
+// locate reports whether a key is unreadable, and records the range around it.
+func (m *Model) locate(key []byte) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	d, id := &m.damage, splitPrefix(key)
+	if !d.spans.contains(key) {
+		return false
+	}
+	if record, _ := treeGet(m.newest(), key); len(key) == prefixBytes && string(record) != d.records[id] {
+		return false
+	}
+	for _, s := range d.spans.within(spanOf(id)) {
+		if s.contains(key) {
+			d.located = d.located.with(s)
+		}
+	}
+	return true
+}
+
+func (e modelEngine) unreadable() spans {
+	e.model.mu.Lock()
+	defer e.model.mu.Unlock()
+	return e.model.damage.located
+}
+
+func (e modelEngine) owners() (ids []raft.ReplicaKey) {
+	_ = e.model.Inspect().EachApplied(func(id raft.ReplicaKey, _ raft.Index) { ids = append(ids, id) })
+	return ids
+}
+
+func (e modelEngine) contains() bool {
+	e.model.mu.Lock()
+	defer e.model.mu.Unlock()
+	return e.model.damage.onDamage != nil
 }
 
 func (e modelEngine) damaged() *marks { return &e.model.damage.marks }

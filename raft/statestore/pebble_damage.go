@@ -4,49 +4,46 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-const (
-	// markName is the name of the file that marks a replica, with its group and its replica id.
-	markName = "DAMAGED-%d-%d"
-	// reportsMax limits the reports that wait. Further ones are dropped, and the next failed read repeats them.
-	// It is small, because most reports are about the same block, and each may cause a table to be read.
-	reportsMax = 2
-	// retryPause slows down a compaction that keeps failing, because Pebble repeats it at once.
-	retryPause = 250 * time.Millisecond
-	// locateRest is the pause after damage was located, as a multiple of the time that it took.
-	locateRest = 10
-)
+// markName is the name of the file that marks a replica, with its group and its replica id.
+const markName = "DAMAGED-%d-%d"
 
 // containment is what a store needs to continue with damaged tables.
 type containment struct {
 	dir      string
 	log      *slog.Logger
 	onDamage func(raft.ReplicaKey)
+	onMended func(raft.ReplicaKey)
+	replicas func() []raft.ReplicaKey
 	marks    marks
-	reports  chan pebble.DataCorruptionInfo
+	known    atomic.Pointer[damageMap]
+	reports  reports
+	// found wakes mendLoop after new damage was located.
+	found chan struct{}
 	// turn has an element while a replica is being marked or replaced. So damage of an old state never marks a new one.
 	turn chan struct{}
-	// retries is true if background work has failed on damage, and its next attempt has not been delayed yet.
-	retries atomic.Bool
 	// different has the replicas that differ from their groups. They are in marks too.
 	different marks
+	// contained has the replicas that Contain has marked since Open. They need a repair even if the damage goes away.
+	contained marks
+	// unlocated has the replicas that Open has found marked without a known reason, until recheck has read their files.
+	unlocated marks
 }
 
-// openContainment reads the marks of a store.
+// openContainment reads the marks and the damage map of a store.
 func openContainment(o Options) (*containment, error) {
 	c := &containment{
-		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage,
-		reports: make(chan pebble.DataCorruptionInfo, reportsMax), turn: make(chan struct{}, 1),
+		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage, onMended: o.OnMended, replicas: o.Replicas,
+		reports: reports{added: make(chan struct{}, 1)}, found: make(chan struct{}, 1), turn: make(chan struct{}, 1),
 	}
 	names, err := o.FS.List(o.Dir)
 	if err != nil {
@@ -60,7 +57,7 @@ func openContainment(o Options) (*containment, error) {
 		}
 	}
 	c.loadDifferent(names)
-	return c, nil
+	return c, c.loadMap(o.FS)
 }
 
 // inTurn runs do while no other replica is being marked or replaced.
@@ -74,36 +71,6 @@ func (c *containment) inTurn(do func() error) error {
 // release would ignore the marks, and its leaders would repair nothing.
 func (e *pebbleEngine) contains() bool {
 	return e.damage.onDamage != nil && e.level() >= protocol.Level5
-}
-
-// listenForDamage changes a listener that stops the store, so that it reports damaged tables to locateLoop.
-func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
-	stopping := *l
-	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
-		if !e.contains() {
-			stopping.DataCorruption(info)
-			return
-		}
-		select {
-		case e.damage.reports <- info:
-		default:
-		}
-		if e.damage.retries.Swap(false) {
-			e.rest(retryPause) // BackgroundError cannot wait, because it runs under Pebble's lock.
-		}
-	}
-	l.BackgroundError = func(err error) {
-		if pebble.ExtractDataCorruptionInfo(err) == nil || !e.contains() || e.stop.Err() != nil {
-			stopping.BackgroundError(err)
-			return
-		}
-		e.damage.retries.Store(true)
-	}
-	l.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
-		if strings.Contains(info.Reason, "L0") && len(e.damage.marks.list()) > 0 {
-			e.stop.Fail(errors.New("stored data is damaged, and has blocked compactions for so long that no replica can write"))
-		}
-	}
 }
 
 // rest waits for d. It returns false at once if the store closes.
@@ -124,40 +91,121 @@ func (e *pebbleEngine) isClosing() bool {
 	}
 }
 
-// locateLoop marks the replicas that reported damage belongs to. If that is not possible, it stops the store.
-func (e *pebbleEngine) locateLoop() {
-	for {
-		select {
-		case info := <-e.damage.reports:
-			var took time.Duration
-			err := e.damage.inTurn(func() error {
-				began := time.Now()
-				defer func() { took = time.Since(began) }()
-				return e.stop.Try(func() error { return e.markOwners(info) })
-			})
-			if err != nil {
-				e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, err, info.Details))
-				return
-			}
-			e.rest(locateRest * took)
-		case <-e.closing:
-			return
-		}
+// closedErr returns ErrClosed once the store closes.
+func (e *pebbleEngine) closedErr() error {
+	if e.isClosing() {
+		return ErrClosed
 	}
+	return nil
 }
 
-func (e *pebbleEngine) markOwners(info pebble.DataCorruptionInfo) error {
-	owners, err := e.locate(info)
-	for _, id := range owners {
-		err = errors.Join(err, e.mark(id, fmt.Errorf("%s: %w", info.Path, info.Details)))
+// resumeContainment locates the damage that was known before Open, and that of some more files.
+func (e *pebbleEngine) resumeContainment(files []uint64) error {
+	if !e.contains() {
+		return nil
 	}
-	return err
+	defer signal(e.damage.found)
+	e.dropKeptFiles()
+	marked := e.damage.marks.list()
+	for _, id := range marked {
+		e.damage.unlocated.add(id)
+	}
+	if err := e.examine(slices.AppendSeq(files, maps.Keys(e.damage.known.Load().files))...); err != nil {
+		return err
+	}
+	unreadable := e.unreadable()
+	for _, id := range marked {
+		if unreadable.overlaps(spanOf(id)) || e.different().has(id) {
+			e.damage.unlocated.remove(id)
+		}
+	}
+	return nil
+}
+
+// examine reads files, and brings the map and the marks up to date. The caller has the turn.
+func (e *pebbleEngine) examine(files ...uint64) error {
+	located := make(map[uint64]fileDamage)
+	for _, file := range files {
+		d, err := e.locate(file)
+		if err != nil {
+			return fmt.Errorf("locate the damage in %s: %w", e.tablePath(file), err)
+		}
+		located[file] = d
+	}
+	before := e.damage.known.Load().files
+	if err := e.changeMap(func(m *damageMap) { maps.Copy(m.files, located) }); err != nil {
+		return err
+	}
+	m := e.damage.known.Load()
+	for file, d := range m.files {
+		if !before[file].exists() {
+			e.damage.log.Error("a file is damaged", "file", e.tablePath(file), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
+			signal(e.damage.found)
+		}
+	}
+	return errors.Join(e.rescueApplied(m.inFiles(), e.owners()), e.settleMarks())
+}
+
+// owners returns the sorted replicas that may have data in the store. These are the ones of Options.Replicas, and removed
+// ones that were marked or that touch damage.
+func (e *pebbleEngine) owners() []raft.ReplicaKey {
+	if !e.contains() {
+		return nil
+	}
+	var all marks
+	for _, id := range slices.Concat(e.damage.replicas(), e.damage.marks.list()) {
+		all.add(id)
+	}
+	for _, s := range e.damage.known.Load().inFiles() {
+		all.add(splitPrefix(s.lo))
+		if len(s.hi) > prefixBytes {
+			all.add(splitPrefix(s.hi))
+		}
+	}
+	return all.list()
+}
+
+// settleMarks marks the replicas that have unreadable spans, and removes the marks that have lost their reason. The
+// caller has the turn.
+func (e *pebbleEngine) settleMarks() error {
+	c, unreadable := e.damage, e.unreadable()
+	if len(unreadable)+len(c.marks.list()) == 0 {
+		return nil
+	}
+	for _, id := range e.owners() {
+		switch {
+		case unreadable.overlaps(spanOf(id)):
+			if err := e.mark(id, e.causeOf(id)); err != nil {
+				return err
+			}
+		case c.marks.has(id) && !c.different.has(id) && !c.contained.has(id) && !c.unlocated.has(id):
+			if err := e.unmark(id); err != nil {
+				return err
+			}
+			c.log.Info("the data of a damaged replica is readable again", "group", id.Group, "replica", id.Replica)
+			c.onMended(id)
+		}
+	}
+	return nil
+}
+
+// causeOf says why a replica has unreadable spans.
+func (e *pebbleEngine) causeOf(id raft.ReplicaKey) error {
+	for file, d := range e.damage.known.Load().files {
+		if d.spans.overlaps(spanOf(id)) {
+			return fmt.Errorf("%s: %w", e.tablePath(file), d.cause)
+		}
+	}
+	return errHole
 }
 
 func (e *pebbleEngine) damaged() *marks { return &e.damage.marks }
 
 func (e *pebbleEngine) contain(id raft.ReplicaKey, cause error) bool {
-	return e.contains() && e.stop.Err() == nil && e.damage.inTurn(func() error { return e.mark(id, cause) }) == nil
+	return e.contains() && e.stop.Err() == nil && e.damage.inTurn(func() error {
+		e.damage.contained.add(id)
+		return e.mark(id, cause)
+	}) == nil
 }
 
 func (e *pebbleEngine) markPath(id raft.ReplicaKey) string {
@@ -186,13 +234,19 @@ func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 	if err := e.unmarkDifferent(id); err != nil {
 		return err
 	}
-	err := e.fs.Remove(e.markPath(id))
-	if err == nil || isNotExist(err) {
-		err = disk.SyncDir(e.fs, e.damage.dir)
-	}
-	if err != nil {
+	if err := e.removeDurably(e.markPath(id)); err != nil {
 		return e.failed(fmt.Errorf("remove the mark of a damaged replica: %w", err))
 	}
+	e.damage.contained.remove(id)
+	e.damage.unlocated.remove(id)
 	e.damage.marks.remove(id)
 	return nil
+}
+
+// unmarkIfWhole removes the mark of a replica after a patch, unless it needs further repairs. The caller has the turn.
+func (e *pebbleEngine) unmarkIfWhole(id raft.ReplicaKey) error {
+	if e.different().has(id) || e.unreadable().overlaps(spanOf(id)) {
+		return nil
+	}
+	return e.unmark(id)
 }

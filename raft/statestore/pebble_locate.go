@@ -2,118 +2,224 @@ package statestore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/sstable/block/blockkind"
+	"github.com/cockroachdb/pebble/v2/sstable/colblk"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
 
-// errShared means that no snapshot can remove the damage. To cut a replica out of a table, Pebble reads the table's
-// index and the blocks at both ends of the replica.
-var errShared = errors.New("the damage is not confined to one replica")
+// badBlocksMax is how many damaged blocks of a file are located one by one. Further ones share a span.
+const badBlocksMax = 16
 
-// locate returns the replicas that must be replaced to remove the damage from a table. Pebble only reports the bounds of
-// the table, which may span all replicas of the node. If all of them were marked, one bit on each node would leave
-// no group with a whole replica.
-func (e *pebbleEngine) locate(info pebble.DataCorruptionInfo) ([]raft.ReplicaKey, error) {
-	first, last := info.Bounds.Start, info.Bounds.End.Key
-	if len(first) < prefixBytes {
-		return nil, errShared
+// fileDamage is what cannot be read in a file.
+type fileDamage struct {
+	// spans include the readable key on each side of a damaged block. An iterator reads one key beyond its bounds,
+	// and so does an excise.
+	spans spans
+	// filter is true if the Bloom filter is damaged, which loses no record.
+	filter bool
+	// offsets are the positions of damaged blocks.
+	offsets []int64
+	// cause is the first failure.
+	cause error
+}
+
+func (d fileDamage) exists() bool { return len(d.spans) > 0 || d.filter }
+
+// locator reads a file to find out which keys are unreadable. Pebble only reports the bounds of the table, which may
+// span all replicas of the node.
+type locator struct {
+	vfs.File
+	reader *sstable.Reader
+	found  fileDamage
+	// lastRead is the position of the block that was read last.
+	lastRead int64
+	// err is the first failure that does not prove damage.
+	err error
+}
+
+func (l *locator) ReadAt(p []byte, at int64) (int, error) {
+	l.lastRead = at
+	return l.File.ReadAt(p, at)
+}
+
+// locate reads the live tables of a file from the disk.
+func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
+	tables := e.tablesIn(file)
+	if len(tables) == 0 {
+		return fileDamage{}, nil // An old view has read a file that was replaced since.
 	}
-	table, live, err := e.liveTable(info.Path, first, last)
-	if !live {
-		return nil, err // An old view has read a table that was replaced since.
+	l := new(locator)
+	reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File {
+		l.File = filecheck.Uncached(f, func(int) error { return e.closedErr() })
+		return l
+	})
+	if err == nil {
+		defer reader.Close()
+		l.reader = reader
+		err = readRangeDeletions(reader)
 	}
-	end := endOf(table)
-	if bytes.Compare(end, successor(first[:prefixBytes])) <= 0 {
-		return []raft.ReplicaKey{splitPrefix(first)}, nil
-	}
-	reader, err := e.openTable(info.Path, func(f vfs.File) vfs.File { return f })
-	if err != nil {
-		if _, live, _ := e.liveTable(info.Path, first, last); !live {
-			return nil, nil // A compaction has just deleted it.
+	unusable := l.failed(err)
+	for _, t := range tables {
+		if unusable {
+			l.found.spans = l.found.spans.with(boundsOf(t))
+		} else {
+			l.scan(boundsOf(t))
 		}
-		return nil, errShared
 	}
-	defer reader.Close()
-	return unreadableIn(reader, first, end)
+	if !unusable {
+		l.checkFilter()
+		l.found.spans = e.withDeletions(l.found.spans)
+	}
+	return l.found, cmp.Or(e.closedErr(), l.err)
 }
 
-// endOf returns the first key after a table.
-func endOf(t pebble.SSTableInfo) []byte {
-	if t.Largest.IsExclusiveSentinel() {
-		return t.Largest.UserKey
-	}
-	return append(bytes.Clone(t.Largest.UserKey), 0)
-}
-
-func fileName(t pebble.SSTableInfo) string { return t.BackingSSTNum.String() + ".sst" }
-
-// liveTable finds the table with this file and these bounds. Several tables share a file after a part was cut out.
-func (e *pebbleEngine) liveTable(path string, first, last []byte) (table pebble.SSTableInfo, live bool, err error) {
-	levels, err := e.db.SSTables()
-	for _, t := range slices.Concat(levels...) {
-		if bytes.Equal(t.Smallest.UserKey, first) && bytes.Equal(t.Largest.UserKey, last) &&
-			fileName(t) == e.fs.PathBase(path) {
-			return t, true, nil
+// withDeletions adds the range deletions that begin or end in damaged spans. An iterator that meets one jumps to its
+// other end, even if that is out of bounds.
+func (e *pebbleEngine) withDeletions(damaged spans) spans {
+	for {
+		wider := damaged
+		for _, s := range damaged {
+			for _, t := range e.tablesOver(s) {
+				_ = e.readTable(t, func(reader *sstable.Reader) error { // If this table is damaged, it gets its own spans.
+					return eachRangeDeletion(reader, func(deleted span) {
+						if deleted = deleted.within(boundsOf(t)); s.contains(deleted.lo) || s.contains(deleted.hi) {
+							wider = wider.with(deleted)
+						}
+					})
+				})
+			}
 		}
+		if slices.EqualFunc(wider, damaged, span.equal) {
+			return damaged
+		}
+		damaged = wider
 	}
-	return table, false, err
 }
 
-// openTable opens a file for reads that bypass the block cache. They go through the result of wrap.
-func (e *pebbleEngine) openTable(path string, wrap func(vfs.File) vfs.File) (*sstable.Reader, error) {
-	file, err := e.fs.Open(path)
-	if err != nil {
-		return nil, err
+// failed records the result of a read, and reports whether it is an error.
+func (l *locator) failed(err error) bool {
+	if IsDamage(err) {
+		l.found.cause = cmp.Or(l.found.cause, err)
+		l.found.offsets = append(l.found.offsets, l.lastRead)
+	} else {
+		l.err = cmp.Or(l.err, err)
 	}
-	readable, err := sstable.NewSimpleReadable(wrap(file))
-	if err != nil {
-		return nil, errors.Join(err, file.Close())
-	}
-	reader, err := sstable.NewReader(context.Background(), readable, e.options.MakeReaderOptions())
-	if err != nil {
-		return nil, errors.Join(err, readable.Close())
-	}
-	return reader, nil
+	return err != nil
 }
 
-// unreadableIn reads the keys in [from, end) of a file, and returns the replicas with unreadable blocks. It returns
-// errShared if such a block is at the border between two replicas, or if the damage is not in a block of keys.
-func unreadableIn(reader *sstable.Reader, from, end []byte) (owners []raft.ReplicaKey, err error) {
-	for bytes.Compare(from, end) < 0 {
-		prefix, err := readKeys(reader, from, end)
-		if err == nil {
+// scan finds the unreadable spans of one table. Like Pebble's iterators, it looks one key beyond both ends.
+func (l *locator) scan(table span) {
+	add := func(lo, hi []byte) { l.found.spans = l.found.spans.with(span{lo, hi}.within(table)) }
+	if l.failed(iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekLT(table.lo, 0) })) {
+		add(table.lo, keyAfter(table.lo))
+	}
+	for from := table.lo; less(from, table.hi) && l.err == nil; {
+		last, err := readKeys(l.reader, from, table.hi)
+		if !l.failed(err) {
+			return
+		}
+		lo := higher(last, from)
+		next := l.keyAfterDamage(lo, table.hi)
+		add(lo, keyAfter(next))
+		from = higher(next, keyAfter(lo))
+	}
+}
+
+// keyAfterDamage returns a readable key after the block that has just failed, or end if there is none.
+func (l *locator) keyAfterDamage(from, end []byte) []byte {
+	next := end
+	for len(l.found.offsets) <= badBlocksMax {
+		separator := l.separatorOf(l.lastRead)
+		if separator == nil {
 			break
 		}
-		if prefix == nil && len(owners) == 0 {
-			prefix = from[:prefixBytes] // The first block of the table has no neighbour before it.
+		err := iterate(l.reader, nil, nil, func(it sstable.Iterator) {
+			if kv := it.SeekGE(keyAfter(separator), 0); kv != nil {
+				next = bytes.Clone(kv.K.UserKey)
+			}
+		})
+		if !l.failed(err) {
+			return next
 		}
-		if prefix == nil || !IsDamage(err) {
-			return nil, errShared
+	}
+	// Without the help of the index, the damage ends where a scan from the other side fails.
+	l.failed(iterate(l.reader, from, nil, func(it sstable.Iterator) {
+		for kv := it.SeekLT(end, 0); kv != nil; kv = it.Prev() {
+			next = bytes.Clone(kv.K.UserKey)
 		}
-		owners = append(owners, splitPrefix(prefix))
-		from = successor(prefix)
-	}
-	if len(owners) == 0 {
-		return nil, errShared
-	}
-	return owners, nil
+	}))
+	return next
 }
 
-// readKeys reads the keys in [from, end) of a file. It returns the prefix of the last one that it could read, or nil.
-func readKeys(reader *sstable.Reader, from, end []byte) (prefix []byte, err error) {
-	iter, err := reader.NewIter(sstable.NoTransforms, from, end, sstable.AssertNoBlobHandles)
-	if err != nil {
-		return nil, err
+// separatorOf returns the index's upper bound for the keys of the block at an offset, or nil if that is not known.
+func (l *locator) separatorOf(offset int64) (separator []byte) {
+	layout, err := l.reader.Layout()
+	if err != nil || !layout.Format.BlockColumnar() {
+		return nil
 	}
-	for kv := iter.SeekGE(from, 0); kv != nil; kv = iter.Next() {
-		prefix = append(prefix[:0], kv.K.UserKey[:prefixBytes]...)
+	for _, h := range layout.Index {
+		content, err := readBlock(l.reader, h)
+		if err != nil {
+			return nil
+		}
+		var index colblk.IndexIter
+		err = index.Init(l.reader.Comparer, content.BlockData(), sstable.NoTransforms)
+		for ok := err == nil && index.First(); ok; ok = index.Next() {
+			if data, err := index.BlockHandleWithProperties(); err == nil && int64(data.Offset) == offset {
+				separator = bytes.Clone(index.Separator())
+			}
+		}
+		content.Release()
 	}
-	return prefix, errors.Join(iter.Error(), iter.Close())
+	return separator
+}
+
+// checkFilter looks up a key, which reads the filter first.
+func (l *locator) checkFilter() {
+	absent := []byte{0xff}
+	err := iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekPrefixGE(absent, absent, 0) })
+	l.found.filter = !slices.Contains(l.found.offsets, l.lastRead) && l.failed(err)
+}
+
+// readBlock reads and checks one block. The result must be released.
+func readBlock(reader *sstable.Reader, h block.Handle) (block.BufferHandle, error) {
+	return reader.BlockReader().Read(context.Background(), block.NoReadEnv, nil, h, blockkind.Metadata,
+		func(*block.Metadata, []byte) error { return nil })
+}
+
+// readRangeDeletions reads a block that each use of a file needs.
+func readRangeDeletions(reader *sstable.Reader) error {
+	return eachRangeDeletion(reader, func(span) {})
+}
+
+func eachRangeDeletion(reader *sstable.Reader, visit func(span)) error {
+	iter, err := reader.NewRawRangeDelIter(context.Background(), sstable.NoFragmentTransforms, sstable.NoReadEnv)
+	if iter == nil {
+		return err
+	}
+	defer iter.Close()
+	deleted, err := iter.First()
+	for ; deleted != nil; deleted, err = iter.Next() {
+		visit(span{bytes.Clone(deleted.Start), bytes.Clone(deleted.End)})
+	}
+	return err
+}
+
+// readKeys reads the keys in [from, end) of a file, and the one after them. It returns the last one in the range that it
+// could read, or nil.
+func readKeys(reader *sstable.Reader, from, end []byte) (last []byte, err error) {
+	err = iterate(reader, nil, nil, func(it sstable.Iterator) {
+		for kv := it.SeekGE(from, 0); kv != nil && less(kv.K.UserKey, end); kv = it.Next() {
+			last = append(last[:0], kv.K.UserKey...)
+		}
+	})
+	return last, err
 }

@@ -49,6 +49,9 @@ func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 		}
 		lo := appendPrefix(nil, id)
 		err := e.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true) })
+		if IsDamage(err) && e.contains() {
+			continue // It shares a table with a damaged replica.
+		}
 		var full *disk.FullError
 		if err != nil && !errors.As(err, &full) && ctx.Err() == nil && !errors.Is(err, pebble.ErrCancelledCompaction) {
 			return fmt.Errorf("reclaim room of group %d: %w", id.Group, err)

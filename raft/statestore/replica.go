@@ -116,7 +116,11 @@ func (r *Replica) applied() (a appliedRecord, ok bool, err error) {
 // DurableApplied returns the applied index that would be left after a crash now,
 // or 0 if nothing is durable. For many replicas use Store.EachDurable.
 func (r *Replica) DurableApplied() (raft.Index, error) {
-	a, _, err := readApplied(r.prefix, r.engine.newDurableIter)
+	value, ok, err := r.engine.durableApplied(r.prefix)
+	if err != nil || !ok {
+		return 0, err
+	}
+	a, err := decodeApplied(value)
 	return a.Index, err
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/sstable/block"
-	"github.com/cockroachdb/pebble/v2/sstable/block/blockkind"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
@@ -124,36 +123,42 @@ func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string,
 			}
 			if cause != nil {
 				again = true
-				marked, problem := e.handleUnreadable(t, path, cause)
-				found.Replicas = append(found.Replicas, marked...)
-				found.Cause = cmp.Or(found.Cause, problem)
+				found = e.handleUnreadable(number, cause, found)
 			}
 		}
 	}
 	return found, nil
 }
 
-// handleUnreadable marks the replicas whose repair will remove the damage from a table. If that is not possible, it
-// returns a problem.
-func (e *pebbleEngine) handleUnreadable(t pebble.SSTableInfo, path string, cause error) (marked []raft.ReplicaKey, problem error) {
+// handleUnreadable marks the replicas whose repair will remove the damage from a file, or rewrites a file that has lost no
+// record. It adds the result to found.
+func (e *pebbleEngine) handleUnreadable(file uint64, cause error, found filecheck.Finding) filecheck.Finding {
+	var damage fileDamage
+	var marked []raft.ReplicaKey
 	if IsDamage(cause) && e.contains() {
-		info := pebble.DataCorruptionInfo{Path: path, Details: cause}
-		info.Bounds.Start, info.Bounds.End.Key = t.Smallest.UserKey, t.Largest.UserKey
 		err := e.damage.inTurn(func() error {
-			err := e.stop.Try(func() error { return e.markOwners(info) })
-			marked = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !spansPrefix(t, appendPrefix(nil, id)) })
+			err := e.stop.Try(func() error { return e.examine(file) })
+			damage = e.damage.known.Load().files[file]
+			marked = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.overlaps(spanOf(id)) })
 			return err
 		})
 		if err != nil {
 			cause = fmt.Errorf("%w: %w", err, cause)
-		} else if len(marked) > 0 {
-			return marked, nil
+		} else if !damage.exists() {
+			return found // A repair has just removed the damage, or the second read has succeeded.
 		}
 	}
-	if _, live, err := e.liveTable(path, t.Smallest.UserKey, t.Largest.UserKey); !live && err == nil {
-		return marked, nil // A compaction or a repair has just removed it.
+	switch {
+	case len(marked) > 0:
+		found.Replicas = marked
+	case damage.filter:
+		e.tend(func() error { return e.rewriteFile(file) })
+		found.Cause = cause
+		found.Repaired = len(e.tablesIn(file)) == 0
+	case len(e.tablesIn(file)) > 0:
+		found.Cause = cause
 	}
-	return marked, cause
+	return found
 }
 
 // scrubTable reads all blocks that a table needs from the disk.
@@ -189,8 +194,7 @@ func scrubSharedBlocks(reader *sstable.Reader) error {
 		if h.Length == 0 {
 			continue
 		}
-		content, err := reader.BlockReader().Read(context.Background(), block.NoReadEnv, nil, h, blockkind.Metadata,
-			func(*block.Metadata, []byte) error { return nil })
+		content, err := readBlock(reader, h)
 		if err != nil {
 			return err
 		}

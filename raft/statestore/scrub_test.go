@@ -187,8 +187,13 @@ func TestScrubReportsErrorsOfTheSystem(t *testing.T) {
 			defer closeTest(t, s)
 			time.Sleep(time.Minute) // Pebble reads the statistics of its tables after it has opened.
 			failing.Store(true)
-			d.expectScrub(s, 0, 1)
+			if errors.Is(failure, syscall.EMFILE) {
+				d.expectScrub(s, 0, 1)
+			} else {
+				d.expectScrub(s, 3, 0)
+			}
 			failing.Store(false)
+			time.Sleep(2 * recheckFirst)
 			d.expectScrub(s, 0, 0)
 		})
 	}

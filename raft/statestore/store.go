@@ -53,17 +53,44 @@ func (s *Store) Replica(id raft.ReplicaKey) *Replica {
 
 // EachDurable calls visit for every replica with durable state, sorted by id,
 // with the applied index that would be left after a crash now. All indexes are
-// from the same moment.
+// from the same moment, unless there is damage. With Options.OnDamage, it skips
+// the replicas whose applied records are unreadable.
 func (s *Store) EachDurable(visit func(raft.ReplicaKey, raft.Index)) error {
-	return s.each(s.engine.newDurableIter, visit)
+	return s.each(s.engine.newDurableIter, (*Replica).DurableApplied, visit)
 }
 
 // EachApplied is like EachDurable for the visible state, durable or not.
 func (s *Store) EachApplied(visit func(raft.ReplicaKey, raft.Index)) error {
-	return s.each(s.engine.newIter, visit)
+	return s.each(s.engine.newIter, (*Replica).Index, visit)
 }
 
-func (s *Store) each(open func(lo, hi []byte) (rawIter, error), visit func(raft.ReplicaKey, raft.Index)) (err error) {
+// each scans the applied records. If the scan meets damage, it looks up the remaining ones with indexOf.
+func (s *Store) each(open func(lo, hi []byte) (rawIter, error), indexOf func(*Replica) (raft.Index, error), visit func(raft.ReplicaKey, raft.Index)) error {
+	var visited []byte
+	err := scanApplied(open, func(id raft.ReplicaKey, index raft.Index) {
+		visited = appendPrefix(visited[:0], id)
+		visit(id, index)
+	})
+	if !IsDamage(err) || !s.engine.contains() {
+		return err
+	}
+	for _, id := range s.engine.owners() {
+		r := s.Replica(id)
+		if !less(visited, r.prefix) {
+			continue
+		}
+		index, err := indexOf(r)
+		if err != nil && !IsDamage(err) {
+			return err
+		}
+		if index != 0 {
+			visit(id, index)
+		}
+	}
+	return nil
+}
+
+func scanApplied(open func(lo, hi []byte) (rawIter, error), visit func(raft.ReplicaKey, raft.Index)) (err error) {
 	iter, err := open(nil, nil)
 	if err != nil {
 		return fmt.Errorf("list replicas: %w", err)

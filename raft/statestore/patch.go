@@ -1,0 +1,115 @@
+package statestore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+)
+
+// KeyRange is the range [Lo, Hi) of a replica's keys. A nil bound means no bound.
+type KeyRange struct{ Lo, Hi []byte }
+
+// Unreadable returns the sorted, disjoint ranges in which reads may fail. A Patch of each of them makes the replica
+// whole. The result may be empty for a damaged replica, if the damage has not been located or only a snapshot helps.
+// The call does not read the disk.
+func (r *Replica) Unreadable() (ranges []KeyRange) {
+	if !r.Damaged() {
+		return nil
+	}
+	for _, s := range r.engine.unreadable().within(span{r.prefix, r.end}) {
+		var own KeyRange
+		if len(s.lo) > prefixBytes {
+			own.Lo = bytes.Clone(s.lo[prefixBytes:])
+		}
+		if less(s.hi, r.end) {
+			own.Hi = bytes.Clone(s.hi[prefixBytes:])
+		}
+		ranges = append(ranges, own)
+	}
+	return ranges
+}
+
+// Patch replaces a range of a replica with the content that it has at the replica's applied index. It keeps little in
+// memory. Only one goroutine may use it at a time. It must be ended with Finish or Abort.
+type Patch struct {
+	replica *Replica
+	raw     rawInstall
+	// rest is the part of the range after the last key that was added.
+	rest span
+	// whole is scratch memory for a key with its prefix.
+	whole []byte
+	// err is the first failure. All later calls return it.
+	err   error
+	ended bool
+}
+
+var errPatchEnded = errors.New("the patch has ended")
+
+// NewPatch starts to receive the content of a range, which need not be one that Unreadable has returned.
+func (r *Replica) NewPatch(keys KeyRange) *Patch {
+	lo, hi := r.bounds(keys.Lo, keys.Hi)
+	target := span{r.key(keys.Lo), hi}
+	p := &Patch{replica: r, raw: r.engine.newPatch(target), rest: span{lo, hi}}
+	if target.isEmpty() {
+		p.err = fmt.Errorf("%w: the range from %q to %q is empty", ErrBadStream, keys.Lo, keys.Hi)
+	}
+	return p
+}
+
+// Add adds a record, and does not keep its memory. The error is ErrBadStream if the keys do not ascend or lie outside
+// the range.
+func (p *Patch) Add(key, value []byte) error {
+	p.whole = append(append(p.whole[:0], p.replica.prefix...), key...)
+	if p.err == nil && !p.rest.contains(p.whole) {
+		p.err = fmt.Errorf("%w: key %.100q is out of order or outside the range", ErrBadStream, key)
+	}
+	if p.err == nil {
+		p.rest.lo = append(append(p.rest.lo[:0], p.whole...), 0)
+		p.err = p.raw.add(p.whole, value)
+	}
+	return p.failure()
+}
+
+// Finish makes the applied index durable, and then replaces the range atomically and durably. Nothing may be committed
+// to the replica during the call. Open views are not affected. The mark goes with the last unreadable range, unless the
+// replica is different.
+//
+// Nothing has changed after ErrBadStream, ErrNoRoom, ErrNoState, or an error for which IsDamage is true. The latter is
+// the result if the applied record cannot be read.
+func (p *Patch) Finish() error {
+	if p.err == nil {
+		p.err = p.raw.finish()
+	}
+	if p.err != nil {
+		return p.failure()
+	}
+	p.ended = true
+	p.err = errPatchEnded
+	return nil
+}
+
+// Abort discards what was added. It has no effect after a successful Finish.
+func (p *Patch) Abort() error {
+	if p.ended {
+		return nil
+	}
+	p.ended = true
+	p.err = errPatchEnded
+	return p.raw.abort()
+}
+
+func (p *Patch) failure() error {
+	if p.err == nil {
+		return nil
+	}
+	return fmt.Errorf("patch group %d: %w", p.replica.id.Group, p.err)
+}
+
+// appliedToKeep returns the applied record of the replica to which a patch belongs.
+func appliedToKeep(e engine, target span) ([]byte, error) {
+	value, ok, err := e.get(target.lo[:prefixBytes], nil)
+	if err == nil && !ok {
+		err = ErrNoState
+	}
+	return value, err
+}

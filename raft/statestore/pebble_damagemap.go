@@ -1,0 +1,141 @@
+package statestore
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// damageMapName is the file with the durable part of the damageMap. It exists only while there is damage.
+const damageMapName = "UNREADABLE"
+
+// damageMap says what a store cannot read. It is never changed, but replaced by whoever has the turn.
+type damageMap struct {
+	// files has the damage that is still in live tables, by file number. Pebble fails the reads that need it.
+	files map[uint64]fileDamage
+	// holes are spans from which damage was cut out. The keys that Pebble has there are right, but others may be
+	// missing. Pebble does not know that, so the store fails those reads.
+	holes spans
+}
+
+// inFiles returns the spans of all files.
+func (m *damageMap) inFiles() spans {
+	var all []span
+	for _, d := range m.files {
+		all = append(all, d.spans...)
+	}
+	return spans{}.with(all...)
+}
+
+func (e *pebbleEngine) unreadable() spans {
+	m := e.damage.known.Load()
+	return m.inFiles().with(m.holes...)
+}
+
+// storedDamageMap has no spans of files, because Open locates them again.
+type storedDamageMap struct {
+	Files []uint64
+	Holes [][2][]byte
+}
+
+// encode returns nil for an empty map.
+func (m *damageMap) encode() []byte {
+	if len(m.files)+len(m.holes) == 0 {
+		return nil
+	}
+	stored := storedDamageMap{Files: slices.Sorted(maps.Keys(m.files))}
+	for _, s := range m.holes {
+		stored.Holes = append(stored.Holes, [2][]byte{s.lo, s.hi})
+	}
+	text, _ := json.Marshal(stored) // These types cannot fail.
+	return withChecksum(text)
+}
+
+func withChecksum(line []byte) []byte {
+	return fmt.Appendf(nil, "%s\n%016x\n", line, xxhash.Sum64(line))
+}
+
+// loadMap reads the map after the marks. If the file is damaged too, any key of a marked replica may be missing.
+func (c *containment) loadMap(fs vfs.FS) error {
+	m := &damageMap{files: make(map[uint64]fileDamage)}
+	defer c.known.Store(m)
+	f, err := fs.Open(fs.PathJoin(c.dir, damageMapName))
+	if isNotExist(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	text, err := io.ReadAll(f)
+	line, _, _ := bytes.Cut(text, []byte("\n"))
+	var stored storedDamageMap
+	if err != nil || !bytes.Equal(text, withChecksum(line)) || json.Unmarshal(line, &stored) != nil {
+		c.log.Error("the list of unreadable ranges is damaged, so each damaged replica needs a full repair", "dir", c.dir)
+		for _, id := range c.marks.list() {
+			m.holes = m.holes.with(spanOf(id))
+		}
+		return nil
+	}
+	for _, file := range stored.Files {
+		m.files[file] = fileDamage{}
+	}
+	for _, hole := range stored.Holes {
+		m.holes = m.holes.with(span{hole[0], hole[1]})
+	}
+	return nil
+}
+
+// changeMap durably replaces the map by a changed copy. It drops the damage that is no longer in a live table. The
+// caller has the turn.
+func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
+	old := e.damage.known.Load()
+	m := &damageMap{files: maps.Clone(old.files), holes: old.holes}
+	change(m)
+	for file, d := range m.files {
+		tables := e.tablesIn(file)
+		var live spans
+		for _, t := range tables {
+			live = live.with(d.spans.within(boundsOf(t))...)
+		}
+		d.spans = live
+		m.files[file] = d
+		if len(tables) == 0 || !d.exists() {
+			delete(m.files, file)
+		}
+	}
+	if text := m.encode(); !bytes.Equal(text, old.encode()) {
+		if err := e.storeMap(text); err != nil {
+			return e.failed(fmt.Errorf("store the unreadable ranges: %w", err))
+		}
+	}
+	e.damage.known.Store(m)
+	if len(old.holes) > 0 {
+		e.dropKeptFiles()
+	}
+	return nil
+}
+
+func (e *pebbleEngine) storeMap(text []byte) error {
+	path := e.fs.PathJoin(e.damage.dir, damageMapName)
+	if text != nil {
+		return disk.WriteFile(e.fs, path, text)
+	}
+	return e.removeDurably(path)
+}
+
+// removeDurably removes a file from the store's directory, if it exists.
+func (e *pebbleEngine) removeDurably(path string) error {
+	if err := e.fs.Remove(path); err != nil && !isNotExist(err) {
+		return err
+	}
+	return disk.SyncDir(e.fs, e.damage.dir)
+}

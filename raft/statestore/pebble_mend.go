@@ -1,0 +1,148 @@
+package statestore
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// The store checks after recheckFirst whether damage is still there. The pause then doubles up to recheckMax.
+const (
+	recheckFirst = time.Minute
+	recheckMax   = time.Hour
+)
+
+// mendLoop removes the damage that needs no other replica. It has no timer while there is no damage.
+func (e *pebbleEngine) mendLoop() {
+	var due <-chan time.Time
+	pause := recheckFirst
+	for e.stop.Err() == nil {
+		select {
+		case <-e.damage.found:
+			pause = recheckFirst
+			e.tend(e.mendFilters)
+		case <-due:
+			pause = min(2*pause, recheckMax)
+			e.tend(e.recheck)
+		case <-e.closing:
+			return
+		}
+		due = nil
+		if len(e.damage.known.Load().files)+len(e.damage.unlocated.list()) > 0 {
+			due = time.After(pause)
+		}
+	}
+}
+
+// tend runs background work that will be repeated if it fails.
+func (e *pebbleEngine) tend(work func() error) {
+	if err := e.stop.Try(work); err != nil && !e.isClosing() && e.stop.Err() == nil {
+		e.damage.log.Warn("could not handle damaged data, and will try again", "err", err.Error())
+	}
+}
+
+func (e *pebbleEngine) mendFilters() (err error) {
+	for file, d := range e.damage.known.Load().files {
+		if d.filter && len(d.spans) == 0 {
+			err = errors.Join(err, e.rewriteFile(file))
+		}
+	}
+	return err
+}
+
+// recheck reads the damaged files again, because the fault may have been in memory or in a cable. If Pebble still has the
+// damaged blocks in its cache, it rewrites their file. Marks whose damage has gone are removed.
+func (e *pebbleEngine) recheck() (err error) {
+	files := slices.Collect(maps.Keys(e.damage.known.Load().files))
+	unlocated := e.damage.unlocated.list()
+	for _, id := range unlocated {
+		for _, t := range e.tablesOver(spanOf(id)) {
+			files = append(files, fileNumber(t))
+		}
+	}
+	slices.Sort(files)
+	for _, file := range slices.Compact(files) {
+		if err := e.damage.inTurn(func() error { return e.examine(file) }); err != nil {
+			return err
+		}
+	}
+	for _, id := range unlocated {
+		e.damage.unlocated.remove(id)
+	}
+	fails := func(s span) bool { return !e.scanLive(s, func(_, _ []byte) bool { return !e.isClosing() }) }
+	for file, d := range e.damage.known.Load().files {
+		if !slices.ContainsFunc(d.spans, fails) {
+			err = errors.Join(err, e.rewriteFile(file))
+		}
+	}
+	return errors.Join(err, e.damage.inTurn(e.settleMarks))
+}
+
+// rewriteFile compacts the tables of a file. A compaction only moves a table that overlaps no other, so one key of each
+// table is written again first.
+func (e *pebbleEngine) rewriteFile(file uint64) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() {
+		select {
+		case <-e.closing:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	for _, t := range e.tablesIn(file) {
+		key := t.Smallest.UserKey
+		err := e.damage.inTurn(func() error {
+			if !slices.ContainsFunc(e.tablesIn(file), func(now pebble.SSTableInfo) bool { return now.FileNum == t.FileNum }) {
+				return nil // The key's replica may have been destroyed.
+			}
+			return e.rewriteKey(key)
+		})
+		if err == nil {
+			err = e.db.Compact(ctx, key, keyAfter(key), false)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return e.damage.inTurn(func() error { return e.examine(file) })
+}
+
+// rewriteKey writes the current value or the absence of a key to Pebble again. The caller has the turn.
+func (e *pebbleEngine) rewriteKey(key []byte) error {
+	b := e.buffers.of(key)
+	b.order.Lock()
+	defer b.order.Unlock()
+	if err := b.drainLocked(); err != nil {
+		return err
+	}
+	value, ok, err := b.get(key, nil)
+	switch {
+	case err != nil:
+		return err
+	case ok:
+		return e.db.Set(key, value, pebble.NoSync)
+	}
+	return e.db.Delete(key, pebble.NoSync)
+}
+
+// rescueApplied writes the applied records in damaged spans again, if memory still has them. A replica that starts
+// without its record cannot vote. The caller has the turn.
+func (e *pebbleEngine) rescueApplied(damaged spans, owners []raft.ReplicaKey) error {
+	rescued := false
+	for _, id := range owners {
+		if prefix := spanOf(id).lo; damaged.contains(prefix) && e.appliedInTables(prefix) == nil {
+			rescued = e.rewriteKey(prefix) == nil || rescued
+		}
+	}
+	if !rescued {
+		return nil
+	}
+	return e.flushMemTables()
+}

@@ -1,0 +1,152 @@
+package statestore
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+)
+
+// errHole is the result of a read that may have missed a key.
+var errHole error = damageError{errors.New("this range was damaged, and has not been repaired yet")}
+
+// openWithHoles returns a view of Pebble, and the holes in it. A hole is recorded before it is cut, and forgotten after
+// it is filled. So a map is right if it has been valid for the whole call of open.
+func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, spans, error) {
+	for {
+		m := c.known.Load()
+		view, err := open()
+		if err != nil || m == c.known.Load() {
+			return view, m.holes, err
+		}
+		_ = view.Close() // It has read nothing.
+	}
+}
+
+// getLatest is getCopy for a reader that shows the latest state. See openWithHoles.
+func (c *containment) getLatest(from pebble.Reader, key []byte) ([]byte, bool, error) {
+	for {
+		m := c.known.Load()
+		value, ok, err := getCopy(from, m.holes, key)
+		if ok || m == c.known.Load() {
+			return value, ok, err
+		}
+	}
+}
+
+// getCopy returns a copy of a value in Pebble.
+func getCopy(from pebble.Reader, holes spans, key []byte) ([]byte, bool, error) {
+	value, closer, err := from.Get(key)
+	switch {
+	case err == nil:
+		return append([]byte{}, value...), true, closer.Close()
+	case errors.Is(err, pebble.ErrNotFound):
+		return nil, false, holes.checkAbsent(key)
+	case IsDamage(err):
+		return getUnfiltered(from.NewIter, holes, key)
+	}
+	return nil, false, err
+}
+
+// getUnfiltered is a slower getCopy that works if a Bloom filter is damaged.
+func getUnfiltered(open func(*pebble.IterOptions) (*pebble.Iterator, error), holes spans, key []byte) ([]byte, bool, error) {
+	iter, err := open(&pebble.IterOptions{LowerBound: key, UpperBound: keyAfter(key)})
+	if err != nil {
+		return nil, false, err
+	}
+	if !iter.First() {
+		return nil, false, cmp.Or(iter.Close(), holes.checkAbsent(key))
+	}
+	value := append([]byte{}, iter.Value()...)
+	return value, true, iter.Close()
+}
+
+// checkAbsent returns an error if a key that Pebble does not have lies in one of these holes.
+func (ss spans) checkAbsent(key []byte) error {
+	if ss.contains(key) {
+		return errHole
+	}
+	return nil
+}
+
+func (e *pebbleEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
+	value, ok, err := getUnfiltered(func(o *pebble.IterOptions) (*pebble.Iterator, error) {
+		o.OnlyReadGuaranteedDurable = true
+		return e.db.NewIter(o)
+	}, e.damage.known.Load().holes, prefix)
+	if IsDamage(err) && e.contains() {
+		if newest := e.appliedInTables(prefix); len(newest) > 0 {
+			return newest, true, nil
+		}
+	}
+	return value, ok, err
+}
+
+// appliedInTables returns the newest applied record on the disk, or nil if it cannot be read. Unlike an iterator, it
+// does not need the older ones. No range deletion covers such a record.
+func (e *pebbleEngine) appliedInTables(prefix []byte) (record []byte) {
+	_ = e.withTables(span{prefix, keyAfter(prefix)}, func(tables []pebble.SSTableInfo) (err error) {
+		for i := 0; i < len(tables) && record == nil && err == nil; i++ {
+			err = e.readTable(tables[i], func(reader *sstable.Reader) error {
+				return iterate(reader, nil, nil, func(it sstable.Iterator) {
+					if kv := it.SeekGE(prefix, 0); kv != nil && bytes.Equal(kv.K.UserKey, prefix) {
+						record = append([]byte{}, kv.InPlaceValue()...)
+					}
+				})
+			})
+		}
+		return err
+	})
+	return record
+}
+
+// guard makes an iterator over [lo, hi) fail when it enters or crosses one of these holes.
+func (ss spans) guard(iter rawIter, lo, hi []byte) rawIter {
+	if bounds := (span{lo, hi}); ss.overlaps(bounds) {
+		return &guardedIter{rawIter: iter, bounds: bounds, holes: ss.within(bounds)}
+	}
+	return iter
+}
+
+// guardedIter is the result of guard. After a failure, all moves fail.
+type guardedIter struct {
+	rawIter
+	bounds span
+	holes  spans
+	// at is the current key, or the bound at which the iterator has ended.
+	at  []byte
+	err error
+}
+
+func (g *guardedIter) First() bool { return g.moved(g.bounds.lo, g.bounds.hi, g.rawIter.First()) }
+func (g *guardedIter) Last() bool  { return g.moved(g.bounds.hi, g.bounds.lo, g.rawIter.Last()) }
+func (g *guardedIter) Next() bool  { return g.moved(g.at, g.bounds.hi, g.rawIter.Next()) }
+func (g *guardedIter) Prev() bool  { return g.moved(g.at, g.bounds.lo, g.rawIter.Prev()) }
+
+func (g *guardedIter) SeekGE(key []byte) bool {
+	return g.moved(key, g.bounds.hi, g.rawIter.SeekGE(key))
+}
+
+func (g *guardedIter) SeekLT(key []byte) bool {
+	return g.moved(key, g.bounds.lo, g.rawIter.SeekLT(key))
+}
+
+// moved checks the keys that a move towards a bound has passed.
+func (g *guardedIter) moved(from, bound []byte, found bool) bool {
+	to := bound
+	if found {
+		to = g.Key()
+	}
+	if g.holes.overlaps(span{lower(from, to), higher(from, to)}) {
+		g.err = errHole
+	}
+	g.at = append(g.at[:0], to...)
+	return found && g.err == nil
+}
+
+func (g *guardedIter) Valid() bool  { return g.err == nil && g.rawIter.Valid() }
+func (g *guardedIter) Error() error { return cmp.Or(g.rawIter.Error(), g.err) }
+func (g *guardedIter) Close() error { return cmp.Or(g.rawIter.Close(), g.err) }

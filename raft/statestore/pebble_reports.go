@@ -1,0 +1,173 @@
+package statestore
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+const (
+	// retryPause slows down background work that keeps failing, because Pebble repeats it at once.
+	retryPause = 250 * time.Millisecond
+	// After reports were handled, locateLoop rests for locateRest times as long as that took, up to locateRestMax.
+	locateRest    = 10
+	locateRestMax = time.Second
+	// cutDepth is the depth of level 0 at which damage that fails compactions is cut out. Pebble stops all writes
+	// at 200, and reads become slow long before.
+	cutDepth = 32
+)
+
+// report says how Pebble has met damage in a file.
+type report struct {
+	// isNew is true unless the blocks were known to be damaged.
+	isNew bool
+	// inCompaction is true if a compaction has failed.
+	inCompaction bool
+}
+
+// reports wait for locateLoop. There is at most one for each file.
+type reports struct {
+	added chan struct{}
+
+	// mu guards byFile.
+	mu     sync.Mutex
+	byFile map[uint64]report
+}
+
+func (r *reports) add(file uint64, cause error, inCompaction bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byFile == nil {
+		r.byFile = make(map[uint64]report)
+	}
+	old := r.byFile[file]
+	r.byFile[file] = report{isNew: old.isNew || !errors.Is(cause, errKnownDamage), inCompaction: old.inCompaction || inCompaction}
+	signal(r.added)
+}
+
+func (r *reports) take() map[uint64]report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := r.byFile
+	r.byFile = nil
+	return all
+}
+
+// signal fills a channel of capacity 1, and does not block.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// calledBy reports whether a function of Pebble is on the stack. Pebble's events do not say what has met the damage, but
+// that decides which locks are held and what happens next.
+func calledBy(function string) bool {
+	var stack [128]uintptr
+	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
+	for {
+		frame, more := frames.Next()
+		if found := strings.HasSuffix(frame.Function, "/pebble/v2."+function); found || !more {
+			return found
+		}
+	}
+}
+
+// failedFile matches the file in the error of a block.
+var failedFile = regexp.MustCompile(`file (\d{6,})`)
+
+// reportError reports damage for which Pebble has no event, because it has met it while it estimated a size.
+func (e *pebbleEngine) reportError(err error) {
+	if !IsDamage(err) || !e.contains() {
+		return
+	}
+	if match := failedFile.FindStringSubmatch(err.Error()); match != nil {
+		file, _ := strconv.ParseUint(match[1], 10, 64)
+		e.damage.reports.add(file, err, false)
+	}
+}
+
+// listenForDamage changes a listener that stops the store, so that it reports damaged tables to locateLoop.
+func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
+	stopping := *l
+	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
+		if calledBy("determineLeftTableBounds") || calledBy("determineRightTableBounds") {
+			// The excise must not continue; see widen. If the store contains damage, this block was readable a moment ago.
+			stopping.DataCorruption(info)
+			select {}
+		}
+		file, isTable := numberIn(e.fs, info.Path)
+		if !isTable || !e.contains() {
+			stopping.DataCorruption(info)
+			return
+		}
+		inCompaction := calledBy("(*DB).compactAndWrite")
+		e.damage.reports.add(file, info.Details, inCompaction)
+		if inCompaction {
+			e.rest(retryPause) // BackgroundError cannot wait, because a compaction calls it under Pebble's lock.
+		}
+	}
+	l.BackgroundError = func(err error) {
+		if !IsDamage(err) || !e.contains() || e.stop.Err() != nil {
+			stopping.BackgroundError(err)
+		} else if calledBy("(*DB).collectTableStats") {
+			e.reportError(err)
+			e.rest(retryPause)
+		}
+	}
+	l.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
+		if strings.Contains(info.Reason, "L0") && len(e.damage.known.Load().inFiles()) > 0 {
+			e.stop.Fail(errors.New("stored data is damaged, could not be cut out, and has blocked compactions for so long that no replica can write"))
+		}
+	}
+}
+
+// locateLoop handles the reports until the store closes.
+func (e *pebbleEngine) locateLoop() {
+	e.onEach(e.damage.reports.added, func() {
+		began := time.Now()
+		for file, r := range e.damage.reports.take() {
+			e.tend(func() error {
+				return e.damage.inTurn(func() error { return e.handleReport(file, r) })
+			})
+		}
+		e.rest(min(locateRest*time.Since(began), locateRestMax))
+	})
+}
+
+func (e *pebbleEngine) handleReport(file uint64, r report) (err error) {
+	if r.isNew {
+		err = e.examine(file)
+	} else {
+		err = e.settleMarks() // A new replica may lie within a damaged block.
+	}
+	if err == nil && r.inCompaction && e.db.Metrics().Levels[0].Sublevels >= cutDepth {
+		err = e.cutFile(file)
+	}
+	return err
+}
+
+// cutFile turns the damage of a file into holes, so that compactions work again. The caller has the turn.
+func (e *pebbleEngine) cutFile(file uint64) error {
+	for {
+		damaged := e.damage.known.Load().files[file].spans
+		if len(damaged) == 0 {
+			return e.settleMarks()
+		}
+		e.damage.log.Warn("cutting damage out of a file, because it blocks compactions", "file", e.tablePath(file))
+		if err := e.cutOut(damaged[0], span{}, e.ingestOver); err != nil {
+			return fmt.Errorf("cut damage out of %s: %w", e.tablePath(file), err)
+		}
+		if err := e.changeMap(func(*damageMap) {}); err != nil {
+			return err
+		}
+	}
+}

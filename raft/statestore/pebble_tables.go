@@ -1,0 +1,253 @@
+package statestore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// A table is a range of keys in a file. Several tables share a file after a part was cut out of it.
+
+// endOf returns the first key after a table.
+func endOf(t pebble.SSTableInfo) []byte {
+	if t.Largest.IsExclusiveSentinel() {
+		return t.Largest.UserKey
+	}
+	return keyAfter(t.Largest.UserKey)
+}
+
+func boundsOf(t pebble.SSTableInfo) span { return span{t.Smallest.UserKey, endOf(t)} }
+
+func fileName(t pebble.SSTableInfo) string { return t.BackingSSTNum.String() + ".sst" }
+
+func (e *pebbleEngine) tablePath(file uint64) string {
+	return e.fs.PathJoin(e.damage.dir, "pebble", fmt.Sprintf("%06d.sst", file))
+}
+
+// numberIn returns the number in the path of one of Pebble's table files.
+func numberIn(fs vfs.FS, path string) (file uint64, ok bool) {
+	digits, ok := strings.CutSuffix(fs.PathBase(path), ".sst")
+	file, err := strconv.ParseUint(digits, 10, 64)
+	return file, ok && err == nil
+}
+
+// tablesOf lists the live tables. Of two tables with the same key, the first one has the newer version.
+func tablesOf(db *pebble.DB) []pebble.SSTableInfo {
+	levels, _ := db.SSTables() // It fails only if Open has not seen a file, which openDB prevents.
+	if len(levels) > 0 {
+		slices.Reverse(levels[0])
+	}
+	return slices.Concat(levels...)
+}
+
+// tablesIn lists the live tables of a file.
+func (e *pebbleEngine) tablesIn(file uint64) []pebble.SSTableInfo {
+	return slices.DeleteFunc(tablesOf(e.db), func(t pebble.SSTableInfo) bool { return fileNumber(t) != file })
+}
+
+// tablesOver lists the live tables that overlap a span.
+func (e *pebbleEngine) tablesOver(s span) []pebble.SSTableInfo {
+	return slices.DeleteFunc(tablesOf(e.db), func(t pebble.SSTableInfo) bool { return !boundsOf(t).overlaps(s) })
+}
+
+// withTables calls use with the result of tablesOver. Pebble does not delete their files until use has returned.
+func (e *pebbleEngine) withTables(s span, use func([]pebble.SSTableInfo) error) error {
+	for {
+		tables := e.tablesOver(s)
+		pin, err := e.db.NewIter(nil)
+		if err != nil {
+			return err
+		}
+		if slices.EqualFunc(tables, e.tablesOver(s), func(a, b pebble.SSTableInfo) bool { return a.FileNum == b.FileNum }) {
+			return errors.Join(use(tables), pin.Close())
+		}
+		if err := pin.Close(); err != nil {
+			return err
+		}
+	}
+}
+
+// openTable opens a file for reads that bypass the block cache. They go through the result of wrap.
+func (e *pebbleEngine) openTable(path string, wrap func(vfs.File) vfs.File) (*sstable.Reader, error) {
+	file, err := tableFS{FS: e.fs, engine: e, retries: true}.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	return e.newTableReader(wrap(file))
+}
+
+// newTableReader closes the file if it fails.
+func (e *pebbleEngine) newTableReader(file vfs.File) (*sstable.Reader, error) {
+	readable, err := sstable.NewSimpleReadable(file)
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	reader, err := sstable.NewReader(context.Background(), readable, e.options.MakeReaderOptions())
+	if err != nil {
+		return nil, errors.Join(err, readable.Close())
+	}
+	return reader, nil
+}
+
+// readTable calls read with the file of a table. It bypasses the block cache, and known damage fails at once.
+func (e *pebbleEngine) readTable(t pebble.SSTableInfo, read func(*sstable.Reader) error) error {
+	file, err := e.options.FS.Open(e.tablePath(fileNumber(t)))
+	if err != nil {
+		return err
+	}
+	reader, err := e.newTableReader(file)
+	if err != nil {
+		return err
+	}
+	return errors.Join(read(reader), reader.Close())
+}
+
+// iterate calls move with an iterator over [lo, hi) of a file, and returns the error of its last move.
+func iterate(reader *sstable.Reader, lo, hi []byte, move func(sstable.Iterator)) error {
+	iter, err := reader.NewIter(sstable.NoTransforms, lo, hi, sstable.AssertNoBlobHandles)
+	if err != nil {
+		return err
+	}
+	move(iter)
+	err = iter.Error()
+	_ = iter.Close() // It would repeat the error.
+	return err
+}
+
+// tableFS makes a bad sector or a short file look like a wrong checksum, if the store contains damage.
+type tableFS struct {
+	vfs.FS
+	engine *pebbleEngine
+	// retries is true if blocks are read although they are known to be damaged. That is slow, because Pebble searches
+	// them for a flipped bit, and a disk tries a bad sector for seconds.
+	retries bool
+}
+
+// errKnownDamage is the cause of a read that was not tried.
+var errKnownDamage = errors.New("the block is known to be damaged")
+
+// Unwrap implements vfs.FS.
+func (fs tableFS) Unwrap() vfs.FS { return fs.FS }
+
+// Open implements vfs.FS.
+func (fs tableFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
+	f, err := fs.FS.Open(name, options...)
+	number, isTable := numberIn(fs, name)
+	switch {
+	case !isTable:
+		return f, err
+	case isNotExist(err) || errors.Is(err, syscall.EIO):
+		return nil, fs.asDamage(number, err)
+	case err != nil:
+		return nil, err
+	}
+	return &openedTable{File: f, fs: fs, number: number}, nil
+}
+
+func (fs tableFS) asDamage(file uint64, err error) error {
+	if err == nil || !fs.engine.contains() {
+		return err
+	}
+	return damageError{fmt.Errorf("file %06d: %w", file, err)}
+}
+
+type openedTable struct {
+	vfs.File
+	fs     tableFS
+	number uint64
+}
+
+func (f *openedTable) ReadAt(p []byte, at int64) (int, error) {
+	if !f.fs.retries && slices.Contains(f.fs.engine.damage.known.Load().files[f.number].offsets, at) {
+		return 0, f.fs.asDamage(f.number, errKnownDamage)
+	}
+	n, err := f.File.ReadAt(p, at)
+	return n, f.fs.asDamage(f.number, err)
+}
+
+// inconsistentFile matches what Pebble's Open says about each file that is missing or has the wrong size.
+var inconsistentFile = regexp.MustCompile(`(?m)^L\d: (\d+): `)
+
+// openDB opens Pebble. If the store contains damage, it accepts files that are truncated or missing, and returns them.
+func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err error) {
+	db, refusal := e.stop.Open(dir, e.options)
+	if refusal == nil || !e.contains() {
+		return db, nil, refusal
+	}
+	var missing []uint64
+	for _, match := range inconsistentFile.FindAllStringSubmatch(refusal.Error(), -1) {
+		file, _ := strconv.ParseUint(match[1], 10, 64)
+		reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File { return f })
+		if err == nil { // This is some other table, and no checksum would reveal that.
+			err = reader.Close()
+		}
+		if !IsDamage(err) {
+			return nil, nil, refusal
+		}
+		if isNotExist(err) {
+			missing = append(missing, file)
+		}
+		damaged = append(damaged, file)
+	}
+	if len(damaged) == 0 || len(missing) > 0 && !e.manifestIsCurrent(dir, missing) {
+		return nil, nil, refusal
+	}
+	for _, file := range missing { // Pebble treats an empty file as damaged, but not one that it has never seen.
+		if err := disk.WriteFile(e.fs, e.tablePath(file), nil); err != nil {
+			return nil, nil, err
+		}
+	}
+	e.options.DisableConsistencyCheck = true
+	db, err = e.stop.Open(dir, e.options)
+	return db, damaged, err
+}
+
+// manifestIsCurrent reports whether the manifest names all files that are newer than a missing one. If not, it may
+// have lost its end. The data would then be in those files, and opening the store would delete them.
+func (e *pebbleEngine) manifestIsCurrent(dir string, missing []uint64) bool {
+	options := e.options.Clone()
+	options.FS = listingFS{e.fs, missing}
+	options.ReadOnly = true
+	options.DisableConsistencyCheck = true
+	options.DisableTableStats = true
+	db, err := e.stop.Open(dir, options)
+	if err != nil {
+		return false
+	}
+	defer db.Close()
+	named := make(map[uint64]bool)
+	for _, t := range tablesOf(db) {
+		named[fileNumber(t)] = true
+	}
+	names, err := e.fs.List(dir)
+	return err == nil && !slices.ContainsFunc(names, func(name string) bool {
+		file, isTable := numberIn(e.fs, name)
+		return isTable && file > slices.Min(missing) && !named[file]
+	})
+}
+
+// listingFS also lists some table files that do not exist.
+type listingFS struct {
+	vfs.FS
+	missing []uint64
+}
+
+// List implements vfs.FS.
+func (fs listingFS) List(dir string) ([]string, error) {
+	names, err := fs.FS.List(dir)
+	for _, file := range fs.missing {
+		names = append(names, fmt.Sprintf("%06d.sst", file))
+	}
+	return names, err
+}

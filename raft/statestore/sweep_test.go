@@ -1,0 +1,453 @@
+package statestore
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// sweepRows is the number of rows by group. The small replicas share their blocks.
+var sweepRows = map[raft.GroupID]int{2: 4, 3: 60, 4: 3, 5: 3, 6: 24, 7: 3, 8: 4}
+
+// sweepKey is long in group 6, so that its table gets an index with two levels.
+func sweepKey(id raft.ReplicaKey, row int) []byte {
+	if id.Group == 6 {
+		return append([]byte(strings.Repeat("k", 3000)), rowKey(row)...)
+	}
+	return rowKey(row)
+}
+
+// sweepRig is a store with several tables, and a model with what it should hold.
+type sweepRig struct {
+	t     *testing.T
+	name  string
+	rng   *rand.Rand
+	fs    *vfs.MemFS
+	store *Store
+	truth *Store
+	ids   marks
+	// badSector is a block whose reads fail.
+	badSector atomic.Pointer[tableBlock]
+	// observe is called before each change to the disk.
+	observe atomic.Pointer[func()]
+}
+
+// tableBlock is a part of a file.
+type tableBlock struct {
+	kind, path string
+	block.Handle
+}
+
+func (b tableBlock) String() string { return fmt.Sprintf("%s: %s at %d", b.path, b.kind, b.Offset) }
+
+func newSweepRig(t *testing.T, seed int) *sweepRig {
+	w := &sweepRig{t: t, rng: rand.New(rand.NewPCG(1, 1)), fs: vfs.NewCrashableMem(), truth: OpenModel(NewModel(), nil)}
+	for g := range sweepRows {
+		w.ids.add(key(uint64(g), 1))
+	}
+	w.open()
+	w.must(w.store.Prepare(protocol.Level5))
+	w.writeRows(1)
+	w.compact()
+	w.destroy(key(7, 1))
+	w.writeRows(2)
+	w.engine().rangeFew = 0
+	w.commit(key(3, 1), func(b *Batch) { b.DeleteRange(rowKey(20), rowKey(22)) })
+	w.writeRows(9)
+	w.rng = rand.New(rand.NewPCG(uint64(seed), 2))
+	return w
+}
+
+func (w *sweepRig) must(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatalf("%s: %v", w.name, err)
+	}
+}
+
+func (w *sweepRig) expect(ok bool, format string, args ...any) {
+	if !ok {
+		w.t.Helper()
+		w.must(fmt.Errorf(format, args...))
+	}
+}
+
+func (w *sweepRig) engine() *pebbleEngine { return w.store.engine.(*pebbleEngine) }
+
+func (w *sweepRig) options() Options {
+	fs := errorfs.Wrap(w.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if b := w.badSector.Load(); b != nil && op.Kind == errorfs.OpFileReadAt && op.Path == b.path && op.Offset == int64(b.Offset) {
+			return syscall.EIO
+		}
+		if observe := w.observe.Load(); observe != nil && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+			(*observe)()
+		}
+		return nil
+	}))
+	return Options{
+		Dir: "state", FS: fs, Logger: quiet(), MemTableBytes: 8 << 20, OnDamage: func(raft.ReplicaKey) {}, Replicas: w.ids.list,
+		OnFatal: func(err error) { w.t.Errorf("%s: the store has stopped: %v", w.name, err) },
+	}
+}
+
+func (w *sweepRig) open() {
+	var err error
+	w.store, err = Open(w.options())
+	w.must(err)
+}
+
+func (w *sweepRig) close() { w.must(w.store.Close()) }
+
+// restartOn continues with what a loss of power has left.
+func (w *sweepRig) restartOn(left *vfs.MemFS) {
+	w.close()
+	w.fs = left
+	w.open()
+}
+
+// commit makes the same change to the store and to the model.
+func (w *sweepRig) commit(id raft.ReplicaKey, change func(*Batch)) {
+	index, err := w.truth.Replica(id).Index()
+	w.must(err)
+	for _, s := range []*Store{w.store, w.truth} {
+		b := s.Replica(id).NewBatch()
+		change(b)
+		b.SetApplied(index+1, 1, membership())
+		w.must(b.Commit())
+	}
+}
+
+// writeRows changes each nth row, and flushes. Group 5 is idle after it was filled.
+func (w *sweepRig) writeRows(nth int) {
+	for _, id := range w.ids.list() {
+		for row := w.rng.IntN(nth); row < sweepRows[id.Group] && (id.Group != 5 || nth == 1); row += nth {
+			value := fmt.Appendf(nil, "%0*d", map[raft.GroupID]int{3: 1500, 6: 5000}[id.Group], w.rng.Int())
+			if nth > 1 && w.rng.IntN(5) == 0 {
+				w.commit(id, func(b *Batch) { b.Delete(sweepKey(id, row)) })
+			} else {
+				w.commit(id, func(b *Batch) { b.Set(sweepKey(id, row), value) })
+			}
+		}
+	}
+	w.must(w.store.Flush())
+}
+
+func (w *sweepRig) compact() {
+	w.must(w.engine().db.Compact(w.t.Context(), []byte{0}, []byte{1}, false))
+}
+
+func (w *sweepRig) destroy(id raft.ReplicaKey) {
+	w.ids.remove(id)
+	w.must(errors.Join(w.store.Replica(id).Destroy(), w.truth.Replica(id).Destroy()))
+}
+
+// blocks lists the blocks of all files, from the oldest file to the newest.
+func (w *sweepRig) blocks() (all []tableBlock) {
+	seen := map[uint64]bool{}
+	for _, t := range slices.Backward(tablesOf(w.engine().db)) {
+		if seen[fileNumber(t)] {
+			continue
+		}
+		seen[fileNumber(t)] = true
+		var l *sstable.Layout
+		w.must(w.engine().readTable(t, func(r *sstable.Reader) (err error) { l, err = r.Layout(); return err }))
+		add := func(kind string, handles ...block.Handle) {
+			for _, h := range handles {
+				if h.Length > 0 {
+					all = append(all, tableBlock{kind, w.engine().tablePath(fileNumber(t)), h})
+				}
+			}
+		}
+		for _, h := range l.Data {
+			add("data", h.Handle)
+		}
+		add("index", l.Index...)
+		add("top index", l.TopIndex)
+		add("filter", l.Filter[0].Handle)
+		add("range deletions", l.RangeDel)
+		add("properties", l.Properties)
+		add("metaindex", l.MetaIndex)
+		add("footer", l.Footer)
+		add("truncated", l.Properties)
+		add("missing", l.Footer)
+	}
+	return all
+}
+
+// nth returns a block of a kind.
+func (w *sweepRig) nth(kind string, n int) tableBlock {
+	return slices.DeleteFunc(w.blocks(), func(b tableBlock) bool { return b.kind != kind })[n]
+}
+
+// flip flips a bit. Pebble's search for it is short if it is near the start of the block.
+func (w *sweepRig) flip(b tableBlock, bit uint64) {
+	f, err := w.fs.OpenReadWrite(b.path, vfs.WriteCategoryUnspecified)
+	w.must(err)
+	one, at := []byte{0}, int64(b.Offset+bit/8%b.Length)
+	if _, err := f.ReadAt(one, at); err == nil { // The file may have been truncated.
+		_, err = f.WriteAt([]byte{one[0] ^ 1<<(bit%8)}, at)
+		w.must(err)
+	}
+	w.must(errors.Join(f.Sync(), f.Close()))
+}
+
+func (w *sweepRig) damage(b tableBlock) {
+	if _, err := w.fs.Stat(b.path); err != nil {
+		return
+	}
+	switch {
+	case b.kind == "missing":
+		w.must(w.fs.Remove(b.path))
+	case b.kind == "truncated":
+		w.must(disk.WriteFile(w.fs, b.path, fileText(w.t, w.fs, b.path)[:b.Offset]))
+	case w.rng.IntN(4) > 0 || !w.badSector.CompareAndSwap(nil, &b):
+		w.flip(b, w.rng.Uint64N(512))
+	}
+}
+
+// scrub checks all files, which locates all damage.
+func (w *sweepRig) scrub() {
+	files, err := w.store.Files(0)
+	w.must(err)
+	for _, f := range files {
+		_, err := f.Check(w.t.Context(), filecheck.Unmetered)
+		w.must(err)
+	}
+}
+
+// check reads all keys in all ways. Each read must be right, or fail with damage. If all damage has been located,
+// reads outside the unreadable ranges must not fail.
+func (w *sweepRig) check(located bool) {
+	w.t.Helper()
+	for _, each := range []func(func(raft.ReplicaKey, raft.Index)) error{w.store.EachApplied, w.store.EachDurable} {
+		listed := map[raft.ReplicaKey]raft.Index{}
+		damaged := w.store.Damaged()
+		w.must(each(func(id raft.ReplicaKey, index raft.Index) { listed[id] = index }))
+		for _, id := range w.ids.list() {
+			want, _ := w.truth.Replica(id).Index()
+			mayLack := !located || slices.Contains(damaged, id)
+			w.expect(listed[id] == want || listed[id] == 0 && mayLack, "%v is listed with index %d, want %d", id, listed[id], want)
+		}
+	}
+	for _, id := range w.ids.list() {
+		excused := []KeyRange{{}}
+		if located {
+			excused = w.store.Replica(id).Unreadable()
+		}
+		w.checkReplica(w.store.Replica(id), excused)
+	}
+}
+
+func (w *sweepRig) checkReplica(r *Replica, excused []KeyRange) {
+	truth := w.truth.Replica(r.id)
+	view, err := r.View()
+	w.must(err)
+	defer view.Close()
+	wantIndex, _ := truth.Index()
+	index, err := r.Index()
+	w.expect(index == wantIndex || IsDamage(err) && len(excused) > 0, "%v: index %d, %v", r.id, index, err)
+	for row := range sweepRows[r.id.Group] {
+		k := sweepKey(r.id, row)
+		want, wantOK, _ := truth.Get(k)
+		mayFail := slices.ContainsFunc(excused, func(x KeyRange) bool { return !less(k, x.Lo) && (x.Hi == nil || less(k, x.Hi)) })
+		for _, get := range []func([]byte) ([]byte, bool, error){view.Get, r.Get} {
+			got, ok, err := get(k)
+			w.expect(err == nil && ok == wantOK && string(got) == string(want) || IsDamage(err) && mayFail, "%v row %d: found %v, %v", r.id, row, ok, err)
+		}
+	}
+	w.checkScan(r.NewIter, truth, KeyRange{}, len(excused) > 0)
+	from := []byte{0}
+	for _, x := range excused {
+		if x.Lo != nil {
+			w.checkScan(view.NewIter, truth, KeyRange{from, x.Lo}, false)
+		}
+		from = x.Hi
+	}
+	if from != nil {
+		w.checkScan(view.NewIter, truth, KeyRange{Lo: from}, false)
+	}
+	got, err := streamOf(r)
+	want, _ := streamOf(truth)
+	w.expect(got == want || IsDamage(err) && len(excused) > 0, "the snapshot of %v is wrong: %v", r.id, err)
+}
+
+func streamOf(r *Replica) (stream string, err error) {
+	snapshot, err := r.Snapshot()
+	if err != nil {
+		return "", err
+	}
+	defer snapshot.Close()
+	for err == nil {
+		var chunk []byte
+		chunk, err = snapshot.Next()
+		stream += string(chunk)
+	}
+	return stream, err
+}
+
+func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, truth *Replica, x KeyRange, mayFail bool) {
+	for direction, moves := range [][2]func(*Iter) bool{{(*Iter).First, (*Iter).Next}, {(*Iter).Last, (*Iter).Prev}} {
+		got, want := open(x.Lo, x.Hi), truth.NewIter(x.Lo, x.Hi)
+		right := true
+		for move := moves[0]; right; move = moves[1] {
+			more := move(want)
+			if !move(got) {
+				right = !more && got.Error() == nil || IsDamage(got.Error()) && mayFail
+				break
+			}
+			right = more && string(got.Key()) == string(want.Key()) && string(got.Value()) == string(want.Value())
+		}
+		w.expect(right, "%v: scan %d of %.8q is wrong: %v", truth.id, direction, x, got.Close())
+	}
+}
+
+// patchFrom patches a range with the records of another replica.
+func patchFrom(from, to *Replica, x KeyRange) error {
+	p := to.NewPatch(x)
+	defer p.Abort()
+	it := from.NewIter(x.Lo, x.Hi)
+	for ok := it.First(); ok; ok = it.Next() {
+		_ = p.Add(it.Key(), it.Value()) // Finish repeats the error.
+	}
+	return errors.Join(it.Close(), p.Finish())
+}
+
+// repair replaces all or a part of a replica.
+func (w *sweepRig) repair(id raft.ReplicaKey) {
+	r, truth := w.store.Replica(id), w.truth.Replica(id)
+	ranges := r.Unreadable()
+	if _, err := r.Index(); err != nil || len(ranges) == 0 || w.rng.IntN(4) == 0 {
+		copyTo(w.t, truth, r)
+		return
+	}
+	x := ranges[w.rng.IntN(len(ranges))]
+	if k := sweepKey(id, w.rng.IntN(2*sweepRows[id.Group])); less(x.Lo, k) && less(k, x.Hi) {
+		x.Hi = k
+	}
+	w.must(patchFrom(truth, r, x))
+}
+
+// crashDuring loses power before a random change to the disk, or at the end of do.
+func (w *sweepRig) crashDuring(do func()) {
+	var changes atomic.Int64
+	at, fs := w.rng.Int64N(60), w.fs
+	left := sync.OnceValue(func() *vfs.MemFS { return power(fs) })
+	observe := func() {
+		if changes.Add(1) == at {
+			left()
+		}
+	}
+	w.observe.Store(&observe)
+	do()
+	w.observe.Store(nil)
+	w.restartOn(left())
+}
+
+// step does one random thing to a store with damage.
+func (w *sweepRig) step(among []raft.ReplicaKey) {
+	id := among[w.rng.IntN(len(among))]
+	switch n := w.rng.IntN(12); {
+	case n == 0 && len(w.ids.list()) > 3:
+		w.destroy(id)
+	case n == 1:
+		w.writeRows(7)
+	case n == 2:
+		w.cutAll()
+	case n <= 5:
+		w.crashDuring(func() { w.repair(id) })
+	default:
+		w.repair(id)
+	}
+}
+
+// cutAll does what the store does if compactions are blocked.
+func (w *sweepRig) cutAll() {
+	e := w.engine()
+	for _, file := range slices.Sorted(maps.Keys(e.damage.known.Load().files)) {
+		w.must(e.damage.inTurn(func() error { return e.cutFile(file) }))
+	}
+}
+
+// heal repairs all replicas in random order, and checks that nothing of the damage remains.
+func (w *sweepRig) heal() {
+	for steps := 0; ; steps++ {
+		w.scrub()
+		w.check(true)
+		damaged := w.store.Damaged()
+		if len(damaged) == 0 {
+			break
+		}
+		w.expect(steps < 100, "still damaged: %v", damaged)
+		w.step(damaged)
+	}
+	w.writeRows(1)
+	w.compact()
+	w.restartOn(power(w.fs))
+	w.check(true)
+	names, err := w.fs.List("state")
+	w.must(err)
+	w.expect(len(w.store.Damaged()) == 0 && !slices.Contains(names, keptDir) && !slices.Contains(names, damageMapName), "left over: %v", names)
+}
+
+// sweepTest runs a test in virtual time.
+func sweepTest(t *testing.T, seed int, test func(*sweepRig)) {
+	bubble.Test(t, func(t *testing.T) {
+		w := newSweepRig(t, seed)
+		defer w.close()
+		test(w)
+	})
+}
+
+// Each block is damaged in turn, in an open or a closed store. From the third round on, other blocks are damaged too.
+func TestDamageOfEachBlock(t *testing.T) {
+	var count int
+	sweepTest(t, 0, func(w *sweepRig) {
+		count = len(w.blocks())
+		w.nth("top index", 0)
+		w.nth("range deletions", 0)
+	})
+	for seed := range count * size.Of(t, 1, 30) {
+		sweepTest(t, seed, func(w *sweepRig) {
+			blocks, round := w.blocks(), seed/count
+			chosen := []tableBlock{blocks[seed%len(blocks)]}
+			for range round / 2 % 4 {
+				chosen = append(chosen, blocks[w.rng.IntN(len(blocks))])
+			}
+			closed := (seed%count+round)%2 == 0
+			w.name = fmt.Sprintf("seed %d, closed %v, %v", seed, closed, chosen)
+			if closed {
+				w.close()
+			}
+			for _, b := range chosen {
+				w.damage(b)
+			}
+			if closed {
+				w.open()
+			}
+			if w.rng.IntN(2) == 0 {
+				w.step(w.ids.list()) // The store does not know of the damage yet.
+			}
+			w.check(false)
+			w.heal()
+		})
+	}
+}
