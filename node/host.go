@@ -35,6 +35,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		Log:        n.stores.log,
 		States:     n.stores.states,
 		Transport:  n.transport,
+		Peers:      n.transport.CheckpointsOf,
 		Logger:     n.logger,
 		Clock:      n.around.clock,
 		Wall:       n.clock.now,

@@ -266,7 +266,14 @@ func (r *Raft) becomeFollower(term Term, leader ReplicaID) {
 // its entry. The command is committed if the committed entry at that index has
 // that term; an entry of another term means that the command was lost. Propose
 // keeps data and does not copy it.
-func (r *Raft) Propose(data []byte) (Index, Term, error) {
+func (r *Raft) Propose(data []byte) (Index, Term, error) { return r.propose(EntryCommand, data) }
+
+// ProposeNoop is like Propose, but its entry has the kind EntryNoop. So the data is a note to the drivers of all
+// replicas, and a driver that does not know it ignores it. Followers learn of its commit at once, even with
+// Options.LateCommits.
+func (r *Raft) ProposeNoop(data []byte) (Index, Term, error) { return r.propose(EntryNoop, data) }
+
+func (r *Raft) propose(kind EntryKind, data []byte) (Index, Term, error) {
 	switch {
 	case r.role != Leader:
 		r.Wake()
@@ -279,7 +286,10 @@ func (r *Raft) Propose(data []byte) (Index, Term, error) {
 		return 0, 0, ErrUncommittedFull
 	}
 	r.Wake()
-	i := r.appendOwn(EntryCommand, data)
+	i := r.appendOwn(kind, data)
+	if kind == EntryNoop {
+		r.leading.announce = i
+	}
 	r.afterStep()
 	return i, r.currentTerm, nil
 }

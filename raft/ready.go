@@ -5,7 +5,7 @@ type EntryKind uint8
 
 // The kinds of entries.
 const (
-	EntryNoop       EntryKind = iota // starts a term
+	EntryNoop       EntryKind = iota // starts a term, or comes from ProposeNoop
 	EntryCommand                     // for the state machine
 	EntryMembership                  // Data is the complete new Membership, encoded
 )

@@ -12,6 +12,8 @@ type leadership struct {
 	progress   []progress // one for every other member, sorted by replica
 	due        bool       // the next Ready must check what to send
 	sendCommit bool       // the next Ready sends commitIndex even if there is nothing else to send
+	// announce is the index of the last ProposeNoop. Commits up to it are sent at once.
+	announce Index
 
 	sinceHeartbeat int // ticks
 	sinceQuorum    int // ticks since the last check-quorum
@@ -191,7 +193,7 @@ func (r *Raft) replicateTo(p *progress) {
 			break
 		}
 	}
-	sendCommit := r.leading.sendCommit || !r.options.LateCommits
+	sendCommit := r.leading.sendCommit || !r.options.LateCommits || p.commitSent < r.leading.announce
 	commitUnsent := sendCommit && p.commitSent < r.log.commit && p.state == Replicate && p.mayAppend(&r.options)
 	if p.heartbeat || p.askRound || commitUnsent {
 		r.sendHeartbeat(p)

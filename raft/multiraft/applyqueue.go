@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -16,8 +17,13 @@ type applyQueue struct {
 	stage   applyStage
 	paused  bool
 	closed  bool
-	// halted is true from a failure on damaged data until a snapshot has replaced the state.
+	// halted is true from a failure on damaged data until the state is repaired.
 	halted bool
+	// stepThrough is the last index of the entries that are applied one by one, because their batch has failed.
+	stepThrough raft.Index
+	// holdWanted is true while a patch runs. The replica then stops at its next own checkpoint, whose index becomes held.
+	holdWanted bool
+	held       raft.Index
 }
 
 // applyStage says whether an applier works on a replica.
@@ -55,26 +61,34 @@ func (q *applyQueue) start() (schedule bool) {
 // claim reports whether the caller has to put the replica into the pool, and records that it is
 // there.
 func (q *applyQueue) claim() bool {
-	if q.stage != notScheduled || q.paused || q.closed || q.halted || len(q.entries) == 0 {
+	if q.stage != notScheduled || !q.mayApply() {
 		return false
 	}
 	q.stage = scheduled
 	return true
 }
 
-// nextBatch takes entries of up to maxBytes, but at least one. It returns none if there is nothing to
-// do.
+func (q *applyQueue) mayApply() bool {
+	return !q.paused && !q.closed && !q.halted && q.held == 0 && len(q.entries) > 0
+}
+
+// nextBatch takes entries of up to maxBytes, but at least one. A checkpoint ends the batch. nextBatch returns none if
+// there is nothing to do.
 func (q *applyQueue) nextBatch(maxBytes int) []raft.Entry {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.paused || q.closed || q.halted || len(q.entries) == 0 {
+	if !q.mayApply() {
 		q.stage = notScheduled
 		return nil
 	}
 	n, bytes := 0, 0
 	for n < len(q.entries) && (n == 0 || bytes+len(q.entries[n].Data) <= maxBytes) {
-		bytes += len(q.entries[n].Data) + messageOverheadBytes
+		e := &q.entries[n]
+		bytes += len(e.Data) + messageOverheadBytes
 		n++
+		if _, isCheckpoint := checkpointHolder(e); isCheckpoint || e.Index <= q.stepThrough {
+			break
+		}
 	}
 	taken := q.entries[:n:n]
 	q.entries = q.entries[n:]
@@ -139,6 +153,66 @@ func (q *applyQueue) halt() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.halted = true
+}
+
+// putBack returns a batch that has failed on damage to the queue.
+func (q *applyQueue) putBack(batch []raft.Entry) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.entries = slices.Concat(batch, q.entries)
+}
+
+// retryAfter is jump for a halted replica that keeps its state. The queued entries are then applied one by one.
+func (q *applyQueue) retryAfter(index raft.Index) {
+	q.jump(index)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.stepThrough = index + raft.Index(len(q.entries))
+}
+
+// isStepping reports whether the next entry has a batch of its own.
+func (q *applyQueue) isStepping() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.applied < q.stepThrough
+}
+
+// wantHold makes the next reachedHold stop applying, until endHold.
+func (q *applyQueue) wantHold() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.holdWanted = true
+}
+
+// reachedHold is called when the state has the index of a checkpoint that this replica has asked for.
+func (q *applyQueue) reachedHold(index raft.Index) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.holdWanted {
+		q.held = index
+	}
+}
+
+// heldAt returns the index at which reachedHold has stopped the replica, or 0.
+func (q *applyQueue) heldAt() raft.Index {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.held
+}
+
+// endHold lets the replica apply again. If it returns true, the caller has to put the replica into the pool.
+func (q *applyQueue) endHold() (schedule bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.holdWanted = false
+	q.held = 0
+	return q.claim()
+}
+
+func (q *applyQueue) isClosed() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.closed
 }
 
 func (q *applyQueue) hasHalted() bool {

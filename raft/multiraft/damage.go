@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // repairHold is how long a damaged follower applies nothing after a snapshot was offered. The next
@@ -17,8 +18,25 @@ const repairHold = 3 * time.Second
 // fills the disk, which harms the node's other groups.
 const repairRest = 15 * time.Minute
 
-// repair is what a replica keeps while it is damaged.
+// Repair describes how a damaged replica has become whole.
+type Repair struct {
+	Key raft.ReplicaKey
+	// Snapshot is true if the whole state was replaced, and false if only the unreadable ranges were.
+	Snapshot bool
+	// Took is the time since this process has learned of the damage.
+	Took time.Duration
+}
+
+// repair is what a replica keeps while it or one of its followers is damaged.
 type repair struct {
+	// since is when the replica has learned of its damage. Only the worker uses it.
+	since time.Time
+	// patch says when the replica tries to fetch its unreadable ranges. Only the worker uses it.
+	patch patchAttempts
+	// witnessed has an element for each damaged follower of a leader. Only the worker uses it.
+	witnessed map[raft.ReplicaID]witnessed
+	// lost is the result of Host.Lost.
+	lost atomic.Pointer[[]statestore.KeyRange]
 	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
 	holdUntil time.Time
 	// restUntil is the end of repairRest. Only the worker uses it.
@@ -71,15 +89,30 @@ func (r *replica) learnDamage() {
 	switch damage {
 	case raft.Whole:
 		log.Info("damaged replica has been repaired")
-		r.repair.holdUntil = time.Time{}
+		r.repaired()
 	case raft.Unreadable:
-		log.Warn("replica is damaged and waits for a snapshot from a whole one")
+		log.Warn("replica is damaged and waits for a repair")
 	case raft.Halted:
-		log.Warn("replica is damaged and applies nothing until it has a snapshot from a whole one")
+		log.Warn("replica is damaged and applies nothing until it is repaired")
+	}
+	if r.core.Damage() == raft.Whole {
+		r.repair.since = h.now()
 	}
 	r.core.SetDamage(damage)
 	r.tendDamage()
 	r.worker.touch(r)
+}
+
+// repaired forgets the attempts to repair the replica, and tells the host's owner.
+func (r *replica) repaired() {
+	h := r.worker.h
+	r.repair.holdUntil = time.Time{}
+	r.repair.restUntil = time.Time{}
+	r.repair.patch = patchAttempts{running: r.repair.patch.running}
+	r.repair.lost.Store(nil)
+	if h.opts.OnRepair != nil {
+		h.opts.OnRepair(Repair{Key: r.key, Snapshot: r.installing, Took: h.now().Sub(r.repair.since)})
+	}
 }
 
 // holdForRepair makes a damaged replica stop applying, because a snapshot is on offer. Under load this snapshot is
@@ -98,6 +131,7 @@ func (r *replica) tendDamage() {
 	r.core.HoldEntries(r.core.Damage() != raft.Whole && (r.installing || r.worker.now.Before(r.repair.holdUntil)))
 	r.repair.stalled.Store(!r.core.Applies())
 	r.handOverDamaged()
+	r.startPatch()
 	if !r.core.Applies() {
 		lost, reads := r.outcomes.drain()
 		h.answerLost(lost, ErrUnknown)

@@ -111,9 +111,30 @@
 // acknowledges, and it applies and serves what it can read. If applying fails, it halts and refuses all requests; see
 // ReplicaSpec.HaltOnDamage. It stands for election last. If it leads, it hands over to a voter with less damage.
 //
-// A whole leader offers snapshots to a damaged follower. From the first offer on, the follower applies nothing, so
-// that a later snapshot is at least as new as its state. It installs that one as usual, but keeps its log. If the
-// offers end, it applies again. If no replica is whole, none is replaced.
+// The replica first tries a patch (patch.go). It asks the leader for a checkpoint and stops applying there. It then
+// fetches each unreadable range from the views of the other replicas, piece by piece. They need not be whole: where one
+// cannot read on, the next continues. All pieces have the index of the replica's own state. If a piece is missing or
+// two replicas disagree about it, the range stays as it is. A halted replica can be patched only by others that have
+// halted at the same entry.
+//
+// If patches fail or the replica has halted, it accepts a snapshot from a whole leader. That leader first compares its
+// state with the other replicas (witness.go). From the first offer on, the follower applies nothing, so that a later
+// snapshot is at least as new as its state. It installs that one as usual, but keeps its log. If the offers end, it
+// applies again.
+//
+// # Checkpoints
+//
+// A checkpoint is an entry of kind EntryNoop with data, which earlier releases and backups ignore:
+//
+//	0   tag       1         'c'
+//	1   holder    uvarint   the replica that wants to stop applying here, or 0
+//
+// It ends a batch, and each replica keeps a view of its state at that index until the view is released or has been
+// idle for a minute. Views are read outside the appliers.
+//
+// [Host.Compare] takes a checkpoint, and asks each replica for the digest of a bounded range. A replica that differs
+// from a majority of the voters is marked, and halts until a snapshot has replaced its state. Without such a majority
+// nothing is marked.
 //
 // # How much of the log is kept
 //

@@ -66,6 +66,8 @@ type Host struct {
 	workers  []*worker
 	appliers *appliers
 	sends    *sends
+	patches  *patches
+	views    views
 	arrivals arrivals
 	partners partners
 	trimmer  *trimmer

@@ -185,6 +185,7 @@ func (h *Host) Remove(key raft.ReplicaKey) error {
 		}
 		h.sends.forget(r)
 		r.apply.close()
+		h.views.dropReplica(key)
 	}
 	// The record must be deleted before the state. After a crash in between, the next start then
 	// deletes state that has no record; see reconcileStores. In the other order it would find a log

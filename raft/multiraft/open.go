@@ -13,7 +13,7 @@ func Open(opts Options) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{opts: opts, log: opts.Logger, lifecycle: newLifecycle()}
+	h := &Host{opts: opts, log: opts.Logger, lifecycle: newLifecycle(), patches: newPatches()}
 	h.rand.rand = opts.Rand
 	if err := h.reconcileStores(); err != nil {
 		return nil, err
@@ -111,11 +111,13 @@ func (h *Host) Pending() bool {
 func (h *Host) Close() {
 	h.lifecycle.close()
 	h.sends.close()
+	h.patches.close(!h.opts.Manual)
 	for _, w := range h.workers {
 		w.requestStop()
 		<-w.stopped
 	}
 	h.appliers.close()
+	h.views.close()
 	h.trimmer.close()
 	h.progress.close()
 }

@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
@@ -9,7 +10,9 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 // Options of a Host. Self, Log, States and Transport are required.
@@ -23,9 +26,14 @@ type Options struct {
 	Wall      func() int64     // nil: the wall part of Clock, unix ms. Stamps entries, and may jump
 	Rand      *rand.Rand       // nil: a random seed. Only the host may use it
 	Manual    bool             // start no goroutines: the caller drives the host with RunOnce
-	// Go runs functions that block during a snapshot transfer. nil: in a goroutine or, with Manual,
+	// Go runs functions that block during a snapshot transfer or a repair. nil: in a goroutine or, with Manual,
 	// in RunOnce itself. The functions return when Close is called.
 	Go func(func())
+	// Peers gives access to the checkpoints of another node; see transport.Transport.CheckpointsOf. If it is nil, replicas
+	// cannot be compared, and only snapshots repair them. With Manual it needs Go and Sleep.
+	Peers func(raft.NodeID) transport.Checkpoints
+	// Sleep pauses a comparison or a repair. It returns the error of ctx if that ends first. The default uses a timer.
+	Sleep func(ctx context.Context, d time.Duration) error
 
 	Workers  int // 0: number of cores
 	Appliers int // 0: number of cores, at least 2
@@ -38,6 +46,11 @@ type Options struct {
 	OnRemoved func(raft.ReplicaKey)
 	// OnPartners is called when Host.Partners has changed. The rules are those of OnLeader.
 	OnPartners func()
+	// OnDifference is called at the leader for each comparison that finds a replica Different or Disputed, including
+	// those that the host makes before a repair. It delays that comparison, and nothing else.
+	OnDifference func(raft.GroupID, Comparison)
+	// OnRepair is called when a damaged replica on this node has become whole. The rules are those of OnLeader.
+	OnRepair func(Repair)
 	// Lateness returns by how much messages may be later than usual, because nodes are short of CPU.
 	// Replicas wait so much longer before they give up a leader or a quorum. It must not block. nil: 0.
 	Lateness func() time.Duration
@@ -80,6 +93,8 @@ type Limits struct {
 	// HaltedLogBytes limits the log of a replica that damage has halted, which cannot be cut. Beyond it the
 	// replica accepts no entries. Default 1 GiB.
 	HaltedLogBytes int64
+	// CompareBytes is how much each replica reads in one step of a comparison. Default 16 MiB.
+	CompareBytes int64
 }
 
 func (l Limits) withDefaults() Limits {
@@ -99,6 +114,7 @@ func (l Limits) withDefaults() Limits {
 	l.LogKeepBytes = cmp.Or(l.LogKeepBytes, 2<<30)
 	l.FollowerKeepBytes = cmp.Or(l.FollowerKeepBytes, 4<<20)
 	l.HaltedLogBytes = cmp.Or(l.HaltedLogBytes, 1<<30)
+	l.CompareBytes = cmp.Or(l.CompareBytes, 16<<20)
 	return l
 }
 
@@ -141,6 +157,9 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	if o.Go == nil && !o.Manual {
 		o.Go = func(f func()) { go f() }
+	}
+	if o.Sleep == nil {
+		o.Sleep = tick.Sleep
 	}
 	if o.Wall == nil {
 		clock := o.Clock

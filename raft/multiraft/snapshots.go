@@ -63,7 +63,7 @@ func (s *sends) enqueue(r *replica, to raft.Member, repairs bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs})
+		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs, notBefore: r.nextOffer(to)})
 	}
 	s.mu.Unlock()
 	// If the node is dead, its return starts the send. Until then thousands of groups may ask for
@@ -148,6 +148,10 @@ func (s *sends) sendNext() bool {
 		s.reportResult(next, 0, false) // Further offers would only keep the follower from applying.
 		return true
 	}
+	if !next.r.mayOverwrite(s.ctx, next) {
+		s.reportResult(next, 0, false)
+		return true
+	}
 	next.began = s.h.now()
 	index, err := s.stream(next)
 	switch {
@@ -221,6 +225,7 @@ func (s *sends) reportResult(done send, index raft.Index, ok bool) {
 		if r.phase == running {
 			r.core.SnapshotDone(done.to.Replica, index, ok)
 			if ok {
+				delete(r.repair.witnessed, done.to.Replica)
 				r.keepLogFor(done.to, index, s.h.now().Sub(done.began))
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
@@ -318,6 +323,10 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 			refused = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
 			return
 		}
+		if r.prefersPatch() {
+			refused = fmt.Errorf("%w: the replica fetches only its damaged ranges", ErrSnapshotRefused)
+			return
+		}
 		r.holdForRepair()
 		refused = r.wants(s)
 		r.installing = refused == nil
@@ -349,11 +358,7 @@ func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeade
 	arrivals := &r.worker.h.arrivals
 	err := addAll(ctx, install, arrivals.count(r.key, next))
 	if err == nil {
-		r.apply.pause()
-		err = r.replaceState(s, install)
-		if r.apply.resume() {
-			r.worker.h.appliers.schedule(r)
-		}
+		err = r.whilePaused(func() error { return r.replaceState(s, install) })
 	}
 	arrivals.end(r.key)
 	r.worker.run(func() {
@@ -413,6 +418,7 @@ func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.I
 // installState replaces the state and restores the state machine from it. After a damaged stream or
 // on a full disk the old state remains. Any other failure stops the host (ErrStopped).
 func (r *replica) installState(s transport.SnapshotHeader, install *statestore.Install) error {
+	r.worker.h.views.dropReplica(r.key)
 	err := install.Finish()
 	if errors.Is(err, statestore.ErrBadStream) || errors.Is(err, statestore.ErrNoRoom) {
 		return err

@@ -110,6 +110,7 @@ const (
 func (t *trimmer) trim() {
 	now := t.h.now()
 	t.clearSuspects()
+	t.h.views.dropIdle(now)
 	t.flushIfOld(now)
 	flushed := t.flushed.Swap(false)
 	if flushed {

@@ -94,7 +94,8 @@ type world struct {
 	slow  time.Duration // how long a parcel travels at most
 	trace []string
 	line  *narrowLine // if a link is narrow
-	halts bool        // see ReplicaSpec.HaltOnDamage
+	tasks tasks
+	halts bool // see ReplicaSpec.HaltOnDamage
 }
 
 type worldNode struct {
@@ -277,6 +278,7 @@ func (w *world) step() {
 		}
 	}
 	w.line.run()
+	w.tasks.resumeAll()
 	for _, id := range w.order {
 		n := w.nodes[id]
 		if n.host == nil {

@@ -114,6 +114,11 @@
 // sender or the receiver restarts, the transfer fails, and Raft begins another. A damaged or
 // unexpected chunk ends the transfer on both sides.
 //
+// # Checkpoints
+//
+// If the handler implements Checkpoints, peers can read its replicas at one index, to compare and repair them. These
+// are unary calls on the connection for snapshots. Each has an envelope, which is checked like that of a stream.
+//
 // # In memory
 //
 // [Memory] is a network for simulations with the same methods. It has no sockets, goroutines or

@@ -112,6 +112,7 @@ func New(opts Options) (*Transport, error) {
 func (t *Transport) Register(r grpc.ServiceRegistrar) {
 	flotillav1.RegisterRaftTransportServer(r, &raftService{t: t})
 	flotillav1.RegisterBulkServer(r, &bulkService{t: t})
+	flotillav1.RegisterCheckpointsServer(r, &checkpointService{t: t})
 }
 
 // Start sets this node's identity and handler, and begins to send and receive. It must be called

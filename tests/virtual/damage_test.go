@@ -2,6 +2,7 @@ package virtual
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -179,16 +180,45 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 	}
 }
 
-func TestAFlippedBitOnEachNodeDeletesNothing(t *testing.T) {
+func TestAFlippedBitOnEachNodeIsRepaired(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		r := newColdRows(t, c)
-		damaged := r.keys[5:8]
-		for node, key := range damaged {
-			r.flip(node, key)
+		for node := range 3 {
+			r.flip(node, r.keys[4+3*node])
+		}
+		defer r.load()()
+		kv := c.Client()
+		wait.For(t, "each node has met its damage", func() bool {
+			found := 0.0
+			for node := range 3 {
+				r.check(kv, r.keys[4+3*node], client.Follower())
+				found += c.Metric(node, "flotilla_damage_found_total")
+			}
+			return found == 3
+		})
+		for node := range 3 {
+			r.waitRepaired(node)
+		}
+		for _, key := range r.keys {
+			r.check(kv, key)
+		}
+	})
+}
+
+func TestARowThatNoNodeCanReadDeletesNothingElse(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		r := newColdRows(t, c)
+		for node := range 3 {
+			r.flip(node, r.keys[5])
 		}
 		kv := c.Client()
-		r.check(kv, damaged[c.LeaderOf(damaged[0])])
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := kv.Get(ctx, r.keys[5]); err == nil {
+			t.Error("the damaged row was read")
+		}
 		for node := range 3 {
 			wait.For(t, "the mark", func() bool { return c.Metric(node, "flotilla_replicas_damaged") == 1 })
 		}

@@ -1,0 +1,197 @@
+package multiraft
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+const (
+	// checkpointTag is the first byte of a checkpoint entry. The package comment shows the format.
+	checkpointTag = 'c'
+	// pieceBytes is the size of a piece with records.
+	pieceBytes = 512 << 10
+	// recordOverheadBytes is added to the size of each record, so that a piece of tiny records is bounded too.
+	recordOverheadBytes = 32
+)
+
+var errNoCheckpoint = errors.New("the replica does not have this checkpoint")
+
+// checkpointHolder reports whether an entry is a checkpoint, and which replica wants to stop applying there.
+func checkpointHolder(e *raft.Entry) (holder raft.ReplicaID, ok bool) {
+	if e.Kind != raft.EntryNoop || len(e.Data) == 0 || e.Data[0] != checkpointTag {
+		return 0, false
+	}
+	id, n := binary.Uvarint(e.Data[1:])
+	return raft.ReplicaID(id), n > 0
+}
+
+// TakeCheckpoint implements transport.Checkpoints. A damaged leader does this too, because repairs depend on it.
+func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft.ReplicaID) (index raft.Index, err error) {
+	r, ok := h.find(group)
+	if !ok {
+		return 0, ErrNoGroup
+	}
+	ran := r.worker.run(func() {
+		if r.phase != running {
+			err = &NotLeaderError{Group: group}
+			return
+		}
+		index, _, err = r.core.ProposeNoop(binary.AppendUvarint([]byte{checkpointTag}, uint64(holder)))
+		switch {
+		case errors.Is(err, raft.ErrNotLeader):
+			err = r.notLeader()
+		case err != nil:
+			err = fmt.Errorf("%w: %w", ErrBusy, err)
+		}
+		r.idle = 0
+		r.worker.touch(r)
+	})
+	if !ran {
+		return 0, ErrStopped
+	}
+	return index, err
+}
+
+// reachedEntry keeps a view if the entry that the applier has just committed is a checkpoint.
+func (r *replica) reachedEntry(e *raft.Entry) {
+	holder, ok := checkpointHolder(e)
+	if !ok {
+		return
+	}
+	r.keepView(e.Index)
+	if holder == r.key.Replica {
+		r.apply.reachedHold(e.Index)
+	}
+}
+
+// keepView keeps a view of the current state if that has the given index. Otherwise readers get errNoCheckpoint.
+func (r *replica) keepView(index raft.Index) {
+	h := r.worker.h
+	h.views.add(transport.Checkpoint{Replica: r.key, Index: index}, h.now(), func() *statestore.View {
+		view, err := r.state.View()
+		if err != nil {
+			return nil
+		}
+		if at, err := view.Index(); err != nil || at != index {
+			_ = view.Close()
+			return nil
+		}
+		return view
+	})
+}
+
+// ReadCheckpoint implements transport.Checkpoints. The index at which a replica has halted counts as a checkpoint too.
+func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req transport.PieceRequest) (transport.Piece, error) {
+	r, ok := h.find(c.Replica.Group)
+	if !ok || r.key != c.Replica {
+		return transport.Piece{}, ErrNoGroup
+	}
+	if r.state.Different() {
+		return transport.Piece{Status: transport.PieceHalted}, nil
+	}
+	// The applier adds the view before it advances the index, so the index must be read first.
+	applied := r.apply.appliedIndex()
+	halted := r.apply.hasHalted()
+	if halted && applied == c.Index {
+		r.keepView(applied)
+	}
+	kept, exists := h.views.borrow(c)
+	switch {
+	case kept != nil:
+		defer func() { h.views.giveBack(kept, h.now()) }()
+		return readPiece(ctx, kept.view, req)
+	case exists:
+		return transport.Piece{Status: transport.PiecePending}, nil
+	case halted:
+		return transport.Piece{Status: transport.PieceHalted}, nil
+	case applied < c.Index:
+		return transport.Piece{Status: transport.PiecePending}, nil
+	}
+	return transport.Piece{}, errNoCheckpoint
+}
+
+// ReleaseCheckpoint implements transport.Checkpoints. It ignores a verdict on a view that is gone, because a snapshot
+// may have replaced that state.
+func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, different bool) error {
+	existed := h.views.drop(func(v *keptView) bool { return v.id == c })
+	if !different {
+		return nil
+	}
+	r, ok := h.find(c.Replica.Group)
+	if !existed || !ok || r.key != c.Replica {
+		return errNoCheckpoint
+	}
+	h.log.Error("replica differs from the majority of its group", "group", r.key.Group, "replica", r.key.Replica, "index", c.Index)
+	if err := r.state.MarkDifferent(); err != nil {
+		return err
+	}
+	r.worker.run(r.learnDamage) // The replica must serve nothing when the caller continues.
+	return nil
+}
+
+// readPiece reads the beginning of a range. An iterator does not use the hot table.
+func readPiece(ctx context.Context, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
+	sum := newPieceSum()
+	if req.Hi != nil && bytes.Compare(req.Lo, req.Hi) >= 0 {
+		return transport.Piece{Digest: sum.hash.Sum64()}, nil
+	}
+	if !req.DigestOnly {
+		req.BytesMax = min(req.BytesMax, pieceBytes)
+	}
+	next := bytes.Clone(req.Lo)
+	iter := view.NewIter(req.Lo, req.Hi)
+	more := iter.First()
+	for ; more && ctx.Err() == nil; more = iter.Next() {
+		key, value := iter.Key(), iter.Value()
+		if iter.Error() != nil {
+			break
+		}
+		sum.add(key, value)
+		if !req.DigestOnly {
+			piece.Records = append(piece.Records, transport.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
+		}
+		next = append(append(next[:0], key...), 0)
+		if sum.bytes >= req.BytesMax {
+			break
+		}
+	}
+	piece.Digest = sum.hash.Sum64()
+	piece.Bytes = sum.bytes
+	switch err := iter.Close(); {
+	case statestore.IsDamage(err):
+		piece.Status = transport.PieceUnreadable
+		piece.Next = next
+	case err != nil:
+		return transport.Piece{}, err
+	case more:
+		piece.Next = next
+	}
+	return piece, ctx.Err()
+}
+
+// pieceSum computes Piece.Digest and Piece.Bytes. Nodes of all versions must compute the same.
+type pieceSum struct {
+	hash  *xxhash.Digest
+	bytes int64
+}
+
+func newPieceSum() *pieceSum { return &pieceSum{hash: xxhash.New()} }
+
+func (s *pieceSum) add(key, value []byte) {
+	var lengths [8]byte
+	binary.BigEndian.PutUint32(lengths[:], uint32(len(key)))
+	binary.BigEndian.PutUint32(lengths[4:], uint32(len(value)))
+	_, _ = s.hash.Write(lengths[:])
+	_, _ = s.hash.Write(key)
+	_, _ = s.hash.Write(value)
+	s.bytes += int64(len(key) + len(value) + recordOverheadBytes)
+}

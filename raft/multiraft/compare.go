@@ -1,0 +1,216 @@
+package multiraft
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// Comparison is the result of comparing the replicas of a group in one range of keys.
+type Comparison struct {
+	// Index is the index of the log at which the states were compared.
+	Index raft.Index
+	// Next is where the following step begins. It is nil if this step has reached the end.
+	Next []byte
+	// Bytes is about how much each replica has read.
+	Bytes int64
+	// Replicas has a verdict for each member of the group.
+	Replicas []Verdict
+}
+
+// Verdict is what a comparison has found out about one replica.
+type Verdict struct {
+	Member  raft.Member
+	Finding Finding
+	// Reason says why the replica was not checked, or why a different one could not be marked.
+	Reason string
+	// Differences has the first records in which a replica differs from the majority or, in a dispute, from the first
+	// replica that could be read.
+	Differences []Difference
+}
+
+// Finding is the kind of a Verdict.
+type Finding uint8
+
+const (
+	// NotChecked means that the replica was down, slow or new, or that too few others could be read.
+	NotChecked Finding = iota
+	// Equal means that the replica has the same records as a majority of the voters.
+	Equal
+	// Unreadable means that the replica has met a damaged block.
+	Unreadable
+	// Different means that a majority of the voters agree on other records. The replica halts until it is repaired.
+	Different
+	// Disputed means that replicas disagree, and no majority of the voters says who is right. Nothing is repaired.
+	Disputed
+)
+
+func (f Finding) String() string {
+	names := [...]string{"not checked", "equal", "unreadable", "different", "disputed"}
+	if int(f) >= len(names) {
+		return fmt.Sprintf("finding %d", uint8(f))
+	}
+	return names[f]
+}
+
+var errNoPeers = errors.New("comparing replicas needs Options.Peers")
+
+// Compare is CompareRange for all keys from the given one on.
+func (h *Host) Compare(ctx context.Context, group raft.GroupID, from []byte) (Comparison, error) {
+	return h.CompareRange(ctx, group, statestore.KeyRange{Lo: from})
+}
+
+// CompareRange compares the first Limits.CompareBytes of a range at all replicas of a group that this node leads. It
+// marks replicas that differ from the majority, which starts their repair. It fails if no replica could be read, and the
+// caller should then try again.
+func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys statestore.KeyRange) (Comparison, error) {
+	r, ok := h.find(group)
+	switch {
+	case !ok:
+		return Comparison{}, ErrNoGroup
+	case h.opts.Peers == nil:
+		return Comparison{}, errNoPeers
+	}
+	index, err := h.TakeCheckpoint(ctx, group, 0)
+	if err != nil {
+		return Comparison{}, err
+	}
+	readings := r.newReadings(index)
+	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: h.opts.Limits.CompareBytes, DigestOnly: true}
+	for _, each := range readings {
+		each.piece, _ = each.read(ctx, req)
+	}
+	if ctx.Err() != nil {
+		return Comparison{}, ctx.Err()
+	}
+	verdicts, reference := judge(readings)
+	c := Comparison{Index: index, Replicas: verdicts}
+	if reference != nil {
+		c.Next = reference.piece.Next
+		c.Bytes = reference.piece.Bytes
+		c.addDifferences(ctx, readings, reference, keys)
+	} else {
+		c.Next, err = r.skipUnreadable(readings, keys)
+	}
+	for i, each := range readings {
+		different := verdicts[i].Finding == Different
+		if err := each.release(ctx, different); err != nil && different {
+			verdicts[i].Reason = "it could not be marked: " + err.Error()
+		}
+	}
+	if c.hasDifference() && h.opts.OnDifference != nil {
+		h.opts.OnDifference(group, c)
+	}
+	return c, err
+}
+
+func (c *Comparison) hasDifference() bool {
+	return slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Different || v.Finding == Disputed })
+}
+
+// reading is the answer of one member in a comparison.
+type reading struct {
+	*source
+	voter bool
+	piece transport.Piece
+}
+
+func (a *reading) complete() bool { return a.err == nil && a.piece.Status == transport.PieceRead }
+
+func (a *reading) equals(b *reading) bool {
+	return a.complete() && b.complete() && a.piece.Digest == b.piece.Digest
+}
+
+// newReadings returns an empty reading for each member. Nobody waits for a member that needs a snapshot.
+func (r *replica) newReadings(index raft.Index) (readings []*reading) {
+	r.worker.run(func() {
+		if r.phase == gone {
+			return
+		}
+		membership := r.core.Membership()
+		for _, m := range membership.All() {
+			s := r.worker.h.newSource(r.key.Group, m, index)
+			if r.needsSnapshot(m) && r.worker.h.alive(m.Node) {
+				s.err = errLags
+			}
+			readings = append(readings, &reading{source: s, voter: slices.Contains(membership.Voters, m)})
+		}
+	})
+	return readings
+}
+
+// judge returns a verdict for each reading. reference is a reading of the majority, or else the first complete one. It
+// is nil if none is complete.
+func judge(readings []*reading) (verdicts []Verdict, reference *reading) {
+	reference, isMajority := referenceOf(readings)
+	disagree := slices.ContainsFunc(readings, func(a *reading) bool { return a.complete() && !a.equals(reference) })
+	for _, a := range readings {
+		v := Verdict{Member: a.member}
+		switch {
+		case a.err != nil:
+			v.Reason = a.err.Error()
+		case !a.complete():
+			v.Finding = Unreadable
+		case isMajority && a.equals(reference):
+			v.Finding = Equal
+		case isMajority:
+			v.Finding = Different
+		case disagree:
+			v.Finding = Disputed
+		default:
+			v.Reason = "no majority of the replicas could be read"
+		}
+		verdicts = append(verdicts, v)
+	}
+	return verdicts, reference
+}
+
+func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
+	for _, a := range readings {
+		voters, equal := 0, 0
+		for _, b := range readings {
+			if b.voter {
+				voters++
+			}
+			if b.voter && a.equals(b) {
+				equal++
+			}
+		}
+		if equal > voters/2 {
+			return a, true
+		}
+		if reference == nil && a.complete() {
+			reference = a
+		}
+	}
+	return reference, false
+}
+
+// skipUnreadable returns where a comparison continues after no replica could read a whole step: at the end of the range
+// that has stopped this replica.
+func (r *replica) skipUnreadable(readings []*reading, keys statestore.KeyRange) (next []byte, err error) {
+	i := slices.IndexFunc(readings, func(a *reading) bool { return a.id.Replica == r.key })
+	switch {
+	case i < 0:
+		return nil, &NotLeaderError{Group: r.key.Group}
+	case errors.Is(readings[i].err, errHalted):
+		return nil, fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)
+	case readings[i].err != nil:
+		return nil, fmt.Errorf("group %d: %w: %w", r.key.Group, ErrNoQuorum, readings[i].err)
+	}
+	for _, bad := range r.state.Unreadable() {
+		switch {
+		case bad.Hi == nil, keys.Hi != nil && bytes.Compare(bad.Hi, keys.Hi) >= 0:
+			return nil, nil
+		case bytes.Compare(bad.Hi, readings[i].piece.Next) > 0:
+			return bad.Hi, nil
+		}
+	}
+	return nil, fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)
+}

@@ -1,0 +1,95 @@
+package multiraft
+
+import (
+	"bytes"
+	"context"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+const (
+	// differencesMax limits the Differences of a Verdict.
+	differencesMax = 32
+	// differenceValueMax is the size to which the values of a Difference are cut.
+	differenceValueMax = 16 << 10
+)
+
+// Difference is a record in which two replicas differ.
+type Difference struct {
+	Key []byte
+	// Got is the value at the judged replica, and Want that at the other one. A value is nil if the key does not exist
+	// there. Only the first 16 KiB are kept.
+	Got, Want []byte
+}
+
+// addDifferences fills Verdict.Differences. They are only evidence, so a failed read just ends the list.
+func (c *Comparison) addDifferences(ctx context.Context, readings []*reading, reference *reading, keys statestore.KeyRange) {
+	if c.Next != nil {
+		keys.Hi = c.Next
+	}
+	for i, each := range readings {
+		if each.complete() && each.piece.Digest != reference.piece.Digest {
+			got := &recordCursor{from: each.source, rest: keys}
+			want := &recordCursor{from: reference.source, rest: keys}
+			c.Replicas[i].Differences = differences(ctx, got, want)
+		}
+	}
+}
+
+func differences(ctx context.Context, got, want *recordCursor) (found []Difference) {
+	for len(found) < differencesMax && got.fill(ctx) && want.fill(ctx) {
+		switch {
+		case got.precedes(want):
+			r := got.pop()
+			found = append(found, Difference{Key: r.Key, Got: excerpt(r.Value)})
+		case want.precedes(got):
+			r := want.pop()
+			found = append(found, Difference{Key: r.Key, Want: excerpt(r.Value)})
+		case len(got.records) == 0:
+			return found
+		default:
+			g, w := got.pop(), want.pop()
+			if !bytes.Equal(g.Value, w.Value) {
+				found = append(found, Difference{Key: g.Key, Got: excerpt(g.Value), Want: excerpt(w.Value)})
+			}
+		}
+	}
+	return found
+}
+
+// excerpt copies the beginning of a value. It never returns nil.
+func excerpt(value []byte) []byte {
+	return append([]byte{}, value[:min(len(value), differenceValueMax)]...)
+}
+
+// recordCursor reads a range of a source piece by piece.
+type recordCursor struct {
+	from    *source
+	rest    statestore.KeyRange
+	records []transport.Record
+	ended   bool
+}
+
+// fill reads the next piece if necessary, and returns false if that fails. Afterwards records is empty only at the end.
+func (c *recordCursor) fill(ctx context.Context) bool {
+	if len(c.records) > 0 || c.ended {
+		return true
+	}
+	piece, err := c.from.read(ctx, transport.PieceRequest{Lo: c.rest.Lo, Hi: c.rest.Hi, BytesMax: pieceBytes})
+	c.records = piece.Records
+	c.rest.Lo = piece.Next
+	c.ended = piece.Next == nil
+	return err == nil && piece.Status == transport.PieceRead
+}
+
+// precedes reports whether c has a next key that comes before all remaining keys of other.
+func (c *recordCursor) precedes(other *recordCursor) bool {
+	return len(c.records) > 0 && (len(other.records) == 0 || bytes.Compare(c.records[0].Key, other.records[0].Key) < 0)
+}
+
+func (c *recordCursor) pop() transport.Record {
+	r := c.records[0]
+	c.records = c.records[1:]
+	return r
+}

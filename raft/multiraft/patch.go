@@ -1,0 +1,243 @@
+package multiraft
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+const (
+	// patchesMax limits the replicas of a host that are patched at the same time. The others wait.
+	patchesMax = 4
+	// patchTries is how often a patch must fail before a replica that still applies entries accepts a snapshot.
+	patchTries = 3
+	// The pause after a failed patch doubles from patchPause to patchPauseMax.
+	patchPause    = 200 * time.Millisecond
+	patchPauseMax = time.Minute
+	// patchRest lengthens that pause by this multiple of the time that the attempt took, because the replica applies
+	// nothing during an attempt.
+	patchRest = 4
+	// leaderPatchDelay gives a damaged leader time to hand over, because its patch would delay all requests.
+	leaderPatchDelay = time.Second
+)
+
+var errNoLeader = errors.New("the group has no leader")
+
+// patches runs the goroutines that replace the unreadable ranges of replicas.
+type patches struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	wait   sync.WaitGroup
+
+	mu      sync.Mutex // guards running, and orders cancel before or after each begin
+	running int
+}
+
+func newPatches() *patches {
+	p := new(patches)
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	return p
+}
+
+// begin returns true if another patch may run. The caller must then call end.
+func (p *patches) begin() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.running == patchesMax || p.ctx.Err() != nil {
+		return false
+	}
+	p.running++
+	p.wait.Add(1)
+	return true
+}
+
+func (p *patches) end() {
+	p.mu.Lock()
+	p.running--
+	p.mu.Unlock()
+	p.wait.Done()
+}
+
+func (p *patches) close(wait bool) {
+	p.mu.Lock()
+	p.cancel()
+	p.mu.Unlock()
+	if wait {
+		p.wait.Wait()
+	}
+}
+
+// patchAttempts is what the worker knows about the patches of a replica. A patch and a snapshot exclude each other.
+type patchAttempts struct {
+	running   bool
+	failures  int
+	notBefore time.Time
+}
+
+// Lost returns the unreadable ranges of this node's replica that no member could supply in the last attempt to repair
+// them, although all members have answered. The caller must not change the result.
+func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
+	if r, ok := h.find(group); ok && r.state.Damaged() {
+		if lost := r.repair.lost.Load(); lost != nil {
+			return *lost
+		}
+	}
+	return nil
+}
+
+// canPatch reports whether the replica knows ranges whose replacement would make it whole.
+func (r *replica) canPatch() bool {
+	o := &r.worker.h.opts
+	return o.Peers != nil && o.Go != nil && !r.state.Different() && len(r.state.Unreadable()) > 0
+}
+
+// prefersPatch reports whether the replica refuses a snapshot, because a patch is much cheaper.
+func (r *replica) prefersPatch() bool {
+	p := r.repair.patch
+	return p.running || r.core.Damage() == raft.Unreadable && p.failures < patchTries && r.canPatch()
+}
+
+// patchIsDue reports whether the replica should try a patch now.
+func (r *replica) patchIsDue() bool {
+	now := r.worker.now
+	switch {
+	case r.repair.patch.running, now.Before(r.repair.patch.notBefore):
+		return false
+	case r.installing, now.Before(r.repair.holdUntil):
+		return false
+	case r.core.Role() == raft.Leader && now.Sub(r.repair.since) < leaderPatchDelay:
+		return false
+	}
+	return r.core.Damage() != raft.Whole && r.core.Leader() != 0 && r.canPatch()
+}
+
+// startPatch starts a patch if one is due.
+func (r *replica) startPatch() {
+	h := r.worker.h
+	if !r.patchIsDue() || !h.patches.begin() {
+		return
+	}
+	r.repair.patch.running = true
+	membership := r.core.Membership()
+	members := membership.All()
+	h.opts.Go(func() {
+		defer h.patches.end()
+		began := h.now()
+		err := r.patch(h.patches.ctx, members)
+		if h.patches.ctx.Err() == nil {
+			r.worker.run(func() { r.patchEnded(h.now().Sub(began), err) })
+		}
+	})
+}
+
+func (r *replica) patchEnded(took time.Duration, err error) {
+	h := r.worker.h
+	p := &r.repair.patch
+	p.running = false
+	if err != nil && r.phase != gone {
+		h.log.Warn("could not repair a replica with the records of others", "group", r.key.Group, "replica", r.key.Replica, "err", err)
+		pause := min(patchPause<<min(p.failures, 16), patchPauseMax)
+		p.notBefore = h.now().Add(pause + patchRest*took)
+		p.failures++
+	}
+	if errors.Is(err, statestore.ErrNoRoom) {
+		p.notBefore = h.now().Add(patchPauseMax)
+	}
+	r.learnDamage()
+}
+
+// patch stops applying at an index for which the other replicas have views, and replaces the unreadable ranges with
+// their records.
+func (r *replica) patch(ctx context.Context, members []raft.Member) error {
+	if r.apply.hasHalted() {
+		return r.patchHalted(ctx, members)
+	}
+	h := r.worker.h
+	r.apply.wantHold()
+	defer func() {
+		if r.apply.endHold() {
+			h.appliers.schedule(r)
+		}
+	}()
+	index, err := r.reachOwnCheckpoint(ctx)
+	if err != nil {
+		return fmt.Errorf("no checkpoint: %w", err)
+	}
+	return r.patchAt(ctx, index, members)
+}
+
+// reachOwnCheckpoint asks the leader for a checkpoint, and waits until the applier has stopped there.
+func (r *replica) reachOwnCheckpoint(ctx context.Context) (index raft.Index, err error) {
+	h := r.worker.h
+	leader := r.published.Load().Leader
+	if leader.Node == 0 {
+		return 0, errNoLeader
+	}
+	limited, cancel := h.withTimeout(ctx, checkpointWait)
+	defer cancel()
+	if _, err := h.checkpointsOf(leader.Node).TakeCheckpoint(limited, r.key.Group, r.key.Replica); err != nil {
+		return 0, err
+	}
+	err = h.poll(ctx, func() (bool, error) {
+		if r.apply.hasHalted() {
+			return false, errHalted
+		}
+		index = r.apply.heldAt()
+		return index != 0, nil
+	})
+	return index, err
+}
+
+// patchHalted patches a replica that cannot reach a checkpoint. That works if others have halted at the same index,
+// because one entry needs the damaged records of them all. They may have failed in different batches, so each first
+// repeats its last batch entry by entry.
+func (r *replica) patchHalted(ctx context.Context, members []raft.Member) error {
+	var index raft.Index
+	if err := r.whilePaused(func() (err error) { index, err = r.state.Index(); return err }); err != nil {
+		return err
+	}
+	err := r.patchAt(ctx, index, members)
+	if ctx.Err() != nil || err != nil && r.apply.isStepping() {
+		return err
+	}
+	return errors.Join(err, r.whilePaused(func() error { return r.applyAgain(index) }))
+}
+
+// applyAgain ends a halt. The state has the given index, and apply is paused.
+func (r *replica) applyAgain(index raft.Index) error {
+	if r.state.Different() {
+		return statestore.ErrDifferent
+	}
+	_, _, membership, err := r.state.Applied()
+	if err != nil {
+		return err
+	}
+	if err := r.machine.Restored(r.state); err != nil {
+		return err
+	}
+	if index > 0 {
+		r.appliedMembership = membership
+	}
+	r.machine.Committed(index)
+	r.apply.retryAfter(index)
+	return nil
+}
+
+// whilePaused runs do while no applier works on the replica, and Remove cannot delete it.
+func (r *replica) whilePaused(do func() error) error {
+	r.apply.pause()
+	defer func() {
+		if r.apply.resume() {
+			r.worker.h.appliers.schedule(r)
+		}
+	}()
+	if r.apply.isClosed() {
+		return ErrStopped
+	}
+	return do()
+}

@@ -1,0 +1,117 @@
+package multiraft
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+const (
+	// checkpointWait is how long a replica may take to reach a checkpoint.
+	checkpointWait = 5 * time.Second
+	// pieceTimeout limits the read of one piece.
+	pieceTimeout = 20 * time.Second
+	// pollPauseMax is the longest pause of Host.poll.
+	pollPauseMax = 50 * time.Millisecond
+)
+
+var (
+	errNodeDown     = errors.New("its node is down")
+	errLags         = errors.New("it has not caught up with the log")
+	errHalted       = errors.New("it waits for a repair")
+	errGarbledPiece = errors.New("its records do not match their digest")
+)
+
+// source is a replica whose checkpoint this host reads. It may be on any node.
+type source struct {
+	h      *Host
+	member raft.Member
+	id     transport.Checkpoint
+	// err is the first failure of a read. Later reads repeat it, so that a slow replica costs only one timeout.
+	err error
+}
+
+func (h *Host) newSource(group raft.GroupID, m raft.Member, index raft.Index) *source {
+	key := raft.ReplicaKey{Group: group, Replica: m.Replica}
+	return &source{h: h, member: m, id: transport.Checkpoint{Replica: key, Index: index}}
+}
+
+func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
+	if node == h.opts.Self {
+		return h
+	}
+	return h.opts.Peers(node)
+}
+
+// read returns a piece with the status PieceRead or PieceUnreadable. It waits until the replica has reached the checkpoint.
+func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece transport.Piece, err error) {
+	if s.err != nil {
+		return piece, s.err
+	}
+	s.err = s.h.poll(ctx, func() (done bool, err error) {
+		piece, err = s.readOnce(ctx, req)
+		return piece.Status != transport.PiecePending, err
+	})
+	return piece, s.err
+}
+
+func (s *source) readOnce(ctx context.Context, req transport.PieceRequest) (transport.Piece, error) {
+	if !s.h.alive(s.member.Node) {
+		return transport.Piece{}, errNodeDown
+	}
+	ctx, cancel := s.h.withTimeout(ctx, pieceTimeout)
+	defer cancel()
+	piece, err := s.h.checkpointsOf(s.member.Node).ReadCheckpoint(ctx, s.id, req)
+	switch {
+	case err != nil || piece.Status == transport.PiecePending:
+		return piece, err
+	case piece.Status == transport.PieceHalted:
+		return piece, errHalted
+	case !req.DigestOnly && digestOf(piece.Records) != piece.Digest:
+		return piece, errGarbledPiece
+	}
+	return piece, nil
+}
+
+func digestOf(records []transport.Record) uint64 {
+	sum := newPieceSum()
+	for _, r := range records {
+		sum.add(r.Key, r.Value)
+	}
+	return sum.hash.Sum64()
+}
+
+// release closes the replica's view. If that fails, the view expires.
+func (s *source) release(ctx context.Context, different bool) error {
+	if !s.h.alive(s.member.Node) {
+		return errNodeDown
+	}
+	ctx, cancel := s.h.withTimeout(ctx, checkpointWait)
+	defer cancel()
+	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, different)
+}
+
+// poll calls try until it is done or fails. After checkpointWait it returns errLags.
+func (h *Host) poll(ctx context.Context, try func() (done bool, err error)) error {
+	deadline := h.now().Add(checkpointWait)
+	for pause := time.Millisecond; h.now().Before(deadline); pause = min(2*pause, pollPauseMax) {
+		if done, err := try(); done || err != nil {
+			return err
+		}
+		if err := h.opts.Sleep(ctx, pause); err != nil {
+			return err
+		}
+	}
+	return errLags
+}
+
+// withTimeout limits a call to a peer. A simulation must not depend on real timers, so it has to limit its calls itself.
+func (h *Host) withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	if h.opts.Manual {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, d)
+}

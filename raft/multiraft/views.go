@@ -1,0 +1,147 @@
+package multiraft
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// A view keeps write buffers and files in use. Normally it is released within a second.
+const (
+	// viewIdleMax is how long a view is kept if nobody reads it.
+	viewIdleMax = time.Minute
+	// viewsMax and replicaViewsMax limit the views of a host and of one replica. Beyond them, the view that has been
+	// idle for longest is closed.
+	viewsMax        = 128
+	replicaViewsMax = 8
+)
+
+// views has the views that replicas keep at checkpoints.
+type views struct {
+	// open counts the views that are being opened or are not closed yet.
+	open sync.WaitGroup
+
+	mu     sync.Mutex // guards all below, and the kept views
+	kept   []*keptView
+	closed bool
+}
+
+type keptView struct {
+	id   transport.Checkpoint
+	view *statestore.View
+	used time.Time
+	// borrowed is true while a reader uses the view. If the view is dropped meanwhile, that reader closes it.
+	borrowed bool
+}
+
+// add keeps the view that open returns, unless it is nil or the checkpoint has a view already.
+func (vs *views) add(id transport.Checkpoint, now time.Time, open func() *statestore.View) {
+	vs.mu.Lock()
+	if vs.closed || vs.find(id) != nil {
+		vs.mu.Unlock()
+		return
+	}
+	evicted := vs.toEvict(id.Replica)
+	added := &keptView{id: id, used: now, borrowed: true}
+	vs.kept = append(vs.kept, added)
+	vs.open.Add(1)
+	vs.mu.Unlock()
+
+	added.view = open()
+	vs.drop(func(v *keptView) bool { return v == evicted || v == added && added.view == nil })
+	vs.giveBack(added, now)
+}
+
+// find returns the view of a checkpoint, or nil. The caller holds mu.
+func (vs *views) find(id transport.Checkpoint) *keptView {
+	if i := slices.IndexFunc(vs.kept, func(v *keptView) bool { return v.id == id }); i >= 0 {
+		return vs.kept[i]
+	}
+	return nil
+}
+
+// toEvict returns the view that must go before a replica gets another one, or nil. The caller holds mu.
+func (vs *views) toEvict(key raft.ReplicaKey) *keptView {
+	byUse := func(a, b *keptView) int { return a.used.Compare(b.used) }
+	own := slices.DeleteFunc(slices.Clone(vs.kept), func(v *keptView) bool { return v.id.Replica != key })
+	switch {
+	case len(own) >= replicaViewsMax:
+		return slices.MinFunc(own, byUse)
+	case len(vs.kept) >= viewsMax:
+		return slices.MinFunc(vs.kept, byUse)
+	}
+	return nil
+}
+
+// borrow reserves a view for the caller until giveBack. It returns nil if there is none, or if another reader has it.
+func (vs *views) borrow(id transport.Checkpoint) (v *keptView, exists bool) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	v = vs.find(id)
+	if v == nil || v.borrowed {
+		return nil, v != nil
+	}
+	v.borrowed = true
+	return v, true
+}
+
+func (vs *views) giveBack(v *keptView, now time.Time) {
+	vs.mu.Lock()
+	v.borrowed = false
+	v.used = now
+	dropped := !slices.Contains(vs.kept, v)
+	vs.mu.Unlock()
+	if dropped {
+		vs.closeView(v)
+	}
+}
+
+// drop closes the views that match, and reports whether there were any.
+func (vs *views) drop(match func(*keptView) bool) (existed bool) {
+	var idle []*keptView
+	vs.mu.Lock()
+	vs.kept = slices.DeleteFunc(vs.kept, func(v *keptView) bool {
+		if !match(v) {
+			return false
+		}
+		existed = true
+		if !v.borrowed {
+			idle = append(idle, v)
+		}
+		return true
+	})
+	vs.mu.Unlock()
+	for _, v := range idle {
+		vs.closeView(v)
+	}
+	return existed
+}
+
+func (vs *views) closeView(v *keptView) {
+	if v.view != nil {
+		_ = v.view.Close() // Its readers have seen the errors.
+	}
+	vs.open.Done()
+}
+
+// dropReplica closes the views of a replica whose state is replaced or deleted.
+func (vs *views) dropReplica(key raft.ReplicaKey) {
+	vs.drop(func(v *keptView) bool { return v.id.Replica == key })
+}
+
+func (vs *views) dropIdle(now time.Time) {
+	vs.drop(func(v *keptView) bool { return !v.borrowed && now.Sub(v.used) > viewIdleMax })
+}
+
+// close closes all views, and waits for their readers.
+func (vs *views) close() {
+	vs.mu.Lock()
+	vs.closed = true
+	vs.mu.Unlock()
+	vs.drop(func(*keptView) bool { return true })
+	vs.open.Wait()
+}

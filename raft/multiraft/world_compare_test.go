@@ -1,0 +1,238 @@
+package multiraft
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// comparedWorld is a world whose group 2 has the keys k0 to k9, with the value "v". A comparison takes several steps.
+type comparedWorld struct {
+	*world
+	repairs []Repair
+	reports []Comparison
+}
+
+func newComparedWorld(t *testing.T) *comparedWorld {
+	w := new(comparedWorld)
+	w.world = newDamageWorld(t, func(o *Options) {
+		withPeers(o)
+		o.Limits.CompareBytes = 100
+		o.OnRepair = func(r Repair) { w.repairs = append(w.repairs, r) }
+		o.OnDifference = func(_ raft.GroupID, c Comparison) { w.reports = append(w.reports, c) }
+	})
+	for i := range 10 {
+		w.mustPropose(2, fmt.Sprintf("%d=v", i))
+	}
+	w.run(15 * time.Second)
+	return w
+}
+
+func replicaOn(id raft.NodeID) raft.ReplicaKey {
+	return raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(id)}
+}
+
+// stateOf can also read damaged keys.
+func (w *world) stateOf(id raft.NodeID) *statestore.Replica {
+	return w.nodes[id].states.Inspect().Replica(replicaOn(id))
+}
+
+// falsify changes a key of one replica behind its back. A nil value deletes it.
+func (w *world) falsify(id raft.NodeID, key string, value []byte) {
+	w.t.Helper()
+	index, term, membership, err := w.stateOf(id).Applied()
+	b := w.stateOf(id).NewBatch()
+	defer b.Close()
+	if value == nil {
+		b.Delete([]byte(key))
+	} else {
+		b.Set([]byte(key), value)
+	}
+	b.SetApplied(index, term, membership)
+	if err := errors.Join(err, b.Commit()); err != nil {
+		w.t.Fatal(err)
+	}
+	w.nodes[id].states.Flush()
+}
+
+// wantValues checks a key on each node.
+func (w *world) wantValues(key string, want ...string) {
+	w.t.Helper()
+	for i, id := range w.order {
+		if got, _, err := w.stateOf(id).Get([]byte(key)); err != nil || string(got) != want[i] {
+			w.t.Errorf("node %d has %s=%q (%v), want %q", id, key, got, err, want[i])
+		}
+	}
+}
+
+// wantFindings compares group 2 up to the first step in which a replica is not Equal, and checks the last step.
+func (w *world) wantFindings(want ...Finding) (c Comparison) {
+	w.t.Helper()
+	for {
+		var err error
+		if c, err = w.nodes[w.leader(2)].host.Compare(w.t.Context(), 2, c.Next); err != nil {
+			w.t.Fatal(err)
+		}
+		var got []Finding
+		for _, v := range c.Replicas {
+			got = append(got, v.Finding)
+		}
+		if c.Next != nil && !slices.ContainsFunc(got, func(f Finding) bool { return f != Equal }) {
+			continue
+		}
+		if !slices.Equal(got, want) {
+			w.t.Fatalf("got %+v, want %v", c.Replicas, want)
+		}
+		return c
+	}
+}
+
+// writeAllTheTime changes a key between k5 and k6 in each millisecond, until stop is called.
+func (w *world) writeAllTheTime() (stop func()) {
+	stopped := false
+	w.tasks.start(func() {
+		for i := 0; !stopped && w.sleep(w.t.Context(), time.Millisecond) == nil; i++ {
+			for _, id := range w.order {
+				w.nodes[id].host.Propose(2, fmt.Appendf(nil, "5-%d=%d", i%50, i), func(Result) {})
+			}
+		}
+	})
+	return func() { stopped = true }
+}
+
+func TestHealthyReplicasAreEqualUnderLoad(t *testing.T) {
+	w := newComparedWorld(t)
+	w.nodes[3].slow = 20 * time.Millisecond // It applies other batches than the leader.
+	stop := w.writeAllTheTime()
+	w.wantFindings(Equal, Equal, Equal)
+	stop()
+	for id, n := range w.nodes {
+		if kept := len(n.host.views.kept); kept > 0 {
+			t.Errorf("node %d still has %d views", id, kept)
+		}
+	}
+	w.until("the group sleeps again", func() bool { return w.statusOf(1).Asleep })
+}
+
+func TestADifferentReplicaIsRepaired(t *testing.T) {
+	v := []byte("v")
+	for _, d := range []Difference{
+		{Key: []byte("k4"), Got: []byte("w"), Want: v},
+		{Key: []byte("k4"), Got: []byte{}, Want: v},
+		{Key: []byte("k4"), Want: v},
+		{Key: []byte("k45"), Got: v},
+		{Key: []byte("!first"), Got: v},
+		{Key: []byte("~last"), Got: v},
+	} {
+		for _, id := range []raft.NodeID{1, 3} {
+			w := newComparedWorld(t)
+			w.falsify(id, string(d.Key), d.Got)
+			want := []Finding{Equal, Equal, Equal}
+			want[id-1] = Different
+			if got := w.wantFindings(want...).Replicas[id-1].Differences; !reflect.DeepEqual(got, []Difference{d}) {
+				t.Errorf("got the differences %q, want %q", got, d)
+			}
+			if _, err := w.read(id, 2, ReadOptions{}); err == nil || w.statusOf(id).Damage != raft.Halted {
+				t.Errorf("node %d still serves", id)
+			}
+			w.untilWhole()
+			w.wantValues(string(d.Key), string(d.Want), string(d.Want), string(d.Want))
+			if len(w.reports) != 1 || len(w.repairs) != 1 || !w.repairs[0].Snapshot {
+				t.Errorf("reports %+v, repairs %+v", w.reports, w.repairs)
+			}
+		}
+	}
+}
+
+func TestADifferentReplicaStaysHaltedAfterARestart(t *testing.T) {
+	w := newComparedWorld(t)
+	w.falsify(3, "k4", []byte("w"))
+	w.wantFindings(Equal, Equal, Different)
+	w.crash(3)
+	w.up(3)
+	if _, err := w.stateOf(3).Snapshot(); !errors.Is(err, statestore.ErrDifferent) || w.statusOf(3).Damage != raft.Halted {
+		t.Errorf("snapshot: %v, status: %+v", err, w.statusOf(3))
+	}
+	w.untilWhole()
+	w.wantValues("k4", "v", "v", "v")
+}
+
+func TestWithoutAMajorityNothingIsRepaired(t *testing.T) {
+	w := newComparedWorld(t)
+	w.crash(3)
+	w.wantFindings(Equal, Equal, NotChecked)
+	w.falsify(1, "k0", []byte("w"))
+	w.wantFindings(Disputed, Disputed, NotChecked)
+	w.run(10 * time.Second)
+	w.wantValues("k0", "w", "v", "v")
+	w.up(3)
+	w.wantFindings(Different, Equal, Equal)
+}
+
+func TestASlowReplicaIsNotChecked(t *testing.T) {
+	w := newComparedWorld(t)
+	w.nodes[3].noSync = true
+	w.wantFindings(Equal, Equal, NotChecked)
+	w.nodes[3].noSync = false
+	views := &w.nodes[3].host.views
+	w.until("it has reached the checkpoint", func() bool { return len(views.kept) == 1 })
+	w.run(viewIdleMax)
+	w.until("its view has expired", func() bool { return len(views.kept) == 0 })
+}
+
+func TestLearnersDoNotOutvoteVoters(t *testing.T) {
+	read := func(voter bool, digest uint64) *reading {
+		return &reading{source: new(source), voter: voter, piece: transport.Piece{Digest: digest}}
+	}
+	verdicts, _ := judge([]*reading{read(true, 1), read(false, 1), read(false, 1), read(true, 2), read(true, 2)})
+	for i, want := range []Finding{Different, Different, Different, Equal, Equal} {
+		if verdicts[i].Finding != want {
+			t.Errorf("replica %d is %v, want %v", i, verdicts[i].Finding, want)
+		}
+	}
+	if verdicts, _ := judge([]*reading{read(true, 1), read(true, 2)}); verdicts[1].Finding != Disputed {
+		t.Errorf("one of two voters is %v", verdicts[1].Finding)
+	}
+}
+
+func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
+	w := newComparedWorld(t)
+	w.falsify(1, "k9", []byte("w"))
+	w.falsify(3, "k0", []byte("w"))
+	w.wantFindings(Equal, Equal, Different)
+	w.run(time.Minute)
+	w.wantValues("k9", "w", "v", "v")
+	if len(w.reports) < 2 || len(w.reports) > 4 {
+		t.Errorf("got %d reports, want the difference and a few of the dispute", len(w.reports))
+	}
+}
+
+func TestALateVerdictIsIgnored(t *testing.T) {
+	w := newComparedWorld(t)
+	index, _ := w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0)
+	w.falsify(3, "k0", []byte("w"))
+	w.wantFindings(Equal, Equal, Different)
+	w.untilWhole()
+	old := transport.Checkpoint{Replica: replicaOn(3), Index: index}
+	if err := w.nodes[3].host.ReleaseCheckpoint(t.Context(), old, true); err == nil || w.stateOf(3).Different() {
+		t.Errorf("the repaired replica was marked: %v", err)
+	}
+}
+
+func TestViewsAreBounded(t *testing.T) {
+	w := newComparedWorld(t)
+	for range 3 * replicaViewsMax {
+		_, _ = w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0)
+	}
+	w.run(time.Second)
+	if kept := len(w.nodes[2].host.views.kept); kept != replicaViewsMax {
+		t.Errorf("%d views are open", kept)
+	}
+}

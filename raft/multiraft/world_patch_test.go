@@ -1,0 +1,147 @@
+package multiraft
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// damageRange makes [lo, hi) of a replica unreadable, and lets its node notice. The key lo must exist.
+func (w *world) damageRange(id raft.NodeID, lo, hi string) {
+	w.t.Helper()
+	n := w.nodes[id]
+	n.states.Damage(replicaOn(id), []byte(lo), []byte(hi))
+	if _, _, err := n.host.opts.States.Replica(replicaOn(id)).Get([]byte(lo)); !statestore.IsDamage(err) {
+		w.t.Fatalf("reading the damaged key: %v", err)
+	}
+}
+
+func TestDamageOnEveryReplicaIsPatchedUnderLoad(t *testing.T) {
+	w := newComparedWorld(t)
+	stop := w.writeAllTheTime()
+	w.run(100 * time.Millisecond)
+	// Node 3 needs pieces of both other nodes, and of keys that change meanwhile.
+	w.damageRange(1, "k2", "k4")
+	w.damageRange(2, "k7", "k9")
+	w.damageRange(3, "k1", "k9")
+	w.until("node 3 is repaired", func() bool { return !w.stateOf(3).Damaged() })
+	stop()
+	w.untilWhole()
+	w.run(time.Second)
+	w.wantFindings(Equal, Equal, Equal)
+	for _, r := range w.repairs {
+		if r.Snapshot {
+			t.Errorf("replica %v has needed a snapshot", r.Key)
+		}
+	}
+	if len(w.repairs) != 3 {
+		t.Errorf("repairs: %+v", w.repairs)
+	}
+}
+
+func TestLostRangesAreNamedAndKept(t *testing.T) {
+	w := newComparedWorld(t)
+	for _, id := range w.order {
+		w.damageRange(id, "k2", "k3")
+	}
+	w.damageRange(2, "k7", "k8")
+	w.run(5 * time.Second)
+	for _, id := range w.order {
+		lost := w.nodes[id].host.Lost(2)
+		if len(lost) != 1 || string(lost[0].Lo) != "k2" || len(w.stateOf(id).Unreadable()) != 1 {
+			t.Errorf("node %d has lost %q of %q", id, lost, w.stateOf(id).Unreadable())
+		}
+	}
+	w.mustPropose(2, "#a")
+	w.wantValues("k2", "v", "v", "v")
+	if c := w.wantFindings(Unreadable, Unreadable, Unreadable); string(c.Next) != "k3" {
+		t.Errorf("the comparison continues at %q", c.Next)
+	}
+}
+
+func TestNothingIsLostWhileAReplicaIsDown(t *testing.T) {
+	w := newComparedWorld(t)
+	w.crash(3)
+	w.damage("k2", 1, 2)
+	w.run(5 * time.Second)
+	if lost := w.nodes[2].host.Lost(2); lost != nil {
+		t.Errorf("lost: %q", lost)
+	}
+	w.up(3)
+	w.untilWhole()
+	w.wantValues("k2", "v", "v", "v")
+}
+
+func TestAPatchDoesNotSpreadAWrongRecord(t *testing.T) {
+	w := newComparedWorld(t)
+	w.falsify(1, "k2", []byte("w"))
+	w.damage("k2", 3)
+	w.run(time.Minute)
+	w.wantValues("k2", "w", "v", "v")
+	if len(w.reports) == 0 {
+		t.Error("the dispute was not reported")
+	}
+}
+
+func TestAHaltedReplicaIsRepairedAfterTheOthers(t *testing.T) {
+	w := newComparedWorld(t)
+	w.nodes[1].states.Damage(replicaOn(1), []byte("k1"), []byte("k2"))
+	w.nodes[2].states.Damage(replicaOn(2), []byte("k5"), []byte("k6"))
+	w.nodes[3].states.Damage(replicaOn(3), []byte("#a"), []byte("#b"))
+	w.mustPropose(2, "#a")
+	w.until("node 3 halts", func() bool { return w.statusOf(3).Damage == raft.Halted })
+	w.untilWhole()
+	w.same(2, 12)
+	w.wantValues("#a", "xx", "xx", "xx")
+}
+
+func TestReplicasThatHaltAtOneEntryRepairEachOther(t *testing.T) {
+	w := newComparedWorld(t)
+	keys := []string{"#a", "#b", "#c"}
+	w.mustPropose(2, "#b")
+	w.mustPropose(2, "#c")
+	w.same(2, 13)
+	// The followers get different numbers of earlier entries in the batch that fails.
+	for _, id := range []raft.NodeID{2, 3} {
+		r, _ := w.nodes[id].host.find(2)
+		r.apply.pause()
+		w.mustPropose(2, "#d")
+		w.run(time.Second)
+	}
+	for i, id := range w.order {
+		w.nodes[id].states.Damage(replicaOn(id), []byte(keys[i]), []byte(keys[i]+"\x00"))
+		w.nodes[1].host.Propose(2, []byte(keys[i]), func(Result) {})
+	}
+	w.run(300 * time.Millisecond)
+	for _, id := range []raft.NodeID{2, 3} {
+		if r, _ := w.nodes[id].host.find(2); r.apply.resume() {
+			w.nodes[id].host.appliers.schedule(r)
+		}
+	}
+	w.run(time.Second)
+	w.untilWhole()
+	w.same(2, 18)
+	for _, key := range append(keys, "#d") {
+		w.wantValues(key, "xx", "xx", "xx")
+	}
+}
+
+func TestACrashAtAnyTimeOfAPatch(t *testing.T) {
+	w := newComparedWorld(t)
+	for delay := time.Duration(0); delay < 40*time.Millisecond; delay += 3 * time.Millisecond {
+		for _, victim := range w.order {
+			w.mustPropose(2, "#a")
+			w.damageRange(2, "k1", "k3")
+			w.damageRange(3, "k5", "k7")
+			w.run(delay)
+			w.crash(victim)
+			w.up(victim)
+			w.run(time.Second)
+			w.untilWhole()
+			w.run(time.Second)
+			w.wantFindings(Equal, Equal, Equal)
+		}
+	}
+}

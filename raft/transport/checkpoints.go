@@ -1,0 +1,63 @@
+package transport
+
+import (
+	"context"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// Checkpoints gives access to the replicas of one node, as they were at an index of their log. If the Handler
+// implements it, the transport serves it to peers.
+type Checkpoints interface {
+	// TakeCheckpoint appends a checkpoint to the log of a group that the node leads, and returns its index. It does
+	// not wait for the commit. holder is the replica that wants to stop applying there, or 0.
+	TakeCheckpoint(ctx context.Context, group raft.GroupID, holder raft.ReplicaID) (raft.Index, error)
+	// ReadCheckpoint reads the beginning of a range.
+	ReadCheckpoint(ctx context.Context, c Checkpoint, req PieceRequest) (Piece, error)
+	// ReleaseCheckpoint says that c is not needed any more. different is true if its content differs from that of a
+	// majority of the voters.
+	ReleaseCheckpoint(ctx context.Context, c Checkpoint, different bool) error
+}
+
+// Checkpoint identifies the state of one replica at one index.
+type Checkpoint struct {
+	Replica raft.ReplicaKey
+	Index   raft.Index
+}
+
+// PieceRequest asks for the first records in [Lo, Hi). A nil bound means no bound.
+type PieceRequest struct {
+	Lo, Hi []byte
+	// BytesMax ends the piece after the record that makes it this large.
+	BytesMax int64
+	// DigestOnly leaves Piece.Records empty.
+	DigestOnly bool
+}
+
+// Piece is the beginning of a range. Replicas with equal states return equal pieces.
+type Piece struct {
+	Status PieceStatus
+	// Next is where the following piece begins. With PieceRead, it is nil if the piece reaches the end of the range.
+	Next []byte
+	// Digest is a hash of the records, and Bytes is their size.
+	Digest  uint64
+	Bytes   int64
+	Records []Record
+}
+
+// Record is a key of a replica's state, with its value.
+type Record struct{ Key, Value []byte }
+
+// PieceStatus says how far a replica could read.
+type PieceStatus uint32
+
+const (
+	// PieceRead means that the replica has read what was asked for.
+	PieceRead PieceStatus = iota
+	// PieceUnreadable means that the piece ends early, because the data from Next on is damaged.
+	PieceUnreadable
+	// PiecePending means that the replica has not reached the checkpoint yet. The caller should ask again.
+	PiecePending
+	// PieceHalted means that the replica waits for a repair, and will not reach the checkpoint.
+	PieceHalted
+)

@@ -1,0 +1,79 @@
+package main
+
+// compareMutants returns bugs in comparing replicas, and in repairing ranges.
+func compareMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "checkpoint-within-batch",
+			breaks:  "a checkpoint ends a batch",
+			changes: in("raft/multiraft/applyqueue.go", "isCheckpoint || e.Index <= q.stepThrough", "isCheckpoint && false || e.Index <= q.stepThrough"),
+			killers: by("./raft/multiraft", "TestHealthyReplicasAreEqualUnderLoad"),
+		},
+		{
+			name:    "compare-half-decides",
+			breaks:  "only a majority says who is wrong",
+			changes: in("raft/multiraft/compare.go", "equal > voters/2", "equal >= voters/2"),
+			killers: by("./raft/multiraft", "TestWithoutAMajorityNothingIsRepaired"),
+		},
+		{
+			name:    "compare-learners-vote",
+			breaks:  "learners do not count for the majority of a comparison",
+			changes: in("raft/multiraft/compare.go", "b.voter && a.equals(b)", "a.equals(b)"),
+			killers: by("./raft/multiraft", "TestLearnersDoNotOutvoteVoters"),
+		},
+		{
+			name:    "compare-ignores-values",
+			breaks:  "a digest covers the values",
+			changes: in("raft/multiraft/checkpoints.go", "s.hash.Write(value)", "s.hash.Write(nil)"),
+			killers: by("./raft/multiraft", "TestADifferentReplicaIsRepaired"),
+		},
+		{
+			name:    "different-serves",
+			breaks:  "a different replica halts",
+			changes: in("raft/multiraft/damage.go", "r.phase == running && r.state.Different()", "false"),
+			killers: by("./raft/multiraft", "TestADifferentReplicaStaysHaltedAfterARestart"),
+		},
+		{
+			name:    "different-after-repair",
+			breaks:  "a verdict on an old state does not mark the new one",
+			changes: in("raft/multiraft/snapshots.go", "r.worker.h.views.dropReplica(r.key)", ""),
+			killers: by("./raft/multiraft", "TestALateVerdictIsIgnored"),
+		},
+		{
+			name:    "repair-unwitnessed",
+			breaks:  "a leader compares its state before it repairs a follower",
+			changes: in("raft/multiraft/snapshots.go", "!next.r.mayOverwrite(s.ctx, next)", "false"),
+			killers: by("./raft/multiraft", "TestAWrongLeaderDoesNotOverwriteAGoodRecord"),
+		},
+		{
+			name:    "patch-while-applying",
+			breaks:  "a replica stays at the index of its patch",
+			changes: in("raft/multiraft/applyqueue.go", " && q.held == 0", ""),
+			killers: by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"),
+		},
+		{
+			name:    "patch-unconfirmed",
+			breaks:  "a patch takes no piece about which replicas disagree",
+			changes: in("raft/multiraft/patchranges.go", "other.Digest != piece.Digest", "false"),
+			killers: by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"),
+		},
+		{
+			name:    "patch-ends-early",
+			breaks:  "a piece that damage has ended is not the end of its range",
+			changes: in("raft/multiraft/patchranges.go", "piece.Next == nil {", "piece.Next == nil || piece.Status == transport.PieceUnreadable {"),
+			killers: by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"),
+		},
+		{
+			name:    "lost-while-down",
+			breaks:  "a range is lost only if all replicas have answered",
+			changes: in("raft/multiraft/patchranges.go", "case errors.Is(err, errHalted):", "case errors.Is(err, errHalted), errors.Is(err, errNodeDown):"),
+			killers: by("./raft/multiraft", "TestNothingIsLostWhileAReplicaIsDown"),
+		},
+		{
+			name:    "halted-within-batch",
+			breaks:  "a halted replica advances to the entry that fails",
+			changes: in("raft/multiraft/applyqueue.go", " || e.Index <= q.stepThrough", ""),
+			killers: by("./raft/multiraft", "TestReplicasThatHaltAtOneEntryRepairEachOther"),
+		},
+	}
+}
