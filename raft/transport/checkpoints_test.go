@@ -1,0 +1,55 @@
+package transport
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// A recorder's answers about checkpoints repeat the arguments of the call.
+
+func (r *recorder) TakeCheckpoint(_ context.Context, g raft.GroupID, holder raft.ReplicaID) (raft.Index, error) {
+	return 10*raft.Index(g) + raft.Index(holder), nil
+}
+
+func (r *recorder) ReadCheckpoint(_ context.Context, c Checkpoint, req PieceRequest) (Piece, error) {
+	record := Record{Key: fmt.Append(nil, c), Value: fmt.Appendf(nil, "%#v", req)}
+	return Piece{Status: PieceUnreadable, Next: req.Hi, Digest: 7, Bytes: 8, Records: []Record{record}}, nil
+}
+
+func (r *recorder) ReleaseCheckpoint(_ context.Context, c Checkpoint, different bool) error {
+	return fmt.Errorf("released %d %v", c.Index, different)
+}
+
+func TestCheckpointCallsArriveUnchanged(t *testing.T) {
+	a, b := pair(t)
+	peer := a.CheckpointsOf(b.id)
+	if index, err := peer.TakeCheckpoint(t.Context(), 4, 2); index != 42 {
+		t.Errorf("take: %d, %v", index, err)
+	}
+	c := Checkpoint{Replica: raft.ReplicaKey{Group: 4, Replica: 2}, Index: 42}
+	for _, req := range []PieceRequest{{}, {Lo: []byte("a"), Hi: []byte("b"), BytesMax: 9, DigestOnly: true}} {
+		want, _ := newRecorder().ReadCheckpoint(t.Context(), c, req)
+		if got, err := peer.ReadCheckpoint(t.Context(), c, req); !reflect.DeepEqual(got, want) {
+			t.Errorf("read: got %+v, %v, want %+v", got, err, want)
+		}
+	}
+	if err := peer.ReleaseCheckpoint(t.Context(), c, true); err == nil || !strings.Contains(err.Error(), "released 42 true") {
+		t.Errorf("release: %v", err)
+	}
+
+	foreign := a.envelopeTo(b.id)
+	foreign.ClusterId = "another"
+	_, err := (&checkpointService{t: b.Transport}).Read(t.Context(), &flotillav1.ReadCheckpointRequest{Envelope: foreign})
+	if status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("a call from another cluster: %v", err)
+	}
+}
