@@ -58,6 +58,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			return true, n.newReplicasWaitFor()
 		},
 		Warnings: n.warnings,
+		Checker:  checker{n},
 		Failures: n.failures.report,
 		Disk:     n.stores.room.space.Size,
 		Reserve:  disk.Reserve,

@@ -2,45 +2,108 @@ package node
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// scrubEvery is how long the node takes to read all its data once. For 100 GiB that is 175 KiB/s.
-const scrubEvery = 7 * 24 * time.Hour
+// damageReports is what the node keeps in order to tell operators about damage.
+type damageReports struct {
+	findings        *findings
+	differences     *differences
+	found, repaired prometheus.Counter
+}
+
+// openDamage must be called before the stores open, because they may find damage at once. It writes nothing.
+func (n *Node) openDamage() {
+	counter := func(name, help string) prometheus.Counter {
+		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: "flotilla", Name: name, Help: help})
+	}
+	n.damage = damageReports{
+		findings:    openFindings(n.options.DataDir, n.logger),
+		differences: openDifferences(n.options.DataDir),
+		found:       counter("damage_found_total", "How often a replica or a file on this node turned out to be damaged."),
+		repaired:    counter("damage_repaired_total", "How often a replica or a file on this node was repaired."),
+	}
+	n.metrics.registry.MustRegister(n.damage.found, n.damage.repaired, newDamageCollector(n))
+}
 
 // replicaDamaged is the state store's callback when it has marked a replica. A replica that starts later finds the
 // mark by itself.
 func (n *Node) replicaDamaged(key raft.ReplicaKey) {
-	n.stores.damageFound.Inc()
-	if host := n.host.Load(); host != nil {
+	host := n.host.Load() // Until there is a host, the store may still be opening.
+	n.damage.found.Inc()
+	n.noteMark(key, host != nil && n.stores.states.Replica(key).Different())
+	if host != nil {
 		host.Damaged(key)
 	}
 }
 
-func (n *Node) newDamageCounter() prometheus.Counter {
-	found := prometheus.NewCounter(prometheus.CounterOpts{
-		Namespace: "flotilla", Name: "damage_found_total",
-		Help: "How often a replica on this node turned out to have unreadable data.",
-	})
-	n.metrics.registry.MustRegister(found)
-	return found
+func (n *Node) noteMark(key raft.ReplicaKey, different bool) {
+	kind, what := shardctrler.FindingDamaged, "has unreadable records"
+	if different {
+		kind, what = shardctrler.FindingDifferent, "differs from the majority"
+	}
+	n.damage.findings.add(finding{Kind: kind, Here: true, Group: key.Group, Text: fmt.Sprintf("its replica of group %d %s", key.Group, what)})
 }
 
-// exportDamaged exports the number of damaged replicas and files. The state store must be open.
-func (n *Node) exportDamaged() {
-	n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "flotilla", Name: "replicas_damaged",
-		Help: "Replicas on this node that have unreadable data and are not repaired yet.",
-	}, func() float64 { return float64(len(n.stores.states.Damaged())) }))
-	n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "flotilla", Name: "files_damaged",
-		Help: "Files on this node with damage that the node cannot repair.",
-	}, func() float64 { return float64(len(n.fileProblems())) }))
+// noteOldMarks adds the marks that the journal lacks, because the node crashed right after it had made them.
+func (n *Node) noteOldMarks() {
+	open := make(map[raft.GroupID]bool)
+	for _, f := range n.damage.findings.after(0) {
+		if f.Here {
+			open[f.Group] = f.Kind != shardctrler.FindingRepaired
+		}
+	}
+	for _, key := range n.stores.states.Damaged() {
+		if !open[key.Group] {
+			n.noteMark(key, n.stores.states.Replica(key).Different())
+		}
+	}
+}
+
+// replicaRepaired is the host's callback when a damaged replica is whole again.
+func (n *Node) replicaRepaired(r multiraft.Repair) {
+	text := fmt.Sprintf("its replica of group %d is whole again after %v", r.Key.Group, r.Took.Round(time.Millisecond))
+	if r.Snapshot {
+		text += ", with a full copy from another replica"
+	}
+	n.damage.repaired.Inc()
+	n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Group: r.Key.Group, Text: text})
+}
+
+// replicasDiffer is the host's callback when a comparison of a group that this node leads has found a difference. A
+// replica that was outvoted reports that itself.
+func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
+	dispute := finding{Kind: shardctrler.FindingDifferent, Group: group, Text: "its replicas differ, and no majority says which is right"}
+	if slices.ContainsFunc(c.Replicas, isDisputed) && !n.damage.findings.addUnlessRecent(dispute) {
+		return // Nothing is repaired, so the replicas themselves keep the evidence.
+	}
+	n.logger.Error("replicas differ", "group", group, "index", c.Index, "records_in", n.damage.differences.path)
+	if err := n.damage.differences.keep(group, c); err != nil {
+		n.logger.Warn("could not keep the records that differ", "error", err)
+	}
+}
+
+// noteFileProblem records that a problem of a file was found, repaired, or both.
+func (n *Node) noteFileProblem(p filecheck.Problem, newDamage bool) {
+	if newDamage {
+		n.damage.found.Inc()
+	}
+	if newDamage || !p.Repaired {
+		n.damage.findings.add(finding{Kind: shardctrler.FindingDamaged, Here: true, Text: p.Path + ": " + p.Cause})
+	}
+	if p.Repaired {
+		n.damage.repaired.Inc()
+		n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Text: p.Path + " is repaired"})
+	}
 }
 
 // damageWarnings names the groups whose replicas on this node are damaged.
@@ -52,15 +115,15 @@ func (n *Node) damageWarnings() []string {
 	if len(groups) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("its disk has damaged data, which waits for repair from another replica (groups: %s)",
-		shardctrler.IDsText(groups))}
+	return []string{fmt.Sprintf("it has damaged data that is not repaired yet (groups: %s)", shardctrler.IDsText(groups))}
 }
 
-// fileWarnings reports damage that the node cannot repair.
+// fileWarnings reports files that the node cannot repair.
 func (n *Node) fileWarnings() []string {
 	files := n.fileProblems()
 	if len(files) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s is damaged and cannot be repaired: add another node, and drain this one", files[0].Path)}
+	return []string{strings.ToValidUTF8(fmt.Sprintf("%s is damaged or unreadable (%s): if this lasts, add another node, and drain this one",
+		files[0].Path, files[0].Cause), "?")}
 }

@@ -62,10 +62,8 @@ func (s *stores) flushState(ctx context.Context, key raft.ReplicaKey) (raft.Inde
 }
 
 // fileHasProblem is called when a check finds a problem that is not confined to replicas, and when it repairs one.
-func (n *Node) fileHasProblem(_ filecheck.Problem, newDamage bool) {
-	if newDamage {
-		n.stores.damageFound.Inc()
-	}
+func (n *Node) fileHasProblem(p filecheck.Problem, newDamage bool) {
+	n.noteFileProblem(p, newDamage)
 }
 
 // setFileCheckPeriod sets how often the node reads all its files, with immediate effect. 0 means never.

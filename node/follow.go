@@ -90,6 +90,7 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (again bool) {
 		return true
 	}
 	n.gossip.SetHighWater(m.Revision)
+	n.setFileCheckPeriod(m.VerifyEvery)
 	if m.CopyRate != a.copyRate {
 		a.copyRate = m.CopyRate
 		n.setCopyRate(int64(min(m.CopyRate, math.MaxInt64)))

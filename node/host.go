@@ -45,6 +45,9 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		Lateness:   n.transport.Lateness,
 		OnFatal:    n.fail,
 		Observe:    n.metrics.observers(),
+
+		OnDifference: n.replicasDiffer,
+		OnRepair:     n.replicaRepaired,
 	})
 	if err != nil {
 		return nil, err

@@ -37,6 +37,7 @@ type Node struct {
 	levels    *protocol.Levels
 	identity  identity
 	failures  *failures
+	damage    damageReports
 	transport *transport.Transport
 	gossip    neighbours
 	reach     reach
@@ -126,7 +127,6 @@ func (n *Node) open() error {
 	}
 	n.failures = openFailures(n.options.DataDir, n.logger)
 	n.openFileCheck()
-	n.setFileCheckPeriod(scrubEvery)
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
 		Credentials: n.security.credentials(),

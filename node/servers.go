@@ -60,6 +60,7 @@ func (n *Node) startServers(each clients) error {
 	flotillav1.RegisterFoundingServer(d.grpc, n.ctrl.Founding())
 	flotillav1.RegisterUpgradesServer(d.grpc, n.ctrl.Upgrades())
 	flotillav1.RegisterSettingsServer(d.grpc, n.ctrl.Settings())
+	flotillav1.RegisterVerifierServer(d.grpc, n.ctrl.Verifier())
 	flotillav1.RegisterAccessServer(d.grpc, d.guard)
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
 	flotillav1.RegisterClosuresServer(d.grpc, n.closures)
@@ -141,6 +142,8 @@ func (n *Node) startServers(each clients) error {
 	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })
 	n.life.running.Go(func() { d.health.follow(ctx) })
 	n.life.running.Go(func() { n.closures.follow(ctx) })
+	n.life.running.Go(func() { n.damage.findings.run(ctx, n.deliverFindings) })
+	n.life.running.Go(func() { n.damage.differences.watch(ctx) })
 	n.ctrl.Start()
 	return nil
 }

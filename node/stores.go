@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -24,9 +23,6 @@ type stores struct {
 
 	// checker reads the files of both stores to find damage.
 	checker *filecheck.Checker
-
-	// damageFound counts the replicas that the state store has marked.
-	damageFound prometheus.Counter
 }
 
 // openStores opens the log and the state machines' data. The state store keeps at most
@@ -56,7 +52,7 @@ func (n *Node) openStores(filesMax int) error {
 	if err != nil {
 		return n.unopened(err)
 	}
-	s.damageFound = n.newDamageCounter()
+	n.openDamage()
 	s.states, err = statestore.Open(statestore.Options{
 		Dir:     filepath.Join(n.options.DataDir, "state"),
 		FS:      fs,
@@ -85,7 +81,7 @@ func (n *Node) openStores(filesMax int) error {
 	if err := n.openLevels(); err != nil {
 		return n.unopened(err)
 	}
-	n.exportDamaged()
+	n.noteOldMarks()
 	s.room.opened()
 	n.life.running.Go(n.watchRoom)
 	go s.reclaim(n.life.ctx, n.logger)

@@ -46,6 +46,8 @@ type Options struct {
 	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
 	// on probation. It is called for each node report, and may be nil.
 	Failures func() []*flotillav1.NodeFailure
+	// Checker looks for damage on this node. If it is nil, the controller starts no checks.
+	Checker Checker
 	// Disk returns the free and the whole size of the disk with the data, in bytes; 0, 0: unknown.
 	// nil: likewise.
 	Disk func() (free, total uint64)
@@ -157,7 +159,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start begins to register, to follow the map and to reconcile.
 func (c *Controller) Start() {
-	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.followUsers, c.reconcile}
+	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.followUsers, c.reconcile, c.compareInBackground}
 	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}

@@ -25,6 +25,12 @@
 // An order is an administrative command, such as a shard move. It takes effect at most once.
 // A new kind of order must go through the functions send and decide; see orders.go.
 //
+// # Checks for damage
+//
+// The leader of the config group also paces the comparison of each group's replicas, and
+// records in the config group how far it has come; see verifier_schedule.go. Each node
+// paces the check of its own files. The Verifier service runs both checks on demand.
+//
 // # What it refuses
 //
 //   - A second Init, and an Init on a node that belongs to a cluster or finds one. If
@@ -47,6 +53,7 @@
 //	flotillav1.RegisterFoundingServer(grpcServer, ctrl.Founding())
 //	flotillav1.RegisterUpgradesServer(grpcServer, ctrl.Upgrades())
 //	flotillav1.RegisterSettingsServer(grpcServer, ctrl.Settings())
+//	flotillav1.RegisterVerifierServer(grpcServer, ctrl.Verifier())
 //	if there is an identity in the log store {
 //		host := multiraft.Open(...); start the recorded replicas
 //		ctrl.Attach(identity, shardctrler.OverMultiraft(host))

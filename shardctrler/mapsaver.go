@@ -69,7 +69,7 @@ func urgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	}
 	sameMembers := func(a, b shardmap.Group) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
 	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level ||
-		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName ||
+		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName || old.VerifyEvery != m.VerifyEvery ||
 		!slices.EqualFunc(old.Nodes, m.Nodes, sameNode) ||
 		!slices.EqualFunc(neededGroups(old, self), neededGroups(m, self), sameMembers)
 }

@@ -38,6 +38,7 @@ func allSettings() []setting {
 			"a time such as 30s or 1h, or off", parseTimeOrOff},
 		{topology.SettingMasterName, "the name for which Sentinel clients ask",
 			"up to 255 letters, digits and characters of -_.:", parseMasterName},
+		{topology.SettingVerifyEvery, "how often all data is checked for damage", "a time such as 7d or 12h, or off", parseTimeOrOff},
 	}
 }
 
@@ -63,7 +64,14 @@ func parseRate(value string, into *topology.Set) bool {
 	return err == nil && n > 0 || strings.EqualFold(value, "default")
 }
 
+// leadingDays matches a time that begins with days, which time.ParseDuration does not know.
+var leadingDays = regexp.MustCompile(`^(\d{1,5}(?:\.\d+)?)d(\d.*)?$`)
+
 func parseTime(value string, into *topology.Set) bool {
+	if parts := leadingDays.FindStringSubmatch(value); parts != nil {
+		days, _ := strconv.ParseFloat(parts[1], 64)
+		value = strconv.FormatFloat(24*days, 'f', -1, 64) + "h" + parts[2]
+	}
 	d, err := time.ParseDuration(value)
 	into.Number = uint64(max(0, d.Milliseconds()))
 	return err == nil
@@ -111,10 +119,13 @@ func parseSetting(r *flotillav1.SetSettingRequest) (topology.Set, error) {
 	return command, nil
 }
 
-func settingsToWire(p topology.Policy) *flotillav1.ClusterSettings {
+func settingsToWire(state *topology.State) *flotillav1.ClusterSettings {
 	w := new(flotillav1.ClusterSettings)
 	for _, s := range allSettings() {
-		w.Settings = append(w.Settings, &flotillav1.Setting{Name: s.name, Value: p.Setting(s.name), Meaning: s.meaning})
+		if s.name == topology.SettingVerifyEvery && !state.Has(protocol.Level5) {
+			continue
+		}
+		w.Settings = append(w.Settings, &flotillav1.Setting{Name: s.name, Value: state.Policy.Setting(s.name), Meaning: s.meaning})
 	}
 	return w
 }
@@ -134,7 +145,7 @@ func (s settings) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequ
 		if err != nil {
 			return nil, err
 		}
-		return settingsToWire(state.Policy), nil
+		return settingsToWire(state), nil
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
 		return flotillav1.NewSettingsClient(conn).GetSettings(ctx, r)
 	})
@@ -168,6 +179,9 @@ func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1
 		if !s.Has(protocol.Level4) {
 			return nil, topology.ErrNoSettingsYet // nodes of earlier releases would stop at the command
 		}
+		if command.Name == topology.SettingVerifyEvery && !s.Has(protocol.Level5) {
+			return nil, topology.ErrNoChecksYet
+		}
 		if command.Name != topology.SettingReplicas {
 			return command, nil
 		}
@@ -181,5 +195,5 @@ func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1
 	if err != nil {
 		return nil, err
 	}
-	return settingsToWire(after.Policy), nil
+	return settingsToWire(after), nil
 }

@@ -54,6 +54,10 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.Failures != nil {
 		report.Failures = c.options.Failures()
 	}
+	if c.options.Checker != nil {
+		report.Checks = c.options.Checker.Checks()
+		report.RecordedChecks = c.recordedChecks()
+	}
 	if c.options.Disk != nil {
 		report.DiskFree, report.DiskTotal = c.options.Disk()
 	}
@@ -202,6 +206,7 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 			s.Advice = r.report.GetPlannerAdvice()
 		}
 	}
+	addVerification(s, m, reports)
 	if r.Shards {
 		s.Shards = shardStatuses(m, reports)
 	}
@@ -242,6 +247,7 @@ func (c *Controller) setSeen(m *shardmap.Map, reports []report) {
 		for i, n := range m.Nodes {
 			seen.Nodes = append(seen.Nodes, nodeStatus(n, reports[i].report))
 		}
+		addVerification(seen, m, reports)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

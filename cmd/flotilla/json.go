@@ -31,6 +31,8 @@ type statusJSON struct {
 	// Negative: a group has lost its majority.
 	FailuresSurvived int `json:"failures_survived"`
 	FailuresPlanned  int `json:"failures_planned"`
+	// Verification is null below feature level 5.
+	Verification *report.Verification `json:"verification"`
 }
 
 // closedJSON says why a cluster does not serve as usual.
@@ -168,6 +170,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 			return txnWaitJSON{Group: w.Group, ForGroup: w.ForGroup, Decided: w.Decided, Count: w.Count, Keys: w.Keys, Since: since}
 		}),
 		BackedUp:         backedUp(s),
+		Verification:     report.VerificationOf(s),
 		Closed:           toClosedJSON(s),
 		FailuresSurvived: survival.Failures,
 		FailuresPlanned:  survival.Planned,

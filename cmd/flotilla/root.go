@@ -126,7 +126,7 @@ once.`,
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
 		newImportCommand(g), newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g), newExportCommand())
 	add("rights", "Manage users and their rights:", newUserCommand(g), newAccessCommand(g))
-	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g))
+	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g), newVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
 	root.SetVersionTemplate("{{.Version}}\n")
 	return root

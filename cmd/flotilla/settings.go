@@ -52,7 +52,10 @@ and does not wait for the copies that follow from it.
                  as 1m, refuses all users who may not do everything. off: it
                  serves them by the rules that it knows.
   master-name    The name for which Sentinel clients ask. Clients that use the
-                 old one no longer find a node.`,
+                 old one no longer find a node.
+  verify-every   How often nodes read their files and groups compare their
+                 replicas in the background, such as 7d or 12h. off: only
+                 "flotilla verify" does.`,
 		Example: `  flotilla settings set groups auto
   flotilla settings set copy-rate 50MiB`,
 		Args: checkArgs,

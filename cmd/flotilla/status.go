@@ -39,6 +39,7 @@ and exits with 1, or prints nothing and exits with 0. Problems are:
   - a group without a leader, or with a replica on a node that is down;
   - a group that lacks copies, if it therefore survives fewer node failures, or
     if there is no node for the missing ones;
+  - damage that the cluster cannot repair;
   - transactions that have waited for a group for 5 seconds;
   - anything that the cluster is waiting for, except that a cluster of one or
     two nodes may stay as it is.
@@ -80,6 +81,7 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	if at := backedUp(s); at != "" {
 		fmt.Fprintf(out, "\nlast backup: %s\n", at)
 	}
+	printVerification(out, s)
 	if closed, is := report.ClosedOf(s, time.Now()); is {
 		fmt.Fprintf(out, "\n%s\n", closed.Text())
 		if warning := closed.Warning(); warning != "" {
@@ -117,6 +119,18 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintf(out, "\n%s\n", advice)
 	}
 	return nil
+}
+
+// printVerification says when everything was last verified, and what was found.
+func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
+	if s.Verification == nil {
+		return
+	}
+	fmt.Fprintf(out, "\nlast verified: %s\n", report.VerifiedText(s.Verification, func(t time.Time) string { return t.UTC().Format(time.RFC3339) }))
+	for _, line := range report.RecentFindings(s, time.Now()) {
+		fmt.Fprintf(out, "  %s\n", line)
+	}
+	printLosses(out, report.Losses(s))
 }
 
 // backedUp returns when the last complete backup was made, or "". Groups that were founded later have none.

@@ -94,20 +94,40 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The disk of {{ $labels.instance }} has returned damaged data.'
-          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#damage-was-found
       - alert: FlotillaDamageNotRepaired
         expr: flotilla_replicas_damaged > 0
         for: 30m
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} damaged replica(s) on {{ $labels.instance }} have not been repaired.'
-          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#damage-is-not-repaired
       - alert: FlotillaFileDamaged
         expr: flotilla_files_damaged > 0
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} has a damaged file that it cannot repair.'
-          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-is-damaged
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#damage-is-not-repaired
+      - alert: FlotillaReplicasDiffered
+        expr: flotilla_replicas_differed > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has found replicas that differed. The cause is bad memory or a bug.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#replicas-differed
+      - alert: FlotillaBeyondRepair
+        expr: max by (job) (flotilla_groups_beyond_repair) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} group(s) of {{ $labels.job }} have damage that the cluster cannot repair.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#no-repair-is-possible
+      - alert: FlotillaVerificationOverdue
+        expr: max by (job) (flotilla_verification_overdue) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Some data of {{ $labels.job }} has not been checked for damage for three periods of verify-every.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/damage.md#checks-are-overdue
       - alert: FlotillaStandstill
         expr: increase(flotilla_standstills_total[15m]) > 0
         labels: {severity: warning}

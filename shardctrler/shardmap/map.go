@@ -26,6 +26,8 @@ type Map struct {
 	// RightsTimeout is how long a node serves restricted users without the config group; 0: for ever.
 	RightsTimeout time.Duration
 	MasterName    string // for which Sentinel clients ask; "": DefaultMasterName
+	// VerifyEvery is the period of the background checks. It is 0 if they are off, and below feature level 5.
+	VerifyEvery time.Duration
 }
 
 // DefaultMasterName is the default of the setting master-name.

@@ -43,7 +43,13 @@ var cases = []struct {
 		`flotilla_replicas_damaged{job="a",instance="n1"} 0x20 1x5 0x475`,
 		`flotilla_replicas_damaged{job="a",instance="n2"} 1x500`,
 		`flotilla_files_damaged{job="a",instance="n3"} 1x500`,
+		`flotilla_replicas_differed{job="a",instance="n3"} 1x500`,
+		`flotilla_groups_beyond_repair{job="a",instance="n1"} 1x500`,
+		`flotilla_verification_overdue{job="a",instance="n1"} 1x500`,
 	}, at: "35m", want: []raised{
+		{"FlotillaReplicasDiffered", "job: a, instance: n3", "n3 has found replicas that differed. The cause is bad memory or a bug."},
+		{"FlotillaBeyondRepair", "job: a", "1 group(s) of a have damage that the cluster cannot repair."},
+		{"FlotillaVerificationOverdue", "job: a", "Some data of a has not been checked for damage for three periods of verify-every."},
 		{"FlotillaFileDamaged", "job: a, instance: n3", "n3 has a damaged file that it cannot repair."},
 		{"FlotillaDamageFound", "job: a, instance: n1", "The disk of n1 has returned damaged data."},
 		{"FlotillaDamageNotRepaired", "job: a, instance: n2", "1 damaged replica(s) on n2 have not been repaired."},

@@ -25,7 +25,7 @@ const sometimes = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timest
 // TestMetricsExist: a node exports every metric that the rules, the dashboard and the docs name.
 func TestMetricsExist(t *testing.T) {
 	exported := exportedMetrics(t) + read(t, released) + sometimes
-	for _, file := range []string{rulesFile, dashboardFile, manual, "../../docs/operations.md", "../../docs/sizing.md"} {
+	for _, file := range []string{rulesFile, dashboardFile, manual, "../../docs/damage.md", "../../docs/operations.md", "../../docs/sizing.md"} {
 		names := metricsIn(t, file)
 		if len(names) == 0 && file != "../../docs/sizing.md" {
 			t.Errorf("%s names no metrics", file)
@@ -50,15 +50,16 @@ func exportedMetrics(t *testing.T) (page string) {
 
 // TestRunbooks: every alert leads to a section of the manual that names it.
 func TestRunbooks(t *testing.T) {
-	sections := make(map[string]string) // by anchor
-	for _, section := range strings.Split(read(t, manual), "\n### ")[1:] {
-		title, text, _ := strings.Cut(section, "\n")
-		anchor := strings.ReplaceAll(strings.ToLower(title), " ", "-")
-		sections[anchor] = text
+	sections := make(map[string]string) // by URL
+	for _, page := range []string{"docs/monitoring.md", "docs/damage.md"} {
+		for _, section := range strings.Split(read(t, "../../"+page), "\n### ")[1:] {
+			title, text, _ := strings.Cut(section, "\n")
+			anchor := strings.ReplaceAll(strings.ToLower(title), " ", "-")
+			sections["https://github.com/flotilla-kv/flotilla/blob/main/"+page+"#"+anchor] = text
+		}
 	}
 	for _, r := range rules(t) {
-		page, anchor, _ := strings.Cut(r.runbook, "#")
-		if page != "https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md" || !strings.Contains(sections[anchor], "`"+r.name+"`") {
+		if !strings.Contains(sections[r.runbook], "`"+r.name+"`") {
 			t.Errorf("the runbook of %s is %s, which is no section about it", r.name, r.runbook)
 		}
 	}

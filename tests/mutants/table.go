@@ -10,7 +10,7 @@ func allMutants() []*mutant {
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
-		clientMutants(), userMutants(), guardMutants(), rightMutants(),
+		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),
 		standbyMutants(),
 	)

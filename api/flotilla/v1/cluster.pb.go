@@ -479,8 +479,10 @@ type ShardMap struct {
 	MasterName      string                 `protobuf:"bytes,12,opt,name=master_name,json=masterName,proto3" json:"master_name,omitempty"`                   // the setting master-name; empty: the default
 	Digest          uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`                                           // names this map; only if changes_since was set
 	Change          *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`                                             // absent: the map is whole
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// This is the setting verify-every. It is 0 if that is off, and below feature level 5.
+	VerifyEveryMs uint64 `protobuf:"varint,16,opt,name=verify_every_ms,json=verifyEveryMs,proto3" json:"verify_every_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShardMap) Reset() {
@@ -609,6 +611,13 @@ func (x *ShardMap) GetChange() *MapChange {
 		return x.Change
 	}
 	return nil
+}
+
+func (x *ShardMap) GetVerifyEveryMs() uint64 {
+	if x != nil {
+		return x.VerifyEveryMs
+	}
+	return 0
 }
 
 // MapChange turns a ShardMap into a change of another map, its base. Then shards, groups and nodes have only
@@ -1168,23 +1177,25 @@ func (x *GetStatusRequest) GetSlow() bool {
 }
 
 type ClusterStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	ConfigNum     uint64                 `protobuf:"varint,2,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
-	Nodes         []*NodeStatus          `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Groups        []*GroupStatus         `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
-	ShardsTotal   uint64                 `protobuf:"varint,5,opt,name=shards_total,json=shardsTotal,proto3" json:"shards_total,omitempty"`
-	WaitingFor    []string               `protobuf:"bytes,6,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"` // what is missing before all is well
-	Shards        []*ShardStatus         `protobuf:"bytes,7,rep,name=shards,proto3" json:"shards,omitempty"`                           // only when asked through shard list
-	Moves         []*Move                `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`                             // under way; those that are known at once
-	Loads         []*GroupLoad           `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`                             // ascending by group; only when asked for
-	Warnings      []string               `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`                      // what will do harm if nobody looks after it
-	Level         uint32                 `protobuf:"varint,11,opt,name=level,proto3" json:"level,omitempty"`                           // feature level of the cluster; 0: 1
-	TxnWaits      []*TxnWait             `protobuf:"bytes,12,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`      // ascending by group and for_group
-	Requests      []*Requests            `protobuf:"bytes,13,rep,name=requests,proto3" json:"requests,omitempty"`                      // of all nodes, ascending by time; several may end at the same time
-	Slow          []*SlowRequest         `protobuf:"bytes,14,rep,name=slow,proto3" json:"slow,omitempty"`                              // of all nodes, ascending by time; only when asked for
-	Replicas      uint32                 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`                     // that each group but the config group should have; 0: unknown
-	Advice        []string               `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`                          // what would make the cluster work better
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId   string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ConfigNum   uint64                 `protobuf:"varint,2,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
+	Nodes       []*NodeStatus          `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Groups      []*GroupStatus         `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	ShardsTotal uint64                 `protobuf:"varint,5,opt,name=shards_total,json=shardsTotal,proto3" json:"shards_total,omitempty"`
+	WaitingFor  []string               `protobuf:"bytes,6,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"` // what is missing before all is well
+	Shards      []*ShardStatus         `protobuf:"bytes,7,rep,name=shards,proto3" json:"shards,omitempty"`                           // only when asked through shard list
+	Moves       []*Move                `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`                             // under way; those that are known at once
+	Loads       []*GroupLoad           `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`                             // ascending by group; only when asked for
+	Warnings    []string               `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`                      // what will do harm if nobody looks after it
+	Level       uint32                 `protobuf:"varint,11,opt,name=level,proto3" json:"level,omitempty"`                           // feature level of the cluster; 0: 1
+	TxnWaits    []*TxnWait             `protobuf:"bytes,12,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`      // ascending by group and for_group
+	Requests    []*Requests            `protobuf:"bytes,13,rep,name=requests,proto3" json:"requests,omitempty"`                      // of all nodes, ascending by time; several may end at the same time
+	Slow        []*SlowRequest         `protobuf:"bytes,14,rep,name=slow,proto3" json:"slow,omitempty"`                              // of all nodes, ascending by time; only when asked for
+	Replicas    uint32                 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`                     // that each group but the config group should have; 0: unknown
+	Advice      []string               `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`                          // what would make the cluster work better
+	// The verification is absent below feature level 5.
+	Verification  *Verification `protobuf:"bytes,17,opt,name=verification,proto3" json:"verification,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1327,6 +1338,13 @@ func (x *ClusterStatus) GetReplicas() uint32 {
 func (x *ClusterStatus) GetAdvice() []string {
 	if x != nil {
 		return x.Advice
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetVerification() *Verification {
+	if x != nil {
+		return x.Verification
 	}
 	return nil
 }
@@ -2115,10 +2133,14 @@ type NodeReport struct {
 	PlannerWarnings []string `protobuf:"bytes,28,rep,name=planner_warnings,json=plannerWarnings,proto3" json:"planner_warnings,omitempty"`
 	PlannerAdvice   []string `protobuf:"bytes,29,rep,name=planner_advice,json=plannerAdvice,proto3" json:"planner_advice,omitempty"`
 	// The node's latest failures, the oldest first. Releases up to 0.4.0 report none.
-	Failures      []*NodeFailure `protobuf:"bytes,39,rep,name=failures,proto3" json:"failures,omitempty"`
-	Keys          *KeyCounts     `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"` // only with only_keys
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Failures []*NodeFailure `protobuf:"bytes,39,rep,name=failures,proto3" json:"failures,omitempty"`
+	Keys     *KeyCounts     `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"` // only with only_keys
+	// Releases up to 0.4.0 report no checks.
+	Checks *NodeChecks `protobuf:"bytes,45,opt,name=checks,proto3" json:"checks,omitempty"`
+	// Only the leader of the config group reports the recorded checks.
+	RecordedChecks *RecordedChecks `protobuf:"bytes,46,opt,name=recorded_checks,json=recordedChecks,proto3" json:"recorded_checks,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -2364,6 +2386,20 @@ func (x *NodeReport) GetFailures() []*NodeFailure {
 func (x *NodeReport) GetKeys() *KeyCounts {
 	if x != nil {
 		return x.Keys
+	}
+	return nil
+}
+
+func (x *NodeReport) GetChecks() *NodeChecks {
+	if x != nil {
+		return x.Checks
+	}
+	return nil
+}
+
+func (x *NodeReport) GetRecordedChecks() *RecordedChecks {
+	if x != nil {
+		return x.RecordedChecks
 	}
 	return nil
 }
@@ -5934,7 +5970,7 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\"\xa4\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/verify.proto\"\xa4\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
@@ -5976,7 +6012,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06origin\x18\x02 \x01(\bR\x06origin\x12\x14\n" +
 	"\x05users\x18\x03 \x01(\bR\x05users\x12(\n" +
 	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
-	"\x0e_changes_since\"\xf8\x03\n" +
+	"\x0e_changes_since\"\xa0\x04\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -5995,7 +6031,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\vmaster_name\x18\f \x01(\tR\n" +
 	"masterName\x12\x16\n" +
 	"\x06digest\x18\x0e \x01(\x06R\x06digest\x12.\n" +
-	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\"\xa2\x01\n" +
+	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\x12&\n" +
+	"\x0fverify_every_ms\x18\x10 \x01(\x04R\rverifyEveryMs\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12%\n" +
@@ -6042,7 +6079,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xf5\x04\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xb4\x05\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -6063,7 +6100,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\brequests\x18\r \x03(\v2\x15.flotilla.v1.RequestsR\brequests\x12,\n" +
 	"\x04slow\x18\x0e \x03(\v2\x18.flotilla.v1.SlowRequestR\x04slow\x12\x1a\n" +
 	"\breplicas\x18\x0f \x01(\rR\breplicas\x12\x16\n" +
-	"\x06advice\x18\x10 \x03(\tR\x06advice\"\x9f\x01\n" +
+	"\x06advice\x18\x10 \x03(\tR\x06advice\x12=\n" +
+	"\fverification\x18\x11 \x01(\v2\x19.flotilla.v1.VerificationR\fverification\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +
@@ -6139,7 +6177,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\x85\t\n" +
+	"\r_groups_after\"\xfc\t\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -6175,7 +6213,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x10planner_warnings\x18\x1c \x03(\tR\x0fplannerWarnings\x12%\n" +
 	"\x0eplanner_advice\x18\x1d \x03(\tR\rplannerAdvice\x124\n" +
 	"\bfailures\x18' \x03(\v2\x18.flotilla.v1.NodeFailureR\bfailures\x12*\n" +
-	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\"R\n" +
+	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\x12/\n" +
+	"\x06checks\x18- \x01(\v2\x17.flotilla.v1.NodeChecksR\x06checks\x12D\n" +
+	"\x0frecorded_checks\x18. \x01(\v2\x1b.flotilla.v1.RecordedChecksR\x0erecordedChecks\"R\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
@@ -6585,7 +6625,10 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ExplainRequest)(nil),        // 68: flotilla.v1.ExplainRequest
 	(*Explanation)(nil),           // 69: flotilla.v1.Explanation
 	(*Candidate)(nil),             // 70: flotilla.v1.Candidate
-	(*Closure)(nil),               // 71: flotilla.v1.Closure
+	(*Verification)(nil),          // 71: flotilla.v1.Verification
+	(*Closure)(nil),               // 72: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 73: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 74: flotilla.v1.RecordedChecks
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -6604,85 +6647,88 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	16, // 13: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
 	30, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
 	31, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	13, // 16: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	21, // 17: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	19, // 18: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	71, // 19: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	20, // 20: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	18, // 21: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	22, // 22: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	44, // 23: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	32, // 24: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	62, // 25: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	16, // 26: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	29, // 27: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	30, // 28: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	31, // 29: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	28, // 30: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	25, // 31: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	26, // 32: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	27, // 33: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	33, // 34: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	34, // 35: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	11, // 36: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	39, // 37: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	45, // 38: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	46, // 39: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	47, // 40: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	43, // 41: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	42, // 42: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	41, // 43: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	12, // 44: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	44, // 45: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	22, // 46: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	57, // 47: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	59, // 48: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	51, // 49: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	63, // 50: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	61, // 51: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	62, // 52: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	65, // 53: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	66, // 54: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	67, // 55: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	64, // 56: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	70, // 57: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	39, // 58: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	69, // 59: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 60: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 61: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 62: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 63: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 64: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	23, // 65: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	35, // 66: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	37, // 67: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	40, // 68: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	49, // 69: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	51, // 70: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	53, // 71: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	55, // 72: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	58, // 73: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	68, // 74: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 75: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 76: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 77: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 78: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 79: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	24, // 80: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	36, // 81: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	38, // 82: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	48, // 83: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	50, // 84: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	52, // 85: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	54, // 86: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	56, // 87: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	60, // 88: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	69, // 89: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	75, // [75:90] is the sub-list for method output_type
-	60, // [60:75] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	71, // 16: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	13, // 17: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	21, // 18: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	19, // 19: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	72, // 20: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	20, // 21: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	18, // 22: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	22, // 23: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	44, // 24: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	32, // 25: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	62, // 26: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	16, // 27: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	29, // 28: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	30, // 29: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	31, // 30: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	28, // 31: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	25, // 32: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	26, // 33: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	73, // 34: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	74, // 35: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	27, // 36: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	33, // 37: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	34, // 38: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	11, // 39: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	39, // 40: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	45, // 41: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	46, // 42: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	47, // 43: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	43, // 44: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	42, // 45: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	41, // 46: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	12, // 47: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	44, // 48: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	22, // 49: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	57, // 50: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	59, // 51: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	51, // 52: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	63, // 53: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	61, // 54: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	62, // 55: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	65, // 56: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	66, // 57: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	67, // 58: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	64, // 59: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	70, // 60: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	39, // 61: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	69, // 62: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 63: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 64: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 65: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 66: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 67: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	23, // 68: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	35, // 69: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	37, // 70: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	40, // 71: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	49, // 72: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	51, // 73: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	53, // 74: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	55, // 75: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	58, // 76: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	68, // 77: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 78: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 79: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 80: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 81: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 82: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	24, // 83: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	36, // 84: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	38, // 85: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	48, // 86: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	50, // 87: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	52, // 88: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	54, // 89: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	56, // 90: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	60, // 91: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	69, // 92: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	78, // [78:93] is the sub-list for method output_type
+	63, // [63:78] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -6691,6 +6737,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		return
 	}
 	file_flotilla_v1_closure_proto_init()
+	file_flotilla_v1_verify_proto_init()
 	file_flotilla_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}

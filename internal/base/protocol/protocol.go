@@ -36,6 +36,7 @@ const (
 	//   - standbys that know their source and how complete they are
 	//   - shortcuts in the index of virtual etcds, and transactions that put a key and delete from it on
 	//   - failures of nodes, and probation
+	//   - the setting verify-every, and the records of checks and findings in the config group
 	//   - restores that overwrite no keys, reuse no versions, and cannot be abandoned once complete
 	//   - damaged replicas that repair themselves
 	Level5 = 5

@@ -27,7 +27,7 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 // Encode returns m as a protobuf message, without the users.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
-		Replicas: m.GroupReplicas, CopyRate: m.CopyRate,
+		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
 		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
 	w.Shards = make([]*flotillav1.Assignment, len(m.Shards))
@@ -79,6 +79,7 @@ func decode(w *flotillav1.ShardMap) *shardmap.Map {
 		CopyRate:      w.GetCopyRate(),
 		RightsTimeout: time.Duration(min(w.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
 		MasterName:    w.GetMasterName(),
+		VerifyEvery:   time.Duration(min(w.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
 	}
 	for _, u := range w.GetUsers().GetUsers() {
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})

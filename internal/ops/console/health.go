@@ -28,7 +28,8 @@ const (
 // healthOf says in words how the cluster is.
 func healthOf(s *flotillav1.ClusterStatus, now time.Time) Health {
 	survival := report.SurvivalOf(s)
-	problems := slices.Concat(cutOff(s), groupProblems(s), nodeProblems(s, now), shortGroups(survival), weakZones(survival, s), moveProblems(s, now), otherProblems(s))
+	problems := slices.Concat(cutOff(s), lossProblems(s), groupProblems(s), nodeProblems(s, now),
+		shortGroups(survival), weakZones(survival, s), moveProblems(s, now), otherProblems(s))
 	closed, isClosed := report.ClosedOf(s, now)
 	if warning := closed.Warning(); warning != "" {
 		problems = append(problems, Problem{Level: levelWarning, Text: warning})
@@ -37,6 +38,9 @@ func healthOf(s *flotillav1.ClusterStatus, now time.Time) Health {
 	h := Health{Level: levelOK, Problems: problems[:min(len(problems), problemsMax)]}
 	if len(problems) > 0 {
 		h.Level = problems[0].Level
+	}
+	if v := s.Verification; v != nil {
+		h.Verified = "Last verified: " + report.VerifiedText(v, func(t time.Time) string { return spoken(now.Sub(t)) + " ago" }) + "."
 	}
 	h.Summary = "There are no groups yet."
 	if len(s.Groups) > 1 {
@@ -155,6 +159,14 @@ func groupProblems(s *flotillav1.ClusterStatus) (problems []Problem) {
 		problems = append(problems, p)
 	}
 	return problems
+}
+
+// lossProblems lists damage that the cluster cannot repair.
+func lossProblems(s *flotillav1.ClusterStatus) []Problem {
+	return report.Each(report.Losses(s), func(l report.Loss) Problem {
+		text := l.Text()
+		return Problem{Level: levelProblem, Text: strings.ToUpper(text[:1]) + text[1:], Command: strings.Join(l.Commands, " && ")}
+	})
 }
 
 // nodeProblems lists nodes that are down.

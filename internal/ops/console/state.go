@@ -31,6 +31,8 @@ type Health struct {
 	Level    string    `json:"level"` // ok, warning or problem
 	Summary  string    `json:"summary"`
 	Problems []Problem `json:"problems,omitempty"`
+	// Verified says when all data was last checked for damage. It is empty below feature level 5.
+	Verified string `json:"verified,omitempty"`
 }
 
 // Problem is something that an operator should know, the most urgent first.

@@ -24,7 +24,8 @@ func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
 }
 
 // Problems lists nodes that are down, groups without a leader, with replicas on such nodes or
-// with too few copies, transactions that have waited for long, and what the cluster waits for.
+// with too few copies, damage beyond repair, transactions that have waited for long,
+// and what the cluster waits for.
 // A node that is being drained still serves, so it is no problem.
 func Problems(s *flotillav1.ClusterStatus) []string {
 	all := make([]string, 0)
@@ -54,6 +55,9 @@ func Problems(s *flotillav1.ClusterStatus) []string {
 		if len(wrong) > 0 {
 			all = append(all, fmt.Sprintf("group %d has %s", group.Id, strings.Join(wrong, " and ")))
 		}
+	}
+	for _, loss := range Losses(s) {
+		all = append(all, loss.Text()+": "+strings.Join(loss.Commands, "; "))
 	}
 	survival := SurvivalOf(s)
 	for _, short := range survival.Problems() {

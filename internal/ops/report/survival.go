@@ -181,8 +181,10 @@ func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
 		}
 	}
 	switch {
+	case slices.ContainsFunc(c.status.GetVerification().GetLosses(), func(l *flotillav1.Loss) bool { return l.Group == g.Id }):
+		return "the damage cannot be repaired, so keep all data directories"
 	case len(damaged) > 0 && len(damaged) == len(g.Replicas):
-		return "every replica is damaged: keep all data directories, and restore a backup into a new cluster"
+		return "every replica is damaged: keep all data directories, and wait until they have repaired each other"
 	case places > 0 && len(down) > 0:
 		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), Counted(places, "new node"))
 	case places > 0:

@@ -60,6 +60,11 @@ var methods = map[string]need{
 	v1.Upgrades_Upgrade_FullMethodName:      needChange,
 	v1.Settings_SetSetting_FullMethodName:   needChange,
 
+	v1.Verifier_CheckFiles_FullMethodName:   needChange,
+	v1.Verifier_CompareGroup_FullMethodName: needChange,
+	v1.Verifier_CompareRange_FullMethodName: needNode,
+	v1.Verifier_RecordChecks_FullMethodName: needNode,
+
 	v1.Backup_ReadState_FullMethodName: needBackup,
 	v1.Backup_ReadLog_FullMethodName:   needBackup,
 	v1.Backup_Mark_FullMethodName:      needBackup,

@@ -51,6 +51,15 @@ func (d *draft) apply(c Command) any {
 	case EndProbation:
 		d.endProbation(c)
 		return nil
+	case ReportPasses:
+		d.reportPasses(c)
+		return nil
+	case ReportDispute:
+		d.reportDispute(c)
+		return nil
+	case ReportFindings:
+		d.reportFindings(c)
+		return nil
 	case TakeOver:
 		return outcome(d.takeOver(c))
 	case ReportShards:

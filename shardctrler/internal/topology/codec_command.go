@@ -47,6 +47,13 @@ const (
 	tagEndProbation
 )
 
+// The commands that record checks for damage need feature level 5 too.
+const (
+	tagReportPasses byte = 34 + iota
+	tagReportDispute
+	tagReportFindings
+)
+
 // Likewise for the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
@@ -179,6 +186,18 @@ func (c *codec) command(tag byte, v Command) Command {
 		return coded(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
 	case tagOnce:
 		return coded(v, c.once)
+	case tagReportPasses:
+		return coded(v, func(v *ReportPasses) {
+			list(c, &v.Passes, c.pass)
+			c.fields(&v.Verified)
+		})
+	case tagReportDispute:
+		return coded(v, func(v *ReportDispute) { c.fields(&v.Group, &v.Shards) })
+	case tagReportFindings:
+		return coded(v, func(v *ReportFindings) {
+			c.fields(&v.Node)
+			list(c, &v.Findings, c.finding)
+		})
 	case tagReportFailures:
 		return coded(v, func(v *ReportFailures) {
 			c.fields(&v.Node)

@@ -108,8 +108,13 @@
 //	                command; likewise
 //	30 ReportFailures node u, (number u, age in nanoseconds i, cause t)*; from level 5 on
 //	31 EndProbation node u, number u; likewise
+//	34 ReportPasses pass*, verified i; likewise
+//	35 ReportDispute group u, shard u*; likewise
+//	36 ReportFindings node u, finding*; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
+//	pass          group u, began i, next t, bytes i
+//	finding       number u, time i, kind t, node u, group u, text t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
 //	operation     id u, at i, decision u, reason t, tag b, and by tag
 //	  1 CreateGroups      (node u*, preferred u)*, owner's place u*
@@ -145,8 +150,11 @@
 //	'a' 0          revision of the users u, enforced b; from level 3 on
 //	'p' user       id u, name t, rules t, revision u; likewise
 //	't' 0          auto groups b, paused b, copy rate u, leader zone t, rights timeout u, master name t;
-//	               from level 4 on
+//	               from level 4 on. From level 5 on, then verify every i unless it is the default
 //	'r' receipt    number u, id u, subject t, config u, move u, group u*, deleted u, groups fixed b, note t; likewise
 //	'x' node       failures: id u, number u, cause t, count u, since i, time i*; from level 5 on
 //	'u' group      in doubt: id u, members b, flags b (1 settled, 2 told), missing shard u*, shard to remake u*
+//	'k' 0          checks: since i, verified i, found u, repaired u, finding*; from level 5 on
+//	'q' group      comparison: pass, verified i, size i, disputed i, shard u*; likewise
+//	'j' node       journal: id u, number u, since i, events u; likewise
 package topology

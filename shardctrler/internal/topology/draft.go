@@ -61,6 +61,7 @@ func (d *draft) setTime(stamp int64) {
 		}
 	}
 	d.setFailuresBack()
+	d.setChecksBack(ahead)
 	d.addEvent("clocks-set-back", "cluster", fmt.Sprintf("the clocks were ahead by %v and are right again: the times of events before this one may be too late by that",
 		time.Duration(ahead)*time.Millisecond))
 }
@@ -125,6 +126,13 @@ func remove[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
 	d.touched[k] = true
 }
 
+// removeIfPresent is remove, but touches no record if there is no such element.
+func removeIfPresent[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
+	if _, exists := find(*s, id); exists {
+		remove(d, s, id)
+	}
+}
+
 // removeOldest deletes the first element of s.
 func removeOldest[T stored](d *draft, s *[]T) {
 	d.touched[(*s)[0].key()] = true
@@ -151,6 +159,7 @@ func (d *draft) putGroup(g Group) {
 
 func (d *draft) deleteGroup(id raft.GroupID) {
 	remove(d, &d.Groups, id)
+	removeIfPresent(d, &d.Comparisons, id)
 	d.mapChanged()
 }
 

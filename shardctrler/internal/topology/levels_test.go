@@ -320,7 +320,7 @@ func TestNewerIsNotDamaged(t *testing.T) {
 	of := func(tag byte) []byte { return []byte{commandVersion, tag, 1, 2, 3} }
 	operation := EncodeCommand(Commit{Operations: []Operation{{Body: Settle{Group: 1}}}})
 	operation[bytesBefore(operation, tagSettle)] = 200
-	for what, b := range map[string][]byte{"a command": of(tagEndProbation + 1), "the last tag": of(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
+	for what, b := range map[string][]byte{"a command": of(tagReportFindings + 1), "the last tag": of(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
 		_, err := DecodeCommand(b)
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
 			t.Errorf("%s of a newer release: %v", what, err)

@@ -293,6 +293,7 @@ func (s *State) Map() *shardmap.Map {
 		m.GroupReplicas, m.CopyRate = uint32(s.Policy.Replicas), s.Policy.CopyRate
 		m.RightsTimeout, m.MasterName = s.Policy.rightsTimeout(), s.Policy.MasterName
 	}
+	m.VerifyEvery = s.VerifyEvery()
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: g.Preferred, Epoch: g.Epoch})
 	}

@@ -18,23 +18,26 @@ type recordKind byte
 
 // The kinds of records. Shards are stored in pages.
 const (
-	recordMeta      recordKind = 'm'
-	recordNode      recordKind = 'n'
-	recordGroup     recordKind = 'g'
-	recordShards    recordKind = 's'
-	recordConfig    recordKind = 'c'
-	recordOperation recordKind = 'o'
-	recordMove      recordKind = 'v'
-	recordEvent     recordKind = 'e'
-	recordDecision  recordKind = 'd'
-	recordLost      recordKind = 'l'
-	recordDoubt     recordKind = 'u'
-	recordLevel     recordKind = 'f' // exists from feature level 2 on
-	recordUser      recordKind = 'p' // from level 3 on
-	recordAccess    recordKind = 'a' // likewise
-	recordSettings  recordKind = 't' // from level 4 on
-	recordReceipt   recordKind = 'r' // likewise
-	recordFailures  recordKind = 'x' // from level 5 on
+	recordMeta       recordKind = 'm'
+	recordNode       recordKind = 'n'
+	recordGroup      recordKind = 'g'
+	recordShards     recordKind = 's'
+	recordConfig     recordKind = 'c'
+	recordOperation  recordKind = 'o'
+	recordMove       recordKind = 'v'
+	recordEvent      recordKind = 'e'
+	recordDecision   recordKind = 'd'
+	recordLost       recordKind = 'l'
+	recordDoubt      recordKind = 'u'
+	recordLevel      recordKind = 'f' // exists from feature level 2 on
+	recordUser       recordKind = 'p' // from level 3 on
+	recordAccess     recordKind = 'a' // likewise
+	recordSettings   recordKind = 't' // from level 4 on
+	recordReceipt    recordKind = 'r' // likewise
+	recordFailures   recordKind = 'x' // from level 5 on
+	recordChecks     recordKind = 'k' // likewise
+	recordComparison recordKind = 'q' // likewise
+	recordJournal    recordKind = 'j' // likewise
 )
 
 // shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
@@ -75,6 +78,8 @@ func (r Receipt) key() recordKey   { return recordKey{recordReceipt, r.Number} }
 func (u Doubt) key() recordKey     { return recordKey{recordDoubt, uint64(u.Group)} }
 
 func (r FailureRecord) key() recordKey { return recordKey{recordFailures, uint64(r.Node)} }
+func (c Comparison) key() recordKey    { return recordKey{recordComparison, uint64(c.Group)} }
+func (j Journal) key() recordKey       { return recordKey{recordJournal, uint64(j.Node)} }
 
 // search returns the place of an element in the ascending s.
 func search[T stored](s []T, id uint64) (int, bool) {
@@ -154,8 +159,18 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return element(c, &s.Receipts, k, c.receipt)
 	case recordFailures:
 		return element(c, &s.Failures, k, c.failures)
+	case recordChecks:
+		c.checks(&s.Checks)
+		return s.Checks.Since != 0
+	case recordComparison:
+		return element(c, &s.Comparisons, k, c.comparison)
+	case recordJournal:
+		return element(c, &s.Journals, k, func(j *Journal) { c.fields(&j.Node, &j.Number, &j.Since, &j.Events) })
 	case recordSettings:
 		c.settings(&s.Policy)
+		if s.Policy.VerifyEvery != 0 || c.reading && len(c.b) > 0 {
+			c.fields(&s.Policy.VerifyEvery)
+		}
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
 	}
 	c.failNewer("a record of kind %q", k.kind)
@@ -231,6 +246,22 @@ func (c *codec) failures(r *FailureRecord) {
 	c.fields(&r.Node, &r.Number, &r.Cause, &r.Count, &r.Since)
 	list(c, &r.Times, c.int)
 }
+
+func (c *codec) checks(v *Checks) {
+	c.fields(&v.Since, &v.Verified, &v.Found, &v.Repaired)
+	list(c, &v.Findings, c.finding)
+}
+
+func (c *codec) finding(f *Finding) {
+	c.fields(&f.Number, &f.Time, &f.Kind, &f.Node, &f.Group, &f.Text)
+}
+
+func (c *codec) comparison(v *Comparison) {
+	c.pass(&v.Pass)
+	c.fields(&v.Verified, &v.Size, &v.Disputed, &v.Shards)
+}
+
+func (c *codec) pass(p *Pass) { c.fields(&p.Group, &p.Began, &p.Next, &p.Bytes) }
 
 func (c *codec) group(g *Group) {
 	c.fields(&g.ID, &g.Members, &g.Epoch, &g.Preferred, &g.LastReplica, &g.Initial, &g.Born, &g.Leaving)

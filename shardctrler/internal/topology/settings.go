@@ -27,6 +27,10 @@ type Policy struct {
 	// RightsTimeout is how long a node serves restricted users without the config group, milliseconds; 0: for ever.
 	RightsTimeout uint64
 	MasterName    string // for which Sentinel clients ask; "": shardmap.DefaultMasterName
+
+	// VerifyEvery is the period of the background checks in milliseconds. 0 means the default, and a negative value
+	// turns them off. It is 0 below feature level 5.
+	VerifyEvery int64
 }
 
 // replaceAfter is the default of Policy.ReplaceAfter.
@@ -44,6 +48,37 @@ func (p Policy) rightsTimeout() time.Duration {
 	return time.Duration(p.RightsTimeout) * time.Millisecond
 }
 
+const (
+	day                = 24 * time.Hour
+	verifyEveryDefault = 7 * day
+)
+
+func (p Policy) verifyEvery() time.Duration {
+	if p.VerifyEvery == 0 {
+		return verifyEveryDefault
+	}
+	return time.Duration(max(0, p.VerifyEvery)) * time.Millisecond
+}
+
+// VerifyEvery returns the period of the background checks, or 0 if there are none.
+func (s *State) VerifyEvery() time.Duration {
+	if !s.Has(protocol.Level5) {
+		return 0
+	}
+	return s.Policy.verifyEvery()
+}
+
+// periodText writes a value of verify-every.
+func periodText(d time.Duration) string {
+	switch {
+	case d == 0:
+		return "off"
+	case d%day == 0:
+		return fmt.Sprintf("%dd", d/day)
+	}
+	return d.String()
+}
+
 // The names of the settings. They are stored in commands and events.
 const (
 	SettingReplicas      = "replicas"
@@ -54,6 +89,7 @@ const (
 	SettingLeaderZone    = "leader-zone"
 	SettingRightsTimeout = "rights-timeout"
 	SettingMasterName    = "master-name"
+	SettingVerifyEvery   = "verify-every"
 )
 
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
@@ -82,6 +118,8 @@ func (p Policy) Setting(name string) string {
 		return either(p.RightsTimeout == 0, "off", p.rightsTimeout().String())
 	case SettingMasterName:
 		return either(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
+	case SettingVerifyEvery:
+		return periodText(p.verifyEvery())
 	}
 	return ""
 }
@@ -89,7 +127,7 @@ func (p Policy) Setting(name string) string {
 // Set changes a setting, on an operator's request. It exists from feature level 4 on. Answer: nil.
 type Set struct {
 	Name string
-	// Number is the value in the unit of Policy. For groups, 1 is auto. For balancing, 1 is on.
+	// Number is the value in the unit of Policy. For groups, 1 is auto. For balancing, 1 is on. For verify-every, 0 is off.
 	Number uint64
 	Text   string // the value of leader-zone and master-name
 }
@@ -104,10 +142,16 @@ const (
 	replaceAfterMax  = 10 * 365 * 24 * time.Hour
 	rightsTimeoutMin = 5 * time.Second // longer than an election
 	rightsTimeoutMax = replaceAfterMax
+	verifyEveryMin   = time.Second
+	verifyEveryMax   = 365 * day
 )
 
 // ErrNoSettingsYet refuses Set below feature level 4.
 var ErrNoSettingsYet = Stalef("settings cannot be changed until the upgrade of the cluster is finished: run flotilla upgrade finish")
+
+// ErrNoChecksYet refuses checks and their setting below feature level 5.
+var ErrNoChecksYet = Stalef("checks for damage need feature level 5: upgrade all nodes to release 0.5.0 or later, " +
+	"and run flotilla upgrade finish")
 
 // with returns the policy with a setting changed.
 func (p Policy) with(c Set) (Policy, error) {
@@ -142,6 +186,17 @@ func (p Policy) with(c Set) (Policy, error) {
 		p.RightsTimeout = c.Number
 	case SettingMasterName:
 		p.MasterName = c.Text
+	case SettingVerifyEvery:
+		switch {
+		case c.Number == 0:
+			p.VerifyEvery = -1
+		case c.Number == uint64(verifyEveryDefault.Milliseconds()):
+			p.VerifyEvery = 0
+		case c.Number < uint64(verifyEveryMin.Milliseconds()) || c.Number > uint64(verifyEveryMax.Milliseconds()):
+			return p, Invalidf("verify-every: want %v to %s, or off", verifyEveryMin, periodText(verifyEveryMax))
+		default:
+			p.VerifyEvery = int64(c.Number)
+		}
 	default:
 		return p, Invalidf("there is no setting %.64q", c.Name)
 	}
@@ -151,6 +206,9 @@ func (p Policy) with(c Set) (Policy, error) {
 func (d *draft) set(c Set) error {
 	if !d.Has(protocol.Level4) {
 		return ErrNoSettingsYet
+	}
+	if c.Name == SettingVerifyEvery && !d.Has(protocol.Level5) {
+		return ErrNoChecksYet
 	}
 	next, err := d.Policy.with(c)
 	if err != nil || next == d.Policy {
@@ -168,6 +226,9 @@ func (d *draft) set(c Set) error {
 		return Stalef("%d nodes are up, and a group would need %d: add nodes first", up, next.Replicas)
 	case c.Name == SettingLeaderZone && next.LeaderZone != "" && !inZone:
 		return Stalef("no node is in zone %.64q: see `flotilla node list`", next.LeaderZone)
+	}
+	if c.Name == SettingVerifyEvery {
+		d.changeChecks().Since = d.Time
 	}
 	d.setPolicy(next, c.Name, "an operator")
 	return nil

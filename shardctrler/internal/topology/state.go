@@ -64,6 +64,11 @@ type State struct {
 	Receipts   []Receipt // of the latest orders, ascending by number, without gaps
 	// Failures has a record for each node that has ever reported a failure and is not removed, ascending by node.
 	Failures []FailureRecord
+	Checks   Checks
+	// Comparisons has a record for each group whose replicas have been compared, ascending by group.
+	Comparisons []Comparison
+	// Journals has a record for each node that has reported a finding and is not removed, ascending by node.
+	Journals []Journal
 
 	LastNode      raft.NodeID // the highest ID ever given; likewise below
 	LastGroup     raft.GroupID

@@ -22,6 +22,7 @@ export function draw(state) {
   const problems = health.problems ?? [];
   show(document.querySelector('#problems'),
     problems.length ? h('ul', {'data-key': 'problems'}, problems.map(problem => problemView(state, problem))) : h('p', {}, inventory(state)),
+    health.verified && h('p', {'data-key': 'verified'}, health.verified),
     h('ul', {'data-key': 'lately', class: 'lately'}, lately(state)));
 }
 

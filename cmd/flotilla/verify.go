@@ -1,0 +1,178 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/verify"
+)
+
+const (
+	verifyParallelMax = 64
+	// verifyLinesMax bounds each list of the text output. A dead node may have thousands of replicas.
+	verifyLinesMax = 20
+	// The progress is redrawn on a terminal after verifyBarEvery. Elsewhere a line is added after verifyNoteEvery.
+	verifyBarEvery  = 100 * time.Millisecond
+	verifyNoteEvery = 10 * time.Second
+)
+
+func newVerifyCommand(g *globals) *cobra.Command {
+	var o verify.Options
+	var node string
+	command := &cobra.Command{
+		Use:   "verify",
+		Short: "Check the data for damage now, and wait for repairs",
+		Long: `Make the nodes read all their files, and the groups compare their replicas. The
+cluster keeps serving, and repairs the damage that is found. The command waits
+for the repairs, and checks these replicas again.
+
+The exit code is 1 if damage was found, even if it was repaired, or if something
+could not be checked. Ctrl-C stops the checks, but not the repairs.
+
+The same checks run slowly in the background: see the setting verify-every.`,
+		Example: `  flotilla verify
+  flotilla verify --node n2
+  flotilla verify --group 3 -o json`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			switch {
+			case o.Wait < 0:
+				return usagef("--wait %v: want 0 or more", o.Wait)
+			case o.Parallel < 1 || o.Parallel > verifyParallelMax:
+				return usagef("--parallel %d: want 1 to %d", o.Parallel, verifyParallelMax)
+			case c.Flags().Changed("group") && o.Group == 0:
+				return usagef("--group 0: want the ID of a group")
+			case c.Flags().Changed("node") && node == "":
+				return usagef("--node is empty: want the name or ID of a node")
+			}
+			result, err := runVerify(c.Context(), g, o, node, c.ErrOrStderr())
+			switch {
+			case err != nil && c.Context().Err() != nil:
+				return errors.New("interrupted: flotilla status shows what was found so far")
+			case err != nil:
+				return err
+			}
+			if err := printVerified(c.OutOrStdout(), g.output, result); err != nil || result.OK {
+				return err
+			}
+			return errSilent
+		},
+	}
+	command.Flags().StringVar(&node, "node", "", "check only the files and the groups of this `NODE`")
+	command.Flags().Uint64Var(&o.Group, "group", 0, "check only the replicas of the group with this `ID`")
+	command.Flags().DurationVar(&o.Wait, "wait", verify.DefaultWait, "wait up to this long for repairs")
+	command.Flags().IntVar(&o.Parallel, "parallel", verify.DefaultParallel, "check `N` nodes or groups at a time")
+	g.addOutputFlag(command)
+	return command
+}
+
+// runVerify uses the servers in --server, and the other nodes if those fail meanwhile.
+func runVerify(ctx context.Context, g *globals, o verify.Options, node string, notes io.Writer) (*verify.Result, error) {
+	s, err := getStatus(ctx, g, false)
+	if err != nil {
+		return nil, err
+	}
+	if node != "" {
+		n, err := nodeOf(ctx, g, node)
+		if err != nil {
+			return nil, err
+		}
+		o.Node = n.Id
+	}
+	addrs, _ := g.servers() // getStatus has checked them.
+	for _, n := range s.Nodes[:min(len(s.Nodes), verifySpares)] {
+		if !slices.Contains(addrs, n.Node.GetAddr()) {
+			addrs = append(addrs, n.Node.GetAddr())
+		}
+	}
+	nodes, err := newClusterNodes(g)
+	if err != nil {
+		return nil, err
+	}
+	defer nodes.close()
+	conns := make([]grpc.ClientConnInterface, len(addrs))
+	for i, addr := range addrs {
+		if conns[i], err = nodes.Conn(addr); err != nil {
+			return nil, err
+		}
+	}
+	b := newBar(notes)
+	defer b.clear()
+	o.Progress = verifyProgress(b, notes)
+	result, err := verify.Run(ctx, o, conns...)
+	if err != nil {
+		return nil, errors.New(status.Convert(err).Message())
+	}
+	return result, nil
+}
+
+// verifySpares is how many nodes are tried besides those in --server.
+const verifySpares = 5
+
+// verifyProgress draws a bar on a terminal. Elsewhere it prints a line when a phase first begins, and now and then.
+func verifyProgress(b *bar, notes io.Writer) func(verify.Progress) {
+	var shown time.Time
+	begun := make(map[verify.Phase]bool)
+	every := verifyNoteEvery
+	if b.out != nil {
+		every = verifyBarEvery
+	}
+	return func(p verify.Progress) {
+		if begun[p.Phase] && time.Since(shown) < every {
+			return
+		}
+		begun[p.Phase] = true
+		shown = time.Now()
+		text := fmt.Sprintf("%s: %d of %d done", p.Phase, p.Done, p.Total)
+		done, total := int64(p.Done), int64(p.Total)
+		if p.Bytes > 0 {
+			text += fmt.Sprintf(", %s of about %s", bytesize.Text(p.Bytes), bytesize.Text(p.BytesTotal))
+			done, total = p.Bytes, p.BytesTotal
+		}
+		if b.out == nil {
+			fmt.Fprintln(notes, text)
+		}
+		b.show([]string{filled(done, total) + " " + text})
+	}
+}
+
+func printVerified(out io.Writer, format string, r *verify.Result) error {
+	if format == "json" {
+		return writeJSON(out, r)
+	}
+	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), report.Counted(r.Nodes, "node"),
+		bytesize.Text(r.ComparedBytes), report.Counted(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
+	printSome(out, r.Damage)
+	printSome(out, r.NotChecked)
+	printLosses(out, r.Lost)
+	_, err := fmt.Fprintln(out, r.Summary())
+	return err
+}
+
+func printSome[T fmt.Stringer](out io.Writer, all []T) {
+	for _, one := range all[:min(len(all), verifyLinesMax)] {
+		fmt.Fprintln(out, report.Shown(one.String()))
+	}
+	if more := len(all) - verifyLinesMax; more > 0 {
+		fmt.Fprintf(out, "... and %d more: see -o json\n", more)
+	}
+}
+
+func printLosses(out io.Writer, losses []report.Loss) {
+	for _, loss := range losses {
+		fmt.Fprintf(out, "%s:\n", loss.Text())
+		for _, command := range loss.Commands {
+			fmt.Fprintf(out, "  %s\n", command)
+		}
+	}
+}

@@ -1,0 +1,228 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/verify"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+const victimKey = "{row}5"
+
+// rowValue fills a block of a table and cannot be compressed, so that it can be found there.
+func rowValue(key string) []byte {
+	var seed [32]byte
+	copy(seed[:], key)
+	value := make([]byte, 20_000)
+	_, _ = rand.NewChaCha8(seed).Read(value)
+	return value
+}
+
+// foundWithRows makes a cluster in which victimKey lies between other keys of its shard.
+func (c operated) foundWithRows(nodes int) {
+	c.Found(nodes, smallShape)
+	kv := c.Client()
+	for i := range 10 {
+		key := fmt.Sprint("{row}", i)
+		if _, err := kv.Put(c.t.Context(), key, rowValue(key)); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	c.Settle()
+}
+
+func (c operated) restartAfter(node int, meanwhile func()) {
+	c.Stop(node)
+	meanwhile()
+	c.Start(node)
+	c.WaitReady(node)
+	c.Settle()
+}
+
+// flipBit makes victimKey unreadable on some nodes.
+func (c operated) flipBit(nodes ...int) {
+	for _, node := range nodes {
+		c.restartAfter(node, func() {})
+	}
+	for _, node := range nodes {
+		tables, _ := filepath.Glob(filepath.Join(c.Nodes[node].DataDir, "state", "pebble", "*.sst"))
+		for _, table := range tables {
+			content, _ := os.ReadFile(table)
+			if at := bytes.Index(content, rowValue(victimKey)[1000:1016]); at >= 0 {
+				f, err := os.OpenFile(table, os.O_WRONLY, 0)
+				c.succeed(err)
+				_, err = f.WriteAt([]byte{content[at] ^ 1}, int64(at))
+				c.succeed(err, f.Close())
+			}
+		}
+	}
+}
+
+// falsify gives victimKey a value of its own on a node, with right checksums.
+func (c operated) falsify(node int) {
+	c.restartAfter(node, func() {
+		store, err := statestore.Open(statestore.Options{Dir: filepath.Join(c.Nodes[node].DataDir, "state"), FS: vfs.Default,
+			Logger: slog.New(slog.DiscardHandler), OnFatal: func(err error) { c.t.Error(err) }})
+		c.succeed(err)
+		var last raft.ReplicaKey
+		c.succeed(store.EachApplied(func(key raft.ReplicaKey, _ raft.Index) { last = key }))
+		replica := store.Replica(last)
+		index, term, members, err := replica.Applied()
+		records, batch := replica.NewIter(nil, nil), replica.NewBatch()
+		for ok := records.First(); ok; ok = records.Next() {
+			if at := bytes.Index(records.Value(), rowValue(victimKey)[1000:1016]); at >= 0 {
+				value := bytes.Clone(records.Value())
+				value[at+node]++
+				batch.Set(records.Key(), value)
+			}
+		}
+		batch.SetApplied(index, term, members)
+		c.succeed(err, records.Close(), batch.Commit())
+		batch.Close()
+		c.succeed(store.Flush(), store.Close())
+	})
+}
+
+func (c operated) succeed(errs ...error) {
+	c.t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// await repeats a command line until its output has a text, or no longer has it.
+func (c operated) await(line, text string, has bool) (out string) {
+	c.t.Helper()
+	wait.NoError(c.t, func() error {
+		if out = c.expect(line, exitOK, ""); strings.Contains(out, text) != has {
+			time.Sleep(time.Second)
+			return fmt.Errorf("%s should print %q: %v, but prints %s", line, text, has, out)
+		}
+		return nil
+	})
+	return out
+}
+
+func (c operated) verifyJSON(flags string, code int) (result verify.Result) {
+	c.t.Helper()
+	out := c.expect("verify -o json "+flags, code, "{")
+	c.succeed(json.Unmarshal([]byte(out[strings.Index(out, "{"):]), &result))
+	return result
+}
+
+func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(3)
+		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2"} {
+			c.expect("verify "+flags, exitUsage, "--help")
+		}
+		c.expect("verify --group 9", exitFailed, "no group 9")
+		c.expect("verify --node nowhere", exitFailed, "nowhere")
+		c.expect("status", exitOK, "last verified: not yet")
+		c.expect("verify", exitOK, "no damage found")
+		c.expect("status", exitOK, "last verified: 20")
+
+		c.flipBit(1)
+		name := c.Nodes[1].Name
+		t.Log(c.expect("verify --node "+name, exitFailed, fmt.Sprintf("\nrepaired: group 2 on node %d (%s): unreadable", c.ID(1), name)))
+		c.await("events", "damage-repaired", true)
+		t.Log(c.expect("status", exitOK, "1 finding of damage and 1 repair"))
+		if r := c.verifyJSON("--group 2", exitOK); r.Nodes != 3 || r.Groups != 1 {
+			t.Errorf("one group: %+v", r)
+		}
+
+		c.Kill(c.Leader(2))
+		if r := c.verifyJSON("", exitFailed); r.Whole || r.Nodes != 2 || r.Groups != 2 || len(r.NotChecked) != 3 || len(r.Damage) > 0 {
+			t.Errorf("with a dead node: %+v", r)
+		}
+	})
+}
+
+func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(3)
+		c.must("settings set verify-every 2s")
+		c.await("status", "last verified: 20", true)
+		c.expect("settings set verify-every off", exitOK, "verify-every is off")
+		c.falsify(2)
+		time.Sleep(6 * time.Second)
+		c.expect("status", exitOK, "(verify-every is off)\n")
+		c.must("settings set verify-every 2s")
+		if events := c.await("events", "damage-repaired", true); !strings.Contains(events, "replicas-differ") || strings.Contains(events, "{row}") {
+			t.Errorf("the events are %s", events)
+		}
+		c.must("settings set verify-every 7d", "verify")
+
+		var files []string
+		for node := range 3 {
+			if c.Metric(node, "flotilla_replicas_differed") == 1 {
+				files = append(files, filepath.Join(c.Nodes[node].DataDir, "differences"))
+				c.restartAfter(node, func() {})
+			}
+		}
+		t.Log(c.expect("status", exitOK, "replicas that differed"))
+		for _, file := range files {
+			if info, err := os.Stat(file); err != nil || info.Mode() != 0o600 || info.Size() == 0 {
+				t.Errorf("%s: %v, %v", file, info, err)
+			}
+			c.succeed(os.Remove(file))
+		}
+		c.await("status", "replicas that differed", false)
+	})
+}
+
+// followAdvice checks that verify and status name the shard of victimKey, and runs the commands that they advise.
+func followAdvice(t *testing.T, nodes int, reason string, harm func(operated)) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(nodes)
+		location := t.TempDir()
+		c.must("backup create " + location)
+		shard, _ := c.Locate(victimKey)
+		harm(c)
+		r := c.verifyJSON("", exitFailed)
+		if r.Whole || len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, reason) || r.TookMs > time.Minute.Milliseconds() {
+			t.Fatalf("%+v", r)
+		}
+		t.Logf("%+v", r)
+		c.expect("status --check", exitFailed, fmt.Sprintf("Shard %d is affected", shard))
+		c.must("settings set verify-every 1m")
+		c.await("events", "repair-impossible", true)
+		fresh := c.another()
+		for _, command := range r.Lost[0].Commands {
+			c.expect("status", exitOK, command)
+			fresh.must(strings.NewReplacer("flotilla ", "", "LOCATION", location, "NEW_CLUSTER", fresh.GRPC(0)).Replace(command))
+		}
+		if item, err := fresh.Client().Get(t.Context(), victimKey); !bytes.Equal(item.Value, rowValue(victimKey)) {
+			t.Errorf("the restored value is wrong: %v", err)
+		}
+	})
+}
+
+func TestTheAdviceRestoresASingleReplica(t *testing.T) {
+	followAdvice(t, 1, "only replica", func(c operated) { c.flipBit(0) })
+}
+
+func TestTheAdviceRestoresARecordThatNoReplicaCanRead(t *testing.T) {
+	followAdvice(t, 3, "none of its replicas", func(c operated) { c.flipBit(0, 1, 2) })
+}
+
+func TestTheAdviceRestoresADisputedRecord(t *testing.T) {
+	followAdvice(t, 3, "no majority", func(c operated) {
+		c.falsify(0)
+		c.falsify(1)
+	})
+}

@@ -1,0 +1,124 @@
+package report
+
+import (
+	"fmt"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+)
+
+// Loss is damage that the cluster cannot repair, with the way out.
+type Loss struct {
+	Group uint64 `json:"group"`
+	// Shards is empty if the group has none, as the config group.
+	Shards []uint64 `json:"shards"`
+	Reason string   `json:"reason"`
+	// Commands restore the data. The operator replaces LOCATION and NEW_CLUSTER.
+	Commands []string `json:"commands"`
+}
+
+// Losses returns the damage that the cluster cannot repair. None of the commands changes the data of this cluster.
+func Losses(s *flotillav1.ClusterStatus) []Loss {
+	return Each(s.GetVerification().GetLosses(), func(w *flotillav1.Loss) Loss {
+		first := "flotilla backup list LOCATION"
+		if w.Group == uint64(raft.ConfigGroup) {
+			first = "flotilla backup create LOCATION"
+		}
+		return Loss{Group: w.Group, Shards: append([]uint64{}, w.Shards...), Reason: w.Reason,
+			Commands: []string{first, "flotilla backup restore LOCATION --server NEW_CLUSTER"}}
+	})
+}
+
+// Text says what is lost, and leads up to the commands.
+func (l Loss) Text() string {
+	affected := "Shards " + shardctrler.IDsText(l.Shards) + " are affected"
+	switch len(l.Shards) {
+	case 0:
+		affected = "No shard is affected"
+	case 1:
+		affected = fmt.Sprintf("Shard %d is affected", l.Shards[0])
+	}
+	return fmt.Sprintf("group %d cannot be repaired: %s. %s. Keep all data directories, start a new cluster, and restore a backup there",
+		l.Group, l.Reason, affected)
+}
+
+// Finding says that damage was found or repaired.
+type Finding struct {
+	Time string `json:"time"`
+	Kind string `json:"kind"`
+	// Node is 0 if nobody knows which replica is wrong, and Group is 0 if the finding is about a file.
+	Node  uint64 `json:"node"`
+	Group uint64 `json:"group"`
+	Text  string `json:"text"`
+}
+
+// Verification is the state of the checks for damage.
+type Verification struct {
+	// EveryMs is 0 if the background checks are off.
+	EveryMs int64 `json:"every_ms"`
+	// Verified is the time since which everything has been checked. It is empty if there is none, or it is unknown.
+	Verified string `json:"verified"`
+	Overdue  bool   `json:"overdue"`
+	// Found and Repaired count all findings, and Findings has the latest.
+	Found    uint64    `json:"found"`
+	Repaired uint64    `json:"repaired"`
+	Findings []Finding `json:"findings"`
+	Lost     []Loss    `json:"lost"`
+}
+
+// VerificationOf returns nil if the cluster is below feature level 5.
+func VerificationOf(s *flotillav1.ClusterStatus) *Verification {
+	v := s.GetVerification()
+	if v == nil {
+		return nil
+	}
+	return &Verification{EveryMs: v.EveryMs, Verified: timeText(v.VerifiedMs), Overdue: v.Overdue, Found: v.Found, Repaired: v.Repaired,
+		Lost: Losses(s), Findings: Each(v.Findings, func(f *flotillav1.Finding) Finding {
+			return Finding{Time: timeText(f.TimeMs), Kind: f.Kind, Node: f.NodeId, Group: f.Group, Text: f.Text}
+		})}
+}
+
+func timeText(ms int64) string {
+	if ms == 0 {
+		return ""
+	}
+	return time.UnixMilli(ms).UTC().Format(time.RFC3339)
+}
+
+// VerifiedText says when everything was last verified, and how much was ever found. when words a time.
+func VerifiedText(v *flotillav1.Verification, when func(time.Time) string) string {
+	text := "not yet"
+	switch {
+	case v.Partial:
+		text = "unknown"
+	case v.VerifiedMs > 0:
+		text = when(time.UnixMilli(v.VerifiedMs))
+	}
+	if v.EveryMs == 0 {
+		text += " (verify-every is off)"
+	}
+	if v.Found > 0 {
+		text += fmt.Sprintf("; so far %s of damage and %s", Counted(int(v.Found), "finding"), Counted(int(v.Repaired), "repair"))
+	}
+	return text
+}
+
+// findingsShownFor is how long a status shows a finding. The events keep it longer.
+const findingsShownFor = 7 * 24 * time.Hour
+
+// RecentFindings returns a line for each recent finding, the latest last.
+func RecentFindings(s *flotillav1.ClusterStatus, now time.Time) (lines []string) {
+	for _, f := range s.GetVerification().GetFindings() {
+		if now.Sub(time.UnixMilli(f.TimeMs)) > findingsShownFor {
+			continue
+		}
+		subject := fmt.Sprintf("group %d", f.Group)
+		if f.NodeId != 0 {
+			subject = NodeText(s, f.NodeId)
+		}
+		lines = append(lines, fmt.Sprintf("%s %s: %s", timeText(f.TimeMs), subject, Shown(f.Text)))
+	}
+	return lines
+}

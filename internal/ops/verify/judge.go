@@ -1,0 +1,136 @@
+package verify
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+var errNotRun = errors.New("it appeared at the end of the checks")
+
+// damageKey names a replica, or a file of a node.
+type damageKey struct {
+	target
+	path string
+}
+
+// judge records what a check has found, and decides what has to run again.
+func (r *run) judge(c *check) {
+	c.due = false
+	if len(r.missed(c)) > 0 {
+		c.misses++
+		c.due = c.misses < attemptsMax
+	}
+	found := false
+	for _, v := range c.last.GetVerdicts() {
+		if v.Kind != flotillav1.ReplicaVerdict_EQUAL && v.Kind != flotillav1.ReplicaVerdict_NOT_CHECKED {
+			found = true
+			r.noteReplica(target{v.NodeId, v.Group}, strings.ToLower(v.Kind.String()))
+		}
+	}
+	for _, f := range c.last.GetFiles() {
+		found = true
+		files := target{node: c.node}
+		r.damage[damageKey{files, f.Path}] = &Damage{Subject: r.subject(files), Kind: File, Path: f.Path, Cause: f.Cause, Repaired: f.Repaired}
+		c.due = c.due || !f.Repaired
+	}
+	if found {
+		c.finds++
+		c.due = c.due && c.finds < findsMax
+	}
+}
+
+// noteReplica records a damaged replica, and asks for the checks that can prove its repair.
+func (r *run) noteReplica(replica target, kind string) {
+	if d := r.damage[damageKey{target: replica}]; d == nil {
+		r.damage[damageKey{target: replica}] = &Damage{Subject: r.subject(replica), Kind: kind}
+	} else if d.Kind == Disputed {
+		d.Kind = kind
+	}
+	for _, t := range []target{replica, {group: replica.group}} {
+		c := r.checkOf(t)
+		c.due = c.finds < findsMax && c.misses < attemptsMax
+	}
+}
+
+// noteMarks records the damage that the cluster knows already, or has found by itself meanwhile.
+func (r *run) noteMarks() {
+	for _, d := range r.status.Verification.GetDamaged() {
+		replica := target{d.NodeId, d.Group}
+		switch {
+		case !r.concerns(d.NodeId, d.Group) || r.damage[damageKey{target: replica}] != nil:
+		case d.Different:
+			r.noteReplica(replica, Different)
+		default:
+			r.noteReplica(replica, Unreadable)
+		}
+	}
+}
+
+// missed returns what the latest attempt of a check could not check.
+func (r *run) missed(c *check) (all []Unchecked) {
+	if c.err != nil {
+		return []Unchecked{{r.subject(c.target), status.Convert(c.err).Message()}}
+	}
+	for _, v := range c.last.GetVerdicts() {
+		if v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && (r.Node == 0 || r.Node == v.NodeId) {
+			all = append(all, Unchecked{r.subject(target{v.NodeId, v.Group}), v.Reason})
+		}
+	}
+	return all
+}
+
+// isRepaired reports whether the checks that followed a finding show that the damage is gone. A replica that has left
+// its group was replaced.
+func (r *run) isRepaired(key damageKey) bool {
+	if key.path != "" {
+		c := r.checks[target{key.node, r.Group}]
+		return c != nil && c.err == nil && !slices.ContainsFunc(c.last.Files, func(f *flotillav1.FileProblem) bool { return f.Path == key.path })
+	}
+	if !r.hasReplica(key.node, key.group) {
+		return true
+	}
+	files, comparison := r.checks[key.target], r.checks[target{group: key.group}]
+	if files == nil || files.due || files.err != nil || len(files.last.Verdicts) > 0 || comparison == nil || comparison.err != nil {
+		return false
+	}
+	equal := func(v *flotillav1.ReplicaVerdict) bool {
+		return v.NodeId == key.node && v.Kind == flotillav1.ReplicaVerdict_EQUAL
+	}
+	marked := func(d *flotillav1.DamagedReplica) bool { return key.target == target{d.NodeId, d.Group} }
+	return slices.ContainsFunc(comparison.last.Verdicts, equal) && !slices.ContainsFunc(r.status.Verification.GetDamaged(), marked)
+}
+
+func (r *run) result() *Result {
+	result := &Result{Damage: []Damage{}, NotChecked: []Unchecked{}}
+	result.Lost = slices.DeleteFunc(report.Losses(r.status), func(l report.Loss) bool { return !r.covers(l.Group) })
+	for _, c := range r.sorted() {
+		result.NotChecked = append(result.NotChecked, r.missed(c)...)
+		switch {
+		case c.err != nil:
+		case c.node == 0:
+			result.Groups++
+			result.ComparedBytes += c.last.BytesDone
+		case c.group == r.Group:
+			result.Nodes++
+			result.FileBytes += c.last.BytesDone
+		}
+	}
+	result.Whole = len(result.NotChecked) == 0 && len(result.Lost) == 0
+	for key, d := range r.damage {
+		d.Repaired = d.Repaired || r.isRepaired(key)
+		result.Whole = result.Whole && d.Repaired
+		result.Damage = append(result.Damage, *d)
+	}
+	slices.SortFunc(result.Damage, func(a, b Damage) int {
+		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Path, b.Path))
+	})
+	result.OK = result.Whole && len(result.Damage) == 0
+	return result
+}

@@ -1,0 +1,111 @@
+package verify
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// Result is the outcome of Run, and the JSON of "flotilla verify".
+type Result struct {
+	// OK is true if everything was checked, and no damage was found.
+	OK bool `json:"ok"`
+	// Whole is true if everything was checked, and all damage that was found is repaired.
+	Whole bool `json:"whole"`
+	// Nodes have read their files, and Groups have compared their replicas.
+	Nodes  int `json:"nodes"`
+	Groups int `json:"groups"`
+	// ComparedBytes counts the records of one replica of each group.
+	ComparedBytes int64 `json:"compared_bytes"`
+	FileBytes     int64 `json:"file_bytes"`
+	TookMs        int64 `json:"took_ms"`
+
+	Damage     []Damage      `json:"damage"`
+	NotChecked []Unchecked   `json:"not_checked"`
+	Lost       []report.Loss `json:"lost"`
+}
+
+// Subject is a replica. If Node is 0, it is a whole group. If Group is 0, it is the files of a node.
+type Subject struct {
+	Group    uint64 `json:"group"`
+	Node     uint64 `json:"node"`
+	NodeName string `json:"node_name"`
+}
+
+func (s Subject) String() string {
+	node := fmt.Sprintf("node %d", s.Node)
+	if s.NodeName != "" {
+		node += " (" + s.NodeName + ")"
+	}
+	switch {
+	case s.Node == 0:
+		return fmt.Sprintf("group %d", s.Group)
+	case s.Group == 0:
+		return "the files of " + node
+	}
+	return fmt.Sprintf("group %d on %s", s.Group, node)
+}
+
+// The kinds of Damage.
+const (
+	Unreadable = "unreadable"
+	Different  = "different"
+	Disputed   = "disputed"
+	File       = "file"
+)
+
+// Damage is a damaged replica or file.
+type Damage struct {
+	Subject
+	Kind string `json:"kind"`
+	// Path and Cause are set if the kind is File.
+	Path  string `json:"path,omitempty"`
+	Cause string `json:"cause,omitempty"`
+	// Repaired is true if a later check found the damage gone.
+	Repaired bool `json:"repaired"`
+}
+
+func (d Damage) String() string {
+	what := "unreadable records"
+	switch d.Kind {
+	case Different:
+		what = "records that differ from those of the majority"
+	case Disputed:
+		what = "records on which no majority agrees"
+	case File:
+		what = d.Path + ": " + d.Cause
+	}
+	if d.Repaired {
+		return fmt.Sprintf("repaired: %v: %s", d.Subject, what)
+	}
+	return fmt.Sprintf("not repaired: %v: %s", d.Subject, what)
+}
+
+// Unchecked is something that may or may not be whole.
+type Unchecked struct {
+	Subject
+	Reason string `json:"reason"`
+}
+
+func (u Unchecked) String() string { return fmt.Sprintf("not checked: %v: %s", u.Subject, u.Reason) }
+
+// Summary is the result in one line.
+func (r *Result) Summary() string {
+	repaired := 0
+	for _, d := range r.Damage {
+		if d.Repaired {
+			repaired++
+		}
+	}
+	parts := []string{"no damage found"}
+	if len(r.Damage) > 0 {
+		parts[0] = fmt.Sprintf("%s of damage, %d repaired", report.Counted(len(r.Damage), "finding"), repaired)
+	} else if len(r.Lost) > 0 {
+		parts[0] = "earlier damage is not repaired"
+	}
+	if len(r.NotChecked) > 0 {
+		parts = append(parts, "not everything could be checked")
+	}
+	return strings.Join(parts, "; ")
+}

@@ -1,0 +1,80 @@
+package verify
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// node returns a node of the latest status, or nil.
+func (r *run) node(id uint64) *flotillav1.NodeStatus {
+	if i := slices.IndexFunc(r.status.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.GetId() == id }); i >= 0 {
+		return r.status.Nodes[i]
+	}
+	return nil
+}
+
+// group returns a group of the latest status, or nil.
+func (r *run) group(id uint64) *flotillav1.GroupStatus {
+	i, found := slices.BinarySearchFunc(r.status.Groups, id, func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })
+	if !found {
+		return nil
+	}
+	return r.status.Groups[i]
+}
+
+func (r *run) hasReplica(node, group uint64) bool {
+	return slices.ContainsFunc(r.group(group).GetReplicas(), func(s *flotillav1.ReplicaStatus) bool { return s.NodeId == node })
+}
+
+// covers reports whether a group exists and is to be checked.
+func (r *run) covers(group uint64) bool {
+	return r.group(group) != nil && (r.Group == 0 || r.Group == group) && (r.Node == 0 || r.hasReplica(r.Node, group))
+}
+
+// concerns reports whether a node has a replica of a group that is to be checked.
+func (r *run) concerns(node, group uint64) bool { return r.covers(group) && r.hasReplica(node, group) }
+
+// plan adds the checks of new nodes and groups, and drops those of the ones that are gone. A node that is down and has
+// no replicas does not count, unless the caller has named it.
+func (r *run) plan() {
+	wanted := make(map[target]int64)
+	for _, n := range r.status.Nodes {
+		if r.Group == 0 && (r.Node == n.Node.GetId() || r.Node == 0 && report.Serves(n.Node)) {
+			wanted[target{node: n.Node.GetId()}] = 0
+		}
+	}
+	for _, g := range r.status.Groups {
+		if !r.covers(g.Id) {
+			continue
+		}
+		wanted[target{group: g.Id}] = int64(g.Size.GetBytes())
+		for _, replica := range g.Replicas {
+			if r.Node == 0 || r.Node == replica.NodeId {
+				wanted[target{replica.NodeId, r.Group}] += int64(g.Size.GetBytes())
+			}
+		}
+	}
+	maps.DeleteFunc(r.checks, func(t target, _ *check) bool {
+		_, stays := wanted[t]
+		return !stays && !r.concerns(t.node, t.group)
+	})
+	for t, bytes := range wanted {
+		r.checkOf(t).estimate = bytes
+	}
+}
+
+// checkOf returns the check of a target. A new one is due.
+func (r *run) checkOf(t target) *check {
+	if r.checks[t] == nil {
+		r.checks[t] = &check{target: t, due: true, err: errNotRun}
+	}
+	return r.checks[t]
+}
+
+func (r *run) subject(t target) Subject {
+	return Subject{Group: t.group, Node: t.node, NodeName: r.node(t.node).GetNode().GetName()}
+}

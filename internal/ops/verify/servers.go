@@ -1,0 +1,58 @@
+package verify
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// statusTimeout bounds the wait for one server's status.
+const statusTimeout = 10 * time.Second
+
+// servers are the nodes that take the calls. No check may run during a call of status.
+type servers struct {
+	conns []grpc.ClientConnInterface
+	// current is the index of the one that answered last.
+	current int
+	// cluster is the ID in the first status. An address may lead to another cluster, as through a tunnel.
+	cluster string
+}
+
+func (s *servers) verifier() flotillav1.VerifierClient {
+	return flotillav1.NewVerifierClient(s.conns[s.current])
+}
+
+// status asks the servers in turn. The first that answers takes the following calls.
+func (s *servers) status(ctx context.Context) (*flotillav1.ClusterStatus, error) {
+	failure := errors.New("no node answers")
+	for i := range s.conns {
+		at := (s.current + i) % len(s.conns)
+		bounded, cancel := context.WithTimeout(ctx, statusTimeout)
+		answer, err := flotillav1.NewClusterClient(s.conns[at]).GetStatus(bounded, new(flotillav1.GetStatusRequest))
+		cancel()
+		switch {
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case isRefusal(err):
+			return nil, err
+		case err != nil:
+			failure = errors.New("no node answers: " + status.Convert(err).Message())
+		case s.cluster == "" || s.cluster == answer.ClusterId:
+			s.cluster = answer.ClusterId
+			s.current = at
+			return answer, nil
+		}
+	}
+	return nil, failure
+}
+
+// isRefusal reports whether all further calls would fail in the same way.
+func isRefusal(err error) bool {
+	return status.Code(err) == codes.PermissionDenied || status.Code(err) == codes.Unauthenticated
+}

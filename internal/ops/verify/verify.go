@@ -1,0 +1,213 @@
+package verify
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+// The defaults of "flotilla verify".
+const (
+	DefaultWait     = 10 * time.Minute
+	DefaultParallel = 4
+)
+
+const (
+	// attemptsMax bounds the attempts of a check that misses a replica. The pauses between them add up to about 12
+	// seconds, which outlasts an election or a restart.
+	attemptsMax = 7
+	// findsMax bounds the attempts of a check that keeps finding damage.
+	findsMax = 3
+	// roundsMax ends a run in a cluster that gets new groups all the time.
+	roundsMax = 20
+	// pollEvery is the time between two looks at the repairs.
+	pollEvery = 500 * time.Millisecond
+	// lossPolls is how many looks in a row must show that no repair is possible. Replicas may just be stopping for one.
+	lossPolls = 6
+)
+
+// Options say what to check.
+type Options struct {
+	// Node limits the checks to the files of this node and to the groups with a replica there, unless it is 0.
+	Node uint64
+	// Group limits the checks to the replicas of this group and their files, unless it is 0.
+	Group uint64
+	// Wait bounds the total wait for repairs. If it is 0, Run does not wait.
+	Wait time.Duration
+	// Parallel is how many nodes or groups are checked at a time. If it is 0, DefaultParallel applies.
+	Parallel int
+	// Progress may be nil. It is called often, from the goroutine of Run.
+	Progress func(Progress)
+}
+
+// Phase says what Run is doing.
+type Phase string
+
+// The phases repeat if something has to be checked again.
+const (
+	Reading   Phase = "reading files"
+	Comparing Phase = "comparing replicas"
+	Waiting   Phase = "waiting for repairs"
+)
+
+// Progress says how far a phase has come.
+type Progress struct {
+	Phase Phase
+	// Done and Total count nodes, groups or damaged replicas.
+	Done, Total int
+	// BytesTotal is an estimate.
+	Bytes, BytesTotal int64
+}
+
+// ErrTooOld means that the cluster cannot check its data yet.
+var ErrTooOld = errors.New("verify needs feature level 5: upgrade all nodes to release 0.5.0 or later, and run flotilla upgrade finish")
+
+// run is the state of one call of Run.
+type run struct {
+	Options
+	servers servers
+	status  *flotillav1.ClusterStatus
+	checks  map[target]*check
+	damage  map[damageKey]*Damage
+}
+
+// Run checks a cluster through connections to one or more of its nodes. Damage is no error; see Result.OK.
+func Run(ctx context.Context, o Options, conns ...grpc.ClientConnInterface) (*Result, error) {
+	began := time.Now()
+	o.Parallel = cmp.Or(max(0, o.Parallel), DefaultParallel)
+	if o.Progress == nil {
+		o.Progress = func(Progress) {}
+	}
+	r := &run{Options: o, servers: servers{conns: conns}, checks: make(map[target]*check), damage: make(map[damageKey]*Damage)}
+	if err := r.refresh(ctx); err != nil {
+		return nil, err
+	}
+	if err := r.checkScope(); err != nil {
+		return nil, err
+	}
+	for round := 0; round < roundsMax && len(r.due()) > 0; round++ {
+		if err := r.round(ctx, round); err != nil {
+			return nil, err
+		}
+	}
+	result := r.result()
+	result.TookMs = time.Since(began).Milliseconds()
+	return result, nil
+}
+
+func (r *run) checkScope() error {
+	switch {
+	case r.status.Level < protocol.Level5:
+		return ErrTooOld
+	case r.Node != 0 && r.node(r.Node) == nil:
+		return fmt.Errorf("there is no node %d: see flotilla node list", r.Node)
+	case r.Group != 0 && r.group(r.Group) == nil:
+		return fmt.Errorf("there is no group %d: see flotilla group list", r.Group)
+	case r.Group != 0 && !r.covers(r.Group):
+		return fmt.Errorf("node %d has no replica of group %d: see flotilla group list", r.Node, r.Group)
+	}
+	return nil
+}
+
+func pauses() backoff.Backoff {
+	return backoff.Backoff{First: 250 * time.Millisecond, Most: 4 * time.Second}
+}
+
+// round runs the checks that are due, and waits for the repairs of what they find.
+func (r *run) round(ctx context.Context, number int) error {
+	if number > 0 {
+		if err := tick.Sleep(ctx, pauses().Wait(number-1)); err != nil {
+			return err
+		}
+	}
+	for _, phase := range []Phase{Reading, Comparing} {
+		checks := slices.DeleteFunc(r.due(), func(c *check) bool { return (c.node == 0) != (phase == Comparing) })
+		if err := r.runAll(ctx, phase, checks, r.Parallel); err != nil {
+			return err
+		}
+		for _, c := range checks {
+			r.judge(c)
+		}
+	}
+	return r.awaitRepairs(ctx)
+}
+
+// sorted returns all checks, ascending by group and node.
+func (r *run) sorted() []*check {
+	return slices.SortedFunc(maps.Values(r.checks), func(a, b *check) int {
+		return cmp.Or(cmp.Compare(a.group, b.group), cmp.Compare(a.node, b.node))
+	})
+}
+
+// due returns the checks to run. Once a group has been checked, that is not repeated while it has a damaged replica.
+func (r *run) due() []*check {
+	marked := r.markedGroups()
+	return slices.DeleteFunc(r.sorted(), func(c *check) bool { return !c.due || marked[c.group] && c.finds > 0 })
+}
+
+// markedGroups returns the groups with a replica that waits for its repair.
+func (r *run) markedGroups() map[uint64]bool {
+	marked := make(map[uint64]bool)
+	for _, d := range r.status.Verification.GetDamaged() {
+		marked[d.Group] = true
+	}
+	return marked
+}
+
+// awaitRepairs returns when no repair is left that can succeed, or the time for waiting is used up.
+func (r *run) awaitRepairs(ctx context.Context) error {
+	end := time.Now().Add(r.Wait)
+	defer func() { r.Wait = time.Until(end) }()
+	for most, hopeless := 0, 0; ; {
+		if err := r.refresh(ctx); err != nil {
+			return err
+		}
+		left, v := 0, r.status.Verification
+		hopeless++
+		for _, d := range v.GetDamaged() {
+			if !r.concerns(d.NodeId, d.Group) {
+				continue
+			}
+			left++
+			if !slices.ContainsFunc(v.Losses, func(l *flotillav1.Loss) bool { return l.Group == d.Group }) {
+				hopeless = 0
+			}
+		}
+		if left == 0 || hopeless >= lossPolls || !time.Now().Before(end) {
+			return nil
+		}
+		most = max(most, left)
+		r.Progress(Progress{Phase: Waiting, Done: most - left, Total: most})
+		if err := tick.Sleep(ctx, min(pollEvery, time.Until(end))); err != nil {
+			return err
+		}
+	}
+}
+
+// refresh gets the status, and adapts the checks to it. Once work has been done, it waits for a server to come back.
+func (r *run) refresh(ctx context.Context) error {
+	s, err := r.servers.status(ctx)
+	for try := 0; err != nil && r.status != nil && !isRefusal(err) && try < attemptsMax; try++ {
+		if err = tick.Sleep(ctx, pauses().Wait(try)); err == nil {
+			s, err = r.servers.status(ctx)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	r.status = s
+	r.plan()
+	r.noteMarks()
+	return nil
+}

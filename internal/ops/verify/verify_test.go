@@ -1,0 +1,167 @@
+package verify
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+// fakeCluster is a connection to a cluster of one node, in which each check takes a second.
+type fakeCluster struct {
+	mu     sync.Mutex
+	status *v1.ClusterStatus
+	// compare may change the status. It gets the number of the attempt, starting with 1.
+	compare       func(group uint64, attempt int) (v1.ReplicaVerdict_Kind, error)
+	attempts      map[uint64]int
+	running, most int
+}
+
+func newFakeCluster(groups int) *fakeCluster {
+	c := &fakeCluster{attempts: make(map[uint64]int), status: &v1.ClusterStatus{ClusterId: "c", Level: 5,
+		Verification: new(v1.Verification), Nodes: []*v1.NodeStatus{{Node: &v1.Node{Id: 1, State: "up"}}}}}
+	c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) { return v1.ReplicaVerdict_EQUAL, nil }
+	for id := range uint64(groups) {
+		c.status.Groups = append(c.status.Groups, &v1.GroupStatus{Id: id + 1, Replicas: []*v1.ReplicaStatus{{NodeId: 1}}})
+	}
+	return c
+}
+
+func (c *fakeCluster) Invoke(_ context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
+	proto.Merge(reply.(proto.Message), c.status)
+	return nil
+}
+
+func (c *fakeCluster) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+	c.count(1)
+	defer c.count(-1)
+	return &fakeStream{cluster: c}, tick.Sleep(ctx, time.Second)
+}
+
+func (c *fakeCluster) count(change int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running += change
+	c.most = max(c.most, c.running)
+}
+
+type fakeStream struct {
+	grpc.ClientStream
+	cluster *fakeCluster
+	request any
+}
+
+func (s *fakeStream) CloseSend() error { return nil }
+
+func (s *fakeStream) SendMsg(m any) error {
+	s.request = m
+	return nil
+}
+
+func (s *fakeStream) RecvMsg(m any) error {
+	if s.request == nil {
+		return io.EOF
+	}
+	r, compares := s.request.(*v1.CompareGroupRequest)
+	if s.request = nil; !compares {
+		return nil
+	}
+	c := s.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.attempts[r.Group]++
+	kind, err := c.compare(r.Group, c.attempts[r.Group])
+	m.(*v1.CheckProgress).Verdicts = []*v1.ReplicaVerdict{{Group: r.Group, NodeId: 1, Kind: kind}}
+	return err
+}
+
+func TestOnlyALaterCheckProvesARepair(t *testing.T) {
+	const equal, missed, different = v1.ReplicaVerdict_EQUAL, v1.ReplicaVerdict_NOT_CHECKED, v1.ReplicaVerdict_DIFFERENT
+	for _, test := range []struct {
+		first, then v1.ReplicaVerdict_Kind
+		ok, whole   bool
+		summary     string
+	}{
+		{missed, equal, true, true, "no damage found"},
+		{missed, missed, false, false, "no damage found; not everything could be checked"},
+		{different, equal, false, true, "1 finding of damage, 1 repaired"},
+		{different, different, false, false, "1 finding of damage, 0 repaired"},
+		{different, missed, false, false, "1 finding of damage, 0 repaired; not everything could be checked"},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			c := newFakeCluster(1)
+			c.compare = func(_ uint64, attempt int) (v1.ReplicaVerdict_Kind, error) {
+				if attempt == 1 {
+					return test.first, nil
+				}
+				return test.then, nil
+			}
+			r, err := Run(t.Context(), Options{Wait: time.Hour}, c)
+			if err != nil || r.OK != test.ok || r.Whole != test.whole || r.Summary() != test.summary || r.TookMs > 30_000 {
+				t.Errorf("%v, then %v: %+v, %v", test.first, test.then, r, err)
+			}
+		})
+	}
+}
+
+func TestTheWaitForARepairIsBounded(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := newFakeCluster(1)
+		c.status.Verification.Damaged = []*v1.DamagedReplica{{Group: 1, NodeId: 1}}
+		if r, err := Run(t.Context(), Options{Wait: time.Minute}, c); err != nil || r.Whole || r.TookMs < 60_000 || r.TookMs > 65_000 {
+			t.Errorf("a replica that stays marked: %+v, %v", r, err)
+		}
+		c.status.Verification.Losses = []*v1.Loss{{Group: 1}}
+		if r, err := Run(t.Context(), Options{Wait: time.Minute}, c); err != nil || len(r.Lost) != 1 || r.TookMs > 10_000 {
+			t.Errorf("a replica beyond repair: %+v, %v", r, err)
+		}
+	})
+}
+
+func TestGroupsComeAndGo(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := newFakeCluster(20)
+		c.compare = func(group uint64, _ int) (v1.ReplicaVerdict_Kind, error) {
+			if group == 20 {
+				c.status.Groups[19].Id = 21
+				return 0, status.Error(codes.NotFound, "there is no group 20")
+			}
+			return v1.ReplicaVerdict_EQUAL, nil
+		}
+		if r, err := Run(t.Context(), Options{Parallel: 3}, c); err != nil || !r.OK || r.Groups != 20 || c.attempts[21] != 1 || c.most != 3 {
+			t.Errorf("%+v, %v, after %v with %d at a time", r, err, c.attempts, c.most)
+		}
+	})
+}
+
+func TestWhatEndsARunEarly(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c, began := newFakeCluster(100), time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+		defer cancel()
+		if _, err := Run(ctx, Options{}, c); !errors.Is(err, context.DeadlineExceeded) || c.running != 0 {
+			t.Errorf("cancelled: %v, and %d checks still run", err, c.running)
+		}
+		c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) {
+			return 0, status.Error(codes.PermissionDenied, "NOPERM")
+		}
+		if _, err := Run(t.Context(), Options{}, c); !isRefusal(err) {
+			t.Errorf("without rights: %v", err)
+		}
+		c.status.Level = 4
+		if _, err := Run(t.Context(), Options{}, c); !errors.Is(err, ErrTooOld) || time.Since(began) > 5*time.Second {
+			t.Errorf("at level 4: %v, after %v in all", err, time.Since(began))
+		}
+	})
+}

@@ -1,0 +1,156 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+)
+
+// checker implements shardctrler.Checker.
+type checker struct{ *Node }
+
+func (n checker) CheckFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (*flotillav1.CheckProgress, error) {
+	before := lastNumber(n.damage.findings.after(0))
+	pass, err := n.checkFiles(ctx, group, progress)
+	if err != nil {
+		return nil, err
+	}
+	var damaged []raft.GroupID
+	for _, key := range pass.Damaged {
+		if !n.stores.states.Replica(key).Different() {
+			damaged = append(damaged, key.Group)
+		}
+	}
+	// The journal also has the replicas that were repaired before the check could look at their marks.
+	for _, f := range n.damage.findings.after(before) {
+		if f.Kind == shardctrler.FindingDamaged && f.Group != 0 && (group == 0 || group == f.Group) {
+			damaged = append(damaged, f.Group)
+		}
+	}
+	id, _ := n.ctrl.Identity()
+	result := &flotillav1.CheckProgress{BytesDone: pass.Bytes, BytesTotal: pass.Bytes}
+	for _, g := range slices.Compact(slices.Sorted(slices.Values(damaged))) {
+		result.Verdicts = append(result.Verdicts,
+			&flotillav1.ReplicaVerdict{Group: uint64(g), NodeId: uint64(id.Node), Kind: flotillav1.ReplicaVerdict_UNREADABLE})
+	}
+	for _, p := range pass.Problems {
+		result.Files = append(result.Files,
+			&flotillav1.FileProblem{Path: strings.ToValidUTF8(p.Path, "?"), Cause: strings.ToValidUTF8(p.Cause, "?"), Repaired: p.Repaired})
+	}
+	return result, nil
+}
+
+func (n checker) CompareRange(ctx context.Context, group raft.GroupID, from []byte) (*flotillav1.CompareRangeResponse, error) {
+	host := n.host.Load()
+	if host == nil {
+		return nil, errors.New("this node has no replicas yet")
+	}
+	if len(from) == 0 {
+		from = nil
+	}
+	c, err := host.Compare(ctx, group, from)
+	if err != nil {
+		return nil, err
+	}
+	answer := &flotillav1.CompareRangeResponse{Next: c.Next, Bytes: c.Bytes}
+	for _, v := range c.Replicas {
+		answer.Verdicts = append(answer.Verdicts, &flotillav1.ReplicaVerdict{Group: uint64(group), NodeId: uint64(v.Member.Node),
+			Kind: verdictKind(v.Finding), Reason: strings.ToValidUTF8(v.Reason, "?")})
+	}
+	if slices.ContainsFunc(c.Replicas, isDisputed) {
+		answer.DisputedShards = n.shardsIn(group, disputedRanges(c))
+	}
+	return answer, nil
+}
+
+func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disputed }
+
+// disputedRanges returns the keys in which replicas may differ. If a list of differences is long, it may have been cut,
+// so the rest of the step counts too.
+func disputedRanges(c multiraft.Comparison) (ranges []statestore.KeyRange) {
+	const surelyComplete = 8
+	for _, v := range c.Replicas {
+		for _, d := range v.Differences {
+			ranges = append(ranges, statestore.KeyRange{Lo: d.Key, Hi: append(slices.Clip(d.Key), 0)})
+		}
+		if len(v.Differences) > surelyComplete {
+			ranges[len(ranges)-1].Hi = c.Next
+		}
+	}
+	return ranges
+}
+
+func verdictKind(f multiraft.Finding) flotillav1.ReplicaVerdict_Kind {
+	switch f {
+	case multiraft.Equal:
+		return flotillav1.ReplicaVerdict_EQUAL
+	case multiraft.Unreadable:
+		return flotillav1.ReplicaVerdict_UNREADABLE
+	case multiraft.Different:
+		return flotillav1.ReplicaVerdict_DIFFERENT
+	case multiraft.Disputed:
+		return flotillav1.ReplicaVerdict_DISPUTED
+	}
+	return flotillav1.ReplicaVerdict_NOT_CHECKED
+}
+
+// shardsIn returns the shards with keys in some ranges of a replica, in ascending order. It returns none if any shard
+// may be affected, because the ranges have records of the group itself.
+func (n checker) shardsIn(group raft.GroupID, ranges []statestore.KeyRange) (all []uint64) {
+	if group == raft.ConfigGroup {
+		return nil
+	}
+	for _, r := range ranges {
+		shards, other := n.kv.ShardsIn(group, r.Lo, r.Hi)
+		if other {
+			return nil
+		}
+		for _, shard := range shards {
+			all = append(all, uint64(shard))
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(all)))
+}
+
+func (n checker) Checks() *flotillav1.NodeChecks {
+	checks := new(flotillav1.NodeChecks)
+	if began := n.lastFileCheck().Began; !began.IsZero() && time.Since(began) >= 0 {
+		checks.FilesAgeMs = proto.Int64(time.Since(began).Milliseconds())
+	}
+	id, _ := n.ctrl.Identity()
+	host := n.host.Load()
+	for _, key := range n.stores.states.Damaged() {
+		state := n.stores.states.Replica(key)
+		d := &flotillav1.DamagedReplica{Group: uint64(key.Group), NodeId: uint64(id.Node), Different: state.Different()}
+		ranges := host.Lost(key.Group)
+		if d.Lost = len(ranges) > 0; !d.Lost {
+			ranges = state.Unreadable()
+		}
+		d.Shards = n.shardsIn(key.Group, ranges)
+		status, _ := host.Status(key.Group)
+		d.Halted = status.Damage == raft.Halted
+		checks.Damaged = append(checks.Damaged, d)
+	}
+	return checks
+}
+
+func (n checker) NoteLoss(loss *flotillav1.Loss) {
+	text := loss.Reason
+	if len(loss.Shards) > 0 {
+		text += fmt.Sprintf(" (shards: %s)", shardctrler.IDsText(loss.Shards))
+	}
+	if n.damage.findings.addUnlessRecent(finding{Kind: shardctrler.FindingLost, Group: raft.GroupID(loss.Group), Text: text}) {
+		n.logger.Error("a group cannot be repaired, see flotilla status", "group", loss.Group, "reason", text)
+	}
+}

@@ -1,0 +1,130 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+const (
+	// differencesFile has one line of JSON for each record in which replicas have differed, the oldest first.
+	differencesFile = "differences"
+	// differencesBytesMax bounds that file. Beyond it, the oldest lines are dropped.
+	differencesBytesMax = 4 << 20
+	// differencesAlarm is how long the alarm lasts if nobody removes the file.
+	differencesAlarm = 30 * 24 * time.Hour
+	// differencesLook is the time between two looks for the file during the alarm.
+	differencesLook = 10 * time.Second
+)
+
+// differences keeps the evidence of replicas that have differed, which their repair destroys. The cause is a bug or bad
+// memory, so the alarm lasts until an operator removes the file.
+type differences struct {
+	path string
+	// written has an element if watch has to look for the file again.
+	written chan struct{}
+
+	// writing guards the file and all changes of latest.
+	writing sync.Mutex
+	// latest is the time of the last difference, or nil.
+	latest atomic.Pointer[time.Time]
+}
+
+// differenceLine is a line of differencesFile. Its key and values are in base64, and a missing value is null.
+type differenceLine struct {
+	At      time.Time    `json:"at"`
+	Group   raft.GroupID `json:"group"`
+	Index   raft.Index   `json:"index"`
+	Node    raft.NodeID  `json:"node"`
+	Finding string       `json:"finding"`
+	Key     []byte       `json:"key"`
+	Got     []byte       `json:"got"`
+	Want    []byte       `json:"want"`
+}
+
+func openDifferences(dir string) *differences {
+	d := &differences{path: filepath.Join(dir, differencesFile), written: make(chan struct{}, 1)}
+	if info, err := os.Stat(d.path); err == nil {
+		at := info.ModTime()
+		d.latest.Store(&at)
+		d.written <- struct{}{}
+	}
+	return d
+}
+
+// keep adds the differing records of a comparison to the file. It raises the alarm even if that fails.
+func (d *differences) keep(group raft.GroupID, c multiraft.Comparison) error {
+	d.writing.Lock()
+	defer d.writing.Unlock()
+	now := time.Now()
+	d.latest.Store(&now)
+	lines, err := filecheck.ReadSmall(vfs.Default, d.path, differencesBytesMax)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, v := range c.Replicas {
+		for _, one := range v.Differences {
+			line, err := json.Marshal(differenceLine{now.UTC(), group, c.Index, v.Member.Node, v.Finding.String(), one.Key, one.Got, one.Want})
+			if err != nil {
+				return err
+			}
+			lines = append(append(lines, line...), '\n')
+		}
+	}
+	for len(lines) > differencesBytesMax {
+		_, lines, _ = bytes.Cut(lines, []byte("\n"))
+	}
+	if err := disk.WriteFile(disk.Private(vfs.Default), d.path, lines); err != nil {
+		return err
+	}
+	select {
+	case d.written <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// watch ends the alarm when the file is gone. Reports and metrics do not look themselves, because the disk may hang.
+func (d *differences) watch(ctx context.Context) {
+	for look := (<-chan time.Time)(nil); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.written:
+		case <-look:
+		}
+		d.writing.Lock()
+		if _, err := os.Stat(d.path); errors.Is(err, fs.ErrNotExist) {
+			d.latest.Store(nil)
+		}
+		d.writing.Unlock()
+		if len(d.warnings()) > 0 {
+			look = time.After(differencesLook)
+		}
+	}
+}
+
+// warnings has one line during the alarm.
+func (d *differences) warnings() []string {
+	at := d.latest.Load()
+	if at == nil || time.Since(*at) > differencesAlarm {
+		return nil
+	}
+	return []string{fmt.Sprintf("it found replicas that differed at %s, which means bad memory or a bug: the records are in %s; "+
+		"move that file away to end this warning", at.UTC().Format(time.RFC3339), d.path)}
+}

@@ -1,0 +1,161 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// findingsFile has the node's latest findings as JSON, the oldest first.
+	findingsFile = "findings"
+	// findingsKept bounds the journal. If the config group is down for long, older findings are only in the log.
+	findingsKept = 256
+	// findingRepeat is how long addUnlessRecent suppresses a finding.
+	findingRepeat = 24 * time.Hour
+)
+
+// findings is the journal of the damage that this node has found and repaired. A repair may take only milliseconds,
+// so nobody could learn that by polling. No data depends on the journal, so errors of its file are only logged.
+type findings struct {
+	path   string
+	logger *slog.Logger
+	// added has an element if there is something new to save and deliver.
+	added chan struct{}
+
+	mu     sync.Mutex
+	latest []finding
+}
+
+type finding struct {
+	Number uint64    `json:"number"`
+	At     time.Time `json:"at"`
+	Kind   string    `json:"kind"`
+	// Here is true if the damage is on this node. Otherwise the finding is about the group as a whole.
+	Here  bool         `json:"here"`
+	Group raft.GroupID `json:"group"`
+	// Text appears in events, so it must not contain keys or values.
+	Text string `json:"text"`
+}
+
+func openFindings(dir string, logger *slog.Logger) *findings {
+	j := &findings{path: filepath.Join(dir, findingsFile), logger: logger, added: make(chan struct{}, 1)}
+	encoded, err := os.ReadFile(j.path)
+	if err == nil {
+		err = json.Unmarshal(encoded, &j.latest)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		logger.Warn("could not read the journal of findings", "error", err)
+		j.latest = nil
+	}
+	return j
+}
+
+// add appends a finding. It does not block.
+func (j *findings) add(f finding) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	f.At = time.Now()
+	f.Text = strings.ToValidUTF8(f.Text, "?")
+	// The numbers follow the clock, so that they still rise if the file was lost.
+	f.Number = max(lastNumber(j.latest)+1, uint64(max(0, f.At.UnixMicro())))
+	j.latest = append(j.latest[max(0, len(j.latest)+1-findingsKept):], f)
+	select {
+	case j.added <- struct{}{}:
+	default:
+	}
+}
+
+// addUnlessRecent is add for a lasting condition, which each check finds again. It reports whether it added the finding.
+func (j *findings) addUnlessRecent(f finding) bool {
+	recent := slices.ContainsFunc(j.after(0), func(old finding) bool {
+		return old.Group == f.Group && old.Text == f.Text && time.Since(old.At).Abs() < findingRepeat
+	})
+	if !recent {
+		j.add(f)
+	}
+	return !recent
+}
+
+// after returns the findings with a higher number.
+func (j *findings) after(number uint64) []finding {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(j.latest), func(f finding) bool { return f.Number <= number })
+}
+
+func lastNumber(all []finding) uint64 {
+	if len(all) == 0 {
+		return 0
+	}
+	return all[len(all)-1].Number
+}
+
+// save writes the journal. It waits for the disk.
+func (j *findings) save() {
+	encoded, err := json.Marshal(j.after(0))
+	if err == nil {
+		err = disk.WriteFile(disk.Private(vfs.Default), j.path, encoded)
+	}
+	if err != nil {
+		j.logger.Warn("could not write the journal of findings", "error", err)
+	}
+}
+
+// run saves and delivers new findings until ctx ends. After a restart it delivers all of them again, and the config
+// group skips those that it has.
+func (j *findings) run(ctx context.Context, deliver func(context.Context, []finding) error) {
+	pauses := backoff.Backoff{First: time.Second, Most: 15 * time.Second}
+	for delivered, failures := uint64(0), 0; ; {
+		var retry <-chan time.Time
+		switch fresh := j.after(delivered); {
+		case len(fresh) == 0:
+		case deliver(ctx, fresh) == nil:
+			delivered = lastNumber(fresh)
+			failures = 0
+		default:
+			retry = time.After(pauses.Wait(failures))
+			failures++
+		}
+		select {
+		case <-j.added:
+			j.save()
+		case <-retry:
+		case <-ctx.Done():
+			if len(j.added) > 0 {
+				j.save()
+			}
+			return
+		}
+	}
+}
+
+// deliverFindings has the config group turn findings into events.
+func (n *Node) deliverFindings(ctx context.Context, all []finding) error {
+	id, _ := n.ctrl.Identity()
+	now := n.clusterClock(time.Now())
+	var wire []*flotillav1.Finding
+	for _, f := range all {
+		w := &flotillav1.Finding{Number: f.Number, TimeMs: now - time.Since(f.At).Milliseconds(), Kind: f.Kind, Group: uint64(f.Group), Text: f.Text}
+		if f.Here {
+			w.NodeId = uint64(id.Node)
+		}
+		wire = append(wire, w)
+	}
+	return n.ctrl.RecordFindings(ctx, wire)
+}

@@ -1,0 +1,110 @@
+package topology
+
+import (
+	"errors"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// checkedCluster has one node. After each command it checks that a restart would restore the same checks.
+type checkedCluster struct {
+	*State
+	now   int64
+	apply func(Command) any
+}
+
+func newCheckedCluster(t *testing.T, level uint32) *checkedCluster {
+	c, records := &checkedCluster{State: new(State), now: 1 << 40}, newMemoryRecords()
+	c.apply = func(command Command) any {
+		t.Helper()
+		answers := make([]any, 1)
+		c.now++
+		c.State = applyStored(t, c.State, records, c.Applied+1, c.now, [][]byte{EncodeCommand(command)}, answers)
+		parts := func(s *State) []any { return []any{s.Policy, s.Checks, s.Comparisons, s.Journals} }
+		if restored, err := Restore(records); err != nil || !reflect.DeepEqual(parts(restored), parts(c.State)) {
+			t.Fatalf("after %+v, a restart does not restore %+v: %v", command, parts(c.State), err)
+		}
+		return answers[0]
+	}
+	first := auto(16)
+	first.ClusterID, first.Level, first.First = "c", level, registrationOf("a")
+	c.apply(first)
+	return c
+}
+
+func (c *checkedCluster) pass(began int64, next string) Comparison {
+	c.apply(ReportPasses{Passes: []Pass{{Group: raft.ConfigGroup, Began: began, Next: next}, {Group: 99, Began: began}}})
+	return c.Comparison(raft.ConfigGroup)
+}
+
+func TestVerifyEvery(t *testing.T) {
+	set := func(d time.Duration) Set { return Set{Name: SettingVerifyEvery, Number: uint64(d.Milliseconds())} }
+	old := newCheckedCluster(t, 4)
+	if err, _ := old.apply(set(time.Hour)).(error); !errors.Is(err, ErrNoChecksYet) || old.Map().VerifyEvery != 0 {
+		t.Errorf("at level 4: %v, and the period is %v", err, old.Map().VerifyEvery)
+	}
+	c := newCheckedCluster(t, 5)
+	for _, d := range []time.Duration{time.Millisecond, 366 * day, -time.Hour} {
+		if c.apply(set(d)) == nil || c.Policy.Setting(SettingVerifyEvery) != "7d" {
+			t.Errorf("%v is accepted", d)
+		}
+	}
+	for _, d := range []time.Duration{time.Minute, 0, 7 * day} {
+		if err := c.apply(set(d)); err != nil || c.Map().VerifyEvery != d || c.Checks.Since != c.now {
+			t.Errorf("%v: %v, and the period is %v since %d", d, err, c.Map().VerifyEvery, c.Checks.Since)
+		}
+		if differs, err := c.Decisions[len(c.Decisions)-1].Replay(); differs != "" || err != nil {
+			t.Errorf("replay of %v: %s, %v", d, differs, err)
+		}
+	}
+}
+
+func TestOnlyALaterCompletePassEndsADispute(t *testing.T) {
+	c := newCheckedCluster(t, 5)
+	early := c.now
+	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7, 1 << 40}})
+	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{3, 7}})
+	c.pass(early, "")
+	late := c.now
+	if r := c.pass(late, "k"); r.Verified != early || !slices.Equal(r.Shards, []uint64{3, 7}) {
+		t.Errorf("after an early pass and half a late one: %+v", r)
+	}
+	if r := c.pass(late, ""); r.Verified != late || r.Disputed != 0 || len(c.Comparisons) != 1 {
+		t.Errorf("after a late pass: %+v", c.Comparisons)
+	}
+}
+
+func TestPassesCountAfterTheClocksWereAhead(t *testing.T) {
+	c := newCheckedCluster(t, 5)
+	c.now += (365 * day).Milliseconds()
+	c.pass(c.now, "")
+	c.apply(ReportPasses{Verified: c.now})
+	c.now -= (365 * day).Milliseconds()
+	began := c.now
+	if r := c.pass(began, ""); r.Verified != began || c.Checks.Verified > c.now || c.Checks.Since > c.now {
+		t.Errorf("at %d: %+v, %+v", c.now, r, c.Checks)
+	}
+}
+
+func TestFindingsCountOnceAndAreBounded(t *testing.T) {
+	c := newCheckedCluster(t, 5)
+	report, before := ReportFindings{Node: 1}, len(c.Events)
+	add := func() {
+		report.Findings = append(report.Findings, Finding{Number: uint64(len(report.Findings) + 1), Kind: FindingDamaged, Node: 1})
+		c.apply(report)
+	}
+	for range 100 {
+		add()
+	}
+	if c.Checks.Found != 100 || len(c.Checks.Findings) != findingsKept || len(c.Events)-before != findingEvents+1 {
+		t.Errorf("%+v, with %d events", c.Checks, len(c.Events)-before)
+	}
+	c.now += findingWindow.Milliseconds()
+	if add(); c.Events[len(c.Events)-1].Kind != FindingDamaged {
+		t.Error("a finding in the next window is no event")
+	}
+}

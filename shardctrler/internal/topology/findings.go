@@ -1,0 +1,104 @@
+package topology
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// The kinds of findings are also the kinds of their events.
+const (
+	FindingDamaged   = "damage-found"
+	FindingDifferent = "replicas-differ"
+	FindingRepaired  = "damage-repaired"
+	FindingLost      = "repair-impossible"
+)
+
+const (
+	// findingsKept bounds Checks.Findings.
+	findingsKept = 8
+	// A node's findings cause at most findingEvents events within findingWindow. Further ones are only counted, so that
+	// a dying disk does not push all other events out of the log.
+	findingEvents = 32
+	findingWindow = 6 * time.Hour
+)
+
+// Finding says that damage was found or repaired.
+type Finding struct {
+	// Number is higher than that of all earlier findings in the same journal.
+	Number uint64
+	// Time is in Unix milliseconds.
+	Time int64
+	Kind string
+	// Node has the damage. It is 0 if nobody knows which replica of Group is wrong.
+	Node  raft.NodeID
+	Group raft.GroupID
+	Text  string
+}
+
+// Journal says how much of a node's journal of findings is recorded.
+type Journal struct {
+	Node raft.NodeID
+	// Number is that of the last recorded finding.
+	Number uint64
+	// Events counts the findings in the window that began at Since.
+	Since  int64
+	Events uint64
+}
+
+// ReportFindings records findings from the journal of a node, the oldest first. It skips those that are recorded
+// already. It needs feature level 5. Answer: nil.
+type ReportFindings struct {
+	Node     raft.NodeID
+	Findings []Finding
+}
+
+func (ReportFindings) tag() byte { return tagReportFindings }
+
+func (d *draft) reportFindings(c ReportFindings) {
+	if n, known := d.node(c.Node); !known || n.State == shardmap.NodeRemoved {
+		return
+	}
+	j, _ := find(d.Journals, c.Node)
+	if j.Node == 0 || d.Time < j.Since || d.Time-j.Since >= findingWindow.Milliseconds() {
+		j = Journal{Node: c.Node, Number: j.Number, Since: d.Time}
+	}
+	for _, f := range c.Findings {
+		if f.Number <= j.Number {
+			continue
+		}
+		j.Number = f.Number
+		j.Events++
+		put(d, &d.Journals, j)
+		f.Time = min(f.Time, d.Time)
+		f.Text = strings.ToValidUTF8(clip(f.Text), "")
+		d.countFinding(f)
+		switch {
+		case j.Events <= findingEvents:
+			d.addEvent(f.Kind, f.subject(), f.Text)
+		case j.Events == findingEvents+1:
+			d.addEvent("many-findings", subjectNode(c.Node), "for some hours, its further findings appear only in its log and in the status")
+		}
+	}
+}
+
+func (f Finding) subject() string {
+	if f.Node == 0 {
+		return subjectGroup(f.Group)
+	}
+	return subjectNode(f.Node)
+}
+
+func (d *draft) countFinding(f Finding) {
+	checks := d.changeChecks()
+	switch f.Kind {
+	case FindingDamaged, FindingDifferent:
+		checks.Found++
+	case FindingRepaired:
+		checks.Repaired++
+	}
+	checks.Findings = append(slices.Clone(checks.Findings[max(0, len(checks.Findings)+1-findingsKept):]), f)
+}

@@ -1,0 +1,121 @@
+package shardctrler
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+const (
+	// The background compares rangesAtOnce ranges at a time, and one more for each nodesPerRange nodes.
+	rangesAtOnce  = 2
+	nodesPerRange = 8
+	// Progress is saved savesPerPeriod times in a period, and at least once in saveEveryMax.
+	savesPerPeriod = 60
+	saveEveryMax   = time.Minute
+	// warmUpSaves is how many of these intervals pass after a node's start before it compares anything. Groups that
+	// are starting would only be found "not checked".
+	warmUpSaves = 5
+)
+
+// compareInBackground compares the replicas of all groups while this node leads the config group.
+func (c *Controller) compareInBackground(ctx context.Context) {
+	for started := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
+		news, newMap := c.News(), c.maps.Changed()
+		if at, leads := c.leads(); leads && at.machine.State().Has(protocol.Level5) {
+			c.compareWhileLeading(ctx, at, started)
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-news:
+		case <-newMap:
+		}
+	}
+}
+
+// compareWhileLeading follows a schedule until the leadership ends or the period changes.
+func (c *Controller) compareWhileLeading(ctx context.Context, at leading, started time.Time) {
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s := newSchedule(at.machine.State().VerifyEvery())
+	saveEvery := min(saveEveryMax, cmp.Or(s.period/savesPerPeriod, saveEveryMax))
+	warm := started.Add(warmUpSaves * saveEvery)
+	done, running, saveAt := make(chan *scheduledRange), 0, warm
+	for ctx.Err() == nil {
+		newMap, state := c.maps.Changed(), at.machine.State()
+		if now, leads := c.leads(); !leads || now != at || state.VerifyEvery() != s.period {
+			return
+		}
+		if !time.Now().Before(saveAt) {
+			for _, loss := range c.LastSeen().GetVerification().GetLosses() {
+				c.options.Checker.NoteLoss(loss)
+			}
+			c.savePasses(ctx, state, s)
+			saveAt = time.Now().Add(saveEvery)
+			continue
+		}
+		wait, clock := time.Until(saveAt), configClock(at.host)
+		if s.period > 0 && clock > 0 && !time.Now().Before(warm) && running < rangesAtOnce+len(state.Nodes)/nodesPerRange {
+			r, idle := s.next(state, time.Now(), clock)
+			if wait = min(wait, idle); r != nil {
+				running++
+				calls.Go(func() { c.compareScheduled(ctx, r, done) })
+			}
+		}
+		select {
+		case r := <-done:
+			running--
+			s.finish(r, max(state.Comparison(r.group).Size, c.seenSize(r.group)), time.Now())
+		case <-time.After(wait):
+		case <-newMap:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (c *Controller) compareScheduled(ctx context.Context, r *scheduledRange, done chan<- *scheduledRange) {
+	var err error
+	if r.result, err = c.compareRange(ctx, r.group, []byte(r.from)); err != nil {
+		c.logger.Debug("could not compare replicas", "group", r.group, "error", err)
+	}
+	select {
+	case done <- r:
+	case <-ctx.Done():
+	}
+}
+
+// savePasses records the progress of a schedule. It also records when everything was last verified, which the nodes'
+// reports no longer show once a node is down or a group is new. After a failure, the next call tries again.
+func (c *Controller) savePasses(ctx context.Context, state *topology.State, s *schedule) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	verified := min(c.LastSeen().GetVerification().GetVerifiedMs(), state.OldestComparison().Verified)
+	news := state.Checks.Since == 0 || verified > state.Checks.Verified+time.Second.Milliseconds()
+	for passes := s.unsaved(state); news || len(passes) > 0; passes = s.unsaved(state) {
+		if _, err := c.propose(ctx, topology.ReportPasses{Passes: passes, Verified: verified}); err != nil {
+			return
+		}
+		s.saved(passes)
+		news = false
+	}
+}
+
+// seenSize returns what a replica of a group takes on the disk, or 0 if that is unknown.
+func (c *Controller) seenSize(group raft.GroupID) int64 {
+	groups := c.LastSeen().GetGroups()
+	i, found := slices.BinarySearchFunc(groups, uint64(group), func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })
+	if !found {
+		return 0
+	}
+	return int64(groups[i].Size.GetBytes())
+}

@@ -1,0 +1,166 @@
+package shardctrler
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// rangeTimeout bounds the comparison of one range at one node.
+	rangeTimeout = time.Minute
+	// A comparison for an operator repeats a range for up to rangePatience, which outlasts an election.
+	rangePatience = 5 * time.Second
+	rangePause    = 250 * time.Millisecond
+)
+
+// verdicts has one verdict for each replica of a group.
+type verdicts []*flotillav1.ReplicaVerdict
+
+func (all verdicts) has(kind flotillav1.ReplicaVerdict_Kind) bool {
+	return slices.ContainsFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.Kind == kind })
+}
+
+// equal reports whether every replica was checked and is whole.
+func (all verdicts) equal() bool {
+	return len(all) > 0 && !slices.ContainsFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.Kind != flotillav1.ReplicaVerdict_EQUAL })
+}
+
+func (all verdicts) of(node uint64) *flotillav1.ReplicaVerdict {
+	if i := slices.IndexFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.NodeId == node }); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+func isDamage(v *flotillav1.ReplicaVerdict) bool {
+	return v.Kind != flotillav1.ReplicaVerdict_EQUAL && v.Kind != flotillav1.ReplicaVerdict_NOT_CHECKED
+}
+
+// followedBy combines the verdicts of the ranges so far with those of the next one. Each replica keeps its worst. A
+// replica that has left the group is dropped unless it was damaged.
+func (all verdicts) followedBy(next verdicts) (combined verdicts) {
+	if len(all) == 0 {
+		return next
+	}
+	for _, v := range next {
+		switch before := all.of(v.NodeId); {
+		case before == nil && !isDamage(v):
+			v = &flotillav1.ReplicaVerdict{Group: v.Group, NodeId: v.NodeId, Reason: "it joined the group during the comparison"}
+		case before != nil && (isDamage(before) || v.Kind == flotillav1.ReplicaVerdict_EQUAL):
+			v = before
+		}
+		combined = append(combined, v)
+	}
+	for _, v := range all {
+		if isDamage(v) && next.of(v.NodeId) == nil {
+			combined = append(combined, v)
+		}
+	}
+	return combined
+}
+
+func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progressStream) error {
+	ctx, began := stream.Context(), time.Now()
+	result := new(flotillav1.CheckProgress)
+	for from := []byte(nil); ; {
+		step, err := v.c.comparePatiently(ctx, raft.GroupID(r.Group), from, result.Verdicts)
+		if err != nil {
+			if slices.ContainsFunc(result.Verdicts, isDamage) {
+				_ = stream.Send(result) // The caller learns of the damage so far, and then of the error.
+			}
+			return err
+		}
+		result.BytesDone += step.Bytes
+		result.Verdicts = verdicts(result.Verdicts).followedBy(step.Verdicts)
+		if from = step.Next; len(from) == 0 {
+			break
+		}
+		if err := stream.Send(&flotillav1.CheckProgress{BytesDone: result.BytesDone}); err != nil {
+			return err
+		}
+	}
+	if verdicts(result.Verdicts).equal() {
+		compared := &flotillav1.ComparedGroup{Group: r.Group, TookMs: time.Since(began).Milliseconds(), Bytes: result.BytesDone}
+		v.c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Compared: compared})
+	}
+	return stream.Send(result)
+}
+
+// comparePatiently repeats a range while the group has no leader, or a replica that was equal so far is not checked.
+func (c *Controller) comparePatiently(ctx context.Context, group raft.GroupID, from []byte, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
+	worthWaiting := func(v *flotillav1.ReplicaVerdict) bool {
+		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && soFar.of(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
+	}
+	for end := (time.Time{}); ; sleep(ctx, rangePause) {
+		step, err := c.compareRange(ctx, group, from)
+		if end.IsZero() {
+			end = time.Now().Add(rangePatience)
+		}
+		again := status.Code(err) == codes.Aborted && len(soFar) > 0 ||
+			slices.ContainsFunc(step.GetVerdicts(), worthWaiting) && !slices.ContainsFunc(step.GetVerdicts(), isDamage)
+		if !again || ctx.Err() != nil || time.Now().After(end) {
+			return step, err
+		}
+	}
+}
+
+// compareRange compares one range at the group's leader, and records a dispute that no absent replica could settle.
+// The error has the code Aborted if another attempt may succeed.
+func (c *Controller) compareRange(ctx context.Context, group raft.GroupID, from []byte) (*flotillav1.CompareRangeResponse, error) {
+	m, err := c.mapForChecks()
+	if err != nil {
+		return nil, err
+	}
+	g, exists := m.Group(group)
+	if !exists {
+		return nil, status.Errorf(codes.NotFound, "there is no group %d", group)
+	}
+	c.mu.Lock()
+	hint := c.hints[group]
+	c.mu.Unlock()
+	why := "the group has no leader that answers"
+	for _, node := range g.LikelyLeaders(hint) {
+		step, err := c.compareRangeAt(ctx, node, &flotillav1.CompareRangeRequest{Group: uint64(group), From: from})
+		if err != nil {
+			if status.Code(err) != codes.Unavailable {
+				why = status.Convert(err).Message()
+			}
+			continue
+		}
+		if all := verdicts(step.Verdicts); all.has(flotillav1.ReplicaVerdict_DISPUTED) && !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED) {
+			c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Disputed: &flotillav1.Loss{Group: uint64(group), Shards: step.DisputedShards}})
+		}
+		return step, nil
+	}
+	return nil, status.Error(codes.Aborted, why)
+}
+
+func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, rangeTimeout)
+	defer cancel()
+	if node == c.self() {
+		return c.Verifier().CompareRange(ctx, r)
+	}
+	for _, conn := range c.Conns(node) {
+		if step, err := flotillav1.NewVerifierClient(conn).CompareRange(ctx, r); status.Code(err) != codes.Unavailable {
+			return step, err
+		}
+	}
+	return nil, status.Errorf(codes.Unavailable, "node %d does not lead the group, or does not answer", node)
+}
+
+// recordComparison only logs a failure, because a comparison is useful even while the config group is down.
+func (c *Controller) recordComparison(ctx context.Context, r *flotillav1.RecordChecksRequest) {
+	bounded, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if _, err := c.Verifier().RecordChecks(bounded, r); err != nil && ctx.Err() == nil {
+		c.logger.Warn("could not record the result of a comparison", "error", err)
+	}
+}

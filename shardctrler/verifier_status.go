@@ -1,0 +1,161 @@
+package shardctrler
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// The checks are overdue after overduePeriods periods and overdueSlack. Two periods are normal, because a pass counts
+// from its beginning, and only once it has ended.
+const (
+	overduePeriods = 3
+	overdueSlack   = time.Minute
+)
+
+// recordedChecks returns what the config group knows about checks, if this node leads it.
+func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
+	at, leads := c.leads()
+	if !leads || !at.machine.State().Has(protocol.Level5) {
+		return nil
+	}
+	s := at.machine.State()
+	summary := &flotillav1.Verification{VerifiedMs: s.Checks.Verified, Found: s.Checks.Found, Repaired: s.Checks.Repaired}
+	for _, f := range s.Checks.Findings {
+		summary.Findings = append(summary.Findings, &flotillav1.Finding{Number: f.Number, TimeMs: f.Time, Kind: f.Kind,
+			NodeId: uint64(f.Node), Group: uint64(f.Group), Text: f.Text})
+	}
+	for _, r := range s.Comparisons {
+		if r.Disputed != 0 {
+			summary.Losses = append(summary.Losses, &flotillav1.Loss{Group: uint64(r.Group), Shards: r.Shards})
+		}
+	}
+	oldest := s.OldestComparison()
+	return &flotillav1.RecordedChecks{Summary: summary, ComparedMs: oldest.Verified, OldestGroup: uint64(oldest.Group),
+		SinceMs: s.Checks.Since, NowMs: configClock(at.host)}
+}
+
+// addVerification adds the state of the checks to a status that has its groups.
+func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
+	if m.Level < protocol.Level5 {
+		return
+	}
+	v := &flotillav1.Verification{EveryMs: m.VerifyEvery.Milliseconds()}
+	s.Verification = v
+	var recorded *flotillav1.RecordedChecks
+	for _, r := range reports {
+		v.Damaged = append(v.Damaged, r.report.GetChecks().GetDamaged()...)
+		if leads(r.node, s.Groups, uint64(raft.ConfigGroup)) {
+			recorded = r.report.GetRecordedChecks()
+		}
+	}
+	summary := recorded.GetSummary()
+	v.Losses = losses(m, v.Damaged, summary.GetLosses())
+	if v.Partial = summary == nil; v.Partial {
+		return
+	}
+	v.Found = summary.Found
+	v.Repaired = summary.Repaired
+	v.Findings = summary.Findings
+	oldest, what := oldestCheck(m, recorded, reports)
+	v.VerifiedMs = max(summary.VerifiedMs, oldest)
+	waited := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
+	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && waited > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
+	if v.Overdue {
+		s.Warnings = append(s.Warnings, namesInMap(m).in("the checks for damage are overdue, most of all for "+what+": run flotilla verify to see why"))
+	}
+}
+
+// oldestCheck returns the time since which everything has been checked, or 0, and names what has waited longest.
+func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []report) (at int64, what string) {
+	at, what = recorded.ComparedMs, fmt.Sprintf("the replicas of group %d", recorded.OldestGroup)
+	hasData := make(map[raft.NodeID]bool)
+	for _, g := range m.Groups {
+		for _, member := range g.Members {
+			hasData[member.Node] = true
+		}
+	}
+	for _, r := range reports {
+		read := int64(0)
+		if checks := r.report.GetChecks(); checks != nil && checks.FilesAgeMs != nil {
+			read = max(0, recorded.NowMs-checks.GetFilesAgeMs())
+		}
+		if hasData[r.node] && read < at {
+			at, what = read, fmt.Sprintf("the files of node %d", r.node)
+		}
+	}
+	return at, what
+}
+
+// losses returns the damage that the cluster cannot repair, ascending by group.
+func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*flotillav1.Loss) (all []*flotillav1.Loss) {
+	byGroup := make(map[raft.GroupID][]*flotillav1.DamagedReplica)
+	for _, d := range damaged {
+		byGroup[raft.GroupID(d.Group)] = append(byGroup[raft.GroupID(d.Group)], d)
+	}
+	for id, replicas := range byGroup {
+		g, _ := m.Group(id)
+		if reason, shards := lossOf(g, replicas); reason != "" {
+			all = append(all, &flotillav1.Loss{Group: uint64(id), Shards: shards, Reason: reason})
+		}
+	}
+	for _, d := range disputes {
+		all = append(all, &flotillav1.Loss{Group: d.Group, Shards: d.Shards, Reason: "its replicas differ, and no majority of them agrees"})
+	}
+	for _, loss := range all {
+		if len(loss.Shards) > 0 {
+			continue
+		}
+		for shard, a := range m.Shards {
+			if uint64(a.Group) == loss.Group {
+				loss.Shards = append(loss.Shards, uint64(shard))
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *flotillav1.Loss) int { return cmp.Compare(a.Group, b.Group) })
+	return all
+}
+
+// lossOf says why a group cannot be repaired, or returns "" if it may be. No shards means any of them. A voter that
+// has reported no damage may have a good copy, even if it is down.
+func lossOf(g shardmap.Group, damaged []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
+	var voters []*flotillav1.DamagedReplica
+	for _, member := range g.Members {
+		i := slices.IndexFunc(damaged, func(d *flotillav1.DamagedReplica) bool { return d.NodeId == uint64(member.Node) })
+		switch {
+		case member.Learner:
+		case i < 0:
+			return "", nil
+		default:
+			voters = append(voters, damaged[i])
+		}
+	}
+	applies := slices.ContainsFunc(voters, func(d *flotillav1.DamagedReplica) bool { return !d.Halted })
+	switch {
+	case len(voters) == 0:
+		return "", nil
+	case len(voters) == 1 && applies:
+		return "its only replica has unreadable records", voters[0].Shards
+	case len(voters) == 1:
+		return "its only replica is damaged and has stopped", nil
+	case !applies:
+		return "all its replicas are damaged and have stopped", nil
+	}
+	for _, d := range voters {
+		if !d.Lost {
+			continue
+		}
+		reason = "none of its replicas can read some records"
+		if len(d.Shards) == 0 {
+			return reason, nil
+		}
+		shards = append(shards, d.Shards...)
+	}
+	return reason, slices.Compact(slices.Sorted(slices.Values(shards)))
+}

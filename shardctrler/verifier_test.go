@@ -1,0 +1,202 @@
+package shardctrler
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	aDay       = 24 * time.Hour
+	aWeek      = 7 * aDay
+	rangeBytes = 16 << 20
+)
+
+// scheduleWorld follows a schedule over groups that have the same number of ranges.
+type scheduleWorld struct {
+	state  *topology.State
+	now    time.Time
+	ranges int
+	// estimate is the size of a group as the schedule is told.
+	estimate int64
+	// missed says whether a replica is not checked in a range.
+	missed func(number int) bool
+	// compared counts the comparisons of each range, and total those of all.
+	compared map[int]int
+	total    int
+}
+
+func newScheduleWorld(groups, ranges int) *scheduleWorld {
+	w := &scheduleWorld{state: new(topology.State), now: time.UnixMilli(1 << 40), ranges: ranges, estimate: int64(ranges) * rangeBytes,
+		missed: func(int) bool { return false }, compared: make(map[int]int)}
+	for id := range raft.GroupID(groups) {
+		w.state.Groups = append(w.state.Groups, topology.Group{ID: id + 1})
+		w.state.Comparisons = append(w.state.Comparisons, topology.Comparison{Pass: topology.Pass{Group: id + 1}})
+	}
+	return w
+}
+
+// lead is one leadership of the config group.
+func (w *scheduleWorld) lead(d time.Duration) {
+	s, end, savedAt := newSchedule(aWeek), w.now.Add(d), w.now
+	for w.now.Before(end) {
+		r, wait := s.next(w.state, w.now, w.now.UnixMilli())
+		if r != nil {
+			w.compare(r)
+			s.finish(r, w.estimate, w.now)
+		}
+		if w.now = w.now.Add(min(wait, end.Sub(w.now))); w.now.Sub(savedAt) < saveEveryMax {
+			continue
+		}
+		savedAt = w.now
+		passes := s.unsaved(w.state)
+		for _, p := range passes {
+			record := &w.state.Comparisons[p.Group-1]
+			if record.Pass = p; p.Next == "" {
+				record.Verified = p.Began
+			}
+		}
+		s.saved(passes)
+	}
+}
+
+func (w *scheduleWorld) compare(r *scheduledRange) {
+	number, _ := strconv.Atoi(r.from)
+	w.compared[number]++
+	w.total++
+	r.result = &flotillav1.CompareRangeResponse{Bytes: rangeBytes, Verdicts: verdicts{{Kind: flotillav1.ReplicaVerdict_EQUAL}}}
+	if w.missed(number) {
+		r.result.Verdicts = append(r.result.Verdicts, new(flotillav1.ReplicaVerdict))
+	}
+	if number+1 < w.ranges {
+		r.result.Next = []byte(strconv.Itoa(number + 1))
+	}
+}
+
+func (w *scheduleWorld) verified() bool { return w.state.OldestComparison().Verified != 0 }
+
+func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
+	for _, estimate := range []int64{100 << 30, 10 << 30, 0} {
+		w := newScheduleWorld(1, 100<<30/rangeBytes)
+		w.estimate = estimate
+		w.missed = func(int) bool { return w.now.UTC().Hour() == 3 }
+		if w.lead(aDay); w.total > w.ranges/2 {
+			t.Errorf("estimate %d: %d ranges on the first day", estimate, w.total)
+		}
+		for range 4 {
+			w.lead(aDay)
+		}
+		if !w.verified() || len(w.compared) != w.ranges || w.total > 2*w.ranges {
+			t.Errorf("estimate %d: %d comparisons of %d ranges in 5 days, %+v", estimate, w.total, len(w.compared), w.state.Comparisons)
+		}
+	}
+}
+
+func TestIdleGroupsAreComparedOnceInAPeriod(t *testing.T) {
+	w := newScheduleWorld(500, 1)
+	if w.lead(time.Minute); w.total > 60 {
+		t.Errorf("%d groups wake in a minute", w.total)
+	}
+	for range 13 {
+		w.lead(aDay)
+	}
+	if w.total != 1000 {
+		t.Errorf("%d comparisons in two periods, want 1000", w.total)
+	}
+}
+
+func TestAMissedReplicaIsNotVerifiedAndHidesNothing(t *testing.T) {
+	w := newScheduleWorld(1, 10)
+	w.missed = func(number int) bool { return number == 4 }
+	if w.lead(aWeek); w.verified() || w.compared[9] == 0 || w.compared[9] > 2 {
+		t.Errorf("verified: %v, compared: %v", w.verified(), w.compared)
+	}
+	w = newScheduleWorld(1, 1)
+	back := w.now.Add(aDay)
+	w.missed = func(int) bool { return w.now.Before(back) }
+	if w.lead(aDay + 20*time.Minute); w.state.Comparisons[0].Verified < back.UnixMilli() {
+		t.Errorf("20 minutes after the replica is back: %+v", w.state.Comparisons)
+	}
+}
+
+func TestATimeInTheFutureStopsNoComparison(t *testing.T) {
+	w := newScheduleWorld(1, 3)
+	w.state.Comparisons[0].Verified = w.now.Add(365 * aDay).UnixMilli()
+	if w.lead(aWeek / 2); w.total != 3 {
+		t.Errorf("compared: %v", w.compared)
+	}
+}
+
+func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
+	var all verdicts
+	// Each range has the kinds for nodes 0 to 5. A dash is no member.
+	for _, kinds := range []string{"10312-", "1100-1", "1112-1"} {
+		var next verdicts
+		for node, kind := range kinds {
+			if kind != '-' {
+				next = append(next, &flotillav1.ReplicaVerdict{NodeId: uint64(node), Kind: flotillav1.ReplicaVerdict_Kind(kind - '0')})
+			}
+		}
+		all = all.followedBy(next)
+	}
+	for node, want := range strings.Fields("EQUAL NOT_CHECKED DIFFERENT UNREADABLE UNREADABLE NOT_CHECKED") {
+		if got := all.of(uint64(node)); got.Kind.String() != want {
+			t.Errorf("node %d is %v, want %s", node, got.Kind, want)
+		}
+	}
+}
+
+func TestWhichDamageIsBeyondRepair(t *testing.T) {
+	// Each replica is whole or silent (-), unreadable, halted, or has lost records.
+	for replicas, want := range map[string]string{"u": "[1]", "h": "[0 1 2]", "hhh": "[0 1 2]", "luh": "[1]", "uuu": "", "hhu": "", "hh-": "", "lu-": ""} {
+		m := &shardmap.Map{Groups: []shardmap.Group{{ID: 2}}, Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 2}, {Group: 3}}}
+		var damaged []*flotillav1.DamagedReplica
+		for node, is := range replicas {
+			m.Groups[0].Members = append(m.Groups[0].Members, shardmap.Member{Node: raft.NodeID(node)})
+			if is != '-' {
+				damaged = append(damaged, &flotillav1.DamagedReplica{Group: 2, NodeId: uint64(node), Halted: is == 'h', Lost: is == 'l', Shards: []uint64{1}})
+			}
+		}
+		got := ""
+		for _, loss := range losses(m, damaged, nil) {
+			got += fmt.Sprint(loss.Shards)
+		}
+		if got != want {
+			t.Errorf("%s: the shards %q are lost, want %q", replicas, got, want)
+		}
+	}
+}
+
+func TestTheOldestCheckCounts(t *testing.T) {
+	const now = 1 << 40
+	m := &shardmap.Map{Level: 5, VerifyEvery: aDay, Groups: []shardmap.Group{{ID: 1, Members: []shardmap.Member{{Node: 1}}}}}
+	for age, overdue := range map[time.Duration]bool{2 * aDay: false, 4 * aDay: true} {
+		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1}}}
+		leader := &flotillav1.NodeReport{Checks: &flotillav1.NodeChecks{FilesAgeMs: proto.Int64(age.Milliseconds())},
+			RecordedChecks: &flotillav1.RecordedChecks{Summary: new(flotillav1.Verification), ComparedMs: now, SinceMs: 1, NowMs: now}}
+		addVerification(s, m, []report{{1, leader}, {node: 2}})
+		if v := s.Verification; v.VerifiedMs != now-age.Milliseconds() || strings.Contains(fmt.Sprint(s.Warnings), "files of node 1") != overdue {
+			t.Errorf("files read %v ago: %v", age, s)
+		}
+	}
+}
+
+func TestParseVerifyEvery(t *testing.T) {
+	const refused = -1
+	for value, want := range map[string]time.Duration{"7d": aWeek, "1d12h": 36 * time.Hour, "0.5d": 12 * time.Hour, " 1m ": time.Minute, "OFF": 0,
+		"": refused, "0": refused, "0d": refused, "7": refused, "-1d": refused, "d": refused, "1d1": refused, "1us": refused, "9999999999d": refused} {
+		got, err := parseSetting(&flotillav1.SetSettingRequest{Name: "verify-every", Value: value})
+		if (err != nil) != (want == refused) || err == nil && got.Number != uint64(want.Milliseconds()) {
+			t.Errorf("%q: %d ms, %v", value, got.Number, err)
+		}
+	}
+}

@@ -1,0 +1,37 @@
+package main
+
+// verifyMutants break the checks for damage, and what operators are told about them.
+func verifyMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "verify-missed-counts",
+			breaks:  "a replica that was not checked is not verified",
+			changes: in("shardctrler/verifier_schedule.go", "case verdicts(r.result.GetVerdicts()).equal():", "case r.result != nil:"),
+			killers: by("./shardctrler", "TestAMissedReplicaIsNotVerifiedAndHidesNothing"),
+		},
+		{
+			name:    "verify-starts-over",
+			breaks:  "a new leader continues the comparisons of the old one",
+			changes: in("shardctrler/verifier_schedule.go", `active: record.Next != ""`, "active: false"),
+			killers: by("./shardctrler", "TestAPassOver100GiBSurvivesDailyRestarts"),
+		},
+		{
+			name:    "verify-waits-for-the-future",
+			breaks:  "comparisons count again after the clocks were ahead",
+			changes: in("shardctrler/internal/topology/draft.go", "d.setChecksBack(ahead)", ""),
+			killers: by("./shardctrler/internal/topology", "TestPassesCountAfterTheClocksWereAhead"),
+		},
+		{
+			name:    "verify-finding-twice",
+			breaks:  "a finding that is delivered again counts once",
+			changes: in("shardctrler/internal/topology/findings.go", "f.Number <= j.Number", "f.Number < j.Number"),
+			killers: by("./shardctrler/internal/topology", "TestFindingsCountOnceAndAreBounded"),
+		},
+		{
+			name:    "verify-assumes-repair",
+			breaks:  "damage counts as repaired only after a check has found it gone",
+			changes: in("internal/ops/verify/judge.go", "key.node && v.Kind == flotillav1.ReplicaVerdict_EQUAL", "key.node"),
+			killers: by("./internal/ops/verify", "TestOnlyALaterCheckProvesARepair"),
+		},
+	}
+}
