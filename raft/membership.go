@@ -297,6 +297,14 @@ func (s *memberships) anyVoter(id ReplicaID) bool {
 
 func (s *memberships) push(m IndexedMembership) { s.stack = append(s.stack, m) }
 
+// recall takes the committed membership from a snapshot, if the replica has started without knowing it.
+func (s *memberships) recall(mark SnapshotMark) {
+	if s.stack[0].Membership.Epoch == 0 {
+		later := slices.DeleteFunc(slices.Clone(s.stack), func(m IndexedMembership) bool { return m.Index <= mark.Index })
+		s.stack = append([]IndexedMembership{IndexedMembership(mark)}, later...)
+	}
+}
+
 // truncate removes the memberships after last.
 func (s *memberships) truncate(last Index) (changed bool) {
 	n := len(s.stack)

@@ -72,6 +72,9 @@ func (r *Raft) handleInstallSnapshot(m *Message, b *InstallSnapshot) error {
 // 13, step 6). Otherwise the log is emptied and continues after the snapshot.
 func (r *Raft) adoptSnapshot(s SnapshotMark) {
 	r.skipTo(s.Index)
+	if r.damage != Whole {
+		r.memberships.recall(s)
+	}
 	switch {
 	case s.Index < r.log.commit || s.Index == r.log.base:
 		// The log has these entries, or a pending reset covers them.

@@ -136,6 +136,9 @@
 // from a majority of the voters is marked, and halts until a snapshot has replaced its state. Without such a majority
 // nothing is marked.
 //
+// A replica whose applied record is unreadable starts halted, at the beginning of its log. It keeps and acknowledges
+// entries, but does not vote until a snapshot or an entry tells it the members.
+//
 // # How much of the log is kept
 //
 // The log keeps the entries that the state store has not flushed, and those that a member of the

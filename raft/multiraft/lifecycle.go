@@ -1,11 +1,13 @@
 package multiraft
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // lifecycle records which replicas may start, and whether the host still runs.
@@ -93,16 +95,24 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 		return nil, err
 	}
 	state := h.opts.States.Replica(key)
-	applied, term, membership, err := state.Applied()
-	if err != nil {
-		return nil, err
-	}
-	if applied == 0 {
+	applied, term, membership, unreadable := state.Applied()
+	switch {
+	case unreadable != nil && !statestore.IsDamage(unreadable):
+		return nil, unreadable
+	case unreadable != nil:
+		// The replica halts at the start of its log and keeps all entries, because it has acknowledged them. It
+		// does not vote until the log or a snapshot tells it the members.
+		applied, term, err = startOf(h.opts.Log.Reader(key))
+		if err != nil {
+			return nil, err
+		}
+	case applied == 0:
 		membership = first
 	}
 	r := &replica{key: key, worker: h.workerOf(key.Group), spec: spec, state: state, appliedMembership: membership}
 	r.awakeAt, r.log = -1, h.opts.Log.Reader(key)
 	r.suspect = stored.Suspect
+	r.recordless = unreadable != nil
 	_, r.wasMember = membership.Member(key.Replica)
 	r.apply.init(applied)
 	r.outcomes.applied = applied
@@ -121,12 +131,22 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	r.published.Store(&LeaderView{})
 	r.learnMembers()
 	r.machine = spec.NewStateMachine(state)
-	if err := r.machine.Restored(state); err == nil {
+	if err := cmp.Or(unreadable, r.machine.Restored(state)); err == nil {
 		r.machine.Committed(applied)
 	} else if !r.halt(err) {
 		return nil, err
 	}
 	return r, nil
+}
+
+// startOf returns the index and term of the entry before the first one of a log.
+func startOf(log raft.LogReader) (raft.Index, raft.Term, error) {
+	index := log.FirstIndex() - 1
+	if index == 0 {
+		return 0, 0, nil
+	}
+	term, err := log.Term(index)
+	return index, term, err
 }
 
 // record records a replica durably and returns its first membership. If the replica is already

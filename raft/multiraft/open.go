@@ -1,9 +1,11 @@
 package multiraft
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // Open starts the host without replicas; Start adds them. It removes the state of replicas that the
@@ -46,7 +48,7 @@ func (h *Host) run() {
 
 // reconcileStores compares the two stores after a start. State without a record is left over from
 // an interrupted Remove. If a state is beyond the end of its log and has no snapshot's mark, the
-// log has lost entries.
+// log has lost entries. An unreadable applied record proves nothing about the log.
 func (h *Host) reconcileStores() error {
 	for _, record := range h.opts.Log.Replicas() {
 		h.lifecycle.recorded[record.ID] = record.First
@@ -55,12 +57,21 @@ func (h *Host) reconcileStores() error {
 	if err := h.opts.States.EachApplied(func(key raft.ReplicaKey, index raft.Index) { applied[key] = index }); err != nil {
 		return err
 	}
+	if store, ok := h.opts.States.(interface{ Damaged() []raft.ReplicaKey }); ok {
+		for _, key := range store.Damaged() {
+			if _, listed := applied[key]; !listed {
+				applied[key] = 0 // It may be left over too.
+			}
+		}
+	}
 	cut := false
 	for key, index := range applied {
 		state := h.opts.States.Replica(key)
 		if _, known := h.lifecycle.recorded[key]; !known {
 			h.log.Info("deleting leftover state of a removed replica", "group", key.Group, "replica", key.Replica)
-			if err := state.Destroy(); err != nil {
+			if err := state.Destroy(); statestore.IsDamage(err) || errors.Is(err, statestore.ErrNoRoom) {
+				h.log.Warn("could not delete leftover state beside damaged data; the next start tries again", "err", err)
+			} else if err != nil {
 				return err
 			}
 			continue
@@ -69,7 +80,7 @@ func (h *Host) reconcileStores() error {
 			continue
 		}
 		_, installed, err := state.SnapshotMark()
-		if err != nil {
+		if err != nil && !statestore.IsDamage(err) {
 			return err
 		}
 		cut = cut || !installed

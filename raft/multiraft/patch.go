@@ -90,10 +90,14 @@ func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
 	return nil
 }
 
-// canPatch reports whether the replica knows ranges whose replacement would make it whole.
+// canPatch reports whether the replica knows ranges whose replacement would make it whole. There are none left
+// for a halted replica whose damage has gone away, which only needs to apply again.
 func (r *replica) canPatch() bool {
 	o := &r.worker.h.opts
-	return o.Peers != nil && o.Go != nil && !r.state.Different() && len(r.state.Unreadable()) > 0
+	if o.Peers == nil || o.Go == nil || r.state.Different() || r.recordless {
+		return false
+	}
+	return len(r.state.Unreadable()) > 0 || r.apply.hasHalted() && !r.state.Damaged()
 }
 
 // prefersPatch reports whether the replica refuses a snapshot, because a patch is much cheaper.

@@ -415,12 +415,12 @@ func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.I
 	return err
 }
 
-// installState replaces the state and restores the state machine from it. After a damaged stream or
+// installState replaces the state and restores the state machine from it. After damage or
 // on a full disk the old state remains. Any other failure stops the host (ErrStopped).
 func (r *replica) installState(s transport.SnapshotHeader, install *statestore.Install) error {
 	r.worker.h.views.dropReplica(r.key)
 	err := install.Finish()
-	if errors.Is(err, statestore.ErrBadStream) || errors.Is(err, statestore.ErrNoRoom) {
+	if errors.Is(err, statestore.ErrBadStream) || errors.Is(err, statestore.ErrNoRoom) || statestore.IsDamage(err) {
 		return err
 	}
 	if err == nil {
@@ -448,6 +448,7 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, inPlace bool) {
 	r.phase = running
 	r.worker.touch(r)
 	if inPlace {
+		r.recordless = false
 		r.stepInstalled(s)
 		// If the leader has changed, the new one keeps offering its own snapshot. It learns from
 		// the reply to its next heartbeat that the replica may need only the log.

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // trimmer deletes the part of the log that is not needed any more, and flushes the state store. One
@@ -198,14 +197,6 @@ func (t *trimmer) flush() {
 
 func (t *trimmer) learnDurable() {
 	err := t.h.opts.States.EachDurable(func(key raft.ReplicaKey, index raft.Index) { t.durable[key] = index })
-	if statestore.IsDamage(err) { // One damaged replica must not keep the logs of the others from being cut.
-		for _, key := range t.h.Running() {
-			if index, err := t.h.opts.States.Replica(key).DurableApplied(); err == nil {
-				t.durable[key] = index
-			}
-		}
-		return
-	}
 	if err != nil {
 		t.h.log.Warn("could not read the durable indexes of the state store", "err", err)
 	}
@@ -216,7 +207,7 @@ func (t *trimmer) collect(sizes map[raft.ReplicaKey]int64) (uses []logUse) {
 	for _, w := range t.h.workers {
 		w.run(func() {
 			for _, r := range w.sorted() {
-				if size := sizes[r.key]; size > 0 {
+				if size := sizes[r.key]; size > 0 && !r.recordless {
 					uses = append(uses, r.logUse(size, t.durable[r.key]))
 				}
 			}

@@ -65,16 +65,29 @@
 // # Damage
 //
 // A read of a damaged block fails with an error for which IsDamage is true. By default the store then stops. With
-// Options.OnDamage it finds the replica that the block belongs to, marks it durably, and continues. All other blocks
-// stay readable. An Install removes the damage, and then the mark.
+// Options.OnDamage it continues, and treats a bad sector and a truncated or missing table in the same way. Every read
+// then returns either the right result or such an error.
 //
-// The store still stops if replicas share the damaged block, or if failing compactions block all writes.
+// The store reads the file to locate the damage, and durably marks each replica that may have keys in it:
 //
-// # Checking files
+//	damaged part                          unreadable range
+//	a data block or an inner index block  from the key before it through the key after it
+//	the Bloom filter                      none; lookups go around it, and the file is rewritten
+//	anything else                         the bounds of the table
 //
-// Store.Files lets the owner read all files past the caches. Damage in a table marks replicas, as a failed read does.
-// A damaged manifest, OPTIONS or FORMAT file is written again from a copy in memory. Open refuses a manifest that is
-// damaged before its last record, and deletes nothing.
+// Replica.Unreadable returns these ranges. Iterators fail in them, but a lookup succeeds if it does not need the damaged
+// block. An Install or patches remove the damage, and then the mark. They give up with ErrNoRoom before they fill the
+// disk. The store reads damaged files again from time to time, and removes a mark whose damage has gone away.
+//
+// Pebble can cut a range out of a table only between readable blocks, and cuts it out of all levels. So if a replica
+// is replaced or destroyed, a damaged block that it shares with others goes as a whole. The same happens if failing
+// compactions threaten to block all writes. The store first copies the records that can still be read, and records the
+// range as a hole. A key that is found in a hole is right, but a missing one is an error, and so is a scan. Hard links
+// keep the old files until all holes are repaired.
+//
+// The store still stops if the disk has no room for these copies until all writes are blocked, or if a block fails
+// between the check that precedes a cut and the cut itself. Open refuses a missing table if there are newer ones that
+// the manifest does not name, because the manifest itself may be outdated.
 //
 // # Files
 //
@@ -83,6 +96,8 @@
 //	DIR/install/          incoming snapshots and bulk data; emptied by Open
 //	DIR/DAMAGED-G-R       an empty file that marks replica R of group G
 //	DIR/DIFFERENT-G-R     the same for a replica that differs from its group
+//	DIR/UNREADABLE        a line of JSON with the damaged files and the holes, and a line with its xxhash64
+//	DIR/kept/             hard links to the files from which holes were cut
 //
 // # Keys
 //

@@ -27,15 +27,16 @@ type containment struct {
 	marks    marks
 	known    atomic.Pointer[damageMap]
 	reports  reports
-	// found wakes mendLoop after new damage was located.
+	// found wakes mendLoop after new damage was found.
 	found chan struct{}
 	// turn has an element while a replica is being marked or replaced. So damage of an old state never marks a new one.
 	turn chan struct{}
 	// different has the replicas that differ from their groups. They are in marks too.
 	different marks
-	// contained has the replicas that Contain has marked since Open. They need a repair even if the damage goes away.
-	contained marks
-	// unlocated has the replicas that Open has found marked without a known reason, until recheck has read their files.
+	// recordless has the replicas that Contain has found without an applied record. They run without knowing their state,
+	// so they stay marked until an Install or the next Open, even if the damage goes away.
+	recordless marks
+	// unlocated has the marked replicas whose damage has not been located, until recheck has read their files.
 	unlocated marks
 }
 
@@ -106,20 +107,12 @@ func (e *pebbleEngine) resumeContainment(files []uint64) error {
 	}
 	defer signal(e.damage.found)
 	e.dropKeptFiles()
-	marked := e.damage.marks.list()
-	for _, id := range marked {
-		e.damage.unlocated.add(id)
-	}
-	if err := e.examine(slices.AppendSeq(files, maps.Keys(e.damage.known.Load().files))...); err != nil {
-		return err
-	}
-	unreadable := e.unreadable()
-	for _, id := range marked {
-		if unreadable.overlaps(spanOf(id)) || e.different().has(id) {
-			e.damage.unlocated.remove(id)
+	for _, id := range e.damage.marks.list() {
+		if !e.different().has(id) {
+			e.damage.unlocated.add(id)
 		}
 	}
-	return nil
+	return e.examine(slices.AppendSeq(files, maps.Keys(e.damage.known.Load().files))...)
 }
 
 // examine reads files, and brings the map and the marks up to date. The caller has the turn.
@@ -175,10 +168,11 @@ func (e *pebbleEngine) settleMarks() error {
 	for _, id := range e.owners() {
 		switch {
 		case unreadable.overlaps(spanOf(id)):
+			c.unlocated.remove(id)
 			if err := e.mark(id, e.causeOf(id)); err != nil {
 				return err
 			}
-		case c.marks.has(id) && !c.different.has(id) && !c.contained.has(id) && !c.unlocated.has(id):
+		case c.marks.has(id) && !c.different.has(id) && !c.recordless.has(id) && !c.unlocated.has(id):
 			if err := e.unmark(id); err != nil {
 				return err
 			}
@@ -203,7 +197,13 @@ func (e *pebbleEngine) damaged() *marks { return &e.damage.marks }
 
 func (e *pebbleEngine) contain(id raft.ReplicaKey, cause error) bool {
 	return e.contains() && e.stop.Err() == nil && e.damage.inTurn(func() error {
-		e.damage.contained.add(id)
+		if _, _, err := e.get(spanOf(id).lo, nil); err != nil {
+			e.damage.recordless.add(id)
+		}
+		if !e.damage.marks.has(id) {
+			e.damage.unlocated.add(id)
+			signal(e.damage.found)
+		}
 		return e.mark(id, cause)
 	}) == nil
 }
@@ -237,7 +237,7 @@ func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 	if err := e.removeDurably(e.markPath(id)); err != nil {
 		return e.failed(fmt.Errorf("remove the mark of a damaged replica: %w", err))
 	}
-	e.damage.contained.remove(id)
+	e.damage.recordless.remove(id)
 	e.damage.unlocated.remove(id)
 	e.damage.marks.remove(id)
 	return nil

@@ -6,6 +6,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/sstable/block"
 	"github.com/cockroachdb/pebble/v2/sstable/block/blockkind"
@@ -39,7 +40,7 @@ type locator struct {
 	vfs.File
 	reader *sstable.Reader
 	found  fileDamage
-	// lastRead is the position of the block that was read last.
+	// lastRead is the position of the block that was read last, or -1.
 	lastRead int64
 	// err is the first failure that does not prove damage.
 	err error
@@ -56,7 +57,7 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	if len(tables) == 0 {
 		return fileDamage{}, nil // An old view has read a file that was replaced since.
 	}
-	l := new(locator)
+	l := &locator{lastRead: -1}
 	reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File {
 		l.File = filecheck.Uncached(f, func(int) error { return e.closedErr() })
 		return l
@@ -68,7 +69,7 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	}
 	unusable := l.failed(err)
 	for _, t := range tables {
-		if unusable {
+		if unusable || l.failed(readIndexEnds(reader, t)) {
 			l.found.spans = l.found.spans.with(boundsOf(t))
 		} else {
 			l.scan(boundsOf(t))
@@ -193,6 +194,12 @@ func (l *locator) checkFilter() {
 func readBlock(reader *sstable.Reader, h block.Handle) (block.BufferHandle, error) {
 	return reader.BlockReader().Read(context.Background(), block.NoReadEnv, nil, h, blockkind.Metadata,
 		func(*block.Metadata, []byte) error { return nil })
+}
+
+// readIndexEnds reads the index at both ends of a table. Pebble needs that to cut any part out of the table.
+func readIndexEnds(reader *sstable.Reader, t pebble.SSTableInfo) error {
+	_, err := reader.EstimateDiskUsage(t.Smallest.UserKey, t.Largest.UserKey, sstable.NoReadEnv)
+	return err
 }
 
 // readRangeDeletions reads a block that each use of a file needs.

@@ -18,6 +18,9 @@ const (
 	recheckMax   = time.Hour
 )
 
+// compactWaitMax limits how long the rewrite of a file waits for its compaction.
+const compactWaitMax = time.Minute
+
 // mendLoop removes the damage that needs no other replica. It has no timer while there is no damage.
 func (e *pebbleEngine) mendLoop() {
 	var due <-chan time.Time
@@ -87,15 +90,6 @@ func (e *pebbleEngine) recheck() (err error) {
 // rewriteFile compacts the tables of a file. A compaction only moves a table that overlaps no other, so one key of each
 // table is written again first.
 func (e *pebbleEngine) rewriteFile(file uint64) error {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	go func() {
-		select {
-		case <-e.closing:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
 	for _, t := range e.tablesIn(file) {
 		key := t.Smallest.UserKey
 		err := e.damage.inTurn(func() error {
@@ -105,13 +99,29 @@ func (e *pebbleEngine) rewriteFile(file uint64) error {
 			return e.rewriteKey(key)
 		})
 		if err == nil {
-			err = e.db.Compact(ctx, key, keyAfter(key), false)
+			err = e.compactSoon(span{key, keyAfter(key)})
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return e.damage.inTurn(func() error { return e.examine(file) })
+}
+
+// compactSoon compacts a span. It does not wait for long, because Pebble's own compactions come first, and one that
+// fails is repeated until its damage is repaired.
+func (e *pebbleEngine) compactSoon(s span) error {
+	ctx, cancel := context.WithTimeout(context.Background(), compactWaitMax)
+	defer cancel()
+	go func() {
+		defer cancel()
+		for e.rest(time.Second) {
+			if ctx.Err() != nil || e.damage.reports.blocked.Load() {
+				return
+			}
+		}
+	}()
+	return e.db.Compact(ctx, s.lo, s.hi, false)
 }
 
 // rewriteKey writes the current value or the absence of a key to Pebble again. The caller has the turn.
@@ -144,5 +154,6 @@ func (e *pebbleEngine) rescueApplied(damaged spans, owners []raft.ReplicaKey) er
 	if !rescued {
 		return nil
 	}
-	return e.flushMemTables()
+	_, err := e.db.AsyncFlush()
+	return err
 }

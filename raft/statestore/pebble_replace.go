@@ -122,7 +122,7 @@ func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
 			continue
 		}
 		err := e.readTable(t, func(reader *sstable.Reader) error {
-			return errors.Join(readRangeDeletions(reader), iterate(reader, nil, nil, func(it sstable.Iterator) {
+			return errors.Join(readRangeDeletions(reader), readIndexEnds(reader, t), iterate(reader, nil, nil, func(it sstable.Iterator) {
 				if left {
 					it.SeekLT(s.lo, 0)
 				}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -16,6 +17,8 @@ import (
 const (
 	// retryPause slows down background work that keeps failing, because Pebble repeats it at once.
 	retryPause = 250 * time.Millisecond
+	// For a compaction that pause grows with each failure up to retryPauseMax, because each attempt writes files.
+	retryPauseMax = 8 * time.Second
 	// After reports were handled, locateLoop rests for locateRest times as long as that took, up to locateRestMax.
 	locateRest    = 10
 	locateRestMax = time.Second
@@ -23,6 +26,8 @@ const (
 	// at 200, and reads become slow long before.
 	cutDepth = 32
 )
+
+var errExciseBlind = errors.New("cannot read the block next to a range that is being replaced")
 
 // report says how Pebble has met damage in a file.
 type report struct {
@@ -35,6 +40,10 @@ type report struct {
 // reports wait for locateLoop. There is at most one for each file.
 type reports struct {
 	added chan struct{}
+	// blocked is true while there is damage on which a compaction has failed.
+	blocked atomic.Bool
+	// failures counts the compactions that have failed since blocked was last false.
+	failures atomic.Int64
 
 	// mu guards byFile.
 	mu     sync.Mutex
@@ -101,7 +110,7 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
 		if calledBy("determineLeftTableBounds") || calledBy("determineRightTableBounds") {
 			// The excise must not continue; see widen. If the store contains damage, this block was readable a moment ago.
-			stopping.DataCorruption(info)
+			e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseBlind, info.Details))
 			select {}
 		}
 		file, isTable := numberIn(e.fs, info.Path)
@@ -112,7 +121,8 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 		inCompaction := calledBy("(*DB).compactAndWrite")
 		e.damage.reports.add(file, info.Details, inCompaction)
 		if inCompaction {
-			e.rest(retryPause) // BackgroundError cannot wait, because a compaction calls it under Pebble's lock.
+			// BackgroundError cannot wait, because a compaction calls it under Pebble's lock.
+			e.rest(min(retryPause*time.Duration(e.damage.reports.failures.Add(1)), retryPauseMax))
 		}
 	}
 	l.BackgroundError = func(err error) {
@@ -124,7 +134,7 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 		}
 	}
 	l.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
-		if strings.Contains(info.Reason, "L0") && len(e.damage.known.Load().inFiles()) > 0 {
+		if strings.Contains(info.Reason, "L0") && e.damage.reports.blocked.Load() {
 			e.stop.Fail(errors.New("stored data is damaged, could not be cut out, and has blocked compactions for so long that no replica can write"))
 		}
 	}
@@ -132,27 +142,46 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 
 // locateLoop handles the reports until the store closes.
 func (e *pebbleEngine) locateLoop() {
+	blocking := make(map[uint64]bool) // These files have failed a compaction.
+	inTurn := func(work func() error) { e.tend(func() error { return e.damage.inTurn(work) }) }
 	e.onEach(e.damage.reports.added, func() {
 		began := time.Now()
 		for file, r := range e.damage.reports.take() {
-			e.tend(func() error {
-				return e.damage.inTurn(func() error { return e.handleReport(file, r) })
-			})
+			if r.inCompaction {
+				blocking[file] = true
+			}
+			if r.isNew {
+				inTurn(func() error { return e.examine(file) })
+			} else {
+				inTurn(e.settleMarks) // A new replica may lie within a damaged block.
+			}
+		}
+		for file := range blocking {
+			inTurn(func() error { return e.cutIfUrgent(file) })
+			if len(e.damage.known.Load().files[file].spans) == 0 {
+				delete(blocking, file)
+			}
+		}
+		e.damage.reports.blocked.Store(len(blocking) > 0)
+		if len(blocking) == 0 {
+			e.damage.reports.failures.Store(0)
 		}
 		e.rest(min(locateRest*time.Since(began), locateRestMax))
 	})
 }
 
-func (e *pebbleEngine) handleReport(file uint64, r report) (err error) {
-	if r.isNew {
-		err = e.examine(file)
-	} else {
-		err = e.settleMarks() // A new replica may lie within a damaged block.
+// flushEnded makes locateLoop look at level 0. No report may come for minutes, while Pebble avoids a range that failed.
+func (r *reports) flushEnded() {
+	if r.blocked.Load() {
+		signal(r.added)
 	}
-	if err == nil && r.inCompaction && e.db.Metrics().Levels[0].Sublevels >= cutDepth {
-		err = e.cutFile(file)
+}
+
+func (e *pebbleEngine) cutIfUrgent(file uint64) error {
+	if e.db.Metrics().Levels[0].Sublevels < cutDepth {
+		return nil
 	}
-	return err
+	return e.cutFile(file)
 }
 
 // cutFile turns the damage of a file into holes, so that compactions work again. The caller has the turn.

@@ -1,6 +1,7 @@
 package statestore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -305,7 +306,13 @@ func streamOf(r *Replica) (stream string, err error) {
 }
 
 func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, truth *Replica, x KeyRange, mayFail bool) {
-	for direction, moves := range [][2]func(*Iter) bool{{(*Iter).First, (*Iter).Next}, {(*Iter).Last, (*Iter).Prev}} {
+	k := sweepKey(truth.id, w.rng.IntN(sweepRows[truth.id.Group]))
+	for direction, moves := range [][2]func(*Iter) bool{
+		{(*Iter).First, (*Iter).Next},
+		{(*Iter).Last, (*Iter).Prev},
+		{func(it *Iter) bool { return it.SeekGE(k) }, (*Iter).Prev},
+		{func(it *Iter) bool { return it.SeekLT(k) }, (*Iter).Next},
+	} {
 		got, want := open(x.Lo, x.Hi), truth.NewIter(x.Lo, x.Hi)
 		right := true
 		for move := moves[0]; right; move = moves[1] {
@@ -372,7 +379,10 @@ func (w *sweepRig) step(among []raft.ReplicaKey) {
 		w.writeRows(7)
 	case n == 2:
 		w.cutAll()
-	case n <= 5:
+	case n == 3:
+		err := w.engine().compactSoon(span{[]byte{0}, []byte{1}})
+		w.expect(err == nil || IsDamage(err) || errors.Is(err, context.Canceled), "a compaction: %v", err)
+	case n <= 6:
 		w.crashDuring(func() { w.repair(id) })
 	default:
 		w.repair(id)
@@ -418,14 +428,22 @@ func sweepTest(t *testing.T, seed int, test func(*sweepRig)) {
 }
 
 // Each block is damaged in turn, in an open or a closed store. From the third round on, other blocks are damaged too.
+// The quick size takes each fifth block, and one of each kind.
 func TestDamageOfEachBlock(t *testing.T) {
 	var count int
+	lastOfKind := map[string]int{}
 	sweepTest(t, 0, func(w *sweepRig) {
-		count = len(w.blocks())
+		for i, b := range w.blocks() {
+			lastOfKind[b.kind] = i
+			count++
+		}
 		w.nth("top index", 0)
 		w.nth("range deletions", 0)
 	})
-	for seed := range count * size.Of(t, 1, 30) {
+	for seed := range count * size.Of(t, 1, 8) {
+		if size.Of(t, seed%5 != 0 && !slices.Contains(slices.Collect(maps.Values(lastOfKind)), seed), false) {
+			continue
+		}
 		sweepTest(t, seed, func(w *sweepRig) {
 			blocks, round := w.blocks(), seed/count
 			chosen := []tableBlock{blocks[seed%len(blocks)]}

@@ -6,7 +6,7 @@ import "slices"
 func allMutants() []*mutant {
 	return slices.Concat(
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
-		commandMutants(), nameMutants(), diskMutants(), damageMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
+		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),

@@ -1,0 +1,284 @@
+package statestore
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// flipCold damages blocks that no cache has. Block 0 has all of group 2 and the beginning of group 3, in the last level.
+func (w *sweepRig) flipCold(blocks ...tableBlock) {
+	w.close()
+	for _, b := range blocks {
+		w.flip(b, 0)
+	}
+	w.open()
+}
+
+// readable lists the rows of a replica whose values can be read.
+func (w *sweepRig) readable(id raft.ReplicaKey) (rows []int) {
+	for row := range sweepRows[id.Group] {
+		if _, ok, _ := w.store.Replica(id).Get(sweepKey(id, row)); ok {
+			rows = append(rows, row)
+		}
+	}
+	return rows
+}
+
+func TestUnreadableRangesAreNarrow(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flipCold(w.nth("data", 1), w.nth("data", 4))
+		w.scrub()
+		w.restartOn(power(w.fs))
+		ranges := w.store.Replica(key(3, 1)).Unreadable()
+		w.expect(len(ranges) == 2 && len(w.store.Damaged()) == 1, "%q are unreadable, and %v are marked", ranges, w.store.Damaged())
+		for _, x := range ranges {
+			rows := strings.Count(content(w.t, w.truth.Replica(key(3, 1)).NewIter(x.Lo, x.Hi)), "row")
+			w.expect(rows <= blockBytes/1500+2, "%q has %d rows", x, rows)
+		}
+	})
+}
+
+func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
+	for _, newest := range []bool{false, true} {
+		sweepTest(t, 0, func(w *sweepRig) {
+			blocks := w.blocks()
+			b := blocks[0]
+			if newest {
+				b = tableBlock{path: blocks[len(blocks)-1].path, Handle: block.Handle{Length: 1}}
+			}
+			w.flipCold(b)
+			before := w.readable(key(3, 1))
+			w.destroy(key(2, 1))
+			w.restartOn(power(w.fs))
+			w.expect(slices.Equal(before, w.readable(key(3, 1))), "of the rows %v, only %v are left", before, w.readable(key(3, 1)))
+			w.compact()
+			w.expect(fileText(w.t, w.fs, "state/kept/"+w.fs.PathBase(b.path)) != nil, "the damaged file is gone")
+			w.heal()
+		})
+	}
+}
+
+func TestASalvageBeyondItsLimitKeepsTheAppliedRecord(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flipCold(w.nth("data", 0))
+		w.engine().salvageBytes = 0
+		w.destroy(key(2, 1))
+		_, err := w.store.Replica(key(3, 1)).DurableApplied()
+		w.must(err)
+		w.heal()
+	})
+}
+
+func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flipCold(w.nth("data", 0))
+		w.scrub()
+		var drained sync.WaitGroup
+		var once sync.Once
+		e := w.engine()
+		observe := func() {
+			if _, err := w.fs.Stat("state/" + keptDir); err != nil {
+				return
+			}
+			once.Do(func() { // The records have been copied, and the excise comes next.
+				w.commit(key(3, 1), func(b *Batch) { b.Set(rowKey(1), []byte("late")) })
+				drained.Go(func() { _ = e.drain() })
+				if e.buffers.writes.TryRLock() {
+					e.buffers.writes.RUnlock()
+					drained.Wait()
+				}
+			})
+		}
+		w.observe.Store(&observe)
+		w.destroy(key(2, 1))
+		w.observe.Store(nil)
+		drained.Wait()
+		w.close()
+		w.open()
+		wantGet(w.t, w.store.Replica(key(3, 1)).Get, "row01", "late")
+	})
+}
+
+func TestHolesSurviveTheDamageOfTheirList(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flipCold(w.nth("data", 0))
+		w.destroy(key(2, 1))
+		w.flipCold(tableBlock{path: "state/" + damageMapName, Handle: block.Handle{Offset: 16, Length: 1}})
+		w.heal()
+	})
+}
+
+func TestABatchWithARangeDeletionSeesHoles(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flipCold(w.nth("data", 0))
+		w.destroy(key(2, 1))
+		w.engine().rangeFew = 0
+		b := w.store.Replica(key(3, 1)).NewBatch()
+		defer b.Close()
+		b.DeleteRange(rowKey(50), nil)
+		_, _, err := b.Get([]byte("a"))
+		it := b.Iter(nil, nil)
+		it.First()
+		w.expect(IsDamage(it.Close()) && IsDamage(err), "a read has succeeded")
+	})
+}
+
+func TestUnrepairedDamageDoesNotBlockWrites(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flipCold(w.nth("range deletions", 0))
+		for range cutDepth + 8 {
+			w.writeRows(20)
+			w.commit(key(3, 1), func(*Batch) {})
+			time.Sleep(time.Second)
+		}
+		w.must(w.store.Flush())
+		time.Sleep(time.Minute)
+		depth := w.engine().db.Metrics().Levels[0].Sublevels
+		w.expect(depth < cutDepth, "level 0 has the depth %d", depth)
+		w.heal()
+	})
+}
+
+func TestADamagedFilterIsRewritten(t *testing.T) {
+	for n := range 3 {
+		sweepTest(t, 0, func(w *sweepRig) {
+			b := w.nth("filter", n)
+			w.flipCold(b)
+			for _, id := range w.ids.list() {
+				w.checkReplica(w.store.Replica(id), nil)
+			}
+			time.Sleep(10 * time.Second)
+			file, _ := numberIn(w.fs, b.path)
+			w.expect(len(w.engine().tablesIn(file))+len(w.store.Damaged()) == 0, "%v remains, or %v are marked", b, w.store.Damaged())
+			w.check(true)
+		})
+	}
+}
+
+func TestAMarkGoesWithItsDamage(t *testing.T) {
+	for name, prepare := range map[string]func(*sweepRig, tableBlock){
+		"the fault has ended": func(w *sweepRig, b tableBlock) {
+			w.flipCold(b)
+			w.scrub()
+			time.Sleep(4 * recheckFirst)
+			w.flip(b, 0)
+		},
+		"the cache has the block": func(w *sweepRig, b tableBlock) {
+			w.check(true)
+			w.flip(b, 0)
+			w.scrub()
+		},
+		"one read has failed": func(w *sweepRig, _ tableBlock) { w.store.Replica(key(3, 1)).Contain(errHole) },
+		"one read has failed before a restart": func(w *sweepRig, _ tableBlock) {
+			w.store.Replica(key(3, 1)).Contain(errHole)
+			w.restartOn(power(w.fs))
+		},
+	} {
+		sweepTest(t, 0, func(w *sweepRig) {
+			w.name = name
+			prepare(w, w.nth("data", 0))
+			w.expect(len(w.store.Damaged()) > 0, "nothing is marked")
+			time.Sleep(4 * recheckFirst)
+			w.expect(len(w.store.Damaged()) == 0, "%v are still marked", w.store.Damaged())
+			w.restartOn(power(w.fs))
+			w.check(true)
+		})
+	}
+}
+
+func TestAppliedRecordsAreRescuedFromMemory(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		w.flip(w.nth("footer", 2), 0)
+		w.scrub()
+		synctest.Wait()
+		w.restartOn(power(w.fs))
+		listed := 0
+		w.must(w.store.EachDurable(func(raft.ReplicaKey, raft.Index) { listed++ }))
+		w.expect(listed == len(w.ids.list()), "only %d records are readable", listed)
+		view, err := w.store.Replica(key(3, 1)).View()
+		w.must(err)
+		_, err = view.Index()
+		w.must(errors.Join(err, view.Close()))
+	})
+}
+
+func TestOpenRefusesTablesThatDoNotMatchTheManifest(t *testing.T) {
+	for name, change := range map[string]func(w *sweepRig, oldest, newest string) error{
+		"a missing table and an unknown one": func(w *sweepRig, oldest, _ string) error {
+			return w.fs.Rename(oldest, "state/pebble/000999.sst")
+		},
+		"the content of another table": func(w *sweepRig, oldest, newest string) error {
+			return disk.WriteFile(w.fs, oldest, fileText(w.t, w.fs, newest))
+		},
+	} {
+		sweepTest(t, 0, func(w *sweepRig) {
+			oldest, newest := w.nth("footer", 0).path, w.nth("footer", 2).path
+			w.close()
+			w.must(change(w, oldest, newest))
+			s, err := Open(w.options())
+			if err == nil {
+				w.store = s
+			}
+			w.expect(errors.As(err, new(*DamagedError)), "%s: %v", name, err)
+		})
+	}
+}
+
+// A store that does not contain damage checks nothing before an excise. Pebble would drop the part of the table before
+// the damaged block.
+func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
+	d := newDamageRig(t, protocol.Level4)
+	d.flip(2, 99)
+	s := openTest(t, d.options)
+	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, errExciseBlind) {
+		t.Fatalf("Destroy has returned %v", err)
+	}
+}
+
+// Bulk data that fills a gap splits a table, which needs the blocks on both sides of the gap.
+func TestBulkDataBesideDamage(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		id := key(2, 1)
+		w.commit(id, func(b *Batch) {
+			for _, k := range []string{"a", "b1", "b2", "c"} {
+				b.Set([]byte(k), make([]byte, 2*blockBytes))
+			}
+		})
+		w.must(w.store.Flush())
+		w.compact()
+		w.flipCold(w.nth("data", 1))
+		w.engine().runBytes = 1000
+		w.commit(id, func(b *Batch) {
+			b.Bulk()
+			b.Set([]byte("b1x"), make([]byte, 1000))
+		})
+		w.must(w.store.Flush())
+		w.heal()
+	})
+}
+
+// The footer has the version of the format, which decides whether the footer has a checksum.
+func TestEachBitOfAFooter(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		synctest.Wait()
+		b := w.nth("footer", 1)
+		file, _ := numberIn(w.fs, b.path)
+		for bit := range 8 * b.Length {
+			w.flip(b, bit)
+			d, err := w.engine().locate(file)
+			w.expect(d.exists() && err == nil, "bit %d: %v, %v", bit, d, err)
+			w.flip(b, bit)
+		}
+	})
+}

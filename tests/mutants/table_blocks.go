@@ -1,0 +1,109 @@
+package main
+
+// blockMutants returns bugs in the handling of damaged tables.
+func blockMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "block-hole-not-found",
+			breaks:  "a key that is missing in a hole is an error",
+			changes: in("raft/statestore/pebble_read.go", "if ss.contains(key) {", "if false {"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-hole-scanned",
+			breaks:  "a scan does not pass a hole",
+			changes: in("raft/statestore/pebble_read.go", "g.err = errHole", "g.err = nil"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-hole-forgotten",
+			breaks:  "holes survive a restart",
+			changes: in("raft/statestore/pebble_damagemap.go", "range stored.Holes {", "range stored.Holes[:0] {"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-hole-list-ignored",
+			breaks:  "a damaged list of holes is not taken for an empty one",
+			changes: in("raft/statestore/pebble_damagemap.go", "m.holes.with(spanOf(id))", "m.holes.without(spanOf(id))"),
+			killers: by("./raft/statestore", "TestHolesSurviveTheDamageOfTheirList"),
+		},
+		{
+			name:    "block-excise-unchecked",
+			breaks:  "an excise ends in readable blocks",
+			changes: in("raft/statestore/pebble_replace.go", "if !left && !right {", "if true {"),
+			killers: by("./raft/statestore", "TestASalvageBeyondItsLimitKeepsTheAppliedRecord"),
+		},
+		{
+			name:    "block-excise-blind",
+			breaks:  "an excise that cannot read its edge does not complete",
+			changes: in("raft/statestore/pebble_reports.go", "calledBy(\"determineLeftTableBounds\")", "false"),
+			killers: by("./raft/statestore", "TestAnExciseBesideDamageLosesNothing"),
+		},
+		{
+			name:    "block-split-unchecked",
+			breaks:  "bulk data splits a table only between readable blocks",
+			changes: in("raft/statestore/bulk.go", "stored.SeekLTWithLimit(whole, whole)", ""),
+			killers: by("./raft/statestore", "TestBulkDataBesideDamage"),
+		},
+		{
+			name:    "block-nothing-salvaged",
+			breaks:  "a cut keeps the records that are readable",
+			changes: in("raft/statestore/pebble_salvage.go", "keys = s.storedKeys(part, tables)", "keys = s.storedKeys(part, nil)"),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-files-not-kept",
+			breaks:  "the files of a hole are kept until it is repaired",
+			changes: in("raft/statestore/pebble_salvage.go", "s.engine.keepFiles(tables)", ""),
+			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
+		},
+		{
+			name:    "block-salvage-overtaken",
+			breaks:  "nothing is written between a salvage and its excise",
+			changes: in("raft/statestore/pebble_replace.go", "\te.buffers.writes.Lock()\n\tdefer e.buffers.writes.Unlock()\n", ""),
+			killers: by("./raft/statestore", "TestASalvageLosesNoConcurrentCommit"),
+		},
+		{
+			name:    "block-patch-ahead-of-index",
+			breaks:  "a patch makes the applied index durable first",
+			changes: in("raft/statestore/pebble_replace.go", "e.flush(), e.closedErr()", "e.closedErr()"),
+			killers: by("./raft/statestore", "TestPatchReplacesARange"),
+		},
+		{
+			name:    "block-patch-clears-different",
+			breaks:  "a patch leaves the mark of a different replica",
+			changes: in("raft/statestore/pebble_damage.go", "e.different().has(id) || e.unreadable()", "e.unreadable()"),
+			killers: by("./raft/statestore", "TestPatchKeepsTheMarkOfADifferentReplica"),
+		},
+		{
+			name:    "block-never-cut",
+			breaks:  "damage is cut out before it blocks all writes",
+			changes: in("raft/statestore/pebble_reports.go", "return e.cutFile(file)", "return nil"),
+			killers: by("./raft/statestore", "TestUnrepairedDamageDoesNotBlockWrites"),
+		},
+		{
+			name:    "block-old-manifest-opened",
+			breaks:  "a missing table is not accepted if the manifest may be outdated",
+			changes: in("raft/statestore/pebble_tables.go", "len(missing) > 0 &&", "false &&"),
+			killers: by("./raft/statestore", "TestOpenRefusesTablesThatDoNotMatchTheManifest"),
+		},
+		{
+			name:    "block-repair-fills-disk",
+			breaks:  "a repair leaves the reserve of the disk",
+			changes: in("raft/statestore/pebble_install.go", "files.sparesRoom = true", ""),
+			killers: by("./raft/statestore", "TestARepairLeavesTheReserveOfTheDisk"),
+		},
+		{
+			name:    "block-record-taken-for-empty",
+			breaks:  "a replica without a readable applied record halts",
+			changes: in("raft/multiraft/lifecycle.go", "cmp.Or(unreadable, ", "cmp.Or("),
+			killers: by("./raft/multiraft", "TestAReplicaStartsWithoutItsAppliedRecord"),
+		},
+		{
+			name:    "block-members-not-recalled",
+			breaks:  "a repair tells a replica the members that it has forgotten",
+			changes: in("raft/snapshot.go", "r.memberships.recall(s)", ""),
+			killers: by("./raft/multiraft", "TestAReplicaStartsWithoutItsAppliedRecord"),
+		},
+	}
+}
