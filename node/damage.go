@@ -40,6 +40,7 @@ func (n *Node) openDamage() {
 func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 	host := n.host.Load() // Until there is a host, the store may still be opening.
 	n.damage.found.Inc()
+	n.countDamage()
 	n.noteMark(key, host != nil && n.stores.states.Replica(key).Different())
 	if host != nil {
 		host.Damaged(key)
@@ -96,6 +97,7 @@ func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
 func (n *Node) noteFileProblem(p filecheck.Problem, newDamage bool) {
 	if newDamage {
 		n.damage.found.Inc()
+		n.countDamage()
 	}
 	if newDamage || !p.Repaired {
 		n.damage.findings.add(finding{Kind: shardctrler.FindingDamaged, Here: true, Text: p.Path + ": " + p.Cause})

@@ -26,7 +26,7 @@ const (
 	failuresKept = 8
 )
 
-// failures remembers the node's crashes across restarts. The config group reads them in the node's reports, and puts a
+// failures remembers the node's failures across restarts. The config group reads them in the node's reports, and puts a
 // node that keeps failing on probation. No data depends on them, so errors of their files are only logged.
 type failures struct {
 	dir    string
@@ -41,21 +41,37 @@ type failure struct {
 	Number uint64    `json:"number"`
 	At     time.Time `json:"at"`
 	Cause  string    `json:"cause"`
+	// Severe is true if this failure alone puts the node on probation.
+	Severe bool `json:"severe,omitempty"`
 }
 
-// openFailures records a crash if the node's last life did not end with an orderly stop. The caller must have locked
-// the data dir.
-func openFailures(dir string, logger *slog.Logger) *failures {
+// openFailures records a failure if the node's last life did not end with an orderly stop, or if its log was cut.
+// The caller must have locked the data dir.
+func openFailures(dir string, logCut bool, logger *slog.Logger) *failures {
 	f := &failures{dir: dir, logger: logger}
 	f.latest.Store(new([]failure))
 	f.logError(f.load())
-	if _, err := os.Stat(filepath.Join(dir, runningMark)); err == nil {
+	crashed, diskError := f.exists(runningMark), f.exists(diskErrorMark)
+	switch {
+	case diskError:
+		logger.Warn("the node's last run ended with a disk error")
+		f.add(failure{Cause: causeDiskError, Severe: true})
+		f.logError(os.Remove(filepath.Join(dir, diskErrorMark)))
+	case logCut:
+		f.add(failure{Cause: causeDamagedLog, Severe: true})
+	case crashed:
 		logger.Info("the node's last run ended without an orderly stop")
-		f.add("a crash")
-	} else {
+		f.add(failure{Cause: "a crash"})
+	}
+	if !crashed {
 		f.write(runningMark, nil)
 	}
 	return f
+}
+
+func (f *failures) exists(name string) bool {
+	_, err := os.Stat(filepath.Join(f.dir, name))
+	return err == nil
 }
 
 func (f *failures) load() error {
@@ -73,12 +89,12 @@ func (f *failures) load() error {
 
 // add counts a failure toward the node's probation. It waits for the disk. The cause is a short noun phrase that
 // appears in the status and in events, so it must not contain keys or values.
-func (f *failures) add(cause string) {
+func (f *failures) add(next failure) {
 	f.adding.Lock()
 	defer f.adding.Unlock()
 	before, now := *f.latest.Load(), time.Now()
 	// The numbers follow the clock, so that they still rise if the file was lost.
-	next := failure{Number: uint64(max(1, now.UnixMilli())), At: now, Cause: cause}
+	next.Number, next.At = uint64(max(1, now.UnixMilli())), now
 	var kept []failure
 	for _, earlier := range before[max(0, len(before)+1-failuresKept):] {
 		next.Number = max(next.Number, earlier.Number+1)
@@ -97,7 +113,8 @@ func (f *failures) add(cause string) {
 // report returns the failures for a node report.
 func (f *failures) report() (all []*flotillav1.NodeFailure) {
 	for _, one := range *f.latest.Load() {
-		all = append(all, &flotillav1.NodeFailure{Number: one.Number, AgeMs: time.Since(one.At).Abs().Milliseconds(), Cause: one.Cause})
+		all = append(all, &flotillav1.NodeFailure{Number: one.Number, AgeMs: time.Since(one.At).Abs().Milliseconds(),
+			Cause: one.Cause, Severe: one.Severe})
 	}
 	return all
 }

@@ -110,7 +110,7 @@ func TestFailuresAreBoundedAndSurviveADamagedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	for crashes := range failuresKept + 2 {
-		got := openFailures(dir, logger).report()
+		got := openFailures(dir, false, logger).report()
 		if len(got) != min(crashes, failuresKept) || len(got) > 1 && got[len(got)-1].Number <= got[len(got)-2].Number {
 			t.Fatalf("after %d crashes: %v", crashes, got)
 		}

@@ -28,7 +28,7 @@ func (n *Node) openFileCheck() {
 		Path:      filepath.Join(n.options.DataDir, checkedFile),
 		Logger:    n.logger,
 		List:      n.stores.files,
-		OnProblem: n.fileHasProblem,
+		OnProblem: n.noteFileProblem,
 	})
 	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
 }
@@ -59,11 +59,6 @@ func (s *stores) flushState(ctx context.Context, key raft.ReplicaKey) (raft.Inde
 		}
 	}
 	return 0, fmt.Errorf("flush the state of group %d: %w", key.Group, err)
-}
-
-// fileHasProblem is called when a check finds a problem that is not confined to replicas, and when it repairs one.
-func (n *Node) fileHasProblem(p filecheck.Problem, newDamage bool) {
-	n.noteFileProblem(p, newDamage)
 }
 
 // setFileCheckPeriod sets how often the node reads all its files, with immediate effect. 0 means never.

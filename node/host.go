@@ -48,6 +48,8 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 
 		OnDifference: n.replicasDiffer,
 		OnRepair:     n.replicaRepaired,
+
+		CampaignsLast: func() bool { return n.onProbation(id.Node) },
 	})
 	if err != nil {
 		return nil, err

@@ -18,6 +18,8 @@ type life struct {
 	failed   chan error  // delivers it; see Node.Failed
 	// crashed is true after a fatal error. The stop that follows does not count as orderly.
 	crashed atomic.Bool
+	// damaged has an element if damage was found that has not been counted as a failure yet.
+	damaged chan struct{}
 
 	closing  sync.Once     // Stop closes the parts once
 	closed   chan struct{} // closed when that is done
@@ -28,4 +30,5 @@ type life struct {
 func (l *life) makeContext() {
 	l.ctx, l.end = context.WithCancel(context.Background())
 	l.failed, l.closed = make(chan error, 1), make(chan struct{})
+	l.damaged = make(chan struct{}, 1)
 }

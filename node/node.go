@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -80,6 +81,7 @@ func Start(options Options) (*Node, error) {
 		return nil, errors.Join(err, closeErr)
 	}
 	n.life.running.Go(func() { n.followClocks(n.life.ctx) })
+	n.startProbation()
 	n.logger.Info("node started", "version", release(), "data_dir", options.DataDir, "open_files_max", n.options.OpenFiles)
 	return n, nil
 }
@@ -125,7 +127,7 @@ func (n *Node) open() error {
 			return err
 		}
 	}
-	n.failures = openFailures(n.options.DataDir, n.logger)
+	n.failures = openFailures(n.options.DataDir, n.stores.log.Cut(), n.logger)
 	n.openFileCheck()
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
@@ -170,6 +172,9 @@ func (n *Node) fail(err error) {
 	n.life.failing.Do(func() {
 		n.life.stopping.Store(true)
 		n.life.crashed.Store(true)
+		if errors.Is(err, syscall.EIO) || pebble.IsCorruptionError(err) { // A replica may notice it before its store does.
+			n.markDiskError()
+		}
 		err = n.explain(err)
 		n.logger.Error("node must stop because of a fatal error", "error", err)
 		n.life.failed <- err

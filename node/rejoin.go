@@ -75,7 +75,7 @@ func deleteMarked(dataDir string) error {
 		return err
 	}
 	paths := []string{filepath.Join(dataDir, "state"), filepath.Join(dataDir, runningMark), filepath.Join(dataDir, failuresFile),
-		filepath.Join(dataDir, checkedFile), filepath.Join(dataDir, findingsFile)}
+		filepath.Join(dataDir, checkedFile), filepath.Join(dataDir, findingsFile), filepath.Join(dataDir, diskErrorMark)}
 	for _, f := range files {
 		if f.Name() != "LOCK" {
 			paths = append(paths, filepath.Join(log, f.Name()))

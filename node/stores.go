@@ -45,7 +45,7 @@ func (n *Node) openStores(filesMax int) error {
 		Dir:          filepath.Join(n.options.DataDir, "log"),
 		FS:           fs,
 		Logger:       n.logger,
-		OnFatal:      n.fail,
+		OnFatal:      n.storeFailed,
 		Metrics:      n.metrics,
 		SegmentBytes: logSegmentBytes,
 	})
@@ -58,7 +58,7 @@ func (n *Node) openStores(filesMax int) error {
 		FS:      fs,
 		Cache:   s.cache,
 		Logger:  n.logger,
-		OnFatal: n.fail,
+		OnFatal: n.storeFailed,
 
 		HotBytes:     hotBytes,
 		OpenFilesMax: filesMax,

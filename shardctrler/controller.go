@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -84,6 +85,7 @@ var (
 // node's copy of the shard map, its registration, and, while the node leads the config
 // group, the reconciler. All methods are safe for concurrent use.
 type Controller struct {
+	started time.Time
 	flotillav1.UnimplementedClusterServer
 
 	options   Options
@@ -130,6 +132,7 @@ func New(options Options) *Controller {
 	}
 	c := &Controller{options: options, logger: options.Logger, founding: make(chan struct{}, 1), upgrading: make(chan struct{}, 1),
 		proposals: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
+	c.started = time.Now()
 	c.candidacy.self = options.Registration.RandomID
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	c.saver.save, c.saver.logger = options.SaveMap, options.Logger

@@ -30,6 +30,10 @@ type Reconciler struct {
 	capacities capacities
 	steadiness steadiness
 	notes      topology.Notes // of the last plan
+
+	damaged map[raft.ReplicaKey]damageSeen
+	// absent has the times at which nodes fell silent, until they report again.
+	absent map[raft.NodeID]time.Time
 }
 
 // NewReconciler returns a Reconciler that remembers nothing.
@@ -39,6 +43,8 @@ func NewReconciler() *Reconciler {
 		heard:    make(map[raft.NodeID]time.Time),
 		leaders:  make(map[raft.GroupID]leadership),
 		holds:    make(map[raft.GroupID]time.Time),
+		damaged:  make(map[raft.ReplicaKey]damageSeen),
+		absent:   make(map[raft.NodeID]time.Time),
 		hot:      make(map[raft.GroupID]time.Time),
 	}
 }
@@ -93,6 +99,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	seen := r.observe(in)
 	out.Commands = append(out.Commands, topology.Observations(in.State, seen)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
+	out.Commands = append(out.Commands, r.absenceCommands(in)...)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
 		if planned, r.notes = topology.PlanWithNotes(in.State, seen); len(planned) > 0 {

@@ -49,6 +49,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		g.Hold = held || in.Now.Sub(r.ledSince(in.Now, g)) < newLeaderRest
 	}
 	r.markStalled(in.Now, o.Groups, in.Reports)
+	r.markUnrepaired(in, o.Groups)
 	r.measureOver(in, o)
 	if now := in.State.Config().Num; now != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
 		r.config, r.lastMoved = now, in.Now
@@ -141,7 +142,7 @@ func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 		if lag > 0 { // a distant member of a busy group always has a round trip of entries under way
 			lag -= min(max(0, m.UnderWay), lag)
 		}
-		o.Members = append(o.Members, topology.ObservedMember{Lag: lag, Member: shardmap.Member{
+		o.Members = append(o.Members, topology.ObservedMember{Lag: lag, Damaged: m.Damaged, Member: shardmap.Member{
 			Replica: raft.ReplicaID(m.ReplicaId), Node: raft.NodeID(m.NodeId), Learner: m.Role == "learner"}})
 	}
 	return o
@@ -178,7 +179,8 @@ func observedMembers(st GroupStatus) []topology.ObservedMember {
 			if !known {
 				lag = -1
 			}
-			members = append(members, topology.ObservedMember{Member: shardmap.Member{Replica: m.Replica, Node: m.Node, Learner: learner}, Lag: lag})
+			members = append(members, topology.ObservedMember{Member: shardmap.Member{Replica: m.Replica, Node: m.Node, Learner: learner},
+				Lag: lag, Damaged: slices.Contains(st.Damaged, m.Replica)})
 		}
 	}
 	add(st.Membership.Voters, false)

@@ -1,11 +1,14 @@
 package shardctrler
 
 import (
+	"slices"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // probationCommands returns the commands that record the new failures of nodes, and end the probations whose time is up.
@@ -17,11 +20,39 @@ func probationCommands(in TurnInput) []topology.Command {
 	for _, report := range in.Reports {
 		var reported []topology.Failure
 		for _, f := range report.GetFailures() {
-			reported = append(reported, topology.Failure{Number: f.GetNumber(), Age: time.Duration(f.GetAgeMs()) * time.Millisecond, Cause: f.GetCause()})
+			reported = append(reported, topology.Failure{Number: f.GetNumber(), Age: time.Duration(f.GetAgeMs()) * time.Millisecond,
+				Cause: f.GetCause(), Severe: f.GetSevere()})
 		}
 		node := raft.NodeID(report.GetNodeId())
 		if fresh := in.State.NewFailures(node, reported); len(fresh) > 0 {
 			commands = append(commands, topology.ReportFailures{Node: node, Failures: fresh})
+		}
+	}
+	return commands
+}
+
+// absenceMargin is how long a process must have run before an absence. The silence of a node that restarts is noticed
+// a little late, and must not be taken for one of its new process.
+const absenceMargin = 10 * time.Second
+
+// absenceCommands returns the commands that record the return of nodes that were down although their process kept
+// running. A node that has restarted knows itself whether it had crashed.
+func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command) {
+	for _, n := range in.State.Nodes {
+		since, absent := r.absent[n.ID]
+		if !absent && n.State != shardmap.NodeDown {
+			continue
+		}
+		i := slices.IndexFunc(in.Reports, func(r *flotillav1.NodeReport) bool { return raft.NodeID(r.GetNodeId()) == n.ID })
+		switch {
+		case i < 0 && !absent: // Any report from now on was made after the absence.
+			r.absent[n.ID] = r.heard[n.ID]
+		case i >= 0 && n.State != shardmap.NodeDown:
+			delete(r.absent, n.ID)
+			uptime := time.Duration(in.Reports[i].GetUptimeMs()) * time.Millisecond
+			if in.State.Has(protocol.Level5) && uptime > in.Now.Sub(since)+absenceMargin {
+				commands = append(commands, topology.ReportAbsence{Node: n.ID})
+			}
 		}
 	}
 	return commands

@@ -17,6 +17,9 @@ func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen t
 	if s.IsUp(node) {
 		return nil // The state machine refuses unless the node is drained.
 	}
+	if err := topology.CheckLastWhole(s, seen, node); err != nil {
+		return err
+	}
 	for _, g := range s.Groups {
 		votes := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node && !m.Learner })
 		if !votes || !g.Born || slices.ContainsFunc(seen.Groups, func(led topology.ObservedGroup) bool { return led.ID == g.ID }) {

@@ -51,6 +51,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.Warnings != nil {
 		report.Warnings = c.options.Warnings()
 	}
+	report.UptimeMs = time.Since(c.started).Milliseconds()
 	if c.options.Failures != nil {
 		report.Failures = c.options.Failures()
 	}

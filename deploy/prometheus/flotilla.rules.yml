@@ -134,6 +134,13 @@ groups:
         annotations:
           summary: 'A part of {{ $labels.instance }} was stuck, so other nodes took over.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-was-stuck
+      - alert: FlotillaNodeOnProbation
+        expr: max by (job) (flotilla_nodes_on_probation) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} node(s) of {{ $labels.job }} are on probation because of their failures.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-on-probation
       - alert: FlotillaTransactionsWait
         expr: max by (job, for_group) (flotilla_transactions_wait_seconds) > 5
         for: 1m

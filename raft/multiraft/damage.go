@@ -170,18 +170,19 @@ func (r *replica) handOverDamaged() {
 	}
 }
 
-// keepsWholeVoter refuses to remove a voter if only damaged ones would remain. The removed replica would be deleted,
-// and it may have the last readable copy of a record.
+// keepsWholeVoter refuses to remove a voter unless one that remains is known to be whole. The removed replica would be
+// deleted, and it may have the last readable copy of a record. A leader only knows that of members that have answered it.
 func (r *replica) keepsWholeVoter(voters []raft.Member) error {
 	core := r.core.Status()
-	damage := map[raft.ReplicaID]raft.Damage{r.key.Replica: r.core.Damage()}
+	known := make(map[raft.ReplicaID]bool)
 	for _, p := range core.Progress {
-		damage[p.Member.Replica] = p.Damage
+		known[p.Member.Replica] = p.Damage == raft.Whole && p.Match > 0 && r.worker.h.alive(p.Member.Node)
 	}
-	whole := func(m raft.Member) bool { return damage[m.Replica] == raft.Whole }
+	known[r.key.Replica] = r.core.Damage() == raft.Whole
+	whole := func(m raft.Member) bool { return known[m.Replica] }
 	leaves := func(m raft.Member) bool { return !slices.Contains(voters, m) }
 	if len(voters) > 0 && !slices.ContainsFunc(voters, whole) && slices.ContainsFunc(core.Membership.Voters, leaves) {
-		return fmt.Errorf("%w: all voters that would remain in group %d are damaged", raft.ErrNotCaughtUp, r.key.Group)
+		return fmt.Errorf("%w: all voters that would remain in group %d are damaged or do not answer", raft.ErrNotCaughtUp, r.key.Group)
 	}
 	return nil
 }

@@ -165,11 +165,13 @@ func (r *replica) rank() int {
 	if r.worker.h.SlowDisk() || r.core.Damage() != raft.Whole {
 		return len(m.Voters) // after all others
 	}
-	if r.spec.Preferred == self {
-		return 0
+	rank, n := 0, len(m.Voters)
+	if last := r.worker.h.opts.CampaignsLast; last != nil && last() {
+		rank = n // Several such nodes keep their order, so that they do not split the vote.
 	}
-	rank := 0
-	n := len(m.Voters)
+	if r.spec.Preferred == self {
+		return rank
+	}
 	for i := range n {
 		v := m.Voters[(int(r.key.Group)+i)%n]
 		if v.Node == r.spec.Preferred && r.worker.h.alive(v.Node) {

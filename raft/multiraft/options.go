@@ -54,6 +54,8 @@ type Options struct {
 	// Lateness returns by how much messages may be later than usual, because nodes are short of CPU.
 	// Replicas wait so much longer before they give up a leader or a quorum. It must not block. nil: 0.
 	Lateness func() time.Duration
+	// CampaignsLast, if set, reports whether the replicas of other nodes should stand for election first. It must not block.
+	CampaignsLast func() bool
 	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
 	// its own, except with Manual.
 	OnFatal func(error)

@@ -72,6 +72,8 @@ type Node struct {
 	GossipAddr string
 	RespAddr   string
 	HTTPAddr   string
+	// OnProbation is true while the cluster avoids the node because of its failures.
+	OnProbation bool
 }
 
 // NodeState is the state of a node as the controller has recorded it.

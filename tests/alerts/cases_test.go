@@ -59,6 +59,12 @@ var cases = []struct {
 		{"FlotillaWritesRefused", "job: flotilla, instance: n1", "n1 refuses new data, because most nodes of a group have no disk space left."},
 		{"FlotillaRequestsFail", "job: flotilla", "flotilla cannot carry out 11.65 requests a second, more than 1% of all."},
 	}},
+	{series: []string{
+		`flotilla_nodes_on_probation{job="a",instance="n1"} 1x60`,
+		`flotilla_nodes_on_probation{job="a",instance="n2"} 1x60`,
+	}, at: "90s", want: []raised{
+		{"FlotillaNodeOnProbation", "job: a", "1 node(s) of a are on probation because of their failures."},
+	}},
 	{series: []string{`up{job="flotilla"} 0x60`}, at: "3m", want: []raised{
 		{"FlotillaSilent", "", "Prometheus gets no metrics from any node of Flotilla. The cluster may be down."},
 	}},

@@ -8,7 +8,7 @@ func allMutants() []*mutant {
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
-		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(),
+		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), fileMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),

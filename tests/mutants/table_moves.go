@@ -295,7 +295,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "learners-not-waited-for",
 			breaks:  "a replica becomes a voter only when it has the log",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !m.caughtUp() || !p.isLive(m.Node) })", "return false })"),
+			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !m.caughtUp() || m.Damaged || !p.isLive(m.Node) })", "return false })"),
 			killers: by(topology, "TestConfigGroupGrowsLearnersFirst"),
 		},
 		{

@@ -37,7 +37,7 @@ func probationMutants() []*mutant {
 		{
 			name:    "probation-before-the-upgrade",
 			breaks:  "nodes of 0.4.0 get no command that they do not know",
-			changes: in("shardctrler/reconciler_probation.go", "protocol.Level5", "protocol.Level4"),
+			changes: in("shardctrler/reconciler_probation.go", "!in.State.Has(protocol.Level5)", "!in.State.Has(protocol.Level4)"),
 			killers: by("./shardctrler", "TestProbationCommands"),
 		},
 	}

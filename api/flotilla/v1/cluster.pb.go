@@ -1009,15 +1009,17 @@ func (x *GroupMember) GetFirst() bool {
 }
 
 type Node struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Zone          string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
-	State         string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	Addr          string                 `protobuf:"bytes,5,opt,name=addr,proto3" json:"addr,omitempty"`
-	GossipAddr    string                 `protobuf:"bytes,6,opt,name=gossip_addr,json=gossipAddr,proto3" json:"gossip_addr,omitempty"`
-	RespAddr      string                 `protobuf:"bytes,7,opt,name=resp_addr,json=respAddr,proto3" json:"resp_addr,omitempty"`
-	HttpAddr      string                 `protobuf:"bytes,8,opt,name=http_addr,json=httpAddr,proto3" json:"http_addr,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name       string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Zone       string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	State      string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	Addr       string                 `protobuf:"bytes,5,opt,name=addr,proto3" json:"addr,omitempty"`
+	GossipAddr string                 `protobuf:"bytes,6,opt,name=gossip_addr,json=gossipAddr,proto3" json:"gossip_addr,omitempty"`
+	RespAddr   string                 `protobuf:"bytes,7,opt,name=resp_addr,json=respAddr,proto3" json:"resp_addr,omitempty"`
+	HttpAddr   string                 `protobuf:"bytes,8,opt,name=http_addr,json=httpAddr,proto3" json:"http_addr,omitempty"`
+	// This is true while the cluster avoids the node because of its failures.
+	OnProbation   bool `protobuf:"varint,9,opt,name=on_probation,json=onProbation,proto3" json:"on_probation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1106,6 +1108,13 @@ func (x *Node) GetHttpAddr() string {
 		return x.HttpAddr
 	}
 	return ""
+}
+
+func (x *Node) GetOnProbation() bool {
+	if x != nil {
+		return x.OnProbation
+	}
+	return false
 }
 
 type GetStatusRequest struct {
@@ -2132,6 +2141,8 @@ type NodeReport struct {
 	// What the planner says of the whole cluster, as in ClusterStatus. Only from the leader of the config group.
 	PlannerWarnings []string `protobuf:"bytes,28,rep,name=planner_warnings,json=plannerWarnings,proto3" json:"planner_warnings,omitempty"`
 	PlannerAdvice   []string `protobuf:"bytes,29,rep,name=planner_advice,json=plannerAdvice,proto3" json:"planner_advice,omitempty"`
+	// This is how long the node has run since its last start. Releases up to 0.4.0 report 0.
+	UptimeMs int64 `protobuf:"varint,38,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	// The node's latest failures, the oldest first. Releases up to 0.4.0 report none.
 	Failures []*NodeFailure `protobuf:"bytes,39,rep,name=failures,proto3" json:"failures,omitempty"`
 	Keys     *KeyCounts     `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"` // only with only_keys
@@ -2376,6 +2387,13 @@ func (x *NodeReport) GetPlannerAdvice() []string {
 	return nil
 }
 
+func (x *NodeReport) GetUptimeMs() int64 {
+	if x != nil {
+		return x.UptimeMs
+	}
+	return 0
+}
+
 func (x *NodeReport) GetFailures() []*NodeFailure {
 	if x != nil {
 		return x.Failures
@@ -2412,7 +2430,9 @@ type NodeFailure struct {
 	// How long ago the node noticed the failure, by its own clock.
 	AgeMs int64 `protobuf:"varint,2,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// A short noun phrase, such as "a crash".
-	Cause         string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	// If true, this failure alone puts the node on probation.
+	Severe        bool `protobuf:"varint,4,opt,name=severe,proto3" json:"severe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2466,6 +2486,13 @@ func (x *NodeFailure) GetCause() string {
 		return x.Cause
 	}
 	return ""
+}
+
+func (x *NodeFailure) GetSevere() bool {
+	if x != nil {
+		return x.Severe
+	}
+	return false
 }
 
 // KeyCounts has the numbers of keys in the groups that a node leads.
@@ -6064,7 +6091,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"replica_id\x18\x01 \x01(\x04R\treplicaId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x18\n" +
 	"\alearner\x18\x03 \x01(\bR\alearner\x12\x14\n" +
-	"\x05first\x18\x04 \x01(\bR\x05first\"\xc3\x01\n" +
+	"\x05first\x18\x04 \x01(\bR\x05first\"\xe6\x01\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -6074,7 +6101,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\vgossip_addr\x18\x06 \x01(\tR\n" +
 	"gossipAddr\x12\x1b\n" +
 	"\tresp_addr\x18\a \x01(\tR\brespAddr\x12\x1b\n" +
-	"\thttp_addr\x18\b \x01(\tR\bhttpAddr\"\x80\x01\n" +
+	"\thttp_addr\x18\b \x01(\tR\bhttpAddr\x12!\n" +
+	"\fon_probation\x18\t \x01(\bR\vonProbation\"\x80\x01\n" +
 	"\x10GetStatusRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
@@ -6177,7 +6205,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xfc\t\n" +
+	"\r_groups_after\"\x99\n" +
+	"\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -6211,15 +6240,17 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05cores\x18\x1a \x01(\rR\x05cores\x12!\n" +
 	"\fdisk_reserve\x18\x1b \x01(\x04R\vdiskReserve\x12)\n" +
 	"\x10planner_warnings\x18\x1c \x03(\tR\x0fplannerWarnings\x12%\n" +
-	"\x0eplanner_advice\x18\x1d \x03(\tR\rplannerAdvice\x124\n" +
+	"\x0eplanner_advice\x18\x1d \x03(\tR\rplannerAdvice\x12\x1b\n" +
+	"\tuptime_ms\x18& \x01(\x03R\buptimeMs\x124\n" +
 	"\bfailures\x18' \x03(\v2\x18.flotilla.v1.NodeFailureR\bfailures\x12*\n" +
 	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\x12/\n" +
 	"\x06checks\x18- \x01(\v2\x17.flotilla.v1.NodeChecksR\x06checks\x12D\n" +
-	"\x0frecorded_checks\x18. \x01(\v2\x1b.flotilla.v1.RecordedChecksR\x0erecordedChecks\"R\n" +
+	"\x0frecorded_checks\x18. \x01(\v2\x1b.flotilla.v1.RecordedChecksR\x0erecordedChecks\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
-	"\x05cause\x18\x03 \x01(\tR\x05cause\";\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x16\n" +
+	"\x06severe\x18\x04 \x01(\bR\x06severe\";\n" +
 	"\tKeyCounts\x12.\n" +
 	"\x06groups\x18\x01 \x03(\v2\x16.flotilla.v1.GroupKeysR\x06groups\"[\n" +
 	"\tGroupKeys\x12\x14\n" +

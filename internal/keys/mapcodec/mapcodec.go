@@ -107,12 +107,12 @@ func encodeGroup(g shardmap.Group) *flotillav1.Group {
 // EncodeNode returns n as a protobuf message.
 func EncodeNode(n shardmap.Node) *flotillav1.Node {
 	return &flotillav1.Node{Id: uint64(n.ID), Name: n.Name, Zone: n.Zone, State: n.State.String(),
-		Addr: n.Addr, GossipAddr: n.GossipAddr, RespAddr: n.RespAddr, HttpAddr: n.HTTPAddr}
+		Addr: n.Addr, GossipAddr: n.GossipAddr, RespAddr: n.RespAddr, HttpAddr: n.HTTPAddr, OnProbation: n.OnProbation}
 }
 
 func decodeNode(w *flotillav1.Node) shardmap.Node {
 	return shardmap.Node{ID: raft.NodeID(w.GetId()), Name: w.GetName(), Zone: w.GetZone(), State: decodeNodeState(w.GetState()),
-		Addr: w.GetAddr(), GossipAddr: w.GetGossipAddr(), RespAddr: w.GetRespAddr(), HTTPAddr: w.GetHttpAddr()}
+		Addr: w.GetAddr(), GossipAddr: w.GetGossipAddr(), RespAddr: w.GetRespAddr(), HTTPAddr: w.GetHttpAddr(), OnProbation: w.GetOnProbation()}
 }
 
 // decodeNodeState takes an unknown state for NodeUp: a newer server may send

@@ -18,7 +18,7 @@ func exampleMap() *shardmap.Map {
 			{ID: 2, Members: []shardmap.Member{}},
 		},
 		Nodes: []shardmap.Node{
-			{ID: 1, Name: "a", Zone: "z", Addr: "a:1", GossipAddr: "a:2", RespAddr: "a:3", HTTPAddr: "a:4"},
+			{ID: 1, Name: "a", Zone: "z", Addr: "a:1", GossipAddr: "a:2", RespAddr: "a:3", HTTPAddr: "a:4", OnProbation: true},
 			{ID: 2, State: shardmap.NodeRemoved},
 		},
 		Level: 2,

@@ -48,6 +48,9 @@ func (d *draft) apply(c Command) any {
 	case ReportFailures:
 		d.reportFailures(c)
 		return nil
+	case ReportAbsence:
+		d.reportAbsence(c)
+		return nil
 	case EndProbation:
 		d.endProbation(c)
 		return nil

@@ -45,6 +45,7 @@ const (
 	// From feature level 5 on.
 	tagReportFailures
 	tagEndProbation
+	tagReportAbsence
 )
 
 // The commands that record checks for damage need feature level 5 too.
@@ -201,8 +202,10 @@ func (c *codec) command(tag byte, v Command) Command {
 	case tagReportFailures:
 		return coded(v, func(v *ReportFailures) {
 			c.fields(&v.Node)
-			list(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause) })
+			list(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause, &f.Severe) })
 		})
+	case tagReportAbsence:
+		return coded(v, func(v *ReportAbsence) { c.fields(&v.Node) })
 	case tagEndProbation:
 		return coded(v, func(v *EndProbation) { c.fields(&v.Node, &v.Number) })
 	}

@@ -58,7 +58,7 @@
 //	plan_load.go      which shards leave a busy group
 //	plan_bytes.go     which shards leave a large group
 //
-// All steps avoid nodes that keep failing; see plan_probation.go.
+// All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go.
 // No step depends on the small differences that a later one makes, so the cluster comes to rest.
 //
 // # Where to add things
@@ -106,8 +106,9 @@
 //	28 Set          name t, number u, text t; from level 4 on
 //	29 Once         id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
 //	                command; likewise
-//	30 ReportFailures node u, (number u, age in nanoseconds i, cause t)*; from level 5 on
+//	30 ReportFailures node u, (number u, age in nanoseconds i, cause t, severe b)*; from level 5 on
 //	31 EndProbation node u, number u; likewise
+//	32 ReportAbsence node u; likewise
 //	34 ReportPasses pass*, verified i; likewise
 //	35 ReportDispute group u, shard u*; likewise
 //	36 ReportFindings node u, finding*; likewise

@@ -210,6 +210,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	default:
 		x.fact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", seen.Leader, g.Preferred)
 	}
+	x.damage(p, seen)
 	if op, pending := s.PendingFor(id); pending {
 		x.fact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), TimeText(op.At), op.Reason)
 	}

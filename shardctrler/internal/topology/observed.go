@@ -84,6 +84,10 @@ type ObservedMember struct {
 	Lag int64 // entries behind the leader; -1: unknown
 	// Stalled: it is a learner that has made no progress for a long time.
 	Stalled bool
+	// Damaged is true if a part of its data is unreadable or wrong.
+	Damaged bool
+	// Unrepaired is how long it has been damaged. It is 0 while a repair makes progress.
+	Unrepaired time.Duration
 }
 
 // Observations returns the commands that report new memberships.

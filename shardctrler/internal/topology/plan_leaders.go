@@ -49,7 +49,7 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 		return false // only this leader keeps the log that the copy will need
 	}
 	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {
-		return m.Node == g.Preferred && !m.Learner && m.Lag >= 0 && m.Lag <= transferLagMax
+		return m.Node == g.Preferred && !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax
 	})
 }
 

@@ -23,9 +23,14 @@ func (p *planner) moves() {
 		}
 	}
 	var due []dueMove
+	damaged := 0
 	for _, r := range p.routes {
 		to, exists := s.Group(r.to)
 		if r.from == 0 || !exists || s.Unsettled(r.from) || s.Unsettled(r.to) || stalled[r.from] || stalled[r.to] {
+			continue
+		}
+		if p.lacksWhole(r.from) || p.lacksWhole(r.to) {
+			damaged += len(r.shards)
 			continue
 		}
 		if !to.Born || p.leavesDrained(to) {
@@ -39,6 +44,9 @@ func (p *planner) moves() {
 				due = append(due, dueMove{shard, r})
 			}
 		}
+	}
+	if damaged > 0 {
+		p.warn("%d shards cannot move, because their old or new group has no whole replica", damaged)
 	}
 	if under > movesMax/2 {
 		under = movesMax // so that many moves are one decision, not many

@@ -101,14 +101,14 @@ func (p *planner) groupReplicas(g Group) {
 		return
 	}
 	voters, learners := splitMembers(seen.Members)
-	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keeps(m.Node) })
+	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keepsVoter(seen, m) })
 	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return !p.staysLearner(g, m) })
 	size := p.wantedSize(g, voters)
 	if len(voters) == 0 || size == 0 {
 		return // no healthy voter is left: an operator has to recover the group
 	}
 	switch need := size - len(kept); {
-	case need > 0 && len(learners) == 0 && p.mayEndFirst(g, voters, size):
+	case need > 0 && len(learners) == 0 && !seen.hasDamage() && p.mayEndFirst(g, voters, size):
 	case need > 0:
 		p.fill(g, seen, voters, kept, usable[:min(len(usable), need)], size)
 	case need < 0 && g.ID != raft.ConfigGroup:
@@ -120,6 +120,7 @@ func (p *planner) groupReplicas(g Group) {
 	case len(kept) < len(voters) || len(learners) > 0:
 		p.lacking = true
 		p.replaceVoters(g, seen, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
+	case seen.hasDamage(): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
 		p.rezoneConfig(g, seen, voters)
 	case !g.Leaving:
@@ -131,7 +132,7 @@ func (p *planner) groupReplicas(g Group) {
 // of its node, until it has stalled.
 func (p *planner) staysLearner(g Group, m ObservedMember) bool {
 	switch {
-	case m.Stalled || g.gone(m.Replica):
+	case m.Stalled || p.overdue(m) || g.gone(m.Replica):
 		return false
 	case p.isLive(m.Node):
 		return true
@@ -151,8 +152,8 @@ func (p *planner) hasLost(voters []ObservedMember) bool {
 	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keeps(m.Node) && !p.draining(m.Node) })
 }
 
-// shrink removes the voters that a group has too many: first those that do not respond, then those in the
-// zone with the most, then those on probation, then those on the fullest nodes. The leader stays if it can.
+// shrink removes the voters that a group has too many: first those that do not respond, then damaged ones, then
+// those in the zone with the most, then those on probation, then those on the fullest nodes. The leader stays if it can.
 func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int, why string) {
 	p.lacking = true
 	if p.changes >= changesMax {
@@ -165,8 +166,8 @@ func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, siz
 	for len(kept) > size {
 		inZone := zonesOf(p.sitesOf(kept))
 		out := slices.MaxFunc(kept, func(a, b ObservedMember) int {
-			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]),
-				falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
+			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
+				cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]), falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
 		p.release(g.ID, out.Node)
@@ -241,8 +242,10 @@ func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []Obser
 		return
 	}
 	// While there are too few healthy voters, some of the others stay.
-	bad := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return p.keeps(m.Node) })
-	slices.SortStableFunc(bad, func(a, b ObservedMember) int { return cmp.Compare(p.badness(a.Node), p.badness(b.Node)) })
+	bad := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
+	slices.SortStableFunc(bad, func(a, b ObservedMember) int {
+		return cmp.Or(cmp.Compare(p.badness(a.Node), p.badness(b.Node)), falseFirst(a.Damaged, b.Damaged))
+	})
 	still := append(slices.Clone(kept), bad[:min(len(bad), max(0, missing))]...)
 	p.replaceVoters(g, seen, still, usable, "the learners have caught up")
 }
@@ -277,6 +280,10 @@ func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked
 // the leader does not stay, it transfers leadership first, if possible.
 func (p *planner) replaceVoters(g Group, seen ObservedGroup, still, promoted []ObservedMember, why string) {
 	if p.changes >= changesMax || len(still)+len(promoted) == 0 {
+		return
+	}
+	if p.risksData(seen, slices.Concat(still, promoted)) {
+		p.warn("group %d keeps all its replicas for now, because none of those that would remain is known to be whole", g.ID)
 		return
 	}
 	stays := func(node raft.NodeID) bool {
@@ -323,7 +330,7 @@ func (p *planner) countPresent(g Group, voters []ObservedMember) (there int) {
 func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
 	var able []raft.NodeID
 	for _, m := range voters {
-		if !m.Learner && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.heard(m.Node).Ready {
+		if !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.heard(m.Node).Ready {
 			able = append(able, m.Node)
 		}
 	}
@@ -354,7 +361,7 @@ func (p *planner) busy(s Site) bool { return p.at(s.ID).incoming >= incomingMax 
 
 // mayVote reports whether all these learners can become voters now.
 func (p *planner) mayVote(learners ...ObservedMember) bool {
-	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return !m.caughtUp() || !p.isLive(m.Node) })
+	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return !m.caughtUp() || m.Damaged || !p.isLive(m.Node) })
 }
 
 func (m ObservedMember) caughtUp() bool { return m.Lag >= 0 && m.Lag <= LearnerLagMax }

@@ -101,7 +101,7 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in Ob
 		return
 	}
 	out, better := p.outFor(in, kept)
-	if out.Node == 0 || !better && !p.at(out.Node).overfull() && p.at(out.Node).fill(0) < p.at(in.Node).fill(0) {
+	if out.Node == 0 || !better && !out.Damaged && !p.at(out.Node).overfull() && p.at(out.Node).fill(0) < p.at(in.Node).fill(0) {
 		p.release(g.ID, in.Node)
 		p.replaceVoters(g, seen, kept, nil, "the nodes have become even, so the learner is not needed")
 		return
@@ -112,7 +112,7 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in Ob
 	}
 }
 
-// outFor returns the voter that a learner replaces: one in a zone that has too many,
+// outFor returns the voter that a learner replaces: a damaged one, then one in a zone that has too many,
 // then on the fullest node; zero if there is none. better reports
 // whether the zones become more even.
 func (p *planner) outFor(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
@@ -123,7 +123,7 @@ func (p *planner) outFor(in ObservedMember, kept []ObservedMember) (out Observed
 	}
 	crowded := func(m ObservedMember) bool { return inZone[p.zoneOf(m)] >= inZone[zone]+2 }
 	out = slices.MaxFunc(may, func(a, b ObservedMember) int {
-		return cmp.Or(falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
 	return out, crowded(out)
 }

@@ -12,8 +12,9 @@ import (
 // This file records the failures of nodes, and decides which nodes are on probation. What the planner does with
 // those nodes is in plan_probation.go. The commands and the record need feature level 5.
 
-// A node is put on probation if it fails probationFailures times within probationTime, and stays there until it
-// has not failed for probationTime. All replicas must apply the same rule, so a change needs a new feature level.
+// A node is put on probation if it fails probationFailures times within probationTime, or once severely. It stays
+// there until it has not failed for probationTime.
+// All replicas must apply the same rule, so a change needs a new feature level.
 const (
 	probationFailures = 3
 	probationTime     = 15 * time.Minute
@@ -27,12 +28,14 @@ type Failure struct {
 	Age time.Duration
 	// Cause is a short noun phrase, such as "a crash".
 	Cause string
+	// Severe is true if this failure alone puts the node on probation.
+	Severe bool
 }
 
 // FailureRecord is what the config group remembers of the failures of a node. Times are Unix milliseconds.
 type FailureRecord struct {
 	Node raft.NodeID
-	// Number and Cause are those of the latest failure.
+	// Number is the latest that the node has reported, and Cause is that of the latest failure.
 	Number uint64
 	Cause  string
 	// Times has the times of up to probationFailures failures, the latest last.
@@ -68,6 +71,9 @@ func (r FailureRecord) recent(now int64) (n int) {
 
 // text says why a node is on probation, and until when. It is stored in events, so it must not change.
 func (r FailureRecord) text() string {
+	if r.Count == 1 {
+		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(r.until()/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
+	}
 	return fmt.Sprintf("on probation until %s: it has failed %d times since %s, most recently with %s",
 		TimeText(r.until()/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
 }
@@ -91,6 +97,10 @@ type EndProbation struct {
 	Number uint64
 }
 
+// ReportAbsence records as a failure that a node was down although its process kept running. Answer: nil.
+type ReportAbsence struct{ Node raft.NodeID }
+
+func (ReportAbsence) tag() byte  { return tagReportAbsence }
 func (ReportFailures) tag() byte { return tagReportFailures }
 func (EndProbation) tag() byte   { return tagEndProbation }
 
@@ -122,7 +132,15 @@ func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 func (d *draft) reportFailures(c ReportFailures) {
 	for _, f := range d.NewFailures(c.Node, c.Failures) {
 		d.addFailure(c.Node, f)
-		d.reviewProbation(c.Node)
+		d.reviewProbation(c.Node, f.Severe)
+	}
+}
+
+func (d *draft) reportAbsence(c ReportAbsence) {
+	if n, known := d.node(c.Node); known && n.State != shardmap.NodeRemoved {
+		r, _ := d.probation(c.Node)
+		d.addFailure(c.Node, Failure{Number: r.Number, Cause: "a loss of contact"})
+		d.reviewProbation(c.Node, false)
 	}
 }
 
@@ -135,24 +153,28 @@ func (d *draft) addFailure(id raft.NodeID, f Failure) {
 	if onProbation {
 		r.Count++ // There is no event, because a crash loop would push all others out of the log.
 	} else {
-		d.addEvent("node-failure", subjectNode(id), "it reports "+r.Cause)
+		d.addEvent("node-failure", subjectNode(id), "it has had "+r.Cause)
 	}
 	put(d, &d.Failures, r)
 }
 
-// reviewProbation puts a node that has just failed on probation, if it fails often and most others do not.
-func (d *draft) reviewProbation(id raft.NodeID) {
+// reviewProbation puts a node that has just failed on probation, if it fails often or severely, and most others do not.
+func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	if d.mostNodesFail() {
 		for _, r := range slices.Clone(d.Failures) {
 			d.liftProbation(r.Node, "most nodes have failed repeatedly, so the cause is probably not this one")
 		}
 		return
 	}
-	if r, onProbation := d.probation(id); !onProbation && r.recent(d.Time) >= probationFailures {
-		r.Count, r.Since = probationFailures, r.Times[0]
-		put(d, &d.Failures, r)
-		d.addEvent("probation", subjectNode(id), r.text())
+	r, onProbation := d.probation(id)
+	recent := r.recent(d.Time)
+	if onProbation || recent == 0 || recent < probationFailures && !severe {
+		return
 	}
+	r.Count, r.Since = uint64(recent), r.Times[len(r.Times)-recent]
+	put(d, &d.Failures, r)
+	d.mapChanged()
+	d.addEvent("probation", subjectNode(id), r.text())
 }
 
 // mostNodesFail reports whether more than half of the nodes are on probation, or one failure short of it. The
@@ -181,6 +203,7 @@ func (d *draft) liftProbation(id raft.NodeID, why string) {
 	if r, onProbation := d.probation(id); onProbation {
 		r.Count, r.Since = 0, 0
 		put(d, &d.Failures, r)
+		d.mapChanged()
 		d.addEvent("probation-ended", subjectNode(id), why)
 	}
 }

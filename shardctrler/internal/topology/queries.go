@@ -299,8 +299,9 @@ func (s *State) Map() *shardmap.Map {
 	}
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved {
+			_, onProbation := s.probation(n.ID)
 			m.Nodes = append(m.Nodes, shardmap.Node{ID: n.ID, Name: n.Name, Zone: n.Zone, State: n.State,
-				Addr: n.Addr, GossipAddr: n.GossipAddr, RespAddr: n.RespAddr, HTTPAddr: n.HTTPAddr})
+				Addr: n.Addr, GossipAddr: n.GossipAddr, RespAddr: n.RespAddr, HTTPAddr: n.HTTPAddr, OnProbation: onProbation})
 		}
 	}
 	return m

@@ -21,7 +21,7 @@ var releasedSums = map[uint32][]uint64{
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
 	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
-	5: {0x0abc9c6c3c781cca, 0x4b34dbbde22f9d80, 0x61e20b2cc9007495}, // 0.5.0; they may change until it is released
+	5: {0xe253de35f6f9daae, 0x88782ed8bfea7245, 0x93300722bb4a82d4}, // 0.5.0; they may change until it is released
 }
 
 // TestRecordsOfARelease: nodes of different releases form one config group, so the
@@ -486,6 +486,10 @@ func (h *history) orFailure(c Command) Command {
 	switch h.below(200) {
 	case 0, 1:
 		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Age: time.Duration(h.below(100)) * time.Second, Cause: "a crash"}}}
+	case 100:
+		return ReportAbsence{Node: h.node()}
+	case 101:
+		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Cause: "a disk error", Severe: true}}}
 	case 2:
 		r := pick(h, h.state.Failures)
 		return EndProbation{Node: r.Node, Number: r.Number}

@@ -57,7 +57,8 @@ func (c *codec) scene(s *State, o *Observed) {
 		c.settings(&s.Policy)
 		c.capacities(o)
 	}
-	if s.Has(protocol.Level5) && more(len(s.Failures) > 0) {
+	if s.Has(protocol.Level5) {
+		c.damage(o)
 		list(c, &s.Failures, c.failures)
 	}
 }
@@ -145,6 +146,15 @@ func (c *codec) capacities(o *Observed) {
 		size := &o.Groups[i].Size
 		c.fields(&o.Groups[i].Cooling, &size.Known, &size.Usual)
 		list(c, &size.Unusual, func(s *ShardSize) { c.fields(&s.Shard, &s.Bytes) })
+	}
+}
+
+// damage is what the planner observes from feature level 5 on. No replica is marked as damaged before that.
+func (c *codec) damage(o *Observed) {
+	for _, g := range o.Groups {
+		for i := range g.Members {
+			c.fields(&g.Members[i].Damaged, &g.Members[i].Unrepaired)
+		}
 	}
 }
 

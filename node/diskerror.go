@@ -1,0 +1,79 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+)
+
+// A node that a disk error has stopped does not come back as healthy. It is put on probation at once, and has a warning
+// until it has read all its files.
+
+const (
+	// diskErrorMark is an empty file in the data dir. It exists from a disk error until the next start has recorded it.
+	diskErrorMark = "disk-error"
+	// markWait is how long a failing disk may delay the stop.
+	markWait = time.Second
+
+	causeDiskError  = "a disk error"
+	causeDamagedLog = "a damaged log"
+)
+
+// storeFailed is the callback of a store that has stopped.
+func (n *Node) storeFailed(err error) {
+	if filecheck.IsDamage(err) {
+		n.markDiskError()
+	}
+	n.fail(err)
+}
+
+// markDiskError tries to leave diskErrorMark. If the disk refuses even that, the next start counts an ordinary crash.
+func (n *Node) markDiskError() {
+	dir, done := n.options.DataDir, make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := errors.Join(os.WriteFile(filepath.Join(dir, diskErrorMark), nil, 0o600), disk.SyncDir(vfs.Default, dir)); err != nil {
+			n.logger.Warn("could not record the disk error for the next start", "error", err)
+		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(markWait):
+	}
+}
+
+// uncheckedDiskError returns a disk error after which the node has not read all its files yet, or "".
+func (n *Node) uncheckedDiskError() string {
+	checked := n.lastFileCheck().Began
+	for _, f := range *n.failures.latest.Load() {
+		if (f.Cause == causeDiskError || f.Cause == causeDamagedLog) && checked.Before(f.At) && !f.At.After(time.Now()) {
+			return f.Cause
+		}
+	}
+	return ""
+}
+
+// checkAfterDiskError reads all files after a disk error, even if the background check is off.
+func (n *Node) checkAfterDiskError(ctx context.Context) {
+	if n.uncheckedDiskError() == "" {
+		return
+	}
+	if _, err := n.checkFiles(ctx, 0, nil); err != nil && ctx.Err() == nil {
+		n.logger.Warn("could not check the files after a disk error", "error", err)
+	}
+}
+
+// diskErrorWarnings reports a disk error until the files have been checked.
+func (n *Node) diskErrorWarnings() []string {
+	if cause := n.uncheckedDiskError(); cause != "" {
+		return []string{"it has restarted after " + cause + ", and has not checked all its files yet"}
+	}
+	return nil
+}

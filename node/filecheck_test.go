@@ -1,0 +1,100 @@
+package node
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func (cl *world) foundSingle() testNode {
+	return cl.foundAs(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})[0]
+}
+
+func (n testNode) restarted() testNode {
+	n.stop()
+	n = n.cl.start(n.index)
+	n.cl.WaitReady(n.index)
+	return n
+}
+
+func TestARunningNodeRepairsItsLog(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n, value := cl.foundSingle(), []byte("a value in the log")
+		succeed(n.client().Put(t.Context(), "k", value))(t)
+		n.kill()
+		n = cl.start(0) // The entry is now neither in the log's memory nor in a table.
+		cl.Settle()
+		for _, path := range succeed(filepath.Glob(filepath.Join(n.dir(), "log", "segments", "*.log")))(t) {
+			if at := bytes.Index(succeed(os.ReadFile(path))(t), value); at >= 0 {
+				f := succeed(os.OpenFile(path, os.O_WRONLY, 0))(t)
+				_, err := f.WriteAt([]byte("A"), int64(at))
+				succeed(0, errors.Join(err, f.Close()))(t)
+			}
+		}
+		pass := succeed(n.checkFiles(t.Context(), 0, nil))(t)
+		if len(pass.Problems) != 1 || !pass.Problems[0].Repaired {
+			t.Fatalf("the check has found %+v", pass)
+		}
+		n.kill()
+		n = cl.start(0)
+		item := succeed(n.client().Get(t.Context(), "k"))(t)
+		if !bytes.Equal(item.Value, value) || n.stores.log.Cut() || !n.lastFileCheck().Ended.Equal(pass.Ended) {
+			t.Errorf("after a crash: %q, cut %v, last check %+v", item.Value, n.stores.log.Cut(), n.lastFileCheck())
+		}
+	})
+}
+
+// The only node of this cluster is on probation, and must still serve.
+func TestADiskErrorIsRemembered(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.foundSingle()
+		n.storeFailed(errors.New("a sync has failed"))
+		<-n.Failed()
+		n = n.restarted().restarted()
+		wait.For(t, "the probation and a check of all files", func() bool {
+			warnings := strings.Join(cl.Status().Warnings, "\n")
+			return strings.Contains(warnings, "it reported a disk error") && n.onProbation(n.id()) && n.diskErrorWarnings() == nil
+		})
+		if checked, failed := n.lastFileCheck(), (*n.failures.latest.Load())[0]; checked.Began.Sub(failed.At).Abs() > 30*time.Second {
+			t.Errorf("the files were checked at %v, after %+v", checked.Began, failed)
+		}
+		succeed(n.client().Put(t.Context(), "k", nil))(t)
+	})
+}
+
+func TestDamageCountsTowardProbation(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		for want := 1; want <= 2; want++ {
+			for group := range raft.GroupID(5) {
+				n.replicaDamaged(raft.ReplicaKey{Group: 2 + group, Replica: 1})
+				time.Sleep(time.Second)
+			}
+			time.Sleep(damageEpisode)
+			if got := n.failures.report(); len(got) != want {
+				t.Fatalf("the failures are %v, want %d", got, want)
+			}
+		}
+	})
+}
+
+func TestAFileBeyondRepairKeepsCounting(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.add()
+		path := filepath.Join(n.dir(), "state", "FORMAT")
+		succeed(0, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))(t)
+		succeed(n.checkFiles(t.Context(), 0, nil))(t)
+		time.Sleep(3 * faultEvery)
+		if got := n.failures.report(); len(got) < 2 || !got[len(got)-1].Severe || len(n.fileProblems()) != 1 {
+			t.Errorf("the failures are %v, and the problems %v", got, n.fileProblems())
+		}
+	})
+}

@@ -1,0 +1,97 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// damageEpisode is the time within which all damage counts as one failure. One bad block can mark many replicas.
+	damageEpisode = time.Minute
+	// faultEvery is how often a fault that the node cannot repair counts as a failure. That keeps the node on
+	// probation, so that its replicas move to other nodes after replace-after.
+	faultEvery = 5 * time.Minute
+)
+
+// startProbation starts the work that reports the node's failures, and that acts on its probation.
+func (n *Node) startProbation() {
+	n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Namespace: "flotilla", Name: "nodes_on_probation",
+		Help: "Nodes of the cluster that are on probation, as far as this node knows.",
+	}, n.nodesOnProbation))
+	n.life.running.Go(func() { n.countFaults(n.life.ctx) })
+	n.life.running.Go(func() { n.checkAfterDiskError(n.life.ctx) })
+}
+
+func (n *Node) nodesOnProbation() (count float64) {
+	if m := n.ctrl.Maps().Current(); m != nil {
+		for _, node := range m.Nodes {
+			if node.OnProbation {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+// onProbation reports whether this node is on probation, according to its map.
+func (n *Node) onProbation(self raft.NodeID) bool {
+	m := n.ctrl.Maps().Current()
+	if m == nil {
+		return false
+	}
+	node, known := m.Node(self)
+	return known && node.OnProbation
+}
+
+// countDamage counts damage toward the node's probation. It does not block.
+func (n *Node) countDamage() {
+	select {
+	case n.life.damaged <- struct{}{}:
+	default:
+	}
+}
+
+// countFaults records damage and lasting faults as failures, until ctx ends.
+func (n *Node) countFaults(ctx context.Context) {
+	looks := tick.New(faultEvery)
+	defer looks.Stop()
+	var damagedAt time.Time
+	before := n.lastingFault()
+	for {
+		select {
+		case <-n.life.damaged:
+			if time.Since(damagedAt) >= damageEpisode {
+				damagedAt = time.Now()
+				n.failures.add(failure{Cause: "damaged data"})
+			}
+		case <-looks.C:
+			looks.Again()
+			fault := n.lastingFault()
+			if fault != "" && before != "" {
+				n.failures.add(failure{Cause: fault, Severe: true})
+			}
+			before = fault
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// lastingFault describes damage that the node cannot repair, or returns "".
+func (n *Node) lastingFault() string {
+	switch {
+	case n.stores.log.Lost():
+		return "lost votes"
+	case slices.ContainsFunc(n.fileProblems(), func(p filecheck.Problem) bool { return p.Damage }):
+		return "a damaged file that it cannot repair"
+	}
+	return ""
+}

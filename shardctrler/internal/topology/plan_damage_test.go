@@ -1,0 +1,118 @@
+package topology
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func (f *fleet) members(id raft.GroupID) []shardmap.Member {
+	g, _ := f.state.Group(id)
+	return g.Members
+}
+
+// damage makes the planner see some members of a group as damaged, and no others.
+func (f *fleet) damage(id raft.GroupID, unrepaired time.Duration, members ...shardmap.Member) {
+	f.spoil = func(o *Observed) {
+		seen, _ := o.group(id)
+		for i, m := range seen.Members {
+			if slices.ContainsFunc(members, func(d shardmap.Member) bool { return d.Replica == m.Replica }) {
+				seen.Members[i].Damaged, seen.Members[i].Unrepaired = true, unrepaired
+			}
+		}
+	}
+}
+
+// wantReplicas settles, and checks whether a group still has some replicas.
+func (f *fleet) wantReplicas(id raft.GroupID, want bool, members ...shardmap.Member) {
+	f.t.Helper()
+	f.settle()
+	for _, m := range members {
+		if slices.ContainsFunc(f.members(id), func(has shardmap.Member) bool { return has.Replica == m.Replica }) != want {
+			f.t.Fatalf("group %d has %s; replica %d should be among them: %v", id, membersText(f.members(id)), m.Replica, want)
+		}
+	}
+}
+
+func TestADamagedReplicaIsGivenNoLeadership(t *testing.T) {
+	f := probationFleet(t, 3)
+	leader := f.leader(2)
+	others := slices.DeleteFunc(slices.Clone(f.members(2)), func(m shardmap.Member) bool { return m.Node == leader })
+	f.damage(2, 0, others...)
+	f.crash(leader, 3, time.Second)
+	if f.settle(); f.leader(2) != leader {
+		t.Fatal("a damaged replica has taken over")
+	}
+	f.damage(2, 0)
+	if f.settle(); f.leader(2) == leader {
+		t.Error("a repaired replica has not taken over")
+	}
+}
+
+func TestAnUnrepairedReplicaIsReplaced(t *testing.T) {
+	for _, id := range []raft.GroupID{raft.ConfigGroup, 2} {
+		f := probationFleet(t, 4)
+		all := f.members(id)
+		f.damage(id, replaceAfter-time.Second, all[0])
+		f.wantReplicas(id, true, all...)
+		f.damage(id, replaceAfter, all...)
+		f.wantReplicas(id, true, all...)
+		f.damage(id, replaceAfter, all[:2]...)
+		f.wantReplicas(id, false, all[:2]...)
+	}
+	f := probationFleet(t, 3)
+	f.damage(2, replaceAfter, f.members(2)[0])
+	if f.copies() > 0 || len(f.notes.Warnings) > 0 {
+		t.Errorf("without a spare node: %s, %q", membersText(f.members(2)), f.notes.Warnings)
+	}
+}
+
+func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
+	for name, lose := range map[string]func(*fleet, raft.NodeID){
+		"surplus": func(*fleet, raft.NodeID) {},
+		"drained": func(f *fleet, id raft.NodeID) { f.must(DrainNode{Node: id}) },
+		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfter, only(id)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := probationFleet(t, 4)
+			all := f.members(2)
+			f.state.Policy.Replicas, f.state.Policy.Paused = 2, true
+			f.damage(2, 0, all[1:]...)
+			if name == "surplus" {
+				f.damage(2, 0, all...)
+			}
+			lose(f, all[0].Node)
+			f.wantReplicas(2, true, all...)
+			if err := CheckLastWhole(f.state, f.see(), all[0].Node); (err != nil) != (name == "down") {
+				t.Errorf("an operator removes the node: %v", err)
+			}
+			f.damage(2, 0, all[:2]...)
+			if err := CheckLastWhole(f.state, f.see(), all[0].Node); err != nil {
+				t.Error(err)
+			}
+			if f.wantReplicas(2, true, all[2]); len(f.members(2)) != 2 {
+				t.Errorf("after a repair the members are %s", membersText(f.members(2)))
+			}
+		})
+	}
+}
+
+func TestNoMoveWithoutAWholeReplica(t *testing.T) {
+	for _, id := range []raft.GroupID{2, 3} {
+		f := probationFleet(t, 3)
+		f.state.Policy.Paused = true
+		shard := f.state.ShardsOf(2)[0]
+		f.state.Shards[shard].Group = 3 // The config still assigns it to group 2.
+		f.damage(id, 0, f.members(id)...)
+		if f.settle(); f.state.Shards[shard].Group != 3 || len(f.notes.Warnings) != 1 {
+			t.Fatalf("the shard is in group %d, with the warnings %q", f.state.Shards[shard].Group, f.notes.Warnings)
+		}
+		f.damage(id, 0, f.members(id)[1:]...)
+		if f.settle(); f.state.Shards[shard].Group != 2 {
+			t.Error("the shard does not move, although a replica is whole")
+		}
+	}
+}

@@ -1,0 +1,60 @@
+package shardctrler
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// damageSeen is what the reconciler remembers of a damaged replica.
+type damageSeen struct {
+	// term is that of the last leader that reported the damage.
+	term raft.Term
+	// since is when the damage was first reported.
+	since time.Time
+	// received is the most that a snapshot has brought, and grew is when that last rose. Attempts that keep failing at
+	// the same point, as on a full disk, make no progress.
+	received int64
+	grew     time.Time
+}
+
+// markUnrepaired sets how long damaged members have waited for a repair. It also carries their damage across an
+// election, until they have caught up with the new leader.
+func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGroup) {
+	copies := reportedCopies(in.Reports)
+	for _, g := range groups {
+		for i := range g.Members {
+			m := &g.Members[i]
+			key := raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
+			d, known := r.damaged[key]
+			switch {
+			case m.Damaged:
+				d.term = g.Term
+			case !known:
+				continue
+			case d.term == g.Term || m.Lag >= 0 && m.Lag <= topology.LearnerLagMax:
+				delete(r.damaged, key)
+				continue
+			}
+			if !known {
+				d.since = in.Now
+			}
+			if received := copies[key].received; received > d.received {
+				d.received, d.grew = received, in.Now
+			}
+			r.damaged[key] = d
+			m.Damaged = true
+			if in.Now.Sub(d.grew) >= learnerTimeout {
+				m.Unrepaired = in.Now.Sub(d.since)
+			}
+		}
+	}
+	maps.DeleteFunc(r.damaged, func(key raft.ReplicaKey, _ damageSeen) bool {
+		g, _ := in.State.Group(key.Group)
+		return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == key.Replica })
+	})
+}

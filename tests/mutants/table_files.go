@@ -1,0 +1,56 @@
+package main
+
+// fileMutants are bugs in the repair of files, and in what the cluster does about damaged replicas and bad nodes.
+func fileMutants() []*mutant {
+	const topology = "shardctrler/internal/topology"
+	return []*mutant{
+		{
+			name:    "rescue-drops-unapplied-entries",
+			breaks:  "a log is compacted past damage only as far as the state is durable",
+			changes: in("raft/logstore/rescue.go", "b.index > r.durable[item.g.id]", "false"),
+			killers: by("./raft/logstore", "TestScrubDropsOnlyAppliedEntries"),
+		},
+		{
+			name:    "reused-segment-counts-as-damaged",
+			breaks:  "a file that the log has reused during a check raises no alarm",
+			changes: in("raft/logstore/scrub.go", " && w.segment.header == w.header", ""),
+			killers: by("./raft/logstore", "TestScrubIgnoresReusedFiles"),
+		},
+		{
+			name:    "free-segment-cuts-the-log",
+			breaks:  "damage in a segment without needed entries loses nothing",
+			changes: in("raft/logstore/replay.go", "if s.replayAfter(i, synced) {", "if false {"),
+			killers: by("./raft/logstore", "TestDamageInAFreeSegmentDoesNotCutTheLog"),
+		},
+		{
+			name:    "damage-ends-the-manifest",
+			breaks:  "a store with a damaged manifest does not open with an old state",
+			changes: in("raft/statestore/scrub_manifest.go", "damage := endOfChunks(content, 0)", "damage := len(content)"),
+			killers: by("./raft/statestore", "TestOpenRefusesDamageWithinTheManifest"),
+		},
+		{
+			name:    "planner-removes-a-needed-replica",
+			breaks:  "no replica leaves a damaged group unless a whole one stays",
+			changes: in(topology+"/plan_replicas.go", "p.risksData(seen, slices.Concat(still, promoted))", "false"),
+			killers: by("./"+topology, "TestNoReplicaLeavesUnlessAWholeOneStays"),
+		},
+		{
+			name:    "planner-lets-a-damaged-replica-lead",
+			breaks:  "the planner transfers no leadership to a damaged replica",
+			changes: in(topology+"/plan_leaders.go", " && !m.Damaged", ""),
+			killers: by("./"+topology, "TestADamagedReplicaIsGivenNoLeadership"),
+		},
+		{
+			name:    "planner-moves-without-a-whole-replica",
+			breaks:  "no shard begins to move from or to a group without a whole replica",
+			changes: in(topology+"/plan_moves.go", "p.lacksWhole(r.from) || p.lacksWhole(r.to)", "false"),
+			killers: by("./"+topology, "TestNoMoveWithoutAWholeReplica"),
+		},
+		{
+			name:    "silent-voter-counts-as-whole",
+			breaks:  "a new leader does not take a voter for whole that has not answered",
+			changes: in("raft/multiraft/damage.go", " && p.Match > 0 && r.worker.h.alive(p.Member.Node)", ""),
+			killers: by("./raft/multiraft", "TestANewLeaderDoesNotTakeASilentVoterForWhole"),
+		},
+	}
+}
