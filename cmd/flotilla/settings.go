@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
 
 func newSettingsCommand(g *globals) *cobra.Command {
@@ -65,6 +66,9 @@ and does not wait for the copies that follow from it.
 				return err
 			}
 			all, err := askSettings(c.Context(), g, flotillav1.SettingsClient.SetSetting, r)
+			if err != nil && strings.Contains(err.Error(), `there is no setting "verify-every"`) {
+				return verify.ErrTooOld // A node of release 0.4.0 has answered.
+			}
 			if err != nil {
 				return err
 			}

@@ -110,3 +110,13 @@ func TestHistory(t *testing.T) {
 		t.Errorf("after an hour there are still %v", left)
 	}
 }
+
+func TestHealthShowsChecksAndLosses(t *testing.T) {
+	now := time.Now()
+	h := healthOf(&flotillav1.ClusterStatus{Verification: &flotillav1.Verification{EveryMs: 1, VerifiedMs: now.Add(-3 * time.Hour).UnixMilli(),
+		Found: 2, Repaired: 1, Losses: []*flotillav1.Loss{{Group: 2, Shards: []uint64{4, 9}}}}}, now)
+	if h.Verified != "Last verified: 3 h ago; so far 2 findings of damage and 1 repair." || h.Level != levelProblem ||
+		!strings.Contains(h.Problems[0].Text, "Shards 4, 9 are") || !strings.Contains(h.Problems[0].Command, "backup restore") {
+		t.Errorf("%+v", h)
+	}
+}

@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -33,7 +34,7 @@ func Losses(s *flotillav1.ClusterStatus) []Loss {
 
 // Text says what is lost, and leads up to the commands.
 func (l Loss) Text() string {
-	affected := "Shards " + shardctrler.IDsText(l.Shards) + " are affected"
+	affected := "Shards " + strings.ReplaceAll(shardctrler.IDsText(l.Shards), " ", ", ") + " are affected"
 	switch len(l.Shards) {
 	case 0:
 		affected = "No shard is affected"

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -24,11 +25,16 @@ type check struct {
 	err      error
 	// due is true if the check has to run, or to run again.
 	due bool
+	// absent has the nodes whose replicas the latest attempt missed, if that is the only reason for another one.
+	absent []uint64
+	// took is the duration of the latest attempt.
+	took time.Duration
 	// misses and finds count the attempts that missed something, and those that found damage.
 	misses, finds int
 }
 
 func (c *check) run(ctx context.Context, v flotillav1.VerifierClient, progress func(*flotillav1.CheckProgress)) {
+	defer func(began time.Time) { c.took = time.Since(began) }(time.Now())
 	var stream grpc.ServerStreamingClient[flotillav1.CheckProgress]
 	if c.node == 0 {
 		stream, c.err = v.CompareGroup(ctx, &flotillav1.CompareGroupRequest{Group: c.group})

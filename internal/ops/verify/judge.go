@@ -23,8 +23,12 @@ type damageKey struct {
 // judge records what a check has found, and decides what has to run again.
 func (r *run) judge(c *check) {
 	c.due = false
-	if len(r.missed(c)) > 0 {
-		c.misses++
+	c.absent = nil
+	for _, u := range r.missed(c) {
+		c.absent = append(c.absent, u.Node)
+	}
+	if len(c.absent) > 0 {
+		c.misses += min(1+int(c.took/longAttempt), attemptsMax/2)
 		c.due = c.misses < attemptsMax
 	}
 	found := false
@@ -38,12 +42,25 @@ func (r *run) judge(c *check) {
 		found = true
 		files := target{node: c.node}
 		r.damage[damageKey{files, f.Path}] = &Damage{Subject: r.subject(files), Kind: File, Path: f.Path, Cause: f.Cause, Repaired: f.Repaired}
-		c.due = c.due || !f.Repaired
+		c.due = c.due || !f.Repaired && c.finds == 0
 	}
 	if found {
 		c.finds++
 		c.due = c.due && c.finds < findsMax
 	}
+}
+
+// skipFutile counts an attempt without making it, if all that the check has missed is on nodes that are still down.
+func (r *run) skipFutile(c *check) bool {
+	mayAnswer := func(id uint64) bool {
+		return r.node(id).GetReplicas() >= 0 || c.node == 0 && !r.hasReplica(id, c.group)
+	}
+	if len(c.absent) == 0 || slices.ContainsFunc(c.absent, mayAnswer) {
+		return false
+	}
+	c.misses++
+	c.due = c.misses < attemptsMax
+	return true
 }
 
 // noteReplica records a damaged replica, and asks for the checks that can prove its repair.
@@ -55,6 +72,7 @@ func (r *run) noteReplica(replica target, kind string) {
 	}
 	for _, t := range []target{replica, {group: replica.group}} {
 		c := r.checkOf(t)
+		c.absent = nil
 		c.due = c.finds < findsMax && c.misses < attemptsMax
 	}
 }

@@ -28,28 +28,33 @@ func (s *servers) verifier() flotillav1.VerifierClient {
 	return flotillav1.NewVerifierClient(s.conns[s.current])
 }
 
-// status asks the servers in turn. The first that answers takes the following calls.
-func (s *servers) status(ctx context.Context) (*flotillav1.ClusterStatus, error) {
-	failure := errors.New("no node answers")
-	for i := range s.conns {
-		at := (s.current + i) % len(s.conns)
+// status asks the servers in turn. The first that answers takes the following calls. One that cannot reach the config
+// group may be cut off, so it is chosen only if there is no better one.
+func (s *servers) status(ctx context.Context) (best *flotillav1.ClusterStatus, failure error) {
+	failure = errors.New("no node answers")
+	for i, first := 0, s.current; i < len(s.conns) && (best == nil || best.Verification.GetPartial()); i++ {
+		at := (first + i) % len(s.conns)
 		bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 		answer, err := flotillav1.NewClusterClient(s.conns[at]).GetStatus(bounded, new(flotillav1.GetStatusRequest))
 		cancel()
 		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case isRefusal(err):
+		case isRefusal(err) && best == nil:
 			return nil, err
 		case err != nil:
 			failure = errors.New("no node answers: " + status.Convert(err).Message())
-		case s.cluster == "" || s.cluster == answer.ClusterId:
+		case s.cluster != "" && s.cluster != answer.ClusterId:
+		case best == nil || !answer.Verification.GetPartial():
+			best = answer
 			s.cluster = answer.ClusterId
 			s.current = at
-			return answer, nil
 		}
 	}
-	return nil, failure
+	if best == nil {
+		return nil, failure
+	}
+	return best, nil
 }
 
 // isRefusal reports whether all further calls would fail in the same way.

@@ -27,6 +27,8 @@ const (
 	// attemptsMax bounds the attempts of a check that misses a replica. The pauses between them add up to about 12
 	// seconds, which outlasts an election or a restart.
 	attemptsMax = 7
+	// An attempt counts more for each longAttempt that it took, so that much data is read only three times.
+	longAttempt = 10 * time.Second
 	// findsMax bounds the attempts of a check that keeps finding damage.
 	findsMax = 3
 	// roundsMax ends a run in a cluster that gets new groups all the time.
@@ -71,7 +73,8 @@ type Progress struct {
 }
 
 // ErrTooOld means that the cluster cannot check its data yet.
-var ErrTooOld = errors.New("verify needs feature level 5: upgrade all nodes to release 0.5.0 or later, and run flotilla upgrade finish")
+var ErrTooOld = errors.New("checks for damage need feature level 5: upgrade all nodes to release 0.5.0 or later, " +
+	"and run flotilla upgrade finish")
 
 // run is the state of one call of Run.
 type run struct {
@@ -130,9 +133,13 @@ func (r *run) round(ctx context.Context, number int) error {
 		if err := tick.Sleep(ctx, pauses().Wait(number-1)); err != nil {
 			return err
 		}
+		if err := r.refresh(ctx); err != nil {
+			return err
+		}
 	}
 	for _, phase := range []Phase{Reading, Comparing} {
 		checks := slices.DeleteFunc(r.due(), func(c *check) bool { return (c.node == 0) != (phase == Comparing) })
+		checks = slices.DeleteFunc(checks, r.skipFutile)
 		if err := r.runAll(ctx, phase, checks, r.Parallel); err != nil {
 			return err
 		}

@@ -129,6 +129,28 @@ func TestTheWaitForARepairIsBounded(t *testing.T) {
 	})
 }
 
+func TestAComparisonIsNotRepeatedForADeadNode(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := newFakeCluster(1)
+		c.status.Nodes[0].Replicas = -1
+		c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) { return v1.ReplicaVerdict_NOT_CHECKED, nil }
+		if r, err := Run(t.Context(), Options{}, c); err != nil || len(r.NotChecked) != 1 || c.attempts[1] != 1 {
+			t.Errorf("%+v, %v, after %v", r, err, c.attempts)
+		}
+	})
+}
+
+func TestAServerThatIsCutOffIsAvoided(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cut, foreign, good := newFakeCluster(1), newFakeCluster(1), newFakeCluster(1)
+		cut.status.Verification.Partial = true
+		foreign.status.ClusterId = "another"
+		if _, err := Run(t.Context(), Options{}, cut, foreign, good); err != nil || cut.most+foreign.most > 0 || good.most == 0 {
+			t.Errorf("%v; the servers ran %d, %d and %d checks", err, cut.most, foreign.most, good.most)
+		}
+	})
+}
+
 func TestGroupsComeAndGo(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newFakeCluster(20)
