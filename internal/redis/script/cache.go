@@ -29,10 +29,10 @@ type cached struct {
 	at *list.Element
 }
 
-// overheadBytes is what a script takes beside its source; compiled code takes several times the source.
-const overheadBytes = 4 << 10
+// overheadBytes is what a script takes beside its source and its code.
+const overheadBytes = 512
 
-func (s *Script) cacheBytes() int { return 16*s.bytes + overheadBytes }
+func (s *Script) cacheBytes() int { return s.bytes + overheadBytes }
 
 // NewCache returns a cache that takes about bytesMax of memory.
 func NewCache(bytesMax int) *Cache {

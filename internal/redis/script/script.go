@@ -32,7 +32,7 @@ type Script struct {
 	Source   []byte // must not be changed
 	code     *lua.FunctionProto
 	header   header
-	bytes    int
+	bytes    int          // about the memory of Source and code
 	slowRuns atomic.Int32 // see IsQuick
 	apart    atomic.Int32 // so many further calls are not put into frames
 }
@@ -67,8 +67,9 @@ func Compile(source string) (s *Script, fault string) {
 		return nil, "ERR Error compiling script (new function): " + fault
 	}
 	text := []byte(source)
-	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h, bytes: len(source)}
-	s.slowRuns.Store(1) // nothing is known yet
+	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h}
+	s.bytes = 2*len(source) + shrink(proto) // The code has copies of the names and strings in the source.
+	s.slowRuns.Store(1)                     // nothing is known yet
 	return s, ""
 }
 

@@ -1,0 +1,33 @@
+package script
+
+import lua "github.com/yuin/gopher-lua"
+
+// These are estimates of the memory that the parts of compiled code take.
+const (
+	functionBytes    = 832
+	instructionBytes = 16
+	// namedBytes is for a constant, a variable or a call, without the text of its name or value.
+	namedBytes = 80
+)
+
+// shrink frees the spare capacity of a compiled function and of those within it, and returns about the memory that
+// remains. The compiler reserves 16 KiB for each function, however short it is.
+func shrink(f *lua.FunctionProto) (bytes int) {
+	f.Code = exactCopy(f.Code)
+	f.Constants = exactCopy(f.Constants)
+	f.FunctionPrototypes = exactCopy(f.FunctionPrototypes)
+	f.DbgSourcePositions = exactCopy(f.DbgSourcePositions)
+	f.DbgLocals = exactCopy(f.DbgLocals)
+	f.DbgCalls = exactCopy(f.DbgCalls)
+	f.DbgUpvalues = exactCopy(f.DbgUpvalues)
+
+	named := len(f.Constants) + len(f.DbgLocals) + len(f.DbgCalls) + len(f.DbgUpvalues)
+	bytes = functionBytes + instructionBytes*len(f.Code) + namedBytes*named
+	for _, inner := range f.FunctionPrototypes {
+		bytes += shrink(inner)
+	}
+	return bytes
+}
+
+// exactCopy copies a slice without its spare capacity.
+func exactCopy[T any](s []T) []T { return append([]T(nil), s...) }

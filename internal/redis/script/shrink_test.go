@@ -1,0 +1,38 @@
+package script
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+func liveHeap() int {
+	runtime.GC()
+	runtime.GC() // The second one empties the pools.
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+func TestTheCacheKeepsToItsSize(t *testing.T) {
+	const size = 2 << 20
+	for name, body := range map[string]string{
+		"tiny":      "",
+		"functions": strings.Repeat("f=function()end ", 50),
+		"calls":     strings.Repeat("redis.call('GET',KEYS[1]) ", 50),
+		"text":      "local s='" + strings.Repeat("x", 5000) + "' ",
+	} {
+		before := liveHeap()
+		c := NewCache(size)
+		for i := 0; len(c.scripts) == i; i++ {
+			if _, fault := c.Get(fmt.Appendf(nil, "%sreturn %d", body, i)); fault != "" {
+				t.Fatal(fault)
+			}
+		}
+		if taken := liveHeap() - before; taken > size*3/2 {
+			t.Errorf("%d scripts of the kind %q take %d bytes in a cache of %d", len(c.scripts), name, taken, size)
+		}
+		runtime.KeepAlive(c)
+	}
+}
