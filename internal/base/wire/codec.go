@@ -53,7 +53,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	}
 	m, fast := v.(fastMarshaler)
 	if !fast {
-		return c.standard.Marshal(v)
+		return Marshal(v)
 	}
 	size := m.SizeVT()
 	if mem.IsBelowBufferPoolingThreshold(size) {
@@ -68,6 +68,27 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 		pool.Put(b)
 		return nil, err
 	}
+	return mem.BufferSlice{mem.NewBuffer(b, &pool)}, nil
+}
+
+// Marshal encodes any protobuf message like gRPC's own codec, but into a buffer of at most twice its size.
+func Marshal(v any) (mem.BufferSlice, error) {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return encoding.GetCodecV2("proto").Marshal(v)
+	}
+	size, options := proto.Size(m), proto.MarshalOptions{UseCachedSize: true}
+	if mem.IsBelowBufferPoolingThreshold(size) {
+		b, err := options.Marshal(m)
+		return mem.BufferSlice{mem.SliceBuffer(b)}, err
+	}
+	b := pool.Get(size)
+	encoded, err := options.MarshalAppend((*b)[:0], m)
+	if err != nil {
+		pool.Put(b)
+		return nil, err
+	}
+	*b = encoded
 	return mem.BufferSlice{mem.NewBuffer(b, &pool)}, nil
 }
 

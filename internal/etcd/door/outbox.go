@@ -82,7 +82,7 @@ const spareBytes = 4 << 10
 func (o *outbox) Marshal(v any) (mem.BufferSlice, error) {
 	entrusted, is := o.parcels.LoadAndDelete(v)
 	if !is {
-		return o.CodecV2.Marshal(v)
+		return wire.Marshal(v)
 	}
 	p, m := entrusted.(*parcel), v.(proto.Message)
 	close(p.encoded)
