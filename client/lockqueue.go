@@ -176,7 +176,16 @@ func (l *Lock) step(ctx context.Context) (first bool, err error) {
 
 // awaitGone waits until a key was deleted, has expired, or was in the range of a clear.
 func (c *Client) awaitGone(ctx context.Context, key string) error {
-	w, err := c.Watch(ctx, key, WithState())
+	return c.watchOrPoll(ctx, func() error { return c.watchUntilGone(ctx, key) }, func() (gone bool, err error) {
+		if _, err = c.Get(ctx, key); errors.Is(err, ErrNotFound) {
+			return true, nil
+		}
+		return false, err
+	})
+}
+
+func (c *Client) watchUntilGone(ctx context.Context, key string) error {
+	w, err := c.Watch(ctx, key, WithState(), endIfBusy)
 	if err != nil {
 		return err
 	}

@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -39,9 +41,10 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 	var watches sync.WaitGroup
 	defer watches.Wait()
 	defer stop()
+	var polls atomic.Bool
 	changed := make(chan error, 1)
 	for _, at := range keys {
-		watches.Go(func() { c.follow(waiting, string(op.wire.GetRun().Args[at]), changed) })
+		watches.Go(func() { c.follow(waiting, string(op.wire.GetRun().Args[at]), changed, &polls) })
 	}
 	var over <-chan time.Time // nil: never
 	if timeout > 0 {
@@ -57,6 +60,9 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 				return r, err
 			}
 		case <-over:
+			if polls.Load() { // An element may have come since the last poll.
+				return c.runToEnd(ctx, op)
+			}
 			return Reply{reply.Null()}, nil
 		case <-ctx.Done():
 			return Reply{}, nothingCame(ctx)
@@ -66,23 +72,43 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 
 func nothingCame(ctx context.Context) error { return interrupted(ctx.Err(), errNull.Error()) }
 
-// follow signals when it has begun to watch a key, and after each change. If the watch ends, it tells why.
-func (c *Client) follow(ctx context.Context, key string, changed chan<- error) {
-	w, err := c.Watch(ctx, key)
-	if err == nil {
-		defer w.Close()
-	}
-	for err == nil {
+// follow signals whenever a key may have changed. If the watch ends, it tells why. It sets polls if it got no watch.
+func (c *Client) follow(ctx context.Context, key string, changed chan<- error, polls *atomic.Bool) {
+	signal := func() {
 		select {
 		case changed <- nil:
 		default: // the command will run anyway
 		}
-		_, err = w.Next(ctx)
 	}
+	watch := func() error {
+		err := c.watchChanges(ctx, key, signal)
+		if errors.Is(err, errNoWatch) {
+			polls.Store(true)
+		}
+		return err
+	}
+	err := c.watchOrPoll(ctx, watch, func() (done bool, err error) {
+		signal()
+		return false, nil
+	})
 	select {
 	case changed <- err:
 	case <-ctx.Done():
 	}
+}
+
+// watchChanges calls signal when it has begun to watch a key, and after each change. It returns why the watch has ended.
+func (c *Client) watchChanges(ctx context.Context, key string, signal func()) error {
+	w, err := c.Watch(ctx, key, endIfBusy)
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	for err == nil {
+		signal()
+		_, err = w.Next(ctx)
+	}
+	return err
 }
 
 // runToEnd runs a command, and waits for the answer a little longer than ctx says.

@@ -77,6 +77,8 @@ type watchSpec struct {
 	token       []byte
 	tokenGiven  bool
 	names       bool // see WatchNames
+	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it. Otherwise it keeps trying.
+	endsIfBusy bool
 }
 
 // FromVersion begins after the given version of a key, which a Get or an Event has returned.

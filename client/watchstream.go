@@ -223,6 +223,9 @@ func (s *watchStream) read() (wait, stopped bool) {
 	switch {
 	case s.ctx.Err() != nil && !s.silent.Load():
 		return false, true
+	case last.GetCode() == flotillav1.Code_BUSY && w.about.endsIfBusy:
+		w.fail(errNoWatch)
+		return true, false
 	case errors.Is(err, errNotRead) || errors.Is(err, errStringNotRead):
 		return true, false
 	case errors.Is(err, ErrInternal) || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || s.foreign(errors.Is(err, ErrOtherCluster)):

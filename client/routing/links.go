@@ -29,6 +29,9 @@ type link struct {
 	probed   time.Time // when the last probe was sent; see grace.go
 	missed   bool      // a local read has timed out, and nothing has arrived since
 	ending   bool      // the router has asked for a disconnect
+
+	// smallBacklog and largeBacklog say whether the two connections to the node still work off a queue.
+	smallBacklog, largeBacklog backlog
 }
 
 type linkState uint8

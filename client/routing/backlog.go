@@ -1,0 +1,57 @@
+package routing
+
+import (
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+)
+
+// On a slow link, a request may still be queued behind others when its attempt times out, and so may its response.
+// Sending it again would only lengthen the queue. So the timeout starts again with each late response to an earlier
+// request. A node that has failed sends none, and is given up as quickly as ever.
+
+// largeBytes is the size above which the client sends a request over a second connection, which has its own queue.
+const largeBytes = 1 << 20
+
+// backlog has the times of the last request on a connection whose response was late.
+type backlog struct {
+	sent, arrived time.Time
+}
+
+// backlog returns that of the connection which the current attempt uses.
+func (c *Call) backlog() *backlog {
+	if c.Bytes > largeBytes {
+		return &c.attempt.link.largeBacklog
+	}
+	return &c.attempt.link.smallBacklog
+}
+
+// attemptTimeout is how long a node may take to answer a call.
+func (r *Router) attemptTimeout(c *Call) time.Duration {
+	return r.options.AttemptTimeout<<min(c.history.silences, silencesMax) + limits.ExtraTime(c.Bytes)
+}
+
+// lateAfter is the time after which a response is late. Groups answer in any order, so a request that was sent less
+// than this after another one may be ahead of it.
+func (r *Router) lateAfter() time.Duration { return r.options.AttemptTimeout / 4 }
+
+// noteServed records that a node has carried out the current attempt of a call.
+func (r *Router) noteServed(now time.Time, c *Call) {
+	if now.Sub(c.attempt.sent) >= r.lateAfter() {
+		*c.backlog() = backlog{sent: c.attempt.sent, arrived: now}
+	}
+}
+
+// waitsInBacklog reports whether an attempt whose timer has fired gets more time. If so, it sets the timer again.
+func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
+	if c.state != stateInFlight || c.attempt.local || c.mayTakeLong() {
+		return false
+	}
+	b := c.backlog()
+	end := earlier(b.arrived.Add(r.attemptTimeout(c)), c.Deadline)
+	if b.sent.Sub(c.attempt.sent) >= r.lateAfter() || !b.arrived.After(c.attempt.sent) || !now.Before(end) {
+		return false
+	}
+	r.timers.set(c, end)
+	return true
+}

@@ -1,0 +1,96 @@
+package virtual
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// refusedWatch answers like a node that has no room for another watch.
+type refusedWatch struct{ grpc.ClientStream }
+
+func (refusedWatch) RecvMsg(m any) error {
+	m.(*flotillav1.WatchResponse).Code = flotillav1.Code_BUSY
+	return nil
+}
+
+func refuseWatches() grpc.DialOption {
+	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := open(ctx, d, cc, method, options...)
+		if method == flotillav1.KV_Watch_FullMethodName {
+			s = refusedWatch{s}
+		}
+		return s, err
+	})
+}
+
+func TestLocksAndBlockingCommandsNeedNoWatch(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		other, kv := c.Client(), clientAt(t, c, "10.9.0.1", client.Options{}, refuseWatches())
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+
+		first, err := other.Lock(ctx, "job")
+		noError(t, err)
+		time.AfterFunc(2*time.Second, func() { _ = first.Unlock(ctx) })
+		_, err = kv.Lock(ctx, "job")
+		noError(t, err)
+		if first.Err() == nil {
+			t.Error("the lock has two holders")
+		}
+
+		for _, timeout := range []string{"0", "2.05"} {
+			time.AfterFunc(2*time.Second, func() { _, _ = other.Do(ctx, "RPUSH", "jobs", "a") })
+			if r, err := kv.Do(ctx, "BLPOP", "jobs", timeout); err != nil || r.IsNull() {
+				t.Errorf("BLPOP with the timeout %s: %v, %v", timeout, r, err)
+			}
+		}
+	})
+}
+
+func TestASlowLinkCarriesEachValueOnce(t *testing.T) {
+	t.Parallel()
+	const callers, valueBytes, ip = 32, 500_000, "10.9.0.1"
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		kv := clientAt(t, c, ip, client.Options{})
+		carries := func(from, to string, call func(key string) error) {
+			t.Helper()
+			c.Net.Limit(from, to, 5*valueBytes)
+			var running sync.WaitGroup
+			for i := range callers {
+				running.Go(func() {
+					if err := call(fmt.Sprint("key", i)); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			running.Wait()
+			if sent := c.Net.Sent(from, to); sent > callers*valueBytes*11/10 {
+				t.Errorf("%s has sent %d bytes for %d", from, sent, callers*valueBytes)
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		carries(ip, c.Nodes[0].Host, func(key string) error {
+			_, err := kv.Put(ctx, key, make([]byte, valueBytes))
+			return err
+		})
+		carries(c.Nodes[0].Host, ip, func(key string) error {
+			_, err := kv.Get(ctx, key)
+			return err
+		})
+	})
+}
