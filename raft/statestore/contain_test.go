@@ -248,24 +248,26 @@ func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 
 // Bulk data that fills a gap splits a table, which needs the blocks on both sides of the gap.
 func TestBulkDataBesideDamage(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
-		id := key(2, 1)
-		w.commit(id, func(b *Batch) {
-			for _, k := range []string{"a", "b1", "b2", "c"} {
-				b.Set([]byte(k), make([]byte, 2*blockBytes))
-			}
+	for n := 1; n <= 3; n++ {
+		sweepTest(t, 0, func(w *sweepRig) {
+			id := key(2, 1)
+			w.commit(id, func(b *Batch) {
+				for _, k := range []string{"a", "b1", "b2", "c"} {
+					b.Set([]byte(k), make([]byte, 2*blockBytes))
+				}
+			})
+			w.must(w.store.Flush())
+			w.compact()
+			w.flipCold(w.nth("data", n))
+			w.engine().runBytes = 1000
+			w.commit(id, func(b *Batch) {
+				b.Bulk()
+				b.Set([]byte("b1x"), make([]byte, 1000))
+			})
+			w.must(w.store.Flush())
+			w.heal()
 		})
-		w.must(w.store.Flush())
-		w.compact()
-		w.flipCold(w.nth("data", 1))
-		w.engine().runBytes = 1000
-		w.commit(id, func(b *Batch) {
-			b.Bulk()
-			b.Set([]byte("b1x"), make([]byte, 1000))
-		})
-		w.must(w.store.Flush())
-		w.heal()
-	})
+	}
 }
 
 // The footer has the version of the format, which decides whether the footer has a checksum.

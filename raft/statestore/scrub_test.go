@@ -59,6 +59,10 @@ func TestScrubFindsColdDamageOnce(t *testing.T) {
 	d.expectScrub(s, 1, 0)
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
 	d.expectScrub(s, 0, 0)
+	e := s.engine.(*pebbleEngine)
+	for _, table := range tablesOf(e.db) { // A failure would cause a second, unpaced read of the file in each pass.
+		d.must(e.scrubTable(table, e.tablePath(fileNumber(table)), filecheck.Unmetered))
+	}
 }
 
 func TestScrubOnlyReportsBelowLevel5(t *testing.T) {

@@ -313,6 +313,9 @@ func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, truth *Replica, x K
 		{func(it *Iter) bool { return it.SeekGE(k) }, (*Iter).Prev},
 		{func(it *Iter) bool { return it.SeekLT(k) }, (*Iter).Next},
 	} {
+		if direction >= 2 && (!less(x.Lo, k) || x.Hi != nil && !less(k, x.Hi)) {
+			return // A seek out of bounds may follow a range deletion into the damage.
+		}
 		got, want := open(x.Lo, x.Hi), truth.NewIter(x.Lo, x.Hi)
 		right := true
 		for move := moves[0]; right; move = moves[1] {

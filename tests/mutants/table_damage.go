@@ -25,7 +25,7 @@ func damageMutants() []*mutant {
 			name:    "damage-forgotten-by-restart",
 			breaks:  "a mark survives a restart",
 			changes: in("raft/statestore/pebble_damage.go", "c.marks.add(id)", "c.marks.has(id)"),
-			killers: by("./raft/statestore", "TestDamageMarksItsReplicaUntilItIsReplaced"),
+			killers: by("./raft/statestore", "TestAMarkGoesWithItsDamage"),
 		},
 		{
 			name:    "damage-beside-old-release",
