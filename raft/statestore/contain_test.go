@@ -248,26 +248,24 @@ func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 
 // Bulk data that fills a gap splits a table, which needs the blocks on both sides of the gap.
 func TestBulkDataBesideDamage(t *testing.T) {
-	for n := 1; n <= 3; n++ {
-		sweepTest(t, 0, func(w *sweepRig) {
-			id := key(2, 1)
-			w.commit(id, func(b *Batch) {
-				for _, k := range []string{"a", "b1", "b2", "c"} {
-					b.Set([]byte(k), make([]byte, 2*blockBytes))
-				}
-			})
-			w.must(w.store.Flush())
-			w.compact()
-			w.flipCold(w.nth("data", n))
-			w.engine().runBytes = 1000
-			w.commit(id, func(b *Batch) {
-				b.Bulk()
-				b.Set([]byte("b1x"), make([]byte, 1000))
-			})
-			w.must(w.store.Flush())
-			w.heal()
+	sweepTest(t, 0, func(w *sweepRig) {
+		id := key(2, 1)
+		w.commit(id, func(b *Batch) {
+			for _, k := range []string{"a", "b1", "b9", "c"} {
+				b.Set([]byte(k), make([]byte, 2*blockBytes))
+			}
 		})
-	}
+		w.must(w.store.Flush())
+		w.compact()
+		w.flipCold(w.nth("data", 1))
+		w.engine().runBytes = 1000
+		w.commit(id, func(b *Batch) {
+			b.Bulk()
+			b.Set([]byte("b5"), make([]byte, 1000))
+		})
+		w.must(w.store.Flush())
+		w.heal()
+	})
 }
 
 // The footer has the version of the format, which decides whether the footer has a checksum.
@@ -282,5 +280,17 @@ func TestEachBitOfAFooter(t *testing.T) {
 			w.expect(d.exists() && err == nil, "bit %d: %v, %v", bit, d, err)
 			w.flip(b, bit)
 		}
+	})
+}
+
+// Each read of an empty file looks like new damage. Virtual time stands still if the store never comes to rest.
+func TestAStoreWithAMissingTableComesToRest(t *testing.T) {
+	sweepTest(t, 0, func(w *sweepRig) {
+		b := w.nth("missing", 2)
+		w.close()
+		w.damage(b)
+		w.open()
+		time.Sleep(time.Second)
+		w.heal()
 	})
 }

@@ -129,14 +129,17 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 	if err := e.changeMap(func(m *damageMap) { maps.Copy(m.files, located) }); err != nil {
 		return err
 	}
-	m := e.damage.known.Load()
-	for file, d := range m.files {
+	var changed spans // A rescue that fails is reported, and must not lead to another one.
+	for file, d := range e.damage.known.Load().files {
+		if !slices.EqualFunc(d.spans, before[file].spans, span.equal) {
+			changed = changed.with(d.spans...)
+		}
 		if !before[file].exists() {
 			e.damage.log.Error("a file is damaged", "file", e.tablePath(file), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
 			signal(e.damage.found)
 		}
 	}
-	return errors.Join(e.rescueApplied(m.inFiles(), e.owners()), e.settleMarks())
+	return errors.Join(e.rescueApplied(changed, e.owners()), e.settleMarks())
 }
 
 // owners returns the sorted replicas that may have data in the store. These are the ones of Options.Replicas, and removed
