@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -40,9 +41,14 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 	if !ok {
 		return 0, ErrNoGroup
 	}
+	cannotReach := func(p raft.ProgressStatus) bool { return p.Member.Replica == holder && p.State == raft.Snapshot }
 	ran := r.worker.run(func() {
 		if r.phase != running {
 			err = &NotLeaderError{Group: group}
+			return
+		}
+		if slices.ContainsFunc(r.core.Status().Progress, cannotReach) {
+			err = errLags // The holder would wait in vain, and refuse the snapshot meanwhile.
 			return
 		}
 		index, _, err = r.core.ProposeNoop(binary.AppendUvarint([]byte{checkpointTag}, uint64(holder)))

@@ -2,10 +2,13 @@ package multiraft
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -77,17 +80,23 @@ func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys states
 	case h.opts.Peers == nil:
 		return Comparison{}, errNoPeers
 	}
+	c, _, err := r.compare(ctx, keys, checkpointWait)
+	return c, err
+}
+
+// compare is CompareRange. It also returns the reading behind each verdict. After a majority has agreed, it waits for the
+// other replicas no longer than grace.
+func (r *replica) compare(ctx context.Context, keys statestore.KeyRange, grace time.Duration) (Comparison, []*reading, error) {
+	h, group := r.worker.h, r.key.Group
 	index, err := h.TakeCheckpoint(ctx, group, 0)
 	if err != nil {
-		return Comparison{}, err
+		return Comparison{}, nil, err
 	}
 	readings := r.newReadings(index)
 	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: h.opts.Limits.CompareBytes, DigestOnly: true}
-	for _, each := range readings {
-		each.piece, _ = each.read(ctx, req)
-	}
+	r.readAll(ctx, readings, req, grace)
 	if ctx.Err() != nil {
-		return Comparison{}, ctx.Err()
+		return Comparison{}, nil, ctx.Err()
 	}
 	verdicts, reference := judge(readings)
 	c := Comparison{Index: index, Replicas: verdicts}
@@ -107,8 +116,37 @@ func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys states
 	if c.hasDifference() && h.opts.OnDifference != nil {
 		h.opts.OnDifference(group, c)
 	}
-	return c, err
+	return c, readings, err
 }
+
+// readAll lets all replicas read at the same time, and asks those again that have not reached the checkpoint.
+func (r *replica) readAll(ctx context.Context, readings []*reading, req transport.PieceRequest, grace time.Duration) {
+	h := r.worker.h
+	pending := slices.DeleteFunc(slices.Clone(readings), func(a *reading) bool { return a.err != nil })
+	var agreed time.Time
+	err := h.poll(ctx, func() (done bool, err error) {
+		var reads sync.WaitGroup
+		for _, a := range pending {
+			read := func() { a.piece, a.err = a.readOnce(ctx, req) }
+			if h.opts.Manual {
+				read()
+			} else {
+				reads.Go(read)
+			}
+		}
+		reads.Wait()
+		pending = slices.DeleteFunc(pending, func(a *reading) bool { return a.err != nil || a.piece.Status != transport.PiecePending })
+		if _, isMajority := referenceOf(readings); isMajority && agreed.IsZero() && !slices.ContainsFunc(pending, r.isOwn) {
+			agreed = h.now()
+		}
+		return len(pending) == 0 || !agreed.IsZero() && h.now().Sub(agreed) > grace, nil
+	})
+	for _, a := range pending {
+		a.err = cmp.Or(err, errLags)
+	}
+}
+
+func (r *replica) isOwn(a *reading) bool { return a.id.Replica == r.key }
 
 func (c *Comparison) hasDifference() bool {
 	return slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Different || v.Finding == Disputed })
@@ -195,7 +233,7 @@ func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 // skipUnreadable returns where a comparison continues after no replica could read a whole step: at the end of the range
 // that has stopped this replica.
 func (r *replica) skipUnreadable(readings []*reading, keys statestore.KeyRange) (next []byte, err error) {
-	i := slices.IndexFunc(readings, func(a *reading) bool { return a.id.Replica == r.key })
+	i := slices.IndexFunc(readings, r.isOwn)
 	switch {
 	case i < 0:
 		return nil, &NotLeaderError{Group: r.key.Group}

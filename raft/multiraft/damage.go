@@ -33,7 +33,7 @@ type repair struct {
 	since time.Time
 	// patch says when the replica tries to fetch its unreadable ranges. Only the worker uses it.
 	patch patchAttempts
-	// witnessed has an element for each damaged follower of a leader. Only the worker uses it.
+	// witnessed has an element for each follower that waits for a snapshot. Only the worker uses it.
 	witnessed map[raft.ReplicaID]witnessed
 	// lost is the result of Host.Lost.
 	lost atomic.Pointer[[]statestore.KeyRange]

@@ -89,7 +89,9 @@
 // # Snapshots
 //
 // If the leader's log no longer has a follower's next entry, the leader streams a snapshot of the
-// state store. The follower then does the following:
+// state store. With Options.Peers, it first compares its state with the other replicas (witness.go), so that a wrong record
+// cannot gain a majority. It sends nothing while they disagree. If no other replica can be read, it sends what it has.
+// The follower then does the following:
 //
 //  1. The worker decides whether the snapshot is wanted.
 //  2. The chunks are written beside the replica's state.
@@ -117,8 +119,8 @@
 // two replicas disagree about it, the range stays as it is. A halted replica can be patched only by others that have
 // halted at the same entry.
 //
-// If patches fail or the replica has halted, it accepts a snapshot from a whole leader. That leader first compares its
-// state with the other replicas (witness.go). From the first offer on, the follower applies nothing, so that a later
+// If patches fail or the replica has halted, it accepts a snapshot from a whole leader.
+// From the first offer on, the follower applies nothing, so that a later
 // snapshot is at least as new as its state. It installs that one as usual, but keeps its log. If the offers end, it
 // applies again.
 //

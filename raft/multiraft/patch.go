@@ -206,6 +206,9 @@ func (r *replica) patchHalted(ctx context.Context, members []raft.Member) error 
 		return err
 	}
 	err := r.patchAt(ctx, index, members)
+	if err == nil {
+		r.keepView(index) // The others may still need it, and this replica may halt again before it can send a snapshot.
+	}
 	if ctx.Err() != nil || err != nil && r.apply.isStepping() {
 		return err
 	}

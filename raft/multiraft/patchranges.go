@@ -1,10 +1,12 @@
 package multiraft
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -46,7 +48,7 @@ func (r *replica) patchRange(ctx context.Context, keys statestore.KeyRange, sour
 	patch := r.state.NewPatch(keys)
 	defer patch.Abort() // It does nothing after Finish.
 	for {
-		piece, err := nextPiece(ctx, keys, sources)
+		piece, err := r.nextPiece(ctx, keys, sources)
 		switch {
 		case err != nil:
 			return err
@@ -68,7 +70,7 @@ func (r *replica) patchRange(ctx context.Context, keys statestore.KeyRange, sour
 }
 
 // nextPiece returns the beginning of a range from the first source that can read any of it.
-func nextPiece(ctx context.Context, keys statestore.KeyRange, sources []*source) (transport.Piece, error) {
+func (r *replica) nextPiece(ctx context.Context, keys statestore.KeyRange, sources []*source) (transport.Piece, error) {
 	failed := errLost
 	for i, s := range sources {
 		piece, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
@@ -77,22 +79,50 @@ func nextPiece(ctx context.Context, keys statestore.KeyRange, sources []*source)
 		case err != nil:
 			failed = fmt.Errorf("replica on node %d: %w", s.member.Node, err)
 		case piece.Status == transport.PieceRead || len(piece.Records) > 0:
-			return piece, confirmPiece(ctx, keys, piece, sources[i+1:])
+			return piece, r.confirmPiece(ctx, keys, piece, slices.Concat(sources[:i], sources[i+1:]))
 		}
 	}
 	return transport.Piece{}, failed
 }
 
 // confirmPiece fails if another source has other records for the same keys. Otherwise a wrong record could get a majority.
-func confirmPiece(ctx context.Context, keys statestore.KeyRange, piece transport.Piece, others []*source) error {
+func (r *replica) confirmPiece(ctx context.Context, keys statestore.KeyRange, piece transport.Piece, others []*source) error {
 	if piece.Next != nil {
 		keys.Hi = piece.Next
 	}
+	confirmed := false
 	for _, s := range others {
-		other, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
-		if err == nil && other.Status == transport.PieceRead && other.Digest != piece.Digest {
-			return errDisputed
+		complete, err := s.confirm(ctx, keys, piece.Records)
+		if err != nil {
+			return err
 		}
+		confirmed = confirmed || complete
+	}
+	if !confirmed {
+		r.worker.h.stats.unconfirmedCopies.Add(1)
 	}
 	return nil
+}
+
+// confirm returns errDisputed if the source has other records in a part of the range that it can read. It passes damage
+// in growing steps, because a failed read is slow. complete is true if the source has read everything.
+func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, records []transport.Record) (complete bool, err error) {
+	for skip := 1; ; skip *= 2 {
+		got, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
+		if err != nil {
+			return false, nil
+		}
+		n := len(records)
+		if got.Status == transport.PieceUnreadable {
+			n, _ = slices.BinarySearchFunc(records, got.Next, func(r transport.Record, key []byte) int { return bytes.Compare(r.Key, key) })
+		}
+		if got.Digest != digestOf(records[:n]) {
+			return false, errDisputed
+		}
+		if n+skip >= len(records) {
+			return skip == 1 && got.Status == transport.PieceRead, nil
+		}
+		records = records[n+skip:]
+		keys.Lo = records[0].Key
+	}
 }

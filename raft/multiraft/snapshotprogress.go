@@ -14,7 +14,7 @@ type SnapshotProgress struct {
 	// Received is how many bytes have arrived, if the replica is here. It starts at 0 with each attempt.
 	Received int64
 	// Queued means that the replica is a learner on another node, and that its snapshot waits here for
-	// other snapshots to end.
+	// other snapshots to end, or for a comparison of the replicas.
 	Queued bool
 }
 
@@ -64,11 +64,23 @@ func (a *arrivals) list() (all []SnapshotProgress) {
 func (s *sends) queued() (all []SnapshotProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, w := range s.waiting {
+	for _, w := range slices.Concat(s.waiting, s.comparing) {
 		voters := w.r.voters.Load()
 		if isVoter := voters != nil && slices.Contains(*voters, w.to.Node); !isVoter && !w.failed && s.h.alive(w.to.Node) {
 			all = append(all, SnapshotProgress{For: raft.ReplicaKey{Group: w.r.key.Group, Replica: w.to.Replica}, Queued: true})
 		}
 	}
 	return all
+}
+
+// noteComparing lets a send count as queued until end is called. Otherwise the learner of a large group would look stalled.
+func (s *sends) noteComparing(next send) (end func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.comparing = append(s.comparing, next)
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.comparing = slices.DeleteFunc(s.comparing, func(other send) bool { return other.r == next.r && other.to == next.to })
+	}
 }

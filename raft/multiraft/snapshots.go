@@ -46,6 +46,8 @@ type sends struct {
 	running int
 	marks   map[raft.ReplicaKey]sendMarks // of all sends that wait or run
 	closed  bool
+	// comparing has the sends whose leaders are in mayOverwrite.
+	comparing []send
 }
 
 // sendMarks are the indexes of a replica's snapshots, by follower. The log after them is kept. 0:
@@ -63,7 +65,8 @@ func (s *sends) enqueue(r *replica, to raft.Member, repairs bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs, notBefore: r.nextOffer(to)})
+		w := r.repair.witnessed[to.Replica]
+		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs, notBefore: w.nextOffer(), failed: w.blocked()})
 	}
 	s.mu.Unlock()
 	// If the node is dead, its return starts the send. Until then thousands of groups may ask for

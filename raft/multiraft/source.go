@@ -94,18 +94,21 @@ func (s *source) release(ctx context.Context, different bool) error {
 	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, different)
 }
 
-// poll calls try until it is done or fails. After checkpointWait it returns errLags.
+// poll calls try until it is done or fails. It returns errLags if a call that began after checkpointWait is not done.
 func (h *Host) poll(ctx context.Context, try func() (done bool, err error)) error {
 	deadline := h.now().Add(checkpointWait)
-	for pause := time.Millisecond; h.now().Before(deadline); pause = min(2*pause, pollPauseMax) {
+	for pause := time.Millisecond; ; pause = min(2*pause, pollPauseMax) {
+		last := !h.now().Before(deadline)
 		if done, err := try(); done || err != nil {
 			return err
+		}
+		if last {
+			return errLags
 		}
 		if err := h.opts.Sleep(ctx, pause); err != nil {
 			return err
 		}
 	}
-	return errLags
 }
 
 // withTimeout limits a call to a peer. A simulation must not depend on real timers, so it has to limit its calls itself.

@@ -27,6 +27,8 @@ type Stats struct {
 	Flushes            uint64 // of the state store, started by the host
 	LogCuts            uint64
 	Standstills        uint64 // see Host.Stuck
+	// UnconfirmedCopies counts offers of snapshots, and pieces of patches, with records that only one replica could read.
+	UnconfirmedCopies uint64
 
 	Groups        int
 	Awake         int
@@ -43,7 +45,7 @@ type counters struct {
 	leaderChanges, campaigns                                atomic.Uint64
 	messagesDropped, messagesRefused, unknownGroup          atomic.Uint64
 	snapshotsSent, snapshotsFailed, snapshotsInstalled      atomic.Uint64
-	flushes, logCuts, standstills                           atomic.Uint64
+	flushes, logCuts, standstills, unconfirmedCopies        atomic.Uint64
 }
 
 // Stats returns the current values. It waits for the workers, except for stuck ones, so the host's
@@ -58,7 +60,7 @@ func (h *Host) Stats() Stats {
 		MessagesDropped: c.messagesDropped.Load(), MessagesRefused: c.messagesRefused.Load(), UnknownGroup: c.unknownGroup.Load(),
 		SnapshotsSent: c.snapshotsSent.Load(), SnapshotsFailed: c.snapshotsFailed.Load(), SnapshotsInstalled: c.snapshotsInstalled.Load(),
 		Flushes: c.flushes.Load(), LogCuts: c.logCuts.Load(), Standstills: c.standstills.Load(),
-		InFlightBytes: h.inFlight.Load(), ReadsWaiting: h.reads.Load(),
+		InFlightBytes: h.inFlight.Load(), ReadsWaiting: h.reads.Load(), UnconfirmedCopies: c.unconfirmedCopies.Load(),
 	}
 	for _, w := range h.workers {
 		held, _ := ask(w, w.countGroups)

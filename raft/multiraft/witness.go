@@ -2,80 +2,150 @@ package multiraft
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// A snapshot for a damaged follower replaces all its good records too. If the leader had a wrong record with a right
-// checksum, two replicas would then have it, and would outvote the third. So the leader first compares its whole state
-// with the other replicas.
+// If the leader had a wrong record with a right checksum, a snapshot would give it to a second replica, and the two would
+// outvote the third. So before any snapshot, the leader compares its whole state with other replicas, its witnesses.
 
 const (
-	// witnessLife is how long after its last use such a comparison counts. A repair often takes several offers.
+	// witnessLife is how long after its last use such a comparison counts. A snapshot often takes several offers.
 	witnessLife = 5 * time.Minute
+	// witnessLifeFactor lengthens that by a multiple of the time that the comparison took. Otherwise those of large
+	// groups would expire while they wait for each other.
+	witnessLifeFactor = 10
+	// witnessTries is how often a step must fail before the leader does without it.
+	witnessTries = 3
+	// witnessGrace is how long a step waits for slow replicas after a majority has agreed.
+	witnessGrace = 50 * time.Millisecond
 	// disputePause is the pause before a disputed range is compared again.
 	disputePause = 30 * time.Second
 )
 
-// witnessed says how far the leader has compared its state for the repair of one follower.
+// witnessed says how far the leader has compared its state before a snapshot for one follower.
 type witnessed struct {
 	term raft.Term
 	used time.Time
+	took time.Duration
 	// next is where the comparison continues, unless it is done.
 	next []byte
 	done bool
-	// disputed is true if the last step has ended without a majority.
-	disputed bool
+	// own is the finding about the leader in the last step.
+	own Finding
+	// failures counts the consecutive attempts in which no witness could be read.
+	failures int
+	// unconfirmed is true if a part of the state had no witness.
+	unconfirmed bool
 }
 
-// mayOverwrite reports whether the leader may send its state to a follower. If no other replica can be read, the
-// leader's state is the best that there is.
+// blocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
+func (w witnessed) blocked() bool { return w.own != Equal && w.own != NotChecked }
+
+// giveUp ends the comparison. If no other replica can be read, the leader's state is the best that there is.
+func (w *witnessed) giveUp() {
+	w.done = true
+	w.unconfirmed = true
+}
+
+// mayOverwrite reports whether the leader may send its state to a follower now.
 func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 	h := r.worker.h
-	if h.opts.Peers == nil {
+	if h.opts.Peers == nil || !r.state.CanBeMarked() {
 		return true
 	}
-	for {
+	defer h.sends.noteComparing(s)()
+	for ctx.Err() == nil {
 		var w witnessed
-		var damaged bool
-		r.worker.run(func() { w, damaged = r.witnessFor(s.to) })
+		var wanted, hasWitness bool
+		r.worker.run(func() {
+			w, wanted = r.witnessFor(s.to)
+			hasWitness = wanted && r.hasWitness()
+		})
 		switch {
-		case !damaged:
-			return !s.repairs
-		case w.done:
+		case !wanted:
+			return false
+		case w.done && !w.unconfirmed:
+			return true
+		case w.done || !hasWitness:
+			h.stats.unconfirmedCopies.Add(1)
+			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", s.to.Replica)
 			return true
 		}
-		c, err := h.Compare(ctx, r.key.Group, w.next)
-		own := slices.IndexFunc(c.Replicas, func(v Verdict) bool { return v.Member.Replica == r.key.Replica })
-		if own < 0 {
-			// The log may be full because it cannot commit without this follower.
-			return !s.repairs && r.published.Load().Role == raft.Leader
-		}
-		finding := c.Replicas[own].Finding
-		w.disputed = finding == Disputed
-		w.done = finding == NotChecked || finding == Equal && c.Next == nil
-		if err == nil && finding == Equal {
-			w.next = c.Next
-		}
+		advanced := r.witnessStep(ctx, &w, s.repairs)
+		w.took += h.now().Sub(w.used)
+		w.used = h.now()
 		r.worker.run(func() { r.repair.witnessed[s.to.Replica] = w })
-		if finding != Equal && finding != NotChecked {
-			return false
+		if !advanced {
+			break
 		}
 	}
+	return false
 }
 
-// witnessFor returns the state of the comparison for a follower, and whether that follower is damaged.
-func (r *replica) witnessFor(to raft.Member) (w witnessed, damaged bool) {
-	isDamaged := func(p raft.ProgressStatus) bool { return p.Member == to && p.Damage != raft.Whole }
-	if r.phase != running || !slices.ContainsFunc(r.core.Status().Progress, isDamaged) {
-		delete(r.repair.witnessed, to.Replica)
+// witnessStep compares the next range, and returns false if that has to be repeated later.
+func (r *replica) witnessStep(ctx context.Context, w *witnessed, repairs bool) (advanced bool) {
+	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: w.next}, witnessGrace)
+	w.own = NotChecked
+	var confirmed, metDamage bool
+	if i := slices.IndexFunc(readings, r.isOwn); i >= 0 {
+		own := readings[i]
+		w.own = c.Replicas[i].Finding
+		confirmed = slices.ContainsFunc(readings, func(a *reading) bool { return a != own && a.equals(own) })
+		metDamage = own.complete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
+	}
+	// The group may be unable to commit a checkpoint until this follower has its snapshot.
+	urgent := !repairs && errors.Is(err, errLags)
+	switch {
+	case w.blocked():
+		return false
+	case confirmed:
+		w.failures = 0
+	case w.failures < witnessTries-1 && !urgent:
+		w.failures++
+		return false
+	case metDamage:
+		w.unconfirmed = true
+	default:
+		w.giveUp()
+		return true
+	}
+	w.next = c.Next
+	w.done = c.Next == nil
+	return true
+}
+
+// hasWitness reports whether another replica may reach a checkpoint. Only the worker may call it.
+func (r *replica) hasWitness() bool {
+	return slices.ContainsFunc(r.core.Status().Progress, func(p raft.ProgressStatus) bool {
+		applies := p.State != raft.Snapshot && p.Damage != raft.Halted
+		return applies && p.Member.Replica != r.key.Replica && r.worker.h.alive(p.Member.Node)
+	})
+}
+
+// witnessFor returns the state of the comparison for a follower, and whether that follower still wants a snapshot.
+func (r *replica) witnessFor(to raft.Member) (w witnessed, wanted bool) {
+	if r.phase != running {
+		return w, false
+	}
+	progress := r.core.Status().Progress
+	wants := func(id raft.ReplicaID) bool {
+		return slices.ContainsFunc(progress, func(p raft.ProgressStatus) bool {
+			return p.Member.Replica == id && (p.Damage != raft.Whole || p.State == raft.Snapshot)
+		})
+	}
+	maps.DeleteFunc(r.repair.witnessed, func(id raft.ReplicaID, _ witnessed) bool { return !wants(id) })
+	if !wants(to.Replica) {
 		return w, false
 	}
 	w = r.repair.witnessed[to.Replica]
 	now := r.worker.h.now()
-	if w.term != r.core.Term() || now.Sub(w.used) > witnessLife {
+	if w.term != r.core.Term() || now.Sub(w.used) > witnessLife+witnessLifeFactor*w.took {
 		w = witnessed{term: r.core.Term()}
 	}
 	w.used = now
@@ -86,13 +156,9 @@ func (r *replica) witnessFor(to raft.Member) (w witnessed, damaged bool) {
 	return w, true
 }
 
-// nextOffer returns the earliest time for another snapshot to a follower. Only the worker may call it.
-func (r *replica) nextOffer(to raft.Member) time.Time {
-	w, ok := r.repair.witnessed[to.Replica]
-	switch {
-	case !ok:
-		return time.Time{}
-	case w.disputed:
+// nextOffer returns the earliest time for another snapshot to the follower.
+func (w witnessed) nextOffer() time.Time {
+	if w.own == Disputed {
 		return w.used.Add(disputePause)
 	}
 	return w.used.Add(sendPause / 2)

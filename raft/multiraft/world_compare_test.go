@@ -20,13 +20,16 @@ type comparedWorld struct {
 	reports []Comparison
 }
 
-func newComparedWorld(t *testing.T) *comparedWorld {
+func newComparedWorld(t *testing.T, tune ...func(*Options)) *comparedWorld {
 	w := new(comparedWorld)
 	w.world = newDamageWorld(t, func(o *Options) {
 		withPeers(o)
 		o.Limits.CompareBytes = 100
 		o.OnRepair = func(r Repair) { w.repairs = append(w.repairs, r) }
 		o.OnDifference = func(_ raft.GroupID, c Comparison) { w.reports = append(w.reports, c) }
+		for _, f := range tune {
+			f(o)
+		}
 	})
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprintf("%d=v", i))

@@ -145,3 +145,25 @@ func TestACrashAtAnyTimeOfAPatch(t *testing.T) {
 		}
 	}
 }
+
+func TestAPartlyDamagedReplicaContradictsAPatch(t *testing.T) {
+	for _, wrong := range []string{"k2", "k7"} {
+		w := newComparedWorld(t)
+		w.falsify(1, wrong, []byte("w"))
+		w.nodes[2].states.Damage(replicaOn(2), []byte("k4"), []byte("k5"))
+		w.damageRange(3, "k1", "k9")
+		w.run(5 * time.Second)
+		w.wantValues(wrong, "w", "v", "v")
+	}
+}
+
+func TestADamagedReplicaBehindTheLogTakesASnapshotSoon(t *testing.T) {
+	w := newComparedWorld(t, keepNoLog)
+	w.damageRange(3, "k1", "k2")
+	w.leaveBehind(3)
+	w.up(3)
+	w.run(3 * time.Second)
+	if w.stateOf(3).Damaged() {
+		t.Error("the replica is still damaged")
+	}
+}

@@ -20,6 +20,9 @@ const differentName = "DIFFERENT-%d-%d"
 // Only an Install or Destroy removes the mark. MarkDifferent needs Options.OnDamage.
 func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
 
+// CanBeMarked reports whether the store marks damaged and different replicas; see Options.OnDamage.
+func (r *Replica) CanBeMarked() bool { return r.engine.contains() }
+
 // Different reports whether the replica is marked as different.
 func (r *Replica) Different() bool { return r.engine.different().has(r.id) }
 

@@ -69,6 +69,14 @@ func (m *Model) HasDamage(id raft.ReplicaKey) bool {
 	return m.damage.spans.overlaps(spanOf(id))
 }
 
+// HasDamageAt is HasDamage for one key, which need not exist.
+func (m *Model) HasDamageAt(id raft.ReplicaKey, key []byte) bool {
+	key = m.Inspect().Replica(id).key(key)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.damage.spans.contains(key)
+}
+
 // OnDamage is Options.OnDamage for all stores on the model, at any feature level.
 func (m *Model) OnDamage(marked func(raft.ReplicaKey)) {
 	m.mu.Lock()

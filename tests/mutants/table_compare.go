@@ -54,7 +54,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-unconfirmed",
 			breaks:  "a patch takes no piece about which replicas disagree",
-			changes: in("raft/multiraft/patchranges.go", "other.Digest != piece.Digest", "false"),
+			changes: in("raft/multiraft/patchranges.go", "got.Digest != digestOf(records[:n])", "false"),
 			killers: by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"),
 		},
 		{
