@@ -95,7 +95,8 @@ func (r *replica) keepView(index raft.Index) {
 	})
 }
 
-// ReadCheckpoint implements transport.Checkpoints. The index at which a replica has halted counts as a checkpoint too.
+// ReadCheckpoint implements transport.Checkpoints. The replica's applied index counts as a checkpoint too, because
+// another replica may have halted there.
 func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req transport.PieceRequest) (transport.Piece, error) {
 	r, ok := h.find(c.Replica.Group)
 	if !ok || r.key != c.Replica {
@@ -107,7 +108,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	// The applier adds the view before it advances the index, so the index must be read first.
 	applied := r.apply.appliedIndex()
 	halted := r.apply.hasHalted()
-	if halted && applied == c.Index {
+	if applied == c.Index {
 		r.keepView(applied)
 	}
 	kept, exists := h.views.borrow(c)

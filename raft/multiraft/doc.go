@@ -117,7 +117,7 @@
 // fetches each unreadable range from the views of the other replicas, piece by piece. They need not be whole: where one
 // cannot read on, the next continues. All pieces have the index of the replica's own state. If a piece is missing or
 // two replicas disagree about it, the range stays as it is. A halted replica can be patched only by others that have
-// halted at the same entry.
+// the same index, because they have halted at the same entry or have applied nothing since.
 //
 // If patches fail or the replica has halted, it accepts a snapshot from a whole leader.
 // From the first offer on, the follower applies nothing, so that a later

@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 // damageRange makes [lo, hi) of a replica unreadable, and lets its node notice. The key lo must exist.
@@ -165,5 +166,14 @@ func TestADamagedReplicaBehindTheLogTakesASnapshotSoon(t *testing.T) {
 	w.run(3 * time.Second)
 	if w.stateOf(3).Damaged() {
 		t.Error("the replica is still damaged")
+	}
+}
+
+func TestAnIdleReplicaSuppliesOneThatHasHaltedAtItsIndex(t *testing.T) {
+	w := newComparedWorld(t)
+	c := transport.Checkpoint{Replica: replicaOn(2), Index: w.statusOf(2).Applied}
+	piece, err := w.nodes[2].host.ReadCheckpoint(t.Context(), c, transport.PieceRequest{Lo: []byte("k1"), Hi: []byte("k3"), BytesMax: 100})
+	if err != nil || len(piece.Records) != 2 {
+		t.Errorf("got %+v, %v", piece, err)
 	}
 }
