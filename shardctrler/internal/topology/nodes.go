@@ -251,7 +251,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 	}
 	n.State, n.Since = shardmap.NodeRemoved, d.Time
 	d.putNode(n)
-	d.forgetFailures(n.ID)
+	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, has))
 	return nil

@@ -208,13 +208,6 @@ func (d *draft) liftProbation(id raft.NodeID, why string) {
 	}
 }
 
-// forgetFailures deletes the record of a node, if there is one.
-func (d *draft) forgetFailures(id raft.NodeID) {
-	if _, exists := find(d.Failures, id); exists {
-		remove(d, &d.Failures, id)
-	}
-}
-
 // setFailuresBack moves the failures that lie in the future to the present; see setTime.
 func (d *draft) setFailuresBack() {
 	for _, r := range slices.Clone(d.Failures) {

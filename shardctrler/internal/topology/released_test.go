@@ -21,7 +21,7 @@ var releasedSums = map[uint32][]uint64{
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
 	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
-	5: {0xe253de35f6f9daae, 0x88782ed8bfea7245, 0x93300722bb4a82d4}, // 0.5.0; they may change until it is released
+	5: {0x89436abdd8e62e00, 0x7e6b3154773c3ef4, 0x3fe4a80a2e05d559}, // 0.5.0; they may change until it is released
 }
 
 // TestRecordsOfARelease: nodes of different releases form one config group, so the
@@ -478,7 +478,7 @@ func (h *history) startMove() Body {
 	return StartMove{Shard: h.shard(), From: h.group(), To: h.group(), Generation: 1}
 }
 
-// orFailure sometimes replaces a command by one about probation, from level 5 on.
+// orFailure sometimes replaces a command by one about probation or damage, from level 5 on.
 func (h *history) orFailure(c Command) Command {
 	if !h.state.Has(protocol.Level5) {
 		return c
@@ -486,6 +486,16 @@ func (h *history) orFailure(c Command) Command {
 	switch h.below(200) {
 	case 0, 1:
 		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Age: time.Duration(h.below(100)) * time.Second, Cause: "a crash"}}}
+	case 110:
+		began := h.state.Time - int64(h.below(1000))
+		return ReportPasses{Passes: []Pass{{Group: h.group(), Began: began, Next: "k"[:h.below(2)], Bytes: 9}}, Verified: began}
+	case 111:
+		return ReportDispute{Group: h.group(), Shards: []uint64{uint64(h.shard())}}
+	case 112:
+		kind := pick(h, []string{FindingDamaged, FindingDifferent, FindingRepaired, FindingLost})
+		return ReportFindings{Node: h.node(), Findings: []Finding{{Number: h.drawn, Kind: kind, Node: h.node(), Group: h.group()}}}
+	case 113:
+		return Set{Name: SettingVerifyEvery, Number: uint64(h.below(4)) * uint64(day.Milliseconds()) / 2}
 	case 100:
 		return ReportAbsence{Node: h.node()}
 	case 101:
