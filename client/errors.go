@@ -51,6 +51,9 @@ var (
 	// ErrNoSpace means that the disks of the nodes that hold the key are nearly full.
 	// Reads and deletes still work.
 	ErrNoSpace = errors.New("no space left")
+	// ErrDamaged means that the request needs data that a disk has damaged, and that no other
+	// replica could supply it in time. The error also matches ErrUnavailable.
+	ErrDamaged = errors.New("data is damaged")
 	// ErrCrossShard means that a transaction cannot use keys in different shards, because
 	// the cluster has not finished its upgrade from release 0.1.0. Run "flotilla upgrade
 	// finish", or give the keys a common tag in braces: "a{user7}" and "b{user7}" are

@@ -53,6 +53,9 @@ func explain(f *routing.Failure) error {
 	}
 	switch f.Reason {
 	case routing.ReasonDeadline:
+		if strings.HasPrefix(f.Message, protocol.Damaged) {
+			return interrupted(context.DeadlineExceeded, f.Message, ErrUnavailable, ErrDamaged)
+		}
 		return interrupted(context.DeadlineExceeded, detail, causeErrors(f.Last)...)
 	case routing.ReasonCancelled:
 		return context.Canceled

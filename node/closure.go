@@ -54,8 +54,13 @@ type remoteClosure struct {
 
 func newClosures(n *Node) *closures { return &closures{node: n, wanted: make(chan struct{}, 1)} }
 
-// witnesses returns the localGroups of the current map.
+// witnesses returns the local groups whose replicas have not halted.
 func (c *closures) witnesses() []raft.GroupID {
+	return slices.DeleteFunc(slices.Clone(c.localGroups()), c.node.kv.Halted)
+}
+
+// localGroups returns the localGroups of the current map.
+func (c *closures) localGroups() []raft.GroupID {
 	m := c.node.ctrl.Maps().Current()
 	if m == nil {
 		return nil
@@ -96,6 +101,9 @@ func (c *closures) Describe(ctx context.Context, q *flotillav1.DescribeClosureRe
 		return nil, status.Error(codes.FailedPrecondition, "the node does not belong to that cluster")
 	}
 	groups := c.witnesses()
+	if len(groups) == 0 && len(c.localGroups()) > 0 {
+		return nil, status.Error(codes.Unavailable, "the node's replicas are damaged")
+	}
 	r := &flotillav1.DescribeClosureResponse{
 		Closure:   c.firstClosure(groups),
 		Archives:  n.archives.describe(time.Now()),
@@ -134,8 +142,10 @@ func (c *closures) Refusal() string {
 
 // lastKnown returns the closure of one group, or nil if that is open or unknown.
 func (c *closures) lastKnown() *flotillav1.Closure {
-	if groups := c.witnesses(); len(groups) > 0 {
-		return c.node.kv.Closure(groups[0])
+	for _, id := range c.localGroups() {
+		if closure := c.node.kv.Closure(id); !c.node.kv.Halted(id) {
+			return closure
+		}
 	}
 	select {
 	case c.wanted <- struct{}{}:

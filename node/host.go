@@ -91,8 +91,9 @@ func (n *Node) replicaSpec(key raft.ReplicaKey, first raft.Membership, preferred
 		spec.NewStateMachine = n.ctrl.NewStateMachine
 	} else {
 		spec.NewStateMachine = n.kv.NewStateMachine(key.Group)
-		spec.HaltOnDamage = true
+		spec.Dispensable = shardkv.Dispensable
 	}
+	spec.HaltOnDamage = true
 	return spec
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -8,6 +9,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
@@ -34,6 +37,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		Address:   n.address,
 		HasQuorum: n.hasQuorum,
 		Pull:      newPuller(n).pull,
+		Compare:   n.compareForMove,
 		Send:      n.send,
 		Scripts:   n.scripts,
 		Users:     n.users,
@@ -59,6 +63,11 @@ func (n *Node) send(q *flotillav1.Request, done func(*flotillav1.Response, error
 		return
 	}
 	done(nil, errStarting)
+}
+
+// compareForMove implements shardkv.Options.Compare.
+func (n *Node) compareForMove(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
+	return n.host.Load().CompareRange(ctx, id, keys)
 }
 
 var errStarting = errors.New("the node is starting")

@@ -39,6 +39,8 @@ func newGroupWatch(n *Node) *groupWatch {
 		func() float64 { return float64(w.leaderless.Load()) })
 	gauge("groups_without_quorum", "Those of flotilla_groups_without_leader of which most replicas are on nodes that do not respond."+which,
 		func() float64 { return float64(w.withoutQuorum.Load()) })
+	gauge("moves_held", "Moves into groups that this node leads which cannot finish, because copies of their shard disagree.",
+		func() float64 { return float64(len(n.kv.HeldMoves())) })
 	gauge("nodes_down", "Nodes that are down, as far as this node knows.", func() float64 { return float64(w.nodesDown()) })
 	n.metrics.registry.MustRegister(newSurvivalCollector(n))
 	return w

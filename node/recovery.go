@@ -39,6 +39,12 @@ type Remains struct {
 	// Follow is the argument for FollowConfig at the other nodes, if the config group was recovered
 	// from this data dir.
 	Follow string
+	// Damaged is true if the replica's state is unreadable, or was found to differ from the other replicas.
+	Damaged bool
+	// Unreadable is true if the damage makes State empty.
+	Unreadable bool
+	// Replayable is true if the log begins with its first entry, so that the state can be computed again.
+	Replayable bool
 
 	memberships raft.Membership // the latest
 }
@@ -70,6 +76,22 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 	return log, nil
 }
 
+// openStoppedStates opens the state store of a node that is not running.
+func openStoppedStates(dataDir string, log *logstore.Store) (*statestore.Store, error) {
+	around, err := lookAround()
+	if err != nil {
+		return nil, err
+	}
+	states, err := statestore.Open(statestore.Options{
+		Dir: filepath.Join(dataDir, "state"), FS: around.disk(), Logger: slog.New(slog.DiscardHandler),
+		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {}, Replicas: (&stores{log: log}).replicas,
+	})
+	if err != nil {
+		return nil, inDataDir(dataDir, err)
+	}
+	return states, nil
+}
+
 func inspect(log *logstore.Store, dataDir string) (*Remains, error) {
 	identity, known := log.Identity()
 	if !known || identity.Node == 0 {
@@ -88,11 +110,16 @@ func inspect(log *logstore.Store, dataDir string) (*Remains, error) {
 		return nil, err
 	}
 	r.Replica, r.Last, r.Cut = key.Replica, state.Last, state.Suspect
+	r.Replayable = state.First <= 1
 	r.LastTerm, err = log.Reader(key).Term(state.Last)
 	if err != nil {
 		return nil, err
 	}
-	return r, r.readState(key, dataDir, state)
+	states, err := openStoppedStates(dataDir, log)
+	if err != nil {
+		return r, err
+	}
+	return r, errors.Join(r.readState(states.Replica(key), state), states.Close())
 }
 
 // configReplica returns the node's replica of the config group, if there is one.
@@ -106,20 +133,16 @@ func configReplica(log *logstore.Store) (raft.ReplicaKey, bool) {
 }
 
 // readState reads the replica's flushed state and finds its latest membership.
-func (r *Remains) readState(key raft.ReplicaKey, dataDir string, log logstore.State) error {
-	around, err := lookAround()
-	if err != nil {
-		return err
-	}
-	states, err := statestore.Open(statestore.Options{Dir: filepath.Join(dataDir, "state"), FS: around.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {}})
-	if err != nil {
-		return inDataDir(dataDir, err)
-	}
-	replica, machine := states.Replica(key), shardctrler.NewMachine()
+func (r *Remains) readState(replica *statestore.Replica, log logstore.State) error {
+	machine := shardctrler.NewMachine()
 	_, _, membership, err := replica.Applied()
 	if err == nil {
 		err = machine.Restored(replica)
 	}
+	if err != nil && (replica.Different() || replica.Contain(err)) {
+		r.Unreadable, err = true, nil
+	}
+	r.Damaged = replica.Damaged()
 	r.State, r.memberships = machine.State(), membership
 	for _, m := range log.Memberships {
 		if m.Membership.Epoch >= r.memberships.Epoch {
@@ -127,12 +150,22 @@ func (r *Remains) readState(key raft.ReplicaKey, dataDir string, log logstore.St
 		}
 	}
 	r.Voters = r.memberships.Voters
-	return errors.Join(err, states.Close())
+	return err
 }
 
 // RecoverConfig makes the replica in a stopped node's data dir the only member of the config group,
-// in a new cluster. It returns the argument for FollowConfig at the other nodes.
-func RecoverConfig(dataDir string) (follow string, err error) {
+// in a new cluster. It returns the argument for FollowConfig at the other nodes. It refuses a replica whose
+// state is damaged.
+func RecoverConfig(dataDir string) (follow string, err error) { return prepareRecovery(dataDir, false) }
+
+// RecoverDamagedConfig is RecoverConfig for a replica whose state is damaged. It computes the state from the log if
+// that is complete. Otherwise it keeps a state that can be read, although that may be wrong, or rebuilds an unreadable one
+// from the node's shard map.
+func RecoverDamagedConfig(dataDir string) (follow string, err error) {
+	return prepareRecovery(dataDir, true)
+}
+
+func prepareRecovery(dataDir string, useDamaged bool) (follow string, err error) {
 	log, err := openStoppedLog(dataDir)
 	if err != nil {
 		return "", err
@@ -145,7 +178,16 @@ func RecoverConfig(dataDir string) (follow string, err error) {
 	if r.Replica == 0 {
 		return "", fmt.Errorf("node %s has no replica of the config group: use the data dir of a node that has one", r.Name)
 	}
+	if r.Damaged && !useDamaged {
+		return "", fmt.Errorf("nothing was changed: the state of the config group on node %s is damaged. "+
+			"Use another node, or add --use-damaged if none has a whole replica", r.Name)
+	}
 	identity, _ := log.Identity()
+	if r.Damaged {
+		if err := r.replaceState(dataDir, log); err != nil {
+			return "", fmt.Errorf("cannot replace the damaged state: %w", err)
+		}
+	}
 	if identity.Recovery != nil && r.memberships.Epoch < identity.Recovery.Epoch {
 		return r.Follow, nil
 	}

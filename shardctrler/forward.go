@@ -200,7 +200,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 // errElsewhere if this node has no replica of the config group.
 func (c *Controller) current(ctx context.Context) (*topology.State, error) {
 	_, host, machine := c.parts()
-	if host == nil || machine == nil {
+	if host == nil || machine == nil || machine.halted.Load() {
 		return nil, errElsewhere
 	}
 	if _, _, known := host.Leader(raft.ConfigGroup); !known {

@@ -84,6 +84,10 @@ type GroupStatus struct {
 	Cut []raft.ReplicaID
 	// Damaged are the members with unreadable data. A follower only knows that of itself.
 	Damaged []raft.ReplicaID
+	// Halted is true if this replica applies nothing until it is repaired. It then does not count as a leader.
+	Halted bool
+	// Different is true if this replica has halted because a majority had other data.
+	Different bool
 }
 
 // GroupChanges may be implemented by a Host, so that a report of what has changed costs little if

@@ -19,6 +19,8 @@ type Machine struct {
 	applied   *topology.State // of the goroutine that applies
 	published atomic.Pointer[publication]
 	changed   signal
+	// halted is true while the state is outdated or wrong, and waits for a repair.
+	halted atomic.Bool
 }
 
 // publication is a state that readers see, with its map.
@@ -52,7 +54,7 @@ func (m *Machine) restore(r topology.RecordReader) error {
 	if err := m.accept(s); err != nil {
 		return err
 	}
-	m.publish()
+	m.show(&publication{state: s, table: s.Map()}) // A repair may change the map, but not its revision.
 	return nil
 }
 
@@ -79,6 +81,10 @@ func (m *Machine) publish() {
 	} else {
 		p.table = m.applied.Map()
 	}
+	m.show(p)
+}
+
+func (m *Machine) show(p *publication) {
 	m.published.Store(p)
 	m.changed.fire()
 }

@@ -70,6 +70,7 @@ func urgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	sameMembers := func(a, b shardmap.Group) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
 	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level ||
 		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName || old.VerifyEvery != m.VerifyEvery ||
+		old.Access.Enforced != m.Access.Enforced || !slices.Equal(old.Access.Users, m.Access.Users) ||
 		!slices.EqualFunc(old.Nodes, m.Nodes, sameNode) ||
 		!slices.EqualFunc(neededGroups(old, self), neededGroups(m, self), sameMembers)
 }

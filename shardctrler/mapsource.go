@@ -35,7 +35,8 @@ const (
 // MapSource keeps a node's copy of the shard map up to date, for its groups, clients
 // and callers. While the node has an up-to-date replica of the config group, the map
 // comes from there. Otherwise another node streams it. A map never goes back: the
-// higher revision wins, and for a single shard the higher generation.
+// higher revision wins, and for a single shard the higher generation. The exception is a map that may
+// have come from a replica with wrong data; see distrust.
 type MapSource struct {
 	view    view
 	users   *access.Users
@@ -49,6 +50,7 @@ type MapSource struct {
 	current *shardmap.Map
 	history mapcodec.History // ends with current
 	exceed  uint64           // the highest revision that Refresh was given
+	trust   trust
 }
 
 // view is what the map source needs from its node.
@@ -178,7 +180,7 @@ type watcher struct {
 // follow watches one source until it brings something or fails.
 func (w *watcher) follow(ctx context.Context) {
 	s := w.source
-	viewChanged := s.view.News()
+	viewChanged, trust := s.view.News(), s.trusted()
 	machine, fresh := s.view.local()
 	var changed <-chan struct{}
 	if machine != nil {
@@ -186,7 +188,7 @@ func (w *watcher) follow(ctx context.Context) {
 	}
 	if fresh {
 		w.waits = 0
-		s.offer(machine.Map())
+		s.offerFresh(machine.Map(), trust)
 		sleep(ctx, freshCheck, changed, viewChanged, s.kick)
 		return
 	}
@@ -258,8 +260,11 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	base := s.version()
-	request := &flotillav1.WatchMapRequest{Origin: true, Users: true, ChangesSince: new(base.Digest)}
+	base, trust := s.version(), s.trusted()
+	if trust.lost {
+		base = mapcodec.Version{}
+	}
+	request := &flotillav1.WatchMapRequest{Origin: true, OnlyFresh: trust.lost, Users: true, ChangesSince: new(base.Digest)}
 	if base.Map != nil {
 		request.AfterRevision = base.Map.Revision
 	}
@@ -267,12 +272,15 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	if err != nil {
 		return false
 	}
-	guard := w.guard(ctx, cancel)
+	guard := w.guard(ctx, cancel, trust)
 	defer func() { cancel(); <-guard }()
 	for {
 		update, err := stream.Recv()
 		if status.Code(err) == codes.PermissionDenied {
 			return s.offerIfRemoved(ctx, conn) || got
+		}
+		if status.Code(err) == codes.DataLoss {
+			s.distrust()
 		}
 		if err != nil {
 			return got
@@ -282,7 +290,7 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 			s.logger.Warn("ignored an invalid shard map", "addr", addr, "error", err)
 			return got
 		}
-		got = s.offer(base.Map) || got
+		got = s.offerFresh(base.Map, trust) || got
 	}
 }
 
@@ -309,7 +317,7 @@ func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInte
 // newer map than the stream brings. Refresh may be called more often than a stream
 // takes to start, so each stream gets some time first. The channel is closed at its
 // end.
-func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan struct{} {
+func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, before trust) <-chan struct{} {
 	s := w.source
 	w.silence = min(max(w.silence*2, silenceMin), silenceMax)
 	ended := make(chan struct{})
@@ -319,7 +327,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc) <-chan s
 		known, since := s.Current(), time.Now()
 		for ctx.Err() == nil {
 			viewChanged := s.view.News()
-			if _, fresh := s.view.local(); fresh {
+			if _, fresh := s.view.local(); fresh || s.trusted().losses != before.losses {
 				return
 			}
 			if m := s.Current(); m != known {

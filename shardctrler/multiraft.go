@@ -12,8 +12,24 @@ import (
 
 // NewStateMachine creates the state machine for this node's replica of the config
 // group, for a multiraft.ReplicaSpec. The controller reads from the latest one.
-func (c *Controller) NewStateMachine(*statestore.Replica) multiraft.StateMachine {
-	return c.newMachine()
+func (c *Controller) NewStateMachine(r *statestore.Replica) multiraft.StateMachine {
+	return hostedMachine{Machine: c.newMachine(), controller: c, replica: r}
+}
+
+// hostedMachine tells the controller if its replica of the config group is damaged.
+type hostedMachine struct {
+	*Machine
+	controller *Controller
+	replica    *statestore.Replica
+}
+
+// SetDamage implements multiraft.DamageObserver.
+func (m hostedMachine) SetDamage(d raft.Damage) {
+	m.halted.Store(d == raft.Halted)
+	if m.replica.Different() {
+		m.controller.maps.distrust()
+	}
+	m.controller.changed.fire()
 }
 
 // Apply implements multiraft.StateMachine.
@@ -121,7 +137,9 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 		Term:       s.Term,
 		Membership: s.Membership,
 		Unsettled:  s.Unsettled,
-		CaughtUp:   s.Applied >= s.Commit && !s.Suspect && !s.Installing,
+		CaughtUp:   s.Applied >= s.Commit && !s.Suspect && !s.Installing && s.Damage != raft.Halted,
+		Halted:     s.Damage == raft.Halted,
+		Different:  s.Different,
 		Last:       s.Last,
 		LastTerm:   s.LastTerm,
 		Commit:     s.Commit,
@@ -136,6 +154,10 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 	if s.Asleep && !s.HasQuorum {
 		// An idle leader does not notice that its followers are gone. It steps down with the
 		// next request, so it does not count as a leader.
+		st.IsLeader, st.Leader = false, raft.Member{}
+	}
+	if st.IsLeader && st.Halted {
+		// It serves nothing, and its state machine cannot describe the group.
 		st.IsLeader, st.Leader = false, raft.Member{}
 	}
 	if !st.IsLeader {

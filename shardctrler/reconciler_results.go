@@ -168,7 +168,7 @@ type progress struct {
 func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) topology.Command {
 	report, phase := result.Move, result.Move.GetPhase()
 	// The report does not say how far a comparison of the copies is, so a move that compares makes progress.
-	comparing := phase == phaseVerifying && report.GetWaitingFor() == ""
+	comparing := phase == phaseVerifying && report.GetWaitingFor() == "" || report.GetComparing()
 	if comparing || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
 		a.progress.at = now
 	}

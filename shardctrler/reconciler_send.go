@@ -193,7 +193,8 @@ func settleOrder(s *topology.State, group raft.GroupID) *flotillav1.Settle {
 func importRequest(s *topology.State, m topology.Move) *flotillav1.ExecuteRequest {
 	return &flotillav1.ExecuteRequest{ClusterId: s.ClusterID, OperationId: uint64(m.ID), Group: uint64(m.To),
 		Operation: &flotillav1.ExecuteRequest_ImportShard{ImportShard: &flotillav1.ImportShard{
-			Shard: uint64(m.Shard), Generation: uint64(m.Generation), FromGroup: uint64(m.From), Cancel: m.Cancel, SourceLost: s.Unsettled(m.From)}}}
+			Shard: uint64(m.Shard), Generation: uint64(m.Generation), FromGroup: uint64(m.From),
+			Cancel: m.Cancel, Forced: m.Forced, SourceLost: s.Unsettled(m.From)}}}
 }
 
 // earliest returns the earlier time; zero means none.

@@ -5,12 +5,15 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Only an operator can recover a group that has lost its majority for good. The group then
@@ -106,6 +109,9 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 	if len(left) == 0 {
 		return topology.Stalef("no running node has a replica of group %d: start a node that has one. If all are lost, run \"flotilla group remove %d\", and then \"flotilla shard remake\" for each of its shards", c.Group, c.Group)
 	}
+	if isBeyondRepair(left) {
+		return nil
+	}
 	able := make(map[uint64]bool) // which replicas can vote
 	for _, l := range left {
 		if l.GetLeads() {
@@ -132,8 +138,18 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 	return nil
 }
 
+// isBeyondRepair reports whether the only voter of a group is damaged. The group has a majority, but only a recovery can
+// make the replica whole.
+func isBeyondRepair(left []*flotillav1.LocalReplica) bool {
+	return slices.ContainsFunc(left, func(l *flotillav1.LocalReplica) bool {
+		alone := slices.Equal(l.GetVoters(), []uint64{l.GetReplicaId()}) && len(l.GetOutgoing()) == 0
+		later := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
+		return l.GetDamaged() && alone && !slices.ContainsFunc(left, later)
+	})
+}
+
 // chooseReplica returns the replica on the node that the operator has named, or else the one with the best log.
-// If that one is damaged and a whole one has a worse log, either choice loses data, so the operator must choose.
+// It never chooses a damaged replica, nor a whole one with a worse log. Both lose data, so the operator must choose.
 func chooseReplica(left []*flotillav1.LocalReplica, c topology.RecoverGroup) (*flotillav1.LocalReplica, error) {
 	if c.Node != 0 {
 		i := slices.IndexFunc(left, func(l *flotillav1.LocalReplica) bool { return raft.NodeID(l.GetNodeId()) == c.Node })
@@ -146,11 +162,12 @@ func chooseReplica(left []*flotillav1.LocalReplica, c topology.RecoverGroup) (*f
 	best := slices.MaxFunc(left, compareLogs)
 	whole := slices.DeleteFunc(slices.Clone(left), (*flotillav1.LocalReplica).GetDamaged)
 	if len(whole) == 0 {
-		return best, nil
+		return nil, topology.Stalef("all remaining replicas of group %d are damaged, and the one on node %d has the latest log: "+
+			"choose a node with --from, first without --accept-loss", c.Group, best.GetNodeId())
 	}
 	bestWhole := slices.MaxFunc(whole, compareLogs)
 	if compareLogs(bestWhole, best) < 0 {
-		return nil, topology.Stalef("the replica of group %d on node %d has unreadable data, "+
+		return nil, topology.Stalef("the replica of group %d on node %d has damaged data, "+
 			"and the one on node %d may lack some of its writes: choose a node with --from, first without --accept-loss",
 			c.Group, best.GetNodeId(), bestWhole.GetNodeId())
 	}
@@ -171,4 +188,10 @@ func compareLogs(a, b *flotillav1.LocalReplica) int {
 	}
 	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.GetLastTerm(), b.GetLastTerm()),
 		cmp.Compare(a.GetLastIndex(), b.GetLastIndex()))
+}
+
+// RebuildState writes a state of the config group that is derived from a shard map, as of an index of its log. It is for
+// the recovery of a config group of which no replica can be read.
+func RebuildState(b *statestore.Batch, m *shardmap.Map, index raft.Index) error {
+	return topology.Rebuild(b, m, index, time.Now().UnixMilli())
 }

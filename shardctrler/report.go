@@ -86,7 +86,8 @@ func roleOf(m topology.ObservedMember, leader raft.ReplicaID) string {
 func localReplica(node raft.NodeID, st GroupStatus) *flotillav1.LocalReplica {
 	l := &flotillav1.LocalReplica{Group: uint64(st.Group), ReplicaId: uint64(st.Self), NodeId: uint64(node), Leads: st.IsLeader,
 		LastIndex: uint64(st.Last), LastTerm: uint64(st.LastTerm), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Suspect: st.Suspect,
-		Epoch: st.Membership.Epoch, Damaged: slices.Contains(st.Damaged, st.Self)}
+		Epoch: st.Membership.Epoch, Damaged: slices.Contains(st.Damaged, st.Self) || st.Halted,
+		Halted: st.Halted, Different: st.Different}
 	for _, m := range st.Membership.Voters {
 		l.Voters = append(l.Voters, uint64(m.Replica))
 	}

@@ -1,6 +1,7 @@
 package shardctrler
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -192,9 +193,12 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 	if r.Origin {
 		look = freshCheck
 	}
-	since := r.ChangesSince
+	since, trust := r.ChangesSince, c.maps.trusted()
 	for {
 		changed, viewChanged := c.maps.Changed(), (<-chan struct{})(nil)
+		if err := c.checkOrigin(r, trust); err != nil {
+			return err
+		}
 		if m := c.maps.Current(); m != nil && m != sent && (m.Revision > after || sent != nil) {
 			var w *flotillav1.ShardMap
 			if sent, w = c.maps.encode(since, r.Users); w == nil {
@@ -210,7 +214,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 		if r.Origin {
 			viewChanged = c.News()
 			if _, fresh := c.local(); !fresh {
-				return status.Error(codes.Unavailable, "this node has no up-to-date replica of the config group")
+				return cmp.Or(c.checkOrigin(r, trust), errNotFresh)
 			}
 		}
 		sleep(stream.Context(), look, changed, viewChanged, c.ctx.Done())

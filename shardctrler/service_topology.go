@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -111,6 +112,11 @@ func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.Cha
 		return topology.RemoveNode{Node: raft.NodeID(change.RemoveNode)}, nil
 	case *flotillav1.ChangeClusterRequest_RemakeShard:
 		return topology.RemakeShard{Shard: shardmap.ShardID(change.RemakeShard)}, nil
+	case *flotillav1.ChangeClusterRequest_FinishMove:
+		if !s.Has(protocol.Level5) {
+			return nil, topology.Stalef("this needs feature level %d: run flotilla upgrade finish", protocol.Level5)
+		}
+		return topology.FinishMove{Move: topology.OperationID(change.FinishMove)}, nil
 	case *flotillav1.ChangeClusterRequest_MoveShard:
 		return orderFromWire(change.MoveShard), nil
 	}

@@ -62,7 +62,7 @@ type leading struct {
 // leads reports whether this node leads the config group.
 func (c *Controller) leads() (leading, bool) {
 	id, host, machine := c.parts()
-	if host == nil || machine == nil {
+	if host == nil || machine == nil || machine.halted.Load() {
 		return leading{}, false
 	}
 	leader, term, known := host.Leader(raft.ConfigGroup)

@@ -127,7 +127,9 @@ func (s *Server) failure(host Host, id raft.GroupID, err error) *flotillav1.Resp
 		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: fmt.Sprintf("group %d has no quorum: %v", id, err)}
 	case errors.Is(err, multiraft.ErrTooLarge):
 		return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: err.Error()}
-	case errors.Is(err, multiraft.ErrNoGroup), errors.Is(err, multiraft.ErrStopped), errors.Is(err, multiraft.ErrDamaged):
+	case errors.Is(err, multiraft.ErrDamaged):
+		return s.haltedReplica(id)
+	case errors.Is(err, multiraft.ErrNoGroup), errors.Is(err, multiraft.ErrStopped):
 		return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: err.Error()}
 	}
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}
@@ -148,11 +150,11 @@ func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Resp
 	return r
 }
 
-// readFailed is the answer if the store cannot be read. If the store is damaged, the replica
-// hands over or the node stops, and another replica will answer. The store logs the damage.
+// readFailed is the answer if the store cannot be read. If the store is damaged, the client tries again
+// until the replica has handed over or is repaired. The store logs the damage.
 func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Response {
-	if statestore.IsDamage(err) {
-		return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "the replica's data is damaged"}
+	if statestore.IsDamage(err) || errors.Is(err, multiraft.ErrDamaged) {
+		return damaged("shard %d cannot be read on node %d", shard, g.server.options.Self())
 	}
 	g.server.logger.Error("a read failed", "group", g.id, "shard", shard, "error", err)
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}

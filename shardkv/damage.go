@@ -1,9 +1,19 @@
 package shardkv
 
 import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // ShardsIn returns, in ascending order, the shards whose keys are stored in the range [lo, hi) of this node's replica of
@@ -20,6 +30,9 @@ func (s *Server) ShardsIn(group raft.GroupID, lo, hi []byte) (shards []shardmap.
 	return shards, !machine.CoversOnlyKeys(lo, hi)
 }
 
+// Dispensable implements multiraft.ReplicaSpec.Dispensable. A group can lose the keys of clients, but not its own records.
+func Dispensable(keys statestore.KeyRange) bool { return machine.CoversOnlyKeys(keys.Lo, keys.Hi) }
+
 // hasCopy reports whether a group stores a shard. If the replica on this node cannot tell, the shard map decides.
 func (s *Server) hasCopy(id raft.GroupID, shard shardmap.ShardID) bool {
 	if g := s.group(id); g != nil {
@@ -27,4 +40,102 @@ func (s *Server) hasCopy(id raft.GroupID, shard shardmap.ShardID) bool {
 		return known && held.state != machine.ShardAbsent
 	}
 	return s.options.Owner == nil || s.options.Owner(shard) == id
+}
+
+// Halted reports whether this node has a replica of a group that serves nothing until it is repaired.
+func (s *Server) Halted(id raft.GroupID) bool {
+	g, ok := s.groups.Load(id)
+	return ok && g.(*group).machine.halted()
+}
+
+// view returns a view for a request that was admitted earlier. The replica may have halted since.
+func (g *group) view() (*statestore.View, error) {
+	if g.machine.halted() {
+		return nil, multiraft.ErrDamaged
+	}
+	return g.replica.View()
+}
+
+// noReplica is the answer if Server.group has returned nil.
+func (s *Server) noReplica(id uint64) *flotillav1.Response {
+	if s.Halted(raft.GroupID(id)) {
+		return s.haltedReplica(raft.GroupID(id))
+	}
+	return notHere(id)
+}
+
+func (s *Server) haltedReplica(id raft.GroupID) *flotillav1.Response {
+	return damaged("the replica of group %d on node %d waits for a repair", id, s.options.Self())
+}
+
+// damaged refuses a request that another replica, or this one after its repair, may be able to answer.
+func damaged(format string, args ...any) *flotillav1.Response {
+	return unavailable(protocol.Damaged + fmt.Sprintf(format, args...) + "; see flotilla status")
+}
+
+// refuseUnreadable keeps a write out of the log if the leader cannot read one of its keys. The write would halt each
+// replica with that damage, and if all have it, the group's other keys would be unavailable too. In a frame, only the
+// commands with such keys are skipped.
+func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
+	if raft.Damage(g.machine.damage.Load()) == raft.Whole || !r.Changes() || !g.leads() {
+		return nil
+	}
+	u := unreadableKeys{group: g, ranges: g.replica.Unreadable()}
+	var uses bool
+	switch {
+	case r.Frame != nil:
+		u.skipInFrame(r)
+	case r.Program != nil:
+		uses = slices.ContainsFunc(r.Program.Keys, u.has)
+	case r.Txn != nil:
+		uses = slices.ContainsFunc(r.Txn.Parts(), u.usedBy)
+	case r.Write != nil:
+		uses = u.usedBy(machine.TxnPart{Compares: r.Write.Compares, Ops: r.Write.Ops, Otherwise: r.Write.Otherwise})
+	}
+	if uses {
+		return damaged("a key in group %d cannot be read on node %d", g.id, g.server.options.Self())
+	}
+	return nil
+}
+
+// unreadableKeys are the keys that a replica cannot read.
+type unreadableKeys struct {
+	group  *group
+	ranges []statestore.KeyRange
+}
+
+func (u unreadableKeys) has(key []byte) bool {
+	shard := u.group.server.shardOf(key)
+	owner, _, _, _ := u.group.machine.owned.now(shard)
+	at := machine.AppendValueKey(nil, shard, owner.incarnation, key)
+	contains := func(r statestore.KeyRange) bool {
+		return bytes.Compare(r.Lo, at) <= 0 && (r.Hi == nil || bytes.Compare(at, r.Hi) < 0)
+	}
+	if len(key) == 0 || len(u.ranges) > 0 && !slices.ContainsFunc(u.ranges, contains) {
+		return false
+	}
+	_, _, err := u.group.replica.Get(at) // A range may contain readable keys, or may not be located yet.
+	return statestore.IsDamage(err)
+}
+
+func (u unreadableKeys) usedBy(p machine.TxnPart) bool {
+	uses := func(o machine.Op) bool { return u.has(o.Key) }
+	return slices.ContainsFunc(p.Ops, uses) || slices.ContainsFunc(p.Otherwise, uses) ||
+		slices.ContainsFunc(p.Compares, func(c machine.Compare) bool { return u.has(c.Key) })
+}
+
+func (u unreadableKeys) skipInFrame(r *requests.Request) {
+	if p := r.Program; p != nil {
+		for i := range p.Parts {
+			p.Parts[i].Skipped = p.Parts[i].Skipped || slices.ContainsFunc(p.Parts[i].Keys, u.has)
+		}
+		return
+	}
+	w := r.Frame.Write
+	w.Commands = bytes.Clone(w.Commands) // The client may send the frame again.
+	for _, c := range frame.All(w.Commands) {
+		if ops, _ := machine.AppendOps(nil, c); u.usedBy(machine.TxnPart{Ops: ops}) {
+			c.Skip()
+		}
+	}
 }

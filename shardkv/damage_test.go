@@ -2,9 +2,12 @@ package shardkv
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -54,4 +57,30 @@ func TestShardsIn(t *testing.T) {
 			t.Errorf("%q to %q: %s, want %s", test.lo, test.hi, got, test.want)
 		}
 	}
+}
+
+func TestAHaltedReplicaServesNothing(t *testing.T) {
+	serve(t, func(t *testing.T, b *bench) {
+		b.want(b.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+		s, m := b.server, b.host.rig.machine
+		backups := &backups{server: s, copies: func() Copies { return new(multiraft.Host) }}
+		stale, follower := ask(wireGet(keyIn(0))), ask(wireGet(keyIn(0)))
+		stale.Consistency, stale.StalenessMs, follower.Follower = flotillav1.Consistency_STALE, 60_000, true
+
+		m.SetDamage(raft.Halted)
+		_, watch := s.newWatch(&flotillav1.WatchRequest{Group: uint64(b.id)}, nil)
+		page, _ := s.Pull(t.Context(), &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(b.id), Migration: 1, Generation: 1})
+		_, _, backup := backups.replica("cluster", uint64(b.id))
+		for i, answer := range []any{b.do(stale), b.do(follower), watch, page, backup} {
+			if !strings.Contains(fmt.Sprint(answer), "data is damaged") {
+				t.Errorf("answer %d is %v", i, answer)
+			}
+		}
+		if s.CountKeys([]raft.GroupID{b.id}) != nil || s.ShardStatuses(b.id) != nil || s.Size(b.id) != nil {
+			t.Error("the replica counts its keys")
+		}
+
+		m.SetDamage(raft.Unreadable)
+		b.want(b.do(stale), flotillav1.Code_OK)
+	})
 }

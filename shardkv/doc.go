@@ -65,6 +65,12 @@
 // The history does not keep values over 64 KiB. The watch reads such a value from the store
 // if the key still has it; otherwise the watch ends with COMPACTED.
 //
+// # Damage
+//
+// A replica that has halted, or differs from its group, answers nothing from its state. One that has unreadable ranges
+// serves its other keys. A request that needs damaged data is answered UNAVAILABLE, and the client tries again until
+// another replica leads or the range is repaired. See damage.go.
+//
 // # Moves of shards
 //
 // Package shardkv/internal/moves decides the steps of a move and explains them. This package carries
@@ -72,6 +78,7 @@
 //
 //	move_target.go    drives the imports of the groups that this node leads, and carries out orders of the config group
 //	move_source.go    answers the target's questions
+//	move_compare.go   compares a moving shard among the replicas of its group
 //
 // A move delays few requests. The source proposes HandOff right after other requests of the
 // shard, and their answers already name the new group. Clients that write while HandOff is

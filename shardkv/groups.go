@@ -58,11 +58,11 @@ func (g *group) leads() bool {
 	return leads
 }
 
-// group returns the replica of a group, or nil. It hides one that has started without its state machine, because
-// that one would deny the moves and transactions that its store has.
+// group returns the replica of a group, or nil. It hides one that has halted, so that nothing is answered from its
+// state.
 func (s *Server) group(id raft.GroupID) *group {
 	g, ok := s.groups.Load(id)
-	if !ok || g.(*group).machine.unrestored.Load() {
+	if !ok || g.(*group).machine.halted() {
 		return nil
 	}
 	return g.(*group)
@@ -87,10 +87,10 @@ func (s *Server) sortedGroups() []*group {
 	return all
 }
 
-// Born reports whether the group's replica here knows its shards.
+// Born reports whether the group's replica here knows its shards, or did so before it halted.
 func (s *Server) Born(id raft.GroupID) bool {
-	g := s.group(id)
-	return g != nil && g.machine.Born()
+	g, ok := s.groups.Load(id)
+	return ok && g.(*group).machine.Born()
 }
 
 // BackedUp returns when the last complete backup of a group was made, in unix ms. It is 0 if there is none, or the group is not on this
@@ -105,8 +105,8 @@ func (s *Server) BackedUp(id raft.GroupID) int64 {
 // GroupLevel returns the feature level of a group, as this node's replica has applied it. It is 0
 // if the node has no replica of the group that is ready.
 func (s *Server) GroupLevel(id raft.GroupID) uint32 {
-	if g := s.group(id); g != nil {
-		return g.machine.level.Load()
+	if g, ok := s.groups.Load(id); ok {
+		return g.(*group).machine.level.Load()
 	}
 	return 0
 }

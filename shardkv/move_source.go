@@ -50,6 +50,8 @@ type pullRequest struct {
 	group  *group
 	later  func(func()) // runs something that may take long
 	done   func(*flotillav1.PullResponse)
+	// compared is how long the replicas were compared for this request.
+	compared time.Duration
 }
 
 func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*flotillav1.PullResponse)) {
@@ -59,14 +61,18 @@ func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("this is cluster %q, not %q", s.options.ClusterID(), q.GetClusterId())})
 		return
 	case host == nil || g == nil:
-		done(&flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: notHere(q.GetGroup()).Message})
+		done(&flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: s.noReplica(q.GetGroup()).Message})
 		return
 	case !g.leads():
 		leader, _, _ := (*host).Leader(g.id)
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
 	}
-	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, later: later, done: done}
+	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, later: later}
+	p.done = func(r *flotillav1.PullResponse) {
+		r.ComparedUs = p.compared.Microseconds()
+		done(r)
+	}
 	ok := func() { done(&flotillav1.PullResponse{}) }
 	switch q.GetWant() {
 	case flotillav1.PullRequest_WANT_CANCEL:
@@ -74,13 +80,7 @@ func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*
 	case flotillav1.PullRequest_WANT_TAKE_BACK:
 		p.propose(machine.MoveTakeBack, ok)
 	case flotillav1.PullRequest_WANT_DELETE:
-		begun := g.machine.movesNow().times[shardmap.ShardID(q.GetShard())].begun
-		p.propose(machine.MoveDeleteCopy, func() {
-			s.drivers.mu.Lock()
-			s.drivers.importers.RestAfterMove(g.id, begun, s.now())
-			s.drivers.mu.Unlock()
-			ok()
-		})
+		p.deleteCopy()
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
 		p.page()
 	default:
@@ -91,29 +91,82 @@ func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*
 // page answers with a page. Before that it commits BeginExport or HandOff, if the request needs
 // it.
 func (p *pullRequest) page() {
-	x, exporting := p.group.machine.movesNow().Exporting(shardmap.ShardID(p.GetShard()))
-	known := exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
+	x, known := p.export()
 	_, summed := x.Export.Digest()
-	read := func() { p.later(func() { p.answer(p.readPage(p.GetFrom())) }) }
+	read := func() { p.whenConfirmed(func() { p.answer(p.readPage(p.GetFrom())) }) }
 	switch {
 	case !known && p.GetWant() != flotillav1.PullRequest_WANT_SCAN:
-		// A new leader may not have applied the move's entries yet.
-		p.host.ReadIndex(p.group.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
-			if err != nil {
-				p.failed(err)
-				return
-			}
-			read()
-		})
+		p.whenCurrent(read)
 	case !known && p.rests():
 		p.busy("the group has just moved another shard, and pauses before the next move")
 	case !known, x.Export.Failed(): // after a failed DigestScan the entry changes nothing, but it starts another
 		p.propose(machine.MoveBeginExport, read)
 	case summed && p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && x.Record.State == machine.ShardExporting:
-		p.later(p.handOff)
+		p.whenConfirmed(p.handOff)
 	default:
 		read()
 	}
+}
+
+// export returns the state of the move, or false if this replica has not applied such an export.
+func (p *pullRequest) export() (machine.ExportStatus, bool) {
+	x, exporting := p.group.machine.movesNow().Exporting(shardmap.ShardID(p.GetShard()))
+	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
+}
+
+// whenCurrent calls then when this replica has applied all committed entries. A new leader may lack some of the move.
+func (p *pullRequest) whenCurrent(then func()) {
+	p.host.ReadIndex(p.group.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
+		if err != nil {
+			p.failed(err)
+			return
+		}
+		then()
+	})
+}
+
+// deleteCopy deletes the copy that was handed off, if a majority of the voters has what the target has begun to serve.
+func (p *pullRequest) deleteCopy() {
+	if p.GetForced() || !p.group.comparesReplicas() {
+		p.commitDelete()
+		return
+	}
+	p.whenCurrent(func() { p.whenConfirmed(p.deleteIfServed) })
+}
+
+// deleteIfServed deletes the copy if this replica's digest is the one that the target has activated.
+func (p *pullRequest) deleteIfServed() {
+	x, known := p.export()
+	digest, summed := x.Export.Digest()
+	wait := func() { p.busy("it computes the digest of its copy") }
+	switch {
+	case !known || x.Record.State != machine.ShardHandedOff || p.GetServed() == nil:
+		p.commitDelete() // There is no digest to compare, so the state machine decides.
+	case x.Export.Failed():
+		p.propose(machine.MoveBeginExport, wait)
+	case !summed:
+		wait()
+	case digest != moves.DigestOf(p.GetServed()):
+		p.done(&flotillav1.PullResponse{
+			Code: flotillav1.Code_BUSY, Agreement: flotillav1.PullResponse_AGREEMENT_ON_OTHER_COPY,
+		})
+	default:
+		p.commitDelete()
+	}
+}
+
+// commitDelete commits DeleteCopy, and begins the group's rest. Comparisons do not lengthen the rest.
+func (p *pullRequest) commitDelete() {
+	s, g, shard := p.server, p.group, shardmap.ShardID(p.GetShard())
+	begun := g.machine.movesNow().times[shard].begun
+	p.propose(machine.MoveDeleteCopy, func() {
+		if spent := g.machine.agreements.End(shard); !begun.IsZero() {
+			s.drivers.mu.Lock()
+			s.drivers.importers.RestAfterMove(g.id, begun.Add(spent), s.now())
+			s.drivers.mu.Unlock()
+		}
+		p.done(new(flotillav1.PullResponse))
+	})
 }
 
 // rests reports whether the group rests after its last move.
@@ -222,7 +275,7 @@ func (p *pullRequest) answer(r *flotillav1.PullResponse, err error) {
 func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	shard := shardmap.ShardID(p.GetShard())
 	now := p.group.machine.movesNow() // read before the view, so that the view includes everything that it shows
-	view, err := p.group.replica.View()
+	view, err := p.group.view()
 	if err != nil {
 		return nil, err
 	}

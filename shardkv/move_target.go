@@ -148,11 +148,13 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, x *machine.
 		})
 	case act.Entries != nil:
 		s.proposeImport(host, g, v, act.Entries)
+	case act.CompareReplicas > 0:
+		g.recheckImport(v, x, act.CompareReplicas)
 	case act.Compare != nil || act.CheckDigest:
 		s.background.run(func() {
 			differs, err := s.compareCopy(g, id, act.Compare)
 			if differs != "" {
-				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept, and the move waits for an operator", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", differs)
+				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", differs)
 			}
 			s.updateImporter(func(now time.Time) { v.Compared(now, act.Compare, differs, err) })
 		})
@@ -229,6 +231,9 @@ func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.Import
 		s.drivers.mu.Lock()
 		s.drivers.importers.SourceLost(moves.ImportID{Group: id, Shard: c.Shard, Move: c.ID})
 		s.drivers.mu.Unlock()
+	}
+	if order.GetForced() {
+		s.updateImporter(func(time.Time) { s.drivers.importers.Force(moves.ImportID{Group: id, Shard: c.Shard, Move: c.ID}) })
 	}
 	report, cancellable, err := s.moveReport(g, c)
 	if err != nil || report != nil && !(order.GetCancel() && cancellable) {

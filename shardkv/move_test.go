@@ -31,11 +31,11 @@ type twoGroups struct {
 	spoil func(*flotillav1.PullRequest, *flotillav1.PullResponse) (lost bool) // may change or lose an answer
 }
 
-func serveTwo(t *testing.T, test func(w *twoGroups, a, b *bench)) {
+func serveTwo(t *testing.T, test func(w *twoGroups, a, b *bench), change ...func(*Options)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		w := &twoGroups{T: t}
-		a, b := newBench(t, rigGroup, w.pull), newBench(t, otherGroup, w.pull)
+		a, b := newBench(t, rigGroup, w.pull, change...), newBench(t, otherGroup, w.pull, change...)
 		w.byID = map[raft.GroupID]*bench{rigGroup: a, otherGroup: b}
 		defer w.pulls.Wait()
 		defer a.server.Close()

@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
@@ -9,6 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -35,6 +38,10 @@ type Options struct {
 	// done once, from any goroutine, with nil if there was no answer. If Pull is nil, the
 	// groups of this node cannot take shards in.
 	Pull func(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse))
+	// Compare is multiraft.Host.CompareRange, so it does block. If it is nil, moves trust the leader's replica.
+	Compare func(context.Context, raft.GroupID, statestore.KeyRange) (multiraft.Comparison, error)
+	// Go starts a task that may block. Only a Manual server with Compare needs it.
+	Go func(task func())
 	// Send lets the node's client carry out a request, on whatever node. It calls done once, from any
 	// goroutine. If Send is nil, transactions on several shards are refused.
 	Send func(q *flotillav1.Request, done func(*flotillav1.Response, error))

@@ -24,6 +24,10 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 		shard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
 		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: shard}).Answers(r.frame)
 	}
+	if statestore.IsDamage(err) { // The client sends the commands one by one, so only those on damaged keys fail.
+		_, commands := frame.Check(r.frame, r.group.server.options.Shards())
+		answers, err = frame.Refusals(commands), nil
+	}
 	if err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return

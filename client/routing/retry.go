@@ -1,10 +1,12 @@
 package routing
 
 import (
+	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // Limits of a call's attempts.
@@ -30,6 +32,8 @@ type history struct {
 	message  string // that came with last
 	last     Cause  // why the last attempt failed
 	possible bool   // an attempt that has ended may have had an effect
+	// damage is the last message of a replica that has refused the call because of damaged data.
+	damage string
 
 	notLocal    bool // it must not be a local read, for example because one has failed
 	needsLeader bool // only the leader can run the commands, because they use keys of other groups
@@ -50,6 +54,9 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 	rule := ruleFor(cause)
 	h := &c.history
 	h.last, h.message = cause, message
+	if strings.HasPrefix(message, protocol.Damaged) {
+		h.damage = message
+	}
 	if r.localFailed(now, c, cause) {
 		return
 	}

@@ -76,6 +76,11 @@ func (c Cause) String() string {
 	return flotillav1.Code(c).String()
 }
 
+// leadsElsewhere reports whether a cause only says that another node has to be asked.
+func (c Cause) leadsElsewhere() bool {
+	return c == CauseUnsent || c == Cause(flotillav1.Code_NOT_LEADER)
+}
+
 // step is what to do after an attempt.
 type step uint8
 

@@ -354,6 +354,7 @@ func (t *transaction) trouble(h *history) {
 		h.attempts += p.step.history.attempts
 		if last := p.step.history.last; last != causeNone {
 			h.last, h.message = last, p.step.history.message
+			h.damage = p.step.history.damage
 		}
 	}
 }

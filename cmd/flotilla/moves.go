@@ -99,7 +99,7 @@ func newMoveCommand(g *globals) *cobra.Command {
 	return newParentCommand("move", "List, await and cancel moves of shards",
 		`List, await and cancel moves of shards between groups. "flotilla shard move"
 starts a move.`,
-		newMoveListCommand(g), newMoveWaitCommand(g), newMoveCancelCommand(g))
+		newMoveListCommand(g), newMoveWaitCommand(g), newMoveCancelCommand(g), newMoveFinishCommand(g))
 }
 
 func getMoves(ctx context.Context, g *globals, brief bool) (moves []*flotillav1.Move, planned uint64, err error) {
@@ -304,4 +304,39 @@ command fails; use "flotilla shard move" to move the shard back.`,
 			return nil
 		},
 	}
+}
+
+func newMoveFinishCommand(g *globals) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "finish ID",
+		Short: "End a move that keeps its old copies, and delete them",
+		Long: `A move deletes the old copies of its shard only if a majority of them agrees
+with the new copy. Otherwise it keeps them, and "flotilla status" warns. The
+new group serves the shard meanwhile, but the shard cannot move again.
+
+If nodes of the old group are down, start them: the move may then finish by
+itself. If not, the new group may have wrong values. The log of its leader
+names the first key that differs. Correct the keys, or restore them from a
+backup. Then run this command, which deletes the old copies for good.`,
+		Example: "  flotilla move finish 12 --accept-loss",
+		Args:    checkArgs,
+	}
+	accept := command.Flags().Bool("accept-loss", false, "delete the old copies, although they may be the only right ones")
+	command.RunE = func(c *cobra.Command, args []string) error {
+		id, err := number("ID", args[0])
+		if err != nil {
+			return err
+		}
+		if !*accept {
+			return fmt.Errorf("nothing was changed; add --accept-loss to delete the old copies of move %d, "+
+				"which may be the only right ones", id)
+		}
+		change := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_FinishMove{FinishMove: id}}
+		if _, err := ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, change); err != nil {
+			return err
+		}
+		fmt.Fprintf(c.OutOrStdout(), "move %d deletes its old copies; flotilla move wait %d waits for that\n", id, id)
+		return nil
+	}
+	return command
 }

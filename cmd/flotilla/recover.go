@@ -35,6 +35,12 @@ Step 2 cannot be undone. If a lost node comes back later, it deletes its old
 replicas of these groups. Writes that only these replicas had are then gone, and
 the node gets new replicas like any other.
 
+A damaged replica is used only if you name its node with --from. The group then
+keeps its wrong values, and deletes the keys that it cannot read: restore them
+from a backup. This also works for a group whose only replica is damaged. If the
+group's own records are unreadable, it stays damaged. Then stop the node, keep a
+copy of its data directory, and continue as if no replica were left.
+
 If no replica of a group is left, its keys are lost: see
 "flotilla group remove --help".
 
@@ -213,8 +219,13 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 		fmt.Fprintf(&b, "- the log on node %d is damaged: entries in the middle or at the end are missing\n", r.GetNode())
 	}
 	for _, l := range r.GetReplicas() {
-		if l.GetDamaged() {
-			fmt.Fprintf(&b, "- a part of the data on node %d is unreadable: a group that continues from there cannot copy it to new replicas\n", l.GetNodeId())
+		switch {
+		case l.GetDifferent():
+			fmt.Fprintf(&b, "- the data on node %d differs from what a majority had: "+
+				"a group that continues from there keeps the wrong values\n", l.GetNodeId())
+		case l.GetDamaged():
+			fmt.Fprintf(&b, "- a part of the data on node %d is unreadable: a group that continues from there deletes the keys "+
+				"in that part. If other records are affected, it stays damaged; see flotilla group recover --help\n", l.GetNodeId())
 		}
 	}
 	if len(r.GetMoving()) > 0 {

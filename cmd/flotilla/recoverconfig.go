@@ -30,9 +30,9 @@ their majority.
  2. Run the command on each data directory, with --data-dir only. It changes
     nothing, and shows the last entry of the config group on that node.
  3. Choose the node with the highest term, and among several of these the one
-    with the highest last entry. Leave out nodes whose log is damaged, unless
-    no other is left. Run the command there with --accept-loss. It prints the
-    command for step 4.
+    with the highest last entry. Leave out nodes whose log or state is damaged,
+    unless no other is left. Run the command there with --accept-loss, and for a
+    damaged state also with --use-damaged. It prints the command for step 4.
  4. Run that command on every other data directory.
  5. Start all nodes, and restart programs that use the Go client.
  6. Run "flotilla status". Recover groups without a leader with
@@ -50,6 +50,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 	}
 	dir := command.Flags().String("data-dir", "", "`DIR` with the data of a stopped node (required)")
 	accept := command.Flags().Bool("accept-loss", false, "continue the config group from this node, and accept that decisions may be lost")
+	useDamaged := command.Flags().Bool("use-damaged", false, "with --accept-loss, continue from this node although its state is damaged")
 	follow := command.Flags().String("follow", "", "make this node follow the recovery on another node; --accept-loss printed the `VALUE` there")
 	instead := command.Flags().Bool("instead", false, "with --follow, give up another recovery for which this node was prepared by mistake")
 	lastEntry := command.Flags().String("last-entry", "", "with --follow, refuse if this node has a later entry than `TERM:INDEX`, the last one of the recovered node")
@@ -92,7 +93,12 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		if !*accept {
 			return fmt.Errorf("nothing was changed; add --accept-loss to continue the config group from node %s", remains.Name)
 		}
-		what, err := node.RecoverConfig(*dir)
+		recoverConfig := node.RecoverConfig
+		if *useDamaged && remains.Damaged {
+			recoverConfig = node.RecoverDamagedConfig
+			remains.LastTerm, remains.Last = 0, 0 // No node with a whole replica follows without being asked.
+		}
+		what, err := recoverConfig(*dir)
 		if err != nil {
 			return err
 		}
@@ -106,7 +112,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 }
 
 // checkNoLaterLog returns an error if following a recovery would delete a later log of the config group than the
-// recovered node has. A damaged log does not count, because it is the last choice for a recovery.
+// recovered node has. A damaged log or state does not count, because it is the last choice for a recovery.
 func checkNoLaterLog(dir, follow, lastEntry string) error {
 	if follow == "" {
 		return usagef("--last-entry needs --follow")
@@ -123,8 +129,13 @@ func checkNoLaterLog(dir, follow, lastEntry string) error {
 	from, to, _ := strings.Cut(follow, "/")
 	sameHistory := r.ClusterID == from || r.ClusterID != to && strings.HasPrefix(r.Follow, from+"/")
 	later := r.LastTerm > term || r.LastTerm == term && r.Last > index
-	if !sameHistory || !later || r.Cut {
+	if !sameHistory || !later || r.Cut || r.Damaged {
 		return nil
+	}
+	if index == 0 {
+		return fmt.Errorf("nothing was changed: node %s has a whole replica, and the recovered node had a damaged one. "+
+			"If you have not started the nodes yet, recover from this one with --accept-loss, and let all others follow "+
+			"with --instead. To give up this replica, leave out --last-entry", r.Name)
 	}
 	return fmt.Errorf("nothing was changed: node %s has a later log (term %d, last entry %d) than the recovered node. "+
 		"If you have not started the nodes yet, recover from this one with --accept-loss, and let all others follow "+
@@ -149,6 +160,16 @@ func printRemains(out io.Writer, r *node.Remains) {
 	fmt.Fprintf(out, "replica of the config group: term %d, last entry %d, voters on nodes %s\n", r.LastTerm, r.Last, strings.Join(voters, ", "))
 	if r.Cut {
 		fmt.Fprintln(out, "its log is damaged: entries in the middle or at the end are missing")
+	}
+	switch {
+	case r.Damaged && r.Replayable:
+		fmt.Fprintln(out, "its state is damaged: --use-damaged computes it again from the log")
+	case r.Unreadable:
+		fmt.Fprintln(out, "its state is damaged and cannot be read: --use-damaged rebuilds it from the node's shard map.\n"+
+			"That keeps nodes, groups, shards and users. It loses events, pins, drains, and the settings groups,\n"+
+			"leader-zone and replace-after, and it turns balancing off")
+	case r.Damaged:
+		fmt.Fprintln(out, "its state is marked as damaged: with --use-damaged, users, settings or the shard map may be wrong")
 	}
 	if s := r.State; s.Initialised() {
 		fmt.Fprintf(out, "state as of entry %d (%s): %d nodes, %d groups and %d shards\n", s.Applied, time.UnixMilli(s.Time).UTC().Format(time.RFC3339), len(s.Nodes), len(s.Groups), len(s.Shards))

@@ -141,6 +141,13 @@ groups:
         annotations:
           summary: '{{ $value }} node(s) of {{ $labels.job }} are on probation because of their failures.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-on-probation
+      - alert: FlotillaMoveHeld
+        expr: sum by (job) (flotilla_moves_held) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} move(s) in {{ $labels.job }} cannot finish, because copies of a shard disagree.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-move-is-held
       - alert: FlotillaTransactionsWait
         expr: max by (job, for_group) (flotilla_transactions_wait_seconds) > 5
         for: 1m

@@ -61,7 +61,7 @@ func (h *Host) Damaged(key raft.ReplicaKey) {
 // halt stops applying after the state machine has failed with err. It returns false if the whole host has to stop.
 // Only the owner of the state machine may call it.
 func (r *replica) halt(err error) bool {
-	if !r.spec.HaltOnDamage || !r.state.Contain(err) {
+	if !r.spec.HaltOnDamage || !r.state.Different() && !r.state.Contain(err) {
 		return false
 	}
 	r.apply.halt()
@@ -99,6 +99,9 @@ func (r *replica) learnDamage() {
 		r.repair.since = h.now()
 	}
 	r.core.SetDamage(damage)
+	if observer, ok := r.machine.(DamageObserver); ok {
+		observer.SetDamage(damage)
+	}
 	r.tendDamage()
 	r.worker.touch(r)
 }

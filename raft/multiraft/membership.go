@@ -113,7 +113,8 @@ func (r *replica) answerChanges(err error, match func(jointChange) bool) {
 }
 
 // Recover makes the replica on this node the only voter of its group; see raft.Raft.Recover. It
-// returns before the change is durable. OnLeader tells when the replica leads.
+// returns before the change is durable. OnLeader tells when the replica leads. A damaged replica then keeps
+// what it can read, even if that is wrong; see ReplicaSpec.Dispensable.
 func (h *Host) Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) error {
 	r, ok := h.find(key.Group)
 	if !ok || r.key != key {
@@ -130,6 +131,7 @@ func (h *Host) Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) 
 			err = r.core.Recover(epoch, floor)
 			if err == nil {
 				r.worker.h.log.Warn("recovering the group from this replica alone", "group", key.Group, "replica", key.Replica, "epoch", epoch)
+				r.beginAcceptingDamage()
 			}
 			r.worker.touch(r)
 		}

@@ -77,6 +77,8 @@ type patchAttempts struct {
 	running   bool
 	failures  int
 	notBefore time.Time
+	// accepted is true if the next attempt is acceptDamage.
+	accepted bool
 }
 
 // Lost returns the unreadable ranges of this node's replica that no member could supply in the last attempt to repair
@@ -117,7 +119,7 @@ func (r *replica) patchIsDue() bool {
 	case r.core.Role() == raft.Leader && now.Sub(r.repair.since) < leaderPatchDelay:
 		return false
 	}
-	return r.core.Damage() != raft.Whole && r.core.Leader() != 0 && r.canPatch()
+	return r.core.Damage() != raft.Whole && r.core.Leader() != 0 && (r.repair.patch.accepted || r.canPatch())
 }
 
 // startPatch starts a patch if one is due.
@@ -128,11 +130,15 @@ func (r *replica) startPatch() {
 	}
 	r.repair.patch.running = true
 	membership := r.core.Membership()
-	members := membership.All()
+	attempt := func() error { return r.patch(h.patches.ctx, membership.All()) }
+	if r.repair.patch.accepted {
+		r.repair.patch.accepted = false
+		attempt = func() error { return r.whilePaused(r.acceptDamage) }
+	}
 	h.opts.Go(func() {
 		defer h.patches.end()
 		began := h.now()
-		err := r.patch(h.patches.ctx, members)
+		err := attempt()
 		if h.patches.ctx.Err() == nil {
 			r.worker.run(func() { r.patchEnded(h.now().Sub(began), err) })
 		}

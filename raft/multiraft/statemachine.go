@@ -28,6 +28,13 @@ type StateMachine interface {
 	Committed(index raft.Index)
 }
 
+// DamageObserver may be implemented by a StateMachine whose readers bypass the host.
+type DamageObserver interface {
+	// SetDamage is called whenever the condition of the replica changes. It may run at the same time as the other
+	// methods, and must not block.
+	SetDamage(raft.Damage)
+}
+
 // Applied is one command entry.
 type Applied struct {
 	Index    raft.Index
@@ -59,6 +66,9 @@ type ReplicaSpec struct {
 	// stops. It needs statestore.Options.OnDamage. The next call of the state machine is Restored, which must discard
 	// whatever the failed call has left in memory.
 	HaltOnDamage bool
+	// Dispensable reports whether the state machine can continue without the records in a range. Host.Recover deletes
+	// such a range if it is unreadable. It may be nil.
+	Dispensable func(statestore.KeyRange) bool
 	// NewStateMachine is called once, by Start.
 	NewStateMachine func(*statestore.Replica) StateMachine
 }

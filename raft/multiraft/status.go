@@ -40,6 +40,8 @@ type GroupStatus struct {
 	Installing bool // the replica is receiving a snapshot
 	Members    []MemberStatus
 	Damage     raft.Damage
+	// Different is true if the replica is marked as different from its group.
+	Different bool
 }
 
 // MemberStatus describes a member of a group. Only the leader knows Match of other members.
@@ -122,6 +124,7 @@ func (r *replica) status() GroupStatus {
 		Waiting:    proposals + len(r.queuedProposals),
 		Installing: r.installing,
 		Damage:     r.core.Damage(),
+		Different:  r.state.Different(),
 	}
 	for _, m := range s.Membership.All() {
 		member := MemberStatus{Member: m, Learner: !s.Membership.IsVoter(m.Replica), Alive: r.worker.h.alive(m.Node)}

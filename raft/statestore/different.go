@@ -17,11 +17,19 @@ var errNoMarks = errors.New("this store cannot mark replicas")
 const differentName = "DIFFERENT-%d-%d"
 
 // MarkDifferent durably records that the replica has wrong data with right checksums. It then counts as damaged too.
-// Only an Install or Destroy removes the mark. MarkDifferent needs Options.OnDamage.
+// Only an Install, Destroy or AcceptDifference removes the mark. MarkDifferent needs Options.OnDamage.
 func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
 
 // CanBeMarked reports whether the store marks damaged and different replicas; see Options.OnDamage.
 func (r *Replica) CanBeMarked() bool { return r.engine.contains() }
+
+// AcceptDifference removes the mark of MarkDifferent, and keeps the data. It is for the last replica of a group.
+func (r *Replica) AcceptDifference() error {
+	if !r.Different() {
+		return nil
+	}
+	return r.engine.acceptDifference(r.id)
+}
 
 // Different reports whether the replica is marked as different.
 func (r *Replica) Different() bool { return r.engine.different().has(r.id) }
@@ -47,6 +55,15 @@ func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
 		e.damaged().add(id)
 		e.damage.onDamage(id)
 		return nil
+	})
+}
+
+func (e *pebbleEngine) acceptDifference(id raft.ReplicaKey) error {
+	return e.damage.inTurn(func() error {
+		if err := e.unmarkDifferent(id); err != nil {
+			return err
+		}
+		return e.unmarkIfWhole(id)
 	})
 }
 
@@ -86,5 +103,15 @@ func (e modelEngine) markDifferent(id raft.ReplicaKey) error {
 	e.different().add(id)
 	e.damaged().add(id)
 	onDamage(id)
+	return nil
+}
+
+func (e modelEngine) acceptDifference(id raft.ReplicaKey) error {
+	e.model.mu.Lock()
+	defer e.model.mu.Unlock()
+	e.different().remove(id)
+	if !e.model.damage.located.overlaps(spanOf(id)) {
+		e.damaged().remove(id)
+	}
 	return nil
 }

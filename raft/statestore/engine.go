@@ -47,6 +47,7 @@ type engine interface {
 	// different has the replicas that markDifferent has marked.
 	different() *marks
 	markDifferent(id raft.ReplicaKey) error
+	acceptDifference(id raft.ReplicaKey) error
 
 	// level is the feature level that the store is prepared for. prepare raises it durably.
 	level() uint32

@@ -9,7 +9,7 @@ func allMutants() []*mutant {
 		crowdMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
-		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), fileMutants(),
+		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), fileMutants(), wrongCopyMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(),

@@ -81,4 +81,4 @@ func (w *world) begin(f func(), settle func()) {
 }
 
 // wait suspends the current task. It returns false if the simulation has ended.
-func (w *world) wait(d time.Duration) bool { return w.running.yield(d) }
+func (w *world) wait(d time.Duration) bool { return w.running != nil && w.running.yield(d) }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -132,12 +133,16 @@ func (n *node) start() {
 		Address:   n.addressOf,
 		HasQuorum: n.hasQuorum,
 		Pull:      n.pull,
-		Send:      n.request,
-		Owner:     n.ownerOf,
-		Logger:    n.logger(),
-		Random:    rand.New(rand.NewPCG(w.options.Seed, uint64(n.place)<<32|n.boot)).Uint64,
-		Manual:    true,
-		Limits:    w.profile.shardLimits(),
+		Compare: func(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
+			return life.host.CompareRange(ctx, id, keys)
+		},
+		Go:     func(f func()) { w.begin(f, n.settleLife(life)) },
+		Send:   n.request,
+		Owner:  n.ownerOf,
+		Logger: n.logger(),
+		Random: rand.New(rand.NewPCG(w.options.Seed, uint64(n.place)<<32|n.boot)).Uint64,
+		Manual: true,
+		Limits: w.profile.shardLimits(),
 	})
 	w.note("start", n.place, n.boot, uint64(n.id), nil)
 	w.raft.restarted(n)
@@ -164,7 +169,7 @@ func (n *node) openHost() {
 	})
 	host, err := multiraft.Open(multiraft.Options{
 		Self: n.id, Log: watchedLog{n.store, n}, States: life.data, Transport: n, Manual: true, Workers: 2,
-		Clock: n.clock, Wall: n.wall,
+		Clock: n.clock, Wall: n.wall, Sleep: caller{n, life}.sleep, Peers: caller{n, life}.peer,
 		Go:        func(f func()) { w.begin(f, n.settleLife(life)) },
 		Rand:      rand.New(rand.NewPCG(uint64(n.place), n.boot)),
 		Logger:    n.logger(),

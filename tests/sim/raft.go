@@ -404,7 +404,17 @@ func (m watchedMachine) Restored(r *statestore.Replica) error {
 	}
 	applied, _, _, err := r.Applied()
 	m.n.w.levels.has(m.n, r.ID().Group, applied)
+	if v := m.n.w.raft.group(r.ID().Group).log(r.ID().Replica); m.n.w.options.Unreadable {
+		v.applied = applied // A halted replica repeats the batch that has failed.
+	}
 	return err
+}
+
+// SetDamage implements multiraft.DamageObserver.
+func (m watchedMachine) SetDamage(d raft.Damage) {
+	if observer, ok := m.StateMachine.(multiraft.DamageObserver); ok {
+		observer.SetDamage(d)
+	}
 }
 
 // stampAhead is how much a correct clock may be ahead in a run, in which clocks

@@ -400,7 +400,9 @@ type WatchMapRequest struct {
 	Users         bool                   `protobuf:"varint,3,opt,name=users,proto3" json:"users,omitempty"`                                      // the maps have the users; only nodes may ask for that
 	// If set, maps may come as changes. It is the digest of the map that the caller has; 0: it has none.
 	// Releases up to 0.3.0 ignore this, and send whole maps.
-	ChangesSince  *uint64 `protobuf:"fixed64,4,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
+	ChangesSince *uint64 `protobuf:"fixed64,4,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
+	// With origin, send no map at all unless the node's replica of the config group is up to date.
+	OnlyFresh     bool `protobuf:"varint,5,opt,name=only_fresh,json=onlyFresh,proto3" json:"only_fresh,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -461,6 +463,13 @@ func (x *WatchMapRequest) GetChangesSince() uint64 {
 		return *x.ChangesSince
 	}
 	return 0
+}
+
+func (x *WatchMapRequest) GetOnlyFresh() bool {
+	if x != nil {
+		return x.OnlyFresh
+	}
+	return false
 }
 
 type ShardMap struct {
@@ -3841,12 +3850,14 @@ func (x *Recover) GetFloor() uint64 {
 // ImportShard has a group take a shard over; the operation's id is the move's.
 // Repeated, it tells how the move stands.
 type ImportShard struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"` // that the shard has at its source
-	FromGroup     uint64                 `protobuf:"varint,3,opt,name=from_group,json=fromGroup,proto3" json:"from_group,omitempty"`
-	Cancel        bool                   `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`                           // end the move, if that is still possible
-	SourceLost    bool                   `protobuf:"varint,5,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"` // the source has gone back to an earlier state: it may not know of the move any more
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Shard      uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"` // that the shard has at its source
+	FromGroup  uint64                 `protobuf:"varint,3,opt,name=from_group,json=fromGroup,proto3" json:"from_group,omitempty"`
+	Cancel     bool                   `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`                           // end the move, if that is still possible
+	SourceLost bool                   `protobuf:"varint,5,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"` // the source has gone back to an earlier state: it may not know of the move any more
+	// An operator has allowed the source to delete its copy, even if it differs from the target's.
+	Forced        bool `protobuf:"varint,6,opt,name=forced,proto3" json:"forced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3916,6 +3927,13 @@ func (x *ImportShard) GetSourceLost() bool {
 	return false
 }
 
+func (x *ImportShard) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
+}
+
 // MoveReport is how a move stands as the leader of its target has it.
 type MoveReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3928,6 +3946,8 @@ type MoveReport struct {
 	PauseUs       int64                  `protobuf:"varint,7,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"`                   // 0: unknown
 	CancelRefused bool                   `protobuf:"varint,8,opt,name=cancel_refused,json=cancelRefused,proto3" json:"cancel_refused,omitempty"` // the shard was handed off before the wish to cancel came
 	Attempt       uint64                 `protobuf:"varint,9,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// The source compares its replicas, and makes progress.
+	Comparing     bool `protobuf:"varint,10,opt,name=comparing,proto3" json:"comparing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4023,6 +4043,13 @@ func (x *MoveReport) GetAttempt() uint64 {
 		return x.Attempt
 	}
 	return 0
+}
+
+func (x *MoveReport) GetComparing() bool {
+	if x != nil {
+		return x.Comparing
+	}
+	return false
 }
 
 type TransferLeader struct {
@@ -4813,6 +4840,7 @@ type ChangeClusterRequest struct {
 	//	*ChangeClusterRequest_RecoverGroup
 	//	*ChangeClusterRequest_RemakeShard
 	//	*ChangeClusterRequest_MoveShard
+	//	*ChangeClusterRequest_FinishMove
 	Change        isChangeClusterRequest_Change `protobuf_oneof:"change"`
 	DryRun        bool                          `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                 // change nothing, and tell what would move
 	AddNodes      []string                      `protobuf:"bytes,7,rep,name=add_nodes,json=addNodes,proto3" json:"add_nodes,omitempty"`            // dry run: zones of nodes that join
@@ -4931,6 +4959,15 @@ func (x *ChangeClusterRequest) GetMoveShard() *MoveShardRequest {
 	return nil
 }
 
+func (x *ChangeClusterRequest) GetFinishMove() uint64 {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_FinishMove); ok {
+			return x.FinishMove
+		}
+	}
+	return 0
+}
+
 func (x *ChangeClusterRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
@@ -4995,6 +5032,11 @@ type ChangeClusterRequest_MoveShard struct {
 	MoveShard *MoveShardRequest `protobuf:"bytes,12,opt,name=move_shard,json=moveShard,proto3,oneof"`
 }
 
+type ChangeClusterRequest_FinishMove struct {
+	// The move with this id deletes its old copies without comparing them.
+	FinishMove uint64 `protobuf:"varint,13,opt,name=finish_move,json=finishMove,proto3,oneof"`
+}
+
 func (*ChangeClusterRequest_AddGroups) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_RemoveGroup) isChangeClusterRequest_Change() {}
@@ -5010,6 +5052,8 @@ func (*ChangeClusterRequest_RecoverGroup) isChangeClusterRequest_Change() {}
 func (*ChangeClusterRequest_RemakeShard) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_MoveShard) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_FinishMove) isChangeClusterRequest_Change() {}
 
 // RecoverGroup has a group whose majority is lost for good go on from one
 // replica.
@@ -5220,20 +5264,24 @@ func (x *Recovery) GetMoving() []uint64 {
 
 // LocalReplica is a replica as its node has it.
 type LocalReplica struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	ReplicaId     uint64                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	LastIndex     uint64                 `protobuf:"varint,4,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"` // of the log
-	LastTerm      uint64                 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`    // of that entry
-	Commit        uint64                 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
-	Applied       uint64                 `protobuf:"varint,7,opt,name=applied,proto3" json:"applied,omitempty"`
-	Suspect       bool                   `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"` // its log was cut
-	Leads         bool                   `protobuf:"varint,9,opt,name=leads,proto3" json:"leads,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"` // of the membership in effect here
-	Voters        []uint64               `protobuf:"varint,11,rep,packed,name=voters,proto3" json:"voters,omitempty"`
-	Outgoing      []uint64               `protobuf:"varint,12,rep,packed,name=outgoing,proto3" json:"outgoing,omitempty"` // voters of before, of a joint membership
-	Damaged       bool                   `protobuf:"varint,13,opt,name=damaged,proto3" json:"damaged,omitempty"`          // a part of its data is unreadable
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Group     uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	ReplicaId uint64                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	NodeId    uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	LastIndex uint64                 `protobuf:"varint,4,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"` // of the log
+	LastTerm  uint64                 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`    // of that entry
+	Commit    uint64                 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
+	Applied   uint64                 `protobuf:"varint,7,opt,name=applied,proto3" json:"applied,omitempty"`
+	Suspect   bool                   `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"` // its log was cut
+	Leads     bool                   `protobuf:"varint,9,opt,name=leads,proto3" json:"leads,omitempty"`
+	Epoch     uint64                 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"` // of the membership in effect here
+	Voters    []uint64               `protobuf:"varint,11,rep,packed,name=voters,proto3" json:"voters,omitempty"`
+	Outgoing  []uint64               `protobuf:"varint,12,rep,packed,name=outgoing,proto3" json:"outgoing,omitempty"` // voters of before, of a joint membership
+	Damaged   bool                   `protobuf:"varint,13,opt,name=damaged,proto3" json:"damaged,omitempty"`          // a part of its data is unreadable or wrong
+	// A halted replica is damaged, and applies no entries.
+	Halted bool `protobuf:"varint,14,opt,name=halted,proto3" json:"halted,omitempty"`
+	// A different replica has halted because a majority had other data.
+	Different     bool `protobuf:"varint,15,opt,name=different,proto3" json:"different,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5355,6 +5403,20 @@ func (x *LocalReplica) GetOutgoing() []uint64 {
 func (x *LocalReplica) GetDamaged() bool {
 	if x != nil {
 		return x.Damaged
+	}
+	return false
+}
+
+func (x *LocalReplica) GetHalted() bool {
+	if x != nil {
+		return x.Halted
+	}
+	return false
+}
+
+func (x *LocalReplica) GetDifferent() bool {
+	if x != nil {
+		return x.Different
 	}
 	return false
 }
@@ -6033,12 +6095,14 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\rGetMapRequest\x12\"\n" +
 	"\flinearizable\x18\x01 \x01(\bR\flinearizable\x12(\n" +
 	"\rchanges_since\x18\x02 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
-	"\x0e_changes_since\"\xa2\x01\n" +
+	"\x0e_changes_since\"\xc1\x01\n" +
 	"\x0fWatchMapRequest\x12%\n" +
 	"\x0eafter_revision\x18\x01 \x01(\x04R\rafterRevision\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\bR\x06origin\x12\x14\n" +
 	"\x05users\x18\x03 \x01(\bR\x05users\x12(\n" +
-	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
+	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"only_fresh\x18\x05 \x01(\bR\tonlyFreshB\x10\n" +
 	"\x0e_changes_since\"\xa0\x04\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
@@ -6359,7 +6423,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\aRecover\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
-	"\x05floor\x18\x03 \x01(\x04R\x05floor\"\x9b\x01\n" +
+	"\x05floor\x18\x03 \x01(\x04R\x05floor\"\xb3\x01\n" +
 	"\vImportShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x1e\n" +
 	"\n" +
@@ -6369,7 +6433,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"from_group\x18\x03 \x01(\x04R\tfromGroup\x12\x16\n" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12\x1f\n" +
 	"\vsource_lost\x18\x05 \x01(\bR\n" +
-	"sourceLost\"\x85\x02\n" +
+	"sourceLost\x12\x16\n" +
+	"\x06forced\x18\x06 \x01(\bR\x06forced\"\xa3\x02\n" +
 	"\n" +
 	"MoveReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -6383,7 +6448,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"bytesTotal\x12\x19\n" +
 	"\bpause_us\x18\a \x01(\x03R\apauseUs\x12%\n" +
 	"\x0ecancel_refused\x18\b \x01(\bR\rcancelRefused\x12\x18\n" +
-	"\aattempt\x18\t \x01(\x04R\aattempt\")\n" +
+	"\aattempt\x18\t \x01(\x04R\aattempt\x12\x1c\n" +
+	"\tcomparing\x18\n" +
+	" \x01(\bR\tcomparing\")\n" +
 	"\x0eTransferLeader\x12\x17\n" +
 	"\ato_node\x18\x01 \x01(\x04R\x06toNode\"F\n" +
 	"\x10ChangeMembership\x122\n" +
@@ -6445,7 +6512,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x0e \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xe3\x03\n" +
+	"\x05begun\x18\x0f \x01(\tR\x05begun\"\x86\x04\n" +
 	"\x14ChangeClusterRequest\x12\x1f\n" +
 	"\n" +
 	"add_groups\x18\x01 \x01(\rH\x00R\taddGroups\x12#\n" +
@@ -6459,7 +6526,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	" \x01(\v2\x19.flotilla.v1.RecoverGroupH\x00R\frecoverGroup\x12#\n" +
 	"\fremake_shard\x18\v \x01(\x04H\x00R\vremakeShard\x12>\n" +
 	"\n" +
-	"move_shard\x18\f \x01(\v2\x1d.flotilla.v1.MoveShardRequestH\x00R\tmoveShard\x12\x17\n" +
+	"move_shard\x18\f \x01(\v2\x1d.flotilla.v1.MoveShardRequestH\x00R\tmoveShard\x12!\n" +
+	"\vfinish_move\x18\r \x01(\x04H\x00R\n" +
+	"finishMove\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tadd_nodes\x18\a \x03(\tR\baddNodes\x12\x1d\n" +
 	"\n" +
@@ -6482,7 +6551,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\breplicas\x18\x03 \x03(\v2\x19.flotilla.v1.LocalReplicaR\breplicas\x12\x1d\n" +
 	"\n" +
 	"lost_nodes\x18\x04 \x03(\x04R\tlostNodes\x12\x16\n" +
-	"\x06moving\x18\x05 \x03(\x04R\x06moving\"\xde\x02\n" +
+	"\x06moving\x18\x05 \x03(\x04R\x06moving\"\x94\x03\n" +
 	"\fLocalReplica\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1d\n" +
 	"\n" +
@@ -6499,7 +6568,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06voters\x18\v \x03(\x04R\x06voters\x12\x1a\n" +
 	"\boutgoing\x18\f \x03(\x04R\boutgoing\x12\x18\n" +
-	"\adamaged\x18\r \x01(\bR\adamaged\"\xb3\x02\n" +
+	"\adamaged\x18\r \x01(\bR\adamaged\x12\x16\n" +
+	"\x06halted\x18\x0e \x01(\bR\x06halted\x12\x1c\n" +
+	"\tdifferent\x18\x0f \x01(\bR\tdifferent\"\xb3\x02\n" +
 	"\tForesight\x120\n" +
 	"\x06shards\x18\x01 \x03(\v2\x18.flotilla.v1.ShardChangeR\x06shards\x126\n" +
 	"\breplicas\x18\x02 \x03(\v2\x1a.flotilla.v1.ReplicaChangeR\breplicas\x123\n" +
@@ -6790,6 +6861,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_RecoverGroup)(nil),
 		(*ChangeClusterRequest_RemakeShard)(nil),
 		(*ChangeClusterRequest_MoveShard)(nil),
+		(*ChangeClusterRequest_FinishMove)(nil),
 	}
 	file_flotilla_v1_cluster_proto_msgTypes[68].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),

@@ -79,18 +79,80 @@ func (PullRequest_Want) EnumDescriptor() ([]byte, []int) {
 	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{0, 0}
 }
 
+// Agreement explains a BUSY that concerns the comparison of the source's replicas.
+type PullResponse_Agreement int32
+
+const (
+	PullResponse_AGREEMENT_UNSPECIFIED PullResponse_Agreement = 0
+	// The comparison has made progress, and the next request continues it.
+	PullResponse_AGREEMENT_PARTIAL PullResponse_Agreement = 1
+	// No majority of the voters has confirmed the leader's copy.
+	PullResponse_AGREEMENT_MISSING PullResponse_Agreement = 2
+	// A majority agrees on a copy, but the target serves another one.
+	PullResponse_AGREEMENT_ON_OTHER_COPY PullResponse_Agreement = 3
+)
+
+// Enum value maps for PullResponse_Agreement.
+var (
+	PullResponse_Agreement_name = map[int32]string{
+		0: "AGREEMENT_UNSPECIFIED",
+		1: "AGREEMENT_PARTIAL",
+		2: "AGREEMENT_MISSING",
+		3: "AGREEMENT_ON_OTHER_COPY",
+	}
+	PullResponse_Agreement_value = map[string]int32{
+		"AGREEMENT_UNSPECIFIED":   0,
+		"AGREEMENT_PARTIAL":       1,
+		"AGREEMENT_MISSING":       2,
+		"AGREEMENT_ON_OTHER_COPY": 3,
+	}
+)
+
+func (x PullResponse_Agreement) Enum() *PullResponse_Agreement {
+	p := new(PullResponse_Agreement)
+	*p = x
+	return p
+}
+
+func (x PullResponse_Agreement) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PullResponse_Agreement) Descriptor() protoreflect.EnumDescriptor {
+	return file_flotilla_v1_migration_proto_enumTypes[1].Descriptor()
+}
+
+func (PullResponse_Agreement) Type() protoreflect.EnumType {
+	return &file_flotilla_v1_migration_proto_enumTypes[1]
+}
+
+func (x PullResponse_Agreement) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PullResponse_Agreement.Descriptor instead.
+func (PullResponse_Agreement) EnumDescriptor() ([]byte, []int) {
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{1, 0}
+}
+
 type PullRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`                    // the source
-	ToGroup       uint64                 `protobuf:"varint,3,opt,name=to_group,json=toGroup,proto3" json:"to_group,omitempty"` // the target
-	Shard         uint64                 `protobuf:"varint,4,opt,name=shard,proto3" json:"shard,omitempty"`
-	Migration     uint64                 `protobuf:"varint,5,opt,name=migration,proto3" json:"migration,omitempty"`
-	Generation    uint64                 `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"` // that the shard has at the source
-	Want          PullRequest_Want       `protobuf:"varint,7,opt,name=want,proto3,enum=flotilla.v1.PullRequest_Want" json:"want,omitempty"`
-	From          []byte                 `protobuf:"bytes,8,opt,name=from,proto3" json:"from,omitempty"`
-	BytesMax      uint32                 `protobuf:"varint,9,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"` // of items, about; 0: the source's default
-	Moment        int64                  `protobuf:"varint,10,opt,name=moment,proto3" json:"moment,omitempty"`                    // the target's; see Response.moment
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Group      uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`                    // the source
+	ToGroup    uint64                 `protobuf:"varint,3,opt,name=to_group,json=toGroup,proto3" json:"to_group,omitempty"` // the target
+	Shard      uint64                 `protobuf:"varint,4,opt,name=shard,proto3" json:"shard,omitempty"`
+	Migration  uint64                 `protobuf:"varint,5,opt,name=migration,proto3" json:"migration,omitempty"`
+	Generation uint64                 `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"` // that the shard has at the source
+	Want       PullRequest_Want       `protobuf:"varint,7,opt,name=want,proto3,enum=flotilla.v1.PullRequest_Want" json:"want,omitempty"`
+	From       []byte                 `protobuf:"bytes,8,opt,name=from,proto3" json:"from,omitempty"`
+	BytesMax   uint32                 `protobuf:"varint,9,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"` // of items, about; 0: the source's default
+	Moment     int64                  `protobuf:"varint,10,opt,name=moment,proto3" json:"moment,omitempty"`                    // the target's; see Response.moment
+	// The round rises whenever the target has found a difference. The source then compares its replicas again.
+	Round uint64 `protobuf:"varint,11,opt,name=round,proto3" json:"round,omitempty"`
+	// WANT_DELETE names the digests with which the target has begun to serve. They are absent below feature level 5.
+	Served *HandedOff `protobuf:"bytes,12,opt,name=served,proto3" json:"served,omitempty"`
+	// An operator has allowed WANT_DELETE without a comparison.
+	Forced        bool `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -195,6 +257,27 @@ func (x *PullRequest) GetMoment() int64 {
 	return 0
 }
 
+func (x *PullRequest) GetRound() uint64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
+func (x *PullRequest) GetServed() *HandedOff {
+	if x != nil {
+		return x.Served
+	}
+	return nil
+}
+
+func (x *PullRequest) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
+}
+
 type PullResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"` // OK, NOT_LEADER, UNAVAILABLE, UNKNOWN, BUSY, or INVALID
@@ -210,11 +293,14 @@ type PullResponse struct {
 	Checksum   uint64                 `protobuf:"varint,11,opt,name=checksum,proto3" json:"checksum,omitempty"` // xxhash64 over the items, in order
 	// ended: the source's log has decided that it will never do this. Nothing else
 	// that is refused may end a move: the shard could be handed off already.
-	Ended         bool   `protobuf:"varint,13,opt,name=ended,proto3" json:"ended,omitempty"`
-	Frozen        bool   `protobuf:"varint,12,opt,name=frozen,proto3" json:"frozen,omitempty"` // the page is of the copy as it was handed off: nothing changes it
-	Total         uint64 `protobuf:"varint,14,opt,name=total,proto3" json:"total,omitempty"`   // bytes of the copy; 0: not known yet
-	Level         uint32 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`   // feature level of the source's log; 0: 1
-	Moment        int64  `protobuf:"varint,16,opt,name=moment,proto3" json:"moment,omitempty"` // the source's; see Response.moment
+	Ended     bool                   `protobuf:"varint,13,opt,name=ended,proto3" json:"ended,omitempty"`
+	Frozen    bool                   `protobuf:"varint,12,opt,name=frozen,proto3" json:"frozen,omitempty"` // the page is of the copy as it was handed off: nothing changes it
+	Total     uint64                 `protobuf:"varint,14,opt,name=total,proto3" json:"total,omitempty"`   // bytes of the copy; 0: not known yet
+	Level     uint32                 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`   // feature level of the source's log; 0: 1
+	Moment    int64                  `protobuf:"varint,16,opt,name=moment,proto3" json:"moment,omitempty"` // the source's; see Response.moment
+	Agreement PullResponse_Agreement `protobuf:"varint,17,opt,name=agreement,proto3,enum=flotilla.v1.PullResponse_Agreement" json:"agreement,omitempty"`
+	// This is how long the source has compared its replicas for this request.
+	ComparedUs    int64 `protobuf:"varint,18,opt,name=compared_us,json=comparedUs,proto3" json:"compared_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -357,6 +443,20 @@ func (x *PullResponse) GetLevel() uint32 {
 func (x *PullResponse) GetMoment() int64 {
 	if x != nil {
 		return x.Moment
+	}
+	return 0
+}
+
+func (x *PullResponse) GetAgreement() PullResponse_Agreement {
+	if x != nil {
+		return x.Agreement
+	}
+	return PullResponse_AGREEMENT_UNSPECIFIED
+}
+
+func (x *PullResponse) GetComparedUs() int64 {
+	if x != nil {
+		return x.ComparedUs
 	}
 	return 0
 }
@@ -664,7 +764,7 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\x9f\x03\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xfd\x03\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -679,14 +779,17 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x04from\x18\b \x01(\fR\x04from\x12\x1b\n" +
 	"\tbytes_max\x18\t \x01(\rR\bbytesMax\x12\x16\n" +
 	"\x06moment\x18\n" +
-	" \x01(\x03R\x06moment\"p\n" +
+	" \x01(\x03R\x06moment\x12\x14\n" +
+	"\x05round\x18\v \x01(\x04R\x05round\x12.\n" +
+	"\x06served\x18\f \x01(\v2\x16.flotilla.v1.HandedOffR\x06served\x12\x16\n" +
+	"\x06forced\x18\r \x01(\bR\x06forced\"p\n" +
 	"\x04Want\x12\r\n" +
 	"\tWANT_SCAN\x10\x00\x12\x10\n" +
 	"\fWANT_TOUCHED\x10\x01\x12\x11\n" +
 	"\rWANT_HAND_OFF\x10\x02\x12\x0f\n" +
 	"\vWANT_CANCEL\x10\x03\x12\x12\n" +
 	"\x0eWANT_TAKE_BACK\x10\x04\x12\x0f\n" +
-	"\vWANT_DELETE\x10\x05\"\xc1\x03\n" +
+	"\vWANT_DELETE\x10\x05\"\x98\x05\n" +
 	"\fPullResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -705,7 +808,15 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x06frozen\x18\f \x01(\bR\x06frozen\x12\x14\n" +
 	"\x05total\x18\x0e \x01(\x04R\x05total\x12\x14\n" +
 	"\x05level\x18\x0f \x01(\rR\x05level\x12\x16\n" +
-	"\x06moment\x18\x10 \x01(\x03R\x06moment\"\x92\x02\n" +
+	"\x06moment\x18\x10 \x01(\x03R\x06moment\x12A\n" +
+	"\tagreement\x18\x11 \x01(\x0e2#.flotilla.v1.PullResponse.AgreementR\tagreement\x12\x1f\n" +
+	"\vcompared_us\x18\x12 \x01(\x03R\n" +
+	"comparedUs\"q\n" +
+	"\tAgreement\x12\x19\n" +
+	"\x15AGREEMENT_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11AGREEMENT_PARTIAL\x10\x01\x12\x15\n" +
+	"\x11AGREEMENT_MISSING\x10\x02\x12\x1b\n" +
+	"\x17AGREEMENT_ON_OTHER_COPY\x10\x03\"\x92\x02\n" +
 	"\tHandedOff\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x03R\x04time\x12\x16\n" +
@@ -745,38 +856,41 @@ func file_flotilla_v1_migration_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_migration_proto_rawDescData
 }
 
-var file_flotilla_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_flotilla_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_flotilla_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_flotilla_v1_migration_proto_goTypes = []any{
-	(PullRequest_Want)(0), // 0: flotilla.v1.PullRequest.Want
-	(*PullRequest)(nil),   // 1: flotilla.v1.PullRequest
-	(*PullResponse)(nil),  // 2: flotilla.v1.PullResponse
-	(*HandedOff)(nil),     // 3: flotilla.v1.HandedOff
-	(*TxnDecision)(nil),   // 4: flotilla.v1.TxnDecision
-	(*CopyDigest)(nil),    // 5: flotilla.v1.CopyDigest
-	(*MoveItem)(nil),      // 6: flotilla.v1.MoveItem
-	(Code)(0),             // 7: flotilla.v1.Code
-	(*TxnNumber)(nil),     // 8: flotilla.v1.TxnNumber
-	(Txn_Verdict)(0),      // 9: flotilla.v1.Txn.Verdict
+	(PullRequest_Want)(0),       // 0: flotilla.v1.PullRequest.Want
+	(PullResponse_Agreement)(0), // 1: flotilla.v1.PullResponse.Agreement
+	(*PullRequest)(nil),         // 2: flotilla.v1.PullRequest
+	(*PullResponse)(nil),        // 3: flotilla.v1.PullResponse
+	(*HandedOff)(nil),           // 4: flotilla.v1.HandedOff
+	(*TxnDecision)(nil),         // 5: flotilla.v1.TxnDecision
+	(*CopyDigest)(nil),          // 6: flotilla.v1.CopyDigest
+	(*MoveItem)(nil),            // 7: flotilla.v1.MoveItem
+	(Code)(0),                   // 8: flotilla.v1.Code
+	(*TxnNumber)(nil),           // 9: flotilla.v1.TxnNumber
+	(Txn_Verdict)(0),            // 10: flotilla.v1.Txn.Verdict
 }
 var file_flotilla_v1_migration_proto_depIdxs = []int32{
 	0,  // 0: flotilla.v1.PullRequest.want:type_name -> flotilla.v1.PullRequest.Want
-	7,  // 1: flotilla.v1.PullResponse.code:type_name -> flotilla.v1.Code
-	6,  // 2: flotilla.v1.PullResponse.items:type_name -> flotilla.v1.MoveItem
-	3,  // 3: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
-	5,  // 4: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
-	5,  // 5: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
-	4,  // 6: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
-	8,  // 7: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
-	9,  // 8: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
-	8,  // 9: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
-	1,  // 10: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
-	2,  // 11: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
-	11, // [11:12] is the sub-list for method output_type
-	10, // [10:11] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	4,  // 1: flotilla.v1.PullRequest.served:type_name -> flotilla.v1.HandedOff
+	8,  // 2: flotilla.v1.PullResponse.code:type_name -> flotilla.v1.Code
+	7,  // 3: flotilla.v1.PullResponse.items:type_name -> flotilla.v1.MoveItem
+	4,  // 4: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
+	1,  // 5: flotilla.v1.PullResponse.agreement:type_name -> flotilla.v1.PullResponse.Agreement
+	6,  // 6: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
+	6,  // 7: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
+	5,  // 8: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
+	9,  // 9: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
+	10, // 10: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
+	9,  // 11: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
+	2,  // 12: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
+	3,  // 13: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
+	13, // [13:14] is the sub-list for method output_type
+	12, // [12:13] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_migration_proto_init() }
@@ -790,7 +904,7 @@ func file_flotilla_v1_migration_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_migration_proto_rawDesc), len(file_flotilla_v1_migration_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,

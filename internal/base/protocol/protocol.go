@@ -37,6 +37,7 @@ const (
 	//   - shortcuts in the index of virtual etcds, and transactions that put a key and delete from it on
 	//   - failures of nodes, and probation
 	//   - the setting verify-every, and the records of checks and findings in the config group
+	//   - moves that compare the replicas of their source
 	//   - restores that overwrite no keys, reuse no versions, and cannot be abandoned once complete
 	//   - damaged replicas that repair themselves
 	Level5 = 5
@@ -136,3 +137,6 @@ func (r *Refusals) Forget(who string) {
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.said, func(said refusal, _ bool) bool { return said.who == who })
 }
+
+// Damaged begins the message of an answer UNAVAILABLE if the request needs data that the replica has lost.
+const Damaged = "data is damaged: "

@@ -109,10 +109,15 @@ func (all *Users) Follow(m *shardmap.Map) {
 	all.follow.Lock()
 	defer all.follow.Unlock()
 	before, last := all.Table(), all.Map()
-	if last == nil || last.ClusterID != m.ClusterID || before.Revision != m.Access.Revision {
+	if last == nil || last.ClusterID != m.ClusterID || !sameAccess(last.Access, m.Access) {
 		all.replace(newTable(m.Access, before), before.suspended != nil)
 	}
 	all.from.Store(m)
+}
+
+// sameAccess compares more than revisions, because a repair of the config group can correct users without a new one.
+func sameAccess(a, b shardmap.Access) bool {
+	return a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.Users, b.Users)
 }
 
 // Suspend takes all rights from the restricted users, or gives them back. They can still log in. It reports whether

@@ -73,6 +73,8 @@ func (d *draft) apply(c Command) any {
 		return d.order(c, func() any { return outcome(d.remakeShard(c)) })
 	case OrderMove:
 		return d.order(c, func() any { return answer(d.orderMove(c)) })
+	case FinishMove:
+		return d.order(c, func() any { return outcome(d.finishMove(c)) })
 	case CancelMove:
 		return d.order(c, func() any { return outcome(d.cancelMove(c)) })
 	case AddGroups:

@@ -46,6 +46,7 @@ const (
 	tagReportFailures
 	tagEndProbation
 	tagReportAbsence
+	tagFinishMove
 )
 
 // The commands that record checks for damage need feature level 5 too.
@@ -136,6 +137,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return coded(v, func(v *OrderMove) { c.fields(&v.Shard, &v.To) })
 	case tagCancelMove:
 		return coded(v, func(v *CancelMove) { c.fields(&v.Move) })
+	case tagFinishMove:
+		return coded(v, func(v *FinishMove) { c.fields(&v.Move) })
 	case tagReportMove:
 		return coded(v, func(v *ReportMove) { c.fields(&v.Move, &v.State, &v.Pause, &v.Bytes) })
 	case tagAddGroups:

@@ -55,6 +55,7 @@ func everyCommand() []Command {
 		Observe{Group: 1, Epoch: 2, Members: members},
 		Prefer{Group: 3, Node: 4},
 		OrderMove{Shard: 70_000, To: 3},
+		FinishMove{Move: 1 << 40},
 		CancelMove{Move: 1 << 40},
 		ReportMove{Move: 7, State: MoveFailed, Pause: 1500, Bytes: -1},
 		RaiseLevel{Level: 300, Nodes: []raft.NodeID{1, 300}, By: "who"},

@@ -101,6 +101,10 @@ type Ordered struct {
 // makes one config. Answer: nil. Whether it was in time is in the state of the move.
 type CancelMove struct{ Move OperationID }
 
+// FinishMove lets a move whose target serves the shard delete the old copies without comparing them. It needs feature
+// level 5. Answer: nil.
+type FinishMove struct{ Move OperationID }
+
 // ReportMove records the progress of a move, as the leader of the target group reports
 // it. It has no effect if that is recorded already. Answer: nil.
 type ReportMove struct {
@@ -213,6 +217,7 @@ func (RemoveNode) tag() byte   { return tagRemoveNode }
 func (AddGroups) tag() byte    { return tagAddGroups }
 func (RemoveGroup) tag() byte  { return tagRemoveGroup }
 func (OrderMove) tag() byte    { return tagOrderMove }
+func (FinishMove) tag() byte   { return tagFinishMove }
 func (CancelMove) tag() byte   { return tagCancelMove }
 func (ReportMove) tag() byte   { return tagReportMove }
 func (StallMove) tag() byte    { return tagStallMove }

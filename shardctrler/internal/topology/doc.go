@@ -109,6 +109,7 @@
 //	30 ReportFailures node u, (number u, age in nanoseconds i, cause t, severe b)*; from level 5 on
 //	31 EndProbation node u, number u; likewise
 //	32 ReportAbsence node u; likewise
+//	33 FinishMove   move u; likewise
 //	34 ReportPasses pass*, verified i; likewise
 //	35 ReportDispute group u, shard u*; likewise
 //	36 ReportFindings node u, finding*; likewise
@@ -143,7 +144,7 @@
 //	'c' config     num u, created i, reason t, (group u, node u*)*, owner u*, pinned shard u*, expected group u and weight u, noted b
 //	'o' operation  as above
 //	'v' move       id u, shard u, from u, to u, generation u, state b, reason t, decision u, started i, ended i,
-//	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned), cancel b, pause i, bytes i, turn i if its flag is set
+//	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned, 16 forced), cancel b, pause i, bytes i, turn i if its flag is set
 //	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u, user t if there is one
 //	'd' decision   id u, time i, (operation, made u)*, order t, digest u, scene t
 //	'l' 0          ids that may have been given and are forgotten: nodes, groups, moves (after u, through u)

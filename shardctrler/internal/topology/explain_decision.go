@@ -94,6 +94,8 @@ func orderText(order []byte) string {
 			return fmt.Sprintf("shard unpin %d", c.Shard)
 		}
 		return fmt.Sprintf("shard move %d %d", c.Shard, c.To)
+	case FinishMove:
+		return fmt.Sprintf("move finish %d", c.Move)
 	case CancelMove:
 		return fmt.Sprintf("move cancel %d", c.Move)
 	case AddGroups:

@@ -76,6 +76,9 @@ func (d *draft) reportFindings(c ReportFindings) {
 		f.Time = min(f.Time, d.Time)
 		f.Text = strings.ToValidUTF8(clip(f.Text), "")
 		d.countFinding(f)
+		if f.Group == raft.ConfigGroup && f.Kind == FindingDifferent {
+			d.resendMap()
+		}
 		switch {
 		case j.Events <= findingEvents:
 			d.addEvent(f.Kind, f.subject(), f.Text)
@@ -83,6 +86,16 @@ func (d *draft) reportFindings(c ReportFindings) {
 			d.addEvent("many-findings", subjectNode(c.Node), "for some hours, its further findings appear only in its log and in the status")
 		}
 	}
+}
+
+// resendMap gives the map and its users a new revision, so that all nodes get them again. Any node may have got them
+// from a replica that was wrong.
+func (d *draft) resendMap() {
+	if d.Access.Revision != 0 {
+		d.Access.Revision = uint64(d.Applied)
+		d.touched[recordKey{kind: recordAccess}] = true
+	}
+	d.mapChanged()
 }
 
 func (f Finding) subject() string {

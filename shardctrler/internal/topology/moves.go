@@ -241,6 +241,25 @@ func (d *draft) cancelMove(c CancelMove) error {
 	return nil
 }
 
+func (d *draft) finishMove(c FinishMove) error {
+	m, ok := d.Move(c.Move)
+	switch {
+	case !ok:
+		return Invalidf("there is no move %d, or it ended long ago and is no longer stored", c.Move)
+	case m.Forced || m.State == MoveDone:
+		return nil
+	case !m.Active():
+		return Stalef("move %d has already ended (%v)", m.ID, m.State)
+	case m.State != MoveServed:
+		return Stalef("group %d does not serve shard %d yet: wait for the move, or run `flotilla move cancel %d`",
+			m.To, m.Shard, m.ID)
+	}
+	m.Forced = true
+	d.putMove(m)
+	d.addMoveEvent(m, "finish-move", "an operator has allowed the old copies to be deleted without a comparison")
+	return nil
+}
+
 // reportMove records the progress of a move.
 func (d *draft) reportMove(c ReportMove) error {
 	m, ok := d.Move(c.Move)

@@ -357,3 +357,21 @@ func TestExplainShard(t *testing.T) {
 		t.Error("a shard that is none is explained")
 	}
 }
+
+func TestOnlyAServedMoveCanBeFinished(t *testing.T) {
+	d := newDraft(&State{Moves: []Move{{ID: 1}, {ID: 2, State: MoveServed}, {ID: 3, State: MoveFailed}}}, 1, 0)
+	for id := range OperationID(4) {
+		err := d.finishMove(FinishMove{Move: id})
+		if m, _ := d.Move(id); m.Forced != (id == 2) || m.Forced != (err == nil) {
+			t.Errorf("move %d is %+v: %v", id, m, err)
+		}
+	}
+}
+
+func TestADifferentConfigReplicaRenewsTheMap(t *testing.T) {
+	d := newDraft(&State{Nodes: []Node{{ID: 1}}, Access: Access{Revision: 3}}, 7, 0)
+	d.reportFindings(ReportFindings{Node: 1, Findings: []Finding{{Number: 1, Kind: FindingDifferent, Group: raft.ConfigGroup}}})
+	if m := d.Map(); m.Revision != 7 || m.Access.Revision != 7 {
+		t.Errorf("the map has revision %d, and its users have %d", m.Revision, m.Access.Revision)
+	}
+}

@@ -130,7 +130,9 @@ func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) 
 	case !isKnown && c.Node != 0 && (given || !s.Lost.Nodes.has(uint64(c.Node))):
 		return Node{}, false, fmt.Errorf("%w: it says that it is node %d", ErrUnknownNode, c.Node)
 	}
-	if other, taken := s.byName(c.Name); taken && other.RandomID != c.RandomID {
+	other, taken := s.byName(c.Name)
+	rebuilt := s.Has(protocol.Level5) && other.ID == c.Node && other.RandomID == "" // See Rebuild.
+	if taken && other.RandomID != c.RandomID && !rebuilt {
 		return Node{}, false, &NameTakenError{Name: c.Name, Node: other.ID}
 	}
 	return known, isKnown, nil

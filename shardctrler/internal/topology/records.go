@@ -283,7 +283,7 @@ func (c *codec) config(v *Config) {
 func (c *codec) move(m *Move) {
 	c.fields(&m.ID, &m.Shard, &m.From, &m.To, &m.Generation, &m.State, &m.Reason, &m.Decision, &m.Started, &m.Ended)
 	turn := m.Turn != 0
-	c.flags(&m.Begun, &m.Stalled, &turn, &m.Pinned)
+	c.flags(&m.Begun, &m.Stalled, &turn, &m.Pinned, &m.Forced)
 	c.fields(&m.Cancel, &m.Pause, &m.Bytes)
 	if turn {
 		c.fields(&m.Turn)

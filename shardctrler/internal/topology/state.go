@@ -190,6 +190,8 @@ type Move struct {
 	Pinned bool
 	// Cancel: an operator wants it to end before the hand-off.
 	Cancel bool
+	// Forced is true if an operator has allowed the old copies to be deleted without a comparison.
+	Forced bool
 	// Pause is how long no group served the shard, microseconds; 0: not known.
 	Pause int64
 	Bytes int64 // of the copy; -1: not known

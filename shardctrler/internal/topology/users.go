@@ -61,7 +61,7 @@ var ErrUserChanged = errors.New("the user has just been changed by another call"
 func IsOrder(c Command) bool {
 	switch c.(type) {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
-		PutUser, DeleteUsers, Enforce, NoteRestore:
+		PutUser, DeleteUsers, Enforce, NoteRestore, FinishMove:
 		return true
 	}
 	return false

@@ -92,3 +92,17 @@ func DigestCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, 
 	})
 	return d, err
 }
+
+// MovedRanges returns the stored ranges on which the digest of a copy depends. For a copy that is not verified yet, they
+// include the records with which it is verified.
+func MovedRanges(shard shardmap.ShardID, record *ShardRecord) (ranges []statestore.KeyRange) {
+	space := func(kind byte) []byte { return appendSpace(nil, kind, shard, record.Incarnation) }
+	prefixes := [][]byte{space(kindValue), space(kindAnswer)}
+	if record.Unverified {
+		prefixes = append(prefixes, space(kindTombstone), importKey(shard))
+	}
+	for _, prefix := range prefixes {
+		ranges = append(ranges, statestore.KeyRange{Lo: prefix, Hi: successor(prefix)})
+	}
+	return ranges
+}

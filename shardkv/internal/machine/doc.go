@@ -351,6 +351,7 @@
 //	'i' shard 4                                       an import until it is verified: generation uv | attempt uv
 //	                                                  | scan bytes | position bytes | flags 1 (1 scanned, 2 unequal, 4 cleared, 8 refused,
 //	                                                  | 16 to be cancelled, 32 verified) | writes at HandOff uv | compared bytes | digest
+//	                                                  | from level 5 on, after activate: digest at HandOff
 //	'u' shard 4 | incarnation 8 | index 8 | ordinal 4 touched by that entry: kind of item 1 | name
 //	'd' shard 4 | incarnation 8 | key                 (empty) deleted since Activate
 //	'k' shard 4 | incarnation 8 | key                 a key: version 8 | expiry 8 (unix ms, 0 never) | value

@@ -23,9 +23,17 @@ type Export struct {
 // another.
 func (x *Export) Failed() bool { return x.base != nil && x.base.failed.Load() }
 
+// Distrust discards the digest, as if its DigestScan had failed.
+func (x *Export) Distrust() {
+	if x.base != nil {
+		x.base.failed.Store(true)
+		x.base.Stop()
+	}
+}
+
 // Digest is the digest of the copy as it is now. It returns false until the DigestScan is done.
 func (x *Export) Digest() (CopyDigest, bool) {
-	if x == nil || x.base == nil {
+	if x == nil || x.base == nil || x.Failed() {
 		return CopyDigest{}, false
 	}
 	base := x.base.result.Load()

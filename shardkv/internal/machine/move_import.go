@@ -248,6 +248,9 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 		return refuseAhead()
 	}
 	in.writes = c.Writes
+	if m.state.Level >= protocol.Level5 {
+		in.Handed = new(c.Digest)
+	}
 	m.saveImport(sh)
 	for _, x := range c.Decisions {
 		m.storeDecision(b, x)
@@ -280,7 +283,8 @@ func (m *Machine) dropImport(b *statestore.Batch, sh *Shard) {
 }
 
 // verified ends the move at its target. After MoveVerified the source may delete its copy, and
-// MoveDone deletes the last record of the move. If the copies differ, both are kept.
+// MoveDone deletes the last record of the move. If the copies differ, both are kept. From level 5 on an
+// operator can overrule that, so the leader decides.
 func (m *Machine) verified(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
 	if sh.Migration != c.ID || sh.imported == nil || sh.State != ShardOwned && sh.State != ShardExporting {
 		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
@@ -293,7 +297,7 @@ func (m *Machine) verified(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 		sh.imported.Unequal = true
 		m.saveImport(sh)
 	case MoveVerified:
-		if sh.imported.Unequal {
+		if sh.imported.Unequal && m.state.Level < protocol.Level5 {
 			return refused("shard %d is stored otherwise than it was handed off", sh.ID)
 		}
 		sh.Unverified, sh.imported.Verified = false, true

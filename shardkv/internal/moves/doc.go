@@ -14,12 +14,24 @@
 //	SCAN      sends a page of the copy that it handed off              Compared, and Verified at the end
 //	DELETE    commits DeleteCopy                                       Done
 //
+// # Replicas that differ
+//
+// From feature level 5 on, the source's leader sends no page until a majority of the voters has confirmed its copy of
+// the shard; see [Agreement]. A leader that differs is marked and replaced, so nothing is copied from it. The exception is
+// the rest of the changes after HandOff, because clients wait for it.
+//
+// The leader's digest is older than that comparison. If its store goes wrong later, Activate fails. The target then
+// discards its copy, and the source compares its replicas again.
+//
+// When the target serves the shard, the source compares its replicas a second time. It commits DeleteCopy only if a
+// majority agrees with its leader, and if the leader's digest is the one that the target has activated.
+//
 // # Where a move decides
 //
 //	the next step                           Importer.Next
 //	who serves the shard                    HandOff in the source's log, which pullRequest.handOff in package shardkv proposes
 //	whether the copy may be served          Activate, which compares digests; see package machine
-//	whether the source may delete its copy  Importer.nextServed
+//	whether the source may delete its copy  Importer.nextServed, and pullRequest.deleteCopy in package shardkv
 //	when a group may begin another move     Importers.RestAfterMove
 //	who serves a shard after a recovery     Holdings.AdoptTable
 //
@@ -29,7 +41,8 @@
 //	the target gets another leader              it continues from the log
 //	clients write faster than it copies         the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
-//	the stored copy differs later               both copies are kept, and the move waits for an operator
+//	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
+//	no majority confirms the source's leader    the move waits; if nobody serves the shard, the source takes it back
 //	an operator cancels the move                the source's log decides; after HandOff it is too late
 //	the source has lost its copy in a recovery  the target finishes without comparing the rest
 //

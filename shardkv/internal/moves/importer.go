@@ -34,11 +34,13 @@ const (
 	copying    phase = iota
 	handingOff       // little is left to copy: the source is asked to hand the shard off
 	dropping         // the source says that the move is over, and the shard is not served here
+	refusing         // the shard was handed off, but the source cannot supply a confirmed copy
 
 	// The shard is served here.
 	comparingPages  // its stored copy is compared with the source's
 	comparingDigest // all pages are equal: the digest of the stored copy is compared with the expected one
 	compared        // nothing is left to compare
+	rechecking      // something differs, so this group's replicas are compared before the next round
 	differing       // the stored copy differs
 	finishing       // the source has deleted its copy
 )
@@ -68,6 +70,7 @@ type Importer struct {
 	sourceLevel   uint32
 	sourceLost    bool // the source was recovered from an earlier state
 	cancelRefused bool // the source had handed the shard off before it was asked to cancel
+	doubts        doubts
 
 	handOff struct {
 		at         time.Time     // when the source applied HandOff; zero if not known
@@ -84,6 +87,8 @@ type Importer struct {
 		total        uint64 // size of the source's copy, 0 if not known
 		waitingFor   string // what holds the move up, "" if nothing does
 		waitingSince time.Time
+		// comparing is true if the source's last answer was a part of its comparison.
+		comparing bool
 	}
 }
 
@@ -96,6 +101,8 @@ type Action struct {
 	Entries     []*machine.MoveEntry
 	Compare     *Page // with the stored copy
 	CheckDigest bool  // of the stored copy
+	// CompareReplicas asks for the next step of this round of comparing the target's own replicas.
+	CompareReplicas uint64
 }
 
 // Target is the state of the target group, as this replica has applied it.
@@ -131,7 +138,7 @@ func (v *Importer) Next(now time.Time, x Target) Action {
 		again := x.Step(machine.MoveBeginImport)
 		again.Attempt++
 		return v.propose(again)
-	case in.Unequal:
+	case in.Unequal || v.phase == refusing:
 		return v.propose(x.Step(machine.MoveRefuse))
 	}
 	if page := v.page; page != nil {
@@ -167,13 +174,19 @@ func (v *Importer) nextServed(now time.Time, x Target) Action {
 	switch {
 	case v.phase == finishing:
 		return v.propose(x.Step(machine.MoveDone))
-	case x.Import.Verified:
-		return v.ask(x, flotillav1.PullRequest_WANT_DELETE, nil)
+	case v.doubts.forced && x.Import.Verified:
+		return v.askToDelete(x)
+	case v.doubts.forced:
+		return v.propose(x.Step(machine.MoveVerified))
 	case x.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}
-	case v.phase == differing:
+	case v.phase == differing && (x.Level < protocol.Level5 || v.doubts.rechecks == rechecksMax):
 		return v.propose(x.Step(machine.MoveDiffers))
+	case v.phase == differing || v.phase == rechecking:
+		return v.recheck()
+	case x.Import.Verified:
+		return v.askToDelete(x)
 	case page != nil:
 		v.pending = 1
 		return Action{Compare: page}
@@ -200,7 +213,10 @@ func (v *Importer) propose(entries ...*machine.MoveEntry) Action {
 
 func (v *Importer) ask(x Target, want flotillav1.PullRequest_Want, from []byte) Action {
 	v.pending = 1
-	return Action{Ask: &flotillav1.PullRequest{Group: uint64(x.Source()), Shard: uint64(x.Shard), Migration: uint64(x.Record.Migration), Generation: x.Import.Generation, Want: want, From: from}}
+	return Action{Ask: &flotillav1.PullRequest{
+		Group: uint64(x.Source()), Shard: uint64(x.Shard), Migration: uint64(x.Record.Migration),
+		Generation: x.Import.Generation, Want: want, From: from, Round: x.Import.Attempt - 1 + v.doubts.rechecks,
+	}}
 }
 
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
@@ -214,12 +230,18 @@ func (v *Importer) askForCopy(now time.Time, x Target, from []byte) Action {
 // Answered handles the source's answer r to q. r is nil if there was none.
 func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.pending = 0
+	if !v.began.IsZero() { // Comparisons do not lengthen the rest after the move.
+		v.began = v.began.Add(time.Duration(r.GetComparedUs()) * time.Microsecond)
+	}
+	v.report.comparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
 	switch want := q.GetWant(); {
 	case r == nil:
 		v.tryLater(now, "group %d to answer", q.GetGroup())
 	case r.GetLevel() > protocol.Highest:
 		v.tryLater(now, "this node to be upgraded: group %d has feature level %d", q.GetGroup(), r.GetLevel())
+	case r.GetAgreement() != flotillav1.PullResponse_AGREEMENT_UNSPECIFIED:
+		v.answeredAgreement(now, q, r)
 	case want == flotillav1.PullRequest_WANT_SCAN || want == flotillav1.PullRequest_WANT_TOUCHED || want == flotillav1.PullRequest_WANT_HAND_OFF:
 		v.answeredPage(now, q, r)
 	case want == flotillav1.PullRequest_WANT_CANCEL && r.GetEnded():
@@ -334,7 +356,11 @@ func (v *Importer) pausedFor(now time.Time) time.Duration {
 	return max(time.Microsecond, now.Sub(v.handOff.at))
 }
 
-func (v *Importer) succeeded() { v.failures, v.report.waitingFor = 0, "" }
+func (v *Importer) succeeded() {
+	v.failures = 0
+	v.doubts.unconfirmed = 0
+	v.report.waitingFor = ""
+}
 
 // tryLater notes what the importer waits for, and makes it try again later.
 func (v *Importer) tryLater(now time.Time, format string, args ...any) {

@@ -46,10 +46,15 @@ func (p *Page) entries(x *machine.ImportStatus) (entries []*machine.MoveEntry) {
 		c := x.Step(machine.MoveActivate)
 		c.To, c.Time, c.Writes, c.Ended = p.GetTo(), handed.GetTime(), handed.GetWrites(), handed.GetEnded()
 		c.Moment, c.Decisions = p.GetMoment(), wireform.DecodeDecisions(handed.GetDecisions())
-		c.Digest = machine.CopyDigest{Keys: wireform.DecodeSum(handed.GetKeys()), Answers: wireform.DecodeSum(handed.GetAnswers())}
+		c.Digest = DigestOf(handed)
 		entries = append(entries, c)
 	}
 	return entries
+}
+
+// DigestOf returns the digest of a copy that was handed off.
+func DigestOf(h *flotillav1.HandedOff) machine.CopyDigest {
+	return machine.CopyDigest{Keys: wireform.DecodeSum(h.GetKeys()), Answers: wireform.DecodeSum(h.GetAnswers())}
 }
 
 // PageBytes is the size of the keys and values in a page.

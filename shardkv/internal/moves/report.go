@@ -56,6 +56,7 @@ func (m *Importers) Report(group raft.GroupID, x *machine.ImportStatus, now time
 		r.PauseUs = v.handOff.pause.Microseconds()
 	}
 	r.CancelRefused = v.cancelRefused
+	r.Comparing = v.report.comparing
 	if why := v.report.waitingFor; why != "" {
 		r.WaitingFor = fmt.Sprintf("%s, for %v", why, now.Sub(v.report.waitingSince).Round(100*time.Millisecond))
 	}

@@ -1,0 +1,94 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+)
+
+// replaceState makes the damaged replica of the config group whole. It builds the new state in memory, and installs it
+// like a snapshot, which is atomic and removes the mark.
+func (r *Remains) replaceState(dataDir string, log *logstore.Store) (err error) {
+	states, err := openStoppedStates(dataDir, log)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, states.Close()) }()
+	key := raft.ReplicaKey{Group: raft.ConfigGroup, Replica: r.Replica}
+	damaged, whole := states.Replica(key), statestore.OpenModel(statestore.NewModel(), nil).Replica(key)
+	if r.Replayable { // New replicas will replay the log too, so no other state would equal theirs.
+		return damaged.Destroy()
+	}
+	b := whole.NewBatch()
+	defer b.Close()
+	if r.Unreadable {
+		identity, _ := log.Identity()
+		err = r.rebuildState(b, identity)
+	} else {
+		err = copyState(b, damaged)
+	}
+	if err != nil {
+		return err
+	}
+	if err := b.Commit(); err != nil {
+		return err
+	}
+	return installState(damaged, whole)
+}
+
+// rebuildState derives a state from the node's shard map. That state replaces all entries of the log.
+func (r *Remains) rebuildState(b *statestore.Batch, identity logstore.Identity) error {
+	m, err := shardctrler.DecodeMap(identity.LastNodes)
+	if err != nil {
+		return fmt.Errorf("the node's shard map: %w", err)
+	}
+	if r.memberships.Epoch == 0 { // It was only in the unreadable state.
+		g, _ := m.Group(raft.ConfigGroup)
+		r.memberships = raft.Membership{Epoch: g.Epoch}
+		for _, member := range g.Members {
+			r.memberships.Voters = append(r.memberships.Voters, raft.Member{Replica: member.Replica, Node: member.Node})
+		}
+	}
+	b.SetApplied(r.Last, r.LastTerm, r.memberships)
+	return shardctrler.RebuildState(b, m, r.Last)
+}
+
+func copyState(b *statestore.Batch, from *statestore.Replica) error {
+	index, term, membership, err := from.Applied()
+	if err != nil {
+		return err
+	}
+	b.SetApplied(index, term, membership)
+	it := from.NewIter(nil, nil)
+	for ok := it.First(); ok; ok = it.Next() {
+		b.Set(it.Key(), it.Value())
+	}
+	return it.Close()
+}
+
+func installState(to, from *statestore.Replica) (err error) {
+	snapshot, err := from.Snapshot()
+	if err != nil {
+		return err
+	}
+	defer snapshot.Close()
+	install := to.NewInstall(snapshot.Mark)
+	defer func() { err = errors.Join(err, install.Abort()) }()
+	for {
+		chunk, err := snapshot.Next()
+		if errors.Is(err, io.EOF) {
+			return install.Finish()
+		}
+		if err != nil {
+			return err
+		}
+		if err := install.Add(chunk); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,76 @@
+package shardctrler
+
+import (
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// trust says whether a node's map may have come from a replica of the config group that differs from the others.
+type trust struct {
+	// lost is true until the map has been replaced.
+	lost bool
+	// losses counts the calls of distrust.
+	losses uint64
+}
+
+func (s *MapSource) trusted() trust {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.trust
+}
+
+// distrust makes the next map from an up-to-date replica replace the current one. A merge would keep the wrong parts,
+// because their revisions and generations need not be lower than the right ones.
+func (s *MapSource) distrust() {
+	s.mu.Lock()
+	s.trust = trust{lost: true, losses: s.trust.losses + 1}
+	s.mu.Unlock()
+	s.changed.fire()
+}
+
+// offerFresh is offer for a map that can replace a distrusted one. asked is the trust before the map was asked for.
+func (s *MapSource) offerFresh(m *shardmap.Map, asked trust) bool {
+	if !asked.lost || m == nil || !s.replace(m, asked) {
+		return s.offer(m)
+	}
+	s.logger.Info("replaced a shard map that came from a damaged replica of the config group", "revision", m.Revision)
+	s.changed.fire()
+	return true
+}
+
+func (s *MapSource) replace(m *shardmap.Map, asked trust) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.trust != asked || m.ClusterID != s.cluster {
+		return false
+	}
+	s.users.Follow(m)
+	s.current = m
+	s.history = mapcodec.History{}
+	s.history.Add(m)
+	s.trust.lost = false
+	return true
+}
+
+var errNotFresh = status.Error(codes.Unavailable, "this node has no up-to-date replica of the config group")
+
+// checkOrigin returns an error if this node must not send its map to another node. began is the trust when that node
+// began to watch. DataLoss tells it to distrust what it has received.
+func (c *Controller) checkOrigin(r *flotillav1.WatchMapRequest, began trust) error {
+	switch now := c.maps.trusted(); {
+	case !r.Origin:
+	case now.losses != began.losses:
+		return status.Error(codes.DataLoss, "this node's shard map came from a damaged replica of the config group")
+	case now.lost:
+		return errNotFresh
+	case r.OnlyFresh:
+		if _, fresh := c.local(); !fresh {
+			return errNotFresh
+		}
+	}
+	return nil
+}

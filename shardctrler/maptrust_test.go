@@ -1,0 +1,36 @@
+package shardctrler
+
+import (
+	"log/slog"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func TestADistrustedMapIsReplaced(t *testing.T) {
+	s := newMapSource(nil, slog.New(slog.DiscardHandler))
+	wrong := &shardmap.Map{Revision: 9, Shards: []shardmap.Assignment{{Group: 3, Generation: 65}}}
+	right := &shardmap.Map{Revision: 9, Shards: []shardmap.Assignment{{Group: 2, Generation: 1}}}
+	right.Access.Enforced = true
+	s.offer(wrong)
+	before := s.trusted()
+	s.distrust()
+
+	c, watch := &Controller{maps: s}, &flotillav1.WatchMapRequest{Origin: true}
+	if err := c.checkOrigin(watch, before); status.Code(err) != codes.DataLoss {
+		t.Errorf("a node that has received the map is told %v", err)
+	}
+	if c.checkOrigin(watch, s.trusted()) == nil {
+		t.Error("a further node gets the map")
+	}
+	if s.offerFresh(wrong, before); !s.trusted().lost {
+		t.Error("a map that was asked for earlier has restored the trust")
+	}
+	if s.offerFresh(right, s.trusted()); s.Current() != right || !s.users.Table().Enforced || s.trusted().lost {
+		t.Errorf("the node has the map %+v", s.Current())
+	}
+}

@@ -1,0 +1,106 @@
+package moves
+
+import (
+	"bytes"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// occasion identifies one comparison of a moving shard among the replicas of a group. The result of another occasion
+// does not count.
+type occasion struct {
+	move  machine.MigrationID
+	state machine.ShardState
+	// round rises whenever the target has found a difference.
+	round uint64
+}
+
+// Agreement records how much of a replica's copy of a shard is known to equal that of a majority.
+type Agreement struct {
+	occasion occasion
+
+	mu    sync.Mutex // guards what follows
+	left  []statestore.KeyRange
+	spent time.Duration
+}
+
+// Spent returns how long the comparisons of the move have taken, including those on earlier occasions.
+func (a *Agreement) Spent() time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.spent
+}
+
+// Next returns the next range to compare. It returns false if the whole copy is confirmed.
+func (a *Agreement) Next() (statestore.KeyRange, bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.left) == 0 {
+		return statestore.KeyRange{}, false
+	}
+	return a.left[0], true
+}
+
+// Confirm records that a majority agrees on a range that Next has returned, up to the key end. A nil end stands for the
+// whole range. A late call confirms nothing.
+func (a *Agreement) Confirm(keys statestore.KeyRange, end []byte, took time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.spent += took
+	switch {
+	case len(a.left) == 0 || !bytes.Equal(a.left[0].Lo, keys.Lo):
+	case end == nil:
+		a.left = a.left[1:]
+	default:
+		a.left[0].Lo = slices.Clone(end)
+	}
+}
+
+// Agreements has the latest Agreement for each moving shard of one replica. It is safe for concurrent use.
+type Agreements struct {
+	mu      sync.Mutex // guards byShard
+	byShard map[shardmap.ShardID]*Agreement
+}
+
+// For returns the agreement on the copy that record describes. begun is true if this call has created it.
+func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, begun bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := occasion{move: record.Migration, state: record.State, round: round}
+	before := s.byShard[shard]
+	if before != nil && before.occasion == now {
+		return before, false
+	}
+	if s.byShard == nil {
+		s.byShard = make(map[shardmap.ShardID]*Agreement)
+	}
+	a = &Agreement{occasion: now, left: machine.MovedRanges(shard, record)}
+	if before != nil && before.occasion.move == now.move {
+		a.spent = before.Spent()
+	}
+	s.byShard[shard] = a
+	return a, true
+}
+
+// End forgets the agreement on a shard, and returns how long the comparisons of its move have taken.
+func (s *Agreements) End(shard shardmap.ShardID) (spent time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a := s.byShard[shard]; a != nil {
+		spent = a.Spent()
+	}
+	delete(s.byShard, shard)
+	return spent
+}
+
+// Reset forgets all agreements. It must be called when the replica's state was replaced.
+func (s *Agreements) Reset() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.byShard = nil
+}

@@ -1,0 +1,117 @@
+package moves
+
+import (
+	"fmt"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
+)
+
+const (
+	// rechecksMax is how often both groups compare their replicas before a difference between their leaders is final.
+	rechecksMax = 2
+	// unconfirmedMax is how many comparisons in a row may end without a majority before the move counts as held. That
+	// takes several seconds, in which a leader that differs is replaced.
+	unconfirmedMax = 12
+	// heldRetry is the pause between the comparisons of a held move.
+	heldRetry = 5 * time.Second
+)
+
+// doubts is what an importer knows about copies that disagree.
+type doubts struct {
+	// rechecks counts the differences that were found while the shard was served here.
+	rechecks uint64
+	// unconfirmed counts the comparisons in a row that have ended without a majority.
+	unconfirmed int
+	// forced is true if an operator wants the old copies deleted in any case.
+	forced bool
+}
+
+// askToDelete asks the source to delete its copy if that is the one which was activated.
+func (v *Importer) askToDelete(x Target) Action {
+	act := v.ask(x, flotillav1.PullRequest_WANT_DELETE, nil)
+	act.Ask.Forced = v.doubts.forced
+	if d := x.Import.Handed; d != nil {
+		act.Ask.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
+	}
+	return act
+}
+
+// answeredAgreement handles an answer that the source has given because of the comparison of its replicas.
+func (v *Importer) answeredAgreement(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+	switch agreement := r.GetAgreement(); {
+	case agreement == flotillav1.PullResponse_AGREEMENT_PARTIAL:
+		v.succeeded()
+		v.waitFor(now, "group %d to compare its replicas", q.GetGroup())
+	case agreement == flotillav1.PullResponse_AGREEMENT_ON_OTHER_COPY && v.phase.served():
+		v.phase = differing
+	case r.GetFrozen() && !v.phase.served() && v.doubts.unconfirmed+1 >= unconfirmedMax:
+		v.phase = refusing
+	default:
+		v.notConfirmed(now, r.GetMessage())
+	}
+}
+
+func (v *Importer) notConfirmed(now time.Time, waitingFor string) {
+	v.tryLater(now, "%s", waitingFor)
+	v.doubts.unconfirmed++
+	if v.doubts.unconfirmed >= unconfirmedMax {
+		v.retryAt = now.Add(heldRetry)
+	}
+}
+
+// recheck begins or continues a new round after the two leaders have differed. Either of them may be the only replica
+// of its group that is wrong. The source compares its replicas when it sees the number of the round.
+func (v *Importer) recheck() Action {
+	if v.phase == differing {
+		v.phase = rechecking
+		v.doubts.rechecks++
+	}
+	v.pending = 1
+	return Action{CompareReplicas: v.doubts.rechecks}
+}
+
+// ComparedReplicas handles the result of Action.CompareReplicas. If no majority has confirmed the step, waitingFor says
+// why. Otherwise complete says whether it was the last step.
+func (v *Importer) ComparedReplicas(now time.Time, complete bool, waitingFor string) {
+	v.pending = 0
+	if waitingFor != "" {
+		v.notConfirmed(now, waitingFor)
+		return
+	}
+	v.succeeded()
+	if complete {
+		v.phase = comparingPages
+	}
+}
+
+// Force notes that an operator wants the old copies of a served shard deleted without a comparison.
+func (m *Importers) Force(id ImportID) {
+	if v := m.byID[id]; v != nil {
+		v.doubts.forced = true
+	}
+}
+
+// Held tells an operator why copies that disagree hold up an import, and what to do. It returns "" if they do not, or if
+// this node does not drive the import.
+func (m *Importers) Held(group raft.GroupID, x *machine.ImportStatus) string {
+	id := x.Record.Migration
+	v := m.byID[ImportID{group, x.Shard, id}]
+	switch served := x.Record.State != machine.ShardImporting; {
+	case v == nil || v.doubts.forced:
+		return ""
+	case served && x.Import.Unequal:
+		return fmt.Sprintf("move %d keeps the old copies of shard %d in group %d, because group %d has received other data: "+
+			"see `flotilla move finish --help`", id, x.Shard, x.Source(), group)
+	case v.doubts.unconfirmed < unconfirmedMax:
+		return ""
+	case served:
+		return fmt.Sprintf("move %d keeps the old copies of shard %d, and waits for %s: "+
+			"start nodes that are down, or see `flotilla move finish --help`", id, x.Shard, v.report.waitingFor)
+	}
+	return fmt.Sprintf("move %d does not copy shard %d, and waits for %s: "+
+		"start nodes that are down, or run `flotilla move cancel %d`", id, x.Shard, v.report.waitingFor, id)
+}

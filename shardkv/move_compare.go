@@ -1,0 +1,140 @@
+package shardkv
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
+)
+
+// comparesReplicas reports whether moves compare the replicas of this group.
+func (g *group) comparesReplicas() bool {
+	s := g.server
+	return s.options.Compare != nil && max(s.clusterLevel(), g.machine.level.Load()) >= protocol.Level5
+}
+
+// compareReplicas continues the comparison of a moving shard. It calls done when the whole copy is confirmed, or after a
+// bounded part of a large copy. If no majority has confirmed a part, waitingFor says so. It does not call
+// done if the server closes.
+func (g *group) compareReplicas(a *moves.Agreement, done func(complete bool, waitingFor string)) {
+	s := g.server
+	keys, more := a.Next()
+	if !more || s.options.Compare == nil {
+		done(true, "")
+		return
+	}
+	began := s.now()
+	s.startTask(func() {
+		c, err := s.options.Compare(s.ctx, g.id, keys)
+		if s.ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			err = checkConfirmed(c, g.replica.ID().Replica)
+		}
+		if err != nil {
+			done(false, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
+			return
+		}
+		a.Confirm(keys, c.Next, s.now().Sub(began))
+		if c.Next != nil {
+			done(false, "")
+			return
+		}
+		g.compareReplicas(a, done)
+	})
+}
+
+// startTask runs a function that waits for other nodes, unless the server has closed.
+func (s *Server) startTask(task func()) {
+	if s.options.Manual {
+		s.options.Go(task)
+	} else {
+		s.runners.run(task)
+	}
+}
+
+// checkConfirmed returns an error unless a replica is part of a majority of voters with equal data.
+func checkConfirmed(c multiraft.Comparison, replica raft.ReplicaID) error {
+	for _, v := range c.Replicas {
+		switch {
+		case v.Member.Replica != replica:
+		case v.Finding == multiraft.Equal:
+			return nil
+		case v.Finding == multiraft.Different || v.Finding == multiraft.Disputed:
+			return errReplicasDiffer
+		}
+	}
+	return errTooFewReplicas
+}
+
+var (
+	errReplicasDiffer = errors.New("its replicas differ")
+	errTooFewReplicas = errors.New("too few replicas could be read")
+)
+
+// whenConfirmed runs then, which may take long, if a majority of the voters has confirmed this replica's copy of the
+// shard. Otherwise it answers the request.
+func (p *pullRequest) whenConfirmed(then func()) {
+	x, known := p.export()
+	handedOff := x.Record.State == machine.ShardHandedOff
+	wantsChanges := p.GetWant() == flotillav1.PullRequest_WANT_TOUCHED || p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF
+	endsPause := handedOff && wantsChanges
+	if !known || endsPause || !p.group.comparesReplicas() {
+		p.later(then)
+		return
+	}
+	a, begun := p.group.machine.agreements.For(x.Shard, &x.Record, p.GetRound())
+	if begun && p.GetRound() > 0 {
+		// The digest stays wrong if a client has overwritten a wrong value. The next entry computes it again.
+		x.Export.Distrust()
+	}
+	before := a.Spent()
+	p.group.compareReplicas(a, func(complete bool, waitingFor string) {
+		p.compared += a.Spent() - before
+		if complete {
+			p.later(then)
+			return
+		}
+		agreement := flotillav1.PullResponse_AGREEMENT_PARTIAL
+		if waitingFor != "" {
+			agreement = flotillav1.PullResponse_AGREEMENT_MISSING
+		}
+		p.done(&flotillav1.PullResponse{
+			Code: flotillav1.Code_BUSY, Agreement: agreement, Message: waitingFor, Frozen: handedOff,
+		})
+	})
+}
+
+// recheckImport carries out moves.Action.CompareReplicas.
+func (g *group) recheckImport(v *moves.Importer, x *machine.ImportStatus, round uint64) {
+	a, _ := g.machine.agreements.For(x.Shard, &x.Record, round)
+	g.compareReplicas(a, func(complete bool, waitingFor string) {
+		if complete {
+			g.machine.agreements.End(x.Shard)
+		}
+		g.server.updateImporter(func(now time.Time) { v.ComparedReplicas(now, complete, waitingFor) })
+	})
+}
+
+// HeldMoves has a line for each move that cannot finish because copies of its shard disagree. It covers the moves into
+// groups that this node leads.
+func (s *Server) HeldMoves() (lines []string) {
+	groups := s.movingGroups()
+	s.drivers.mu.Lock()
+	defer s.drivers.mu.Unlock()
+	for _, g := range groups {
+		for _, x := range g.machine.movesNow().Imports {
+			if why := s.drivers.importers.Held(g.id, &x); why != "" {
+				lines = append(lines, why)
+			}
+		}
+	}
+	return lines
+}

@@ -1,0 +1,230 @@
+package shardkv
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
+)
+
+// comparedMove is a move of shard 0 in which the test decides what the comparisons of replicas find.
+type comparedMove struct {
+	*twoGroups
+	source, target *bench
+	// disputed makes comparisons end without a majority.
+	disputed atomic.Bool
+
+	stepsMu sync.Mutex // guards steps
+	// steps has the states of the shard at the source and at the target during each step of a comparison.
+	steps []string
+}
+
+func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
+	m := new(comparedMove)
+	serveTwo(t, func(w *twoGroups, a, b *bench) {
+		m.twoGroups, m.source, m.target = w, a, b
+		for _, x := range []*bench{a, b} {
+			x.level.Store(level)
+			w.until("the group has its level", func() bool { return x.server.GroupLevel(x.id) == level })
+		}
+		a.want(a.do(ask(wirePut(keyIn(0), "right"))), flotillav1.Code_OK)
+		test(m)
+	}, func(o *Options) { o.Compare = m.compare })
+}
+
+// compare needs two steps for the keys of the source, and one for each other range.
+func (m *comparedMove) compare(_ context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
+	time.Sleep(time.Millisecond)
+	if machine.CoversKeysOf(1, keys.Lo, keys.Hi) {
+		m.Errorf("the range %q has keys of a shard that does not move", keys)
+	}
+	m.stepsMu.Lock()
+	defer m.stepsMu.Unlock()
+	m.steps = append(m.steps, fmt.Sprintf("%d:%v/%v", id, m.source.shard(0).State, m.target.shard(0).State))
+	c := multiraft.Comparison{Replicas: []multiraft.Verdict{{Member: raft.Member{Replica: 1}, Finding: multiraft.Equal}}}
+	if m.disputed.Load() {
+		c.Replicas[0].Finding = multiraft.Disputed
+	}
+	if id == m.source.id && machine.CoversKeysOf(0, keys.Lo, keys.Hi) && !bytes.HasSuffix(keys.Lo, []byte("half")) {
+		c.Next = append(slices.Clone(keys.Lo), "half"...)
+	}
+	return c, nil
+}
+
+// wantSteps checks how many steps a group has compared while the shard had these states.
+func (m *comparedMove) wantSteps(want int, at *bench, states string) {
+	m.Helper()
+	m.stepsMu.Lock()
+	defer m.stepsMu.Unlock()
+	if got := strings.Count(fmt.Sprint(m.steps), fmt.Sprintf("%d:%s", at.id, states)); got != want {
+		m.Errorf("group %d has compared %d steps in %q, want %d: %v", at.id, got, states, want, m.steps)
+	}
+}
+
+// start begins the move, and passes each answer of the source to spoil.
+func (m *comparedMove) start(spoil func(*flotillav1.PullRequest, *flotillav1.PullResponse)) {
+	m.spoils(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
+		spoil(q, r)
+		return false
+	})
+	m.begin(m.target, m.source.id, 0, 1, 1)
+}
+
+func (m *comparedMove) waitDone() {
+	m.Helper()
+	m.until("the move is done", func() bool { return !m.target.importing(0) && m.source.shard(0).State == machine.ShardAbsent })
+}
+
+func (m *comparedMove) waitHeld(source machine.ShardState, advice string) {
+	m.Helper()
+	m.until("the move is held", func() bool { return strings.Contains(fmt.Sprint(m.target.server.HeldMoves()), advice) })
+	time.Sleep(10 * time.Second)
+	if got := m.source.shard(0).State; got != source {
+		m.Fatalf("the shard is %v at the source, want %v", got, source)
+	}
+}
+
+func (m *comparedMove) force() {
+	order := &flotillav1.ImportShard{Generation: 1, FromGroup: uint64(m.source.id), Forced: true}
+	m.target.server.Import(m.target.id, 1, order, func(*flotillav1.MoveReport, error) {})
+}
+
+// falsify changes a value in a page, with a right checksum.
+func falsify(r *flotillav1.PullResponse) {
+	if len(r.Items) > 0 {
+		r.Items[0].Stored = bytes.Replace(r.Items[0].Stored, []byte("right"), []byte("wrong"), 1)
+		r.Checksum = wireform.ItemsChecksum(r.Items)
+	}
+}
+
+func TestAMoveComparesBeforeAndAfterItsPause(t *testing.T) {
+	for level, steps := range map[uint32]int{protocol.Level4: 0, protocol.Level5: 3} {
+		serveComparedMove(t, level, func(m *comparedMove) {
+			var repeated atomic.Bool
+			m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+				if r.Handed != nil && !repeated.Swap(true) {
+					r.Checksum++ // The target has to ask again during the pause.
+				}
+			})
+			m.waitDone()
+			m.wantSteps(steps, m.source, "exporting/importing")
+			m.wantSteps(0, m.source, "handed-off/importing")
+			m.wantSteps(steps, m.source, "handed-off/owned")
+			m.wantSteps(0, m.target, "")
+		})
+	}
+}
+
+func TestNothingIsCopiedFromAnUnconfirmedLeader(t *testing.T) {
+	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+		m.disputed.Store(true)
+		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+			if len(r.Items) > 0 && m.disputed.Load() {
+				m.Error("a page was sent")
+			}
+		})
+		m.waitHeld(machine.ShardExporting, "move cancel 1")
+		m.disputed.Store(false)
+		m.waitDone()
+	})
+}
+
+// The source's state is replaced after the target has read it back, as if another replica had become the leader.
+func TestOldCopiesStayWithoutAMajority(t *testing.T) {
+	for _, wayOut := range []func(*comparedMove){(*comparedMove).force, func(m *comparedMove) { m.disputed.Store(false) }} {
+		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+				if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Frozen && r.Done {
+					m.disputed.Store(true)
+					m.source.host.set(func() { m.source.host.rig.restart(m) })
+				}
+			})
+			m.waitHeld(machine.ShardHandedOff, "move finish")
+			wayOut(m)
+			m.waitDone()
+		})
+	}
+}
+
+// The leader that has handed the shard off had a key that the majority lacks. Only the digests show that.
+func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
+	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+		repair := sync.OnceFunc(func() {
+			rig := m.source.host.rig
+			b := rig.replica.NewBatch()
+			b.Delete(machine.AppendValueKey(nil, 0, rig.shard(0).Incarnation, []byte(keyIn(0))))
+			rig.index++
+			b.SetApplied(rig.index, 1, raft.Membership{})
+			if err := b.Commit(); err != nil {
+				m.Error(err)
+			}
+			rig.restart(m)
+		})
+		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+			if r.Handed != nil {
+				m.source.host.set(repair)
+			}
+		})
+		m.waitHeld(machine.ShardHandedOff, "has received other data")
+		m.target.host.set(func() { m.target.host.rig.restart(m) })
+		if x, _ := m.target.host.rig.machine.movesNow().Importing(0); x.Import.Handed == nil {
+			m.Error("a restart has lost the digest of the hand-off")
+		}
+		m.force()
+		m.waitDone()
+	})
+}
+
+func TestASecondCopyNeedsASecondComparison(t *testing.T) {
+	for _, disputed := range []bool{false, true} {
+		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+			m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+				if r.Frozen {
+					m.disputed.Store(disputed)
+				} else {
+					falsify(r)
+				}
+			})
+			if disputed {
+				m.until("the source serves again", func() bool { return m.source.shard(0).Generation == 3 })
+				return
+			}
+			m.waitDone()
+			m.wantSteps(3, m.source, "handed-off/importing")
+		})
+	}
+}
+
+func TestBothGroupsCompareAgainIfTheirLeadersDiffer(t *testing.T) {
+	for _, rounds := range []uint64{1, 99} {
+		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
+			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+				if r.Frozen && q.Round < rounds {
+					falsify(r)
+				}
+			})
+			if rounds > 1 {
+				m.waitHeld(machine.ShardHandedOff, "has received other data")
+				m.force()
+				m.waitDone()
+				return
+			}
+			m.waitDone()
+			m.wantSteps(6, m.source, "handed-off/owned")
+			m.wantSteps(4, m.target, "handed-off/owned")
+		})
+	}
+}

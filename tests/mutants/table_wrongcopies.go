@@ -1,0 +1,80 @@
+package main
+
+// wrongCopyMutants returns bugs that let a damaged or different replica spread its data, or fail more than it must.
+func wrongCopyMutants() []*mutant {
+	const compare, source = "shardkv/move_compare.go", "shardkv/move_source.go"
+	return []*mutant{
+		{
+			name:    "copy-from-unconfirmed-leader",
+			breaks:  "a move copies only from a replica that a majority has confirmed",
+			changes: in(compare, "if !known || endsPause ||", "if !known || endsPause || !handedOff ||"),
+			killers: by("./tests/virtual", "TestAMoveFromAWrongLeaderBringsTheRightValue"),
+		},
+		{
+			name:    "copy-disputed",
+			breaks:  "a dispute confirms no replica",
+			changes: in(compare, "return errReplicasDiffer", "return nil"),
+			killers: by("./shardkv", "TestNothingIsCopiedFromAnUnconfirmedLeader"),
+		},
+		{
+			name:    "copy-compared-in-pause",
+			breaks:  "no comparison lengthens the pause of a move",
+			changes: in(compare, "handedOff && wantsChanges", "handedOff && wantsChanges && false"),
+			killers: by("./shardkv", "TestAMoveComparesBeforeAndAfterItsPause"),
+		},
+		{
+			name:    "copy-compared-in-part",
+			breaks:  "a move compares all of a large shard",
+			changes: in(compare, "a.Confirm(keys, c.Next,", "a.Confirm(keys, nil,"),
+			killers: by("./shardkv", "TestAMoveComparesBeforeAndAfterItsPause"),
+		},
+		{
+			name:    "copy-compared-below-level",
+			breaks:  "moves compare replicas only from level 5 on",
+			changes: in(compare, "protocol.Level5", "protocol.Level4"),
+			killers: by("./shardkv", "TestAMoveComparesBeforeAndAfterItsPause"),
+		},
+		{
+			name:    "copy-deleted-without-majority",
+			breaks:  "old copies are deleted only if a majority of them agrees",
+			changes: in(source, "p.whenConfirmed(p.deleteIfServed)", "p.later(p.deleteIfServed)"),
+			killers: by("./shardkv", "TestOldCopiesStayWithoutAMajority"),
+		},
+		{
+			name:    "copy-deleted-despite-digest",
+			breaks:  "old copies are deleted only if they have the digest of the hand-off",
+			changes: in(source, "case digest != moves.DigestOf(p.GetServed()):", "case digest.Bytes() == 1:"),
+			killers: by("./shardkv", "TestOldCopiesStayIfTheMajorityHasOtherData"),
+		},
+		{
+			name:    "copy-confirmed-for-ever",
+			breaks:  "the source compares its replicas again after the target has found a difference",
+			changes: in("shardkv/internal/moves/agreement.go", "round: round}", "round: 0}"),
+			killers: by("./shardkv", "TestBothGroupsCompareAgainIfTheirLeadersDiffer"),
+		},
+		{
+			name:    "copy-awaited-in-pause",
+			breaks:  "a source that cannot supply a second copy takes the shard back",
+			changes: in("shardkv/internal/moves/doubts.go", "v.phase = refusing", `v.notConfirmed(now, "")`),
+			killers: by("./shardkv", "TestASecondCopyNeedsASecondComparison"),
+		},
+		{
+			name:    "copy-halted-serves",
+			breaks:  "a halted replica serves nothing",
+			changes: in("shardkv/groups.go", ".machine.halted()", ".machine.unrestored.Load()"),
+			killers: by("./shardkv", "TestAHaltedReplicaServesNothing"),
+		},
+		{
+			name:    "copy-lost-key-written",
+			breaks:  "a write to a lost key does not halt its group",
+			changes: in("shardkv/damage.go", "return statestore.IsDamage(err)", "return statestore.IsDamage(err) && false"),
+			killers: by("./tests/virtual", "TestOnlyKeysWithoutAGoodCopyFail"),
+		},
+		{
+			name:    "copy-wrong-map-kept",
+			breaks:  "a node replaces a map that came from a different replica",
+			changes: in("shardctrler/maptrust.go", "s.current = m\n", "s.current = shardmap.Merge(s.current, m)\n"),
+			killers: by("./shardctrler", "TestADistrustedMapIsReplaced"),
+		},
+	}
+}

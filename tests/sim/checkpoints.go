@@ -1,0 +1,81 @@
+package sim
+
+import (
+	"context"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// caller is one process of a node, as it compares and patches replicas. Only tasks may use it.
+type caller struct {
+	n    *node
+	life *process
+}
+
+// sleep implements multiraft.Options.Sleep. It also waits for the end of a pause, and fails if the process has ended.
+func (c caller) sleep(ctx context.Context, d time.Duration) error {
+	w := c.n.w
+	for w.wait(d) && c.n.process == c.life {
+		if d = c.life.until - w.now; d <= 0 {
+			return ctx.Err()
+		}
+	}
+	return errCutOff
+}
+
+// peer implements multiraft.Options.Peers.
+func (c caller) peer(id raft.NodeID) transport.Checkpoints { return peerCheckpoints{c, id} }
+
+// peerCheckpoints are the checkpoints of another node, behind the simulated network.
+type peerCheckpoints struct {
+	caller
+	to raft.NodeID
+}
+
+// call runs do at the peer. The request or the answer may be lost.
+func (p peerCheckpoints) call(ctx context.Context, do func(transport.Checkpoints) error) error {
+	w, n := p.n.w, p.n
+	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
+		return err
+	}
+	blocked := func(from, to *node) bool { return w.network.blocked[direction{party(from.place), party(to.place)}] }
+	o := w.find(p.to)
+	if o == nil || !o.up() || o.host == nil || o.until > w.now || blocked(n, o) || !o.admits(n.greeting()) {
+		return errCutOff
+	}
+	result := do(o.host)
+	o.forLife(0, o.settle)
+	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
+		return err
+	}
+	if blocked(o, n) {
+		return errCutOff
+	}
+	return result
+}
+
+func (p peerCheckpoints) TakeCheckpoint(
+	ctx context.Context, group raft.GroupID, holder raft.ReplicaID,
+) (index raft.Index, err error) {
+	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
+		index, err = host.TakeCheckpoint(ctx, group, holder)
+		return err
+	})
+	return index, err
+}
+
+func (p peerCheckpoints) ReadCheckpoint(
+	ctx context.Context, c transport.Checkpoint, req transport.PieceRequest,
+) (piece transport.Piece, err error) {
+	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
+		piece, err = host.ReadCheckpoint(ctx, c, req)
+		return err
+	})
+	return piece, err
+}
+
+func (p peerCheckpoints) ReleaseCheckpoint(ctx context.Context, c transport.Checkpoint, different bool) error {
+	return p.call(ctx, func(host transport.Checkpoints) error { return host.ReleaseCheckpoint(ctx, c, different) })
+}

@@ -1,0 +1,179 @@
+package virtual
+
+import (
+	"bytes"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+const configGroupID = uint64(raft.ConfigGroup)
+
+// withUser returns a cluster whose config group has a user and a setting with the word "right" in them.
+func withUser(t *testing.T, nodes *nodetest.Cluster, n int) tampering {
+	c := newTampering(t, nodes, n)
+	c.put("key", "value")
+	c.Set("master-name", "rightmaster")
+	c.redis(0, "ACL SETUSER rightuser on")
+	c.Settle()
+	return c
+}
+
+func (c tampering) redis(node int, command string) string {
+	conn := connTo(c.Cluster, node)
+	defer conn.close()
+	answer, err := conn.do(command)
+	return fmt.Sprintf("%s %v", answer, err)
+}
+
+// waitConfig waits until the user and the setting have a word at all these nodes.
+func (c tampering) waitConfig(word string, nodes ...int) {
+	c.t.Helper()
+	for _, node := range nodes {
+		wait.NoError(c.t, func() error {
+			m, _ := c.Operator(node).GetMap(c.t.Context(), new(flotillav1.GetMapRequest))
+			got := c.redis(node, "ACL USERS") + m.GetMasterName()
+			if !strings.Contains(got, word+"user") || !strings.Contains(got, word+"master") {
+				return fmt.Errorf("node %d has %s", node, got)
+			}
+			return nil
+		})
+	}
+}
+
+// stopAndFlip stops a node, and flips a bit wherever its tables have a text.
+func (c tampering) stopAndFlip(node int, text string) {
+	c.t.Helper()
+	if c.Runs(node) {
+		c.Stop(node)
+	}
+	tables, _ := filepath.Glob(filepath.Join(c.Nodes[node].DataDir, "state", "pebble", "*.sst"))
+	flipped, found := []byte(text), false
+	flipped[0] ^= 1
+	for _, table := range tables {
+		content, _ := os.ReadFile(table)
+		found = found || bytes.Contains(content, []byte(text))
+		if err := os.WriteFile(table, bytes.ReplaceAll(content, []byte(text), flipped), 0); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	if !found {
+		c.t.Fatalf("no table of node %d has %q", node, text)
+	}
+}
+
+func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := withUser(t, nodes, 3)
+		c.stopAndFlip(0, "rightuser")
+		c.Set("master-name", "newmaster")
+		c.redis(1, "ACL SETUSER newuser on")
+		c.Start(0)
+		c.waitConfig("new", 0)
+		wait.For(t, "the repair", func() bool {
+			return c.Metric(0, "flotilla_damage_found_total") > 0 && c.Metric(0, "flotilla_replicas_damaged") == 0
+		})
+		c.Stop(0)
+		c.startAsLeader(0, configGroupID)
+		c.MoveShardOf("key")
+	})
+}
+
+// The fourth node has no replica of the config group, and may get its map from the wrong one.
+func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := withUser(t, nodes, 4)
+		outside := slices.IndexFunc(c.Running(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
+		wrong := (outside + 1) % 4
+		c.stopAndEdit(wrong, configGroupID, replacing("right", "wrong"))
+		c.startAsLeader(wrong, configGroupID)
+		c.Settle()
+		c.Stop(outside)
+		c.Start(outside)
+		c.Settle()
+		c.redis(wrong, "ACL SETUSER other on")
+		c.waitConfig("wrong", wrong)
+		c.Set("verify-every", "5s")
+		c.waitConfig("right", c.Running()...)
+		wait.For(t, "the repair", func() bool { return c.Metric(wrong, "flotilla_replicas_damaged") == 0 })
+		c.stopAndEdit(wrong, configGroupID, replacing("rightuser", "rightuser"))
+	})
+}
+
+// trimLog removes the first entry from a log of a stopped node.
+func (c tampering) trimLog(node int, key raft.ReplicaKey) {
+	log, err := logstore.Open(logstore.Options{
+		Dir: filepath.Join(c.Nodes[node].DataDir, "log"), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
+	})
+	if err == nil {
+		log.Compact(key, 1)
+		err = log.Close()
+	}
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
+	t.Parallel()
+	for name, damage := range map[string]func(c tampering){
+		"different":  func(c tampering) { c.stopAndEdit(0, configGroupID, (*statestore.Replica).MarkDifferent) },
+		"unreadable": func(c tampering) { c.stopAndFlip(0, "rightuser") },
+		"replayable": func(c tampering) { c.stopAndFlip(0, "rightuser") },
+	} {
+		if !size.Of(t, name == "unreadable", true) {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+				c := withUser(t, nodes, 3)
+				c.MoveShardOf("key")
+				c.Settle()
+				key := c.replicaOf(0, configGroupID)
+				damage(c)
+				if name != "replayable" {
+					c.trimLog(0, key)
+				}
+				if _, err := node.RecoverConfig(c.Nodes[0].DataDir); err == nil || !strings.Contains(err.Error(), "--use-damaged") {
+					t.Fatalf("the recovery from a damaged replica has returned %v", err)
+				}
+				follow, err := node.RecoverDamagedConfig(c.Nodes[0].DataDir)
+				if err != nil {
+					t.Fatal(err)
+				}
+				for i := 1; i < 3; i++ {
+					c.Kill(i)
+					if err := node.FollowConfig(c.Nodes[i].DataDir, follow); err != nil {
+						t.Fatal(err)
+					}
+				}
+				for i := range 3 {
+					c.Start(i)
+				}
+				c.Settle()
+				c.waitConfig("right", c.Running()...)
+				c.MoveShardOf("key")
+				c.want("key", "value")
+				events, _ := c.Operator(0).ListEvents(t.Context(), new(flotillav1.ListEventsRequest))
+				if rebuilt := strings.Contains(events.String(), "rebuild-config"); rebuilt != (name == "unreadable") {
+					t.Errorf("the events are %v", events)
+				}
+			})
+		})
+	}
+}

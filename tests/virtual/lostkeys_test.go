@@ -1,0 +1,159 @@
+package virtual
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// port writes and reads the rows of coldRows through one protocol.
+type port struct {
+	put func(ctx context.Context, key string) error
+	get func(ctx context.Context, key string) ([]byte, error)
+}
+
+func portsOf(c *nodetest.Cluster) map[string]port {
+	kv, etcd := c.Client(), pb.NewKVClient(c.ConnAs(c.Etcd(0), nil))
+	put := func(ctx context.Context, key string) error {
+		_, err := kv.Put(ctx, key, coldValue(key))
+		return err
+	}
+	return map[string]port{
+		"go": {put, func(ctx context.Context, key string) ([]byte, error) {
+			item, err := kv.Get(ctx, key)
+			return item.Value, err
+		}},
+		"redis": {put, func(_ context.Context, key string) ([]byte, error) {
+			conn := connTo(c, 0)
+			defer conn.close()
+			value, err := conn.do("GET", key)
+			return fmt.Appendf(nil, "%s", value), err
+		}},
+		"etcd": {func(ctx context.Context, key string) error {
+			_, err := etcd.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: coldValue(key)})
+			return err
+		}, func(ctx context.Context, key string) ([]byte, error) {
+			r, err := etcd.Range(ctx, &pb.RangeRequest{Key: []byte(key)})
+			if len(r.GetKvs()) == 0 {
+				return nil, err
+			}
+			return r.Kvs[0].Value, err
+		}},
+	}
+}
+
+// One group has some rows for each port. All replicas lose the same row, and each loses another one of its own.
+func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		nodes.Adjust = func(i int, o *node.Options) { o.EtcdListen = nodes.Etcd(i) }
+		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
+		c := tampering{nodes, t}
+		c.Set("verify-every", "off")
+		const rows, lost = 12, 8
+		for name, p := range portsOf(nodes) {
+			for row := range rows {
+				if err := p.put(t.Context(), fmt.Sprintf("%s%02d", name, row)); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		c.Settle()
+		for node := range 3 {
+			for name := range portsOf(nodes) {
+				for _, row := range []int{2 + 2*node, lost} {
+					c.stopAndFlip(node, string(coldValue(fmt.Sprintf("%s%02d", name, row))[1000:1016]))
+				}
+			}
+		}
+		for node := range 3 {
+			c.Start(node)
+		}
+		for node := range 3 {
+			c.WaitReady(node)
+		}
+		var readers sync.WaitGroup
+		for name, p := range portsOf(nodes) {
+			for row := 0; row < rows; row += 2 {
+				readers.Go(func() {
+					key := fmt.Sprintf("%s%02d", name, row)
+					ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+					defer cancel()
+					value, err := p.get(ctx, key)
+					if row == lost && !strings.Contains(fmt.Sprint(err), "data is damaged") || row != lost && !bytes.Equal(value, coldValue(key)) {
+						t.Errorf("%s has %d bytes: %v", key, len(value), err)
+					}
+				})
+			}
+		}
+		readers.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := c.Client().Append(ctx, "go08", []byte("more")); !errors.Is(err, client.ErrDamaged) {
+			t.Errorf("a write to a lost key has returned %v", err)
+		}
+		c.put("go00", "new")
+		c.want("go00", "new")
+	})
+}
+
+// recoverGroup orders a recovery from the replica of a node, or from the best one if node is 0.
+func (c tampering) recoverGroup(group, node uint64) error {
+	order := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: group, Node: node}}
+	_, err := c.Operator(0).ChangeCluster(c.t.Context(), &flotillav1.ChangeClusterRequest{Change: order})
+	return err
+}
+
+func TestAGroupRecoversFromItsLastDamagedReplica(t *testing.T) {
+	t.Parallel()
+	for _, unreadable := range []bool{false, true} {
+		nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+			nodes.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+			c := tampering{nodes, t}
+			for _, key := range strings.Fields("a b c d e f g") {
+				c.put(key, string(coldValue(key)))
+			}
+			if unreadable {
+				c.stopAndFlip(0, string(coldValue("d")[1000:1016]))
+			} else {
+				c.stopAndEdit(0, 2, (*statestore.Replica).MarkDifferent)
+			}
+			c.Start(0)
+			kv := c.Client()
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			defer cancel()
+			if _, err := kv.Get(ctx, "d"); !errors.Is(err, client.ErrDamaged) {
+				t.Fatalf("a read has returned %v", err)
+			}
+			if leader := c.Status().Groups[1].LeaderNode; !unreadable && leader != 0 {
+				t.Errorf("a halted replica describes its group")
+			}
+			if err := c.recoverGroup(2, 0); !strings.Contains(fmt.Sprint(err), "--from") {
+				t.Fatalf("a recovery without a node has returned %v", err)
+			}
+			if err := c.recoverGroup(2, c.ID(0)); err != nil {
+				t.Fatal(err)
+			}
+			wait.For(t, "a whole replica", func() bool { return c.Metric(0, "flotilla_replicas_damaged") == 0 })
+			c.want("b", string(coldValue("b")))
+			c.want("f", string(coldValue("f")))
+			c.put("d", "new")
+			c.want("d", "new")
+		})
+	}
+}

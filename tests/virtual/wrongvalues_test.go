@@ -1,0 +1,169 @@
+package virtual
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// tampering is a cluster whose replicas a test changes, with right checksums. It has no background checks.
+type tampering struct {
+	*nodetest.Cluster
+	t *testing.T
+}
+
+func newTampering(t *testing.T, c *nodetest.Cluster, nodes int) tampering {
+	c.Found(nodes, cluster.Shape{Shards: 2, Groups: 2})
+	c.Set("verify-every", "off")
+	c.Settle()
+	return tampering{c, t}
+}
+
+// replicaOf returns a node's replica of a group. Its number is 0 if there is none.
+func (c tampering) replicaOf(node int, group uint64) raft.ReplicaKey {
+	key := raft.ReplicaKey{Group: raft.GroupID(group)}
+	for _, g := range c.Status().Groups {
+		for _, r := range g.Replicas {
+			if g.Id == group && r.NodeId == c.ID(node) {
+				key.Replica = raft.ReplicaID(r.ReplicaId)
+			}
+		}
+	}
+	return key
+}
+
+// stopAndEdit stops a node, and passes its replica of a group to each edit.
+func (c tampering) stopAndEdit(node int, group uint64, edits ...func(*statestore.Replica) error) {
+	c.t.Helper()
+	key := c.replicaOf(node, group)
+	c.Stop(node)
+	store, err := statestore.Open(statestore.Options{
+		Dir: filepath.Join(c.Nodes[node].DataDir, "state"), Logger: slog.New(slog.DiscardHandler),
+		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {},
+		Replicas: func() []raft.ReplicaKey { return []raft.ReplicaKey{key} },
+	})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	for _, edit := range edits {
+		err = errors.Join(err, edit(store.Replica(key)))
+	}
+	if err := errors.Join(err, store.Close()); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// replacing returns an edit that replaces a text in all values. It fails if none has the text.
+func replacing(old, with string) func(*statestore.Replica) error {
+	return func(r *statestore.Replica) error {
+		index, term, membership, err := r.Applied()
+		missing := fmt.Errorf("no value has %q", old)
+		b, it := r.NewBatch(), r.NewIter(nil, nil)
+		defer b.Close()
+		for ok := it.First(); ok; ok = it.Next() {
+			if bytes.Contains(it.Value(), []byte(old)) {
+				b.Set(it.Key(), bytes.ReplaceAll(it.Value(), []byte(old), []byte(with)))
+				missing = nil
+			}
+		}
+		b.SetApplied(index, term, membership)
+		return errors.Join(err, missing, it.Close(), b.Commit())
+	}
+}
+
+// startAsLeader starts a node, and makes it lead a group.
+func (c tampering) startAsLeader(node int, group uint64) {
+	c.Start(node)
+	c.WaitReady(node)
+	transfer := &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: c.ID(node)}}
+	wait.NoError(c.t, func() error {
+		_, err := c.Operator(node).Execute(c.t.Context(), &flotillav1.ExecuteRequest{Group: group, Operation: transfer})
+		return err
+	})
+	wait.For(c.t, "the transfer", func() bool { return c.Leader(group) == node })
+}
+
+func (c tampering) put(key, value string) {
+	c.t.Helper()
+	if _, err := c.Client().Put(c.t.Context(), key, []byte(value)); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c tampering) want(key, value string) {
+	c.t.Helper()
+	if item, err := c.Client().Get(c.t.Context(), key); string(item.Value) != value {
+		c.t.Fatalf("%s is %q, want %q: %v", key, item.Value, value, err)
+	}
+}
+
+// withWrongLeader returns a cluster in which node 0 leads the group of "key", and has another value than its followers.
+func withWrongLeader(t *testing.T, nodes *nodetest.Cluster) tampering {
+	c := newTampering(t, nodes, 3)
+	c.put("key", "right")
+	_, group := c.Locate("key")
+	c.Settle()
+	c.stopAndEdit(0, group, replacing("right", "wrong"))
+	c.startAsLeader(0, group)
+	c.want("key", "wrong")
+	return c
+}
+
+func TestAMoveFromAWrongLeaderBringsTheRightValue(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := withWrongLeader(t, nodes)
+		c.Delay(5 * time.Millisecond)
+		move := c.MoveShardOf("key")
+		c.want("key", "right")
+		if pause := time.Duration(move.PauseUs) * time.Microsecond; pause > 30*time.Millisecond {
+			t.Errorf("the shard has paused for %v", pause)
+		}
+		c.Settle()
+		for node := range 3 {
+			c.stopAndEdit(node, move.To, replacing("right", "right"))
+			c.Start(node)
+			c.WaitReady(node)
+		}
+	})
+}
+
+func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := withWrongLeader(t, nodes)
+		shard, from := c.Locate("key")
+		c.Stop(2)
+		order, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wait.For(t, "a warning", func() bool {
+			time.Sleep(time.Second)
+			return strings.Contains(fmt.Sprint(c.Status().Warnings), "does not copy shard")
+		})
+		if held := c.Metric(0, "flotilla_moves_held") + c.Metric(1, "flotilla_moves_held"); held != 1 {
+			t.Errorf("%v moves are held", held)
+		}
+		c.Start(2)
+		if move := c.WaitMove(order.MoveId); move.Phase != "done" {
+			t.Fatal(move)
+		}
+		c.Settle()
+		c.Kill(2)
+		c.MoveShardOf("key")
+		c.want("key", "right")
+	})
+}
