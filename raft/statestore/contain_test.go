@@ -251,13 +251,13 @@ func TestBulkDataBesideDamage(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		id := key(2, 1)
 		w.commit(id, func(b *Batch) {
-			for _, k := range []string{"a", "b1", "b9", "c"} {
+			for _, k := range []string{"a1", "a2", "a3", "a4", "a5", "a6", "b1", "b9", "c"} {
 				b.Set([]byte(k), make([]byte, 2*blockBytes))
 			}
 		})
 		w.must(w.store.Flush())
 		w.compact()
-		w.flipCold(w.nth("data", 1))
+		w.flipCold(w.nth("data", 6)) // This is b1. Pebble would step over it if it were near the applied record.
 		w.engine().runBytes = 1000
 		w.commit(id, func(b *Batch) {
 			b.Bulk()

@@ -46,3 +46,5 @@ func TestLongZoneReadsThroughFaults(t *testing.T) {
 }
 
 func TestLongAFlippedBitFailsNoRequest(t *testing.T) { TestAFlippedBitFailsNoRequest(t) }
+
+func TestLongAnyByteOfASmallTable(t *testing.T) { TestAnyByteOfASmallTable(t) }

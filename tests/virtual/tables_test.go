@@ -1,0 +1,144 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// damageAnyTable flips a random bit of a random table of a node. Sometimes it truncates the table there instead.
+func damageAnyTable(t *testing.T, rng *rand.Rand, dataDir string) {
+	tables, _ := filepath.Glob(filepath.Join(dataDir, "state", "pebble", "*.sst"))
+	table := tables[rng.IntN(len(tables))]
+	text, _ := os.ReadFile(table)
+	f, err := os.OpenFile(table, os.O_WRONLY, 0)
+	if err != nil {
+		return // A compaction has just deleted it.
+	}
+	defer f.Close()
+	if len(text) == 0 {
+		return
+	}
+	at := rng.IntN(len(text))
+	if rng.IntN(8) == 0 {
+		t.Logf("truncating %s to %d of %d bytes", table, at, len(text))
+		err = f.Truncate(int64(at))
+	} else {
+		t.Logf("flipping a bit in byte %d of %d of %s", at, len(text), table)
+		_, err = f.WriteAt([]byte{text[at] ^ 1<<rng.IntN(8)}, int64(at))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// hasIntactFiles makes a node read all its files, and reports whether it has found nothing.
+func hasIntactFiles(t *testing.T, c *nodetest.Cluster, node int) bool {
+	stream, err := flotillav1.NewVerifierClient(c.Conn(node)).CheckFiles(t.Context(), &flotillav1.CheckFilesRequest{NodeId: c.ID(node)})
+	found := 0
+	for err == nil {
+		var progress *flotillav1.CheckProgress
+		progress, err = stream.Recv()
+		found += len(progress.GetFiles()) + len(progress.GetVerdicts())
+	}
+	return found == 0 && errors.Is(err, io.EOF)
+}
+
+// In a small cluster all replicas of a node share their blocks, and that includes the config group.
+func TestAnyByteOfASmallTable(t *testing.T) {
+	t.Parallel()
+	for seed := range size.Of(t, 1, 12) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+				damageSmallTables(t, c, rand.New(rand.NewPCG(uint64(seed), 0)), size.Of(t, 2, 6))
+			})
+		})
+	}
+}
+
+func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds int) {
+	c.Found(3, cluster.Shape{Shards: 4, Groups: 4})
+	kv, want := c.Client(), map[string]string{}
+	use := func() {
+		for range 10 {
+			key := fmt.Sprint("small", rng.IntN(40))
+			want[key] += "x"
+			if _, err := kv.Append(t.Context(), key, []byte("x")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for key, value := range want {
+			if item, err := kv.Get(t.Context(), key); string(item.Value) != value {
+				t.Fatalf("%s is %q, %v, want %q", key, item.Value, err, value)
+			}
+		}
+	}
+	for round := range rounds {
+		use()
+		victim := rng.IntN(3)
+		c.Stop(victim)
+		if round%2 == 0 {
+			damageAnyTable(t, rng, c.Nodes[victim].DataDir)
+		}
+		c.Start(victim)
+		c.WaitReady(victim)
+		if round%2 == 1 {
+			damageAnyTable(t, rng, c.Nodes[victim].DataDir)
+		}
+		use()
+		wait.For(t, "the repair", func() bool {
+			if !c.Runs(victim) {
+				t.Fatal("the node has stopped")
+			}
+			return c.Metric(victim, "flotilla_replicas_damaged") == 0 && hasIntactFiles(t, c, victim)
+		})
+		c.Settle()
+	}
+	use()
+}
+
+// With one replica there is nobody to repair from, but a fault may end.
+func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: 1, Groups: 1})
+		r, kv := &coldRows{Cluster: c, t: t}, c.Client()
+		for _, key := range []string{"a", "b", "c", "d", "e"} {
+			if _, err := kv.Put(t.Context(), key, coldValue(key)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		r.restart(0)
+		tables, _ := filepath.Glob(filepath.Join(c.Nodes[0].DataDir, "state", "pebble", "*.sst"))
+		intact := map[string][]byte{}
+		for _, table := range tables {
+			intact[table], _ = os.ReadFile(table)
+		}
+		r.flip(0, "c")
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if _, err := kv.Append(ctx, "c", nil); err == nil {
+			t.Fatal("an append to the damaged key has succeeded")
+		}
+		for table, text := range intact {
+			if err := os.WriteFile(table, text, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(2 * time.Minute)
+		r.waitRepaired(0)
+		r.check(kv, "c")
+	})
+}
