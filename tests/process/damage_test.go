@@ -3,7 +3,6 @@
 package process
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -243,10 +242,9 @@ func knownUp(t *testing.T, c *processes.Cluster, i int) {
 	})
 }
 
-// TestDamagedFiles: a log that is gone, data that cannot be opened, and data
-// that is damaged stop the node with exit code 1 and one clear line; the others
-// go on. With the files as they were it serves again; where they cannot be had
-// it is taken out and joins anew, and nothing is lost.
+// A missing log and a damaged manifest stop the node with exit code 1 and one clear line, while the others continue.
+// It serves again once the files are back. Damaged tables are repaired. A node that has lost its data dir is removed
+// and joins again. Nothing is lost.
 func TestDamagedFiles(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -295,16 +293,16 @@ func TestDamagedFiles(t *testing.T) {
 			return text
 		})
 	}
-	shards := shardsOf(c)
 	c.Start(victim)
-	reading, stop := context.WithCancel(t.Context())
-	go readReplica(reading, flotillav1.NewKVClient(c.Conn(victim)), shards)
-	stopsWith(t, c.Process(victim), "damaged", c.Nodes[victim].DataDir)
-	stop()
-	r.check(t, c.RESP(0))
+	c.WaitReady(victim)
+	wait.For(t, "the repair", func() bool {
+		return c.Metric(victim, "flotilla_damage_found_total") > 0 && c.Metric(victim, "flotilla_replicas_damaged") == 0
+	})
+	r.check(t, c.RESP(victim))
 
 	t.Log("the node is taken out, its data dir emptied, and it joins again")
 	before := c.ID(victim)
+	c.Stop(victim)
 	c.Settle() // it counts as down
 	c.Must("node", "remove", c.Nodes[victim].Name)
 	if err := os.RemoveAll(c.Nodes[victim].DataDir); err != nil {

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"testing"
 
-	"google.golang.org/grpc"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
@@ -34,16 +32,6 @@ func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replic
 		t.Fatal(err)
 	}
 	return digest, keys
-}
-
-// readReplica reads the first page of every shard at a node, whatever comes of
-// it, until ctx ends.
-func readReplica(ctx context.Context, kv flotillav1.KVClient, shards []replicas.Shard) {
-	for ctx.Err() == nil {
-		for _, s := range shards {
-			kv.Do(ctx, replicas.FollowerScan(s, nil), grpc.WaitForReady(true))
-		}
-	}
 }
 
 // sameReplicas requires that all nodes hold the same keys, values and versions,
