@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
+	"fmt"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -17,7 +19,7 @@ import (
 )
 
 // badBlocksMax is how many damaged blocks of a file are located one by one. Further ones share a span.
-const badBlocksMax = 16
+const badBlocksMax = 256
 
 // fileDamage is what cannot be read in a file.
 type fileDamage struct {
@@ -46,9 +48,21 @@ type locator struct {
 	err error
 }
 
+// ReadAt checks each block before Pebble does, which would search it for a flipped bit for a tenth of a second.
+// Once the reader is open, each read is one block with its trailer.
 func (l *locator) ReadAt(p []byte, at int64) (int, error) {
 	l.lastRead = at
-	return l.File.ReadAt(p, at)
+	n, err := l.File.ReadAt(p, at)
+	if err == nil && l.reader != nil && l.reader.BlockReader().ChecksumType() == block.ChecksumTypeCRC32c && !hasRightCRC(p) {
+		err = damageError{fmt.Errorf("block at offset %d: checksum mismatch", at)}
+	}
+	return n, err
+}
+
+func hasRightCRC(withTrailer []byte) bool {
+	end := len(withTrailer) - block.TrailerLen
+	sum := block.Checksummer{Type: block.ChecksumTypeCRC32c}
+	return end >= 0 && sum.Checksum(withTrailer[:end], withTrailer[end]) == binary.LittleEndian.Uint32(withTrailer[end+1:])
 }
 
 // locate reads the live tables of a file from the disk.
