@@ -2,6 +2,7 @@ package main
 
 // compareMutants returns bugs in comparing replicas, and in repairing ranges.
 func compareMutants() []*mutant {
+	sim := killer{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}
 	return []*mutant{
 		{
 			name:    "checkpoint-within-batch",
@@ -13,7 +14,7 @@ func compareMutants() []*mutant {
 			name:    "compare-half-decides",
 			breaks:  "only a majority says who is wrong",
 			changes: in("raft/multiraft/compare.go", "equal > voters/2", "equal >= voters/2"),
-			killers: by("./raft/multiraft", "TestWithoutAMajorityNothingIsRepaired"),
+			killers: append(by("./raft/multiraft", "TestWithoutAMajorityNothingIsRepaired"), sim),
 		},
 		{
 			name:    "compare-learners-vote",
@@ -31,7 +32,7 @@ func compareMutants() []*mutant {
 			name:    "different-serves",
 			breaks:  "a different replica halts",
 			changes: in("raft/multiraft/damage.go", "r.phase == running && r.state.Different()", "false"),
-			killers: by("./raft/multiraft", "TestADifferentReplicaStaysHaltedAfterARestart"),
+			killers: append(by("./raft/multiraft", "TestADifferentReplicaStaysHaltedAfterARestart"), sim),
 		},
 		{
 			name:    "different-after-repair",
@@ -43,25 +44,43 @@ func compareMutants() []*mutant {
 			name:    "repair-unwitnessed",
 			breaks:  "a leader compares its state before it repairs a follower",
 			changes: in("raft/multiraft/snapshots.go", "!next.r.mayOverwrite(s.ctx, next)", "false"),
-			killers: by("./raft/multiraft", "TestAWrongLeaderDoesNotOverwriteAGoodRecord"),
+			killers: append(by("./raft/multiraft", "TestAWrongLeaderDoesNotOverwriteAGoodRecord"), sim),
+		},
+		{
+			name:    "compare-current-state",
+			breaks:  "replicas are compared at one index",
+			changes: in("raft/multiraft/checkpoints.go", "return readPiece(ctx, kept.view, req)", "now, _ := r.state.View(); return readPiece(ctx, now, req)"),
+			killers: []killer{sim},
+		},
+		{
+			name:    "catch-up-unwitnessed",
+			breaks:  "a leader also compares its state before a snapshot for a lagging follower",
+			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!s.repairs"),
+			killers: by("./raft/multiraft", "TestAWrongLeaderSendsNoSnapshotToALaggingFollower"),
+		},
+		{
+			name:    "patch-confirmed-up-to-damage",
+			breaks:  "a replica also confirms the records after its own damage",
+			changes: in("raft/multiraft/patchranges.go", "n+skip >= len(records)", "skip > 0"),
+			killers: by("./raft/multiraft", "TestAPartlyDamagedReplicaContradictsAPatch"),
 		},
 		{
 			name:    "patch-while-applying",
 			breaks:  "a replica stays at the index of its patch",
 			changes: in("raft/multiraft/applyqueue.go", " && q.held == 0", ""),
-			killers: by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"),
+			killers: append(by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"), sim),
 		},
 		{
 			name:    "patch-unconfirmed",
 			breaks:  "a patch takes no piece about which replicas disagree",
 			changes: in("raft/multiraft/patchranges.go", "got.Digest != digestOf(records[:n])", "false"),
-			killers: by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"),
+			killers: append(by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"), sim),
 		},
 		{
 			name:    "patch-ends-early",
 			breaks:  "a piece that damage has ended is not the end of its range",
 			changes: in("raft/multiraft/patchranges.go", "piece.Next == nil {", "piece.Next == nil || piece.Status == transport.PieceUnreadable {"),
-			killers: by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"),
+			killers: append(by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"), sim),
 		},
 		{
 			name:    "lost-while-down",

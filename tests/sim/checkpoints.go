@@ -73,6 +73,9 @@ func (p peerCheckpoints) ReadCheckpoint(
 		piece, err = host.ReadCheckpoint(ctx, c, req)
 		return err
 	})
+	if err == nil && len(piece.Records) > 0 {
+		p.n.fetched(p.to, c)
+	}
 	return piece, err
 }
 

@@ -313,7 +313,11 @@ func (n *node) governs() bool {
 		return false
 	}
 	leader, _, known := n.host.Leader(raft.ConfigGroup)
-	return known && leader.Node == n.id && n.control.machine != nil
+	if !known || leader.Node != n.id || n.control.machine == nil {
+		return false
+	}
+	s, _ := n.host.Status(raft.ConfigGroup)
+	return s.Damage != raft.Halted
 }
 
 // govern runs a turn of the reconciler, as the Controller's loop does.

@@ -9,7 +9,7 @@
 //	make sim SEED=7                   replay seed 7 and print its timeline
 //	make sim ONLY=transactions        small clusters that carry out little else than transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
-//	make sim ONLY=unreadable          parts of the states become unreadable, and must be repaired
+//	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
 //	make soak LIMITS=tight            the same with very low limits in the code
 //	go test ./tests/sim               100 seeds and some scenarios
@@ -68,9 +68,23 @@
 //     with level 2. In the others all nodes begin with an old release. They get the new one, and
 //     sometimes the old one again, and an operator tries to finish the upgrade. See levels.go.
 //
+// From feature level 5 on, leaders compare the replicas of all groups at random times (compare.go).
+//
 // Finally all faults end. Within 40 simulated seconds every group must serve
 // again, all replicas must have caught up, all orders must have been carried out, and
-// no transaction may have left anything behind.
+// no transaction may have left anything behind. A last comparison must then find all replicas equal.
+//
+// # Damage
+//
+// With ONLY=unreadable, ranges of keys become unreadable at one replica of a group or at all of them, but each record
+// keeps a good copy (unreadable.go). In some runs one replica also has a wrong record (wrong.go). Nodes crash during
+// repairs. All replicas must end whole, with three exceptions that the result counts (repairs.go):
+//
+//	StuckApart       The good copies are at replicas that have stopped at different indexes.
+//	StuckInDispute   Replicas disagree, and the one that could decide has halted or is behind the log.
+//	WrongCopied      The wrong record was copied after a host had reported a copy without a witness.
+//
+// A run with a stuck group ends early. No replica may have lost a record, and all answers so far must be right.
 //
 // # Checked properties
 //
@@ -85,6 +99,9 @@
 //	One Owner              in each generation a shard belongs to one group (state.go)
 //	Replay                 a recorded decision of the controller gives the same result again (state.go)
 //	Equal Replicas         replicas with the same applied index hold the same bytes (state.go)
+//	No False Alarm         no comparison finds a difference that was not planted, or blames the wrong replica
+//	                       (compare.go)
+//	Good Copies            no snapshot or patch spreads a wrong record that another replica contradicts (wrong.go)
 //	Clean Apply            a replica can apply each entry, and each compare holds that its array of last
 //	                       writes lets it skip (raft.go)
 //	Explained              questions about shards, groups, nodes and decisions get true answers (state.go)

@@ -174,6 +174,9 @@ func (c *levelChecker) has(n *node, group raft.GroupID, index raft.Index) {
 	if group == raft.ConfigGroup {
 		level = n.control.machine.State().FeatureLevel()
 	}
+	if level == 0 && c.w.options.Unreadable {
+		return // The server hides a halted replica until its repair has ended.
+	}
 	if level > n.files {
 		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.place, group, level, n.files)
 	}

@@ -60,25 +60,26 @@ type node struct {
 
 // process is a running process of a node.
 type process struct {
-	boot     uint64
-	since    time.Duration // start time
-	until    time.Duration // the process is paused until then
-	store    *logstore.ModelStore
-	data     *statestore.Store
-	host     *multiraft.Host // nil until the node has an identity
-	kv       *shardkv.Server
-	levels   *protocol.Levels
-	admitted map[raft.NodeID]uint64 // boot number of the process of each node that was accepted
-	lives    map[raft.NodeID]*transport.Liveness
-	syncing  bool
-	flush    bool
-	failed   error // the reason why it must stop
-	silent   bool  // it sends no more answers, because it is about to crash
-	removed  []raft.ReplicaKey
-	control  control
-	own      *client
-	watches  []*shardkv.DirectWatch
-	sources  map[raft.GroupID]raft.NodeID // leaders of the groups from which it pulls shards, as last reported
+	boot      uint64
+	since     time.Duration // start time
+	until     time.Duration // the process is paused until then
+	store     *logstore.ModelStore
+	data      *statestore.Store
+	host      *multiraft.Host // nil until the node has an identity
+	kv        *shardkv.Server
+	levels    *protocol.Levels
+	admitted  map[raft.NodeID]uint64 // boot number of the process of each node that was accepted
+	lives     map[raft.NodeID]*transport.Liveness
+	syncing   bool
+	flush     bool
+	failed    error // the reason why it must stop
+	silent    bool  // it sends no more answers, because it is about to crash
+	removed   []raft.ReplicaKey
+	control   control
+	own       *client
+	suppliers map[raft.GroupID]suppliers
+	watches   []*shardkv.DirectWatch
+	sources   map[raft.GroupID]raft.NodeID // leaders of the groups from which it pulls shards, as last reported
 }
 
 func (n *node) up() bool { return n.process != nil }
@@ -123,6 +124,7 @@ func (n *node) start() {
 		return
 	}
 	n.boots++
+	life.suppliers = make(map[raft.GroupID]suppliers)
 	life.store, n.process = store, life
 	n.own = n.newOwnClient()
 	n.kv = shardkv.NewServer(shardkv.Options{
@@ -170,15 +172,17 @@ func (n *node) openHost() {
 	host, err := multiraft.Open(multiraft.Options{
 		Self: n.id, Log: watchedLog{n.store, n}, States: life.data, Transport: n, Manual: true, Workers: 2,
 		Clock: n.clock, Wall: n.wall, Sleep: caller{n, life}.sleep, Peers: caller{n, life}.peer,
-		Go:        func(f func()) { w.begin(f, n.settleLife(life)) },
-		Rand:      rand.New(rand.NewPCG(uint64(n.place), n.boot)),
-		Logger:    n.logger(),
-		OnLeader:  n.leaderChanged,
-		OnRemoved: func(key raft.ReplicaKey) { life.removed = append(life.removed, key) },
-		OnFatal:   func(err error) { life.failed = err },
-		Lateness:  n.lateness,
-		Limits:    w.profile.limits(),
-		Timing:    w.profile.timing(),
+		Go:           func(f func()) { w.begin(f, n.settleLife(life)) },
+		Rand:         rand.New(rand.NewPCG(uint64(n.place), n.boot)),
+		Logger:       n.logger(),
+		OnLeader:     n.leaderChanged,
+		OnRemoved:    func(key raft.ReplicaKey) { life.removed = append(life.removed, key) },
+		OnDifference: w.foundDifference,
+		OnRepair:     n.repaired,
+		OnFatal:      func(err error) { life.failed = err },
+		Lateness:     n.lateness,
+		Limits:       w.profile.limits(),
+		Timing:       w.profile.timing(),
 	})
 	if err != nil {
 		w.fail("Assertion", "node %d: cannot open the host: %v", n.place, err)
@@ -196,7 +200,7 @@ func (n *node) openHost() {
 }
 
 func (n *node) startReplica(key raft.ReplicaKey, first raft.Membership, preferred raft.NodeID) {
-	spec := multiraft.ReplicaSpec{Group: key.Group, Replica: key.Replica, First: first, Preferred: preferred}
+	spec := multiraft.ReplicaSpec{Group: key.Group, Replica: key.Replica, First: first, Preferred: preferred, HaltOnDamage: true}
 	if key.Group == raft.ConfigGroup {
 		spec.NewStateMachine = func(r *statestore.Replica) multiraft.StateMachine {
 			n.control.machine = shardctrler.NewMachine()
@@ -204,7 +208,6 @@ func (n *node) startReplica(key raft.ReplicaKey, first raft.Membership, preferre
 		}
 	} else {
 		spec.LeaseReads = n.w.profile.leases
-		spec.HaltOnDamage = true
 		made := n.kv.NewStateMachine(key.Group)
 		spec.NewStateMachine = func(r *statestore.Replica) multiraft.StateMachine {
 			return watchedMachine{made(r), n, r}
@@ -448,6 +451,7 @@ func (n *node) close() {
 // end stops the components of a process.
 func (n *node) end(life *process) {
 	if life.host != nil {
+		n.w.unconfirmedByEnded += life.host.Stats().UnconfirmedCopies
 		life.host.Close()
 	}
 	life.kv.Close()

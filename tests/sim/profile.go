@@ -38,6 +38,10 @@ type profile struct {
 	smallSend   bool // messages carry little more than one entry
 	appendBytes int  // if smallSend
 
+	// compareBytes is the size of a step of a comparison, and compareEvery the mean pause between two of them.
+	compareBytes int64
+	compareEvery time.Duration
+
 	drift  int // largest deviation of a clock's rate, in thousandths
 	leases bool
 
@@ -119,6 +123,8 @@ func drawProfile(rng *rand.Rand) profile {
 	if rng.IntN(6) == 0 {
 		p.shortLeaderships()
 	}
+	p.compareBytes = int64(pick(1<<10, 4<<10, 64<<10))
+	p.compareEvery = ms(100, 300, 1000)
 	return p
 }
 
@@ -150,7 +156,7 @@ func (p profile) String() string {
 }
 
 func (p profile) limits() multiraft.Limits {
-	l := multiraft.Limits{CampaignsMax: p.concurrent, SnapshotSendsMax: p.concurrent}
+	l := multiraft.Limits{CampaignsMax: p.concurrent, SnapshotSendsMax: p.concurrent, CompareBytes: p.compareBytes}
 	if p.smallLogs {
 		l.LogKeepBytes, l.FollowerKeepBytes = 2<<10, 1<<10
 	}

@@ -41,8 +41,12 @@ func (w *world) phaseTurn() {
 			w.follower.healedTurn()
 			return
 		}
+		if w.options.Unreadable {
+			w.endIfStuck()
+		}
 		waits := w.waitsFor()
 		switch {
+		case w.done:
 		case waits == "":
 			w.finish()
 		case w.now-w.healedAt > healedWithin:
@@ -85,6 +89,10 @@ func (w *world) beginFaults() {
 	if w.options.Races {
 		w.beginRaces()
 	}
+	if w.options.Unreadable && w.chance(40) {
+		w.plantWrongRecord()
+	}
+	w.beginComparisons()
 	duration := cmp.Or(w.options.Faulty, w.profile.duration)
 	w.every(func() time.Duration { return w.between(5*time.Millisecond, w.profile.faultEvery) }, w.faultTurn)
 	if every := w.profile.moveEvery; every > 0 {
@@ -114,6 +122,10 @@ func (w *world) heal() {
 	w.phase, w.healedAt = phaseHealed, w.now
 	w.network.heal()
 	w.network.calm = true
+	if w.profile.smallPages {
+		// Each command takes several syncs then, so the clients alone could overload the slowest disks.
+		w.profile.sync = min(w.profile.sync, 15*time.Millisecond)
+	}
 	w.notAhead()
 	w.clocksRight()
 	w.endRollout()
@@ -240,7 +252,7 @@ func (w *world) groupWaits(n *node, g raft.GroupID) string {
 		return fmt.Sprintf("node %d believes that node %d leads group %d", n.place, leader.place, g)
 	case s.Suspect:
 		return fmt.Sprintf("the replica of node %d in group %d is still suspect", n.place, g)
-	case s.Damage != raft.Whole || n.findsDamage(s.Key):
+	case s.Damage != raft.Whole || n.states.HasDamage(s.Key):
 		return fmt.Sprintf("the replica of node %d in group %d is still damaged", n.place, g)
 	case s.Applied < l.Commit:
 		return fmt.Sprintf("node %d has applied %d of %d entries of group %d", n.place, s.Applied, l.Commit, g)
@@ -279,6 +291,10 @@ func (w *world) finish() {
 			return
 		}
 	}
+	if !w.comparedAll() {
+		return
+	}
+	w.wrong.checkGone()
 	for _, n := range w.nodes {
 		if !n.wiped {
 			w.states.compare(n)
@@ -343,8 +359,8 @@ func (w *world) describe() string {
 			continue
 		}
 		for _, s := range n.host.Statuses() {
-			fmt.Fprintf(&b, "\n  node %d group %d replica %d: %v of term %d, leader on %d, last %d commit %d applied %d, voters %v learners %v epoch %d, asleep %t suspect %t quorum %t",
-				n.place, s.Key.Group, s.Key.Replica, s.Role, s.Term, s.Leader.Node, s.Last, s.Commit, s.Applied, s.Membership.Voters, s.Membership.Learners, s.Membership.Epoch, s.Asleep, s.Suspect, s.HasQuorum)
+			fmt.Fprintf(&b, "\n  node %d group %d replica %d: %v of term %d, leader on %d, last %d commit %d applied %d, voters %v learners %v epoch %d, asleep %t suspect %t quorum %t damage %d",
+				n.place, s.Key.Group, s.Key.Replica, s.Role, s.Term, s.Leader.Node, s.Last, s.Commit, s.Applied, s.Membership.Voters, s.Membership.Learners, s.Membership.Epoch, s.Asleep, s.Suspect, s.HasQuorum, s.Damage)
 		}
 	}
 	return b.String()

@@ -378,6 +378,7 @@ type watchedMachine struct {
 // Apply implements multiraft.StateMachine. It checks Clean Apply. The machines of a manual server also evaluate the
 // compares that their array of last writes lets them skip, and return an error if one does not hold.
 func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
+	m.n.checkHalted(m.state)
 	m.n.w.raft.apply(m.n, m.state.ID(), e)
 	m.n.w.raft.stamped(m.n, m.state, e)
 	m.n.w.levels.entry(m.n, m.state.ID().Group, e)
@@ -394,6 +395,9 @@ func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results 
 // Committed implements multiraft.StateMachine.
 func (m watchedMachine) Committed(applied raft.Index) {
 	m.StateMachine.Committed(applied)
+	if m.n.w.options.Unreadable { // A repair may begin or end at any index.
+		m.n.w.states.compareState(m.n, m.state.ID())
+	}
 	m.n.w.levels.has(m.n, m.state.ID().Group, applied)
 }
 

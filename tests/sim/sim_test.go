@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -19,7 +20,11 @@ var (
 )
 
 // TestSeeds runs seeds in ascending order and stops at the first violation.
-func TestSeeds(t *testing.T) { runSeeds(t, Options{}, "make sim") }
+func TestSeeds(t *testing.T) {
+	if total := runSeeds(t, Options{}, "make sim"); total.Compared == 0 {
+		t.Error("no replicas were compared")
+	}
+}
 
 // TestSmallSeeds does the same with runs that have little else than transactions.
 func TestSmallSeeds(t *testing.T) {
@@ -45,8 +50,12 @@ func TestRaces(t *testing.T) {
 // TestUnreadable does the same with runs in which parts of the states become unreadable.
 func TestUnreadable(t *testing.T) {
 	total := runSeeds(t, Options{Unreadable: true}, "make sim ONLY=unreadable")
-	if total.Unreadable == 0 || total.Halts == 0 {
-		t.Errorf("%d damaged replicas, %d halts: the test tests nothing", total.Unreadable, total.Halts)
+	needed := []int{total.AllDamaged, total.Halts, total.Patched, total.Replaced}
+	if total.Unreadable > 200 { // A few seeds may lack the rarer events.
+		needed = append(needed, total.PatchedBySeveral, total.RepairCrashes, total.Outvoted, total.Moved, total.Backups)
+	}
+	if slices.Contains(needed, 0) {
+		t.Errorf("some kind of damage or repair has not occurred: %+v", total)
 	}
 }
 

@@ -179,7 +179,7 @@ func (f *follower) healedTurn() {
 		}
 	}
 	switch {
-	case f.opens && waits == "":
+	case f.opens && waits == "" && w.comparedAll():
 		for _, n := range w.upNodes() {
 			w.states.compare(n)
 		}

@@ -58,30 +58,34 @@ func (c *stateChecker) compare(n *node) {
 		if record.Lost {
 			continue
 		}
-		key := record.ID
-		c.compareChanges(n, key)
-		index, sum, err := digestOf(n.states.Inspect().Replica(key))
-		if err != nil {
-			c.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.place, key.Group, err)
-			return
-		}
-		if index == 0 {
-			continue
-		}
-		byIndex := c.digests[key.Group]
-		if byIndex == nil {
-			byIndex = make(map[raft.Index]digest)
-			c.digests[key.Group] = byIndex
-		}
-		first, known := byIndex[index]
-		if !known {
-			byIndex[index] = digest{sum, n.place}
-		} else if first.sum != sum {
-			c.w.fail("Equal Replicas", "group %d at index %d: nodes %d and %d have different data", key.Group, index, first.place, n.place)
-			return
-		}
-		c.w.note("digest", n.place, uint64(key.Group)<<32|uint64(index), sum, func() string { return fmt.Sprintf("g%d at %d", key.Group, index) })
+		c.compareChanges(n, record.ID)
+		c.compareState(n, record.ID)
 	}
+}
+
+// compareState compares a replica with the first state that was seen at its applied index, which may be its own.
+func (c *stateChecker) compareState(n *node, key raft.ReplicaKey) {
+	index, sum, err := c.digestOf(n.states.Inspect().Replica(key))
+	if err != nil {
+		c.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.place, key.Group, err)
+		return
+	}
+	if index == 0 {
+		return
+	}
+	byIndex := c.digests[key.Group]
+	if byIndex == nil {
+		byIndex = make(map[raft.Index]digest)
+		c.digests[key.Group] = byIndex
+	}
+	first, known := byIndex[index]
+	if !known {
+		byIndex[index] = digest{sum, n.place}
+	} else if first.sum != sum {
+		c.w.fail("Equal Replicas", "group %d at index %d: nodes %d and %d have different data", key.Group, index, first.place, n.place)
+		return
+	}
+	c.w.note("digest", n.place, uint64(key.Group)<<32|uint64(index), sum, func() string { return fmt.Sprintf("g%d at %d", key.Group, index) })
 }
 
 // compareChanges compares the changes that a replica reports to watches with
@@ -118,7 +122,8 @@ func sum(b []byte) uint64 {
 	return h.Sum64()
 }
 
-func digestOf(r *statestore.Replica) (raft.Index, uint64, error) {
+// digestOf leaves out the wrong record, which has its own checks.
+func (c *stateChecker) digestOf(r *statestore.Replica) (raft.Index, uint64, error) {
 	view, err := r.View()
 	if err != nil {
 		return 0, 0, err
@@ -131,6 +136,9 @@ func digestOf(r *statestore.Replica) (raft.Index, uint64, error) {
 	h := fnv.New64a()
 	it := view.NewIter(nil, nil)
 	for ok := it.First(); ok; ok = it.Next() {
+		if c.w.wrong.is(r.ID().Group, it.Key()) {
+			continue
+		}
 		h.Write([]byte{byte(len(it.Key()))})
 		h.Write(it.Key())
 		h.Write([]byte{byte(len(it.Value()))})

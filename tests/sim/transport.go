@@ -171,6 +171,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 		if !passes() {
 			return nil, io.ErrUnexpectedEOF
 		}
+		o.aimAtRepair(h.Group, n)
 		chunk, err := next()
 		if err == nil && len(chunk) > 0 && !w.network.calm && w.rng.IntN(1000) < w.profile.damagedChunks {
 			damaged = true
@@ -193,6 +194,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	}
 	if err == nil {
 		w.counts.Snapshots++
+		w.wrong.check()
 		w.note("installed", o.place, uint64(h.Group), uint64(h.Mark.Index), nil)
 	}
 	return err

@@ -67,7 +67,7 @@ func (w *world) onlyTransactions() {
 	p.faultEvery, p.moveEvery, p.duration = ms(200, 600), ms(0, 100, 300), ms(800, 1500)
 	w.txns = txnProfile{share: pick(80, 95), accounts: pick(2, 3, 4), aimed: pick(20, 60, 150), vanish: pick(0, 20, 60)}
 	if w.rng.IntN(5) > 0 {
-		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 4))}
+		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 5, 5, 5))}
 	}
 }
 

@@ -2,72 +2,176 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// addUnreadable lets parts of the states become unreadable, on all disks. No log is cut and no disk is wiped in such
-// a run, because together they could leave a group without a whole replica.
+// plantedDamage is the part of the world that Options.Unreadable uses.
+type plantedDamage struct {
+	// hotDamage is the percentage of damage that may hit the values of clients.
+	hotDamage int
+	// damageBounds has both bounds of each range that was ever damaged.
+	damageBounds []string
+	wrong        *wrongRecord
+	// unconfirmedByEnded is the sum of multiraft.Stats.UnconfirmedCopies of all processes that have ended.
+	unconfirmedByEnded uint64
+	// repairableAt is the last time at which no group was beyond repair.
+	repairableAt time.Duration
+}
+
+// addUnreadable lets parts of the states become unreadable, on all disks at once, but each record keeps a good copy. No
+// log is cut and no disk is wiped in such a run, because that could take the last one.
 func (w *world) addUnreadable() {
 	w.profile.damage = damageNone
-	w.every(func() time.Duration { return w.between(50*time.Millisecond, 600*time.Millisecond) }, w.unreadableTurn)
+	w.rollout = rollout{release: newRelease, level: newRelease}
+	w.hotDamage = []int{0, 10, 30, 100}[w.rng.IntN(4)]
+	pause := w.between(500*time.Millisecond, 3*time.Second)
+	w.every(func() time.Duration { return w.upTo(pause) }, w.unreadableTurn)
+	w.every(func() time.Duration { return w.upTo(300 * time.Millisecond) }, func() {
+		if n := w.anyUp(); n != nil {
+			n.scrub()
+		}
+	})
 }
 
-// unreadableTurn damages a replica of a data group whose other replicas are whole.
-func (w *world) unreadableTurn() {
-	n := w.anyUp()
-	if w.phase != phaseFaulty || n == nil || n.host == nil {
-		return
-	}
-	all := n.host.Statuses()
-	if len(all) == 0 {
-		return
-	}
-	s := all[w.rng.IntN(len(all))]
-	if s.Key.Group == raft.ConfigGroup || s.Applied == 0 || len(s.Membership.Voters) < 3 || w.hasUnreadable(s.Key.Group) {
-		return
-	}
-	lo, hi := n.drawSpan(s.Key)
-	w.note("unreadable", n.place, uint64(s.Key.Group), 0, func() string { return fmt.Sprintf("g%d %q to %q", s.Key.Group, lo, hi) })
-	n.states.Damage(s.Key, lo, hi)
-	w.counts.Unreadable++
+// replica is a replica on a running node.
+type replica struct {
+	n *node
+	multiraft.GroupStatus
 }
 
-// drawSpan returns the range of a stored key, or of all keys that share its first bytes.
-func (n *node) drawSpan(key raft.ReplicaKey) (lo, hi []byte) {
-	it := n.states.Inspect().Replica(key).NewIter(nil, nil)
+func (w *world) replicas() (all []replica) {
+	for _, n := range w.upNodes() {
+		if n.host == nil {
+			continue
+		}
+		for _, s := range n.host.Statuses() {
+			all = append(all, replica{n, s})
+		}
+	}
+	return all
+}
+
+// state can also read damaged keys, and does not notice their damage.
+func (r replica) state() *statestore.Replica { return r.n.states.Inspect().Replica(r.Key) }
+
+func (r replica) keys() (keys []string) {
+	it := r.state().NewIter(nil, nil)
 	defer it.Close()
-	var keys []string
 	for ok := it.First(); ok; ok = it.Next() {
 		keys = append(keys, string(it.Key()))
 	}
-	if len(keys) == 0 {
-		return nil, nil
-	}
-	prefix := keys[n.w.rng.IntN(len(keys))]
-	if n.w.chance(60) {
-		prefix = prefix[:1]
-	}
-	return []byte(prefix), []byte(prefix + "\xff")
+	return keys
 }
 
-func (w *world) hasUnreadable(g raft.GroupID) bool {
-	for _, n := range w.nodes {
-		for _, key := range n.log.Known() {
-			if key.Group == g && n.states.HasDamage(key) {
-				return true
+func (r replica) canRead(key string) bool { return !r.n.states.HasDamageAt(r.Key, []byte(key)) }
+
+// runningVoters returns those voters of a group that run and have a state, in random order. It returns none if the group
+// has no leader, has fewer than three voters or is changing them.
+func (w *world) runningVoters(g raft.GroupID) []replica {
+	leader := w.leader(g)
+	if leader == nil {
+		return nil
+	}
+	led, _ := leader.host.Status(g)
+	m := led.Membership
+	if m.Joint() || len(m.Voters) < 3 {
+		return nil
+	}
+	voters := slices.DeleteFunc(w.replicas(), func(r replica) bool {
+		return r.Key.Group != g || !m.IsVoter(r.Key.Replica) || len(r.keys()) == 0
+	})
+	w.rng.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
+	return voters
+}
+
+// unreadableTurn damages one replica of a group, or all of them.
+func (w *world) unreadableTurn() {
+	all := w.replicas()
+	if w.phase != phaseFaulty || len(all) == 0 {
+		return
+	}
+	g := all[w.rng.IntN(len(all))].Key.Group
+	voters := w.runningVoters(g)
+	if len(voters) == 0 {
+		return
+	}
+	first := voters[0].drawKeys()
+	if x := w.wrong; x != nil && x.replica.Group == g && w.chance(30) {
+		first = []string{string(x.key)}
+	}
+	voters[0].damage(first, voters)
+	pattern := w.rng.IntN(3)
+	for _, r := range voters[1:] {
+		switch pattern {
+		case 1:
+			r.damage(r.drawKeys(), voters)
+		case 2: // No single replica can supply the first range.
+			r.damage([]string{first[w.rng.IntN(len(first))]}, voters)
+		}
+	}
+	if len(voters) >= 3 && !slices.ContainsFunc(voters, func(r replica) bool { return !r.n.states.HasDamage(r.Key) }) {
+		w.counts.AllDamaged++
+	}
+	if w.chance(50) {
+		voters[0].n.scrub()
+	}
+}
+
+// damage makes the range of some sorted keys unreadable, unless the other voters lack a good copy of a part of it.
+func (r replica) damage(keys []string, voters []replica) {
+	w := r.n.w
+	lo, hi := keys[0], keys[len(keys)-1]+"\x00"
+	// A range that nobody else can read begins at a bound of some damage.
+	bounds := append(slices.Clone(w.damageBounds), lo, hi)
+	for _, key := range bounds {
+		good := func(o replica) bool { return o.n != r.n && o.canRead(key) && !w.wrong.isAt(o.n, o.Key) }
+		if lo <= key && key < hi && !slices.ContainsFunc(voters, good) {
+			return
+		}
+	}
+	w.damageBounds = bounds
+	w.note("unreadable", r.n.place, uint64(r.Key.Group), 0, func() string { return fmt.Sprintf("g%d %q to %q", r.Key.Group, lo, hi) })
+	r.n.states.Flush() // Only what is on the disk can be damaged.
+	r.n.states.Damage(r.Key, []byte(lo), []byte(hi))
+	w.counts.Unreadable++
+}
+
+// drawKeys returns one stored key, or several adjacent ones. Unless the damage is hot, they precede the values of
+// clients, which almost every entry reads.
+func (r replica) drawKeys() []string {
+	const kindValue = "k"
+	w, keys := r.n.w, r.keys()
+	if cold, _ := slices.BinarySearch(keys, kindValue); cold > 0 && !w.chance(w.hotDamage) {
+		keys = keys[:cold]
+	}
+	if w.chance(25) {
+		return keys
+	}
+	first := w.rng.IntN(len(keys))
+	last := first
+	if w.chance(70) {
+		last += w.rng.IntN(len(keys) - first)
+	}
+	return keys[first : last+1]
+}
+
+// scrub lets the node find all of its damage, like the background check of files.
+func (n *node) scrub() {
+	w := n.w
+	if n.host == nil || n.until > w.now {
+		return
+	}
+	for _, s := range n.host.Statuses() {
+		for _, key := range w.damageBounds {
+			if n.states.HasDamageAt(s.Key, []byte(key)) {
+				_, _, _ = n.data.Replica(s.Key).Get([]byte(key))
 			}
 		}
 	}
-	return false
-}
-
-// findsDamage reads all of a replica that has unreadable keys, and reports whether a read has failed.
-func (n *node) findsDamage(key raft.ReplicaKey) bool {
-	if !n.states.HasDamage(key) {
-		return false
-	}
-	_, _, err := digestOf(n.data.Replica(key))
-	return err != nil
+	n.settle()
 }

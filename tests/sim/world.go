@@ -62,6 +62,19 @@ type Counts struct {
 	Held                                int // checks of a key that only a held clock has kept
 	Unreadable, Halts                   int // replicas that were damaged, and entries that failed because of it
 	Unchecked                           int // keys for which the search for a valid order took too long
+
+	// Compared counts the steps of comparisons in which all replicas were equal.
+	Compared int
+	// AllDamaged counts how often all running voters of a group, and at least three, were damaged.
+	AllDamaged int
+	// These count the repairs with records of one other replica, with those of several, and with a snapshot.
+	Patched, PatchedBySeveral, Replaced int
+	// RepairCrashes counts the crashes that were aimed at a repair and have come before its end.
+	RepairCrashes int
+	// These count the planted wrong records, the verdicts against them, and those that were copied without a witness.
+	Wrong, Outvoted, WrongCopied int
+	// These count the runs that have ended with a group beyond repair; see repairs.go.
+	StuckApart, StuckInDispute int
 }
 
 // Add adds the counts of another run.
@@ -111,6 +124,17 @@ func (c *Counts) Add(o Counts) {
 	c.Unreadable += o.Unreadable
 	c.Halts += o.Halts
 	c.Unchecked += o.Unchecked
+	c.Compared += o.Compared
+	c.AllDamaged += o.AllDamaged
+	c.Patched += o.Patched
+	c.PatchedBySeveral += o.PatchedBySeveral
+	c.Replaced += o.Replaced
+	c.RepairCrashes += o.RepairCrashes
+	c.Wrong += o.Wrong
+	c.Outvoted += o.Outvoted
+	c.WrongCopied += o.WrongCopied
+	c.StuckApart += o.StuckApart
+	c.StuckInDispute += o.StuckInDispute
 }
 
 // Violation says which property was violated.
@@ -171,6 +195,9 @@ type world struct {
 	watcher  *watcher
 	follower *follower // nil without Options.Standby
 
+	comparisons comparisons
+	plantedDamage
+
 	watch   func()                             // called after each event, if set
 	onStep  func(*node, raft.GroupID, txnStep) // called when a leader has applied a step of a transaction, if set
 	tasks   []*task                            // waiting tasks, which have to be ended with the simulation
@@ -196,6 +223,7 @@ func newWorld(o Options) *world {
 		w.addUnreadable()
 	}
 	w.clocks = drawClocks(o.Seed, w.rollout, w.profile.sessions)
+	w.comparisons = make(comparisons)
 	w.trace = trace{line: o.Timeline}
 	w.network = newNetwork(w)
 	w.raft = newRaftChecker(w)
@@ -234,6 +262,7 @@ func (w *world) live() {
 // end ends all waiting tasks.
 func (w *world) end() {
 	for _, t := range w.tasks {
+		w.running = t // It may try to wait again.
 		t.stop()
 	}
 }

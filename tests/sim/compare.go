@@ -1,0 +1,114 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+// comparisons says how far the replicas of each group have been compared.
+type comparisons map[raft.GroupID]*comparison
+
+// comparison is a pass over the keys of a group.
+type comparison struct {
+	next    []byte
+	running bool
+	// last is true for the pass that ends the run. It repeats each step until all replicas are equal.
+	last, done bool
+}
+
+func (all comparisons) of(g raft.GroupID) *comparison {
+	if all[g] == nil {
+		all[g] = new(comparison)
+	}
+	return all[g]
+}
+
+// beginComparisons compares replicas at random times, as soon as the cluster has the feature level for that.
+func (w *world) beginComparisons() {
+	w.every(func() time.Duration { return w.upTo(2 * w.profile.compareEvery) }, func() {
+		n := w.anyUp()
+		if w.phase != phaseFaulty || n == nil || n.host == nil || n.groupsLevel() < protocol.Level5 {
+			return
+		}
+		for _, s := range n.host.Statuses() {
+			if s.Role == raft.Leader { // The others may have a new leader already.
+				n.compare(s.Key.Group)
+			}
+		}
+	})
+}
+
+// compare continues the pass over a group until it ends or fails.
+func (n *node) compare(g raft.GroupID) {
+	w, life, pass := n.w, n.process, n.w.comparisons.of(g)
+	if pass.running {
+		return
+	}
+	pass.running = true
+	unequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal }
+	w.begin(func() {
+		defer func() { pass.running = false }()
+		for (caller{n, life}).sleep(context.Background(), 0) == nil {
+			c, err := life.host.Compare(context.Background(), g, pass.next)
+			w.note("compare", n.place, uint64(g), uint64(c.Index), func() string { return fmt.Sprint(c.Replicas, err) })
+			equal := err == nil && !slices.ContainsFunc(c.Replicas, unequal)
+			if err != nil || pass.last && !equal {
+				return
+			}
+			if equal {
+				w.counts.Compared++
+			}
+			pass.next = c.Next
+			if c.Next == nil {
+				pass.done = pass.last
+				return
+			}
+		}
+	}, n.settleLife(life))
+}
+
+// comparedAll runs the last pass over all groups, and reports whether it is complete. It does so at every feature level,
+// because an upgraded cluster compares what the earlier levels have stored.
+func (w *world) comparedAll() bool {
+	complete := true
+	for _, r := range w.replicas() {
+		g := r.Key.Group
+		if !w.comparisons.of(g).last {
+			w.comparisons[g] = &comparison{last: true}
+		}
+		if w.comparisons[g].done {
+			continue
+		}
+		complete = false
+		if r.Role == raft.Leader {
+			r.n.compare(g)
+		}
+		if w.now-w.healedAt > healedWithin {
+			w.fail("Progress", "the replicas of group %d were not found equal%s", g, w.describe())
+		}
+	}
+	return complete
+}
+
+// foundDifference checks No False Alarm, for all comparisons including those of moves and snapshots.
+func (w *world) foundDifference(g raft.GroupID, c multiraft.Comparison) {
+	for _, v := range c.Replicas {
+		if (v.Finding == multiraft.Different || v.Finding == multiraft.Disputed) && !w.wrong.explains(g, v) {
+			w.fail("No False Alarm", "group %d at index %d: replica %d is %v: %s", g, c.Index, v.Member.Replica, v.Finding, differencesOf(c))
+		}
+	}
+}
+
+func differencesOf(c multiraft.Comparison) string {
+	var all []multiraft.Difference
+	for _, v := range c.Replicas {
+		all = append(all, v.Differences...)
+	}
+	return fmt.Sprintf("%.100q", all)
+}

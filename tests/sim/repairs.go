@@ -1,0 +1,167 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+const (
+	// repairCrashes is the percentage of steps of a repair after which one of its two nodes crashes.
+	repairCrashes = 15
+	// stuckAfter is how long a healed group must be beyond repair before the run ends.
+	stuckAfter = 8 * time.Second
+)
+
+// suppliers are the nodes whose records a patch has fetched at one checkpoint.
+type suppliers struct {
+	index raft.Index
+	nodes map[raft.NodeID]bool
+}
+
+func (n *node) isMarked(g raft.GroupID) bool {
+	return slices.ContainsFunc(n.states.Inspect().Damaged(), func(key raft.ReplicaKey) bool { return key.Group == g })
+}
+
+// fetched is called when the node has got records of another replica.
+func (n *node) fetched(from raft.NodeID, c transport.Checkpoint) {
+	g := c.Replica.Group
+	if n.suppliers[g].index != c.Index {
+		n.suppliers[g] = suppliers{c.Index, make(map[raft.NodeID]bool)}
+	}
+	n.suppliers[g].nodes[from] = true
+	n.aimAtRepair(g, n.w.find(from))
+}
+
+// aimAtRepair may crash this node or its source, if the node's replica is being repaired.
+func (n *node) aimAtRepair(g raft.GroupID, source *node) {
+	w := n.w
+	if w.phase != phaseFaulty || !n.isMarked(g) || !w.chance(repairCrashes) {
+		return
+	}
+	victim := n
+	if source.up() && w.chance(30) {
+		victim = source
+	}
+	victim.forLife(w.upTo(2*w.profile.delay), func() {
+		if n.isMarked(g) {
+			w.counts.RepairCrashes++
+		}
+		victim.crash()
+		victim.planRestart()
+	})
+}
+
+// repaired implements multiraft.Options.OnRepair.
+func (n *node) repaired(r multiraft.Repair) {
+	w := n.w
+	w.note("repaired", n.place, uint64(r.Key.Group), 0, nil)
+	switch {
+	case r.Snapshot:
+		w.counts.Replaced++
+	case n.up() && len(n.suppliers[r.Key.Group].nodes) > 1:
+		w.counts.PatchedBySeveral++
+	default:
+		w.counts.Patched++
+	}
+	w.after(0, w.wrong.check)
+}
+
+// endIfStuck ends the run if a group cannot be repaired by design. Its replicas must have kept their data, and all answers
+// so far must have been right.
+func (w *world) endIfStuck() {
+	count := w.stuckCounter()
+	if count == nil {
+		w.repairableAt = w.now
+	}
+	if w.now-max(w.repairableAt, w.healedAt) < stuckAfter {
+		return
+	}
+	*count++
+	for _, n := range w.nodes {
+		w.states.compare(n)
+	}
+	w.wrong.check()
+	w.checkHistory()
+	w.note("stuck", 0, 0, 0, w.describe)
+	w.done = true
+}
+
+// stuckCounter returns the counter for the reason why some group is beyond repair, or nil if none is.
+func (w *world) stuckCounter() *int {
+	all := w.replicas()
+	for _, leader := range all {
+		if leader.Role != raft.Leader {
+			continue
+		}
+		g := stuckGroup{leader: leader}
+		for _, r := range all {
+			if r.Key.Group == leader.Key.Group && leader.Membership.IsVoter(r.Key.Replica) {
+				g.voters = append(g.voters, r)
+			}
+		}
+		switch {
+		case len(g.voters) < len(leader.Membership.Voters):
+		case g.isApart():
+			return &w.counts.StuckApart
+		case g.isDisputed():
+			return &w.counts.StuckInDispute
+		}
+	}
+	return nil
+}
+
+// stuckGroup is a group that may be beyond repair.
+type stuckGroup struct {
+	leader replica
+	voters []replica
+}
+
+// stop returns the first entry that a replica cannot apply without a repair or a snapshot, or 0 if it follows the log.
+func (g stuckGroup) stop(r replica) raft.Index {
+	if r.Damage == raft.Halted || r.Commit+1 < g.leader.n.store.Reader(g.leader.Key).FirstIndex() {
+		return r.Applied + 1
+	}
+	return 0
+}
+
+// isApart reports whether no voter can send a snapshot, and the good copies that each one needs are at other indexes.
+func (g stuckGroup) isApart() bool {
+	for _, r := range g.voters {
+		hasSource := func(o replica) bool { return g.stop(o) == g.stop(r) && !o.state().Different() }
+		canPatch := func(keys statestore.KeyRange) bool { return g.canRead(keys, hasSource) }
+		follows := g.stop(r) == 0
+		patches := follows || r.Damage == raft.Halted && !r.state().Different()
+		if follows && r.Damage == raft.Whole || patches && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
+			return false
+		}
+	}
+	return g.canRead(statestore.KeyRange{}, func(replica) bool { return true })
+}
+
+// canRead reports whether each key of a range is readable at one of the chosen voters.
+func (g stuckGroup) canRead(keys statestore.KeyRange, chosen func(replica) bool) bool {
+	return !slices.ContainsFunc(g.leader.n.w.damageBounds, func(key string) bool {
+		within := key >= string(keys.Lo) && (keys.Hi == nil || key < string(keys.Hi))
+		return within && !slices.ContainsFunc(g.voters, func(r replica) bool { return chosen(r) && r.Applied > 0 && r.canRead(key) })
+	})
+}
+
+// isDisputed reports whether the voters that follow the log disagree about the wrong record, without a majority.
+func (g stuckGroup) isDisputed() bool {
+	x := g.leader.n.w.wrong
+	if x == nil {
+		return false
+	}
+	votes := make(map[bool]int)
+	for _, r := range g.voters {
+		if g.stop(r) == 0 && r.canRead(string(x.key)) {
+			votes[x.isAt(r.n, r.Key)]++
+		}
+	}
+	return len(votes) == 2 && max(votes[true], votes[false]) <= len(g.voters)/2
+}

@@ -1,0 +1,125 @@
+package sim
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// wrongRecord is a record with a right checksum that only one replica has. No state machine reads it, so all other
+// properties still hold. A nil *wrongRecord means that the run has none.
+type wrongRecord struct {
+	w       *world
+	replica raft.ReplicaKey
+	key     []byte
+	// unconfirmed is the number of unconfirmed copies that the hosts had made when the record was planted.
+	unconfirmed uint64
+	// spread is true if it was copied while no second replica could be read. It may then win.
+	spread bool
+}
+
+// plantWrongRecord gives a wrong record to a replica of a data group, often to its leader.
+func (w *world) plantWrongRecord() {
+	voters := w.runningVoters(raft.ConfigGroup + 1 + raft.GroupID(w.rng.IntN(w.profile.groups)))
+	if len(voters) == 0 {
+		return
+	}
+	r := voters[0]
+	if i := slices.IndexFunc(voters, func(r replica) bool { return r.Role == raft.Leader }); i >= 0 && w.chance(50) {
+		r = voters[i]
+	}
+	const unusedKinds = "bbbhmz"
+	key := []byte{unusedKinds[w.rng.IntN(len(unusedKinds))]}
+	index, term, membership, err := r.state().Applied()
+	b := r.state().NewBatch()
+	defer b.Close()
+	b.Set(key, []byte("wrong"))
+	b.SetApplied(index, term, membership)
+	if err := errors.Join(err, b.Commit()); err != nil {
+		w.fail("Assertion", "node %d: cannot plant a record: %v", r.n.place, err)
+	}
+	r.n.states.Flush()
+	w.note("wrong", r.n.place, uint64(r.Key.Group), uint64(key[0]), nil)
+	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, unconfirmed: w.unconfirmedCopies()}
+	w.counts.Wrong++
+	if w.chance(50) {
+		w.profile.compareEvery = time.Hour // The record has time to meet snapshots and patches.
+	}
+}
+
+func (w *world) unconfirmedCopies() uint64 {
+	total := w.unconfirmedByEnded
+	for _, n := range w.upNodes() {
+		if n.host != nil {
+			total += n.host.Stats().UnconfirmedCopies
+		}
+	}
+	return total
+}
+
+// is reports whether a key is that of the wrong record.
+func (x *wrongRecord) is(g raft.GroupID, key []byte) bool {
+	return x != nil && g == x.replica.Group && slices.Equal(key, x.key)
+}
+
+// isAt reports whether a replica has the record.
+func (x *wrongRecord) isAt(n *node, key raft.ReplicaKey) bool {
+	if x == nil || key.Group != x.replica.Group {
+		return false
+	}
+	_, has, _ := n.states.Inspect().Replica(key).Get(x.key)
+	return has
+}
+
+// check checks Good Copies.
+func (x *wrongRecord) check() {
+	if x == nil {
+		return
+	}
+	w := x.w
+	for _, n := range w.nodes {
+		for _, key := range n.log.Known() {
+			switch {
+			case x.spread || key == x.replica || !x.isAt(n, key):
+			case w.unconfirmedCopies() == x.unconfirmed:
+				w.fail("Good Copies", "node %d has got the wrong record of group %d", n.place, key.Group)
+			default:
+				x.spread = true
+				w.counts.WrongCopied++
+			}
+		}
+	}
+}
+
+// explains reports whether the record is the reason why a replica is different or disputed.
+func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
+	other := func(d multiraft.Difference) bool { return !x.is(g, d.Key) }
+	if x == nil || g != x.replica.Group || slices.ContainsFunc(v.Differences, other) {
+		return false
+	}
+	x.check()
+	if v.Finding == multiraft.Disputed {
+		return true
+	}
+	x.w.counts.Outvoted++
+	return x.spread || v.Member.Replica == x.replica.Replica
+}
+
+// checkHalted fails if a replica that is marked as different applies an entry.
+func (n *node) checkHalted(state *statestore.Replica) {
+	if state.Different() {
+		n.w.fail("Good Copies", "node %d still uses its replica of group %d, which is marked as different", n.place, state.ID().Group)
+	}
+}
+
+// checkGone fails if the record has outlasted the last comparison.
+func (x *wrongRecord) checkGone() {
+	x.check()
+	if x != nil && !x.spread && slices.ContainsFunc(x.w.replicas(), func(r replica) bool { return x.isAt(r.n, r.Key) }) {
+		x.w.fail("Equal Replicas", "no comparison has found the wrong record of group %d", x.replica.Group)
+	}
+}
