@@ -124,7 +124,7 @@ func (r *replica) readAll(ctx context.Context, readings []*reading, req transpor
 	h := r.worker.h
 	pending := slices.DeleteFunc(slices.Clone(readings), func(a *reading) bool { return a.err != nil })
 	var agreed time.Time
-	err := h.poll(ctx, func() (done bool, err error) {
+	err := h.poll(ctx, checkpointWait, func() (done bool, err error) {
 		var reads sync.WaitGroup
 		for _, a := range pending {
 			read := func() { a.piece, a.err = a.readOnce(ctx, req) }

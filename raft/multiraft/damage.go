@@ -94,6 +94,7 @@ func (r *replica) learnDamage() {
 		log.Warn("replica is damaged and waits for a repair")
 	case raft.Halted:
 		log.Warn("replica is damaged and applies nothing until it is repaired")
+		r.repair.patch.notBefore = time.Time{} // The others may still be at this index.
 	}
 	if r.core.Damage() == raft.Whole {
 		r.repair.since = h.now()

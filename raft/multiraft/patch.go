@@ -193,7 +193,7 @@ func (r *replica) reachOwnCheckpoint(ctx context.Context) (index raft.Index, err
 	if _, err := h.checkpointsOf(leader.Node).TakeCheckpoint(limited, r.key.Group, r.key.Replica); err != nil {
 		return 0, err
 	}
-	err = h.poll(ctx, func() (bool, error) {
+	err = h.poll(ctx, checkpointWait, func() (bool, error) {
 		if r.apply.hasHalted() {
 			return false, errHalted
 		}

@@ -12,6 +12,9 @@ import (
 const (
 	// checkpointWait is how long a replica may take to reach a checkpoint.
 	checkpointWait = 5 * time.Second
+	// sourceWait replaces it if this node has reached the checkpoint already. It is short, because a replica applies
+	// nothing during a patch.
+	sourceWait = time.Second
 	// pieceTimeout limits the read of one piece.
 	pieceTimeout = 20 * time.Second
 	// pollPauseMax is the longest pause of Host.poll.
@@ -51,7 +54,7 @@ func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece tr
 	if s.err != nil {
 		return piece, s.err
 	}
-	s.err = s.h.poll(ctx, func() (done bool, err error) {
+	s.err = s.h.poll(ctx, sourceWait, func() (done bool, err error) {
 		piece, err = s.readOnce(ctx, req)
 		return piece.Status != transport.PiecePending, err
 	})
@@ -94,9 +97,9 @@ func (s *source) release(ctx context.Context, different bool) error {
 	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, different)
 }
 
-// poll calls try until it is done or fails. It returns errLags if a call that began after checkpointWait is not done.
-func (h *Host) poll(ctx context.Context, try func() (done bool, err error)) error {
-	deadline := h.now().Add(checkpointWait)
+// poll calls try until it is done or fails. It returns errLags if a call that began after the limit is not done.
+func (h *Host) poll(ctx context.Context, limit time.Duration, try func() (done bool, err error)) error {
+	deadline := h.now().Add(limit)
 	for pause := time.Millisecond; ; pause = min(2*pause, pollPauseMax) {
 		last := !h.now().Before(deadline)
 		if done, err := try(); done || err != nil {

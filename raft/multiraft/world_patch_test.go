@@ -177,3 +177,13 @@ func TestAnIdleReplicaSuppliesOneThatHasHaltedAtItsIndex(t *testing.T) {
 		t.Errorf("got %+v, %v", piece, err)
 	}
 }
+
+func TestALaggingReplicaDelaysAPatchOnlyBriefly(t *testing.T) {
+	w := newComparedWorld(t)
+	w.nodes[2].noSync = true
+	w.damageRange(3, "k1", "k2")
+	w.run(2 * time.Second)
+	if w.stateOf(3).Damaged() {
+		t.Error("the replica is still damaged")
+	}
+}
