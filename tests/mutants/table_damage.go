@@ -55,19 +55,19 @@ func damageMutants() []*mutant {
 			name:    "damage-keeps-leading",
 			breaks:  "a damaged leader hands over",
 			changes: in("raft/multiraft/damage.go", "_ = r.transfer(to)", "_ = to"),
-			killers: by("./tests/sim", "TestUnreadable"),
+			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
 		{
 			name:    "damage-not-reported",
 			breaks:  "a damaged follower tells its leader",
 			changes: in("raft/damage.go", "reply.Damage = r.damage", "reply.Damage = Whole"),
-			killers: by("./tests/sim", "TestUnreadable"),
+			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
 		{
 			name:    "damage-halts-for-ever",
 			breaks:  "a repaired replica applies again",
 			changes: in("raft/multiraft/applyqueue.go", "q.halted = false", ""),
-			killers: by("./tests/sim", "TestUnreadable"),
+			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
 		{
 			name:    "damage-last-whole-removed",

@@ -110,7 +110,7 @@ func keyMutants() []*mutant {
 			name:    "nearby-read-without-an-index",
 			breaks:  "a follower answers a read only after it has applied the leader's commit index",
 			changes: in("shardkv/read.go", "if r.asked {", "if r.asked || c.nearby {"),
-			killers: by("./tests/sim", "TestSeeds"),
+			killers: []killer{{pkg: "./tests/sim", test: "TestSeeds", args: []string{"-seeds", "200"}}},
 		},
 		{
 			name:    "follower-vouches-for-its-leader",

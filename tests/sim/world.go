@@ -262,7 +262,6 @@ func (w *world) live() {
 // end ends all waiting tasks.
 func (w *world) end() {
 	for _, t := range w.tasks {
-		w.running = t // It may try to wait again.
 		t.stop()
 	}
 }
