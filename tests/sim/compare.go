@@ -51,7 +51,8 @@ func (n *node) compare(g raft.GroupID) {
 		return
 	}
 	pass.running = true
-	unequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal }
+	// A wiped node may stay a member.
+	unequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal && w.find(v.Member.Node) != nil }
 	w.begin(func() {
 		defer func() { pass.running = false }()
 		for (caller{n, life}).sleep(context.Background(), 0) == nil {
