@@ -58,6 +58,7 @@ func portsOf(c *nodetest.Cluster) map[string]port {
 }
 
 // One group has some rows for each port. All replicas lose the same row, and each loses another one of its own.
+// The rows lie apart, because unreadable ranges that touch are repaired only as a whole.
 func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
@@ -65,7 +66,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
 		c := tampering{nodes, t}
 		c.Set("verify-every", "off")
-		const rows, lost = 12, 8
+		const rows, lost = 14, 12
 		for name, p := range portsOf(nodes) {
 			for row := range rows {
 				if err := p.put(t.Context(), fmt.Sprintf("%s%02d", name, row)); err != nil {
@@ -76,7 +77,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		c.Settle()
 		for node := range 3 {
 			for name := range portsOf(nodes) {
-				for _, row := range []int{2 + 2*node, lost} {
+				for _, row := range []int{3 + 3*node, lost} {
 					c.stopAndFlip(node, string(coldValue(fmt.Sprintf("%s%02d", name, row))[1000:1016]))
 				}
 			}
@@ -89,7 +90,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		}
 		var readers sync.WaitGroup
 		for name, p := range portsOf(nodes) {
-			for row := 0; row < rows; row += 2 {
+			for row := 0; row < rows; row += 3 {
 				readers.Go(func() {
 					key := fmt.Sprintf("%s%02d", name, row)
 					ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
@@ -104,7 +105,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		readers.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := c.Client().Append(ctx, "go08", []byte("more")); !errors.Is(err, client.ErrDamaged) {
+		if _, err := c.Client().Append(ctx, "go12", []byte("more")); !errors.Is(err, client.ErrDamaged) {
 			t.Errorf("a write to a lost key has returned %v", err)
 		}
 		c.put("go00", "new")
