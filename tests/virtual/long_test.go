@@ -48,3 +48,7 @@ func TestLongZoneReadsThroughFaults(t *testing.T) {
 func TestLongAFlippedBitFailsNoRequest(t *testing.T) { TestAFlippedBitFailsNoRequest(t) }
 
 func TestLongAnyByteOfASmallTable(t *testing.T) { TestAnyByteOfASmallTable(t) }
+
+func TestLongTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
+	TestTheConfigGroupRecoversFromADamagedReplica(t)
+}
