@@ -41,7 +41,7 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed switch-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed switch-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
@@ -164,6 +164,9 @@ chaos-links: $(GATE) ## one link between two nodes at a time cut, and all links 
 chaos-archive: $(GATE) ## an archive of backups during random faults: make chaos-archive DURATION=10m SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestArchive$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
+chaos-damage: $(GATE) ## flipped bits on all disks during random faults: make chaos-damage DURATION=10m SEED=7
+	$(CHAOS) -v -timeout 24h -run '^TestDamage$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
+
 chaos-upgrade: $(GATE) ## a rolling upgrade from the last release during random faults: make chaos-upgrade DURATION=10m SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestUpgrade$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
 
@@ -206,6 +209,9 @@ backups: test-build ## N backups and N moments under load with kills and moves, 
 
 backup-speed: build $(GATE) ## a backup of GB under full load and its restore, compared with the load alone and the bare disk: make backup-speed GB=10
 	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestBackupSpeed$$' -backup-gb $(or $(GB),10)
+
+verify-speed: build $(GATE) ## the time, CPU and memory of flotilla verify and of repairs, with MIB in one group: make verify-speed MIB=4096
+	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestVerifySpeed$$' -verify-mib $(or $(MIB),4096)
 
 switch-speed: build $(GATE) ## the times of an import, of 20 take-overs and of an export, under load
 	$(MEASURED) $(LONG) -timeout 1h ./tests/process -v -switch-times -import-keys 1000000 -take-overs 20 -export-mb 100 \

@@ -5,33 +5,23 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // victimKey is in shard 0.
 const victimKey = "{row}5"
 
 // rowValue fills a block of a table and cannot be compressed, so that it can be found there.
-func rowValue(key string) []byte {
-	var seed [32]byte
-	copy(seed[:], key)
-	value := make([]byte, 20_000)
-	_, _ = rand.NewChaCha8(seed).Read(value)
-	return value
-}
+func rowValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
 // foundWithRows makes a cluster in which victimKey lies between other keys of its shard.
 func (c operated) foundWithRows(nodes int) {
@@ -60,16 +50,7 @@ func (c operated) flipBit(nodes ...int) {
 		c.restartAfter(node, func() {})
 	}
 	for _, node := range nodes {
-		tables, _ := filepath.Glob(filepath.Join(c.Nodes[node].DataDir, "state", "pebble", "*.sst"))
-		for _, table := range tables {
-			content, _ := os.ReadFile(table)
-			if at := bytes.Index(content, rowValue(victimKey)[1000:1016]); at >= 0 {
-				f, err := os.OpenFile(table, os.O_WRONLY, 0)
-				c.succeed(err)
-				_, err = f.WriteAt([]byte{content[at] ^ 1}, int64(at))
-				c.succeed(err, f.Close())
-			}
-		}
+		bitrot.Flip(c.t, c.Nodes[node].DataDir, rowValue(victimKey))
 	}
 }
 
@@ -79,25 +60,9 @@ func (c operated) falsify(node int) { c.falsifyIn(node, 2, rowValue(victimKey)[1
 // falsifyIn changes the records of a group that contain a text.
 func (c operated) falsifyIn(node int, group raft.GroupID, text []byte) {
 	c.restartAfter(node, func() {
-		store, err := statestore.Open(statestore.Options{Dir: filepath.Join(c.Nodes[node].DataDir, "state"), FS: vfs.Default,
-			Logger: slog.New(slog.DiscardHandler), OnFatal: func(err error) { c.t.Error(err) }})
-		c.succeed(err)
-		keys := make(map[raft.GroupID]raft.ReplicaKey)
-		c.succeed(store.EachApplied(func(key raft.ReplicaKey, _ raft.Index) { keys[key.Group] = key }))
-		replica := store.Replica(keys[group])
-		index, term, members, err := replica.Applied()
-		records, batch := replica.NewIter(nil, nil), replica.NewBatch()
-		for ok := records.First(); ok; ok = records.Next() {
-			if at := bytes.Index(records.Value(), text); at >= 0 {
-				value := bytes.Clone(records.Value())
-				value[at+node]++
-				batch.Set(records.Key(), value)
-			}
-		}
-		batch.SetApplied(index, term, members)
-		c.succeed(err, records.Close(), batch.Commit())
-		batch.Close()
-		c.succeed(store.Flush(), store.Close())
+		wrong := bytes.Clone(text)
+		wrong[node]++
+		bitrot.Edit(c.t, c.Nodes[node].DataDir, uint64(group), bitrot.Replacing(string(text), string(wrong)))
 	})
 }
 

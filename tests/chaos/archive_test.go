@@ -53,6 +53,7 @@ func TestArchive(t *testing.T) {
 	for range 5 {
 		a.check(w, random.IntN(len(w.all)))
 	}
+	r.verify()
 	r.summary(t, fmt.Sprintf("an archive of %d nodes, seed %d: %d rounds, killed %d times, %d writes", *nodes, s, rounds, kills, len(w.all)))
 }
 

@@ -53,4 +53,5 @@ func TestGoingBackToTimesOfWrongClocks(t *testing.T) {
 			t.Errorf("at %v there are %d keys, want %d", at, keys, i+1)
 		}
 	}
+	s.cluster.MustVerify()
 }

@@ -26,6 +26,7 @@ func TestChaos(t *testing.T) {
 	// seeds turn it on.
 	leases := rand.New(rand.NewPCG(s, 1)).IntN(2) == 0
 	r := newRunner(t, clusterOptions{nodes: *nodes, leases: leases}, replay)
+	r.cluster.Set("verify-every", "20s") // The background checks must raise no false alarm during faults.
 	o := r.operate(s)
 	rounds := r.chaos(newSchedule(s, *nodes), *duration)
 	o.end()

@@ -198,6 +198,7 @@ func TestClocksThatWereWrong(t *testing.T) {
 			t.Errorf("%s has expired an hour early", key)
 		}
 	}
+	s.cluster.MustVerify()
 }
 
 // TestAReleasedClientAfterWrongClocks: the client of release 0.1.0 does not know that a refusal
@@ -213,6 +214,7 @@ func TestAReleasedClientAfterWrongClocks(t *testing.T) {
 			}
 		}
 	}
+	s.cluster.MustVerify()
 }
 
 // TestClocksThatWereWrongBeforeTheUpgradeIsFinished: the time of a group does not go back at
@@ -233,6 +235,8 @@ func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 			t.Errorf("the cluster is not at level 1:\n%s", out)
 		}
 	}
+	s.cluster.Must("upgrade", "finish")
+	s.cluster.MustVerify()
 }
 
 // TestKeysExpireLateByNoMoreThanTheClocksWereOff waits for it.
@@ -244,4 +248,5 @@ func TestKeysExpireLateByNoMoreThanTheClocksWereOff(t *testing.T) {
 	to := time.Now()
 	s.setClocks(0)
 	s.gone(keys, from, to, 2*time.Second, ahead)
+	s.cluster.MustVerify()
 }

@@ -11,6 +11,7 @@
 //	make chaos SEED=7                       the faults of seed 7
 //	make chaos-links DURATION=30m           one link at a time cut, and all links slow
 //	make chaos-archive DURATION=10m         an archive of backups during random faults
+//	make chaos-damage DURATION=10m          flipped bits on all disks during random faults
 //	make chaos-upgrade DURATION=10m         a rolling upgrade from the last release during random faults
 //	go test -tags chaos ./tests/chaos -v -run TestFaults
 //	                                        each scenario by itself
@@ -27,6 +28,8 @@
 //   - No process ends unless the test ended it, or its disk failed.
 //   - No node uses more than 1 GiB of memory.
 //   - In the end all replicas of a group hold the same data.
+//   - In the end flotilla verify finds no damage. Unless the test has flipped bits,
+//     the cluster has never found any.
 //
 // The tests log how long clients waited, and fail only at a generous deadline. Limits
 // on time are asserted in virtual time. tests/mutants plants bugs that these tests must find.

@@ -22,10 +22,10 @@ import (
 )
 
 var (
-	duration    = flag.Duration("duration", 30*time.Second, "TestChaos, TestLinks and TestArchive: for how long faults happen")
-	nodes       = flag.Int("nodes", 3, "TestChaos, TestLinks and TestArchive: the number of nodes, 3 or 5")
+	duration    = flag.Duration("duration", 30*time.Second, "tests with random faults: for how long faults happen")
+	nodes       = flag.Int("nodes", 3, "tests with random faults: the number of nodes, 3 or 5")
 	linkDelay   = flag.Duration("delay", 50*time.Millisecond, "TestLinks: for how long everything that a node sends to another is under way")
-	seed        = flag.Uint64("chaos.seed", 4711, "TestChaos, TestLinks and TestArchive: the seed of the faults; 0 means a new one")
+	seed        = flag.Uint64("chaos.seed", 4711, "tests with random faults: the seed of the faults; 0 means a new one")
 	networkKind = flag.String("chaos.network", "auto", "auto, proxies or namespaces")
 	given       = flag.String("chaos.binary", "", "the binary under test, built with the tag chaos; by default it is built first")
 	keepDir     = flag.String("chaos.dir", "", "the directory for logs, data and histories; by default a temporary one, which is kept if a test fails")

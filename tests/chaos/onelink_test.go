@@ -39,4 +39,5 @@ func oneLinkIsCut(t *testing.T, network string, delay time.Duration) {
 		})
 	}
 	v.cutAndHeal([]int{a}, []int{b}, holdMax)
+	r.verify()
 }

@@ -268,7 +268,7 @@ func (r *runner) doorsServe() error {
 }
 
 // finish checks the final state: no epoch has lost anything, the cluster settles,
-// and all replicas are equal.
+// all replicas are equal, and none is damaged.
 func (r *runner) finish() {
 	for _, e := range r.epochs {
 		for i, problem := range e.readBack() {
@@ -281,6 +281,19 @@ func (r *runner) finish() {
 	keys, err := replicas.Compare(r.cluster.Cluster.Cluster)
 	if r.must(err) {
 		r.note("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))
+	}
+	r.verify()
+}
+
+// verify requires that flotilla verify finds no damage. If the test has flipped bits, repairs may come first.
+func (r *runner) verify() {
+	check := r.cluster.Verify
+	if r.injured[bitFlip] > 0 {
+		check = r.cluster.VerifyRepaired
+	}
+	begin := time.Now()
+	if r.must(check()) {
+		r.note("verified", "", "in "+time.Since(begin).Round(time.Millisecond).String())
 	}
 }
 

@@ -62,6 +62,7 @@ func TestBackup(t *testing.T) {
 	all := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	names := backUpUnderLoad(t, c, dir, all)
+	c.MustVerify()
 	c.KillAll()
 	first, last := int64(math.MaxInt64), int64(0)
 	for _, r := range backupRecords(t, dir) {
@@ -168,6 +169,7 @@ func restore(t *testing.T, dir string, shape int, flags ...string) (addr string)
 	if like.devNodes > 0 {
 		to := processes.FoundDev(t, like.devNodes, like.Shape)
 		restoreAgainAndAgain(t, to.Args(flags...))
+		to.MustVerify()
 		return to.RESP(0)
 	}
 	to := processes.Found(t, 3, like.Shape)
@@ -178,6 +180,8 @@ func restore(t *testing.T, dir string, shape int, flags ...string) (addr string)
 	})
 	defer killing.Wait()
 	restoreAgainAndAgain(t, to.Args(flags...))
+	killing.Wait()
+	to.MustVerify()
 	return to.RESP(0)
 }
 

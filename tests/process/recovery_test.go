@@ -53,6 +53,7 @@ func TestOneDiskLeft(t *testing.T) {
 	if stdout, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
 		t.Errorf("the cluster is whole, and the status says\n%s", stdout)
 	}
+	c.MustVerify()
 	c.Kill(0) // the new ones have everything
 	checkKeys(t, c, 2, keys)
 }

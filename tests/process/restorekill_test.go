@@ -46,4 +46,5 @@ func TestNodesAreKilledDuringARestore(t *testing.T) {
 	if keys := sameReplicas(t, to); keys != count {
 		t.Errorf("%d keys were restored, want %d", keys, count)
 	}
+	to.MustVerify()
 }

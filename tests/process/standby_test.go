@@ -107,6 +107,8 @@ func TestLongStandby(t *testing.T) {
 		fail()
 		waitFollowed(t, standby)
 	}
+	primary.MustVerify()
+	standby.MustVerify()
 	pause(t.Context(), rand.N(time.Second))
 	cut := losePrimary(t, primary, archive, standby, follower, dir)
 	stop()
@@ -131,6 +133,8 @@ func TestLongStandby(t *testing.T) {
 	if archive.WaitExit(wait.Deadline) == 0 || !archive.Printed("which is frozen now") {
 		t.Errorf("the old archive said:\n%s", archive.Tail(5))
 	}
+	standby.MustVerify()
+	back.MustVerify()
 }
 
 // losePrimary kills a primary and its archive, and lets the standby take over. It returns since when writes are lost.

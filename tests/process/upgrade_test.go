@@ -125,6 +125,7 @@ func TestFinishUpgrade(t *testing.T) {
 	c.Start(away)
 	c.WaitReady(away)
 	r.check(t, c.RESP(away))
+	c.MustVerify()
 }
 
 // waitDown waits until the cluster counts nodes as down.

@@ -100,6 +100,7 @@ func brokenOff(t *testing.T, old, now build) {
 	c.waitHealthy()
 	d.check()
 	c.sameReplicas()
+	c.verify()
 }
 
 // finishWithKills kills the command that finishes the upgrade, and the first node that obeys it.

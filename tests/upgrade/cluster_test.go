@@ -91,6 +91,18 @@ func (c *mixedCluster) waitSuccess(args ...string) {
 	})
 }
 
+// verify completes the upgrade, and requires that flotilla verify finds no damage in what earlier releases have written.
+func (c *mixedCluster) verify() {
+	c.t.Helper()
+	for i := range c.Nodes {
+		if now := present(c.t); c.builds[i] != now {
+			c.restart(i, now)
+		}
+	}
+	c.waitSuccess("upgrade", "finish")
+	c.MustVerify()
+}
+
 // sameReplicas requires that the replicas of each group hold the same keys, values and versions.
 func (c *mixedCluster) sameReplicas() {
 	c.t.Helper()

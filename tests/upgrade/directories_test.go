@@ -53,6 +53,7 @@ func TestDirectories(t *testing.T) {
 		}
 		c.waitHealthy()
 		c.sameReplicas()
+		c.verify()
 	})
 }
 

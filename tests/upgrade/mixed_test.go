@@ -68,6 +68,7 @@ func mixed(t *testing.T, programs []string, order []build, old, now build) {
 		c.judgeLoad(load)
 	}
 	c.sameReplicas()
+	c.verify()
 }
 
 // presentLoadProgram builds testdata/load with the present client.

@@ -86,6 +86,7 @@ func (r *roll) judge() {
 	r.doors.judge(r.t)
 	r.judgeLoad(r.clients)
 	r.sameReplicas()
+	r.MustVerify()
 }
 
 func (r *roll) createUser() {

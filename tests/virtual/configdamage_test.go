@@ -1,16 +1,15 @@
 package virtual
 
 import (
-	"bytes"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -60,19 +59,7 @@ func (c tampering) stopAndFlip(node int, text string) {
 	if c.Runs(node) {
 		c.Stop(node)
 	}
-	tables, _ := filepath.Glob(filepath.Join(c.Nodes[node].DataDir, "state", "pebble", "*.sst"))
-	flipped, found := []byte(text), false
-	flipped[0] ^= 1
-	for _, table := range tables {
-		content, _ := os.ReadFile(table)
-		found = found || bytes.Contains(content, []byte(text))
-		if err := os.WriteFile(table, bytes.ReplaceAll(content, []byte(text), flipped), 0); err != nil {
-			c.t.Fatal(err)
-		}
-	}
-	if !found {
-		c.t.Fatalf("no table of node %d has %q", node, text)
-	}
+	bitrot.Flip(c.t, c.Nodes[node].DataDir, []byte(text))
 }
 
 func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
@@ -100,7 +87,7 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 		c := withUser(t, nodes, 4)
 		outside := slices.IndexFunc(c.Running(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
 		wrong := (outside + 1) % 4
-		c.stopAndEdit(wrong, configGroupID, replacing("right", "wrong"))
+		c.stopAndEdit(wrong, configGroupID, bitrot.Replacing("right", "wrong"))
 		c.startAsLeader(wrong, configGroupID)
 		c.Settle()
 		c.Stop(outside)
@@ -111,7 +98,7 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 		c.Set("verify-every", "5s")
 		c.waitConfig("right", c.Running()...)
 		wait.For(t, "the repair", func() bool { return c.Metric(wrong, "flotilla_replicas_damaged") == 0 })
-		c.stopAndEdit(wrong, configGroupID, replacing("rightuser", "rightuser"))
+		c.stopAndEdit(wrong, configGroupID, bitrot.Replacing("rightuser", "rightuser"))
 	})
 }
 

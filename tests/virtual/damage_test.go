@@ -4,15 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
@@ -28,13 +26,7 @@ type coldRows struct {
 }
 
 // coldValue cannot be compressed, so that it can be found in a table.
-func coldValue(key string) []byte {
-	var seed [32]byte
-	copy(seed[:], key)
-	value := make([]byte, 20_000)
-	_, _ = rand.NewChaCha8(seed).Read(value)
-	return value
-}
+func coldValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
 func newColdRows(t *testing.T, c *nodetest.Cluster) *coldRows {
 	c.Found(3, cluster.Shape{Shards: 2, Groups: 2})
@@ -64,24 +56,7 @@ func (r *coldRows) restart(node int) {
 
 // flip flips one bit of a row on the disk of a running node.
 func (r *coldRows) flip(node int, key string) {
-	tables, _ := filepath.Glob(filepath.Join(r.Nodes[node].DataDir, "state", "pebble", "*.sst"))
-	for _, table := range tables {
-		text, _ := os.ReadFile(table)
-		at := bytes.Index(text, coldValue(key)[1000:1016])
-		if at < 0 {
-			continue
-		}
-		f, err := os.OpenFile(table, os.O_WRONLY, 0)
-		if err != nil {
-			r.t.Fatal(err)
-		}
-		defer f.Close()
-		if _, err := f.WriteAt([]byte{text[at] ^ 1}, int64(at)); err != nil {
-			r.t.Fatal(err)
-		}
-		return
-	}
-	r.t.Fatalf("no table of node %d has %s", node, key)
+	bitrot.Flip(r.t, r.Nodes[node].DataDir, coldValue(key))
 }
 
 func (r *coldRows) check(kv *client.Client, key string, options ...client.ReadOption) {

@@ -7,11 +7,11 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
@@ -20,7 +20,7 @@ import (
 
 // damageAnyTable flips a random bit of a random table of a node. Sometimes it truncates the table there instead.
 func damageAnyTable(t *testing.T, rng *rand.Rand, dataDir string) {
-	tables, _ := filepath.Glob(filepath.Join(dataDir, "state", "pebble", "*.sst"))
+	tables := bitrot.Tables(dataDir)
 	table := tables[rng.IntN(len(tables))]
 	text, _ := os.ReadFile(table)
 	f, err := os.OpenFile(table, os.O_WRONLY, 0)
@@ -121,7 +121,7 @@ func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 			}
 		}
 		r.restart(0)
-		tables, _ := filepath.Glob(filepath.Join(c.Nodes[0].DataDir, "state", "pebble", "*.sst"))
+		tables := bitrot.Tables(c.Nodes[0].DataDir)
 		intact := map[string][]byte{}
 		for _, table := range tables {
 			intact[table], _ = os.ReadFile(table)

@@ -1,16 +1,13 @@
 package virtual
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
-	"log/slog"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -47,40 +44,8 @@ func (c tampering) replicaOf(node int, group uint64) raft.ReplicaKey {
 // stopAndEdit stops a node, and passes its replica of a group to each edit.
 func (c tampering) stopAndEdit(node int, group uint64, edits ...func(*statestore.Replica) error) {
 	c.t.Helper()
-	key := c.replicaOf(node, group)
 	c.Stop(node)
-	store, err := statestore.Open(statestore.Options{
-		Dir: filepath.Join(c.Nodes[node].DataDir, "state"), Logger: slog.New(slog.DiscardHandler),
-		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {},
-		Replicas: func() []raft.ReplicaKey { return []raft.ReplicaKey{key} },
-	})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	for _, edit := range edits {
-		err = errors.Join(err, edit(store.Replica(key)))
-	}
-	if err := errors.Join(err, store.Close()); err != nil {
-		c.t.Fatal(err)
-	}
-}
-
-// replacing returns an edit that replaces a text in all values. It fails if none has the text.
-func replacing(old, with string) func(*statestore.Replica) error {
-	return func(r *statestore.Replica) error {
-		index, term, membership, err := r.Applied()
-		missing := fmt.Errorf("no value has %q", old)
-		b, it := r.NewBatch(), r.NewIter(nil, nil)
-		defer b.Close()
-		for ok := it.First(); ok; ok = it.Next() {
-			if bytes.Contains(it.Value(), []byte(old)) {
-				b.Set(it.Key(), bytes.ReplaceAll(it.Value(), []byte(old), []byte(with)))
-				missing = nil
-			}
-		}
-		b.SetApplied(index, term, membership)
-		return errors.Join(err, missing, it.Close(), b.Commit())
-	}
+	bitrot.Edit(c.t, c.Nodes[node].DataDir, group, edits...)
 }
 
 // startAsLeader starts a node, and makes it lead a group.
@@ -115,7 +80,7 @@ func withWrongLeader(t *testing.T, nodes *nodetest.Cluster) tampering {
 	c.put("key", "right")
 	_, group := c.Locate("key")
 	c.Settle()
-	c.stopAndEdit(0, group, replacing("right", "wrong"))
+	c.stopAndEdit(0, group, bitrot.Replacing("right", "wrong"))
 	c.startAsLeader(0, group)
 	c.want("key", "wrong")
 	return c
@@ -133,7 +98,7 @@ func TestAMoveFromAWrongLeaderBringsTheRightValue(t *testing.T) {
 		}
 		c.Settle()
 		for node := range 3 {
-			c.stopAndEdit(node, move.To, replacing("right", "right"))
+			c.stopAndEdit(node, move.To, bitrot.Replacing("right", "right"))
 			c.Start(node)
 			c.WaitReady(node)
 		}

@@ -1,0 +1,93 @@
+// Package bitrot damages the data directory of a node, as a bad disk or bad memory would.
+//
+// A node keeps recent writes in memory, and serves reads from its caches. After an orderly restart all its records are
+// in tables, and none is cached.
+package bitrot
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// Value returns a value that depends only on its arguments. It cannot be compressed, so Flip can find it in a table.
+func Value(key string, size int) []byte {
+	var seed [32]byte
+	copy(seed[:], key)
+	value := make([]byte, size)
+	_, _ = rand.NewChaCha8(seed).Read(value)
+	return value
+}
+
+// Tables lists the files of a node's tables.
+func Tables(dataDir string) []string {
+	paths, _ := filepath.Glob(filepath.Join(dataDir, "state", "pebble", "*.sst")) // The pattern is valid.
+	return paths
+}
+
+// Bit is a bit in a file.
+type Bit struct {
+	Path   string
+	Offset int64
+	Mask   byte
+}
+
+// Flip changes the bit in place, so a process that has the file open sees it too.
+func (b Bit) Flip() error {
+	file, err := os.OpenFile(b.Path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	var content [1]byte
+	if _, err = file.ReadAt(content[:], b.Offset); err == nil {
+		_, err = file.WriteAt([]byte{content[0] ^ b.Mask}, b.Offset)
+	}
+	return errors.Join(err, file.Close())
+}
+
+// sampleBytes is how much of a value Find looks for. Compression may split even a random value.
+const sampleBytes = 16
+
+// Find returns one bit for each occurrence of a value in a node's tables. A long value must be random.
+func Find(t testing.TB, dataDir string, value []byte) (bits []Bit) {
+	t.Helper()
+	if len(value) > 4*sampleBytes {
+		// Pebble searches a damaged block for the flipped bit, so an early one saves time.
+		value = value[2*sampleBytes:][:sampleBytes]
+	}
+	for _, path := range Tables(dataDir) {
+		content := read(t, path)
+		for _, rest, found := bytes.Cut(content, value); found; _, rest, found = bytes.Cut(rest, value) {
+			bits = append(bits, Bit{Path: path, Offset: int64(len(content) - len(rest) - len(value)), Mask: 1})
+		}
+	}
+	return bits
+}
+
+// read returns nothing if a compaction has deleted the file.
+func read(t testing.TB, path string) []byte {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	return content
+}
+
+// Flip makes a value unreadable, and with it the rest of its block. The node may be running.
+func Flip(t testing.TB, dataDir string, value []byte) {
+	t.Helper()
+	bits := Find(t, dataDir, value)
+	if len(bits) == 0 {
+		t.Fatalf("no table in %s contains the value", dataDir)
+	}
+	for _, b := range bits {
+		if err := b.Flip(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

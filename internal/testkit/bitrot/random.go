@@ -1,0 +1,89 @@
+package bitrot
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"math"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Groups is a range of groups that includes both of its ends.
+type Groups struct{ First, Last uint64 }
+
+// Contains reports whether a group is in the range.
+func (g Groups) Contains(group uint64) bool { return g.First <= group && group <= g.Last }
+
+// tailBytes is about the size of the filter, index and footer at the end of a small table.
+const tailBytes = 2 << 10
+
+// Draw chooses a random bit of a random table, and returns the groups that may lose records if it flips. One draw in
+// eight is from the end of the file. It returns false if there is no table, or the chosen one has been deleted.
+func Draw(t testing.TB, random *rand.Rand, dataDir string) (b Bit, harmed Groups, ok bool) {
+	t.Helper()
+	tables := Tables(dataDir)
+	if len(tables) == 0 {
+		return b, harmed, false
+	}
+	b.Path = tables[random.IntN(len(tables))]
+	content := read(t, b.Path)
+	if len(content) == 0 {
+		return b, harmed, false
+	}
+	among := len(content)
+	if random.IntN(8) == 0 {
+		among = min(among, tailBytes)
+	}
+	b.Offset = int64(len(content) - 1 - random.IntN(among))
+	b.Mask = 1 << random.IntN(8)
+	return b, harmedBy(content, b.Offset), true
+}
+
+// harmedBy reads a table from both ends, until it needs the byte at an offset. If that byte belongs to no particular
+// keys, the result is all groups.
+func harmedBy(table []byte, offset int64) Groups {
+	all := Groups{Last: math.MaxUint64}
+	readable, err := sstable.NewSimpleReadable(holedFile{vfs.NewMemFile(table), offset})
+	if err != nil {
+		return all
+	}
+	reader, err := sstable.NewReader(context.Background(), readable, pebble.DefaultOptions().MakeReaderOptions())
+	if err != nil {
+		return all
+	}
+	defer reader.Close()
+	iter, err := reader.NewIter(sstable.NoTransforms, nil, nil, sstable.AssertNoBlobHandles)
+	if err != nil {
+		return all
+	}
+	defer iter.Close()
+	harmed := all
+	for kv := iter.First(); kv != nil; kv = iter.Next() {
+		harmed.First = binary.BigEndian.Uint64(kv.K.UserKey)
+	}
+	if iter.Error() == nil {
+		return all
+	}
+	for kv := iter.Last(); kv != nil; kv = iter.Prev() {
+		harmed.Last = binary.BigEndian.Uint64(kv.K.UserKey)
+	}
+	return harmed
+}
+
+// holedFile fails each read that includes the byte at the offset hole.
+type holedFile struct {
+	vfs.File
+	hole int64
+}
+
+func (f holedFile) ReadAt(p []byte, at int64) (int, error) {
+	if at <= f.hole && f.hole < at+int64(len(p)) {
+		return 0, errors.New("the read includes the hole")
+	}
+	return f.File.ReadAt(p, at)
+}

@@ -1,0 +1,53 @@
+package processes
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/verify"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// Verify runs flotilla verify, and returns an error if it finds damage or if the cluster has ever found any. It waits
+// for replicas that cannot be checked yet.
+func (c *Cluster) Verify() error {
+	c.t.Helper()
+	if err := c.verify(false); err != nil {
+		return err
+	}
+	if v := c.Status().Verification; v.GetFound() > 0 {
+		return fmt.Errorf("the cluster has found damage earlier: %v", v.Findings)
+	}
+	return nil
+}
+
+// MustVerify ends the test if Verify fails.
+func (c *Cluster) MustVerify() {
+	c.t.Helper()
+	if err := c.Verify(); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// VerifyRepaired is for a cluster that the test has damaged. It repeats flotilla verify until that finds nothing.
+func (c *Cluster) VerifyRepaired() error { return c.verify(true) }
+
+func (c *Cluster) verify(damaged bool) error {
+	return wait.Poll(wait.Deadline, func() error {
+		out, err := c.Try(context.Background(), "verify", "--wait", "30s", "-o", "json")
+		if err == nil {
+			return nil
+		}
+		var r verify.Result
+		if bad := json.Unmarshal([]byte(out), &r); bad != nil {
+			return errors.Join(err, bad)
+		}
+		c.t.Logf("flotilla verify: %s: %v %v", r.Summary(), r.Damage, r.NotChecked)
+		if !damaged && len(r.Damage)+len(r.Lost) > 0 {
+			return wait.Final(err)
+		}
+		return err
+	})
+}

@@ -1,0 +1,113 @@
+//go:build process && long
+
+package process
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+var (
+	verifyMiB        = flag.Int("verify-mib", 0, "run TestVerifySpeed, with a group of this size")
+	verifyValueBytes = flag.Int("verify-value-bytes", 1024, "the size of the values in TestVerifySpeed")
+)
+
+// coreShareMax is the share of a core that the checks may cost a node with 100 GiB, at the default pace.
+const coreShareMax = 0.02
+
+// TestVerifySpeed measures flotilla verify and both kinds of repair, with one large group on three nodes.
+func TestVerifySpeed(t *testing.T) {
+	if *verifyMiB == 0 {
+		t.Skip("SKIPPED: make verify-speed runs it")
+	}
+	const group = 2
+	c := processes.Found(t, 3, cluster.Shape{Groups: 1})
+	c.Set("verify-every", "off")
+	c.Set("balancing", "off")
+	count := *verifyMiB << 20 / (len(rowKey(0)) + *verifyValueBytes)
+	value := func(row int) []byte { return bitrot.Value(rowKey(row), *verifyValueBytes) }
+	replicaContent{count: count, key: rowKey, value: func(row int) string { return string(value(row)) }}.load(t, c)
+	// A restart empties the caches, and frees the memory in which later growth could hide.
+	restart := func(i int, meanwhile func()) {
+		c.Stop(i)
+		meanwhile()
+		c.Start(i)
+		c.Settle()
+		waitIdle(t, c)
+	}
+	verify := func(want int) {
+		if stdout, stderr, code := c.Begin("verify").Wait(time.Hour); code != want {
+			t.Fatalf("flotilla verify exits with %d, want %d: %s%s", code, want, stdout, stderr)
+		}
+	}
+	for i := range c.Nodes {
+		restart(i, func() {})
+	}
+
+	cpu := measureNodes(t, c, "verify", func() { verify(0) })
+	share := cpu.Seconds() * (100 << 10) / float64(*verifyMiB) / (7 * 24 * time.Hour).Seconds()
+	if t.Logf("100 GiB in 7 days cost the busiest node %.3f %% of a core", 100*share); share > coreShareMax {
+		t.Errorf("want at most %v %%", 100*coreShareMax)
+	}
+
+	const found, repaired, installed = "replica is damaged", "damaged replica has been repaired", "snapshot installed"
+	victim := (c.Leader(group) + 1) % 3
+	restart(victim, func() { bitrot.Flip(t, c.Nodes[victim].DataDir, value(count/2)) })
+	kv := c.Client()
+	measureNodes(t, c, "a read of a flipped bit, and the patch", func() {
+		wait.For(t, "a read meets the damage", func() bool {
+			if item, err := kv.Get(t.Context(), rowKey(count/2), client.Follower()); string(item.Value) != string(value(count/2)) {
+				t.Fatalf("the damaged row is %.20q, %v", item.Value, err)
+			}
+			return c.Process(victim).Printed(found)
+		})
+		c.Process(victim).WaitLine(repaired, time.Hour)
+	})
+	if c.Process(victim).Printed(installed) {
+		t.Error("one flipped bit took a snapshot")
+	}
+
+	restart(victim, func() {
+		bitrot.Edit(t, c.Nodes[victim].DataDir, group, bitrot.Replacing(string(value(count/3)), "wrong"))
+	})
+	search := c.Begin("verify")
+	c.Process(victim).WaitLine(found, time.Hour)
+	search.Kill()
+	measureNodes(t, c, "the snapshot for "+c.Nodes[victim].Name, func() { c.Process(victim).WaitLine(repaired, time.Hour) })
+	c.Process(victim).WaitLine(installed, wait.Deadline)
+	c.Settle()
+	verify(0)
+}
+
+// measureNodes logs how long do takes, and what it costs each node. It returns the CPU time of the busiest node.
+func measureNodes(t *testing.T, c *processes.Cluster, what string, do func()) (most time.Duration) {
+	t.Helper()
+	var cpu []time.Duration
+	var resident []int64
+	for _, p := range processesOf(c) {
+		// This resets the peak of the resident memory; see proc(5).
+		if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.Cmd.Process.Pid), []byte("5"), 0); err != nil {
+			t.Fatal(err)
+		}
+		cpu = append(cpu, cpuOf(t, p))
+		resident = append(resident, rssOf(t, p))
+	}
+	began := time.Now()
+	do()
+	t.Logf("%s: %.2f s with %d MiB", what, time.Since(began).Seconds(), *verifyMiB)
+	for i, p := range processesOf(c) {
+		used := cpuOf(t, p) - cpu[i]
+		most = max(most, used)
+		t.Logf("  %s: %.2f s of CPU; %d MiB resident before, %d MiB at the peak", p.Name, used.Seconds(), resident[i]>>20, statusBytes(p, "VmHWM")>>20)
+	}
+	return most
+}
