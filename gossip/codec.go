@@ -20,6 +20,8 @@ type Meta struct {
 	Zone      string
 	Release   string // of the binary
 	EtcdAddr  string // host:port; "": the port is closed, or the node has not told it
+	// MemoryMiB is the most memory that the node may use, or zero if it has not told that.
+	MemoryMiB uint32
 }
 
 // Hint tells who leads a group. It may be old.
@@ -76,11 +78,16 @@ func (m Meta) encode(fallback string) ([]byte, error) {
 		b = binary.BigEndian.AppendUint64(b, uint64(m.Node))
 		b = append(b, byte(len(m.Addr)))
 		b = append(b, m.Addr...)
-	} else if m.EtcdAddr != "" {
+	} else if m.EtcdAddr != "" || m.MemoryMiB != 0 {
 		b = append(b, make([]byte, 9)...) // no long address
 	}
 	if n := len(m.EtcdAddr); n > 0 && n <= limits.AddressBytesMax && len(b)+1+n <= metaBytesMax {
 		b = append(append(b, byte(n)), m.EtcdAddr...)
+	} else if m.MemoryMiB != 0 && len(b) < metaBytesMax {
+		b = append(b, 0) // no etcd address
+	}
+	if m.MemoryMiB != 0 && len(b)+4 <= metaBytesMax {
+		b = binary.BigEndian.AppendUint32(b, m.MemoryMiB)
 	}
 	return b, nil
 }
@@ -117,8 +124,14 @@ func decodeMeta(b []byte) (Meta, error) {
 		m.Node = raft.NodeID(binary.BigEndian.Uint64(rest))
 		m.Addr = string(rest[9 : 9+int(rest[8])])
 	}
-	if rest = rest[9+int(rest[8]):]; len(rest) > 0 && len(rest) > int(rest[0]) {
-		m.EtcdAddr = string(rest[1 : 1+int(rest[0])])
+	rest = rest[9+int(rest[8]):]
+	if len(rest) == 0 || len(rest) <= int(rest[0]) {
+		return m, nil
+	}
+	m.EtcdAddr = string(rest[1 : 1+int(rest[0])])
+	rest = rest[1+int(rest[0]):]
+	if len(rest) >= 4 {
+		m.MemoryMiB = binary.BigEndian.Uint32(rest)
 	}
 	return m, nil
 }

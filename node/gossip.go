@@ -1,6 +1,7 @@
 package node
 
 import (
+	"math"
 	"net"
 	"strconv"
 	"sync/atomic"
@@ -27,19 +28,29 @@ type neighbours struct {
 type knownNodes struct {
 	changes uint64
 	nodes   map[raft.NodeID]bool
+	// smallestMemory is the least memory that a node has announced, or zero.
+	smallestMemory int
 }
 
 // knows reports whether gossip takes a node for alive.
-func (g *neighbours) knows(id raft.NodeID) bool {
+func (g *neighbours) knows(id raft.NodeID) bool { return g.current().nodes[id] }
+
+// current returns what gossip knows now.
+func (g *neighbours) current() *knownNodes {
 	known, changes := g.known.Load(), g.changes.Load()
-	if known == nil || known.changes != changes {
-		known = &knownNodes{changes, make(map[raft.NodeID]bool)}
-		for _, m := range g.Members() {
-			known.nodes[m.Node] = true
-		}
-		g.known.Store(known)
+	if known != nil && known.changes == changes {
+		return known
 	}
-	return known.nodes[id]
+	known = &knownNodes{changes: changes, nodes: make(map[raft.NodeID]bool)}
+	for _, m := range g.Members() {
+		known.nodes[m.Node] = true
+		memory := int(min(int64(m.MemoryMiB)<<20, math.MaxInt))
+		if memory > 0 && (known.smallestMemory == 0 || memory < known.smallestMemory) {
+			known.smallestMemory = memory
+		}
+	}
+	g.known.Store(known)
+	return known
 }
 
 // openGossip opens the gossip port and begins to join the other nodes.
@@ -97,6 +108,7 @@ func (n *Node) meta(identity logstore.Identity) gossip.Meta {
 		Zone:      n.options.Zone,
 		Release:   release(),
 		EtcdAddr:  n.etcdAddress(),
+		MemoryMiB: uint32(n.budget.Peak >> 20),
 	}
 }
 

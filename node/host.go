@@ -45,6 +45,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		Lateness:   n.transport.Lateness,
 		OnFatal:    n.fail,
 		Observe:    n.metrics.observers(),
+		Limits:     hostLimits(n.budget),
 
 		OnDifference: n.replicasDiffer,
 		OnRepair:     n.replicaRepaired,

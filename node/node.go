@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
@@ -31,6 +33,8 @@ type Node struct {
 	clock   *wallClock
 	life    life
 
+	budget    admit.Budget
+	admission *admit.Gate
 	listeners *listeners
 	security  security
 	users     *access.Users
@@ -73,6 +77,7 @@ func Start(options Options) (*Node, error) {
 	n.closures = newClosures(n)
 	n.users.Hold()
 	n.life.makeContext()
+	n.openAdmission()
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())
 		if n.stores.states != nil && pebble.IsCorruptionError(err) {
@@ -82,7 +87,7 @@ func Start(options Options) (*Node, error) {
 	}
 	n.life.running.Go(func() { n.followClocks(n.life.ctx) })
 	n.startProbation()
-	n.logger.Info("node started", "version", release(), "data_dir", options.DataDir, "open_files_max", n.options.OpenFiles)
+	n.logger.Info("node started", "version", release(), "data_dir", options.DataDir, "memory", bytesize.Text(n.budget.Bytes), "open_files_max", n.options.OpenFiles)
 	return n, nil
 }
 
@@ -136,6 +141,7 @@ func (n *Node) open() error {
 		Wall:        n.clock.now,
 		Dial:        n.around.dial,
 		Levels:      n.levels,
+		Limits:      transport.Limits{AllQueuesBytes: sendQueuesBytes(n.budget)},
 		ReuseChunks: true,
 		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
 	})
@@ -236,6 +242,7 @@ func (n *Node) Stop(ctx context.Context) error {
 // do it, and the stores last.
 func (n *Node) closeAll(ctx context.Context) error {
 	n.life.end()
+	n.admission.Close()
 	if n.failures != nil && !n.life.crashed.Load() {
 		n.failures.recordOrderlyStop()
 	}

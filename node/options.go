@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -56,8 +57,14 @@ type Options struct {
 	HTTPPasswordTyped string
 	Pprof             bool // serve /debug/pprof
 
-	// Cache is the block cache of the stores. Nodes in one process share one. nil: the node makes
-	// its own with CacheBytesDefault.
+	// Memory is how many bytes the process should stay within, including what the rest of the program uses. The node
+	// sizes its caches and queues from it, and makes large requests wait while Go's heap exceeds 60 % of it. The
+	// program should set GOMEMLIMIT to 75 % of it. Zero means the limit of the container, or half of the machine.
+	Memory int64
+	// SharedBy is the number of nodes in the process, which share Memory. Zero means one.
+	SharedBy int
+	// Cache is the block cache of the stores. Nodes in one process can share one. If it is nil, the node makes
+	// its own from Memory.
 	Cache *pebble.Cache
 	// OpenFiles is how many files and connections the node may have open. Nodes in one process
 	// share the limit of the process. 0: the whole limit.
@@ -76,7 +83,7 @@ type Options struct {
 	ports []Port // the last result of Ports
 }
 
-// CacheBytesDefault is the memory for what is read if Options.Cache is nil: half for blocks, and half for single keys.
+// CacheBytesDefault is a reasonable size for NewCache. If Options.Cache is nil, the caches follow Options.Memory instead.
 const CacheBytesDefault = 256 << 20
 
 // nameBytesMax keeps names short enough for tables and gossip.
@@ -97,6 +104,8 @@ func (o *Options) check() error {
 		return fmt.Errorf("the name %.16q... has %d bytes, at most %d are allowed", o.Name, len(o.Name), nameBytesMax)
 	case o.DataDir == "":
 		return errors.New("the node needs a data dir")
+	case o.Memory != 0 && o.Memory < admit.BytesMin:
+		return fmt.Errorf("the memory is %d bytes: want at least %d MiB, or 0 for the default", o.Memory, admit.BytesMin>>20)
 	}
 	if host, port, err := net.SplitHostPort(o.Advertise); err == nil {
 		return fmt.Errorf("the advertised host %q must not have a port: use %s. The node advertises the ports at which it listens, not %s", o.Advertise, host, port)

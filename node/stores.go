@@ -30,10 +30,10 @@ type stores struct {
 func (n *Node) openStores(filesMax int) error {
 	s := &n.stores
 	s.cache = n.options.Cache
-	hotBytes := 0 // nodes that share a process have the store's small default
+	hot := 0 // Nodes that share a cache have the store's small default.
 	if s.cache == nil {
-		hotBytes = CacheBytesDefault / 2
-		s.cache = NewCache(CacheBytesDefault-int64(hotBytes), 1)
+		hot = hotBytes(n.budget)
+		s.cache = pebble.NewCache(int64(n.budget.BlockCache()))
 	} else {
 		s.cache.Ref()
 	}
@@ -60,10 +60,11 @@ func (n *Node) openStores(filesMax int) error {
 		Logger:  n.logger,
 		OnFatal: n.storeFailed,
 
-		HotBytes:     hotBytes,
-		OpenFilesMax: filesMax,
-		OnDamage:     n.replicaDamaged,
-		Replicas:     s.replicas,
+		MemTableBytes: uint64(memTableBytes(n.budget)),
+		HotBytes:      hot,
+		OpenFilesMax:  filesMax,
+		OnDamage:      n.replicaDamaged,
+		Replicas:      s.replicas,
 		OnMended: func(key raft.ReplicaKey) {
 			if host := n.host.Load(); host != nil {
 				host.Damaged(key)

@@ -16,7 +16,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -32,7 +31,6 @@ import (
 const (
 	devNodesMax      = 99
 	devPortsOfNode   = 10
-	devCacheBytes    = 128 << 20 // one block cache for all nodes of the process
 	devReadyBase     = 60 * time.Second
 	devReadyPerGroup = 20 * time.Millisecond // added for each group: 10,000 take a minute on two slow cores
 )
@@ -49,6 +47,7 @@ type devOptions struct {
 	devShape
 	dataDir    string
 	basePort   int
+	memory     memoryFlag
 	pprof      bool
 	etcdListen string
 	log        logFlags
@@ -88,7 +87,7 @@ releases can no longer open it.`,
 			if err := refuseTLSFlags(c.Flags()); err != nil {
 				return err
 			}
-			tuneRuntime()
+			tuneRuntime(int64(o.memory))
 			return runDev(c.Context(), c.OutOrStdout(), logger, o, c.Flags())
 		},
 	}
@@ -100,6 +99,7 @@ releases can no longer open it.`,
 	flags.IntVar(&o.basePort, "base-port", 7000, "gRPC port of the first node")
 	flags.StringVar(&o.etcdListen, "etcd-listen", "", "loopback `HOST:PORT` at which the first node serves etcd clients (default: closed)")
 	flags.BoolVar(&o.pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP ports")
+	o.memory.add(flags)
 	o.log.add(flags, "warn")
 	return command
 }
@@ -228,11 +228,9 @@ func writeShape(dir string, shape devShape) error {
 func startNodes(ctx context.Context, logger *slog.Logger, dir string, o devOptions, fresh bool) ([]*node.Node, error) {
 	ctx, cancel := o.withReadyLimit(ctx)
 	defer cancel()
-	cache := node.NewCache(devCacheBytes, o.Nodes)
-	defer cache.Unref()
 	nodes := make([]*node.Node, o.Nodes)
 	errs := make([]error, o.Nodes)
-	start := func(i int) { nodes[i], errs[i] = node.Start(o.nodeOptions(i, dir, cache, logger)) }
+	start := func(i int) { nodes[i], errs[i] = node.Start(o.nodeOptions(i, dir, logger)) }
 	if fresh {
 		for i := range o.Nodes {
 			start(i)
@@ -273,7 +271,7 @@ func withPortAdvice(err error) error {
 func devNodeName(i int) string { return "node" + strconv.Itoa(i+1) }
 
 // nodeOptions returns the options of node i, counted from 0.
-func (o devOptions) nodeOptions(i int, dir string, cache *pebble.Cache, logger *slog.Logger) node.Options {
+func (o devOptions) nodeOptions(i int, dir string, logger *slog.Logger) node.Options {
 	at := func(i, offset int) string {
 		return "127.0.0.1:" + strconv.Itoa(o.basePort+devPortsOfNode*i+offset)
 	}
@@ -296,7 +294,8 @@ func (o devOptions) nodeOptions(i int, dir string, cache *pebble.Cache, logger *
 		HTTPListen:   at(i, 3),
 		EtcdListen:   etcd,
 		Join:         join,
-		Cache:        cache,
+		Memory:       int64(o.memory),
+		SharedBy:     o.Nodes,
 		OpenFiles:    node.OpenFilesLimit() / o.Nodes,
 		Pprof:        o.pprof,
 		Logger:       logger.With("node", name),

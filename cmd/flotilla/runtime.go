@@ -1,14 +1,16 @@
 package main
 
 import (
-	"io/fs"
+	"fmt"
 	"os"
-	"path"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"strconv"
-	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
 // diskProcs is added to a server's GOMAXPROCS. A thread in fdatasync keeps its P until the
@@ -20,10 +22,6 @@ const diskProcs = 2
 // third less memory and is as fast.
 const gcPercent = 50
 
-// memoryPercent is the GOMEMLIMIT of a server, as a part of the limit of its container. Near it garbage is collected
-// sooner, so the kernel does not kill a node for memory that it no longer uses.
-const memoryPercent = 75
-
 // isServer reports whether a command line runs nodes.
 func isServer(args []string) bool {
 	c, _, err := newRootCommand().Find(args)
@@ -32,7 +30,7 @@ func isServer(args []string) bool {
 
 // tuneRuntime tunes Go's runtime for a server that syncs its disk all the time. Settings in
 // the environment win. It returns how many cores the process may use.
-func tuneRuntime() (cores int) {
+func tuneRuntime(memory int64) (cores int) {
 	cores = min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + diskProcs)
@@ -40,34 +38,30 @@ func tuneRuntime() (cores int) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)
 	}
-	if limit := memoryLimit(os.DirFS("/")); limit > 0 && os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(limit / 100 * memoryPercent)
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(int64(admit.NewBudget(memory, 1).RuntimeLimit()))
 	}
 	return cores
 }
 
-// memoryLimit returns the lowest limit of the process's cgroup and those above it in bytes, 0 if there is none.
-func memoryLimit(root fs.FS) (limit int64) {
-	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // only Linux has it
-	for line := range strings.Lines(string(groups)) {
-		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
-		controllers, group, _ := strings.Cut(rest, ":")
-		mount, file := "sys/fs/cgroup", "memory.max"
-		if slices.Contains(strings.Split(controllers, ","), "memory") { // cgroups of version 1
-			mount, file = "sys/fs/cgroup/memory", "memory.limit_in_bytes"
-		} else if controllers != "" {
-			continue
-		}
-		for group = path.Clean("/" + group); ; group = path.Dir(group) {
-			text, _ := fs.ReadFile(root, path.Join(mount, group, file)) // a container may see only its own, at the top
-			n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-			if err == nil && n < 1<<60 && (limit == 0 || n < limit) { // version 1 has a huge number for "none"
-				limit = n
-			}
-			if group == "/" {
-				break
-			}
-		}
-	}
-	return limit
+// memoryFlag is the value of --memory in bytes. Zero stands for the default.
+type memoryFlag int64
+
+func (m *memoryFlag) add(flags *pflag.FlagSet) {
+	flags.Var(m, "memory", "stay within this `SIZE` of memory, such as 2GiB (default: the container's limit, or half of the machine)")
 }
+
+// Set implements pflag.Value.
+func (m *memoryFlag) Set(text string) error {
+	bytes, err := bytesize.Parse(text)
+	if err != nil || bytes != 0 && bytes < admit.BytesMin {
+		return fmt.Errorf("want a size such as 2GiB, and at least %s", bytesize.Exact(admit.BytesMin))
+	}
+	*m = memoryFlag(bytes)
+	return nil
+}
+
+func (m *memoryFlag) String() string { return strconv.FormatInt(int64(*m), 10) }
+
+// Type implements pflag.Value.
+func (*memoryFlag) Type() string { return "size" }

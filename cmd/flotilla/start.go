@@ -42,6 +42,9 @@ Configuration file: --config names a file that sets flags, one in a line, as in
 "listen = 10.0.0.1:7000". Flags of the command line win over the file, and the
 file wins over the environment. Lines that begin with # are comments.
 
+Memory: the node sizes its caches and queues from --memory, and makes clients
+wait if they would need more. Set it if the node shares its machine.
+
 Ports: gossip, the Redis protocol and HTTP use the three ports after that of
 --listen, unless their flags say otherwise. The finder port, for clients of
 Redis Sentinel and Redis Cluster, is 2 above the Redis port. The port for etcd
@@ -117,7 +120,7 @@ key. On a network that you trust, --insecure allows it.`,
 			if err := checkExposure(c.Context(), &options, insecure); err != nil {
 				return err
 			}
-			options.Cores = tuneRuntime()
+			options.Cores = tuneRuntime(options.Memory)
 			if how.stopDelay < 0 {
 				return usagef("--stop-delay %v: want 0 or more", how.stopDelay)
 			}
@@ -149,6 +152,7 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.BoolVar(&insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
 	flags.DurationVar(&how.stopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
 	flags.BoolVar(&how.rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
+	(*memoryFlag)(&options.Memory).add(flags)
 	log.add(flags, "info")
 	for _, name := range []string{"name", "data-dir", "listen"} {
 		if err := command.MarkFlagRequired(name); err != nil {

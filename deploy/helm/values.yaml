@@ -3,6 +3,7 @@ image: flotilla:0.5.0
 storage: 10Gi            # volume of each node; cannot be changed after the installation
 storageClass: ""         # "": the default class
 resources: {}            # requests and limits of each node
+memory: ""               # --memory of each node, such as 2Gi; "": the limit in resources, or half of the machine
 secrets: []              # Secrets that together have ca.crt, tls.crt, tls.key and gossip.key; []: no TLS
 extraArgs: []            # more flags of "flotilla start"
 

@@ -59,6 +59,9 @@ type Options struct {
 	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler calls next
 	// again or returns. Set it if the handler keeps no chunks: it saves an allocation for each.
 	ReuseChunks bool
+
+	// allQueues enforces Limits.AllQueuesBytes. withDefaults sets it.
+	allQueues *allQueues
 }
 
 // Limits of the transport. A zero field stands for its default.
@@ -68,6 +71,9 @@ type Limits struct {
 	// of a node, and for more appends than the windows of a busy leader allow.
 	QueueMessages int
 	QueueBytes    int
+	// AllQueuesBytes limits the queues to all peers together. Beyond it, a queue that has more than an equal share
+	// drops its oldest messages. Each queue can always hold one message. By default there is no such limit.
+	AllQueuesBytes int
 	// BatchBytes is the size at which a batch is full. Default 1 MiB.
 	BatchBytes int
 	// SnapshotSendsMax and SnapshotReceivesMax limit the snapshots in progress. Default 2 each. A
@@ -144,6 +150,9 @@ func (o Options) withDefaults() Options {
 		o.OnTwin = func(error) {}
 	}
 	o.Limits = o.Limits.withDefaults()
+	if o.Limits.AllQueuesBytes > 0 {
+		o.allQueues = &allQueues{bytesMax: int64(o.Limits.AllQueuesBytes)}
+	}
 	o.Timing = o.Timing.withDefaults()
 	return o
 }
@@ -160,7 +169,7 @@ func (l Limits) withDefaults() Limits {
 }
 
 func (l Limits) check() error {
-	for _, n := range []int{l.QueueMessages, l.QueueBytes, l.BatchBytes, l.SnapshotSendsMax, l.SnapshotReceivesMax, l.SnapshotWindow} {
+	for _, n := range []int{l.QueueMessages, l.QueueBytes, l.AllQueuesBytes, l.BatchBytes, l.SnapshotSendsMax, l.SnapshotReceivesMax, l.SnapshotWindow} {
 		if n < 0 {
 			return errors.New("transport: a limit is negative")
 		}

@@ -36,7 +36,7 @@ func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
 		id:      id,
 		wake:    make(chan struct{}, 1),
 		kick:    make(chan struct{}, 1),
-		queue:   queue{messagesMax: limits.QueueMessages, bytesMax: limits.QueueBytes},
+		queue:   queue{messagesMax: limits.QueueMessages, bytesMax: limits.QueueBytes, all: opts.allQueues},
 		link:    newLink(self.Boot),
 		revived: make(chan struct{}),
 		active:  make(chan struct{}),

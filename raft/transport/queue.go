@@ -1,11 +1,17 @@
 package transport
 
-import "github.com/flotilla-kv/flotilla/raft"
+import (
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
 
 // queue holds the messages that wait for one peer, in order, limited in number and bytes. When it
 // is full, it drops the oldest: Raft repairs the loss, and new messages often replace old ones.
 type queue struct {
 	messagesMax, bytesMax int
+	// all is shared with the queues to the other peers. It is nil if they have no common limit.
+	all *allQueues
 
 	ring  []raft.Message // its length is a power of two
 	head  int            // index of the oldest message
@@ -13,10 +19,39 @@ type queue struct {
 	bytes int
 }
 
+// longQueueBytes is the size from which a queue counts towards the common limit. Shorter queues touch no shared state.
+const longQueueBytes = 256 << 10
+
+// allQueues counts the long queues of a transport, and their bytes.
+type allQueues struct {
+	bytesMax     int64
+	count, bytes atomic.Int64
+}
+
+// overfull reports whether a queue that holds the given bytes has no room for more.
+func (a *allQueues) overfull(held, more int) bool {
+	if a == nil || held < longQueueBytes {
+		return false
+	}
+	return a.bytes.Load()+int64(more) > a.bytesMax && int64(held+more)*a.count.Load() > a.bytesMax
+}
+
+func (q *queue) setBytes(bytes int) {
+	if q.all != nil && q.bytes >= longQueueBytes {
+		q.all.count.Add(-1)
+		q.all.bytes.Add(-int64(q.bytes))
+	}
+	q.bytes = bytes
+	if q.all != nil && q.bytes >= longQueueBytes {
+		q.all.count.Add(1)
+		q.all.bytes.Add(int64(q.bytes))
+	}
+}
+
 // push appends m and returns how many old messages it displaced.
 func (q *queue) push(m raft.Message) (dropped int) {
 	size := messageBytes(&m)
-	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax) {
+	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax || q.all.overfull(q.bytes, size)) {
 		q.pop()
 		dropped++
 	}
@@ -25,7 +60,7 @@ func (q *queue) push(m raft.Message) (dropped int) {
 	}
 	q.ring[(q.head+q.count)&(len(q.ring)-1)] = m
 	q.count++
-	q.bytes += size
+	q.setBytes(q.bytes + size)
 	return dropped
 }
 
@@ -34,7 +69,7 @@ func (q *queue) pop() raft.Message {
 	q.ring[q.head] = raft.Message{}
 	q.head = (q.head + 1) & (len(q.ring) - 1)
 	q.count--
-	q.bytes -= messageBytes(&m)
+	q.setBytes(q.bytes - messageBytes(&m))
 	return m
 }
 
@@ -56,7 +91,8 @@ func (q *queue) take(into []raft.Message, bytesMax, messagesMax int) []raft.Mess
 // clear drops all messages, releases the memory and returns how many there were.
 func (q *queue) clear() (dropped int) {
 	dropped = q.count
-	q.ring, q.head, q.count, q.bytes = nil, 0, 0, 0
+	q.ring, q.head, q.count = nil, 0, 0
+	q.setBytes(0)
 	return dropped
 }
 

@@ -86,6 +86,9 @@ spec:
             - --zone=$(ZONE)
             - --rejoin
             - --stop-delay=5s
+            {{- with .Values.memory }}
+            - --memory={{ . }}
+            {{- end }}
             {{- if .Values.secrets }}
             - --advertise=$(POD).{{ $peers }}.{{ .Release.Namespace }}.svc
             - --gossip-key-file=/etc/flotilla/gossip.key

@@ -136,6 +136,7 @@ image: registry.example:5000/flotilla@sha256:0
 storage: 1.5Ti
 storageClass: "true"
 resources: {limits: {memory: 2Gi}, requests: {cpu: 1}}
+memory: 1.5Gi
 secrets: [tls, gossip]
 extraArgs: ["--pprof", "--resp-password-file=/etc/flotilla/it's \"x\": #1"]
 `})
@@ -148,6 +149,7 @@ extraArgs: ["--pprof", "--resp-password-file=/etc/flotilla/it's \"x\": #1"]
 		"storage":       {claim.Resources.Requests.Storage().String(), "1536Gi"},
 		"storage class": {*claim.StorageClassName, "true"},
 		"memory":        {node.Resources.Limits.Memory().String(), "2Gi"},
+		"--memory":      {slices.Contains(node.Args, "--memory=1.5Gi"), true},
 		"last flag":     {node.Args[len(node.Args)-1], `--resp-password-file=/etc/flotilla/it's "x": #1`},
 		"scheme":        {node.ReadinessProbe.HTTPGet.Scheme, corev1.URISchemeHTTPS},
 		"secrets":       {len(o.nodes.Spec.Template.Spec.Volumes[0].Projected.Sources), 2},

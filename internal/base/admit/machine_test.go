@@ -1,4 +1,4 @@
-package main
+package admit
 
 import (
 	"testing"
@@ -22,8 +22,27 @@ func TestTheLimitOfMemoryIsFound(t *testing.T) {
 		for name, text := range c.files {
 			root["sys/fs/cgroup/"+name] = &fstest.MapFile{Data: []byte(text + "\n")}
 		}
-		if got := memoryLimit(root); got != c.want {
+		if got := cgroupLimit(root); got != c.want {
 			t.Errorf("%q with %v: %d, want %d", c.groups, c.files, got, c.want)
+		}
+	}
+}
+
+func TestTheBudgetFollowsTheContainerOrTheMachine(t *testing.T) {
+	for _, c := range []struct {
+		wanted, container, machine int64
+		bytes, peak                int
+	}{
+		{0, 0, 64, 32, 64},
+		{0, 8, 64, 8, 8},
+		{0, 128, 64, 32, 64},
+		{4, 8, 64, 4, 4},
+		{16, 8, 64, 8, 8},
+		{128, 0, 64, 64, 64},
+		{16, 0, 0, 16, 16},
+	} {
+		if got := chooseBudget(c.wanted, c.container, c.machine); got.Bytes != c.bytes || got.Peak != c.peak {
+			t.Errorf("%+v: got %+v", c, got)
 		}
 	}
 }

@@ -1,0 +1,17 @@
+// Package admit keeps a node within its memory, and shares memory and processors fairly between clients.
+//
+// It measures the heap instead of counting buffers. Free memory is the ceiling, less the heap, less the open
+// promises. Large work asks once, at its port, for a [Promise], and ends it when the request is answered. What
+// remains after that, such as a reply that a slow client has not read, shows in the heap.
+//
+// Each connection is an [Owner]. Work that does not fit waits in one queue. Users take turns in it, and so do the
+// connections of a user.
+//
+// Callers must follow three rules:
+//
+//   - Work within [Owner.Allowance] does not ask.
+//   - Only ports wait. Raft, moves, later steps of transactions and renewals of leases never do.
+//   - Work that waits holds no promise, because that could deadlock. [Promise.Grow] does not wait.
+//
+// All methods may be called concurrently. A nil *Gate and a nil *Owner admit everything.
+package admit

@@ -1,0 +1,160 @@
+package admit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+var (
+	// ErrBusy means that the work was refused for now. It had no effect, and may be retried.
+	ErrBusy = errors.New("the node is overloaded")
+	// ErrTooLarge means that the work would not fit even if it ran alone.
+	ErrTooLarge = errors.New("the request is too large for the memory of a node")
+)
+
+// Options configure a Gate. Only Budget is required.
+type Options struct {
+	Budget Budget
+	// Cores is the number of long reads that run at the same time. Zero means GOMAXPROCS.
+	Cores int
+	// Heap is the gauge of the memory in use. Nil means the heap of this process.
+	Heap Heap
+	// SmallestPeer returns the Budget.Peak of the smallest node of the cluster, or zero if that is unknown.
+	SmallestPeer func() int
+	Logger       *slog.Logger
+}
+
+// Gate admits the work of all ports of one node.
+type Gate struct {
+	options Options
+
+	ctx      context.Context
+	cancel   context.CancelFunc
+	reliever sync.WaitGroup
+
+	allowance atomic.Int64
+	refusals  atomic.Uint64
+	evictions atomic.Uint64
+
+	// mu guards the following fields, and those of owners and promises that say so.
+	mu         sync.Mutex
+	memory     memory
+	processors processors
+	standing   standing
+	owners     owners
+}
+
+// New returns a gate. It runs a goroutine only while work waits for memory.
+func New(o Options) *Gate {
+	o.Cores = cmp.Or(o.Cores, runtime.GOMAXPROCS(0))
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	if o.Heap == nil {
+		o.Heap = newRuntimeHeap(o.Budget.outsideHeap())
+	}
+	g := &Gate{options: o, owners: newOwners()}
+	g.standing.byUser = make(map[userID]int)
+	g.ctx, g.cancel = context.WithCancel(context.Background())
+	g.allowance.Store(Small)
+	return g
+}
+
+// Close ends all waits with ErrBusy. Work that fits is still admitted.
+func (g *Gate) Close() {
+	if g == nil {
+		return
+	}
+	g.mu.Lock()
+	g.cancel()
+	g.mu.Unlock()
+	g.reliever.Wait()
+}
+
+// bytesWithoutGate sizes the caches and queues of a server that has no gate.
+const bytesWithoutGate = 1<<31 - 1
+
+// Share returns the node's memory divided by divisor, as the size of a cache or a queue.
+func (g *Gate) Share(divisor int) int {
+	if g == nil {
+		return bytesWithoutGate / divisor
+	}
+	return g.options.Budget.Share(divisor)
+}
+
+// await waits until w has left q. It returns nil if w was granted.
+func (g *Gate) await(ctx context.Context, q *queue, w *waiter) error {
+	var cause error
+	select {
+	case err := <-w.result:
+		return err
+	case <-ctx.Done():
+		cause = ctx.Err()
+	case <-w.owner.ctx.Done():
+		cause = context.Canceled
+	case <-g.ctx.Done():
+		cause = context.Canceled
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if w.index >= 0 {
+		q.cancel(w)
+		w.finishWait(waitEnded{cause})
+		g.grantMemory()
+	}
+	return <-w.result
+}
+
+// finishWait wakes a waiter that has left its queue. The gate's lock must be held.
+func (w *waiter) finishWait(err error) {
+	w.owner.counters.waited.Add(int64(time.Since(w.since)))
+	if err != nil {
+		w.owner.CountRefusal()
+	}
+	w.result <- err
+}
+
+// waitEnded is the ErrBusy of a wait that was canceled or timed out. It wraps the error of the context too.
+type waitEnded struct{ cause error }
+
+func (waitEnded) Error() string {
+	return ErrBusy.Error() + ": the request waited too long for memory or a processor"
+}
+
+func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }
+
+// Stats describe a gate at one moment. Sizes are in bytes.
+type Stats struct {
+	Limit, Heap, Promised int
+	// Free is what large work can be promised now.
+	Free int
+	// Standing is reserved for connections, watches and subscriptions, and cannot exceed StandingLimit.
+	Standing, StandingLimit int
+
+	Connections, MemoryWaiters, ProcessorWaiters int
+	// Refusals and Evictions count from the start of the gate.
+	Refusals, Evictions uint64
+}
+
+// Stats returns the present state.
+func (g *Gate) Stats() Stats {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return Stats{
+		Limit:            g.options.Budget.Bytes,
+		Heap:             g.options.Heap.Bytes(),
+		Promised:         g.memory.promised,
+		Free:             max(g.free(), 0),
+		Standing:         g.standing.total,
+		StandingLimit:    g.standingLimit(),
+		Connections:      len(g.owners.connected),
+		MemoryWaiters:    g.memory.queue.length,
+		ProcessorWaiters: g.processors.queue.length,
+		Refusals:         g.refusals.Load(),
+		Evictions:        g.evictions.Load(),
+	}
+}

@@ -1,0 +1,241 @@
+package admit
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+)
+
+// modestBytes is how much a connection may be promised without waiting behind others.
+const modestBytes = RequestCopies * Small
+
+var errNoMemory = fmt.Errorf("%w: it has no free memory (see flotilla top, and start --memory)", ErrBusy)
+
+// memory holds a gate's promises and those who wait for one.
+type memory struct {
+	queue    queue
+	promised int
+	// modest is the part of promised that was granted from the reserve.
+	modest int
+	// relieving is true while the goroutine of relieve runs.
+	relieving bool
+	// moved is when the queue began, last granted a promise, or last saw a large one end.
+	moved time.Time
+}
+
+// Promise is memory that some work may allocate. Its methods accept a nil receiver.
+type Promise struct {
+	owner *Owner
+	// The gate's lock guards the following fields.
+	bytes  int
+	modest bool
+	ended  bool
+}
+
+// Allowance returns how many bytes of requests the connection may have in progress without asking, and likewise of
+// replies. It is Small, unless the node has very many connections.
+func (o *Owner) Allowance() int {
+	if o == nil {
+		return math.MaxInt
+	}
+	return int(o.gate.allowance.Load())
+}
+
+// Take waits until it can promise bytes of memory. The caller must end the promise, even if the connection closes.
+// The error is ErrTooLarge or ErrBusy. The wait ends with ctx or the connection.
+func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
+	if o == nil {
+		return nil, nil
+	}
+	g := o.gate
+	if err := o.checkSize(bytes, g.options.Budget.peak()); err != nil {
+		return nil, err
+	}
+	g.mu.Lock()
+	if p := o.tryTake(bytes); p != nil {
+		g.mu.Unlock()
+		return p, nil
+	}
+	if g.exhausted() { // Waiters take memory too.
+		g.startRelief()
+		g.mu.Unlock()
+		o.CountRefusal()
+		return nil, errNoMemory
+	}
+	if g.memory.queue.length == 0 {
+		g.memory.moved = time.Now()
+	}
+	w := newWaiter(o, bytes)
+	g.memory.queue.push(w, o.Tag().user(), &o.memoryFlow)
+	g.grantMemory()
+	g.startRelief()
+	g.mu.Unlock()
+	if err := g.await(ctx, &g.memory.queue, w); err != nil {
+		return nil, err
+	}
+	return &Promise{owner: o, bytes: bytes}, nil
+}
+
+// TakeRequest is Take for a request of the given length that has not been read yet.
+func (o *Owner) TakeRequest(ctx context.Context, length int) (*Promise, error) {
+	if err := o.CheckRequest(length); err != nil {
+		return nil, err
+	}
+	return o.Take(ctx, length*RequestCopies)
+}
+
+// CheckRequest returns ErrTooLarge if a request of the given length is too large for some node of the cluster.
+// A follower cannot refuse what is in the log, so the smallest node counts.
+func (o *Owner) CheckRequest(length int) error {
+	if o == nil || length <= 1<<20 {
+		return nil
+	}
+	options := &o.gate.options
+	smallest := options.Budget.peak()
+	if options.SmallestPeer != nil {
+		if peer := options.SmallestPeer(); peer > 0 {
+			smallest = min(smallest, peer)
+		}
+	}
+	return o.checkSize(min(length, math.MaxInt/RequestCopies)*RequestCopies, smallest)
+}
+
+func (o *Owner) checkSize(bytes, memory int) error {
+	if bytes <= largestPromise(memory) {
+		return nil
+	}
+	o.CountRefusal()
+	return fmt.Errorf("%w: it needs %s, and a node has %s in all; raise --memory",
+		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(memory))
+}
+
+// TryTake is Take without waiting. It always grants zero bytes, which can then Grow.
+func (o *Owner) TryTake(bytes int) (*Promise, bool) {
+	if o == nil {
+		return nil, true
+	}
+	if bytes == 0 {
+		return &Promise{owner: o}, true
+	}
+	o.gate.mu.Lock()
+	defer o.gate.mu.Unlock()
+	p := o.tryTake(bytes)
+	return p, p != nil
+}
+
+func (o *Owner) tryTake(bytes int) *Promise {
+	fits, modest := o.fits(bytes)
+	if !fits {
+		return nil
+	}
+	o.addPromised(bytes, modest)
+	return &Promise{owner: o, bytes: bytes, modest: modest}
+}
+
+// Fits reports whether a reply of the given length, which exists already, may be kept. If not, the caller should drop
+// it, take ReplyCopies times the length, and run the read again.
+func (o *Owner) Fits(length int) bool {
+	if o == nil {
+		return true
+	}
+	o.gate.mu.Lock()
+	defer o.gate.mu.Unlock()
+	fits, _ := o.fits(length)
+	return fits
+}
+
+// fits reports whether the owner can have bytes without waiting, and whether that is only because they are modest.
+func (o *Owner) fits(bytes int) (fits, modest bool) {
+	g := o.gate
+	if g.memory.queue.length == 0 && bytes <= g.free() {
+		return true, false
+	}
+	if bytes > modestBytes-o.promised-int(o.pending.Load()) {
+		return false, false
+	}
+	budget := g.options.Budget
+	spare := budget.reserve() - max(g.options.Heap.Bytes()-budget.ceiling(), 0)
+	return g.memory.modest+bytes <= spare, true
+}
+
+// Grow adds bytes to a promise if they are free, and reports whether it did. Work that has a large promise already
+// goes before those who wait, because it frees memory by finishing.
+func (p *Promise) Grow(bytes int) bool {
+	if p == nil {
+		return true
+	}
+	g := p.owner.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	fits, modest := p.owner.fits(bytes)
+	if !fits && p.bytes > modestBytes {
+		fits, modest = bytes <= g.free(), false
+	}
+	if !fits || p.ended {
+		return false
+	}
+	p.owner.addPromised(-p.bytes, p.modest)
+	p.bytes += bytes
+	p.modest = modest
+	p.owner.addPromised(p.bytes, p.modest)
+	return true
+}
+
+// End gives the promise back. Further calls do nothing.
+func (p *Promise) End() {
+	if p == nil {
+		return
+	}
+	g := p.owner.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if p.ended {
+		return
+	}
+	p.ended = true
+	p.owner.addPromised(-p.bytes, p.modest)
+	if g.memory.queue.length > 0 && p.bytes > modestBytes {
+		g.memory.moved = time.Now()
+	}
+	g.grantMemory()
+}
+
+func (o *Owner) addPromised(bytes int, modest bool) {
+	o.promised += bytes
+	o.gate.memory.promised += bytes
+	if modest {
+		o.gate.memory.modest += bytes
+	}
+}
+
+// free returns how much can be promised. It may be negative.
+func (g *Gate) free() int {
+	budget := g.options.Budget
+	return (budget.ceiling()-g.options.Heap.Bytes())/budget.nodes() - g.memory.promised
+}
+
+// exhausted reports whether the heap is so large that not even waiters and connections are accepted.
+func (g *Gate) exhausted() bool {
+	return g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 75)
+}
+
+// grantMemory grants promises from the head of the queue while they fit.
+func (g *Gate) grantMemory() {
+	for g.memory.queue.length > 0 {
+		w := g.memory.queue.head()
+		if w.cost > g.free() {
+			return
+		}
+		g.promiseTo(w)
+	}
+}
+
+func (g *Gate) promiseTo(w *waiter) {
+	g.memory.queue.serve(w)
+	g.memory.moved = time.Now()
+	w.owner.addPromised(w.cost, false)
+	w.finishWait(nil)
+}

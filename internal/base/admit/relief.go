@@ -1,0 +1,150 @@
+package admit
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+const (
+	// pauseMin and pauseMax bound the time between two forced garbage collections.
+	pauseMin = 20 * time.Millisecond
+	pauseMax = time.Second
+	// settleTime is how long the stores get to release the memory of earlier work, before a request runs that may
+	// need all of it.
+	settleTime = 500 * time.Millisecond
+	// StallTime is how long a client may keep others waiting while it transfers less than Small bytes.
+	StallTime = 5 * time.Second
+)
+
+// startRelief starts relieve unless it runs. The gate's lock must be held.
+func (g *Gate) startRelief() {
+	if !g.memory.relieving && g.ctx.Err() == nil {
+		g.memory.relieving = true
+		g.reliever.Go(g.relieve)
+	}
+}
+
+// relieve frees memory until nobody waits. It collects garbage for about a fifth of the time.
+func (g *Gate) relieve() {
+	var holders map[*Owner]progress
+	for {
+		began := time.Now()
+		g.options.Heap.Collect()
+		pause := min(max(4*time.Since(began), pauseMin), pauseMax)
+
+		g.mu.Lock()
+		g.grantMemory()
+		holders = g.observeHolders(holders)
+		g.grantAlone(holders)
+		stalled := g.pickStalled(holders)
+		g.mu.Unlock()
+		for _, o := range stalled {
+			o.evict()
+		}
+
+		select {
+		case <-time.After(pause):
+		case <-g.ctx.Done():
+			return
+		}
+		if g.finishRelief() {
+			return
+		}
+	}
+}
+
+func (g *Gate) finishRelief() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.memory.relieving = g.memory.queue.length > 0
+	return !g.memory.relieving
+}
+
+// grantAlone decides about a head of the queue that does not fit although no large work runs. It follows a garbage
+// collection. The request may exceed the ceiling, and is refused if waiting cannot make room for it.
+func (g *Gate) grantAlone(holders map[*Owner]progress) {
+	budget := g.options.Budget
+	pending := 0
+	for o := range holders {
+		pending += int(o.pending.Load())
+	}
+	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modest {
+		w := g.memory.queue.head()
+		heap := g.options.Heap.Bytes()
+		idle := time.Since(g.memory.moved)
+		switch {
+		case heap < budget.ceiling() && w.cost <= budget.softLimit()-heap:
+			g.promiseTo(w)
+		case pending > budget.reserve() || idle < settleTime:
+			return
+		case heap < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-heap:
+			g.promiseTo(w)
+		case idle < StallTime || pending > 0:
+			return
+		default:
+			g.memory.queue.cancel(w)
+			w.finishWait(errNoMemory)
+			g.grantMemory()
+		}
+	}
+}
+
+// progress is the last moment at which a client was seen to transfer data, and its byte count at that moment.
+type progress struct {
+	at    time.Time
+	bytes int64
+}
+
+// observeHolders returns the progress of the connections that hold much memory which only their client can free.
+func (g *Gate) observeHolders(before map[*Owner]progress) map[*Owner]progress {
+	now := time.Now()
+	holders := make(map[*Owner]progress, len(before))
+	for _, o := range g.owners.connected {
+		if o.evicted || o.pending.Load() <= g.allowance.Load() {
+			continue
+		}
+		transferred := o.counters.received.Load() + o.counters.sent.Load()
+		last, known := before[o]
+		if !known || transferred-last.bytes >= Small {
+			last = progress{now, transferred}
+		}
+		holders[o] = last
+	}
+	return holders
+}
+
+// pickStalled returns the connections to close so that the head of the queue fits, the longest stalled first.
+func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
+	head := g.memory.queue.head()
+	if head == nil {
+		return nil
+	}
+	var stalled []*Owner
+	for o, last := range holders {
+		if time.Since(last.at) >= StallTime {
+			stalled = append(stalled, o)
+		}
+	}
+	slices.SortFunc(stalled, func(a, b *Owner) int {
+		return cmp.Or(holders[a].at.Compare(holders[b].at), cmp.Compare(b.pending.Load(), a.pending.Load()))
+	})
+	missing := head.cost - g.free()
+	for i, o := range stalled {
+		if missing <= 0 {
+			return stalled[:i]
+		}
+		o.evicted = true
+		missing -= max(int(o.pending.Load()), o.promised)
+	}
+	return stalled
+}
+
+// evict closes the connection of a stalled client. Only some evictions are logged, because a crowd causes thousands.
+func (o *Owner) evict() {
+	if n := o.gate.evictions.Add(1); n <= 10 || n%100 == 0 {
+		o.gate.options.Logger.Warn("closing a stalled connection that holds memory for which others wait",
+			"port", o.port, "client", o.address, "bytes", o.pending.Load(), "closed_so_far", n)
+	}
+	o.disconnect()
+}

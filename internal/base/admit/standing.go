@@ -1,0 +1,73 @@
+package admit
+
+import "fmt"
+
+var errNoStandingRoom = fmt.Errorf("%w: it has no memory for more connections, watches or subscriptions (see flotilla top, and start --memory)", ErrBusy)
+
+// standing counts the memory of things that last: connections, watches and subscriptions. It is part of the heap,
+// and is counted only so that it leaves room for requests.
+type standing struct {
+	total  int
+	byUser map[userID]int
+}
+
+func (g *Gate) standingLimit() int { return g.options.Budget.Share(4) }
+
+// ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy.
+func (o *Owner) ReserveConnection(bytes int) error {
+	return o.reserve(bytes, func(left int) bool { return left >= 0 })
+}
+
+// Reserve reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
+//
+// A connection may hold at most as much as is left, and a user 15 times as much. So those who have most are refused
+// first, and there is still room for new connections then.
+func (o *Owner) Reserve(bytes int) error {
+	return o.reserve(bytes, func(left int) bool {
+		return o.reserved+bytes <= left && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= left
+	})
+}
+
+// reserve reserves bytes if allowed accepts what would be left then.
+func (o *Owner) reserve(bytes int, allowed func(left int) bool) error {
+	if o == nil {
+		return nil
+	}
+	g := o.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if o.Gone() {
+		return waitEnded{o.ctx.Err()}
+	}
+	if g.exhausted() {
+		g.startRelief()
+		o.CountRefusal()
+		return errNoMemory
+	}
+	if !allowed(g.standingLimit() - g.standing.total - bytes) {
+		o.CountRefusal()
+		return errNoStandingRoom
+	}
+	o.addReserved(bytes)
+	return nil
+}
+
+// Release gives back memory from Reserve. After Close it does nothing.
+func (o *Owner) Release(bytes int) {
+	if o == nil {
+		return
+	}
+	o.gate.mu.Lock()
+	defer o.gate.mu.Unlock()
+	o.addReserved(-min(bytes, o.reserved))
+}
+
+func (o *Owner) addReserved(bytes int) {
+	s, user := &o.gate.standing, o.Tag().user()
+	o.reserved += bytes
+	s.total += bytes
+	s.byUser[user] += bytes
+	if s.byUser[user] == 0 {
+		delete(s.byUser, user)
+	}
+}

@@ -1,0 +1,147 @@
+package admit
+
+import (
+	"context"
+	"net"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	nameBytesMax = 64
+	// clientsMax limits the size of a sample. Further clients are summed up by port.
+	clientsMax = 1 << 15
+)
+
+// counters count what a connection has done since it was opened.
+type counters struct {
+	requests, refusals atomic.Int64
+	received, sent     atomic.Int64
+	// waited is the sum of the finished waits, in nanoseconds.
+	waited atomic.Int64
+}
+
+// SetName sets the name that the client has given itself, such as its user agent.
+func (o *Owner) SetName(name string) {
+	if o == nil {
+		return
+	}
+	o.gate.mu.Lock()
+	defer o.gate.mu.Unlock()
+	o.name = strings.Clone(name[:min(len(name), nameBytesMax)])
+}
+
+// CountRequests counts requests that have arrived.
+func (o *Owner) CountRequests(n int) {
+	if o != nil {
+		o.counters.requests.Add(int64(n))
+	}
+}
+
+// CountRefusal counts work that was refused for lack of memory. Errors from this package are counted already.
+func (o *Owner) CountRefusal() {
+	if o != nil {
+		o.counters.refusals.Add(1)
+		o.gate.refusals.Add(1)
+	}
+}
+
+// CountReceived counts bytes from the client. It must be called as they arrive, not once for a large message,
+// because it tells the gate that the client is not stalled.
+func (o *Owner) CountReceived(bytes int) {
+	if o != nil {
+		o.counters.received.Add(int64(bytes))
+	}
+}
+
+// CountSent is like CountReceived, for bytes to the client.
+func (o *Owner) CountSent(bytes int) {
+	if o != nil {
+		o.counters.sent.Add(int64(bytes))
+	}
+}
+
+// Client identifies connections that probably belong to one program.
+type Client struct {
+	Port             Port
+	User, Host, Name string
+}
+
+// Usage is what a client has done during a sample.
+type Usage struct {
+	Requests, Refusals       int64
+	ReceivedBytes, SentBytes int64
+	// Waited is the sum of the waits that ended during the sample.
+	Waited time.Duration
+
+	// The following fields describe the end of the sample.
+	Connections, Waiting int
+	// HeldBytes are promised, reserved or pending.
+	HeldBytes int64
+}
+
+// sample collects the usage during an interval. The gate's lock guards it.
+type sample struct {
+	before  map[*Owner]Usage
+	clients map[Client]Usage
+}
+
+// Sample observes the clients for the given time, including those that disconnect meanwhile.
+func (g *Gate) Sample(ctx context.Context, interval time.Duration) (map[Client]Usage, error) {
+	s := &sample{before: make(map[*Owner]Usage), clients: make(map[Client]Usage)}
+	g.mu.Lock()
+	g.owners.samples[s] = struct{}{}
+	for _, o := range g.owners.connected {
+		s.before[o] = o.counters.load()
+	}
+	g.mu.Unlock()
+
+	select {
+	case <-time.After(interval):
+	case <-ctx.Done():
+	}
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.owners.samples, s)
+	for _, o := range g.owners.connected {
+		s.add(o)
+	}
+	return s.clients, ctx.Err()
+}
+
+func (c *counters) load() Usage {
+	return Usage{
+		Requests:      c.requests.Load(),
+		Refusals:      c.refusals.Load(),
+		ReceivedBytes: c.received.Load(),
+		SentBytes:     c.sent.Load(),
+		Waited:        time.Duration(c.waited.Load()),
+	}
+}
+
+// add adds what a connection has done since the sample began.
+func (s *sample) add(o *Owner) {
+	host, _, err := net.SplitHostPort(o.address)
+	if err != nil {
+		host = o.address
+	}
+	client := Client{Port: o.port, User: *o.user.Load(), Host: host, Name: o.name}
+	if _, known := s.clients[client]; !known && len(s.clients) >= clientsMax {
+		client = Client{Port: o.port}
+	}
+	sum, now, before := s.clients[client], o.counters.load(), s.before[o]
+	sum.Requests += now.Requests - before.Requests
+	sum.Refusals += now.Refusals - before.Refusals
+	sum.ReceivedBytes += now.ReceivedBytes - before.ReceivedBytes
+	sum.SentBytes += now.SentBytes - before.SentBytes
+	sum.Waited += now.Waited - before.Waited
+	if !o.Gone() {
+		sum.Connections++
+		sum.Waiting += o.memoryFlow.waiters + o.processorFlow.waiters
+		sum.HeldBytes += int64(o.promised+o.reserved) + o.pending.Load()
+	}
+	s.clients[client] = sum
+	delete(s.before, o)
+}
