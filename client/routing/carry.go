@@ -47,7 +47,7 @@ func (c *Call) encode() {
 		}
 		part.framing.first, n, before = n, n+part.framing.commands, part.Lane
 	}
-	c.Request, c.framing.commands = &flotillav1.Request{Frame: encoded}, n
+	c.Request, c.framing.commands = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.cargo.parts)}, n
 }
 
 // commandBytes is more than most commands take besides their names and values.
@@ -82,7 +82,7 @@ func (c *Call) skipDropped() {
 			skipped[part.framing.first+i] = true
 		}
 	}
-	c.cargo.skips, c.Request = nil, &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame)}
+	c.cargo.skips, c.Request = nil, &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
 	for i, one := range frame.All(c.Request.Frame) {
 		if skipped[i] {
 			one.Skip()
@@ -113,10 +113,15 @@ func (r *Router) answerParts(now time.Time, f *Call, p *flotillav1.Response) {
 		to := c.newResponse()
 		to.Compared, to.Group, to.Replayed, to.SpentUs, to.LogUs = true, p.Group, p.Replayed, p.SpentUs, p.LogUs
 		switch results, _, _ := frame.CutAnswer(answers); {
+		case c.bringsFrame() && c.lacksRoom(len(answers)):
+			to.Frame = frame.Shorten(answers, int(c.Request.ReplyBytes))
 		case c.bringsFrame():
 			to.Frame = slices.Clip(answers)
 		case ok && len(results) == 0:
 			r.refusedInFrame(now, c)
+			continue
+		case ok && c.lacksRoom(len(results)):
+			r.askForRoom(now, c, len(results))
 			continue
 		default:
 			setResults(to, results)

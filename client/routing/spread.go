@@ -68,6 +68,7 @@ func (c *Call) isUnframed() bool { return c.framing.opCounts != nil }
 func (c *Call) unframe() bool {
 	c.findPlaces()
 	q := &flotillav1.Request{Spread: len(c.places) > 1, GraceMs: c.Request.GraceMs}
+	q.Owner, q.ReplyBytes = c.Request.Owner, c.Request.ReplyBytes
 	counts := make([]int, 0, c.framing.commands)
 	for _, one := range frame.All(bytes.Clone(c.Request.Frame)) { // a connection may hold it after the call has ended
 		ops, ok := wire.AppendOps(q.Ops, one)

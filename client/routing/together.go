@@ -27,6 +27,8 @@ type reading struct {
 	changed  bool              // a key has changed since it was read
 	repeats  int               // how often a key had changed, so that the read began again
 	bytes    int               // of values in results
+	// missing is the size of the answers that groups have held back because of Request.ReplyBytes.
+	missing int
 }
 
 // read asks all groups for their keys. For stale reads that is all.
@@ -79,7 +81,9 @@ func (t *transaction) fetchesValues() bool { return t.method != methodCommit && 
 func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 	t := c.party.txn
 	s := &t.reads
-	if !s.addAnswer(t.method, c.party.parts, p) {
+	if need := int(p.GetNeedBytes()); need > 0 {
+		s.missing += need
+	} else if !s.addAnswer(t.method, c.party.parts, p) {
 		r.fault(now, t, incomplete)
 		return
 	}
@@ -92,6 +96,8 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 		return
 	}
 	switch {
+	case s.missing > 0 || t.call.lacksRoom(s.bytes):
+		r.askForRoom(now, t.call, s.bytes+s.missing)
 	case t.method == methodEach, len(t.parties) == 1, s.checking && !s.changed:
 		r.finish(now, t.call, &flotillav1.Response{Compared: true, Results: s.results, Group: p.GetGroup()}, nil)
 	case !s.checking:

@@ -194,6 +194,10 @@ func (r *Router) request(now time.Time, p *party, kind kind, q *flotillav1.Reque
 
 func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 	q.Times = p.txn.call.Request.GetTimes()
+	q.Owner = p.txn.call.Request.GetOwner()
+	if p.txn.fetchesValues() {
+		q.ReplyBytes = p.txn.call.Request.GetReplyBytes()
+	}
 	c := &Call{
 		Request:  q,
 		Deadline: p.txn.call.Deadline,

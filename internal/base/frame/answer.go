@@ -1,6 +1,9 @@
 package frame
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"slices"
+)
 
 // Limits of the answers to a frame. Commands beyond them are refused.
 const (
@@ -78,4 +81,18 @@ func CutAnswers(answers []byte, n int) (first, rest []byte, ok bool) {
 		}
 	}
 	return answers[:len(answers)-len(rest)], rest, true
+}
+
+// Shorten returns a copy of the answers to a frame of reads. The first answer that ends beyond limit bytes is replaced
+// by a refusal, and so are all that follow it.
+func Shorten(answers []byte, limit int) []byte {
+	kept, refused := 0, 0
+	for _, rest, ok := CutAnswer(answers); ok; _, rest, ok = CutAnswer(rest) {
+		if end := len(answers) - len(rest); end <= limit {
+			kept = end
+		} else {
+			refused++
+		}
+	}
+	return slices.Concat(answers[:kept], Refusals(refused))
 }
