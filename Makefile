@@ -41,7 +41,7 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed switch-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed crowds switch-speed collections browser alerts alerts-recorded
 
 help: ## this list
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
@@ -212,6 +212,9 @@ backup-speed: build $(GATE) ## a backup of GB under full load and its restore, c
 
 verify-speed: build $(GATE) ## the time, CPU and memory of flotilla verify and of repairs, with MIB in one group: make verify-speed MIB=4096
 	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestVerifySpeed$$' -verify-mib $(or $(MIB),4096)
+
+crowds: test-build ## crowds of clients at each port, and the nodes' memory: make crowds ONLY=redis/slow MIB=2048 TIMES=10 NODES=3
+	$(LONG) -timeout 2h ./tests/crowds -v -run '^TestCrowds$$/$(ONLY)' -mib $(or $(MIB),512) -times $(or $(TIMES),1) -nodes $(or $(NODES),3)
 
 switch-speed: build $(GATE) ## the times of an import, of 20 take-overs and of an export, under load
 	$(MEASURED) $(LONG) -timeout 1h ./tests/process -v -switch-times -import-keys 1000000 -take-overs 20 -export-mb 100 \

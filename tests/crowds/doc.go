@@ -1,0 +1,6 @@
+// Package crowds sends crowds of clients to each port of real nodes, and checks that the nodes stay within their
+// memory. It needs Linux.
+//
+//	make crowds
+//	make crowds ONLY=redis/slow MIB=2048 TIMES=10 NODES=1
+package crowds

@@ -1,0 +1,151 @@
+//go:build process && long
+
+package crowds
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+const listKeys = 60
+
+func etcdCrowds() []crowd {
+	large, event := make([]byte, 1e6), make([]byte, 34e3)
+	put := func(value []byte) func(*member) error {
+		return atEtcd(func(m *member, conn *grpc.ClientConn) error {
+			m.gather()
+			return errorOf(pb.NewKVClient(conn).Put(m.ctx, &pb.PutRequest{Key: []byte(m.key), Value: value}))
+		})
+	}
+	return []crowd{
+		{name: "requests", size: 400, written: etcdKeyExists, member: put(large)},
+		{name: "replies", size: 100, prepare: fillList, member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
+			m.gather()
+			return repeat(func() error { return list(m, conn, 0) })
+		})},
+		{name: "slow", size: 400, prepare: fillList, member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
+			m.gather()
+			return list(m, conn, stayTime)
+		})},
+		{name: "connections", size: 1000, written: etcdKeyExists, member: put(event)},
+		watchersOfOneKey(event),
+	}
+}
+
+// connect returns a connection that the node has accepted. Its small window leaves unread replies at the node.
+func connect(m *member, addr string) (*grpc.ClientConn, error) {
+	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(8<<20), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	if err != nil {
+		return nil, err
+	}
+	conn.Connect()
+	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
+		if state == connectivity.TransientFailure || !conn.WaitForStateChange(m.ctx, state) || conn.GetState() == connectivity.Idle {
+			conn.Close()
+			return nil, refusal{errors.New("the node did not accept the connection")}
+		}
+	}
+	return conn, nil
+}
+
+func atEtcd(f func(*member, *grpc.ClientConn) error) func(*member) error {
+	return func(m *member) error {
+		conn, err := connect(m, m.Etcd(0))
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		return classify(f(m, conn))
+	}
+}
+
+// classify wraps the errors that say that the node has refused a call.
+func classify(err error) error {
+	if err != nil && (status.Code(err) == codes.ResourceExhausted || strings.Contains(err.Error(), admit.ErrBusy.Error())) {
+		return refusal{err}
+	}
+	return err
+}
+
+func etcdKeyExists(w *world, key string) (bool, error) {
+	r, err := w.etcd.Range(w.ctx, &pb.RangeRequest{Key: []byte(key), CountOnly: true})
+	return r.GetCount() == 1, err
+}
+
+func fillList(w *world) error {
+	for i := range listKeys {
+		if _, err := w.etcd.Put(w.ctx, &pb.PutRequest{Key: fmt.Append(nil, "list/", i), Value: make([]byte, 100e3)}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func list(m *member, conn *grpc.ClientConn, delay time.Duration) error {
+	var r pb.RangeResponse
+	if err := callAndReadLate(m, conn, pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: []byte("list/"), RangeEnd: []byte("list0")}, &r, delay); err != nil {
+		return err
+	}
+	return wantLength(len(r.Kvs), listKeys)
+}
+
+// callAndReadLate makes a unary call, and begins to read its response after a delay.
+func callAndReadLate(m *member, conn *grpc.ClientConn, method string, request, response any, delay time.Duration) error {
+	stream, err := conn.NewStream(m.ctx, &grpc.StreamDesc{}, method)
+	if err != nil {
+		return err
+	}
+	stream.SendMsg(request) // RecvMsg reports its error.
+	time.Sleep(delay)
+	return stream.RecvMsg(response)
+}
+
+// watchersOfOneKey is a crowd in which each connection has ten streams with a watch.
+func watchersOfOneKey(value []byte) crowd {
+	key := []byte("watched")
+	create := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}}
+	return crowd{name: "watchers", size: 300,
+		trigger: func(w *world) error { return errorOf(w.etcd.Put(w.ctx, &pb.PutRequest{Key: key, Value: value})) },
+		member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
+			var streams [10]pb.Watch_WatchClient
+			for i := range streams {
+				stream, err := pb.NewWatchClient(conn).Watch(m.ctx)
+				if err != nil {
+					return err
+				}
+				stream.Send(create) // Recv reports its error.
+				r, err := stream.Recv()
+				if err != nil {
+					return err
+				}
+				if r.Canceled {
+					return refusal{errors.New(r.CancelReason)}
+				}
+				streams[i] = stream
+			}
+			m.gather()
+			for _, stream := range streams {
+				r, err := stream.Recv()
+				if err != nil {
+					return err
+				}
+				if err := wantLength(len(r.Events), 1); err != nil {
+					return err
+				}
+			}
+			return nil
+		})}
+}

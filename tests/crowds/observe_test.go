@@ -1,0 +1,113 @@
+//go:build process && long
+
+package crowds
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// confine returns the start of a command line that runs a node in a new cgroup below that of the test. It returns
+// nothing if the machine does not allow that.
+func confine(t *testing.T) []string {
+	groups, _ := os.ReadFile("/proc/self/cgroup")
+	_, own, found := strings.Cut(string(groups), ":memory:")
+	if !found || strings.HasPrefix(os.TempDir(), "/dev/shm") { // Files in memory would count against the limit.
+		return nil
+	}
+	own, _, _ = strings.Cut(own, "\n")
+	dir, err := os.MkdirTemp(filepath.Join("/sys/fs/cgroup/memory", own), "crowds")
+	if err != nil {
+		t.Logf("no cgroup, so only the resident memory is checked: %v", err)
+		return nil
+	}
+	t.Cleanup(func() { os.Remove(dir) })
+	if err := os.WriteFile(filepath.Join(dir, "memory.limit_in_bytes"), fmt.Append(nil, *memoryMiB<<20), 0); err != nil {
+		t.Fatal(err)
+	}
+	return []string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, dir}
+}
+
+// peakMiB returns the most resident memory that any node has had. It ends the test if a node has died.
+func (w *world) peakMiB(t *testing.T) (peak int) {
+	for i := range w.Nodes {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", w.Process(i).Cmd.Process.Pid))
+		_, rest, _ := strings.Cut(string(status), "VmHWM:")
+		var kib int
+		if _, err := fmt.Sscan(rest, &kib); err != nil || !w.Runs(i) {
+			t.Fatalf("%s has died", w.Nodes[i].Name)
+		}
+		peak = max(peak, kib>>10)
+	}
+	return peak
+}
+
+// startProbes reads a small key at each port, until stop is called. That returns the median times.
+func (w *world) startProbes(t *testing.T) (stop func() map[string]time.Duration) {
+	if _, err := w.kv.Put(w.ctx, "small", []byte("1")); err != nil {
+		t.Fatal(err)
+	}
+	redis := w.Redis(0)
+	ctx, cancel := context.WithCancel(w.ctx)
+	var probes sync.WaitGroup
+	var mu sync.Mutex
+	medians := make(map[string]time.Duration)
+	for port, read := range map[string]func() error{
+		"redis": func() error { return redis.Get(ctx, "small").Err() },
+		"go":    func() error { return errorOf(w.kv.Get(ctx, "small")) },
+		"etcd":  func() error { return errorOf(w.etcd.Range(ctx, &pb.RangeRequest{Key: []byte("small")})) },
+	} {
+		if err := read(); err != nil {
+			t.Errorf("%s before the crowd: %v", port, err)
+		}
+		probes.Go(func() {
+			median, failures := probe(ctx, read)
+			if len(failures) > 0 {
+				t.Errorf("%d small reads failed at the %s port, first with: %v", len(failures), port, failures[0])
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			medians[port] = median.Round(100 * time.Microsecond)
+		})
+	}
+	return func() map[string]time.Duration {
+		cancel()
+		probes.Wait()
+		return medians
+	}
+}
+
+func probe(ctx context.Context, read func() error) (median time.Duration, failures []error) {
+	var durations []time.Duration
+	for len(durations) == 0 || ctx.Err() == nil {
+		time.Sleep(20 * time.Millisecond)
+		began := time.Now()
+		if err := read(); err != nil && ctx.Err() == nil {
+			failures = append(failures, err)
+		}
+		durations = append(durations, time.Since(began))
+	}
+	slices.Sort(durations)
+	return durations[len(durations)/2], failures
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+// servesLargeValues tries new connections to the first node's ports.
+func (w *world) servesLargeValues() error {
+	value := make([]byte, 1<<20)
+	return errors.Join(
+		w.Redis(0).Set(w.ctx, "after", value, 0).Err(),
+		errorOf(w.Client(0).Get(w.ctx, "after")),
+		errorOf(pb.NewKVClient(w.ConnAs(w.Etcd(0), nil)).Put(w.ctx, &pb.PutRequest{Key: []byte("after"), Value: value})))
+}

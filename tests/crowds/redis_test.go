@@ -1,0 +1,155 @@
+//go:build process && long
+
+package crowds
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+)
+
+func redisCrowds() []crowd {
+	huge, large, message := make([]byte, 16e6), make([]byte, 5e6), make([]byte, 34e3)
+	putLarge := func(w *world) error { return errorOf(w.kv.Put(w.ctx, "large", large)) }
+	return []crowd{
+		{name: "requests", size: 16, written: keyExists, member: atRedis(func(m *member, c *redisConn) error {
+			m.gather()
+			return c.call(0, "SET "+m.key, huge)
+		})},
+		{name: "replies", size: 150, prepare: putLarge, member: atRedis(func(m *member, c *redisConn) error {
+			m.gather()
+			return repeat(func() error { return c.call(len(large), "GET large") })
+		})},
+		{name: "slow", size: 150, prepare: putLarge, member: atRedis(func(m *member, c *redisConn) error {
+			m.gather()
+			c.send("GET large")
+			time.Sleep(stayTime)
+			return c.expect(len(large))
+		})},
+		{name: "connections", size: 1000, written: keyExists, member: atRedis(func(m *member, c *redisConn) error {
+			m.gather()
+			return c.call(0, "SET "+m.key, message)
+		})},
+		{name: "watchers", size: 1000,
+			trigger: func(w *world) error { return w.Redis(len(w.Nodes)-1).Publish(w.ctx, "news", message).Err() },
+			member: atRedis(func(m *member, c *redisConn) error {
+				if err := c.call(len("subscribenews"), "SUBSCRIBE news"); err != nil {
+					return err
+				}
+				m.gather()
+				return c.expect(len("messagenews") + len(message))
+			})},
+		{name: "impatient", size: 50, prepare: fillHash, member: func(m *member) error {
+			return repeat(func() error { return atRedis(giveUpOnHash)(m) })
+		}},
+	}
+}
+
+func keyExists(w *world, key string) (bool, error) {
+	reply, err := w.kv.Do(w.ctx, "EXISTS", key)
+	if err != nil {
+		return false, err
+	}
+	n, err := reply.Int()
+	return n == 1, err
+}
+
+func fillHash(w *world) error {
+	args := []any{"hash"}
+	for i := range 50_000 {
+		args = append(args, i, "value")
+	}
+	return errorOf(w.kv.Do(w.ctx, "HSET", args...))
+}
+
+func giveUpOnHash(_ *member, c *redisConn) error {
+	c.SetDeadline(time.Now().Add(500 * time.Millisecond))
+	c.send("HGETALL hash")
+	if _, err := c.skip(); !errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+	return nil
+}
+
+// redisConn is a Redis client that keeps no values, so that thousands of them fit into one process.
+type redisConn struct {
+	net.Conn
+	in *bufio.Reader
+}
+
+// atRedis returns a member that calls f with a connection that the node has accepted.
+func atRedis(f func(*member, *redisConn) error) func(*member) error {
+	return func(m *member) error {
+		conn, err := m.Dial(m.ctx, "tcp", m.RESP(0))
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		deadline, _ := m.ctx.Deadline()
+		conn.SetDeadline(deadline)
+		c := &redisConn{conn, bufio.NewReaderSize(conn, 32<<10)}
+		if err := c.call(0, "PING"); err != nil {
+			return refusal{err}
+		}
+		return f(m, c)
+	}
+}
+
+func (c *redisConn) call(replyBytes int, words string, values ...[]byte) error {
+	c.send(words, values...)
+	return c.expect(replyBytes)
+}
+
+// send writes a command. The next read reports its errors.
+func (c *redisConn) send(words string, values ...[]byte) {
+	fields := strings.Fields(words)
+	out := net.Buffers{fmt.Appendf(nil, "*%d\r\n", len(fields)+len(values))}
+	for _, word := range fields {
+		out = append(out, fmt.Appendf(nil, "$%d\r\n%s\r\n", len(word), word))
+	}
+	for _, value := range values {
+		out = append(out, fmt.Appendf(nil, "$%d\r\n", len(value)), value, []byte("\r\n"))
+	}
+	out.WriteTo(c.Conn)
+}
+
+// expect reads a reply whose strings must have the given length in all.
+func (c *redisConn) expect(bytes int) error {
+	got, err := c.skip()
+	if err != nil {
+		return err
+	}
+	return wantLength(got, bytes)
+}
+
+// skip reads a reply, and returns the length of its strings.
+func (c *redisConn) skip() (bytes int, err error) {
+	line, err := c.in.ReadString('\n')
+	if err != nil {
+		return 0, err
+	}
+	text := strings.TrimSpace(line[1:])
+	n, _ := strconv.Atoi(text)
+	switch {
+	case strings.HasPrefix(line, "-NOTAPPLIED"):
+		return 0, refusal{errors.New(text)}
+	case line[0] == '-':
+		return 0, errors.New(text)
+	case line[0] == '$' && n >= 0:
+		return n, errorOf(c.in.Discard(n + 2))
+	case line[0] == '*':
+		for range n {
+			more, err := c.skip()
+			if err != nil {
+				return 0, err
+			}
+			bytes += more
+		}
+	}
+	return bytes, nil
+}
