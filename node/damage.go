@@ -70,6 +70,13 @@ func (n *Node) noteOldMarks() {
 	}
 }
 
+// noteMendedLog records the damage that the log has skipped while it opened.
+func (n *Node) noteMendedLog() {
+	if path := n.stores.log.Mended(); path != "" {
+		n.noteFileProblem(filecheck.Problem{Path: path, Cause: "a part of the log was unreadable at the start", Repaired: true}, true)
+	}
+}
+
 // replicaRepaired is the host's callback when a damaged replica is whole again.
 func (n *Node) replicaRepaired(r multiraft.Repair) {
 	text := fmt.Sprintf("its replica of group %d is whole again after %v", r.Key.Group, r.Took.Round(time.Millisecond))

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
 // checkedFile is the file in the data dir that records how far the files have been checked.
@@ -28,6 +29,7 @@ func (n *Node) openFileCheck() {
 		Path:      filepath.Join(n.options.DataDir, checkedFile),
 		Logger:    n.logger,
 		List:      n.stores.files,
+		Alarm:     n.stores.logDamaged,
 		OnProblem: n.noteFileProblem,
 	})
 	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
@@ -41,6 +43,35 @@ func (s *stores) files(ctx context.Context, group raft.GroupID) ([]filecheck.Fil
 	}
 	log, err := s.log.Files(ctx, s.flushState)
 	return append(states, log...), err
+}
+
+// alarmChecker implements logstore.Options.OnDamage.
+func (s *stores) alarmChecker() {
+	select {
+	case s.logDamaged <- struct{}{}:
+	default:
+	}
+}
+
+// appliedIn implements logstore.Options.Applied. The log opens before the state store, so the result opens that store
+// itself for a moment.
+func appliedIn(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
+	return func(replicas []raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
+		states, err := openStatesQuietly(fs, dataDir, func() []raft.ReplicaKey { return replicas })
+		if err != nil {
+			return nil, err
+		}
+		applied := make(map[raft.ReplicaKey]logstore.Applied)
+		for _, key := range replicas {
+			state := states.Replica(key)
+			index, term, _, _ := state.Applied() // The index is 0 if the record is unreadable.
+			if _, installed, err := state.SnapshotMark(); installed || err != nil {
+				term = 0
+			}
+			applied[key] = logstore.Applied{Index: index, Term: term}
+		}
+		return applied, states.Close()
+	}
 }
 
 // flushState implements logstore.FlushState. It gives up after flushWait, because a flush needs room on the disk.

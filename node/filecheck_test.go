@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +26,66 @@ func (n testNode) restarted() testNode {
 	return n
 }
 
+// damageLog changes a value in the files of the node's log.
+func (n testNode) damageLog(t *testing.T, value []byte) {
+	for _, path := range succeed(filepath.Glob(filepath.Join(n.dir(), "log", "segments", "*.log")))(t) {
+		if at := bytes.Index(succeed(os.ReadFile(path))(t), value); at >= 0 {
+			f := succeed(os.OpenFile(path, os.O_WRONLY, 0))(t)
+			_, err := f.WriteAt([]byte("A"), int64(at))
+			succeed(0, errors.Join(err, f.Close()))(t)
+		}
+	}
+}
+
+// keepValueInLogs returns two nodes that keep a value in an older file of their logs, because the third one is down.
+func (cl *world) keepValueInLogs(t *testing.T, value []byte) []testNode {
+	nodes := cl.foundAs(3, cluster.Shape{Shards: 2, Groups: 1})
+	nodes[2].stop()
+	succeed(nodes[0].client().Put(t.Context(), "k", value))(t)
+	time.Sleep(time.Second) // In virtual time, the follower applies the write.
+	return []testNode{nodes[0].restarted(), nodes[1].restarted()}
+}
+
+func (n testNode) hasRepairedItsLog() bool {
+	return slices.ContainsFunc(n.damage.findings.after(0), func(f finding) bool { return strings.HasSuffix(f.Text, ".log is repaired") })
+}
+
+func TestALeaderMeetsDamageInItsLog(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		value := []byte("a value in the log")
+		nodes := cl.keepValueInLogs(t, value)
+		for _, n := range nodes {
+			n.damageLog(t, value)
+		}
+		cl.start(2)
+		cl.Settle()
+		wait.For(t, "the repair", func() bool { return slices.ContainsFunc(nodes, testNode.hasRepairedItsLog) })
+		if !nodes[0].lastFileCheck().Began.IsZero() {
+			t.Error("the repair has waited for the background check")
+		}
+		nodes[0].stop()
+		succeed(nodes[1].client().Put(t.Context(), "other", nil))(t)
+	})
+}
+
+func TestAMajorityStartsWithDamagedLogs(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		value := []byte("a value in the log")
+		for _, n := range cl.keepValueInLogs(t, value) {
+			time.Sleep(5 * time.Second) // In virtual time, the node applies all that it has.
+			n.stop()
+			n.damageLog(t, value)
+			n = cl.start(n.index)
+			if !n.hasRepairedItsLog() {
+				t.Fatalf("cut: %v, findings: %v", n.stores.log.Cut(), n.damage.findings.after(0))
+			}
+			if item := succeed(n.client().Get(t.Context(), "k"))(t); !bytes.Equal(item.Value, value) {
+				t.Errorf("read %q", item.Value)
+			}
+		}
+	})
+}
+
 func TestARunningNodeRepairsItsLog(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n, value := cl.foundSingle(), []byte("a value in the log")
@@ -32,13 +93,7 @@ func TestARunningNodeRepairsItsLog(t *testing.T) {
 		n.kill()
 		n = cl.start(0) // The entry is now neither in the log's memory nor in a table.
 		cl.Settle()
-		for _, path := range succeed(filepath.Glob(filepath.Join(n.dir(), "log", "segments", "*.log")))(t) {
-			if at := bytes.Index(succeed(os.ReadFile(path))(t), value); at >= 0 {
-				f := succeed(os.OpenFile(path, os.O_WRONLY, 0))(t)
-				_, err := f.WriteAt([]byte("A"), int64(at))
-				succeed(0, errors.Join(err, f.Close()))(t)
-			}
-		}
+		n.damageLog(t, value)
 		pass := succeed(n.checkFiles(t.Context(), 0, nil))(t)
 		if len(pass.Problems) != 1 || !pass.Problems[0].Repaired {
 			t.Fatalf("the check has found %+v", pass)

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -69,7 +71,10 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("%s is not the data dir of a node: %w", dataDir, err)
 	}
-	log, err := logstore.Open(logstore.Options{Dir: dir, FS: around.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {}})
+	log, err := logstore.Open(logstore.Options{
+		Dir: dir, FS: around.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
+		Applied: appliedIn(around.disk(), dataDir),
+	})
 	if err != nil {
 		return nil, inDataDir(dataDir, err)
 	}
@@ -82,9 +87,14 @@ func openStoppedStates(dataDir string, log *logstore.Store) (*statestore.Store, 
 	if err != nil {
 		return nil, err
 	}
+	return openStatesQuietly(around.disk(), dataDir, (&stores{log: log}).replicas)
+}
+
+// openStatesQuietly opens a state store that reports to nobody. A node finds its marks later.
+func openStatesQuietly(fs vfs.FS, dataDir string, replicas func() []raft.ReplicaKey) (*statestore.Store, error) {
 	states, err := statestore.Open(statestore.Options{
-		Dir: filepath.Join(dataDir, "state"), FS: around.disk(), Logger: slog.New(slog.DiscardHandler),
-		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {}, Replicas: (&stores{log: log}).replicas,
+		Dir: filepath.Join(dataDir, "state"), FS: fs, Logger: slog.New(slog.DiscardHandler),
+		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {}, Replicas: replicas,
 	})
 	if err != nil {
 		return nil, inDataDir(dataDir, err)

@@ -23,6 +23,8 @@ type stores struct {
 
 	// checker reads the files of both stores to find damage.
 	checker *filecheck.Checker
+	// logDamaged has an element if a read of the log has met damage that the checker has not seen yet.
+	logDamaged chan struct{}
 }
 
 // openStores opens the log and the state machines' data. The state store keeps at most
@@ -40,6 +42,7 @@ func (n *Node) openStores(filesMax int) error {
 	disk := n.around.disk()
 	s.room = openRoom(disk, n.options.DataDir, n.logger, n.metrics.registry)
 	fs := s.room.space.FS(disk)
+	s.logDamaged = make(chan struct{}, 1)
 	var err error
 	s.log, err = logstore.Open(logstore.Options{
 		Dir:          filepath.Join(n.options.DataDir, "log"),
@@ -48,6 +51,8 @@ func (n *Node) openStores(filesMax int) error {
 		OnFatal:      n.storeFailed,
 		Metrics:      n.metrics,
 		SegmentBytes: logSegmentBytes,
+		OnDamage:     s.alarmChecker,
+		Applied:      appliedIn(fs, n.options.DataDir),
 	})
 	if err != nil {
 		return n.unopened(err)
@@ -83,6 +88,7 @@ func (n *Node) openStores(filesMax int) error {
 		return n.unopened(err)
 	}
 	n.noteOldMarks()
+	n.noteMendedLog()
 	s.room.opened()
 	n.life.running.Go(n.watchRoom)
 	go s.reclaim(n.life.ctx, n.logger)

@@ -52,7 +52,12 @@
 //     that needs them gets a snapshot, and an archive reads them from another replica.
 //   - If the state machine has not applied them, the file stays, and the check reports it.
 //
-// A reader that meets a damaged entry before a check does stops the store.
+// By default, a read that meets a damaged entry stops the store. With Options.OnDamage only that read fails, and the
+// owner checks the file. The terms of all entries are in memory, so elections and the comparison of logs still work. The
+// store stops only if a reader needs an unreadable entry that the state machine has not applied.
+//
+// With Options.Applied, Open skips a damaged or missing segment and all older ones, if the state machines have applied
+// their entries. Damage in the newest segment cuts the log, because no later checkpoint says what is missing.
 //
 // # After a failed sync
 //

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -13,6 +14,8 @@ import (
 type group struct {
 	id    raft.ReplicaKey
 	stale bool // only during Open: the checkpoint that is being read has not named it yet
+	// unread is the last index of the latest run that a reader could not read, or 0.
+	unread atomic.Uint64
 
 	mu       sync.RWMutex // guards all below
 	record   Record
@@ -27,6 +30,7 @@ type group struct {
 	// gaps.
 	runs  []run
 	sizes sizeLedger
+	terms termLedger
 	// memberships holds the indexes of the membership entries, ascending.
 	memberships []raft.Index
 }
@@ -72,6 +76,7 @@ func (g *group) reset(mark raft.SnapshotMark) (freed int) {
 	g.last, g.lastTerm = mark.Index, mark.Term
 	g.tail, g.tailBytes = nil, 0
 	g.sizes = sizeLedger{}
+	g.terms = nil
 	g.memberships = nil
 	g.dropRuns(len(g.runs))
 	return freed
@@ -129,23 +134,11 @@ func (g *group) moveRun(r run) {
 	r.segment.live += int64(r.bytes)
 }
 
-// gap returns the first index of the log that is in no run, or false if there is
-// none.
-func (g *group) gap() (raft.Index, bool) {
-	next := g.begin.index + 1
-	for _, r := range g.runs {
-		if r.first > next {
-			return next, true
-		}
-		next = r.last + 1
-	}
-	return next, next <= g.last
-}
-
 // truncate removes the entries from index on. It does not update lastTerm,
 // because an append always follows.
 func (g *group) truncate(index raft.Index) (freed int) {
 	g.sizes.dropFrom(index)
+	g.terms.dropFrom(index)
 	for n := len(g.memberships); n > 0 && g.memberships[n-1] >= index; n-- {
 		g.memberships = g.memberships[:n-1]
 	}
@@ -178,6 +171,7 @@ func (g *group) append(entries []raft.Entry, r run) (added int) {
 // extend updates the state for an entry that follows last.
 func (g *group) extend(e *raft.Entry) {
 	g.sizes.add(e.Index, int64(entryBytes(*e)))
+	g.terms.add(e)
 	if e.Kind == raft.EntryMembership {
 		g.memberships = append(g.memberships, e.Index)
 	}
@@ -188,6 +182,7 @@ func (g *group) extend(e *raft.Entry) {
 func (g *group) compact(b beginning) (freed int) {
 	g.begin = b
 	g.sizes.dropThrough(b.index)
+	g.terms.dropThrough(b.index)
 	n := 0
 	for n < len(g.runs) && g.runs[n].last <= b.index {
 		n++
@@ -215,21 +210,17 @@ func (g *group) evict(through raft.Index) (freed int) {
 	return freed
 }
 
-// tailTerm returns the term at i if it is known without reading the disk.
-func (g *group) tailTerm(i raft.Index) (term raft.Term, known bool, err error) {
+// term returns the term of the entry at i.
+func (g *group) term(i raft.Index) (raft.Term, error) {
 	switch {
 	case i < g.begin.index:
-		return 0, false, raft.ErrCompacted
+		return 0, raft.ErrCompacted
 	case i > g.last:
-		return 0, false, raft.ErrUnavailable
+		return 0, raft.ErrUnavailable
 	case i == g.begin.index:
-		return g.begin.term, true, nil
-	case i == g.last:
-		return g.lastTerm, true, nil
-	case len(g.tail) > 0 && i >= g.tail[0].Index:
-		return g.tail[i-g.tail[0].Index].Term, true, nil
+		return g.begin.term, nil
 	}
-	return 0, false, nil
+	return g.terms.of(i), nil
 }
 
 // tailRunsMax limits the number of runs that tailBudget tracks.

@@ -28,7 +28,7 @@ type moveItem struct {
 
 // encode adds some entries of the oldest segment to the turn.
 func (m *mover) encode(s *Store, t *turn) {
-	if s.files.used[0].damaged {
+	if s.files.used[0].damaged.Load() {
 		return // Only a rescue can handle unreadable entries.
 	}
 	if m.from != s.files.used[0] || m.number != m.from.header.number {
@@ -37,7 +37,7 @@ func (m *mover) encode(s *Store, t *turn) {
 	if len(m.left) == 0 {
 		m.choose(s)
 	}
-	for moved := 0; len(m.left) > 0 && moved < moveBytesMax; m.left = m.left[1:] {
+	for moved := 0; len(m.left) > 0 && moved < moveBytesMax && !m.from.damaged.Load(); m.left = m.left[1:] {
 		moved += m.move(s, t, m.left[0])
 	}
 }
@@ -70,7 +70,7 @@ func (m *mover) move(s *Store, t *turn, item moveItem) int {
 	}
 	entries, err := item.g.salvage(r)
 	if err != nil {
-		s.stop.Fail(err)
+		s.readFailed(r.segment, err)
 		return 0
 	}
 	return s.encodeMove(t, item.g, entries)

@@ -31,16 +31,8 @@ func (r reader) LastIndex() raft.Index {
 
 func (r reader) Term(i raft.Index) (raft.Term, error) {
 	r.g.mu.RLock()
-	term, known, err := r.g.tailTerm(i)
-	r.g.mu.RUnlock()
-	if known || err != nil {
-		return term, err
-	}
-	entries, err := r.stored(i, i+1, 0)
-	if err != nil {
-		return 0, err
-	}
-	return entries[0].Term, nil
+	defer r.g.mu.RUnlock()
+	return r.g.term(i)
 }
 
 func (r reader) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
@@ -87,11 +79,8 @@ func (r reader) stored(lo, hi raft.Index, maxBytes int) (entries []raft.Entry, e
 		if !ok {
 			break // compacted or truncated in the meantime
 		}
-		read, err := run.read(r.g.id, next, min(hi-1, run.last))
-		run.segment.readers.Add(-1)
+		read, err := r.readBorrowed(run, next, min(hi-1, run.last))
 		if err != nil {
-			err = fmt.Errorf("read log of group %d: %w", r.g.id.Group, err)
-			r.store.stop.Fail(err)
 			return nil, err
 		}
 		for _, e := range read {
@@ -123,6 +112,18 @@ func (r reader) borrow(index raft.Index) (run, bool) {
 	found := r.g.runs[i]
 	found.segment.readers.Add(1)
 	return found, true
+}
+
+// readBorrowed reads the entries lo..hi of a run that borrow has returned, and gives the run back.
+func (r reader) readBorrowed(borrowed run, lo, hi raft.Index) ([]raft.Entry, error) {
+	defer borrowed.segment.readers.Add(-1)
+	entries, err := borrowed.read(r.g.id, lo, hi)
+	if err != nil {
+		err = fmt.Errorf("read log of group %d: %w", r.g.id.Group, err)
+		r.g.unread.Store(uint64(borrowed.last))
+		r.store.readFailed(borrowed.segment, err)
+	}
+	return entries, err
 }
 
 // findRun returns the position in runs of the run that contains index.

@@ -20,7 +20,7 @@ func (s *Store) recover() error {
 	if err := s.files.renew(side.evidence.seq); err != nil {
 		return openError(s.options.Dir, err)
 	}
-	if err := s.replayAll(side.evidence.seq); err != nil {
+	if err := s.replayAll(side); err != nil {
 		return openError(s.options.Dir, err)
 	}
 	s.lost = s.lost || side.votes.lost

@@ -1,60 +1,76 @@
 package logstore
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
+	"syscall"
 
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // replayAll rebuilds the in-memory state from the log. The log ends at the first
 // missing or damaged frame. Whether it should have been longer is decided with
-// the side files. The frames through synced are known to have been durable.
-func (s *Store) replayAll(synced uint64) error {
+// the side files.
+func (s *Store) replayAll(side sideFiles) error {
 	for i, g := range s.files.used {
 		last := uint64(math.MaxUint64)
 		if i+1 < len(s.files.used) {
 			last = s.files.used[i+1].header.beforeTo
 		}
-		if err := s.replaySegment(g, last); err != nil {
+		err := s.replaySegment(g, last)
+		short := last != math.MaxUint64 && g.header.first <= last && s.seq < last // after a failure, a segment may have no frame that counts
+		if short && (err == nil || errors.Is(err, syscall.EIO)) {
+			if whole, err := s.replayAfter(i, side); whole || err != nil {
+				return err
+			}
+		}
+		if err != nil {
 			return fmt.Errorf("%s: %w", g.name, err)
 		}
-		if last != math.MaxUint64 && g.header.first <= last && s.seq < last { // after a failure, a segment may have no frame that counts
-			if s.replayAfter(i, synced) {
-				return nil
-			}
+		if short {
 			s.log.Error("the log ends in the middle: the segments after this one are ignored", "file", g.name, "frame", s.seq, "should have", last)
 			s.files.discard(i + 1)
 			break
 		}
 	}
 	s.logged = s.seq
+	if err := s.closeGaps(side); err != nil {
+		return err
+	}
 	return s.checkWhole()
 }
 
 // replayAfter starts over with the segments after a damaged one, and reports whether they hold the whole log. They do if
-// all earlier entries have been compacted or moved, because each segment begins with a checkpoint.
-func (s *Store) replayAfter(damaged int, synced uint64) bool {
+// all earlier entries have been compacted, moved or applied, because each segment begins with a checkpoint.
+func (s *Store) replayAfter(damaged int, side sideFiles) (bool, error) {
 	rest := &Store{
+		options: s.options,
 		log:     s.log,
 		files:   &segments{used: s.files.used[damaged+1:]},
 		highest: map[raft.GroupID]raft.ReplicaID{},
 		groups:  map[raft.ReplicaKey]*group{},
 	}
-	if rest.replayAll(synced) != nil || rest.seq < synced {
-		return false
+	err := rest.replayAll(side)
+	if errors.Is(err, errAppliedUnknown) || disk.Refused(err) {
+		return false, err // A cut is final, and the next attempt may not need one.
+	}
+	if err != nil || rest.seq < side.evidence.seq {
+		return false, nil
 	}
 	g := s.files.used[damaged]
 	s.log.Warn("a file of the log is damaged, but none of its entries is needed", "file", g.name)
-	g.damaged = true
+	g.damaged.Store(true)
+	s.mended = g.name
 	s.files.free = slices.Concat(s.files.free, s.files.used[:damaged+1], rest.files.free)
 	s.files.used = rest.files.used
 	s.seq, s.logged = rest.seq, rest.logged
 	s.groups, s.highest = rest.groups, rest.highest
 	s.identity, s.hasIdentity = rest.identity, rest.hasIdentity
 	s.lost = rest.lost
-	return true
+	return true, nil
 }
 
 // replaySegment replays the frames of one file, up to the one with the number
@@ -262,26 +278,12 @@ func (s *Store) replayMoved(r run, body []byte) error {
 		if err != nil {
 			return err
 		}
+		g.terms.add(&e)
 		if i, found := slices.BinarySearch(g.memberships, e.Index); !found && e.Kind == raft.EntryMembership {
 			g.memberships = slices.Insert(g.memberships, i, e.Index)
 		}
 	}
 	r.last = stored.next - 1
 	g.moveRun(r)
-	return nil
-}
-
-// checkWhole checks at the end of a replay that every log has all its entries.
-func (s *Store) checkWhole() error {
-	for id, g := range s.groups {
-		if index, missing := g.gap(); missing {
-			return fmt.Errorf("group %d replica %d: entry %d of %d..%d is missing, so a file of the log must be missing",
-				id.Group, id.Replica, index, g.begin.index+1, g.last)
-		}
-		g.sizes = sizeLedger{}
-		for _, r := range g.runs {
-			g.sizes.addRun(r.first, r.last, int64(r.bytes))
-		}
-	}
 	return nil
 }

@@ -23,8 +23,8 @@ type rescue struct {
 	durable map[raft.ReplicaKey]raft.Index
 	// left has the runs that are still to be moved, those of the oldest segment first.
 	left []rescueItem
-	// blocked is true if the first of them can be neither read nor compacted.
-	blocked bool
+	// blocked is the last index of the first of them if that can be neither read nor compacted, and otherwise 0.
+	blocked raft.Index
 	// done is true once the file has been deleted.
 	done bool
 }
@@ -45,8 +45,8 @@ func (s *Store) rescue(ctx context.Context, target *segment, flush FlushState) e
 		switch {
 		case err != nil || r.done:
 			return err
-		case r.blocked:
-			err = r.unblock(ctx, flush)
+		case r.blocked != 0:
+			err = r.unblock(ctx, s, flush)
 		case len(r.left) == 0:
 			err = tick.Sleep(ctx, rescueWait)
 		}
@@ -56,15 +56,25 @@ func (s *Store) rescue(ctx context.Context, target *segment, flush FlushState) e
 	}
 }
 
-// unblock flushes the state machine whose unreadable entries hold the rescue up, unless that was done already.
-func (r *rescue) unblock(ctx context.Context, flush FlushState) (err error) {
-	id := r.left[0].g.id
-	if _, flushed := r.durable[id]; flushed {
-		return fmt.Errorf("group %d has not applied the unreadable entries from %d on", id.Group, r.left[0].first)
+// unblock flushes the state machine whose unreadable entries hold the rescue up. It fails if the state machine has not
+// applied them. If a reader needs them too, the store stops, because the replica would wait for them for ever. The
+// next Open cuts the log, and the leader sends them again.
+func (r *rescue) unblock(ctx context.Context, s *Store, flush FlushState) error {
+	g := r.left[0].g
+	durable, err := flush(ctx, g.id)
+	if err != nil {
+		return err
 	}
-	r.blocked = false
-	r.durable[id], err = flush(ctx, id)
-	return err
+	if durable < r.blocked {
+		err = fmt.Errorf("group %d has not applied the unreadable entries from %d on", g.id.Group, r.left[0].first)
+		if current, _ := s.group(g.id); current == g && raft.Index(g.unread.Load()) >= r.blocked {
+			s.stop.Fail(fmt.Errorf("the log is damaged: %w", err))
+		}
+		return err
+	}
+	r.durable[g.id] = durable
+	r.blocked = 0
+	return nil
 }
 
 // encode adds the next step of the rescue to a turn, after the turn's requests.
@@ -83,13 +93,13 @@ func (r *rescue) encode(s *Store, t *turn) {
 			moved += s.encodeMove(t, item.g, entries)
 			continue
 		}
-		old.segment.damaged = true
+		old.segment.damaged.Store(true)
 		if moved > 0 {
 			return // The moves of a turn take effect after its frame, so they would undo a compaction.
 		}
-		b := item.g.beginningAfter(old)
+		b := beginning{index: old.last, term: item.g.terms.of(old.last)}
 		if b.index > r.durable[item.g.id] {
-			r.blocked = true
+			r.blocked = b.index
 			return
 		}
 		s.log.Warn("compacting a log past unreadable entries, which the state machine has applied",
@@ -119,16 +129,4 @@ func (g *group) salvage(r run) ([]raft.Entry, error) {
 		return entries, nil
 	}
 	return r.read(g.id, r.first, r.last)
-}
-
-// beginningAfter returns the earliest beginning of the log that leaves out an unreadable run. It needs an entry whose
-// term is still known. Only the writer may call it.
-func (g *group) beginningAfter(unreadable run) beginning {
-	i, _ := g.findRun(unreadable.last)
-	for _, next := range g.runs[i+1:] {
-		if entries, err := g.salvage(next); err == nil {
-			return beginning{index: entries[0].Index, term: entries[0].Term}
-		}
-	}
-	return beginning{index: g.last, term: g.lastTerm}
 }

@@ -28,8 +28,8 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 			if g.header.number == 0 {
 				continue
 			}
-			written := writtenSegment{store: s, flush: flush, segment: g, header: g.header, end: g.end, damaged: g.damaged}
-			files = append(files, filecheck.File{Path: g.name, Bytes: g.end, Check: written.check})
+			written := writtenSegment{store: s, flush: flush, segment: g, header: g.header, end: g.end, damaged: g.damaged.Load()}
+			files = append(files, filecheck.File{Path: g.name, Bytes: g.end, Suspect: written.damaged, Check: written.check})
 		}
 		return nil
 	})
@@ -37,6 +37,18 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 		return nil, err
 	}
 	return files, nil
+}
+
+// readFailed asks the owner to check a segment in which entries could not be read, or else stops the store.
+func (s *Store) readFailed(g *segment, err error) {
+	if s.options.OnDamage == nil || !filecheck.IsDamage(err) {
+		s.stop.Fail(err)
+		return
+	}
+	if !g.damaged.Swap(true) {
+		s.log.Error("entries of the log are damaged", "file", g.name, "err", err)
+	}
+	s.options.OnDamage()
 }
 
 // sideFile returns a small file that the writer checks, and writes again from memory if it is damaged.
@@ -125,7 +137,7 @@ func (w writtenSegment) check(ctx context.Context, meter filecheck.Meter) (_ fil
 	err := w.store.changeWithin(ctx, func(*turn) error {
 		current = w.store.files.has(w.segment) && w.segment.header == w.header
 		if current && filecheck.IsDamage(cause) {
-			w.segment.damaged = true
+			w.segment.damaged.Store(true)
 		}
 		return nil
 	})

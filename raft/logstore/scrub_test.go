@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -22,6 +23,8 @@ type scrubRig struct {
 	fs *vfs.MemFS
 	// applied is how far the state machines are.
 	applied raft.Index
+	// alarms counts the calls of OnDamage.
+	alarms atomic.Int64
 }
 
 func withScrubRig(t *testing.T, tailBytes int, test func(*testing.T, *scrubRig)) {
@@ -29,6 +32,7 @@ func withScrubRig(t *testing.T, tailBytes int, test func(*testing.T, *scrubRig))
 		r := &scrubRig{t: t, fs: vfs.NewCrashableMem()}
 		o := smallSegments(t, r.fs)
 		o.TailBytes = tailBytes
+		o.OnDamage = func() { r.alarms.Add(1) }
 		r.Store = openTest(t, o)
 		defer closeTest(t, r.Store)
 		r.must(r.SetIdentity(Identity{Node: 7}))
@@ -125,7 +129,7 @@ func TestScrubRewritesEntriesFromMemory(t *testing.T) {
 }
 
 func TestScrubDropsOnlyAppliedEntries(t *testing.T) {
-	for index, through := range map[raft.Index]raft.Index{1: 2, 18: 19, 30: 30} {
+	for index, through := range map[raft.Index]raft.Index{1: 1, 18: 18, 30: 30} {
 		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 			r.flipEntry(index)
 			r.applied = through - 1

@@ -46,8 +46,9 @@ type segment struct {
 	end   int64 // position of the next frame
 	live  int64 // size of the entries in it that are still valid
 	dirty bool  // it has frames that are not synced
+
 	// damaged is true if the file must be deleted instead of reused.
-	damaged bool
+	damaged atomic.Bool
 
 	// readers counts the current readers. It is only incremented while the lock
 	// of a group with entries here is held.

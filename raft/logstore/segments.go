@@ -175,7 +175,9 @@ func (s *segments) next(failed <-chan struct{}) (*segment, error) {
 
 // reusable reports whether a free file may become the next segment. The first files are too small, because each
 // segment needs a sync.
-func (s *segments) reusable(g *segment) bool { return !g.damaged && g.size >= s.wanted/segmentGrowth }
+func (s *segments) reusable(g *segment) bool {
+	return !g.damaged.Load() && g.size >= s.wanted/segmentGrowth
+}
 
 // has reports whether the file of a segment has not been deleted.
 func (s *segments) has(g *segment) bool {
@@ -221,7 +223,7 @@ func (s *segments) retire() error {
 // removeDamaged durably deletes the free files that are damaged.
 func (s *segments) removeDamaged() error {
 	for i, g := range slices.Backward(s.free) {
-		if !g.damaged {
+		if !g.damaged.Load() {
 			continue
 		}
 		s.free = slices.Delete(s.free, i, i+1)

@@ -20,6 +20,7 @@ type Store struct {
 	claim   *disk.Claim
 	cut     bool
 	lost    bool
+	mended  string
 
 	queue    *queue
 	evidence *evidenceKeeper
@@ -185,15 +186,9 @@ func (s *Store) Compact(id raft.ReplicaKey, through raft.Index) {
 	if through < r.FirstIndex() {
 		return
 	}
-	term, err := r.Term(through)
-	if errors.Is(err, raft.ErrCompacted) || errors.Is(err, raft.ErrUnavailable) {
-		return
+	if term, err := r.Term(through); err == nil { // Otherwise the entry was compacted or truncated in the meantime.
+		s.queue.pushCompact(id, beginning{index: through, term: term})
 	}
-	if err != nil {
-		s.stop.Fail(fmt.Errorf("compact log: %w", err))
-		return
-	}
-	s.queue.pushCompact(id, beginning{index: through, term: term})
 }
 
 // Size returns the approximate size of the log of id in bytes.

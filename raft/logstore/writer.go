@@ -95,7 +95,7 @@ func (s *Store) makeRoom(requests []request) error {
 	for _, r := range requests {
 		bytes += int64(r.bytes)
 	}
-	if active := s.files.active(); !active.damaged && (active.end+bytes <= active.size || active.end <= s.fresh) {
+	if active := s.files.active(); !active.damaged.Load() && (active.end+bytes <= active.size || active.end <= s.fresh) {
 		return nil // a new segment grows if a frame is larger than the whole file
 	}
 	return s.roll()

@@ -19,8 +19,20 @@ func fileMutants() []*mutant {
 		{
 			name:    "free-segment-cuts-the-log",
 			breaks:  "damage in a segment without needed entries loses nothing",
-			changes: in("raft/logstore/replay.go", "if s.replayAfter(i, synced) {", "if false {"),
+			changes: in("raft/logstore/replay.go", "if short && (err == nil ||", "if false && (err == nil ||"),
 			killers: by("./raft/logstore", "TestDamageInAFreeSegmentDoesNotCutTheLog"),
+		},
+		{
+			name:    "log-opens-past-unapplied",
+			breaks:  "a start skips only damaged entries that were applied",
+			changes: in("raft/logstore/gaps.go", "case state.Index < missing:", "case false:"),
+			killers: by("./raft/logstore", "TestOpenSkipsOnlyAppliedEntries"),
+		},
+		{
+			name:    "log-alarm-ignored",
+			breaks:  "a damaged entry that a read has met is repaired at once",
+			changes: in("internal/base/filecheck/background.go", "!f.Suspect && ", ""),
+			killers: by("./node", "TestALeaderMeetsDamageInItsLog"),
 		},
 		{
 			name:    "damage-ends-the-manifest",

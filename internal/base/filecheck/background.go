@@ -22,6 +22,8 @@ const (
 	// A file with a problem is checked again after retryMin. The pause doubles up to retryMax.
 	retryMin = 10 * time.Second
 	retryMax = 10 * time.Minute
+	// alarmPause is the shortest time between two alarms, because each failed read raises one.
+	alarmPause = time.Second
 )
 
 var errTurnedOff = errors.New("the background check was turned off")
@@ -153,8 +155,8 @@ func (c *Checker) checkSlowly(ctx context.Context, f File, total int64) (Finding
 	return found, err
 }
 
-// retryProblems checks files with open problems again, even if the passes are off. A repair may have become possible,
-// or the store may no longer need the file.
+// retryProblems checks suspect files and those with open problems, even if the passes are off. A repair may have become
+// possible, or the store may no longer need the file.
 func (c *Checker) retryProblems(ctx context.Context) {
 	for pause := retryMin; ; pause = min(2*pause, retryMax) {
 		var due <-chan time.Time
@@ -164,6 +166,9 @@ func (c *Checker) retryProblems(ctx context.Context) {
 		select {
 		case <-due:
 			c.retry(ctx)
+		case <-c.options.Alarm:
+			c.retry(ctx)
+			_ = tick.Sleep(ctx, alarmPause)
 		case <-c.problemFound:
 			pause = retryMin / 2
 		case <-ctx.Done():
@@ -175,7 +180,7 @@ func (c *Checker) retryProblems(ctx context.Context) {
 func (c *Checker) retry(ctx context.Context) {
 	files, _ := c.list(ctx, 0) // If that fails, the problems stay open.
 	for _, f := range files {
-		if !slices.ContainsFunc(c.Problems(), f.has) {
+		if !f.Suspect && !slices.ContainsFunc(c.Problems(), f.has) {
 			continue
 		}
 		began := time.Now()

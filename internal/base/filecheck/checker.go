@@ -64,7 +64,7 @@ func (found Finding) problem(f File) Problem {
 	return Problem{Path: f.Path, Cause: found.Cause.Error(), Repaired: found.Repaired, Damage: IsDamage(found.Cause)}
 }
 
-// Options configures a Checker. All fields are required.
+// Options configures a Checker. All fields but Alarm are required.
 type Options struct {
 	// FS and Path say where the Checker keeps its record.
 	FS     vfs.FS
@@ -72,6 +72,8 @@ type Options struct {
 	Logger *slog.Logger
 	// List returns the files with data of a group, or all files for group 0.
 	List func(context.Context, raft.GroupID) ([]File, error)
+	// Alarm gets an element when a file has become suspect. It is then checked at once, even if the passes are off.
+	Alarm <-chan struct{}
 	// OnProblem is called when a problem is first found, and when it is repaired. If both happen at once, there is
 	// one call. newDamage is true for the first call, unless the file may be intact; see IsDamage.
 	OnProblem func(p Problem, newDamage bool)

@@ -1,0 +1,107 @@
+package logstore
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+var errAppliedUnknown = errors.New("entries are missing, and it is not known whether they were applied")
+
+// Applied is the last entry that a state machine has applied durably.
+type Applied struct {
+	Index raft.Index
+	// Term is 0 if the state comes from a snapshot, because the log may then have another entry at Index.
+	Term raft.Term
+}
+
+// Mended returns the path of a damaged file that Open has skipped without losing an entry that is needed, or "". If it is
+// not known which file had the entries, the path is that of the directory.
+func (s *Store) Mended() string {
+	if s.cut {
+		return ""
+	}
+	return s.mended
+}
+
+// closeGaps compacts the logs past the entries that a replay has not found, if their state machines have applied them.
+// A cut also loses the older entries that were moved behind it. Their replicas will be suspect, so their logs may end
+// earlier.
+func (s *Store) closeGaps(side sideFiles) error {
+	broken := slices.DeleteFunc(s.all(), func(g *group) bool { return g.lastMissing() == 0 })
+	if len(broken) == 0 || s.options.Applied == nil {
+		return nil
+	}
+	replicas := slices.Collect(maps.Keys(s.groups))
+	for id := range side.votes.replicas { // A log that was cut lacks the newest replicas.
+		if s.groups[id] == nil {
+			replicas = append(replicas, id)
+		}
+	}
+	applied, err := s.options.Applied(replicas)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errAppliedUnknown, err)
+	}
+	for _, g := range broken {
+		switch missing, state := g.lastMissing(), applied[g.id]; {
+		case state.Index < missing:
+		case missing == g.last:
+			g.compact(beginning{index: g.last, term: g.lastTerm})
+		case state.Index > missing:
+			g.compact(beginning{index: missing + 1, term: g.terms.of(missing + 1)})
+		case state.Term != 0:
+			g.compact(beginning{index: missing, term: state.Term})
+		}
+		if side.cutReason(s.seq) != "" {
+			g.endBeforeGaps()
+		}
+	}
+	s.mended = s.sidePath(segmentsDir)
+	return nil
+}
+
+// endBeforeGaps removes the first missing entry of a log, and all later ones.
+func (g *group) endBeforeGaps() {
+	last := g.begin.index
+	for _, r := range g.runs {
+		if r.first > last+1 {
+			break
+		}
+		last = r.last
+	}
+	g.truncate(last + 1)
+	g.lastTerm, _ = g.term(last) // The index is within the log.
+}
+
+// lastMissing returns the last index of the log that is in no run, or 0 if there is none.
+func (g *group) lastMissing() raft.Index {
+	index := g.last
+	for _, r := range slices.Backward(g.runs) {
+		if r.last < index {
+			break
+		}
+		index = r.first - 1
+	}
+	if index <= g.begin.index {
+		return 0
+	}
+	return index
+}
+
+// checkWhole checks at the end of a replay that every log has all its entries.
+func (s *Store) checkWhole() error {
+	for id, g := range s.groups {
+		if index := g.lastMissing(); index != 0 {
+			return fmt.Errorf("group %d replica %d: entry %d of %d..%d is missing, so a file of the log must be missing",
+				id.Group, id.Replica, index, g.begin.index+1, g.last)
+		}
+		g.sizes = sizeLedger{}
+		for _, r := range g.runs {
+			g.sizes.addRun(r.first, r.last, int64(r.bytes))
+		}
+	}
+	return nil
+}

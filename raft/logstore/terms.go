@@ -1,0 +1,37 @@
+package logstore
+
+import (
+	"slices"
+	"sort"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// termLedger has the terms of a log's entries, ascending by index. Raft compares logs by their terms, so these must be
+// known even if an entry cannot be read.
+type termLedger []termStart
+
+// termStart is the term of an entry, and of the following ones until the next termStart.
+type termStart struct {
+	index raft.Index
+	term  raft.Term
+}
+
+// through counts the elements at or before an index.
+func (l termLedger) through(index raft.Index) int {
+	return sort.Search(len(l), func(i int) bool { return l[i].index > index })
+}
+
+// of returns the term of an entry that was added and not dropped.
+func (l termLedger) of(index raft.Index) raft.Term { return l[l.through(index)-1].term }
+
+// add records an entry. During Open, an entry that was moved is added after its successors.
+func (l *termLedger) add(e *raft.Entry) {
+	if n := l.through(e.Index); n == 0 || (*l)[n-1].term != e.Term {
+		*l = slices.Insert(*l, n, termStart{e.Index, e.Term})
+	}
+}
+
+func (l *termLedger) dropFrom(index raft.Index) { *l = (*l)[:l.through(index-1)] }
+
+func (l *termLedger) dropThrough(index raft.Index) { *l = (*l)[max(0, l.through(index+1)-1):] }
