@@ -27,13 +27,14 @@
 //	release   1 byte length (at most 16) + bytes
 //	longNode  8 bytes  NodeID
 //	longAddr  1 byte length (73 to 255) + bytes
-//	etcdAddr  1 byte length + bytes: host:port; left out if the port is closed, or if it does not fit
+//	etcdAddr  1 byte length + bytes: host:port; empty if the port is closed, or if it does not fit
+//	memory    4 bytes  MiB; left out if it is unknown, or if it does not fit
 //
 // longNode and longAddr are used only for an address of more than 72 bytes, such as a name in a
 // Kubernetes StatefulSet. In that case node is 0, and addr holds the IP address. Older releases would
 // drop the whole message if addr were longer. Instead they see a node without an id, and reach it at
-// the address in the shard map. For shorter addresses, both fields are omitted, or zero if etcdAddr
-// follows.
+// the address in the shard map. For shorter addresses, both fields are omitted, or zero if another field
+// follows. An empty etcdAddr at the end is omitted too.
 //
 // # Messages
 //

@@ -411,6 +411,19 @@ func TestMetaHasTheEtcdAddressIfItFits(t *testing.T) {
 	}
 }
 
+func TestMetaHasTheMemory(t *testing.T) {
+	for _, m := range []Meta{
+		{Addr: "a:1", MemoryMiB: 512},
+		{Addr: "a:1", EtcdAddr: "a:2", MemoryMiB: 1 << 20},
+		{Addr: strings.Repeat("x", limits.AddressBytesMax), MemoryMiB: 512},
+	} {
+		b, err := m.encode("10.0.0.1:7000")
+		if got, _ := decodeMeta(b); err != nil || got != m {
+			t.Errorf("got %+v (%v), want %+v", got, err, m)
+		}
+	}
+}
+
 func TestMetaFitsAndRoundTrips(t *testing.T) {
 	long := strings.Repeat("x", 300)
 	full := Meta{Boot: 1 << 60, Node: 1 << 61, ClusterID: long[:clusterMax], Addr: long[:limits.AddressBytesMax], RespPort: 65535, HTTPPort: 1, Zone: long, Release: long}

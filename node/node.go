@@ -115,6 +115,7 @@ func (n *Node) open() error {
 		return err
 	}
 	n.metrics = newMetrics(n)
+	n.metrics.registry.MustRegister(memoryCollector{n.admission})
 	if err := n.openSecurity(); err != nil {
 		return err
 	}

@@ -86,6 +86,7 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/WatchMap", &v1.WatchMapRequest{Users: true}, onlyNodes},
 		{"Cluster/GetStatus", nil, watchers},
 		{"Cluster/GetNodeReport", nil, watchers},
+		{"Clients/SampleClients", nil, watchers},
 		{"Cluster/GetConfig", nil, watchers},
 		{"Cluster/ListEvents", nil, watchers},
 		{"Cluster/ListMoves", nil, watchers},

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+	"github.com/flotilla-kv/flotilla/internal/ops/top"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/resp"
@@ -61,6 +62,7 @@ func (n *Node) startServers(each clients) error {
 	flotillav1.RegisterUpgradesServer(d.grpc, n.ctrl.Upgrades())
 	flotillav1.RegisterSettingsServer(d.grpc, n.ctrl.Settings())
 	flotillav1.RegisterVerifierServer(d.grpc, n.ctrl.Verifier())
+	flotillav1.RegisterClientsServer(d.grpc, top.NewServer(n.admission))
 	flotillav1.RegisterAccessServer(d.grpc, d.guard)
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
 	flotillav1.RegisterClosuresServer(d.grpc, n.closures)

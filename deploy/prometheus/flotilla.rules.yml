@@ -69,6 +69,16 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} refuses {{ $value | humanize }} requests a second, because it is overloaded.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-overloaded
+      - alert: FlotillaMemoryShort
+        expr: >-
+          flotilla_memory_waiters > 0
+          or rate(flotilla_admission_refusals_total[2m]) > 0.1
+          or flotilla_memory_reserved_bytes > 0.2 * flotilla_memory_limit_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has too little memory for its clients.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-short-of-memory
       - alert: FlotillaDiskSpaceLow
         expr: flotilla_disk_free_bytes < 2 * flotilla_disk_reserve_bytes
         for: 1m

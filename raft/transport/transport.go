@@ -247,6 +247,8 @@ func (t *Transport) RemovePeer(node raft.NodeID) {
 	t.storePeer(node, nil)
 	p.mu.Lock()
 	p.removed = true
+	p.queue.clear()
+	p.queue.all = nil // A concurrent Send must not count against the other queues for ever.
 	l := p.line
 	p.line = nil
 	p.mu.Unlock()

@@ -37,6 +37,18 @@ var cases = []struct {
 		`flotilla_groups_short_of_copies{job="a",instance="n1"} 0x20 5x60 0x120`,
 		`flotilla_groups_with_last_copy{job="a",instance="n1"} 0x200`,
 	}, at: "6m"},
+	{series: []string{ // n4 had only a short burst
+		`flotilla_groups{job="a"} 5x500`,
+		`flotilla_memory_waiters{job="a",instance="n1"} 3x500`,
+		`flotilla_admission_refusals_total{job="a",instance="n2"} 0+5x500`,
+		`flotilla_memory_limit_bytes{job="a",instance="n3"} 100x500`,
+		`flotilla_memory_reserved_bytes{job="a",instance="n3"} 22x500`,
+		`flotilla_admission_refusals_total{job="a",instance="n4"} 0x100 9000x400`,
+	}, at: "15m", want: []raised{
+		{"FlotillaMemoryShort", "job: a, instance: n1", "n1 has too little memory for its clients."},
+		{"FlotillaMemoryShort", "job: a, instance: n2", "n2 has too little memory for its clients."},
+		{"FlotillaMemoryShort", "job: a, instance: n3", "n3 has too little memory for its clients."},
+	}},
 	{series: []string{ // n1 has repaired its replica, and n2 cannot
 		`flotilla_groups{job="a"} 5x500`,
 		`flotilla_damage_found_total{job="a",instance="n1"} 0x20 1x480`,

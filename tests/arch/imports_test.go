@@ -41,6 +41,7 @@ var arrows = map[string][]string{
 	"internal/base/disk/disktest":  {},
 	"internal/ops/importer":        {"api/flotilla/v1", "client", "internal/base/backoff", "internal/base/bytesize", "internal/base/keyname", "internal/base/limits", "internal/base/tick", "internal/base/protocol", "internal/base/textfile", "internal/keys/catalog", "internal/keys/keyspace", "internal/keys/reply", "internal/keys/syntax", "internal/ops/backup", "internal/redis/aof", "internal/redis/commands", "internal/redis/hashslot", "internal/redis/rdb", "internal/redis/remote", "shardkv/rebuild"},
 	"internal/ops/exporter":        {"internal/base/bytesize", "internal/base/keyname", "internal/base/tick", "internal/keys/keyspace", "internal/keys/reply", "internal/ops/backup", "internal/ops/backup/repository", "internal/redis/commands", "internal/redis/rdb", "internal/redis/remote", "shardctrler/shardmap", "shardkv/rebuild"},
+	"internal/ops/top":             {"api/flotilla/v1", "internal/base/admit"},
 	"internal/ops/verify":          {"api/flotilla/v1", "internal/base/backoff", "internal/base/protocol", "internal/base/tick", "internal/ops/report"},
 	"internal/ops/history":         {"client", "internal/base/tick"},
 	"internal/base/hosts":          {},

@@ -6,6 +6,7 @@ import "slices"
 func allMutants() []*mutant {
 	return slices.Concat(
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
+		admitMutants(),
 		crowdMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),

@@ -51,6 +51,7 @@ var methods = map[string]need{
 	v1.Cluster_ListEvents_FullMethodName:    needStatus,
 	v1.Cluster_ListMoves_FullMethodName:     needStatus,
 	v1.Cluster_Explain_FullMethodName:       needStatus,
+	v1.Clients_SampleClients_FullMethodName: needStatus,
 	v1.Settings_GetSettings_FullMethodName:  needStatus,
 
 	v1.Cluster_Init_FullMethodName:          needChange,

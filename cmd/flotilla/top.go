@@ -1,0 +1,181 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/top"
+)
+
+const (
+	// topAnswerTime is how long a node may take beyond the interval.
+	topAnswerTime = 5 * time.Second
+	clearScreen   = "\x1b[H\x1b[2J"
+)
+
+// topOptions holds the flags of flotilla top.
+type topOptions struct {
+	order    top.Order
+	interval time.Duration
+	limit    int
+	node     string
+}
+
+func newTopCommand(g *globals) *cobra.Command {
+	var o topOptions
+	command := &cobra.Command{
+		Use:   "top",
+		Short: "List the users and clients that load the cluster most",
+		Long: `Observe all nodes for a moment, and list their memory, and the users and clients
+with the most bytes, requests or waiting. A client stands for all connections
+with the same user, port, host and name. Redis clients can set their name with
+CLIENT SETNAME.
+
+WAITING is the number of requests that wait for memory or a processor now, and
+WAITED the sum of the waits that ended in the interval. HELD is the memory for
+connections, watches, large requests and unread replies.
+
+On a terminal the lists are refreshed until Ctrl-C. Otherwise, and with -o json,
+they are printed once.`,
+		Example: `  flotilla top
+  flotilla top --node n2 --sort memory`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			switch {
+			case !slices.Contains(top.Orders(), o.order):
+				return usagef("--sort %q: want bytes, requests, waiting or memory", o.order)
+			case o.interval < top.IntervalMin || o.interval > top.IntervalMax:
+				return usagef("--interval %v: want %v to %v", o.interval, top.IntervalMin, top.IntervalMax)
+			case o.limit < 1 || o.limit > top.RowsMax:
+				return usagef("--limit %d: want 1 to %d", o.limit, top.RowsMax)
+			}
+			return o.run(c.Context(), g, c.OutOrStdout())
+		},
+	}
+	flags := command.Flags()
+	flags.StringVar((*string)(&o.order), "sort", string(top.ByBytes), "sort by this `FIGURE`: bytes, requests, waiting or memory")
+	flags.DurationVar(&o.interval, "interval", 2*time.Second, "observe the clients for this long")
+	flags.IntVar(&o.limit, "limit", 10, "show up to `N` rows in each list")
+	flags.StringVar(&o.node, "node", "", "observe only this `NODE`")
+	g.addOutputFlag(command)
+	return command
+}
+
+func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
+	nodes, err := o.nodes(ctx, g)
+	if err != nil {
+		return err
+	}
+	conns, err := newClusterNodes(g)
+	if err != nil {
+		return err
+	}
+	defer conns.close()
+	for {
+		result, err := o.sample(ctx, conns, nodes)
+		switch {
+		case ctx.Err() != nil && isTerminal(out):
+			return nil
+		case err != nil:
+			return err
+		case g.output == "json":
+			return writeJSON(out, result)
+		case !isTerminal(out):
+			return printTop(out, result, o.limit)
+		}
+		var screen bytes.Buffer
+		if err := printTop(&screen, result, o.limit); err != nil {
+			return err
+		}
+		if _, err := fmt.Fprint(out, clearScreen, noWrap, &screen, wrap); err != nil {
+			return err
+		}
+	}
+}
+
+// nodes returns the nodes to observe. Listing all of them needs no quorum.
+func (o topOptions) nodes(ctx context.Context, g *globals) ([]*flotillav1.Node, error) {
+	if o.node != "" {
+		n, err := nodeOf(ctx, g, o.node)
+		return []*flotillav1.Node{n}, err
+	}
+	m, err := ask(ctx, g, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{})
+	return m.GetNodes(), err
+}
+
+// sample observes the nodes at the same time. It fails only if none of them answers.
+func (o topOptions) sample(ctx context.Context, conns *clusterNodes, nodes []*flotillav1.Node) (topJSON, error) {
+	samples, errs := make([]*flotillav1.ClientSample, len(nodes)), make([]error, len(nodes))
+	var calls sync.WaitGroup
+	for i, n := range nodes {
+		calls.Go(func() { samples[i], errs[i] = o.sampleNode(ctx, conns, n) })
+	}
+	calls.Wait()
+	if len(errs) > 0 && !slices.Contains(errs, nil) {
+		return topJSON{}, errs[0]
+	}
+	result := topJSON{IntervalMs: o.interval.Milliseconds(), Errors: []string{}}
+	var users, clients []*flotillav1.ClientUsage
+	for i, s := range samples {
+		if errs[i] != nil {
+			result.Errors = append(result.Errors, errs[i].Error())
+			continue
+		}
+		users = append(users, s.Users...)
+		clients = append(clients, s.Clients...)
+		result.Nodes = append(result.Nodes, topNodeJSON{nodes[i].Name, s.MemoryLimitBytes, s.MemoryUsedBytes, s.MemoryFreeBytes, o.figures(s.Total)})
+	}
+	slices.SortStableFunc(result.Nodes, func(a, b topNodeJSON) int { return cmp.Compare(a.MemoryFreeBytes, b.MemoryFreeBytes) })
+	result.Users = report.Each(o.order.First(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
+		return topUserJSON{u.User, o.figures(u)}
+	})
+	result.Clients = report.Each(o.order.First(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
+		return topClientJSON{u.Host, u.Port, u.User, u.Name, o.figures(u)}
+	})
+	return result, nil
+}
+
+func (o topOptions) sampleNode(ctx context.Context, conns *clusterNodes, n *flotillav1.Node) (*flotillav1.ClientSample, error) {
+	ctx, cancel := context.WithTimeout(ctx, o.interval+topAnswerTime)
+	defer cancel()
+	conn, err := conns.Conn(n.Addr)
+	if err != nil {
+		return nil, err
+	}
+	sample, err := flotillav1.NewClientsClient(conn).SampleClients(ctx, &flotillav1.SampleClientsRequest{IntervalMs: uint32(o.interval.Milliseconds())})
+	switch status.Code(err) {
+	case codes.OK:
+		return sample, nil
+	case codes.Unimplemented:
+		return nil, fmt.Errorf("the version of %s does not support flotilla top", n.Name)
+	case codes.Unavailable, codes.DeadlineExceeded:
+		return nil, fmt.Errorf("%s does not answer at %s", n.Name, n.Addr)
+	}
+	return nil, fmt.Errorf("%s: %s", n.Name, status.Convert(err).Message())
+}
+
+func (o topOptions) figures(u *flotillav1.ClientUsage) topFigures {
+	seconds := o.interval.Seconds()
+	return topFigures{
+		Connections:       u.GetConnections(),
+		RequestsPerS:      float64(u.GetRequests()) / seconds,
+		ReceivedBytesPerS: uint64(float64(u.GetReceivedBytes()) / seconds),
+		SentBytesPerS:     uint64(float64(u.GetSentBytes()) / seconds),
+		HeldBytes:         uint64(max(u.GetHeldBytes(), 0)),
+		Waiting:           u.GetWaiting(),
+		WaitedMs:          u.GetWaitedUs() / 1000,
+		Refused:           u.GetRefusals(),
+	}
+}

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+type topJSON struct {
+	IntervalMs int64 `json:"interval_ms"`
+	// Nodes begins with the node that has the least free memory.
+	Nodes   []topNodeJSON   `json:"nodes"`
+	Users   []topUserJSON   `json:"users"`
+	Clients []topClientJSON `json:"clients"`
+	// Errors names the nodes that were not observed.
+	Errors []string `json:"errors"`
+}
+
+type topNodeJSON struct {
+	Name             string `json:"name"`
+	MemoryLimitBytes int64  `json:"memory_limit_bytes"`
+	MemoryUsedBytes  int64  `json:"memory_used_bytes"`
+	MemoryFreeBytes  int64  `json:"memory_free_bytes"`
+	topFigures
+}
+
+type topUserJSON struct {
+	User string `json:"user"`
+	topFigures
+}
+
+type topClientJSON struct {
+	Host string `json:"host"`
+	Port string `json:"port"`
+	User string `json:"user"`
+	Name string `json:"name"`
+	topFigures
+}
+
+// topFigures are the columns that all lists of flotilla top have.
+type topFigures struct {
+	Connections       int64   `json:"connections"`
+	RequestsPerS      float64 `json:"requests_per_s"`
+	ReceivedBytesPerS uint64  `json:"received_bytes_per_s"`
+	SentBytesPerS     uint64  `json:"sent_bytes_per_s"`
+	HeldBytes         uint64  `json:"held_bytes"`
+	Waiting           int64   `json:"waiting"`
+	WaitedMs          int64   `json:"waited_ms"`
+	Refused           int64   `json:"refused"`
+}
+
+func newTopTable(out io.Writer, columns ...string) *table {
+	return newTable(out, append(columns, "conns", "requests/s", "in/s", "out/s", "held", "waiting", "waited", "refused")...)
+}
+
+// addRow adds a row in which the figures follow the given cells.
+func (f topFigures) addRow(t *table, cells ...any) {
+	t.row(append(cells, f.Connections, fmt.Sprintf("%.1f", f.RequestsPerS), sizeCell(f.ReceivedBytesPerS), sizeCell(f.SentBytesPerS),
+		sizeCell(f.HeldBytes), f.Waiting, time.Duration(f.WaitedMs)*time.Millisecond, f.Refused)...)
+}
+
+func printTop(out io.Writer, result topJSON, limit int) error {
+	t := newTopTable(out, "node", "memory", "heap", "free")
+	for _, n := range result.Nodes[:min(limit, len(result.Nodes))] {
+		n.addRow(t, n.Name, sizeCell(uint64(n.MemoryLimitBytes)), sizeCell(uint64(n.MemoryUsedBytes)), sizeCell(uint64(n.MemoryFreeBytes)))
+	}
+	if err := t.flush(); err != nil {
+		return err
+	}
+	if more := len(result.Nodes) - limit; more > 0 {
+		fmt.Fprintf(out, "and %d with more free memory\n", more)
+	}
+	for _, problem := range result.Errors {
+		fmt.Fprintln(out, "Not observed:", report.Shown(problem))
+	}
+
+	fmt.Fprintln(out)
+	t = newTopTable(out, "user")
+	for _, u := range result.Users {
+		u.addRow(t, cmp.Or(u.User, "-"))
+	}
+	if err := t.flush(); err != nil {
+		return err
+	}
+
+	fmt.Fprintln(out)
+	t = newTopTable(out, "host", "port", "user", "name")
+	for _, c := range result.Clients {
+		c.addRow(t, cmp.Or(c.Host, "(others)"), c.Port, cmp.Or(c.User, "-"), cmp.Or(c.Name, "-"))
+	}
+	return t.flush()
+}

@@ -1,0 +1,262 @@
+package admit
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const mib = 1 << 20
+
+// testNode is a gate with 1,000 MiB and a heap that the test sets. So its ceiling is 600 MiB.
+type testNode struct {
+	*Gate
+	t             *testing.T
+	live, garbage atomic.Int64
+}
+
+func (n *testNode) Bytes() int { return int(n.live.Load()+n.garbage.Load()) * mib }
+
+func (n *testNode) Collect() { n.garbage.Store(0) }
+
+func withNode(t *testing.T, f func(*testing.T, *testNode)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &testNode{t: t}
+		n.Gate = New(Options{Budget: Budget{Bytes: 1000 * mib}, Heap: n, Cores: 1})
+		defer n.Close()
+		f(t, n)
+	})
+}
+
+func (n *testNode) connect(user string) (o *Owner) {
+	o = n.Connect(Redis, "host:1", func() { o.Close() })
+	o.SetUser(user)
+	return o
+}
+
+// asked is a call of Take in the background.
+type asked struct {
+	done    atomic.Bool
+	promise *Promise
+	err     error
+}
+
+func (n *testNode) ask(o *Owner, bytes int) *asked {
+	a := new(asked)
+	go func() {
+		a.promise, a.err = o.Take(n.t.Context(), bytes)
+		a.done.Store(true)
+	}()
+	synctest.Wait()
+	return a
+}
+
+func (a *asked) granted() bool {
+	synctest.Wait()
+	return a.done.Load() && a.err == nil
+}
+
+func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		n.live.Store(100)
+		n.garbage.Store(450)
+		first, second := n.ask(n.connect(""), 300*mib), n.ask(n.connect(""), 300*mib)
+		time.Sleep(time.Minute)
+		if !first.granted() || second.granted() {
+			t.Fatalf("granted: %v and %v, want only the first", first.granted(), second.granted())
+		}
+		if o := n.connect(""); o.Fits(mib) || !o.Fits(Small) {
+			t.Error("while others wait, a modest reply must fit, and a large one must not")
+		}
+		if !first.promise.Grow(200*mib) || first.promise.Grow(mib) {
+			t.Error("a promise must grow exactly to the ceiling")
+		}
+		first.promise.End()
+		first.promise.End()
+		if !second.granted() || n.Stats().Promised != 300*mib {
+			t.Errorf("after the first has ended: %+v", n.Stats())
+		}
+	})
+}
+
+func TestAWaitEndsWithItsDeadlineOrConnection(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		n.ask(n.connect(""), 600*mib)
+		o := n.connect("")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := o.Take(ctx, mib); !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("at the deadline: %v", err)
+		}
+		a := n.ask(o, mib)
+		o.Close()
+		if a.granted() || !errors.Is(a.err, ErrBusy) || !n.ByTag(o.Tag()).Gone() {
+			t.Errorf("after the connection has closed: %v", a.err)
+		}
+		if s := n.Stats(); s.MemoryWaiters != 0 || s.Promised != 600*mib || s.Refusals != 2 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		n.live.Store(100)
+		o := n.connect("")
+		if _, err := o.Take(t.Context(), 900*mib); !errors.Is(err, ErrTooLarge) {
+			t.Errorf("more than the node has: %v", err)
+		}
+		other, huge := n.ask(n.connect(""), 10*mib), n.ask(o, 700*mib)
+		time.Sleep(time.Minute)
+		if huge.granted() {
+			t.Fatal("it runs beside other large work")
+		}
+		other.promise.End()
+		time.Sleep(time.Second)
+		if !huge.granted() {
+			t.Fatal("it does not run alone")
+		}
+		huge.promise.End()
+		n.live.Store(500)
+		if _, err := o.Take(t.Context(), 700*mib); !errors.Is(err, ErrBusy) {
+			t.Errorf("with a heap that does not shrink: %v", err)
+		}
+	})
+}
+
+func TestTheSmallestNodeLimitsRequests(t *testing.T) {
+	g := New(Options{Budget: Budget{Bytes: 1000 * mib}, SmallestPeer: func() int { return 200 * mib }})
+	o := g.Connect(GRPC, "host:1", nil)
+	if small, large := o.CheckRequest(10*mib), o.CheckRequest(60*mib); small != nil || !errors.Is(large, ErrTooLarge) {
+		t.Errorf("10 MiB: %v; 60 MiB: %v", small, large)
+	}
+}
+
+func TestOnlyAStalledClientIsDisconnected(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		stalled, slow, idle := n.connect(""), n.connect(""), n.connect("")
+		stalled.AddPending(300 * mib)
+		slow.AddPending(310 * mib)
+		n.live.Store(610)
+		time.Sleep(time.Minute)
+		if stalled.Gone() {
+			t.Fatal("it was disconnected although nobody waited")
+		}
+		a := n.ask(n.connect(""), 10*mib)
+		for range 10 {
+			time.Sleep(time.Second)
+			slow.CountSent(mib)
+		}
+		if !stalled.Gone() || slow.Gone() || idle.Gone() || a.granted() {
+			t.Fatalf("gone: stalled %v, slow %v, idle %v; granted: %v", stalled.Gone(), slow.Gone(), idle.Gone(), a.granted())
+		}
+		n.live.Store(310)
+		time.Sleep(time.Second)
+		if !a.granted() {
+			t.Error("the freed memory was not granted")
+		}
+	})
+}
+
+func TestTheQueueIsFair(t *testing.T) {
+	var q queue
+	push := func(user userID, f *flow, cost int) *waiter {
+		w := newWaiter(nil, cost)
+		q.push(w, user, f)
+		return w
+	}
+	// ahead serves the queue up to w, and calls each after every other waiter.
+	ahead := func(w *waiter, each func()) (n int) {
+		for ; q.head() != w && n < 1000; n++ {
+			q.serve(q.head())
+			each()
+		}
+		return n
+	}
+	for name, c := range map[string]struct {
+		oneConnection  bool
+		user           userID
+		cost, aheadMax int
+	}{
+		"another user passes many connections":  {false, 2, 100, 1},
+		"another connection passes a pipeline":  {true, 1, 100, 2},
+		"a small request passes large ones":     {false, 1, 10, 0},
+		"a large request is not passed forever": {false, 1, 300, 400},
+	} {
+		q = queue{}
+		f := new(flow)
+		crowd := func() {
+			if !c.oneConnection {
+				f = new(flow)
+			}
+			push(1, f, 100)
+		}
+		for range 100 {
+			crowd()
+		}
+		q.serve(q.head())
+		if n := ahead(push(c.user, new(flow), c.cost), crowd); n > c.aheadMax {
+			t.Errorf("%s: %d went first, want at most %d", name, n, c.aheadMax)
+		}
+	}
+}
+
+func TestProcessorsGoToThoseWhoUsedLeast(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		order := make(chan string, 8)
+		read := func(name string, o *Owner, takes time.Duration) {
+			go func() {
+				end, err := o.Turn(t.Context())
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				order <- name
+				time.Sleep(takes)
+				end()
+			}()
+			synctest.Wait()
+		}
+		batch, web := n.connect("batch"), n.connect("web")
+		for range 2 {
+			read("batch", batch, time.Second)
+		}
+		for range 3 {
+			read("web", web, time.Millisecond)
+		}
+		time.Sleep(time.Minute)
+		if got := []string{<-order, <-order, <-order, <-order, <-order}; !slices.Equal(got, []string{"batch", "web", "web", "web", "batch"}) {
+			t.Errorf("they ran in the order %v", got)
+		}
+	})
+}
+
+func TestWatchesLeaveRoomForOthers(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		var crowd []*Owner
+		for i := range 20 {
+			o, held := n.connect("greedy"), 0
+			for held < 1000 && o.Reserve(mib) == nil {
+				held++
+			}
+			if i == 0 && held != 125 {
+				t.Errorf("one connection got %d MiB, want half of 250", held)
+			}
+			crowd = append(crowd, o)
+		}
+		if err := errors.Join(n.connect("other").Reserve(5*mib), n.connect("greedy").ReserveConnection(5*mib)); err != nil {
+			t.Error(err)
+		}
+		for _, o := range crowd {
+			o.Close()
+			o.Release(mib)
+		}
+		if s := n.Stats(); s.Standing != 10*mib {
+			t.Errorf("after the crowd: %+v", s)
+		}
+	})
+}

@@ -1,0 +1,84 @@
+package top
+
+import (
+	"cmp"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// Order is a figure by which clients are ranked.
+type Order string
+
+// The orders of a ranking.
+const (
+	ByBytes    Order = "bytes"
+	ByRequests Order = "requests"
+	ByWaiting  Order = "waiting"
+	ByMemory   Order = "memory"
+)
+
+// Orders lists all orders.
+func Orders() []Order { return []Order{ByBytes, ByRequests, ByWaiting, ByMemory} }
+
+// compare puts the client with the higher figure first.
+func (o Order) compare(a, b *flotillav1.ClientUsage) int {
+	switch o {
+	case ByRequests:
+		return cmp.Compare(b.Requests, a.Requests)
+	case ByWaiting:
+		return cmp.Or(cmp.Compare(b.Waiting, a.Waiting), cmp.Compare(b.WaitedUs, a.WaitedUs), cmp.Compare(b.Refusals, a.Refusals))
+	case ByMemory:
+		return cmp.Compare(b.HeldBytes, a.HeldBytes)
+	}
+	return cmp.Compare(b.ReceivedBytes+b.SentBytes, a.ReceivedBytes+a.SentBytes)
+}
+
+// First sorts usages, and returns up to n of them.
+func (o Order) First(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
+	slices.SortFunc(usages, func(a, b *flotillav1.ClientUsage) int {
+		return cmp.Or(o.compare(a, b), ByBytes.compare(a, b), ByMemory.compare(a, b),
+			cmp.Compare(a.User, b.User), cmp.Compare(a.Host, b.Host), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Name, b.Name))
+	})
+	return usages[:min(n, len(usages))]
+}
+
+// leaders returns n usages for each order. They include the first n in every order.
+func leaders(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
+	kept := 0
+	for _, order := range Orders() {
+		kept += len(order.First(usages[kept:], n))
+	}
+	return usages[:kept]
+}
+
+type identity struct{ user, port, host, name string }
+
+// Sum adds up the usages that have the same user, port, host and name.
+func Sum(usages []*flotillav1.ClientUsage) []*flotillav1.ClientUsage {
+	return sumBy(usages, func(u *flotillav1.ClientUsage) identity { return identity{u.User, u.Port, u.Host, u.Name} })
+}
+
+func sumBy(usages []*flotillav1.ClientUsage, identify func(*flotillav1.ClientUsage) identity) (sums []*flotillav1.ClientUsage) {
+	index := make(map[identity]*flotillav1.ClientUsage)
+	for _, u := range usages {
+		id := identify(u)
+		if index[id] == nil {
+			index[id] = &flotillav1.ClientUsage{User: id.user, Port: id.port, Host: id.host, Name: id.name}
+			sums = append(sums, index[id])
+		}
+		add(index[id], u)
+	}
+	return sums
+}
+
+func add(sum, u *flotillav1.ClientUsage) {
+	sum.Requests += u.Requests
+	sum.Refusals += u.Refusals
+	sum.ReceivedBytes += u.ReceivedBytes
+	sum.SentBytes += u.SentBytes
+	sum.WaitedUs += u.WaitedUs
+	sum.Connections += u.Connections
+	sum.Waiting += u.Waiting
+	sum.HeldBytes += u.HeldBytes
+}

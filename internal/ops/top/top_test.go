@@ -1,0 +1,46 @@
+package top
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+func TestASampleKeepsTheLeadersOfEachOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const crowd = 5 * RowsMax
+		gate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1 << 30}})
+		chatty := gate.Connect(admit.Redis, "chatty:1", nil)
+		chatty.SetName("\xff")
+		chatty.CountRequests(1000) // These came before the sample.
+		time.AfterFunc(time.Millisecond, func() {
+			chatty.CountRequests(7)
+			for i := range crowd {
+				o := gate.Connect(admit.GRPC, fmt.Sprintf("host%d:1", i), nil)
+				o.SetUser("batch")
+				o.CountSent(10)
+				o.Close()
+			}
+		})
+		s, err := NewServer(gate).SampleClients(t.Context(), &flotillav1.SampleClientsRequest{IntervalMs: 1000})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := proto.Marshal(s); err != nil || len(s.Clients) >= crowd {
+			t.Errorf("%d clients: %v", len(s.Clients), err)
+		}
+		if first := ByRequests.First(s.Clients, 1)[0]; first.Host != "chatty" || first.Requests != 7 {
+			t.Errorf("the most requests: %v", first)
+		}
+		twoNodes := Sum(append(s.Users, s.Users...))
+		if first := ByBytes.First(twoNodes, 1)[0]; first.User != "batch" || first.SentBytes != 2*10*crowd || first.Connections != 0 {
+			t.Errorf("the most bytes: %v", first)
+		}
+	})
+}

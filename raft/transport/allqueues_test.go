@@ -1,0 +1,37 @@
+package transport
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestQueuesShareOneLimit(t *testing.T) {
+	all := &allQueues{bytesMax: 16 << 20}
+	fill := func(q *queue, messages, bytes int) (dropped int) {
+		m := raft.Message{Body: &raft.AppendEntries{Entries: []raft.Entry{{Data: make([]byte, bytes)}}}}
+		for range messages {
+			dropped += q.push(m)
+		}
+		return dropped
+	}
+	stalled := queue{messagesMax: 100, bytesMax: 32 << 20, all: all}
+	healthy := stalled
+	fill(&stalled, 30, 1e6)
+	if dropped := fill(&healthy, 6, 1e6); dropped > 0 {
+		t.Errorf("a queue within its share dropped %d messages", dropped)
+	}
+	fill(&stalled, 1, 1e6)
+	if stalled.count != 10 {
+		t.Errorf("the longer queue has %d messages, want 10", stalled.count)
+	}
+	fill(&stalled, 1, 20e6)
+	if stalled.count != 1 {
+		t.Errorf("a message beyond the limit left %d in the queue, want 1", stalled.count)
+	}
+	stalled.clear()
+	healthy.take(nil, 1<<30, 100)
+	if all.bytes.Load() != 0 || all.count.Load() != 0 {
+		t.Errorf("empty queues count as %d with %d bytes", all.count.Load(), all.bytes.Load())
+	}
+}

@@ -1,0 +1,49 @@
+package main
+
+// admitMutants returns bugs in the admission that all ports share.
+func admitMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "admit-ignores-promises",
+			breaks:  "open promises count against free memory",
+			changes: in("internal/base/admit/memory.go", " - g.memory.promised\n", "\n"),
+			killers: by("./internal/base/admit", "TestWorkWaitsForPromisesAndTheHeap"),
+		},
+		{
+			name:    "admit-passes-queue",
+			breaks:  "large work does not pass those who wait",
+			changes: in("internal/base/admit/memory.go", "g.memory.queue.length == 0 && bytes <= g.free()", "bytes <= g.free()"),
+			killers: by("./internal/base/admit", "TestWorkWaitsForPromisesAndTheHeap"),
+		},
+		{
+			name:    "admit-huge-not-alone",
+			breaks:  "a request beyond the ceiling runs alone",
+			changes: in("internal/base/admit/relief.go", " && g.memory.promised == g.memory.modest", ""),
+			killers: by("./internal/base/admit", "TestAHugeRequestRunsAloneOrIsRefused"),
+		},
+		{
+			name:    "admit-evicts-slow",
+			breaks:  "a client that still reads is not disconnected",
+			changes: in("internal/base/admit/relief.go", " || transferred-last.bytes >= Small", ""),
+			killers: by("./internal/base/admit", "TestOnlyAStalledClientIsDisconnected"),
+		},
+		{
+			name:    "admit-users-unfair",
+			breaks:  "users take turns",
+			changes: in("internal/base/admit/queue.go", "u.served += int64(cost)", ""),
+			killers: by("./internal/base/admit", "TestTheQueueIsFair"),
+		},
+		{
+			name:    "admit-large-starves",
+			breaks:  "small requests cannot starve a large one",
+			changes: in("internal/base/admit/queue.go", "u.clock += int64(cost / max(u.flows, 1))", ""),
+			killers: by("./internal/base/admit", "TestTheQueueIsFair"),
+		},
+		{
+			name:    "admit-watches-take-all",
+			breaks:  "one connection cannot have all memory for watches",
+			changes: in("internal/base/admit/standing.go", "o.reserved+bytes <= left && ", ""),
+			killers: by("./internal/base/admit", "TestWatchesLeaveRoomForOthers"),
+		},
+	}
+}
