@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 const mib = 1 << 20
@@ -24,7 +26,7 @@ func (n *testNode) Bytes() int { return int(n.live.Load()+n.garbage.Load()) * mi
 func (n *testNode) Collect() { n.garbage.Store(0) }
 
 func withNode(t *testing.T, f func(*testing.T, *testNode)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := &testNode{t: t}
 		n.Gate = New(Options{Budget: Budget{Bytes: 1000 * mib}, Heap: n, Cores: 1})
 		defer n.Close()

@@ -3,17 +3,17 @@ package top
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 func TestASampleKeepsTheLeadersOfEachOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const crowd = 5 * RowsMax
 		gate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1 << 30}})
 		chatty := gate.Connect(admit.Redis, "chatty:1", nil)
