@@ -4,20 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 
-	"google.golang.org/grpc"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
-	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/resp"
 )
 
@@ -30,7 +28,7 @@ const (
 
 // servers are the node's servers: gRPC for nodes and clients, RESP and HTTP.
 type servers struct {
-	grpc   *grpc.Server
+	grpc   *admitrpc.Server
 	guard  *guard.Guard
 	health *healthService
 	client *client.Client // runs the commands of the Redis port
@@ -52,8 +50,7 @@ func (n *Node) startServers(each clients) error {
 	d := &n.servers
 	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, nodes: true, logger: n.logger}
 	d.guard = n.newGuard()
-	d.grpc = grpc.NewServer(slices.Concat(transport.ServerOptions(), n.security.serverOptions(), n.ctrl.ServerOptions(), d.guard.ServerOptions(),
-		callers.serverOptions(), d.calls.serverOptions())...)
+	d.grpc = n.newGRPCServer(callers)
 	d.health = newHealthService(n.serves)
 	n.transport.Register(d.grpc)
 	flotillav1.RegisterKVServer(d.grpc, n.kv)

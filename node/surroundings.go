@@ -54,7 +54,7 @@ func (s surroundings) connect(ctx context.Context, addr string) (net.Conn, error
 
 // dialOptions are those of the connections that gRPC would dial itself.
 func (s surroundings) dialOptions() []grpc.DialOption {
-	options := []grpc.DialOption{grpc.WithUserAgent(wire.NodeAgent)}
+	options := wire.NodeDialOptions()
 	if s.dial != nil {
 		options = append(options, grpc.WithContextDialer(s.dial))
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -77,12 +76,6 @@ func (s security) credentials() credentials.TransportCredentials {
 // handshakeTimeout limits handshakes at the gRPC and RESP ports. httpHeaderTimeout does so at the
 // HTTP port.
 const handshakeTimeout = 5 * time.Second
-
-// serverOptions returns the options for the gRPC server. With or without TLS, a connection must
-// begin to speak HTTP/2 within handshakeTimeout.
-func (s security) serverOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.Creds(s.credentials()), grpc.ConnectionTimeout(handshakeTimeout)}
-}
 
 // respListener adds TLS to the RESP port, if there is any.
 func (s security) respListener(inner net.Listener, password string) net.Listener {

@@ -39,7 +39,7 @@ func (d dialFunc) options() []grpc.DialOption {
 func (g *globals) connect(ctx context.Context, server string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
 	options := append(wire.DialOptions(), g.dial.options()...)
 	if g.rescue {
-		options = append(options, grpc.WithUserAgent(wire.NodeAgent))
+		options = append(options, wire.NodeDialOptions()...)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+server, append(options,
 		grpc.WithTransportCredentials(creds),

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -123,10 +124,9 @@ func (l *line) hangUpIfUseless(now, silentSince time.Time, quietMax time.Duratio
 }
 
 func (t *Transport) newConn(addr string, dial dialFunc, more ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr, append(append(wire.DialOptions(), more...),
+	return grpc.NewClient("passthrough:///"+addr, append(slices.Concat(wire.DialOptions(), wire.NodeDialOptions(), more),
 		grpc.WithTransportCredentials(t.opts.Credentials),
 		grpc.WithContextDialer(dial),
-		grpc.WithUserAgent(wire.NodeAgent),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: grpcbackoff.Config{
 				BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax,

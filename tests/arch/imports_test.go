@@ -69,6 +69,7 @@ var arrows = map[string][]string{
 	"internal/keys/follow":         {"internal/base/tick"},
 	"internal/base/tick":           {},
 	"internal/base/frame":          nil,
+	"internal/base/admit/admitrpc": {"internal/base/admit", "internal/base/wire"},
 	"internal/base/wire":           {"internal/base/frame", "api/flotilla/v1"},
 	"internal/base/protocol":       {},
 	"internal/redis/pubsub":        {"api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick", "internal/base/wire"},

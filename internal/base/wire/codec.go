@@ -11,23 +11,27 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// codec produces the same bytes as protobuf's own codec. It encodes and decodes frequent
+// Codec produces the same bytes as protobuf's own codec. It encodes and decodes frequent
 // messages without reflection.
 //
 // A decoded message shares the memory that it was received in, which saves several allocations
 // for each request of a batch. Answers of the KV service are copied, because callers may keep a
 // value for a long time.
-type codec struct {
+type Codec struct {
 	standard encoding.CodecV2
-	guard    *guard // of a server, otherwise nil
+	// partsBytesMax limits the memory of the parts of a message. It is zero in the codec of a client.
+	partsBytesMax int
 }
 
-func newCodec() codec { return codec{standard: encoding.GetCodecV2("proto")} }
+func newCodec() Codec { return Codec{standard: encoding.GetCodecV2("proto")} }
 
-func newServerCodec() codec { return codec{standard: encoding.GetCodecV2("proto"), guard: new(guard)} }
+// NewServerCodec returns a codec that refuses a message whose parts would take more than partsBytesMax.
+func NewServerCodec(partsBytesMax int) Codec {
+	return Codec{standard: encoding.GetCodecV2("proto"), partsBytesMax: partsBytesMax}
+}
 
 // Name is the name of the standard codec, so that both can talk to each other.
-func (codec) Name() string { return "proto" }
+func (Codec) Name() string { return "proto" }
 
 type fastMarshaler interface {
 	SizeVT() int
@@ -47,7 +51,7 @@ type Encoded mem.BufferSlice
 func (e Encoded) Append(piece []byte) Encoded { return append(e, mem.SliceBuffer(piece)) }
 
 // Marshal encodes a message.
-func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 	if pieces, is := v.(Encoded); is {
 		return mem.BufferSlice(pieces), nil
 	}
@@ -129,7 +133,12 @@ func (b *Borrowed[M]) Free() {
 }
 
 // Unmarshal decodes a message into v and overwrites it.
-func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+func (c Codec) Unmarshal(data mem.BufferSlice, v any) error { return c.UnmarshalIf(data, v, nil) }
+
+// UnmarshalIf is Unmarshal for the request of a client. Before it decodes a large message, it tells allow how much
+// memory the parts will take. It returns the error of allow.
+func (c Codec) UnmarshalIf(data mem.BufferSlice, v any, allow func(partsBytes int) error) error {
+	g := guard{limit: c.partsBytesMax, allow: allow}
 	switch m := v.(type) {
 	case interface {
 		receive(data mem.BufferSlice) error
@@ -140,13 +149,13 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	case *flotillav1.Response:
 		return unmarshalCopying(data, m)
 	case fastUnmarshaler:
-		return c.guard.decode(data, v, func(b []byte) error {
+		return g.decode(data, v, func(b []byte) error {
 			m.Reset()
 			return m.UnmarshalVTUnsafe(b)
 		})
 	case proto.Message:
-		if c.guard.looksAt(data) {
-			return c.guard.decode(data, v, func(b []byte) error { return proto.Unmarshal(b, m) })
+		if g.looksAt(data) {
+			return g.decode(data, v, func(b []byte) error { return proto.Unmarshal(b, m) })
 		}
 	}
 	return c.standard.Unmarshal(data, v)

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"fmt"
-	"sync"
 
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -13,34 +12,42 @@ import (
 // An empty message takes two bytes on the wire, and up to some hundred in memory. So a limit on the size of what a
 // server receives does not protect it. It estimates what the parts of a large message will take before it decodes them.
 const (
-	guardedBytesMin = 256 << 10 // a smaller message is decoded without a look
-	heavyBytes      = 16 << 20  // messages whose parts take more are decoded one at a time
-	partsBytesMax   = 512 << 20 // beyond this a message is refused; there is room for the largest transaction of a node
-	nestingMax      = 32
+	// guardedBytesMin is the smallest message that is estimated, and clientBytesMin the same for a client's request.
+	guardedBytesMin = 256 << 10
+	clientBytesMin  = 64 << 10
+	// PartsBytesMax is the limit at a node's gRPC port. It has room for the largest transaction.
+	PartsBytesMax = 512 << 20
+	nestingMax    = 32
 )
 
-// guard protects the memory of a server from messages with very many parts.
+// guard protects the memory of a server from messages with very many parts. The zero value checks nothing.
 type guard struct {
-	heavy sync.Mutex // is held while a heavy message is decoded
+	limit int
+	// allow is nil unless the message is from a client.
+	allow func(partsBytes int) error
 }
 
-// looksAt reports whether the guard checks a message. g may be nil.
-func (g *guard) looksAt(data mem.BufferSlice) bool { return g != nil && data.Len() >= guardedBytesMin }
+// looksAt reports whether the guard checks a message.
+func (g guard) looksAt(data mem.BufferSlice) bool {
+	if g.allow != nil {
+		return data.Len() >= clientBytesMin
+	}
+	return g.limit > 0 && data.Len() >= guardedBytesMin
+}
 
 // decode calls unmarshal with a copy of data, unless the parts of the message would take too much memory.
-func (g *guard) decode(data mem.BufferSlice, into any, unmarshal func([]byte) error) error {
+func (g guard) decode(data mem.BufferSlice, into any, unmarshal func([]byte) error) error {
 	b := data.Materialize()
 	m, is := into.(proto.Message)
 	if !is || !g.looksAt(data) {
 		return unmarshal(b)
 	}
-	bytes, err := PartsBytes(b, m, partsBytesMax)
+	bytes, err := PartsBytes(b, m, g.limit)
+	if err == nil && g.allow != nil {
+		err = g.allow(bytes)
+	}
 	if err != nil {
 		return err
-	}
-	if bytes > heavyBytes {
-		g.heavy.Lock()
-		defer g.heavy.Unlock()
 	}
 	return unmarshal(b)
 }

@@ -21,10 +21,10 @@ func TestAServerRefusesTooManyParts(t *testing.T) {
 	}
 	empty := &flotillav1.BatchRequest{Requests: []*flotillav1.Request{{}}}
 	got := new(flotillav1.BatchRequest)
-	if err := newServerCodec().Unmarshal(times(3_000_000, empty), got); err == nil || len(got.Requests) > 0 {
+	if err := NewServerCodec(PartsBytesMax).Unmarshal(times(3_000_000, empty), got); err == nil || len(got.Requests) > 0 {
 		t.Errorf("%d empty requests are decoded: %v", len(got.Requests), err)
 	}
-	if err := newServerCodec().Unmarshal(times(150_000, empty), got); err != nil || len(got.Requests) != 150_000 {
+	if err := NewServerCodec(PartsBytesMax).Unmarshal(times(150_000, empty), got); err != nil || len(got.Requests) != 150_000 {
 		t.Errorf("%d requests are decoded: %v", len(got.Requests), err)
 	}
 }
@@ -34,9 +34,9 @@ func TestTheLargestTransactionPassesTheGuard(t *testing.T) {
 	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
 	part := &flotillav1.TxnPart{Compares: []*flotillav1.Compare{{}}, Ops: []*flotillav1.Op{put}}
 	b, _ := part.MarshalVT()
-	left := partsBytesMax
+	left := PartsBytesMax
 	weigh(b, part.ProtoReflect().Descriptor(), nestingMax, &left)
-	if each := partsBytesMax - left; each*(2*limits.RequestOpsMax+1<<17) > partsBytesMax {
+	if each := PartsBytesMax - left; each*(2*limits.RequestOpsMax+1<<17) > PartsBytesMax {
 		t.Errorf("a key takes %d bytes", each)
 	}
 }

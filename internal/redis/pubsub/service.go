@@ -21,7 +21,7 @@ type service struct {
 }
 
 // Register adds the hub's services to a gRPC server.
-func (h *Hub) Register(server *grpc.Server) {
+func (h *Hub) Register(server grpc.ServiceRegistrar) {
 	flotillav1.RegisterPubSubServer(server, service{hub: h})
 	flotillav1.RegisterCursorsServer(server, cursorService{hub: h})
 	flotillav1.RegisterChannelsServer(server, channelService{hub: h})

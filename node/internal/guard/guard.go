@@ -60,6 +60,14 @@ func (g *Guard) ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream)}
 }
 
+// userNameBytesMax bounds what UserName returns of a name that a client has made up.
+const userNameBytesMax = 256
+
+// UserName returns the user that a call names. It checks no password.
+func (g *Guard) UserName(ctx context.Context) string {
+	return fmt.Sprintf("%.*s", userNameBytesMax, g.newCaller(ctx, "").userName())
+}
+
 // Allows reports whether the client of a call in progress could also call another method. It records no refusal.
 func (g *Guard) Allows(ctx context.Context, method string) bool {
 	c := g.newCaller(ctx, method)

@@ -1,0 +1,165 @@
+package admitrpc
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+const (
+	// unaryLength is added to the length of a call's only request. It stands for the stream and its goroutine.
+	unaryLength = 1 << 10
+	// urgentBytesMax is the largest request that Options.Urgent applies to.
+	urgentBytesMax = 1 << 10
+)
+
+// Call is the context of a client's call. It holds the memory of the latest request.
+type Call struct {
+	context.Context
+	conn *Conn
+	// single is true if the client sends only one request.
+	single bool
+	urgent bool
+	// header receives the prefix of a message. A local variable would be allocated for each message.
+	header  [5]byte
+	waiting atomic.Bool
+
+	// mu guards the following fields. A goroutine that receives may outlive the handler.
+	mu    sync.Mutex
+	held  grant
+	ended bool
+}
+
+// grant is the memory of a request: either a part of the connection's allowance, or a promise.
+type grant struct {
+	unasked int
+	promise *admit.Promise
+}
+
+func (c *Conn) endGrant(g grant) {
+	if g.unasked > 0 {
+		c.unasked.Add(-int64(g.unasked))
+	}
+	g.promise.End()
+}
+
+// BeginCall returns the call of a client, which must be ended, or nil for a call from a node. The server does this
+// itself for gRPC. Other calls need Conn.Peer in ctx.
+func BeginCall(ctx context.Context) (*Call, error) {
+	conn := connOf(ctx)
+	if conn == nil {
+		return nil, nil
+	}
+	conn.identified.Do(func() { conn.identify(ctx) })
+	if conn.fromNode || conn.refusal != nil {
+		return nil, conn.refusal
+	}
+	return &Call{Context: admit.WithOwner(ctx, conn.owner), conn: conn}, nil
+}
+
+type callKey struct{}
+
+// Value implements context.Context.
+func (c *Call) Value(key any) any {
+	if _, is := key.(callKey); is {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+func callOf(ctx context.Context) *Call {
+	c, _ := ctx.Value(callKey{}).(*Call)
+	return c
+}
+
+// Keep takes over the memory of the request that was received last. The caller must call end when the request is
+// answered, even if the call has ended by then. Further calls of end do nothing. Keep must precede the next RecvMsg.
+func Keep(ctx context.Context) (end func()) {
+	c := callOf(ctx)
+	if c == nil {
+		return func() {}
+	}
+	kept := c.swap(grant{})
+	var ended atomic.Bool
+	return func() {
+		if !ended.Swap(true) {
+			c.conn.endGrant(kept)
+		}
+	}
+}
+
+// Waiting reports whether a stream waits for admission, or is still receiving a request beyond the allowance.
+func Waiting(ctx context.Context) bool {
+	c := callOf(ctx)
+	return c != nil && c.waiting.Load()
+}
+
+// Admit waits for the memory of a request of the given length that has not been read. It releases what the call has
+// held before. asked is false if the request is within the connection's allowance.
+func (c *Call) Admit(length int) (asked bool, err error) {
+	c.Release()
+	if c.urgent && length <= urgentBytesMax {
+		return false, nil
+	}
+	buffered := c.conn.window
+	if c.single {
+		buffered = min(buffered, length)
+		length += unaryLength
+	}
+	if allowance := c.conn.owner.Allowance(); length <= allowance {
+		if c.conn.unasked.Add(int64(length)) <= int64(allowance) {
+			c.hold(grant{unasked: length})
+			return false, nil
+		}
+		c.conn.unasked.Add(-int64(length))
+	}
+	return true, c.ask(length, 0, buffered)
+}
+
+// ask replaces what the call holds by a promise for a request and its parts. buffered is how much of the request may
+// be in memory during the wait.
+func (c *Call) ask(length, parts, buffered int) error {
+	c.Release()
+	if err := c.conn.owner.CheckRequest(length); err != nil {
+		return Refusal(err)
+	}
+	c.waiting.Store(true)
+	promise, err := take(c, c.conn.owner, length*admit.RequestCopies+parts, buffered)
+	c.hold(grant{promise: promise})
+	return err
+}
+
+// grow adds bytes to the call's promise, if it has one and that takes no wait.
+func (c *Call) grow(bytes int) bool {
+	c.mu.Lock()
+	promise := c.held.promise
+	c.mu.Unlock()
+	return promise != nil && promise.Grow(bytes)
+}
+
+// Release gives back the memory of the latest request.
+func (c *Call) Release() { c.hold(grant{}) }
+
+// End releases the memory of the latest request, and at once that of any later one.
+func (c *Call) End() {
+	c.mu.Lock()
+	held := c.held
+	c.held = grant{}
+	c.ended = true
+	c.mu.Unlock()
+	c.conn.endGrant(held)
+}
+
+func (c *Call) hold(g grant) { c.conn.endGrant(c.swap(g)) }
+
+// swap stores g, and returns the grant that the call no longer holds.
+func (c *Call) swap(g grant) grant {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.ended {
+		c.held, g = g, c.held
+	}
+	return g
+}

@@ -1,0 +1,193 @@
+package admitrpc
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+const (
+	// connBytes is the heap and the stacks of an idle connection, without its read buffer.
+	connBytes = 24 << 10
+	// tlsBytes is what TLS adds to that.
+	tlsBytes = 16 << 10
+)
+
+// handshake replaces the server's handshake of some credentials.
+type handshake struct {
+	credentials.TransportCredentials
+	accept func(net.Conn) (*Conn, error)
+}
+
+// ServerHandshake implements credentials.TransportCredentials.
+func (h handshake) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	c, err := h.accept(raw)
+	if err != nil {
+		return nil, nil, err
+	}
+	return c, c.auth, nil
+}
+
+func alreadyAccepted(c net.Conn) (*Conn, error) { return c.(*Conn), nil }
+
+// accept admits the connection of a client, or passes that of a node to the other server.
+func (s *Server) accept(raw net.Conn) (*Conn, error) {
+	secured, auth, err := s.options.Credentials.ServerHandshake(raw)
+	if err != nil {
+		return nil, err
+	}
+	if s.options.MayBeNode == nil {
+		return s.Connect(secured, auth)
+	}
+	dialer, preface, err := wire.ReadPreface(secured)
+	if err != nil {
+		return nil, err
+	}
+	c := &Conn{Conn: secured, server: s, auth: auth, unread: preface, window: s.options.WindowBytes}
+	if !s.options.MayBeNode(dialer) {
+		return c, c.register()
+	}
+	c.window = wire.StreamWindowBytes
+	s.nodeConns.Give(c)
+	return nil, credentials.ErrConnDispatched
+}
+
+// Connect admits a client's connection after its handshake. The server does this itself for the connections that it
+// serves. The caller must close the result, or secured if there is an error.
+func (s *Server) Connect(secured net.Conn, auth credentials.AuthInfo) (*Conn, error) {
+	c := &Conn{Conn: secured, server: s, auth: auth, window: s.options.WindowBytes}
+	return c, c.register()
+}
+
+// Conn is a connection whose bytes are counted.
+type Conn struct {
+	net.Conn
+	server *Server
+	auth   credentials.AuthInfo
+	window int
+	// unread has the bytes that were read to select the server.
+	unread []byte
+
+	// registered is nil as long as the connection may belong to a node.
+	registered atomic.Pointer[admit.Owner]
+	closed     atomic.Bool
+
+	// The first call sets the following fields.
+	identified sync.Once
+	fromNode   bool
+	owner      *admit.Owner
+	refusal    error
+
+	// unasked is the part of the allowance that requests in progress use.
+	unasked atomic.Int64
+	// unsent is the size of the replies that the client has not read.
+	unsent atomic.Int64
+}
+
+// register gives the connection an owner, if the node has memory for it.
+func (c *Conn) register() error {
+	o := &c.server.options
+	bytes := connBytes + o.ReadBufferBytes
+	if info, _ := c.auth.(credentials.TLSInfo); info.State.HandshakeComplete {
+		bytes += tlsBytes
+	}
+	owner := o.Gate.Connect(o.Port, c.RemoteAddr().String(), c.disconnect)
+	if err := owner.ReserveConnection(bytes); err != nil {
+		owner.Close()
+		c.server.refusalLog.Do(func() { o.Logger.Warn("closing new connections of clients", "port", o.Port, "error", err) })
+		return Refusal(err)
+	}
+	c.registered.Store(owner)
+	if c.closed.Load() {
+		owner.Close()
+	}
+	return nil
+}
+
+// disconnect closes the connection without blocking. Closing a TLS connection may wait for a write.
+func (c *Conn) disconnect() { go c.Close() }
+
+// identify learns from the first call who has opened the connection.
+func (c *Conn) identify(ctx context.Context) {
+	o := &c.server.options
+	if o.MayBeNode != nil && wire.FromNode(ctx) {
+		c.fromNode = true
+		c.registered.Swap(nil).Close()
+		return
+	}
+	if c.registered.Load() == nil {
+		if c.refusal = c.register(); c.refusal != nil {
+			c.disconnect()
+			return
+		}
+	}
+	c.owner = c.registered.Load()
+	c.owner.SetUser(o.User(ctx))
+	if agent := metadata.ValueFromIncomingContext(ctx, "user-agent"); len(agent) > 0 {
+		c.owner.SetName(agent[0])
+	}
+}
+
+// Read implements net.Conn.
+func (c *Conn) Read(b []byte) (n int, err error) {
+	if len(c.unread) > 0 {
+		n = copy(b, c.unread)
+		c.unread = c.unread[n:]
+	} else {
+		n, err = c.Conn.Read(b)
+	}
+	c.registered.Load().CountReceived(n)
+	return n, err
+}
+
+// Write implements net.Conn. It writes in pieces, so that the gate can tell a slow client from a stalled one.
+func (c *Conn) Write(b []byte) (written int, err error) {
+	for piece := range slices.Chunk(b, admit.Small) {
+		n, err := c.Conn.Write(piece)
+		c.registered.Load().CountSent(n)
+		written += n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// Close implements net.Conn.
+func (c *Conn) Close() error {
+	c.closed.Store(true)
+	c.registered.Load().Close()
+	return c.Conn.Close()
+}
+
+// connAddr is a local address that leads back to its connection. gRPC gives calls no other cheap way there.
+type connAddr struct {
+	net.Addr
+	conn *Conn
+}
+
+// LocalAddr implements net.Conn.
+func (c *Conn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
+
+// Peer describes the client as gRPC does. A call that does not come through gRPC needs it in its context.
+func (c *Conn) Peer() *peer.Peer {
+	return &peer.Peer{Addr: c.RemoteAddr(), LocalAddr: c.LocalAddr(), AuthInfo: c.auth}
+}
+
+func connOf(ctx context.Context) *Conn {
+	from, known := peer.FromContext(ctx)
+	if !known {
+		return nil
+	}
+	addr, _ := from.LocalAddr.(connAddr)
+	return addr.conn
+}

@@ -1,0 +1,26 @@
+// Package admitrpc is a gRPC server whose clients ask package admit for memory.
+//
+// Each connection of a client is an [admit.Owner], which [admit.OwnerOf] returns in interceptors and handlers. Calls
+// from nodes have no owner. They never wait, and are never refused.
+//
+// # Requests
+//
+// The server reads the length of a message first. If the message exceeds what is left of the connection's allowance,
+// it waits for a promise before the body is read. The memory of a request is held
+//
+//   - in a unary call, until the reply is encoded;
+//   - in a stream of requests, until the next RecvMsg;
+//   - in a stream with a single request, until that is decoded.
+//
+// A handler can change the first two with [Keep]. A refusal has the code Unavailable or ResourceExhausted, and wraps
+// [admit.ErrBusy] or [admit.ErrTooLarge]. A stream can receive nothing after a refusal, but it can still send.
+//
+// A client can fill the window of a stream that waits. So clients get small windows, and a waiting call reserves its
+// window like a watch. Nodes need large windows. gRPC has one size for each server, so there are two servers, and the
+// first frame of a connection selects one; see [wire.ReadPreface].
+//
+// # Replies
+//
+// gRPC queues a reply of any size at once. The server counts it as pending until gRPC has written it, so that the gate
+// can disconnect a client that does not read. Handlers ask for the memory of replies themselves, with [Take].
+package admitrpc

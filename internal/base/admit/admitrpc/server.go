@@ -1,0 +1,177 @@
+package admitrpc
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// Options configure a Server. All but Gate, Urgent and MayBeNode are required.
+type Options struct {
+	Gate        *admit.Gate
+	Port        admit.Port
+	Credentials credentials.TransportCredentials
+	// MessageBytesMax limits a request, and PartsBytesMax the memory of its decoded parts.
+	MessageBytesMax, PartsBytesMax int
+	// WindowBytes is how much a client can send on a stream that is not read. It is at least 64 KiB.
+	WindowBytes int
+	// ReadBufferBytes is the size of the buffer that each connection of a client keeps.
+	ReadBufferBytes int
+	// User returns the user of a connection, given its first call.
+	User func(context.Context) string
+	// Urgent has the full names of the streaming methods whose small requests never wait.
+	Urgent []string
+	// MayBeNode reports whether a connection gets the windows of a node. It is nil if nodes do not use the port.
+	MayBeNode func(wire.Dialer) bool
+	Logger    *slog.Logger
+}
+
+// Server is a gRPC server with admission. Its methods behave like those of grpc.Server.
+type Server struct {
+	options Options
+	codec   wire.Codec
+
+	clients *grpc.Server
+	// nodes serves the connections that are given to nodeConns.
+	nodes     *grpc.Server
+	nodeConns *Branch
+
+	refusalLog rate.Sometimes
+}
+
+// NewServer returns a server. Interceptors in more must be chained ones, and run after the admission. The windows in
+// more apply to nodes.
+func NewServer(o Options, more ...grpc.ServerOption) *Server {
+	s := &Server{
+		options:    o,
+		codec:      wire.NewServerCodec(o.PartsBytesMax),
+		nodeConns:  NewBranch(context.Background(), new(net.TCPAddr)),
+		refusalLog: rate.Sometimes{Interval: time.Minute},
+	}
+	newServer := func(own ...grpc.ServerOption) *grpc.Server {
+		return grpc.NewServer(slices.Concat(more, own, []grpc.ServerOption{
+			grpc.StreamInterceptor(s.interceptStream),
+			grpc.ForceServerCodecV2(s.codec),
+			grpc.MaxRecvMsgSize(o.MessageBytesMax),
+		})...)
+	}
+	s.clients = newServer(
+		grpc.Creds(handshake{o.Credentials, s.accept}),
+		grpc.StaticStreamWindowSize(int32(o.WindowBytes)),
+		grpc.ReadBufferSize(o.ReadBufferBytes))
+	s.nodes = newServer(grpc.Creds(handshake{o.Credentials, alreadyAccepted}), grpc.NumStreamWorkers(0))
+	return s
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (s *Server) RegisterService(description *grpc.ServiceDesc, service any) {
+	wrapped := *description
+	wrapped.Methods = slices.Clone(description.Methods)
+	for i, method := range wrapped.Methods {
+		wrapped.Methods[i].Handler = s.wrapUnary(method.Handler)
+	}
+	s.clients.RegisterService(&wrapped, service)
+	s.nodes.RegisterService(&wrapped, service)
+}
+
+// GetServiceInfo returns the registered services.
+func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo { return s.clients.GetServiceInfo() }
+
+// Serve accepts connections until the server stops or the listener fails. It may be called once.
+func (s *Server) Serve(listener net.Listener) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer s.nodeConns.Close()
+	running.Go(func() { _ = s.nodes.Serve(s.nodeConns) }) // A branch fails only when it is closed.
+	return s.clients.Serve(listener)
+}
+
+// Stop closes the listener and all connections.
+func (s *Server) Stop() {
+	s.clients.Stop()
+	s.nodes.Stop()
+}
+
+// GracefulStop closes the listener, and waits for the calls in progress.
+func (s *Server) GracefulStop() {
+	s.clients.GracefulStop()
+	s.nodes.GracefulStop()
+}
+
+// wrapUnary adds admission to a handler. An interceptor cannot do that, because it runs after the request is read.
+func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
+	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		call, err := BeginCall(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if call == nil {
+			return handle(service, ctx, decode, intercept)
+		}
+		defer call.End()
+		call.conn.owner.CountRequests(1)
+		call.single = true
+		reply, err := handle(service, call, func(m any) error { return call.receive(m, decode) }, intercept)
+		if err != nil {
+			return nil, err
+		}
+		return call.conn.encode(reply)
+	}
+}
+
+func (s *Server) interceptStream(service any, inner grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	call, err := BeginCall(inner.Context())
+	if err != nil {
+		return err
+	}
+	if call == nil {
+		return handle(service, inner)
+	}
+	defer call.End()
+	call.single = !info.IsClientStream
+	call.urgent = slices.Contains(s.options.Urgent, info.FullMethod)
+	return handle(service, &stream{ServerStream: inner, call: call})
+}
+
+// stream is a streaming call of a client.
+type stream struct {
+	grpc.ServerStream
+	call *Call
+	// failure is the first error of RecvMsg, which may have left a message half read.
+	failure error
+}
+
+// Context implements grpc.ServerStream.
+func (s *stream) Context() context.Context { return s.call }
+
+// RecvMsg implements grpc.ServerStream.
+func (s *stream) RecvMsg(m any) error {
+	if s.failure != nil {
+		return s.failure
+	}
+	s.call.Release()
+	s.failure = s.call.receive(m, s.ServerStream.RecvMsg)
+	if s.failure != nil || s.call.single {
+		s.call.Release()
+	}
+	return s.failure
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s *stream) SendMsg(m any) error {
+	encoded, err := s.call.conn.encode(m)
+	if err != nil {
+		return err
+	}
+	return s.ServerStream.SendMsg(encoded)
+}

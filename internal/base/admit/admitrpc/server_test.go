@@ -1,0 +1,265 @@
+package admitrpc
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+func TestGRPCLetsUsReadTheLengthFirst(t *testing.T) {
+	withServer(t, func(w *world) {
+		w.heap.Store(fullHeap)
+		conn := w.dial()
+		ended := startCall(w.Context(), conn, request(large))
+		if sent := w.network.Sent(clientIP, serverIP); len(ended) > 0 || sent > 70<<10 {
+			w.Fatalf("the client has sent %d bytes to a full node: does gRPC's stream still implement transportStream?", sent)
+		}
+		w.must(<-startCall(w.Context(), conn, request(100)))
+		w.heap.Store(0)
+		w.must(<-ended)
+	})
+}
+
+func TestTheFallbackAsksAfterReading(t *testing.T) {
+	withServer(t, func(w *world) {
+		_, far := w.open(w.dial())
+		call, err := BeginCall(grpc.NewContextWithServerTransportStream(far.Context(), nil))
+		w.must(err)
+		defer call.End()
+		w.must(call.receive(request(large), func(any) error { return nil }))
+		if promised := w.gate.Stats().Promised; promised < admit.RequestCopies*large {
+			w.Errorf("%d bytes are promised", promised)
+		}
+	})
+}
+
+func TestRefusalsAreClearAndHaveNoEffect(t *testing.T) {
+	for _, test := range []struct {
+		bytes int
+		code  codes.Code
+		text  string
+	}{
+		{large, codes.Unavailable, "had no effect"},
+		{14 << 20, codes.ResourceExhausted, "--memory"},
+		{17 << 20, codes.ResourceExhausted, "larger than max"},
+	} {
+		withServer(t, func(w *world) {
+			w.heap.Store(fullHeap)
+			ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+			defer cancel()
+			err := <-startCall(ctx, w.dial(), request(test.bytes))
+			if status.Code(err) != test.code || !strings.Contains(err.Error(), test.text) || w.handled.Load() > 0 {
+				w.Errorf("%d bytes: %v, after %d calls of the handler", test.bytes, err, w.handled.Load())
+			}
+		})
+	}
+}
+
+func TestAUnaryCallHasExactlyOneRequest(t *testing.T) {
+	withServer(t, func(w *world) {
+		for _, requests := range []int{0, 2} {
+			stream, err := w.dial().NewStream(w.Context(), &grpc.StreamDesc{ClientStreams: true}, flotillav1.KV_Do_FullMethodName)
+			w.must(err)
+			for range requests {
+				w.must(stream.SendMsg(request(1)))
+			}
+			w.must(stream.CloseSend())
+			if err := stream.RecvMsg(new(flotillav1.Response)); status.Code(err) != codes.Internal {
+				w.Errorf("%d requests: %v", requests, err)
+			}
+		}
+	})
+}
+
+func TestStreamsShareTheAllowance(t *testing.T) {
+	withServer(t, func(w *world) {
+		w.heap.Store(fullHeap)
+		conn := w.dial()
+		for _, waits := range []bool{false, true} {
+			near, far := w.open(conn)
+			w.must(near.Send(batch(admit.Small * 2 / 3)))
+			received := startReceiving(far)
+			if Waiting(far.Context()) != waits || (len(received) == 0) != waits {
+				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", Waiting(far.Context()), len(received), waits)
+			}
+		}
+	})
+}
+
+func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
+	for _, keeps := range []bool{false, true} {
+		withServer(t, func(w *world) {
+			near, far := w.open(w.dial())
+			w.must(near.Send(batch(large)))
+			w.must(<-startReceiving(far))
+			if w.gate.Stats().Promised < admit.RequestCopies*large || Waiting(far.Context()) {
+				w.Errorf("after a large message: %+v", w.gate.Stats())
+			}
+			if keeps {
+				defer Keep(far.Context())()
+			}
+			startReceiving(far)
+			if promised := w.gate.Stats().Promised; (promised > 0) != keeps {
+				w.Errorf("kept: %v, and %d bytes are promised", keeps, promised)
+			}
+		})
+	}
+}
+
+func TestWaitersAreBounded(t *testing.T) {
+	withServer(t, func(w *world) {
+		near, far := w.open(w.dial())
+		for admit.OwnerOf(far.Context()).Reserve(admit.Small) == nil {
+		}
+		w.heap.Store(fullHeap)
+		w.must(near.Send(batch(large)))
+		for range 2 {
+			if err := <-startReceiving(far); !errors.Is(err, errTooManyWaiters) {
+				w.Errorf("without room for its window: %v", err)
+			}
+		}
+	})
+}
+
+func TestARequestCountsAsWhatItBecomes(t *testing.T) {
+	//lint:ignore SA1019 The replacement would register gzip for the whole process.
+	gzipped := grpc.WithCompressor(grpc.NewGZIPCompressor())
+	for name, test := range map[string]struct {
+		option  grpc.DialOption
+		message *flotillav1.BatchRequest
+	}{
+		"gzip":  {gzipped, batch(large)},
+		"parts": {grpc.EmptyDialOption{}, &flotillav1.BatchRequest{Requests: slices.Repeat([]*flotillav1.Request{{}}, 40_000)}},
+	} {
+		withServer(t, func(w *world) {
+			near, far := w.open(w.dial(test.option))
+			other, _ := admit.OwnerOf(far.Context()).TryTake(w.gate.Stats().Free - large)
+			w.must(near.Send(test.message))
+			got := new(flotillav1.BatchRequest)
+			received := start(func() error { return far.RecvMsg(got) })
+			if len(received) > 0 {
+				w.Errorf("%s: the request has not waited", name)
+			}
+			other.End()
+			if err := <-received; err != nil || got.SizeVT() != test.message.SizeVT() {
+				w.Errorf("%s: %d bytes have arrived: %v", name, got.SizeVT(), err)
+			}
+		})
+	}
+}
+
+func TestAReplyIsUnsentUntilItIsRead(t *testing.T) {
+	withServer(t, func(w *world) {
+		near, far := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
+		w.must(far.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, large)}}}))
+		settle()
+		before := Unsent(far.Context())
+		_, err := near.Recv()
+		settle()
+		if after := Unsent(far.Context()); err != nil || before < large || after != 0 {
+			w.Errorf("%d bytes are unsent before, and %d after: %v", before, after, err)
+		}
+	})
+}
+
+func TestAReplyThatGRPCDropsIsNotUnsent(t *testing.T) {
+	c := new(Conn)
+	c.newEndMarker(large)
+	wait.For(t, "the reply is forgotten", func() bool {
+		runtime.GC()
+		return c.unsent.Load() == 0
+	})
+}
+
+func TestAStalledClientIsDisconnectedIfOthersWait(t *testing.T) {
+	for _, stalls := range []string{"reading", "sending"} {
+		withServer(t, func(w *world) {
+			near, far := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
+			_, other := w.open(w.dial())
+			if stalls == "reading" {
+				w.must(far.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, large)}}}))
+			} else {
+				w.must(near.Send(batch(large)))
+				settle()
+				w.network.Cut(clientIP, serverIP)
+				startReceiving(far)
+			}
+			time.Sleep(2 * admit.StallTime)
+			w.must(far.Context().Err())
+			w.heap.Store(fullHeap)
+			go Take(other.Context(), large)
+			time.Sleep(2 * admit.StallTime)
+			if far.Context().Err() == nil || other.Context().Err() != nil {
+				w.Errorf("the client that has stopped %s: %v; the other: %v", stalls, far.Context().Err(), other.Context().Err())
+			}
+		})
+	}
+}
+
+func TestOnlyNodesGetIntoAnExhaustedNode(t *testing.T) {
+	withServer(t, func(w *world) {
+		w.heap.Store(memory)
+		w.must(<-startCall(w.Context(), w.dial(wire.NodeDialOptions()...), request(large)))
+		likeANode := append(wire.NodeDialOptions(), grpc.WithUserAgent("a client"))
+		for _, conn := range []*grpc.ClientConn{w.dial(), w.dial(likeANode...)} {
+			if err := <-startCall(w.Context(), conn, request(1)); status.Code(err) != codes.Unavailable {
+				w.Errorf("a client: %v", err)
+			}
+		}
+	})
+}
+
+func TestOnlyClientsAreListed(t *testing.T) {
+	withServer(t, func(w *world) {
+		for _, options := range [][]grpc.DialOption{{grpc.WithUserAgent("billing")}, {grpc.WithUserAgent(wire.NodeAgent)}, wire.NodeDialOptions()} {
+			conn := w.dial(options...)
+			w.open(conn)
+			time.AfterFunc(time.Second, func() { startCall(w.Context(), conn, request(large)) })
+		}
+		clients, err := w.gate.Sample(w.Context(), time.Minute)
+		w.must(err)
+		usage := clients[admit.Client{Port: admit.GRPC, User: "ada", Host: clientIP, Name: "billing grpc-go/" + grpc.Version}]
+		if len(clients) != 1 || usage.Requests != 1 || usage.ReceivedBytes < large || usage.SentBytes < large {
+			w.Errorf("the clients are %+v", clients)
+		}
+	})
+}
+
+func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
+	const messages, bytes = 200, 64 << 10
+	measure := func(newServer func(*admit.Gate) anyServer) (took time.Duration) {
+		withServerOf(t, newServer, func(w *world) {
+			w.network.Delay(clientIP, serverIP, 50*time.Millisecond)
+			w.network.Delay(serverIP, clientIP, 50*time.Millisecond)
+			near, far := w.open(w.dial(wire.NodeDialOptions()...))
+			began := time.Now()
+			go func() {
+				for i := 0; i < messages && near.Send(batch(bytes)) == nil; i++ {
+				}
+			}()
+			for range messages {
+				w.must(far.RecvMsg(new(flotillav1.BatchRequest)))
+			}
+			took = time.Since(began)
+		})
+		return took
+	}
+	without, with := measure(newPlainServer), measure(newAdmittingServer)
+	t.Logf("%v without admission, %v with it", without, with)
+	if with > 2*without { // With the window of a client, each message or two would take a round trip.
+		t.Error("admission slows a node down")
+	}
+}

@@ -1,0 +1,66 @@
+package wire
+
+import (
+	"encoding/binary"
+	"io"
+	"slices"
+)
+
+// Dialer is the kind of program that has opened a connection. A server must choose its windows before the first call
+// names a user agent. So nodes identify themselves earlier, by the size of their own window.
+type Dialer int
+
+const (
+	// OtherDialer does not use this package.
+	OtherDialer Dialer = iota
+	// FlotillaDialer is a Go client, a command, or a node of a release before 0.5.0.
+	FlotillaDialer
+	// NodeDialer uses NodeDialOptions.
+	NodeDialer
+)
+
+// The beginning of an HTTP/2 connection; see RFC 9113, sections 3.4, 4.1 and 6.5.
+const (
+	prefaceText       = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+	frameHeaderBytes  = 9
+	settingBytes      = 6
+	initialWindowSize = 4
+	// settingsMax is how many settings ReadPreface looks at.
+	settingsMax = 16
+)
+
+// ReadPreface reads the first settings that a client sends. It returns the bytes that it has consumed.
+func ReadPreface(from io.Reader) (Dialer, []byte, error) {
+	head := make([]byte, len(prefaceText)+frameHeaderBytes)
+	text, header := head[:len(prefaceText)], head[len(prefaceText):]
+	if _, err := io.ReadFull(from, text); err != nil {
+		return OtherDialer, nil, err
+	}
+	if string(text) != prefaceText { // gRPC answers before it hangs up, which tells a client with TLS what is wrong.
+		return OtherDialer, text, nil
+	}
+	if _, err := io.ReadFull(from, header); err != nil {
+		return OtherDialer, nil, err
+	}
+	length := binary.BigEndian.Uint32(header) >> 8
+	settings := make([]byte, min(length/settingBytes, settingsMax)*settingBytes)
+	if _, err := io.ReadFull(from, settings); err != nil {
+		return OtherDialer, nil, err
+	}
+	return dialerOf(settings), append(head, settings...), nil
+}
+
+func dialerOf(settings []byte) Dialer {
+	for setting := range slices.Chunk(settings, settingBytes) {
+		if binary.BigEndian.Uint16(setting) != initialWindowSize {
+			continue
+		}
+		switch binary.BigEndian.Uint32(setting[2:]) {
+		case nodeWindowBytes:
+			return NodeDialer
+		case StreamWindowBytes:
+			return FlotillaDialer
+		}
+	}
+	return OtherDialer
+}

@@ -1,0 +1,48 @@
+package node
+
+import (
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+const (
+	// clientWindowShare is the part of the memory that a client can send on a stream that waits: 1 MiB of 2 GiB. The
+	// window also limits how many small requests a distant client can send in a round trip.
+	clientWindowShare    = 2048
+	clientWindowBytesMin = 256 << 10
+	// clientReadBufferBytes is small, because thousands of connections may be nearly idle.
+	clientReadBufferBytes = 8 << 10
+)
+
+// newGRPCServer returns the server of the gRPC port. With or without TLS, a connection must begin to speak HTTP/2
+// within handshakeTimeout.
+func (n *Node) newGRPCServer(callers *gate) *admitrpc.Server {
+	d := &n.servers
+	more := slices.Concat(transport.ServerOptions(), n.ctrl.ServerOptions(), d.guard.ServerOptions(),
+		callers.serverOptions(), d.calls.serverOptions())
+	return admitrpc.NewServer(admitrpc.Options{
+		Gate:            n.admission,
+		Port:            admit.GRPC,
+		Credentials:     n.security.credentials(),
+		MessageBytesMax: transport.ReceiveBytesMax,
+		PartsBytesMax:   wire.PartsBytesMax,
+		WindowBytes:     min(max(n.admission.Share(clientWindowShare), clientWindowBytesMin), wire.StreamWindowBytes),
+		ReadBufferBytes: clientReadBufferBytes,
+		User:            d.guard.UserName,
+		MayBeNode:       n.mayBeNode,
+		Logger:          n.logger,
+	}, append(more, grpc.ConnectionTimeout(handshakeTimeout))...)
+}
+
+// mayBeNode reports whether a connection gets large windows. Nodes before 0.5.0 dial like Go clients, so those get
+// them too until the upgrade is finished.
+func (n *Node) mayBeNode(dialer wire.Dialer) bool {
+	return dialer == wire.NodeDialer || dialer == wire.FlotillaDialer && n.levels.Prepared() < protocol.Level5
+}
