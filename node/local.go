@@ -179,6 +179,7 @@ func (b *backend) Identity() resp.Info {
 // newHub returns what passes messages between the clients of all nodes.
 func (n *Node) newHub() *pubsub.Hub {
 	return pubsub.New(pubsub.Options{
+		Admission: n.admission,
 		Identity: func() (string, raft.NodeID) {
 			id, _ := n.ctrl.Identity()
 			return id.ClusterID, id.Node

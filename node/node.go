@@ -155,7 +155,7 @@ func (n *Node) open() error {
 	}
 	n.openReach(files)
 	n.conns = newConns(n.security.credentials(), n.around.dialOptions(), func() *relay.Route { return n.reach.NewRoute(false) })
-	n.scripts = script.NewCache(script.CacheBytes)
+	n.scripts = script.NewCache(n.admission.Share(script.CacheShare))
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.gossip.ctrl.Store(n.ctrl)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync/atomic"
 
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
@@ -19,12 +20,9 @@ import (
 	"github.com/flotilla-kv/flotilla/resp"
 )
 
-// Limits of the calls in progress from the Redis port, over all its connections. Beyond
-// them commands wait, and are refused in the end. The port also limits each connection.
-const (
-	callsMax     = 1 << 18
-	callBytesMax = 256 << 20
-)
+// callsMax limits the calls in progress from the Redis port, over all its connections. Beyond it commands wait, and are
+// refused in the end.
+const callsMax = 1 << 18
 
 // servers are the node's servers: gRPC for nodes and clients, RESP and HTTP.
 type servers struct {
@@ -75,7 +73,7 @@ func (n *Node) startServers(each clients) error {
 		Dialer:   &dialer{node: n, far: farDialer{n}},
 		Maps:     n.ctrl.Maps(),
 		CallsMax: callsMax,
-		BytesMax: callBytesMax,
+		BytesMax: math.MaxInt, // The ports have asked for the memory of their requests.
 		Logger:   n.logger,
 
 		PreferZone:   n.options.Zone,
@@ -93,6 +91,7 @@ func (n *Node) startServers(each clients) error {
 		Access:           d.guard,
 		Password:         n.options.RespPassword,
 		PasswordTyped:    n.options.RespPasswordTyped,
+		Admission:        n.admission,
 		MaxClients:       each.resp,
 		HandshakeTimeout: handshakeTimeout,
 		ClusterClock:     clusterClock,

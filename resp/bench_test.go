@@ -3,12 +3,14 @@ package resp
 import (
 	"io"
 	"net"
+	"runtime"
 	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/resp/internal/parser"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -117,6 +119,35 @@ func BenchmarkServer(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+// BenchmarkIdleConnection measures what connectionBytes stands for. The result includes the client's socket.
+func BenchmarkIdleConnection(b *testing.B) {
+	const n = 400
+	used := func() float64 {
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return float64(m.HeapAlloc + m.StackInuse)
+	}
+	for b.Loop() {
+		s, _ := startModel(b, 16, nil)
+		before := used()
+		var clients []*rawClient
+		for i := range n {
+			c := dial(b, s.Addr().String())
+			c.do("SET", "k", "v")
+			c.do("GET", "k")
+			c.send(array("BLPOP", itoa(int64(i)), "0"))
+			c.r = nil
+			clients = append(clients, c)
+		}
+		wait.For(b, "all are blocked", func() bool { return s.blocked.blocked() == n })
+		b.ReportMetric((used()-before)/n, "B/connection")
+		for _, c := range clients {
+			c.nc.Close()
+		}
 	}
 }
 

@@ -13,6 +13,9 @@ import (
 // A blocking command, such as BLPOP, runs like any other. If it finds nothing, the client waits in the queues of its
 // keys until its timeout; see waitqueue.go. Meanwhile the reader runs no later commands, as in Redis.
 
+// waitingKeyBytes is the memory of a wait queue with one client.
+const waitingKeyBytes = 768
+
 func runBlocking(j *job) {
 	keys, timeout := j.cmd.Wait(j.args)
 	if len(keys) == 0 { // this call does not wait
@@ -20,6 +23,11 @@ func runBlocking(j *job) {
 		return
 	}
 	if j.failIfClosed() {
+		return
+	}
+	var reserved reservation
+	defer reserved.release(j.c.owner)
+	if !j.accepts(reserved.fit(j.c.owner, 3*argsBytes(j.args)+len(keys)*waitingKeyBytes)) {
 		return
 	}
 	args := cloneArgs(j.args)
@@ -53,12 +61,17 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 			return r
 		}
 	}
+	j.c.pipe.endGrants()
 	var stop func()
 	w.lost, stop = j.c.input.watch()
 	j.c.server.blocked.join(w)
 	j.c.follow()
 	r := j.wait(w, timeout)
 	stop()
+	// One large entry of a stream may wake a crowd of readers.
+	if size := r.Bytes(); w.call.cmd.Reads() && size > j.c.owner.Allowance() && !j.c.owner.Fits(size) {
+		r, _ = j.runAndWait(w.call.args, w.call.receipt, true)
+	}
 	j.c.pipe.arrival.received = time.Now() // the client wanted to wait, so this is no latency
 	return r
 }

@@ -73,6 +73,7 @@ func runClientSetName(j *job) {
 		return
 	}
 	j.c.session.name = string(j.arg(2))
+	j.c.nameOwner()
 	j.reply(reply.OK())
 }
 
@@ -85,6 +86,7 @@ func runClientSetInfo(j *job) {
 	switch {
 	case syntax.IsWord(option, "lib-name"):
 		j.c.session.library = string(value)
+		j.c.nameOwner()
 	case syntax.IsWord(option, "lib-ver"):
 		j.c.session.libraryVer = string(value)
 	default:

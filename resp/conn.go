@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net"
@@ -9,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
@@ -18,6 +20,7 @@ type conn struct {
 	port
 	server *Server
 	nc     net.Conn
+	owner  *admit.Owner
 	id     uint64
 	since  time.Time
 	input  *input
@@ -69,6 +72,8 @@ type connState struct {
 	tx         *transaction // between MULTI and EXEC
 	watched    []watched
 	tracker    *tracker // nil unless the client caches keys
+
+	watchedMemory, trackerMemory reservation
 }
 
 // mute is the mode that CLIENT REPLY has set.
@@ -87,9 +92,10 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 		nc:     nc,
 		id:     id,
 		since:  time.Now(),
-		pipe:   newPipe(s.backend.NewLane(), &s.cluster, &s.pool, s.options.RequestTimeout),
 		gone:   make(chan struct{}),
 	}
+	c.owner = s.pool.gate.Connect(admit.Redis, fmt.Sprint(nc.RemoteAddr()), c.disconnect)
+	c.pipe = newPipe(s.backend.NewLane(), &s.cluster, s.pool, c.owner, s.options.RequestTimeout)
 	c.job.c = c
 	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow}
 	if at.finder != nil {
@@ -98,7 +104,7 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
 		c.mailbox.seeker = from.AddrPort().Addr().Unmap()
 	}
-	c.output = newOutput(nc, c.pipe, s.options.WriteTimeout, &s.buffers, &s.stats.traffic)
+	c.output = newOutput(nc, c.pipe, s)
 	c.input = newInput(&c.output.socket, s)
 	c.pipe.input, c.pipe.stallTime = c.input, s.options.WriteTimeout/4
 	c.pipe.replies.recorder = recorder{stats: &s.stats, nc: nc, profile: &c.profile}
@@ -107,12 +113,31 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 	return c
 }
 
+// The memory of an idle connection, with the stacks of its goroutines and a blocked command, and what TLS adds to it.
+// BenchmarkIdleConnection measures the former.
+const (
+	connectionBytes = 32 << 10
+	tlsBytes        = 16 << 10
+)
+
+// reserve reserves the memory of the connection itself.
+func (c *conn) reserve() error {
+	if _, secure := c.nc.(handshaker); secure {
+		return c.owner.ReserveConnection(connectionBytes + tlsBytes)
+	}
+	return c.owner.ReserveConnection(connectionBytes)
+}
+
+// nameOwner tells the gate what the client calls itself.
+func (c *conn) nameOwner() { c.owner.SetName(cmp.Or(c.session.name, c.session.library)) }
+
 // resetSession sets the state of a new connection, except for its user.
 func (c *conn) resetSession() {
 	c.endSubscriptions()
 	c.endTransaction()
 	c.endTracking()
 	c.session = connState{}
+	c.nameOwner()
 	c.speak(false)
 }
 
@@ -143,6 +168,7 @@ func (c *conn) endTracking() {
 		c.server.trackers.remove(t)
 		c.server.feed.Leave()
 		c.session.tracker = nil
+		c.session.trackerMemory.release(c.owner)
 	}
 }
 

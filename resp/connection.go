@@ -146,6 +146,7 @@ func runHello(j *job) {
 	}
 	if named {
 		j.c.session.name = name
+		j.c.nameOwner()
 	}
 	j.c.speak(version == 3)
 	j.reply(reply.Map(

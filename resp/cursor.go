@@ -16,10 +16,9 @@ import (
 // Limits of the SCAN cursors of a node. If there are too many, the least recently used one is
 // dropped. Its scan then gets an error and has to start again.
 const (
-	cursorLife     = 10 * time.Minute
-	cursorsMax     = 16 << 10
-	cursorBytesMax = 32 << 20
-	cursorBytes    = 128 // size of a cursor without its key
+	cursorLife  = 10 * time.Minute
+	cursorsMax  = 16 << 10
+	cursorBytes = 128 // size of a cursor without its key
 )
 
 // position is where a scan continues: at key start of a shard. The key has the name that clients know.
@@ -65,6 +64,8 @@ func (t *cursors) hold(p position, times int) {
 // cursors holds the positions of all scans on this node. Each step of a scan gets a new cursor. The previous one
 // stays valid until the new one is used, so a client that has lost a reply can repeat the step.
 type cursors struct {
+	bytesMax int
+
 	mu     sync.Mutex
 	byID   map[uint64]*list.Element // values are *cursor
 	recent list.List                // most recently used first
@@ -82,8 +83,8 @@ type cursor struct {
 	used       time.Time
 }
 
-func newCursors(now func() time.Time, self func() raft.NodeID) *cursors {
-	return &cursors{byID: make(map[uint64]*list.Element), now: now, self: self}
+func newCursors(now func() time.Time, self func() raft.NodeID, bytesMax int) *cursors {
+	return &cursors{byID: make(map[uint64]*list.Element), now: now, self: self, bytesMax: bytesMax}
 }
 
 // keep stores a position and returns its cursor. before is the previous cursor of the scan, 0 for a new scan.
@@ -172,7 +173,7 @@ func (t *cursors) newID(self raft.NodeID) uint64 {
 func (t *cursors) forget() {
 	oldest := t.now().Add(-cursorLife)
 	for e := t.recent.Back(); e != nil; e = t.recent.Back() {
-		if len(t.byID) <= cursorsMax && t.bytes <= cursorBytesMax && e.Value.(*cursor).used.After(oldest) {
+		if len(t.byID) <= cursorsMax && t.bytes <= t.bytesMax && e.Value.(*cursor).used.After(oldest) {
 			return
 		}
 		t.remove(e)

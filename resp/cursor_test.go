@@ -12,10 +12,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+const cursorBytesMax = 32 << 20
+
 // testCursors is a table with a clock that the test moves.
 func testCursors() (*cursors, *time.Time) {
 	now := time.Unix(1_000_000, 0)
-	return newCursors(func() time.Time { return now }, func() raft.NodeID { return 7 }), &now
+	return newCursors(func() time.Time { return now }, func() raft.NodeID { return 7 }, cursorBytesMax), &now
 }
 
 func TestCursorIsKept(t *testing.T) {

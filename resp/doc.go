@@ -16,7 +16,6 @@
 //	          all files not named here   What does that function do?
 //	          steps.go                   How does it ask the cluster several times?
 //	          job.go                     How does it name its keys, its operations and its reply?
-//	          large.go                   When may a large command run?
 //	session   review.go                  Who may log in? What if the rights of a client change?
 //	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
@@ -30,7 +29,7 @@
 //	          sentinelchannels.go        Who may speak and listen on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
-//	          pipe.go, postponed.go      How do reader, writer and cluster work at once? What if values are too large?
+//	          pipe.go, admission.go, reread.go   How do reader, writer and cluster work at once? What waits for memory?
 //	order     order.go, timeouts.go      Which operations travel in one request? When, and for how long?
 //	          wakeups.go                 Which commands wait until earlier ones have taken effect?
 //	          request.go, split.go       Which commands may share a request? What replaces one that was refused?
@@ -40,7 +39,9 @@
 //	          stats.go                   What is counted?
 //	          slot.go, inbox.go          What does the server know about one reply? Which messages wait?
 //	input     input.go, internal/parser  What has the client sent, and when?
+//	          hangup.go                  Has the client gone?
 //	basics    memory.go, cluster.go      How much may a connection hold? How many shards are there?
+//	          grants.go                  Which memory was promised for its commands?
 //	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
@@ -117,13 +118,21 @@
 // After malformed input, the server replies "-ERR Protocol error" and closes the connection. It
 // closes a connection that speaks HTTP without a reply.
 //
-// A connection may have a limited number of operations in progress and a limited share of the
-// memory for commands and replies. The share shrinks when all connections together use a lot.
-// At a limit the server executes no further commands of the connection, and reads at most 16 MiB
+// A connection may have a limited number of operations in progress, and an eighth of the node's memory for commands and
+// replies. At a limit the server executes no further commands of the connection, and reads at most 16 MiB
 // ahead. If the client reads no replies for 15 seconds, its further commands are refused with an
 // error each. If it neither reads nor sends for a minute, it is disconnected.
 //
-// Commands with megabytes of arguments, or tens of thousands of them, take turns; see large.go.
+// # Memory
+//
+// Each connection is an owner at the node's gate (package admit). A server without [Options.Admission] has a gate of its
+// own, which counts commands and replies against [Options.HeldBytesMax]. Work within the owner's allowance does not ask.
+//
+//   - A large command gets a promise as soon as its length is announced. A deep pipeline gets one for each allowance.
+//   - A read whose answer does not fit runs again with a promise. Replies to writes are always kept.
+//   - What lasts as long as the client wants is reserved: the connection, subscriptions, tracking, watched keys, a queued
+//     transaction and a blocked command.
+//   - A connection holds no promise while it waits at the gate.
 //
 // # Differences from Redis
 //

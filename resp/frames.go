@@ -38,14 +38,3 @@ func (r *request) unframe() {
 	}
 	r.req.Frame, r.framed = nil, false
 }
-
-// resultsIn returns a result for each operation of the request. It is nil if its command was refused.
-func (r *request) resultsIn(answers []byte) []*flotillav1.Result {
-	results := make([]*flotillav1.Result, r.ops)
-	for _, it := range r.items {
-		var answer []byte
-		answer, answers, _ = frame.CutAnswer(answers)
-		wire.AppendResults(results[it.first:it.first:it.first+it.n], answer)
-	}
-	return results
-}

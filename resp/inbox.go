@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
@@ -15,6 +16,9 @@ const (
 	messageBytes   = 64 // of a message in an inbox, without its bytes
 )
 
+// entryBytes is the memory that each receiver of a shared message needs for it.
+const entryBytes = 32
+
 // message is an encoded message. The inboxes of all its receivers share it, so the pool counts it once.
 type message struct {
 	bytes   []byte
@@ -25,6 +29,7 @@ type message struct {
 // those that were announced. The pipe's lock guards it.
 type inbox struct {
 	pool     *pool
+	owner    *admit.Owner
 	messages []waitingMessage
 	bytes    int       // of these messages and those that the writer has taken
 	above    time.Time // since when bytes are above inboxBytesSoft; zero if they are not
@@ -46,13 +51,18 @@ func (in *inbox) add(f *message) bool {
 		return true
 	}
 	size := len(f.bytes) + messageBytes
-	in.over = in.tooSlow(in.bytes+size, min(inboxBytesMax, in.pool.share()), time.Now())
+	// An inbox may hold as much as is left for all of them, so the fullest ones are closed first.
+	left := in.pool.share - int(in.pool.messages.Load())
+	limit := min(inboxBytesMax, max(left, in.owner.Allowance()))
+	floods := left < -in.pool.share && size > limit && f.holders.Load() == 0
+	in.over = floods || in.tooSlow(in.bytes+size, limit, time.Now())
 	if in.over {
 		return false
 	}
 	in.bytes += size
+	in.pool.messages.Add(entryBytes)
 	if f.holders.Add(1) == 1 {
-		in.pool.held.Add(int64(len(f.bytes)))
+		in.pool.holdMessage(len(f.bytes))
 	}
 	in.messages = append(in.messages, waitingMessage{f, in.announced})
 	return true
@@ -91,10 +101,11 @@ func (in *inbox) popDue() (messages []*message) {
 
 // release stops counting messages that were written or dropped.
 func (in *inbox) release(messages []*message) {
+	in.pool.messages.Add(-entryBytes * int64(len(messages)))
 	for _, f := range messages {
 		in.bytes -= len(f.bytes) + messageBytes
 		if f.holders.Add(-1) == 0 {
-			in.pool.held.Add(-int64(len(f.bytes)))
+			in.pool.holdMessage(-len(f.bytes))
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/resp/internal/parser"
 )
 
@@ -23,8 +24,10 @@ type input struct {
 	idle    time.Duration // Options.IdleTimeout
 	closing *atomic.Bool  // the server is closing
 	drained bool          // the last read took all input there was
-	command int           // memory of the present command that is counted, if it is large
-	starved bool          // the present command was skipped for lack of memory
+	// awaited is what the gate was told that the client has yet to send of an admitted command.
+	awaited int
+	// refusal is the error line for the present command, if it is skipped for lack of memory.
+	refusal string
 
 	timer   *time.Timer   // calls readAhead
 	stopped chan struct{} // readAhead has ended
@@ -52,7 +55,7 @@ const (
 )
 
 func newInput(nc *socket, s *Server) *input {
-	in := &input{socket: nc, parser: parser.New(), pool: &s.pool, idle: s.options.IdleTimeout, closing: &s.closing,
+	in := &input{socket: nc, parser: parser.New(), pool: s.pool, idle: s.options.IdleTimeout, closing: &s.closing,
 		stopped: make(chan struct{}, 1)}
 	in.timer = time.AfterFunc(time.Hour, in.readAhead)
 	in.timer.Stop()
@@ -62,7 +65,7 @@ func newInput(nc *socket, s *Server) *input {
 // read reads once. All complete commands must have been parsed.
 func (in *input) read() (received time.Time, err error) {
 	in.forgetPieces()
-	in.countCommand()
+	in.parser.LimitChunk(in.owner.Allowance())
 	space := in.parser.ReadBuffer()
 	n, err := in.receive(space)
 	received = time.Now()
@@ -71,30 +74,40 @@ func (in *input) read() (received time.Time, err error) {
 		in.extendDeadline(received)
 	}
 	in.parser.Received(n)
-	in.countCommand()
 	return received, err
 }
 
-// countCommand counts the memory of a large command that has not arrived completely. If the node has no memory left, the
-// command is skipped and refused.
-func (in *input) countCommand() {
-	bytes := in.parser.Held()
-	if bytes < largeCommandBytes {
-		bytes = 0
+// optionsMax is the number of arguments after a large one that are taken for options, as in SET with EX.
+const optionsMax = 4
+
+// demand returns the memory for the command that has not arrived completely, or zero if there is none.
+func (in *input) demand() demand {
+	p := in.parser.Progress()
+	if p.Args == 0 {
+		return demand{}
 	}
-	if !in.pool.keepCommand(bytes-in.command, true) {
-		in.starved = in.parser.Skip()
-		bytes = 0
-		in.pool.keepCommand(-in.command, true)
+	d := demand{received: p.Parsed, weight: weigh(p.Announced+p.Args*opBytes, p.Args)}
+	each := argWeight
+	if p.Unknown > optionsMax {
+		each = p.Announced / max(p.Args-p.Unknown-1, 1) // The name of the command is left out of the average.
+		each = min(each+each/8, limits.RequestBytesMax/p.Unknown)
 	}
-	in.command = bytes
+	d.likely = d.weight + p.Unknown*each
+	return d
+}
+
+// await tells the gate that a promise of so many bytes depends on the client's sending.
+func (in *input) await(bytes int) {
+	if bytes != in.awaited {
+		in.owner.AddPending(bytes - in.awaited)
+		in.awaited = bytes
+	}
 }
 
 // close stops counting memory.
 func (in *input) close() {
 	in.forgetPieces()
-	in.pool.keepCommand(-in.command, false)
-	in.command = 0
+	in.await(0)
 }
 
 // startAhead says that the reader is going to wait. It returns false if nothing is to be read meanwhile.
@@ -156,13 +169,18 @@ func (in *input) readToPause(quiet time.Duration, until time.Time) bool {
 	return true
 }
 
-// hasRoom reports whether more may be read ahead. A quarter of the pool stays free for commands and replies.
+// hasRoom reports whether more may be read ahead. Such input is freed only by running it, so memory must remain for that.
 func (in *input) hasRoom() bool {
-	return in.parser.Unparsed() < min(in.pool.share(), aheadBytesMax) && int(in.pool.held.Load()) < in.pool.max/4*3
+	bytes := in.parser.Unparsed()
+	if bytes < in.owner.Allowance() {
+		return true
+	}
+	return bytes < min(in.pool.share, aheadBytesMax) && in.owner.Fits(2*bytes+2*in.pool.share)
 }
 
 // readPiece reads once, ahead of the parser.
 func (in *input) readPiece() (int, error) {
+	in.parser.LimitChunk(in.owner.Allowance())
 	space := in.parser.ReadBuffer()
 	space = space[:min(len(space), parser.ChunkBytesMax)]
 	n, err := in.receive(space)
@@ -240,6 +258,7 @@ func (in *input) watch() (lost <-chan struct{}, stop func()) {
 
 // socket is the connection to a client, with a deadline for writes. A client that sends has more time to read.
 type socket struct {
+	hangup
 	nc    net.Conn
 	count *traffic
 	limit time.Duration // for a write
@@ -248,7 +267,27 @@ type socket struct {
 
 func (s *socket) receive(b []byte) (int, error) {
 	n, err := s.nc.Read(b)
-	s.count.received.add(int64(n), time.Now())
+	if n > 0 {
+		now := time.Now()
+		s.count.received.add(int64(n), now)
+		s.owner.CountReceived(n)
+		s.lastInput.Store(now.UnixNano())
+	}
+	if err != nil {
+		s.readFailed(err)
+	}
+	return n, err
+}
+
+func (s *socket) send(b []byte) (int, error) {
+	n, err := s.nc.Write(b)
+	now := time.Now()
+	s.count.sent.add(int64(n), now)
+	s.owner.CountSent(n)
+	s.lastOutput.Store(now.UnixNano())
+	if err != nil {
+		s.owner.Close()
+	}
 	return n, err
 }
 

@@ -279,17 +279,19 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 	return s, true
 }
 
-// runKeys collects the keys of all shards. The memory for them is counted as they come.
+// runKeys collects the keys of all shards. The memory for them is reserved as they come.
 func runKeys(j *job) {
 	pattern, db := j.arg(1), j.c.session.database
 	literal := keyname.In(db, glob.Prefix(pattern))
 	var keys [][]byte
 	size := 0 // of the reply
+	held := 0
+	var reserved reservation
+	defer reserved.release(j.c.owner)
 	covered := j.coverage(pattern)
 	ok := j.eachShard(covered, func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: literal, Limit: keysAtOnce, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
-		held := 0
 		for _, key := range j.keysOf(page) {
 			if glob.Match(pattern, key) && j.lists(covered, key) {
 				keys = append(keys, key)
@@ -300,7 +302,7 @@ func runKeys(j *job) {
 		if size > replyBytesMax {
 			return j.failed(unsupported + "the reply would be larger than 64 MiB; use SCAN")
 		}
-		return j.c.pipe.holdReply(j.slot, held) || j.failed(errUsedUp)
+		return j.accepts(reserved.fit(j.c.owner, held))
 	})
 	if ok {
 		j.reply(reply.Bulks(keys))

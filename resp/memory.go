@@ -1,68 +1,78 @@
 package resp
 
 import (
+	"errors"
 	"sync/atomic"
 
-	"golang.org/x/sync/semaphore"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
 // heldBytesMax is the default of Options.HeldBytesMax.
 const heldBytesMax = 512 << 20
 
-// The size of the next value is estimated from earlier ones, so that many reads at once cannot
-// bring in much more than a connection's share. The estimate begins high. A larger value raises it
-// at once, and a smaller one halves the difference.
+// The size of the next value is estimated from earlier ones, so that a connection rarely reads more than it may keep.
+// The estimate begins high. A larger value raises it at once, and a smaller one halves the difference.
 const (
 	valueGuessFirst = 256 << 10
 	valueGuessMin   = 512
 )
 
-// pool counts the memory for commands and replies of all connections, including replies that are
-// still expected. While there is enough, one connection may use a lot: many clients write a whole
-// pipeline before they read the first reply.
+// pool is what the connections of a server know about their common memory.
 type pool struct {
-	max      int
-	held     atomic.Int64
-	commands atomic.Int64 // the part of held for large commands that cannot run yet
-	surplus  atomic.Int64 // the part of held for values that were much larger than expected
-
-	turns *semaphore.Weighted // of large commands; see large.go
+	gate *admit.Gate
+	// share is the most that one connection may hold. It is large, because many clients write a whole pipeline before
+	// they read the first reply.
+	share int
+	// held is the memory of all commands, replies and messages. It is the heap of a server with a gate of its own.
+	held atomic.Int64
+	// messages is the memory of all inboxes.
+	messages atomic.Int64
+	// offered is the sum of the offers to the reads in progress.
+	offered atomic.Int64
 }
 
-// largeCommandBytes is the size from which on commands are refused if there is no memory for them: one that has not
-// arrived completely, or those of a transaction together.
-const largeCommandBytes = 1 << 20
-
-// keepCommand counts a change of the memory that commands need until they can run. It returns false if there is none
-// left for large ones.
-func (p *pool) keepCommand(bytes int, large bool) bool {
-	if now := p.commands.Add(int64(bytes)); large && bytes > 0 && int(now) > p.max/2 {
-		p.commands.Add(int64(-bytes))
-		return false
+func newPool(o *Options) *pool {
+	p := &pool{gate: o.Admission}
+	if p.gate == nil {
+		p.gate = admit.NewCounted(o.HeldBytesMax, func() int { return int(p.held.Load()) }, o.Logger)
 	}
+	p.share = p.gate.Share(8)
+	return p
+}
+
+func (p *pool) holdMessage(bytes int) {
 	p.held.Add(int64(bytes))
-	return true
+	p.messages.Add(int64(bytes))
 }
 
-// share is how much one connection may hold now. A single command is always allowed.
-func (p *pool) share() int {
-	switch held := int(p.held.Load()); {
-	case held < p.max/2:
-		return p.max / 2
-	case held < p.max:
-		return p.max / 32
+// offer returns how large an answer a read without a promise may bring in. Each read gets a part of what the others
+// have left. So a large read on a quiet node runs only once, and a crowd learns its sizes without getting the values.
+// The caller must withdraw the offer when the answer has arrived.
+func (p *pool) offer() int {
+	bytes := max(p.share/4-int(p.offered.Load()), 0) / 8
+	p.offered.Add(int64(bytes))
+	return bytes
+}
+
+func (p *pool) withdraw(offer int) {
+	if offer > 0 {
+		p.offered.Add(-int64(offer))
 	}
-	return p.max / 8192
 }
 
 // memory counts what a connection holds for commands and replies.
 type memory struct {
-	pool    *pool
-	held    int  // bytes
-	surplus int  // see pool
-	turns   int  // weight of the large commands that run
-	guess   int  // estimated size of the next value
-	closed  bool // the pool no longer counts held
+	pool  *pool
+	owner *admit.Owner
+	held  int
+	// expected is the estimated size of the values that have not arrived, and guess is that of the next one.
+	expected, guess int
+	// writing is true while the writer has replies or messages.
+	writing bool
+	// pending is what the owner was last told that the client has yet to read.
+	pending int
+	// closed is true if the pool no longer counts held.
+	closed bool
 }
 
 // hold counts bytes for the connection and in the pool.
@@ -73,44 +83,16 @@ func (m *memory) hold(bytes int) {
 	}
 }
 
-// holdSurplus says that some of the bytes that the connection holds were not expected.
-func (m *memory) holdSurplus(bytes int) {
-	m.surplus += bytes
-	if !m.closed {
-		m.pool.surplus.Add(int64(bytes))
-	}
-}
+// isSmall reports whether the connection may hold more bytes without asking the gate.
+func (m *memory) isSmall(more int) bool { return m.held+more <= m.owner.Allowance() }
 
-// surplusMin is the least by which a value must exceed its estimate to count as surplus.
-const surplusMin = 16 << 10
-
-// surplusOf is the surplus of a value of n bytes.
-func surplusOf(n, guessed int) int {
-	if n-guessed < surplusMin {
-		return 0
-	}
-	return n - guessed
-}
-
-// isFlooded reports whether the connection has no room for more surplus.
-func (m *memory) isFlooded(more int) bool {
-	return m.surplus+more > m.pool.max/16 && int(m.pool.surplus.Load())+more > m.pool.max/2
-}
-
-// endTurn lets other large commands run instead of some of this connection.
-func (m *memory) endTurn(weight int) {
-	if weight > 0 && !m.closed {
-		m.turns -= weight
-		m.pool.turns.Release(int64(weight))
-	}
-}
+// exceedsShare reports whether more bytes would take the connection beyond its share when all values have arrived.
+func (m *memory) exceedsShare(more int) bool { return m.held+m.expected+more > m.pool.share }
 
 // close returns the connection's bytes to the pool.
 func (m *memory) close() {
-	m.endTurn(m.turns)
 	m.closed = true
 	m.pool.held.Add(-int64(m.held))
-	m.pool.surplus.Add(-int64(m.surplus))
 }
 
 // estimate adjusts the estimated size of the next value to one that was read.
@@ -120,4 +102,40 @@ func (m *memory) estimate(n int) {
 	} else {
 		m.guess = max(m.guess-(m.guess-n+1)/2, valueGuessMin)
 	}
+}
+
+// reservation is memory that a connection keeps for as long as its client wants, such as a queued transaction.
+// A promise will not do for that, because others would wait for its end. The zero value reserves nothing.
+type reservation struct{ bytes int }
+
+// resize reserves or releases the difference to bytes. If it returns an error line, nothing has changed.
+func (r *reservation) resize(o *admit.Owner, bytes int) (fault string) {
+	switch {
+	case bytes < r.bytes:
+		o.Release(r.bytes - bytes)
+	case bytes > r.bytes:
+		// The commands that a client has sent before it left still run.
+		if err := o.Reserve(bytes - r.bytes); err != nil && !o.Gone() {
+			return errUsedUp
+		}
+	}
+	r.bytes = bytes
+	return ""
+}
+
+// fit is like resize, but counts only whole allowances. So small work reserves nothing, and large work rarely asks.
+func (r *reservation) fit(o *admit.Owner, bytes int) (fault string) {
+	return r.resize(o, bytes-bytes%o.Allowance())
+}
+
+func (r *reservation) release(o *admit.Owner) { r.resize(o, 0) }
+
+const errUsedUp = noSpace + "the node has no memory for more large requests at once: try again later"
+
+// refusalText is the error line for an error of the gate.
+func refusalText(err error) string {
+	if errors.Is(err, admit.ErrTooLarge) {
+		return noSpace + err.Error()
+	}
+	return notApplied + err.Error()
 }

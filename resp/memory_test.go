@@ -29,7 +29,7 @@ func testLargeRepliesThatNobodyReads(t *testing.T) {
 		t.Errorf("the node holds %d MiB", held>>20)
 	}
 	for i := range n {
-		if got := c.reply(); len(got) < len(value) && (i == 0 || got != "-"+errSurplus+"\r\n") {
+		if got := c.reply(); len(got) < len(value) && (i == 0 || got != "-"+errUnread+"\r\n") {
 			t.Errorf("reply %d is %q", i, got)
 		}
 	}
@@ -68,8 +68,8 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 				c.sendAll(reads + writes)
 				for i := range keys {
 					time.Sleep(time.Second)
-					if surplus := s.pool.surplus.Load(); surplus > 2*most+2*size {
-						t.Fatalf("before reply %d, the node has %d KiB that it did not expect", i, surplus>>10)
+					if held := s.pool.held.Load(); held > 2*most+2*size {
+						t.Fatalf("before reply %d, the node holds %d KiB", i, held>>10)
 					}
 					_, want := read("")
 					want += bulkOf(value(i))
@@ -84,7 +84,7 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 						t.Fatalf("a write got %q", got)
 					}
 				}
-				wait.For(t, "all memory is free", func() bool { return s.pool.surplus.Load() == 0 })
+				wait.For(t, "all memory is free", func() bool { return s.pool.held.Load() == 0 })
 			})
 		})
 	}
@@ -122,7 +122,7 @@ func TestLargeCommandsTakeTurns(t *testing.T) {
 			defer m.mu.Unlock()
 			return m.requests
 		}
-		large := append([]string{"SADD", "s"}, slices.Repeat([]string{"m"}, turnBytesMin/argWeight)...)
+		large := append([]string{"SADD", "s"}, slices.Repeat([]string{"m"}, (8<<20)/argWeight)...)
 		first, second, third := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
 		first.sendAll(array(large...))
 		submitted()
@@ -136,8 +136,8 @@ func TestLargeCommandsTakeTurns(t *testing.T) {
 		if got != ":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:0\r\n" {
 			t.Errorf("the replies are %q", got)
 		}
-		if !s.pool.turns.TryAcquire(int64(s.pool.turnsMax())) {
-			t.Error("a turn was not given back")
+		if s.pool.gate.Stats().Promised != 0 {
+			t.Error("a promise was not given back")
 		}
 	})
 }

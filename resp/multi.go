@@ -56,7 +56,7 @@ func runDiscard(j *job) {
 }
 
 func runUnwatch(j *job) {
-	j.c.session.watched = nil
+	j.c.unwatch()
 	j.reply(reply.OK())
 }
 
@@ -69,6 +69,13 @@ func runWatch(j *job) {
 	keys := j.args[1:]
 	if len(j.c.session.watched)+len(keys) > watchedMax {
 		j.fail(unsupported + "too many watched keys")
+		return
+	}
+	bytes := argsBytes(keys)
+	for _, w := range j.c.session.watched {
+		bytes += len(w.key) + opBytes
+	}
+	if !j.accepts(j.c.session.watchedMemory.fit(j.c.owner, bytes)) {
 		return
 	}
 	found := make([]watched, len(keys))

@@ -34,8 +34,11 @@ type output struct {
 	ended   chan struct{} // closed when run has ended
 }
 
-func newOutput(nc net.Conn, p *pipe, limit time.Duration, buffers *sync.Pool, count *traffic) *output {
-	o := &output{socket: socket{nc: nc, limit: limit, count: count}, pipe: p, buffers: buffers, ended: make(chan struct{})}
+func newOutput(nc net.Conn, p *pipe, s *Server) *output {
+	o := &output{pipe: p, buffers: &s.buffers, ended: make(chan struct{})}
+	o.socket = socket{nc: nc, limit: s.options.WriteTimeout, count: &s.stats.traffic}
+	o.hangup = hangup{owner: p.replies.owner, patience: s.options.RequestTimeout, doubtful: s.doubtful}
+	o.isWriting = func() bool { return o.state.Load() != writeNone }
 	o.stand = time.AfterFunc(time.Hour, o.standIn)
 	o.stand.Stop()
 	return o
@@ -89,8 +92,7 @@ func (o *output) Write(b []byte) (int, error) {
 		o.extendDeadline(time.Now())
 		o.state.Store(writeBegun)
 		o.stand.Reset(blockedAfter)
-		n, err := o.nc.Write(b[written:min(len(b), written+pieceBytesMax)])
-		o.count.sent.add(int64(n), time.Now())
+		n, err := o.send(b[written:min(len(b), written+pieceBytesMax)])
 		o.stand.Stop()
 		if o.state.Swap(writeNone) == writeBlocked {
 			o.pipe.endStandIn()

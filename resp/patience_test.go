@@ -71,7 +71,7 @@ func playOutage(t *testing.T, seed uint64) {
 	for i := range o.down {
 		o.down[i] = seed%3 == 0 || random.IntN(2) == 0
 	}
-	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, &pool{max: heldBytesMax}, full)
+	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, &pool{share: heldBytesMax}, nil, full)
 	p.replies.recorder.stats = new(stats)
 	commands := make(chan issued, 10_000)
 	written := make(chan struct{})
@@ -114,7 +114,7 @@ func playOutage(t *testing.T, seed uint64) {
 				get.also, get.more = []shardmap.ShardID{shardmap.ShardID(also)}, []*flotillav1.Op{newGet([]byte{also}, false)}
 			}
 			commands <- issued{p.arrival.received, fmt.Sprintf("a command on shards %d%v", shard, get.also), dark}
-			s, _ := p.newSlot(0)
+			s, _ := p.newSlot(demand{})
 			get.item = item{slot: s, dst: &s.reply, shape: shapeNone}
 			p.push(s, []part{get}, true)
 		}

@@ -79,10 +79,10 @@ func runSubscribe(j *job, space pubsub.Space) {
 	}
 	if c.subs == nil {
 		c.mailbox.login.mu.Lock()
-		c.subs = &subscriber{hub: c.server.pubsub, feed: c.server.feed, pool: &c.server.pool, mailbox: c.mailbox}
+		c.subs = &subscriber{hub: c.server.pubsub, feed: c.server.feed, owner: c.owner, mailbox: c.mailbox}
 		c.mailbox.login.mu.Unlock()
 	}
-	if fault := c.subs.refuses(j.args[1:]); fault != "" {
+	if fault := c.subs.reserve(j.args[1:]); fault != "" {
 		j.fail(fault)
 		return
 	}
@@ -93,6 +93,7 @@ func runSubscribe(j *job, space pubsub.Space) {
 		j.confirm(name, c.subs.count(space))
 		notified = notified || wantsNotifications(space, string(name))
 	}
+	c.subs.releaseUnused()
 	c.follow()
 	c.server.pubsub.Announce(c.gone)
 	if notified {

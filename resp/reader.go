@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
@@ -21,6 +23,7 @@ const lingerTime = 500 * time.Millisecond
 // serve is the goroutine of the reader. It starts the writer and ends after it.
 func (c *conn) serve() {
 	defer c.pipe.close()
+	defer c.input.hangup.stop()
 	if !c.shakeHands() {
 		c.nc.Close()
 		return
@@ -61,6 +64,7 @@ func (c *conn) readOnce() bool {
 	c.pipe.flush()
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
+		c.owner.CountRequests(int(commands))
 		c.note(last)
 	}
 	if ends && !c.input.parser.Unfinished() {
@@ -81,6 +85,9 @@ func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64
 		}
 		if args == nil {
 			c.input.parser.Release()
+			if c.admitUnfinished() {
+				continue
+			}
 			return true, last, commands
 		}
 		commands++
@@ -99,6 +106,33 @@ func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64
 		}
 		last = c.job.cmd
 	}
+}
+
+// admitUnfinished gets the memory for a large command before the rest of it is read, or has the parser skip it. It
+// reports whether there is more to parse now.
+func (c *conn) admitUnfinished() bool {
+	in := c.input
+	d := in.demand()
+	if d.weight <= c.owner.Allowance() {
+		return false
+	}
+	before := in.parser.Total
+	in.await(0)
+	if fault := c.pipe.expect(d); fault != "" {
+		in.refusal = fault
+		return in.parser.Skip()
+	}
+	in.await(d.weight + admit.Small) // The gate ignores what is within an allowance.
+	return in.parser.Total != before
+}
+
+// demand returns the memory for a command that has arrived.
+func (c *conn) demand(args [][]byte) demand {
+	bytes := argsBytes(args)
+	if tx := c.session.tx; tx != nil && syntax.IsWord(args[0], "exec") {
+		return demand{received: bytes, weight: weigh(bytes+tx.bytes, len(args)+tx.args)}
+	}
+	return demand{received: bytes, weight: weigh(bytes, len(args))}
 }
 
 // armRead sets the deadline of the next read. It returns false if the server is closing and the
@@ -132,7 +166,7 @@ func (c *conn) protocolFault(err error) {
 	c.server.stats.protocolErrors.Add(1)
 	c.server.options.Logger.Debug("resp: protocol error", "client", c.nc.RemoteAddr(), "error", err)
 	c.quits = true
-	if s, _ := c.pipe.newSlot(0); s != nil {
+	if s, _ := c.pipe.newSlot(demand{}); s != nil {
 		s.silent = c.session.mute != muteNot
 		s.reply = reply.Error(err.Error())
 		c.pipe.push(s, nil, true)
@@ -145,8 +179,16 @@ func (c *conn) run(args [][]byte) bool {
 		c.closeHTTP()
 		return false
 	}
-	s, refused := c.pipe.newSlot(argsBytes(args))
-	if refused {
+	c.input.await(0)
+	refusal := c.input.refusal
+	c.input.refusal = ""
+	s, fault := c.pipe.newSlot(c.demand(args))
+	if s == nil { // The refusal needs a slot too, but not the arguments.
+		refusal = fault
+		args = args[:1]
+		s, fault = c.pipe.newSlot(demand{})
+	}
+	if fault == errUnread {
 		c.refuseUnread(args)
 		return true
 	}
@@ -159,7 +201,11 @@ func (c *conn) run(args [][]byte) bool {
 	if c.session.mute == muteNext {
 		c.session.mute = muteNot
 	}
-	c.dispatch(j)
+	if refusal != "" || args[0] == nil {
+		c.refuse(j, cmp.Or(refusal, errSkipped))
+	} else {
+		c.dispatch(j)
+	}
 	c.endCaching(j.cmd)
 	args = j.args // without ONCE
 	s.resp3 = c.session.resp3
@@ -184,14 +230,6 @@ var errSkipped = fmt.Sprintf(unsupported+"command too large: a value may have %d
 
 // dispatch refuses a command, queues it in the transaction, or runs its handler.
 func (c *conn) dispatch(j *job) {
-	if j.args[0] == nil {
-		fault := errSkipped
-		if c.input.starved {
-			fault, c.input.starved = errUsedUp, false
-		}
-		c.refuse(j, fault)
-		return
-	}
 	c.follow()
 	sent := j.args
 	cmd, fault := c.commands.lookup(sent)
@@ -219,10 +257,6 @@ func (c *conn) dispatch(j *job) {
 			return
 		}
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
-			return
-		}
-		if !j.waitForTurn() {
-			c.refuse(j, errUsedUp)
 			return
 		}
 		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) { // the users have changed while the command waited

@@ -8,7 +8,6 @@ import (
 
 const (
 	slotBytes     = 376 // memory of a slot
-	freeKept      = 64  // slots kept for reuse
 	writeSlotsMax = 256 // replies that the writer takes at once
 
 	// A larger reply with several values, for example to MGET, becomes an error. That of a write does not, because it may
@@ -28,6 +27,7 @@ const (
 // connection, within its share of memory. Replies that wait for the writer are packed: many are encoded into one slot.
 type replies struct {
 	memory
+	grants   grants
 	ring     ring
 	open     int      // incomplete slots in the ring
 	pushed   uint32   // slots so far; it wraps around
@@ -53,7 +53,7 @@ func (r *replies) keep(answers []byte) []byte {
 
 func (r *replies) openInbox() *inbox {
 	if r.inbox == nil {
-		r.inbox = &inbox{pool: r.pool}
+		r.inbox = &inbox{pool: r.pool, owner: r.owner}
 	}
 	return r.inbox
 }
@@ -88,22 +88,21 @@ func (r *replies) partDone(s *slot) {
 		return
 	}
 	r.open--
-	r.endTurn(s.turn)
-	s.turn = 0
+	r.expected -= s.expected
+	if s.grant != nil {
+		r.grants.leave(s.grant)
+		s.grant = nil
+	}
 	if s.fault != "" && s.applied {
 		s.fault = partly(s.fault)
 	}
 }
 
-// valueRead counts a value that has arrived, instead of its estimated size guessed, and adjusts the estimate.
-func (r *replies) valueRead(s *slot, n, guessed int) {
+// valueRead counts a value that has arrived, and adjusts the estimate.
+func (r *replies) valueRead(s *slot, n int) {
 	r.estimate(n)
-	if more := surplusOf(n, guessed); more > 0 {
-		s.surplus += more
-		r.holdSurplus(more)
-	}
-	s.weight += n - guessed
-	r.hold(n - guessed)
+	s.weight += n
+	r.hold(n)
 	several := s.values > 0
 	s.values += n
 	if several && !s.applied && s.values > replyBytesMax && s.fault == "" {
@@ -124,6 +123,26 @@ func (r *replies) refuse(fault string) {
 		r.refusing = s
 	}
 	r.refusing.refused++
+}
+
+func (r *replies) setWriting(writing bool) {
+	r.writing = writing
+	r.reportPending()
+}
+
+// reportPending tells the gate how much memory waits for the client to read, unless that is little.
+func (r *replies) reportPending() {
+	bytes := r.held
+	if r.inbox != nil {
+		bytes += r.inbox.bytes
+	}
+	if !r.writing || bytes <= r.owner.Allowance() {
+		bytes = 0
+	}
+	if bytes != r.pending {
+		r.owner.AddPending(bytes - r.pending)
+		r.pending = bytes
+	}
 }
 
 // ready reports whether the writer may take a reply or a message.
@@ -167,14 +186,11 @@ func (r *replies) recycle(slots []*slot) {
 // drop stops counting a slot, and keeps it for reuse if there are not many.
 func (r *replies) drop(s *slot) {
 	r.hold(-s.weight)
-	if s.surplus > 0 {
-		r.holdSurplus(-s.surplus)
-	}
 	if s.messages != nil {
 		r.inbox.release(s.messages)
 	}
-	if len(r.free) < freeKept+writeSlotsMax {
-		*s = slot{}
+	*s = slot{} // The writer's slice may still point to the slot, and must not keep its value alive.
+	if len(r.free)*slotBytes/2 < r.owner.Allowance() {
 		r.free = append(r.free, s)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -88,13 +89,31 @@ const requestSpace = 4
 // crosses reports whether a single command in the request may have keys in several shards.
 func (r *request) crosses() bool { return len(r.shards) > 1 && !r.spread }
 
+// first is the slot of the request's earliest command.
+func (r *request) first() *slot { return r.items[0].slot }
+
+// single reports whether a request has only one command.
+func (r *request) single() bool { return r.first() == r.items[len(r.items)-1].slot }
+
+// guessed returns the estimated size of the values in the answer.
+func (r *request) guessed() (bytes int) {
+	for i := range r.items {
+		bytes += int(r.items[i].guess) * int(r.items[i].n)
+	}
+	return bytes
+}
+
 // sending is what happens to a request after order has released it.
 type sending struct {
 	pipe    *pipe
 	attempt attempt
 	delayed time.Duration // from since until it was submitted
 	state   requestState
-	surplus int // of its answer, if it was postponed; reserved while it runs again
+	// need is the size of the answer that was dropped, and promise is the memory for reading it again.
+	need    int
+	promise *admit.Promise
+	// offer is what the pool has offered to a read without a promise.
+	offer int
 }
 
 // requestState says what is known of the effect of a request.

@@ -144,7 +144,7 @@ func (it *item) fill(replies *replies, clock *cluster, results []*flotillav1.Res
 	switch {
 	case it.shape == shapeRun:
 		*it.dst = reply.Encoded(r.GetValue())
-		replies.valueRead(it.slot, len(r.GetValue()), int(it.guess))
+		replies.valueRead(it.slot, len(r.GetValue()))
 		return
 	case it.shape.hasValue():
 		it.fillValue(replies, r)
@@ -194,7 +194,7 @@ func (it *item) fillValue(replies *replies, r *flotillav1.Result) {
 	if there {
 		*it.dst = reply.Bulk(value)
 	}
-	replies.valueRead(it.slot, len(value), int(it.guess))
+	replies.valueRead(it.slot, len(value))
 }
 
 // fillElement sets element i of a list. A nil element is a null, as for keys that hold no string.
@@ -206,7 +206,7 @@ func (it *item) fillElement(replies *replies, r *flotillav1.Result, i int) {
 			it.dst.List[i] = []byte{}
 		}
 	}
-	replies.valueRead(it.slot, len(value), int(it.guess))
+	replies.valueRead(it.slot, len(value))
 }
 
 // expiry is the reply to TTL and similar commands. Seconds are rounded to the nearest, as in

@@ -44,6 +44,7 @@ func (c *conn) logIn(name string, p proof) bool {
 		return false
 	}
 	l.user.Store(u)
+	c.owner.SetUser(name)
 	l.recorded.Store(false)
 	l.proof, l.excused, c.reviewed = p, nil, nil
 	c.input.parser.Limited = false

@@ -304,29 +304,6 @@ func TestTimeIsTheClusters(t *testing.T) {
 	}
 }
 
-// TestMemoryForLargeCommands: what clients queue, and what has not arrived completely, takes a bounded part of the node's
-// memory. More is refused at once, small transactions are not, and all is given back.
-func TestMemoryForLargeCommands(t *testing.T) {
-	s, _ := startModel(t, 8, func(o *Options) { o.HeldBytesMax = 16 << 20 })
-	value := strings.Repeat("x", 3<<20)
-	one, two, three := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
-	one.expect("+OK\r\n", "MULTI")
-	one.expect("+QUEUED\r\n", "SET", "{k}1", value)
-	whole := array("SET", "{k}2", value)
-	go io.WriteString(two.nc, whole[:len(whole)-10])
-	wait.For(t, "both count", func() bool { return s.pool.commands.Load() > 6<<20 })
-	three.expect("+OK\r\n", "MULTI")
-	three.expect("-"+errUsedUp+"\r\n", "SET", "{k}3", value)
-	three.expect("-EXECABORT Transaction discarded because of previous errors.\r\n", "EXEC")
-	three.expect("+OK\r\n", "MULTI")
-	three.expect("+QUEUED\r\n", "SET", "{k}4", "small")
-	three.expect("*1\r\n+OK\r\n", "EXEC")
-	two.nc.Close()
-	one.expect("*1\r\n+OK\r\n", "EXEC")
-	one.expect(":1\r\n", "EXISTS", "{k}1")
-	wait.For(t, "all is given back", func() bool { return s.pool.commands.Load() == 0 })
-}
-
 // TestSetWithAComparison runs at the leader, unlike other calls of SET.
 func TestSetWithAComparison(t *testing.T) {
 	s, _ := startModel(t, 8, nil)

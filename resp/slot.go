@@ -16,8 +16,6 @@ type slot struct {
 	missing int    // parts without an answer, plus one until the reader has pushed all parts
 	weight  int    // bytes counted for the connection
 	values  int    // bytes of values in reply
-	surplus int    // of these, how many were not expected
-	turn    int    // its weight, if the command is large; see large.go
 	packed  []byte // encoded replies to many commands, or confirmations of subscriptions
 	refused int    // how many commands get this reply
 	resp3   bool
@@ -25,6 +23,11 @@ type slot struct {
 	pushed  bool
 	pending bool   // it waits for something other than requests; see pipe.addPending
 	number  uint32 // in the order of the commands
+
+	// expected is the estimated size of the values, until the reply is complete.
+	expected int
+	// grant is nil if the command needs none, or has been answered.
+	grant *grant
 
 	script *script.Script // that the command runs
 

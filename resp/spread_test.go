@@ -105,7 +105,7 @@ var _ serialLane = (*client.Lane)(nil)
 
 func TestCommandsAreOrderedOnlyOnce(t *testing.T) {
 	lane := new(orderingLane)
-	newPipe(lane, new(cluster), new(pool), time.Second)
+	newPipe(lane, new(cluster), new(pool), nil, time.Second)
 	if !lane.serial {
 		t.Error("the connection's lane orders its requests again")
 	}

@@ -2,9 +2,13 @@ package resp
 
 import (
 	"cmp"
+	"context"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -24,37 +28,83 @@ const errGivenUp = notApplied + "the connection is being closed"
 
 // runRequests runs requests at the same time. If some fail, the reply is the first error.
 func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Response, bool) {
-	done := make(chan *step, len(requests))
-	for i, req := range requests {
-		s := &step{pipe: j.c.pipe, i: i, done: done}
-		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s}
-		s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin))
+	if j.c.input.startAhead() { // That notices if the client goes away.
+		defer j.c.input.stopAhead()
 	}
-	responses := make([]*flotillav1.Response, len(requests))
-	fault := ""
+	owner := j.c.owner
+	done := make(chan *step, len(requests))
+	steps := make([]step, len(requests))
+	for i, req := range requests {
+		s := &steps[i]
+		*s = step{pipe: j.c.pipe, done: done}
+		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, reads: !slices.ContainsFunc(req.Ops, wire.Writes)}
+		s.offer = j.c.server.pool.offer()
+		s.start(max(s.offer, owner.Allowance()))
+	}
+	fault, total := "", 0
 	for range requests {
 		select {
 		case s := <-done:
-			responses[s.i] = s.resp
 			fault = cmp.Or(fault, s.fault)
+			size := s.resp.SizeVT()
+			total += size
+			if s.attempt.reads && total > owner.Allowance() && size > roomFor(0) && !owner.Fits(size) {
+				s.resp = nil
+				s.need = size
+			}
 		case <-j.c.gone:
 			return nil, j.failed(errGivenUp)
 		}
 	}
-	if fault != "" {
-		return nil, j.failed(fault)
+	responses := make([]*flotillav1.Response, len(requests))
+	for i := range steps {
+		for fault == "" && steps[i].need > 0 {
+			fault = j.reread(&steps[i])
+		}
+		if fault != "" {
+			return nil, j.failed(fault)
+		}
+		responses[i] = steps[i].resp
 	}
 	return responses, true
+}
+
+// reread waits for a promise, and runs a step again whose answer was dropped.
+func (j *job) reread(s *step) (fault string) {
+	j.c.pipe.endGrants()
+	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
+	defer cancel()
+	promise, err := j.c.owner.Take(ctx, s.need*admit.ReplyCopies)
+	if err != nil {
+		return refusalText(err)
+	}
+	defer promise.End()
+	s.start(roomFor(s.need))
+	select {
+	case <-s.done:
+		return s.fault
+	case <-j.c.gone:
+		return errGivenUp
+	}
 }
 
 // step is one request of runRequests.
 type step struct {
 	pipe    *pipe
 	attempt attempt
-	i       int
 	resp    *flotillav1.Response
 	fault   string
-	done    chan<- *step
+	done    chan *step
+	// offer is what the pool has offered for the answer, and need is the size of an answer that was dropped.
+	offer, need int
+}
+
+// start submits the request. room limits the answer if it is a read.
+func (s *step) start(room int) {
+	if s.attempt.reads {
+		s.attempt.req.ReplyBytes = uint64(room)
+	}
+	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin))
 }
 
 func (s *step) shards() []shardmap.ShardID {
@@ -62,7 +112,16 @@ func (s *step) shards() []shardmap.ShardID {
 }
 
 func (s *step) answered(resp *flotillav1.Response, err error) {
-	s.pipe.learn(s.shards(), answerCode(resp, err))
+	s.pipe.replies.pool.withdraw(s.offer)
+	s.offer = 0
+	s.need = int(resp.GetNeedBytes())
+	if s.need > 0 {
+		s.done <- s
+		return
+	}
+	if code := answerCode(resp, err); !s.attempt.wasDropped(resp, code) {
+		s.pipe.learn(s.shards(), code)
+	}
 	s.resp, s.fault = resp, faultText(resp, err)
 	if s.fault == "" && len(resp.Results) != len(s.attempt.req.Ops) {
 		s.fault = errMisfit

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
@@ -20,9 +21,11 @@ type subscriber struct {
 	*mailbox
 	hub   *pubsub.Hub
 	feed  *feed
-	pool  *pool
+	owner *admit.Owner
 	names [pubsub.Spaces]map[string]struct{}
-	bytes int // of memory, which count in the pool
+	// bytes is the memory of the subscriptions. Between two commands, exactly that much is reserved.
+	bytes    int
+	reserved reservation
 }
 
 // count returns the number that confirmations show. Channels and patterns count together.
@@ -44,7 +47,7 @@ func (s *subscriber) subscribe(space pubsub.Space, name string) {
 	}
 	s.names[space][name] = struct{}{}
 	s.login.mu.Unlock()
-	s.hold(len(name) + subscriptionBytes)
+	s.bytes += len(name) + subscriptionBytes
 	s.hub.Subscribe(space, name, s)
 	s.subscribed.Store(true)
 	if wantsNotifications(space, name) {
@@ -60,11 +63,7 @@ func (s *subscriber) all(space pubsub.Space) (names [][]byte) {
 	return names
 }
 
-// hold counts memory for the connection and in the pool.
-func (s *subscriber) hold(bytes int) {
-	s.bytes += bytes
-	s.pool.held.Add(int64(bytes))
-}
+func (s *subscriber) releaseUnused() { s.reserved.resize(s.owner, s.bytes) }
 
 // unsubscribe ends a subscription if there is one.
 func (s *subscriber) unsubscribe(space pubsub.Space, name string) {
@@ -75,7 +74,8 @@ func (s *subscriber) unsubscribe(space pubsub.Space, name string) {
 	s.login.mu.Lock()
 	delete(s.names[space], name)
 	s.login.mu.Unlock()
-	s.hold(-len(name) - subscriptionBytes)
+	s.bytes -= len(name) + subscriptionBytes
+	s.releaseUnused()
 	s.subscribed.Store(s.bytes > 0)
 	if wantsNotifications(space, name) {
 		s.feed.notifier.subscriptions.Add(-1)
@@ -92,13 +92,14 @@ func (s *subscriber) unsubscribeAll() {
 	}
 }
 
-// refuses returns an error line if the connection may not have these further subscriptions.
-func (s *subscriber) refuses(names [][]byte) (fault string) {
+// reserve makes room for further subscriptions, or returns an error line if the connection may not have them.
+func (s *subscriber) reserve(names [][]byte) (fault string) {
+	bytes := s.bytes + argsBytes(names) + len(names)*subscriptionBytes
 	switch {
 	case s.count(pubsub.Channels)+s.count(pubsub.ShardChannels)+len(names) > subscriptionsMax,
-		s.bytes+argsBytes(names)+len(names)*subscriptionBytes > subscriptionBytesMax:
+		bytes > subscriptionBytesMax:
 		return errSubscriptions
-	case int(s.pool.held.Load()) > s.pool.max:
+	case s.reserved.resize(s.owner, bytes) != "":
 		return errNoMemory
 	}
 	return ""

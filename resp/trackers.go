@@ -18,7 +18,6 @@ import (
 
 // Limits of the keys that a node notes. At the limit it invalidates others, as Redis does.
 const (
-	trackedBytesMax = 128 << 20
 	trackedKeyBytes = 96 // memory of a key, without its name and its readers
 	readerBytes     = 16
 
@@ -60,8 +59,8 @@ type trackers struct {
 	cleared  bool        // then they get the short form, as after FLUSHDB in Redis
 }
 
-func newTrackers() *trackers {
-	return &trackers{bytesMax: trackedBytesMax, byID: make(map[uint64]*tracker), readers: make(map[string][]uint64), byPrefix: make(map[string][]*tracker)}
+func newTrackers(bytesMax int) *trackers {
+	return &trackers{bytesMax: bytesMax, byID: make(map[uint64]*tracker), readers: make(map[string][]uint64), byPrefix: make(map[string][]*tracker)}
 }
 
 // set adds a client, or changes its options. It keeps its prefixes.

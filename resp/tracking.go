@@ -69,6 +69,9 @@ func runClientTracking(j *job) {
 	case !c.server.feed.available():
 		j.fail(errUpgradeFirst("client-side caching"))
 		return
+	case c.session.trackerMemory.resize(c.owner, o.bytes(c.session.tracker)) != "":
+		j.fail(errNoMemory)
+		return
 	case c.session.tracker == nil:
 		c.server.feed.Join()
 		c.server.feed.wait(c.gone)
@@ -114,6 +117,18 @@ func (j *job) trackingOptions() (o trackingOptions, fault string) {
 		}
 	}
 	return o, ""
+}
+
+// bytes returns the memory of a tracker with these options. It keeps the prefixes of before, which may be nil.
+func (o *trackingOptions) bytes(before *tracker) int {
+	bytes := subscriptionBytes
+	if before != nil {
+		bytes = before.bytes(nil)
+	}
+	for _, prefix := range o.prefixes {
+		bytes += len(prefix) + subscriptionBytes
+	}
+	return bytes
 }
 
 // refused returns an error line if the options contradict each other, or those that the client has. before may be nil.

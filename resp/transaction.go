@@ -2,18 +2,25 @@ package resp
 
 import (
 	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
 // transaction holds the commands after MULTI.
 type transaction struct {
 	cluster  *cluster
 	pool     *pool // counts bytes
+	owner    *admit.Owner
+	reserved reservation
 	queued   []queued
 	bytes    int
 	args     int  // of all queued commands
 	database int  // that is selected after the queued commands
 	broken   bool // a command could not be queued, so EXEC must fail
 }
+
+// queuedBytes is the size of a queued.
+const queuedBytes = 40
 
 type queued struct {
 	cmd  *command
@@ -23,14 +30,20 @@ type queued struct {
 
 // beginTransaction begins a transaction, and endTransaction ends it and forgets the watched keys.
 func (c *conn) beginTransaction() {
-	c.session.tx = &transaction{cluster: &c.server.cluster, pool: &c.server.pool, database: c.session.database}
+	c.session.tx = &transaction{cluster: &c.server.cluster, pool: c.server.pool, owner: c.owner, database: c.session.database}
 }
 
 func (c *conn) endTransaction() {
 	if c.session.tx != nil {
 		c.session.tx.drop()
 	}
-	c.session.tx, c.session.watched = nil, nil
+	c.session.tx = nil
+	c.unwatch()
+}
+
+func (c *conn) unwatch() {
+	c.session.watched = nil
+	c.session.watchedMemory.release(c.owner)
 }
 
 // queue adds a command to the transaction. It copies the arguments, because they may wait for a
@@ -44,16 +57,15 @@ func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string)
 		return fmt.Sprintf(unsupported+"the transaction is too large: it may have %d commands and %d MiB", opsMax, bytesMax>>20)
 	case t.broken:
 		return ""
-	case !t.pool.keepCommand(size, t.bytes+size > largeCommandBytes):
+	case t.reserved.fit(t.owner, t.bytes+size+len(t.queued)*queuedBytes) != "":
 		t.fail()
 		return errUsedUp
 	}
+	t.pool.held.Add(int64(size))
 	t.bytes, t.args = t.bytes+size, t.args+len(args)
 	t.queued = append(t.queued, queued{cmd, cloneArgs(args), o})
 	return ""
 }
-
-const errUsedUp = "OOM the node has no memory for more large requests at once: try again later"
 
 // fail makes EXEC fail, and drops the queued commands.
 func (t *transaction) fail() {
@@ -62,6 +74,7 @@ func (t *transaction) fail() {
 }
 
 func (t *transaction) drop() {
-	t.pool.keepCommand(-t.bytes, false)
+	t.pool.held.Add(-int64(t.bytes))
+	t.reserved.release(t.owner)
 	t.queued, t.bytes, t.args = nil, 0, 0
 }

@@ -72,7 +72,7 @@ var arrows = map[string][]string{
 	"internal/base/admit/admitrpc": {"internal/base/admit", "internal/base/wire"},
 	"internal/base/wire":           {"internal/base/frame", "api/flotilla/v1"},
 	"internal/base/protocol":       {},
-	"internal/redis/pubsub":        {"api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick", "internal/base/wire"},
+	"internal/redis/pubsub":        {"internal/base/admit", "internal/base/limits", "api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick", "internal/base/wire"},
 	"node/internal/relay":          {"api/flotilla/v1", "raft", "shardctrler/shardmap"},
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
 	"internal/base/zones":          {},
@@ -91,7 +91,7 @@ var arrows = map[string][]string{
 	"client":                       {"internal/base/admit", "internal/keys/shardscan", "internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog", "internal/base/backoff"},
 	"client/routing":               {"internal/base/frame", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire", "internal/base/backoff"},
 	"gossip":                       {"raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits", "internal/base/backoff"},
-	"resp":                         {"internal/redis/hashslot", "internal/base/frame", "internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
+	"resp":                         {"internal/base/admit", "internal/redis/hashslot", "internal/base/frame", "internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
 
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick", "internal/base/backoff"},
 	"shardkv/rebuild":                {"internal/base/protocol", "internal/etcd/store", "internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},

@@ -5,7 +5,7 @@ import "slices"
 // allMutants returns the whole table.
 func allMutants() []*mutant {
 	return slices.Concat(
-		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(),
+		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), redisCrowdMutants(),
 		admitMutants(),
 		crowdMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),

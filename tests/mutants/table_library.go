@@ -54,7 +54,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "listeners-have-no-total",
 			breaks:  "the messages of a node's listeners stay within their limit",
-			changes: in("internal/redis/pubsub/backlog.go", "s.nameBytes+s.bytes <= listenersBytesMax", "true"),
+			changes: in("internal/redis/pubsub/backlog.go", "s.bytes <= s.bytesMax", "true"),
 			killers: by("./internal/redis/pubsub", "TestStalledListenersMakeRoom"),
 		},
 		{

@@ -93,14 +93,26 @@ func (o *Owner) CheckRequest(length int) error {
 	if o == nil || length <= 1<<20 {
 		return nil
 	}
-	options := &o.gate.options
+	return o.checkSize(min(length, math.MaxInt/RequestCopies)*RequestCopies, o.gate.smallestPeak())
+}
+
+// LargestRequest returns the greatest length that CheckRequest accepts.
+func (o *Owner) LargestRequest() int {
+	if o == nil {
+		return math.MaxInt
+	}
+	return largestPromise(o.gate.smallestPeak()) / RequestCopies
+}
+
+func (g *Gate) smallestPeak() int {
+	options := &g.options
 	smallest := options.Budget.peak()
 	if options.SmallestPeer != nil {
 		if peer := options.SmallestPeer(); peer > 0 {
 			smallest = min(smallest, peer)
 		}
 	}
-	return o.checkSize(min(length, math.MaxInt/RequestCopies)*RequestCopies, smallest)
+	return smallest
 }
 
 func (o *Owner) checkSize(bytes, memory int) error {

@@ -12,12 +12,6 @@ import (
 )
 
 const (
-	// Limits of a node's listeners, and of the memory of their subscriptions. Beyond them a new one is refused.
-	listenersMax          = 10_000
-	listenersNameBytesMax = 128 << 20
-	// listenersBytesMax limits the subscriptions and the messages of all listeners, also those that are being sent.
-	// To stay within it, the listeners that are furthest behind are ended.
-	listenersBytesMax = 256 << 20
 	// listenerBytesMax limits the messages that wait for one listener, unless there is only one.
 	listenerBytesMax = 32 << 20
 
@@ -69,22 +63,23 @@ func (q queued) appendTo(response wire.Encoded) wire.Encoded {
 	return response.Append(head).Append(q.body.encoded)
 }
 
-// backlogs keep the messages of a node's listeners within the limits. The zero value is ready to use.
+// backlogs keep the messages of a node's listeners within the limits.
 type backlogs struct {
-	slow atomic.Uint64 // listeners that were ended because they read too slowly
+	// bytesMax limits the messages of all listeners, also those that are being sent. To stay within it, the listeners
+	// that are furthest behind are ended.
+	bytesMax int
+	slow     atomic.Uint64 // listeners that were ended because they read too slowly
 
-	mu        sync.Mutex // guards what follows, each backlog, and the holders of each body
-	all       map[*backlog]struct{}
-	nameBytes int
-	bytes     int    // of messages
-	bodies    uint64 // the last number
+	mu     sync.Mutex // guards what follows, each backlog, and the holders of each body
+	all    map[*backlog]struct{}
+	bytes  int    // of messages
+	bodies uint64 // the last number
 }
 
 // backlog is what one listener has not got yet.
 type backlog struct {
-	of        *backlogs
-	nameBytes int
-	wake      chan struct{} // has an element if there may be something to do
+	of   *backlogs
+	wake chan struct{} // has an element if there may be something to do
 
 	queue        []queued
 	sending      int  // so many at the front of queue are on their way
@@ -92,26 +87,21 @@ type backlog struct {
 	ended        bool // it takes no more messages
 }
 
-// open returns the backlog of a listener whose subscriptions need nameBytes, or nil if there is no room.
-func (s *backlogs) open(nameBytes int) *backlog {
+// open returns the backlog of a new listener.
+func (s *backlogs) open() *backlog {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.all) >= listenersMax || s.nameBytes+nameBytes > listenersNameBytesMax {
-		return nil
-	}
 	if s.all == nil {
 		s.all = make(map[*backlog]struct{})
 	}
-	b := &backlog{of: s, nameBytes: nameBytes, wake: make(chan struct{}, 1)}
+	b := &backlog{of: s, wake: make(chan struct{}, 1)}
 	s.all[b] = struct{}{}
-	s.nameBytes += nameBytes
-	s.trimLocked()
 	return b
 }
 
-// trimLocked ends the listeners with the oldest messages, until the others are within listenersBytesMax.
+// trimLocked ends the listeners with the oldest messages, until the others are within bytesMax.
 func (s *backlogs) trimLocked() {
-	fits := func() bool { return s.nameBytes+s.bytes <= listenersBytesMax }
+	fits := func() bool { return s.bytes <= s.bytesMax }
 	if fits() {
 		return
 	}
@@ -136,7 +126,7 @@ func (b *backlog) add(m *Message) bool {
 	size := q.ownSize() + shared
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if b.ended || b.waitingBytes > 0 && b.waitingBytes+size > listenerBytesMax || s.nameBytes+size > listenersBytesMax {
+	if b.ended || b.waitingBytes > 0 && b.waitingBytes+size > listenerBytesMax || size > s.bytesMax {
 		b.giveUpLocked()
 		return false
 	}
@@ -225,6 +215,5 @@ func (b *backlog) close() {
 	b.of.mu.Lock()
 	defer b.of.mu.Unlock()
 	b.endLocked()
-	b.of.nameBytes -= b.nameBytes
 	delete(b.of.all, b)
 }

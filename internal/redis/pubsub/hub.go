@@ -9,6 +9,8 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -31,6 +33,8 @@ type Options struct {
 	Dial func(addr string) (grpc.ClientConnInterface, error)
 	// Refusal, if not nil, returns why clients belong at another cluster, or "" if they may stay. It must not block.
 	Refusal func() string
+	// Admission sizes the memory for the messages that wait for listeners. It may be nil.
+	Admission *admit.Gate
 }
 
 // Hub passes messages between the clients of its node and those of other nodes.
@@ -65,6 +69,7 @@ func New(o Options) *Hub {
 	}
 	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
+	h.backlogs.bytesMax = max(o.Admission.Share(8), limits.RequestBytesMax) // The largest message must fit.
 	h.local.makeTopics()
 	h.grants.start(time.Now())
 	h.senders.streams = make(map[uint64]*inbound)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
@@ -20,6 +21,8 @@ const (
 	listenerNamesMax     = 64 << 10
 	listenerNameBytesMax = 1 << 20
 	nameOverheadBytes    = 256 // the memory of a subscription, without its name
+	// listenerOverheadBytes is the memory of a call, with the stacks of its two goroutines.
+	listenerOverheadBytes = 16 << 10
 
 	listenerBeat   = time.Second // between responses at most, so that both ends notice a failure
 	sendTimeMax    = time.Minute // for one response. Then the listener is too slow
@@ -58,9 +61,12 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 	if err = cmp.Or(err, l.permit(), h.refusal()); err != nil {
 		return err
 	}
-	if l.backlog = h.backlogs.open(memory); l.backlog == nil {
+	owner := admit.OwnerOf(stream.Context())
+	if owner.Reserve(memory) != nil {
 		return errNoRoom
 	}
+	defer owner.Release(memory)
+	l.backlog = h.backlogs.open()
 	defer l.backlog.close()
 	defer l.each(h.Unsubscribe)
 	l.each(h.Subscribe)
@@ -91,7 +97,7 @@ type Listener struct {
 	backlog   *backlog
 }
 
-// setNames takes the names of a request, each once, and returns their memory.
+// setNames takes the names of a request, each once, and returns the memory of the listener.
 func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int, err error) {
 	count, size := len(q.Channels)+len(q.Patterns), 0
 	for _, name := range slices.Concat(q.Channels, q.Patterns) {
@@ -104,7 +110,7 @@ func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int, err err
 	for space, names := range [...][][]byte{Channels: q.Channels, Patterns: q.Patterns} {
 		l.names[space] = slices.CompactFunc(slices.SortedFunc(slices.Values(names), bytes.Compare), bytes.Equal)
 	}
-	return size + count*nameOverheadBytes, nil
+	return listenerOverheadBytes + size + count*nameOverheadBytes, nil
 }
 
 func (l *Listener) each(do func(Space, string, Subscriber)) {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
@@ -26,6 +27,7 @@ type call struct {
 	access.OnBehalfOf
 	ctx     context.Context
 	users   *access.Users // nil: nothing is checked
+	owner   *admit.Owner
 	stalled bool
 	got     int // bytes
 	err     error
@@ -51,7 +53,7 @@ func (c *call) SendMsg(m any) error {
 
 func (c *call) subscribe(t *testing.T, h *Hub, pattern string) *call {
 	ctx, cancel := context.WithCancel(t.Context())
-	c.ctx = access.WithCaller(ctx, c)
+	c.ctx = access.WithCaller(admit.WithOwner(ctx, c.owner), c)
 	go func() {
 		defer cancel()
 		c.err = channelService{hub: h}.Subscribe(&flotillav1.SubscribeRequest{Patterns: [][]byte{[]byte(pattern)}}, c)
@@ -114,22 +116,33 @@ func TestStalledListenersMakeRoom(t *testing.T) {
 		}
 		h.stop()
 		synctest.Wait()
-		if s := &h.backlogs; s.bytes != 0 || s.nameBytes != 0 || len(s.all) != 0 {
-			t.Errorf("%d listeners are left, with %d and %d bytes", len(s.all), s.nameBytes, s.bytes)
+		if s := &h.backlogs; s.bytes != 0 || len(s.all) != 0 {
+			t.Errorf("%d listeners are left, with %d bytes", len(s.all), s.bytes)
 		}
 	})
 }
 
-func TestListenersAreLimited(t *testing.T) {
-	for nameBytes, want := range map[int]int{1: listenersMax, listenersNameBytesMax / 4: 4} {
-		var s backlogs
-		for range want + 1 {
-			s.open(nameBytes)
+func TestListenersReserveMemory(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		h, gate := loneHub(t), admit.NewCounted(16*listenerOverheadBytes, func() int { return 0 }, nil)
+		defer gate.Close()
+		greedy := gate.Connect(admit.GRPC, "greedy", nil)
+		var last *call
+		for range 16 {
+			last = (&call{owner: greedy}).subscribe(t, h, "*")
 		}
-		if len(s.all) != want {
-			t.Errorf("%d listeners of %d bytes, want %d", len(s.all), nameBytes, want)
+		if last.err != errNoRoom {
+			t.Errorf("the last of many listeners got %v", last.err)
 		}
-	}
+		if other := (&call{owner: gate.Connect(admit.GRPC, "other", nil)}).subscribe(t, h, "*"); other.err != nil {
+			t.Errorf("the listener of another connection got %v", other.err)
+		}
+		h.stop()
+		synctest.Wait()
+		if n := gate.Stats().Standing; n != 0 {
+			t.Errorf("%d bytes are still reserved", n)
+		}
+	})
 }
 
 func TestAStalledListenerEnds(t *testing.T) {

@@ -6,7 +6,10 @@ import (
 	"sync"
 )
 
-// CacheBytes is about the memory that a node takes for scripts.
+// CacheShare is the divisor of a node's memory that gives the size of its Cache.
+const CacheShare = 64
+
+// CacheBytes is the size of a Cache outside a node.
 const CacheBytes = 64 << 20
 
 // Cache keeps scripts by the SHA1 of their source. When it is full, it forgets those that were not used for longest:

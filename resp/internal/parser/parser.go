@@ -176,13 +176,29 @@ func (p *Parser) Next() ([][]byte, error) {
 // Unfinished reports whether a part of a command has been received.
 func (p *Parser) Unfinished() bool { return p.left > 0 || p.start < len(p.buf) }
 
-// Held is the memory of a command that is not complete, with the room for more; 0 if there is none.
-func (p *Parser) Held() int {
-	if !p.Unfinished() {
-		return 0
-	}
-	return cap(p.buf) - p.start
+// Progress describes a command that has not arrived completely.
+type Progress struct {
+	// Parsed is the size of the complete arguments, and Announced includes the one that is arriving.
+	Parsed, Announced int
+	// Args is the number of all arguments, and Unknown is the number of those whose length is not known yet.
+	Args, Unknown int
 }
+
+// Progress describes the present command. It is zero if there is none, or if the command is being skipped.
+func (p *Parser) Progress() Progress {
+	if p.left == 0 || p.skipped {
+		return Progress{}
+	}
+	progress := Progress{Parsed: p.size(), Announced: p.size(), Args: len(p.spans) + p.left, Unknown: p.left}
+	if p.bulk >= 0 {
+		progress.Announced += p.bulk
+		progress.Unknown--
+	}
+	return progress
+}
+
+// LimitChunk limits the size of the next chunk, which a connection keeps even if it is idle.
+func (p *Parser) LimitChunk(bytes int) { p.chunk = max(min(p.chunk, bytes), chunkBytesMin) }
 
 // Skip skips the present command, because it takes too much memory. It returns false if there is none.
 func (p *Parser) Skip() bool {

@@ -1,0 +1,27 @@
+package admit
+
+import (
+	"log/slog"
+	"math"
+)
+
+// NewCounted returns a gate for a server that is embedded in another program, where the heap says nothing about its
+// clients. Large work waits while used returns more than limit, and no request is too large to run alone. Share(4)
+// is the limit.
+func NewCounted(limit int, used func() int, logger *slog.Logger) *Gate {
+	const peak = min(math.MaxInt, 1<<50)
+	limit = min(limit, peak/4)
+	budget := Budget{Bytes: 4 * limit, Peak: peak}
+	heap := countedHeap{used: used, scale: float64(budget.ceiling()) / float64(limit)}
+	return New(Options{Budget: budget, Heap: heap, Logger: logger})
+}
+
+// countedHeap scales a counter so that its limit is the ceiling of the gate.
+type countedHeap struct {
+	used  func() int
+	scale float64
+}
+
+func (h countedHeap) Bytes() int { return int(float64(h.used()) * h.scale) }
+
+func (countedHeap) Collect() {}

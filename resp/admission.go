@@ -1,0 +1,189 @@
+package resp
+
+import (
+	"context"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+// A command runs without asking if the connection stays within its allowance. Otherwise it needs a grant. If the gate
+// has none at once, the connection first finishes its earlier commands, so that it holds no promise while it waits.
+// A deep pipeline of small commands is then within the allowance again: on a full node it is slower, but does not fail.
+
+// memoryWaitMax is how long a large command or reply waits for memory before it is refused.
+const memoryWaitMax = time.Minute
+
+// demand is the memory that a command needs.
+type demand struct {
+	// received is the size of what has arrived of the command.
+	received int
+	// weight is what the command needs for certain; see weigh.
+	weight int
+	// likely is what it will probably need when all has arrived. It may be zero.
+	likely int
+}
+
+// ask is a wait at the gate. It has a goroutine of its own, so the connection can react to its client meanwhile.
+type ask struct {
+	cancel context.CancelFunc
+	// over is true once the result was delivered or is no longer wanted. The pipe's lock guards it.
+	over bool
+}
+
+// ask waits for a promise, and calls done with the pipe's lock, unless the pipe is abandoned or stop is called first.
+func (p *pipe) ask(bytes int, done func(*admit.Promise, error)) *ask {
+	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
+	a := &ask{cancel: cancel}
+	p.asking.Go(func() {
+		defer cancel()
+		promise, err := p.replies.owner.Take(ctx, bytes)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if a.over || p.abandoned() {
+			promise.End()
+			return
+		}
+		a.over = true
+		done(promise, err)
+		p.reader.Signal()
+	})
+	return a
+}
+
+func (a *ask) stop() {
+	a.over = true
+	a.cancel()
+}
+
+// expect admits a large command before the rest of it is read. More input may arrive while it waits.
+func (p *pipe) expect(d demand) (fault string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.admit(d)
+}
+
+// admit waits until a command may run, and pins its grant if it needs one. Otherwise it returns an error line. That is
+// errGivenUp at the end of the connection, and errUnread if only the client could free memory but reads no replies.
+func (p *pipe) admit(d demand) (fault string) {
+	switch err := p.replies.owner.CheckRequest(d.weight); {
+	case p.abandoned():
+		fault = errGivenUp
+	case p.unread:
+		fault = errUnread
+	case err != nil:
+		fault = refusalText(err)
+	case !p.tryAdmit(d):
+		fault = p.waitForMemory(d)
+	}
+	if fault != "" {
+		p.unread = fault == errUnread
+		p.replies.grants.unpin()
+	}
+	return fault
+}
+
+// tryAdmit is admit without waiting.
+func (p *pipe) tryAdmit(d demand) bool {
+	grants := &p.replies.grants
+	switch {
+	case p.full(d.received):
+		return false
+	case p.replies.isSmall(d.weight):
+		return true
+	case grants.covers(d.weight):
+		grants.pin()
+		return true
+	case p.rereads.waits():
+		return false
+	}
+	weight := p.grantSize(d)
+	if grants.grow(weight) {
+		return true
+	}
+	promise, ok := p.replies.owner.TryTake(weight * admit.RequestCopies)
+	if ok {
+		grants.add(promise, weight)
+	}
+	return ok
+}
+
+// grantSize returns the weight to ask for. An estimate may be far too high, so it counts only within limits.
+func (p *pipe) grantSize(d demand) int {
+	owner := p.replies.owner
+	weight := max(d.weight, owner.Allowance())
+	if d.likely <= weight {
+		return weight
+	}
+	trusted := max(p.replies.pool.share/4, weight+weight/4)
+	return max(weight, min(d.likely, trusted, owner.LargestRequest()))
+}
+
+// full reports whether the connection has reached a limit of its own. A single command always fits.
+func (p *pipe) full(bytes int) bool {
+	if p.replies.held == 0 && p.order.ops == 0 {
+		return false
+	}
+	return p.order.ops >= opsMax || p.replies.exceedsShare(bytes)
+}
+
+// waitForMemory is the slow path of admit. First it submits what is due, because answers free memory.
+func (p *pipe) waitForMemory(d demand) (fault string) {
+	defer p.readAhead()()
+	owner := p.replies.owner
+	p.replies.grants.unpin()
+	var asked *ask
+	var waiting reservation
+	defer func() {
+		waiting.release(owner)
+		if asked != nil {
+			asked.stop()
+		}
+	}()
+	for {
+		p.submitDue()
+		if p.replies.exceedsShare(d.received) {
+			p.replies.pack()
+		}
+		switch {
+		case p.abandoned():
+			return errGivenUp
+		case p.tryAdmit(d):
+			return ""
+		case p.output == outputStalled && p.replies.open == 0:
+			return errUnread
+		case fault != "" && d.weight > owner.Allowance():
+			// A small command waits on, because later ones may depend on it, as they do on MULTI or SELECT.
+			return fault
+		case asked == nil && p.replies.open == 0 && !p.full(d.received) && p.mustAsk(d):
+			if d.received > admit.Small && waiting.fit(owner, d.received) != "" {
+				return errUsedUp
+			}
+			asked = p.askForGrant(p.grantSize(d), &fault)
+		}
+		p.reader.Wait()
+	}
+}
+
+// mustAsk reports whether a command joins the queue of the gate. A small one rather waits a moment for the writer.
+func (p *pipe) mustAsk(d demand) bool {
+	return p.output != outputFlows || d.weight > p.replies.owner.Allowance()
+}
+
+// askForGrant begins a wait that ends with a pinned grant, or sets fault.
+func (p *pipe) askForGrant(weight int, fault *string) *ask {
+	return p.ask(weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
+		if err != nil {
+			*fault = refusalText(err)
+			return
+		}
+		p.replies.grants.add(promise, weight)
+	})
+}
+
+// endGrants must be called before the reader waits for long in the middle of a command.
+func (p *pipe) endGrants() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.replies.grants.endAll()
+}

@@ -1,0 +1,363 @@
+package resp
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+)
+
+// crowdedBytes is the memory of a crowded node.
+const crowdedBytes = 16 << 20
+
+// crowded is a server with the gate of a small node, in virtual time. Its heap is what its connections hold.
+type crowded struct {
+	*model
+	t      *testing.T
+	server *Server
+	gate   *admit.Gate
+	pool   atomic.Pointer[pool]
+	// oldLeader makes the backend ignore Request.ReplyBytes.
+	oldLeader atomic.Bool
+	// delivered counts the bytes of all answers.
+	delivered atomic.Int64
+}
+
+// runCrowded runs a test, and checks that all memory is given back afterwards.
+func runCrowded(t *testing.T, test func(*testing.T, *crowded)) {
+	loopback.Virtual(t, func(t *testing.T) {
+		n := &crowded{model: newModel(16, 32), t: t}
+		n.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: crowdedBytes}, Heap: n})
+		t.Cleanup(func() {
+			n.model.close()
+			n.gate.Close()
+			stats, pool := n.gate.Stats(), n.server.pool
+			if stats.Promised != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
+				t.Errorf("in the end the gate has %+v", stats)
+			}
+			if offered, messages := pool.offered.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
+				t.Errorf("in the end %d bytes are offered, and %d are in inboxes", offered, messages)
+			}
+		})
+		n.server = start(t, n, func(o *Options) {
+			o.Admission = n.gate
+			o.RequestTimeout = requestTimeoutDefault
+		})
+		n.pool.Store(n.server.pool)
+		test(t, n)
+	})
+}
+
+func (n *crowded) Bytes() int    { return int(n.pool.Load().held.Load()) }
+func (n *crowded) Collect()      {}
+func (n *crowded) NewLane() Lane { return n }
+
+func (n *crowded) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	n.model.Submit(req, func(resp *flotillav1.Response, err error) {
+		switch size := uint64(resp.SizeVT()); {
+		case n.oldLeader.Load() || req.ReplyBytes == 0:
+		case n.gate.ByTag(admit.Tag(req.Owner)).Gone():
+			resp = &flotillav1.Response{Code: flotillav1.Code_BUSY}
+		case size > req.ReplyBytes:
+			resp = &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: size}
+		}
+		n.delivered.Add(int64(resp.SizeVT()))
+		done(resp, err)
+	})
+}
+
+func (n *crowded) dial() *rawClient { return dial(n.t, n.server.Addr().String()) }
+
+// fill promises all free memory to somebody else, until the returned function is called.
+func (n *crowded) fill() (free func()) {
+	other := n.gate.Connect(admit.GRPC, "other", nil)
+	defer other.Close()
+	promise, ok := other.TryTake(n.gate.Stats().Free)
+	if !ok {
+		n.t.Fatal("the free memory is not free")
+	}
+	n.t.Cleanup(promise.End)
+	return promise.End
+}
+
+// holdAnswers delays the answers of the backend until the returned function is called.
+func (n *crowded) holdAnswers() (release func()) {
+	hold := make(chan struct{})
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.hold = hold
+	return func() { close(hold) }
+}
+
+// expectWaiters lets a second pass, and checks how many wait at the gate then.
+func (n *crowded) expectWaiters(want int) {
+	n.t.Helper()
+	time.Sleep(time.Second)
+	if got := n.gate.Stats().MemoryWaiters; got != want {
+		n.t.Errorf("%d wait for memory, want %d", got, want)
+	}
+}
+
+// expectReplies reads a reply for each prefix.
+func (c *rawClient) expectReplies(prefixes ...string) {
+	c.t.Helper()
+	for i, want := range prefixes {
+		if got := c.reply(); !strings.HasPrefix(got, want) {
+			c.t.Fatalf("reply %d is %.200q, want %.100q", i, got, want)
+		}
+	}
+}
+
+func kib(n int) string { return strings.Repeat("v", n<<10) }
+
+func TestALargeCommandAsksBeforeItIsRead(t *testing.T) {
+	many := []string{"MSET"}
+	for i := range 1000 {
+		many = append(many, fmt.Sprint(i), kib(1))
+	}
+	for _, command := range []string{array("SET", "0", kib(1000)), array(many...)} {
+		runCrowded(t, func(t *testing.T, n *crowded) {
+			free, c := n.fill(), n.dial()
+			go io.WriteString(c.nc, command+array("EXISTS", "0"))
+			usage, _ := n.gate.Sample(t.Context(), time.Second)
+			got := usage[admit.Client{Port: admit.Redis, User: "default", Host: "127.0.0.1"}]
+			if got.Waiting != 1 || got.ReceivedBytes > 3*admit.Small {
+				t.Errorf("the usage is %+v", usage)
+			}
+			n.dial().expect("+OK\r\n", "SET", "small", "v")
+			free()
+			c.expectReplies("+OK", ":1")
+		})
+	}
+}
+
+func TestRefusalsHaveNoEffect(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c := n.dial()
+		if got := c.do("SET", "k", kib(3000)); !strings.HasPrefix(got, "-OOM ") || !strings.Contains(got, "--memory") {
+			t.Errorf("a command that can never fit got %q", got)
+		}
+		c.expect("+OK\r\n", "SET", "large", kib(500))
+		c.send(array("MULTI") + array("SET", "k", kib(200)))
+		c.expectReplies("+OK", "+QUEUED")
+		n.fill()
+		c.nc.SetDeadline(time.Time{})
+		go io.WriteString(c.nc, array("EXEC")+array("MULTI")+array("SET", "k", "v")+array("SET", "l", kib(200))+array("EXEC")+array("GET", "large"))
+		time.Sleep(3*memoryWaitMax + time.Second)
+		c.expectReplies("-EXECABORT", "+OK", "+QUEUED", "-"+notApplied, "-EXECABORT", "-"+notApplied)
+		c.expect(":0\r\n", "EXISTS", "k", "l")
+	})
+}
+
+func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		const commands = 3000
+		n.fill()
+		release, c := n.holdAnswers(), n.dial()
+		c.send(strings.Repeat(array("INCR", "n"), commands))
+		n.expectWaiters(0)
+		if held := n.Bytes(); held > 6*admit.Small {
+			t.Errorf("the connection holds %d bytes", held)
+		}
+		release()
+		for i := range commands {
+			c.expectReplies(fmt.Sprintf(":%d\r\n", i+1))
+		}
+	})
+}
+
+// TestADroppedReadKeepsItsPlace also checks that the write behind the read holds no promise meanwhile.
+func TestADroppedReadKeepsItsPlace(t *testing.T) {
+	for _, oldLeader := range []bool{false, true} {
+		runCrowded(t, func(t *testing.T, n *crowded) {
+			n.oldLeader.Store(oldLeader)
+			c := n.dial()
+			c.expect("+OK\r\n", "SET", "k", kib(1000))
+			release := n.holdAnswers()
+			c.send(array("GET", "k") + array("SET", "k", kib(100)) + array("STRLEN", "k"))
+			time.Sleep(time.Second)
+			others := n.gate.Stats().Free
+			free := n.fill()
+			release()
+			n.expectWaiters(1)
+			if own := n.gate.Stats().Promised - others; own != 0 {
+				t.Errorf("the connection waits with a promise of %d bytes", own)
+			}
+			free()
+			c.expectReplies(bulkOf(kib(1000)), "+OK", ":102400")
+		})
+	}
+}
+
+func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		n.dial().expect("+OK\r\n", "SET", "k", kib(500))
+		free := n.fill()
+		var clients []*rawClient
+		for i := range 20 {
+			clients = append(clients, n.dial())
+			clients[i].send(array("GET", "k"))
+		}
+		n.expectWaiters(len(clients))
+		if bytes := n.delivered.Load(); bytes > admit.Small {
+			t.Errorf("%d bytes were brought in", bytes)
+		}
+		free()
+		for _, c := range clients {
+			c.expectReplies("$512000\r\n")
+		}
+	})
+}
+
+func TestAStepWaitsForRoom(t *testing.T) {
+	for _, oldLeader := range []bool{false, true} {
+		runCrowded(t, func(t *testing.T, n *crowded) {
+			n.oldLeader.Store(oldLeader)
+			c := n.dial()
+			for i := range 10 {
+				c.expect("+OK\r\n", "SET", fmt.Sprint("{k}", i, kib(50)), "v")
+			}
+			free := n.fill()
+			c.send(array("KEYS", "*"))
+			n.expectWaiters(1)
+			free()
+			c.expectReplies("*10\r\n")
+		})
+	}
+}
+
+func TestStalledClientsMakeRoom(t *testing.T) {
+	for name, stall := range map[string]string{
+		"readers": strings.Repeat(array("GET", "k"), 8),
+		"senders": array("SET", "k", kib(1000))[:100],
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCrowded(t, func(t *testing.T, n *crowded) {
+				c := n.dial()
+				c.expect("+OK\r\n", "SET", "k", kib(1000))
+				for range 4 {
+					n.dial().send(stall)
+				}
+				time.Sleep(time.Second)
+				c.expect("+OK\r\n", "SET", "k", kib(1500))
+				if n.gate.Stats().Evictions == 0 {
+					t.Error("no connection was closed")
+				}
+			})
+		})
+	}
+}
+
+func TestLastingMemoryIsReserved(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c := n.dial()
+		c.send(array("MULTI") + strings.Repeat(array("SET", "k", kib(800)), 3) + array("EXEC"))
+		c.expectReplies("+OK", "+QUEUED", "+QUEUED", "-"+errUsedUp, "-EXECABORT")
+		c.do("SUBSCRIBE", "news")
+		c.do("UNSUBSCRIBE")
+		stats := n.gate.Stats()
+		if stats.Standing != connectionBytes {
+			t.Errorf("%d bytes are reserved for an idle connection", stats.Standing)
+		}
+		other := n.gate.Connect(admit.GRPC, "other", nil)
+		defer other.Close()
+		if err := other.ReserveConnection(stats.StandingLimit - stats.Standing); err != nil {
+			t.Fatal(err)
+		}
+		n.dial().expectReplies("-ERR max number of clients reached")
+		c.expect("-"+errNoMemory+"\r\n", "SUBSCRIBE", "news")
+		c.expect("-"+errUsedUp+"\r\n", "BLPOP", kib(50), "1")
+		c.expect("-"+errUsedUp+"\r\n", "WATCH", kib(50), kib(51))
+		c.send(array("BLPOP", "list", "1") + array("MULTI") + array("SET", "k", "v") + array("EXEC"))
+		c.expectReplies("*-1", "+OK", "+QUEUED", "*1")
+	})
+}
+
+func TestABlockedCommandHoldsNoPromise(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		n.dial().send(array("BLPOP", kib(50), kib(51), "0"))
+		time.Sleep(time.Second)
+		if promised, blocked := n.gate.Stats().Promised, n.server.blocked.blocked(); promised != 0 || blocked != 1 {
+			t.Errorf("%d clients are blocked, and %d bytes are promised", blocked, promised)
+		}
+	})
+}
+
+func TestInboxesShareTheirMemory(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		slow, good, publisher := n.dial(), n.dial(), n.dial()
+		slow.do("SUBSCRIBE", "news")
+		good.do("SUBSCRIBE", "news")
+		for range 32 {
+			publisher.do("PUBLISH", "news", kib(256))
+			good.expectReplies("*3")
+		}
+		if got := n.server.Stats().SlowSubscribers; got != 1 {
+			t.Errorf("%d subscribers were disconnected", got)
+		}
+	})
+}
+
+func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
+	for _, read := range []string{array("GET", "n"), array("WATCH", "n")} {
+		runCrowded(t, func(t *testing.T, n *crowded) {
+			const clients = 3 * doubtfulMax
+			release := n.holdAnswers()
+			for range clients {
+				c := n.dial()
+				c.send(read + array("INCR", "n"))
+				time.AfterFunc(500*time.Millisecond, func() { c.nc.Close() })
+			}
+			time.Sleep(600 * time.Millisecond)
+			if got := n.gate.Stats().Connections; got != doubtfulMax {
+				t.Errorf("%d owners are left", got)
+			}
+			time.Sleep(requestTimeoutDefault)
+			release()
+			time.Sleep(time.Second)
+			n.dial().expect(bulkOf(fmt.Sprint(clients)), "GET", "n")
+		})
+	}
+}
+
+func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		for _, test := range []struct {
+			clients     int
+			pause, took time.Duration
+		}{{doubtfulMax, time.Second, time.Minute}, {doubtfulMax, 0, time.Minute}, {3 * doubtfulMax, 0, 2 * time.Second}} {
+			release := n.holdAnswers()
+			var clients []*rawClient
+			for range test.clients {
+				c := n.dial()
+				c.send(array("GET", "k"))
+				time.Sleep(test.pause)
+				c.nc.(interface{ CloseWrite() error }).CloseWrite()
+				clients = append(clients, c)
+			}
+			time.Sleep(test.took)
+			release()
+			for _, c := range clients {
+				c.expectReplies("$-1")
+			}
+		}
+	})
+}
+
+func TestUsageNamesTheClient(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		commands := array("CLIENT", "SETNAME", "batch") + array("SET", "k", "v")
+		n.dial().send(commands)
+		usage, _ := n.gate.Sample(t.Context(), time.Second)
+		want := admit.Usage{Requests: 2, ReceivedBytes: int64(len(commands)), SentBytes: 10, Connections: 1, HeldBytes: connectionBytes}
+		if usage[admit.Client{Port: admit.Redis, User: "default", Host: "127.0.0.1", Name: "batch"}] != want {
+			t.Errorf("the usage is %+v, want %+v", usage, want)
+		}
+	})
+}

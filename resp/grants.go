@@ -1,0 +1,95 @@
+package resp
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+// argWeight is what an argument adds to the weight of its command, besides its own bytes.
+const argWeight = 64
+
+// weigh returns the length for which a command asks the gate. bytes is the result of argsBytes.
+func weigh(bytes, args int) int { return slotBytes + bytes + (argWeight-opBytes)*args }
+
+// grant is a promise for one large command, or for consecutive small ones. It ends when they are answered.
+type grant struct {
+	promise *admit.Promise
+	// left is the weight of the commands that may still join.
+	left int
+	// users counts the incomplete slots, and the command that is still arriving.
+	users int
+}
+
+// grants are the promises for the commands of a connection. The pipe's lock guards them.
+type grants struct {
+	open []*grant
+	// current is the grant that the next command may join, or nil.
+	current *grant
+	// pinned is true if the next command is a user of current already, because it is arriving.
+	pinned bool
+}
+
+func (gs *grants) covers(weight int) bool { return gs.current != nil && weight <= gs.current.left }
+
+// add makes a promise for the given weight the current grant, and pins it.
+func (gs *grants) add(promise *admit.Promise, weight int) {
+	gs.unpin()
+	gs.current = &grant{promise: promise, left: weight}
+	gs.open = append(gs.open, gs.current)
+	gs.pin()
+}
+
+// grow enlarges the pinned grant so that it covers weight, and reports whether there was memory for that.
+func (gs *grants) grow(weight int) bool {
+	if !gs.pinned || !gs.current.promise.Grow((weight-gs.current.left)*admit.RequestCopies) {
+		return false
+	}
+	gs.current.left = weight
+	return true
+}
+
+// pin keeps the current grant for the next command, even if all earlier ones are answered.
+func (gs *grants) pin() {
+	if !gs.pinned {
+		gs.pinned = true
+		gs.current.users++
+	}
+}
+
+func (gs *grants) unpin() {
+	if gs.pinned {
+		gs.pinned = false
+		gs.leave(gs.current)
+	}
+}
+
+// join passes the pinned grant to a command, which must leave it. It returns nil if none is pinned.
+func (gs *grants) join(weight int) *grant {
+	if !gs.pinned {
+		return nil
+	}
+	gs.pinned = false
+	gs.current.left -= weight
+	return gs.current
+}
+
+func (gs *grants) leave(g *grant) {
+	g.users--
+	if g.users > 0 {
+		return
+	}
+	g.promise.End()
+	gs.open = slices.DeleteFunc(gs.open, func(other *grant) bool { return other == g })
+	if gs.current == g {
+		gs.current = nil
+	}
+}
+
+// endAll ends the promises early, because the connection is going to wait. What its commands take shows in the heap.
+func (gs *grants) endAll() {
+	for _, g := range gs.open {
+		g.promise.End()
+	}
+	*gs = grants{}
+}

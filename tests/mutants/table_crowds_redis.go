@@ -1,0 +1,74 @@
+package main
+
+// redisCrowdMutants returns bugs with which Redis clients could exhaust a node, or starve each other.
+func redisCrowdMutants() []*mutant {
+	const resp = "./resp"
+	return []*mutant{
+		{
+			name:    "large-redis-command-read-unasked",
+			breaks:  "a large command is not read before it has a promise",
+			changes: in("resp/reader.go", "if d.weight <= c.owner.Allowance() {", "if true {"),
+			killers: by(resp, "TestALargeCommandAsksBeforeItIsRead"),
+		},
+		{
+			name:    "deep-redis-pipeline-unasked",
+			breaks:  "the allowance counts all commands of a pipeline",
+			changes: in("resp/memory.go", "return m.held+more <= m.owner", "return more <= m.owner"),
+			killers: by(resp, "TestADeepPipelineSlowsDownOnAFullNode"),
+		},
+		{
+			name:    "redis-exec-unasked",
+			breaks:  "EXEC asks for the memory of its transaction",
+			changes: in("resp/reader.go", "weigh(bytes+tx.bytes,", "weigh(bytes,"),
+			killers: by(resp, "TestRefusalsHaveNoEffect"),
+		},
+		{
+			name:    "redis-reply-always-kept",
+			breaks:  "an answer that does not fit is dropped, even if its leader ignores the limit",
+			changes: in("resp/reread.go", " && p.replies.owner.Fits(size)", ""),
+			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
+		},
+		{
+			name:    "redis-read-waits-with-a-promise",
+			breaks:  "a connection that waits for memory holds no promise",
+			changes: in("resp/reread.go", "p.replies.grants.endAll()", ""),
+			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
+		},
+		{
+			name:    "redis-reads-without-a-limit",
+			breaks:  "a crowd of reads does not bring in all values at once",
+			changes: in("resp/pipe.go", "p.offerRoom(r)", ""),
+			killers: by(resp, "TestACrowdOfReadsAsksBeforeItGetsTheValues"),
+		},
+		{
+			name:    "stalled-redis-reader-stays",
+			breaks:  "a client that reads nothing cannot make others wait forever",
+			changes: in("resp/replies.go", "r.owner.AddPending(bytes - r.pending)", ""),
+			killers: by(resp, "TestStalledClientsMakeRoom"),
+		},
+		{
+			name:    "stalled-redis-sender-stays",
+			breaks:  "a client that announces a command and stops cannot make others wait forever",
+			changes: in("resp/input.go", "in.owner.AddPending(bytes - in.awaited)", ""),
+			killers: by(resp, "TestStalledClientsMakeRoom"),
+		},
+		{
+			name:    "blocked-redis-command-keeps-its-promise",
+			breaks:  "a promise does not last as long as a client wants",
+			changes: in("resp/blocking.go", "j.c.pipe.endGrants()", ""),
+			killers: by(resp, "TestABlockedCommandHoldsNoPromise"),
+		},
+		{
+			name:    "gone-redis-client-unnoticed",
+			breaks:  "reads stop when their client has gone",
+			changes: in("resp/input.go", "s.readFailed(err)", ""),
+			killers: by(resp, "TestReadsOfClientsThatGaveUpAreDropped"),
+		},
+		{
+			name:    "half-closed-redis-client-dropped",
+			breaks:  "a client that closes its sending direction gets its replies",
+			changes: in("resp/hangup.go", "delay = h.patience", ""),
+			killers: by(resp, "TestHalfClosedClientsGetTheirReplies"),
+		},
+	}
+}
