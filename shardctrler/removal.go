@@ -12,12 +12,13 @@ import (
 
 // checkRemoval refuses to remove a node that a group needs to elect a leader. The state machine only counts the nodes
 // that are up. It does not know that some of their replicas have lost log entries and cannot vote. The node may then
-// have the only copy of these entries, and could never return after a removal. node is 0 for other changes.
-func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen topology.Observed, node raft.NodeID) error {
+// have the only copy of these entries, and could never return after a removal. It accepts all other changes.
+func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) error {
+	node := raft.NodeID(r.GetRemoveNode())
 	if s.IsUp(node) {
 		return nil // The state machine refuses unless the node is drained.
 	}
-	if err := topology.CheckLastWhole(s, seen, node); err != nil {
+	if err := topology.CheckLastWhole(s, seen, node); err != nil && !r.GetAcceptLoss() {
 		return err
 	}
 	for _, g := range s.Groups {

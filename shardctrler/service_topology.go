@@ -38,7 +38,7 @@ func (c *Controller) foreseeChange(ctx context.Context, r *flotillav1.ChangeClus
 		return nil, err
 	}
 	seen := c.asked(ctx, s)
-	if err := c.checkRemoval(ctx, s, seen, raft.NodeID(r.GetRemoveNode())); err != nil {
+	if err := c.checkRemoval(ctx, s, seen, r); err != nil {
 		return nil, err
 	}
 	return foreseen(ctx, s, seen, r)
@@ -60,7 +60,7 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		if command == nil {
 			return nil, topology.Invalidf("the request names no change")
 		}
-		if err := c.checkRemoval(ctx, s, seen, raft.NodeID(r.GetRemoveNode())); err != nil {
+		if err := c.checkRemoval(ctx, s, seen, r); err != nil {
 			return nil, err
 		}
 		return command, topology.CheckRoom(s, seen, command)

@@ -101,6 +101,10 @@ func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*f
 	}
 	for id, replicas := range byGroup {
 		g, _ := m.Group(id)
+		g.Members = slices.DeleteFunc(slices.Clone(g.Members), func(member shardmap.Member) bool {
+			_, exists := m.Node(member.Node)
+			return !exists // A node that was removed cannot bring its copy back.
+		})
 		if reason, shards := lossOf(g, replicas); reason != "" {
 			all = append(all, &flotillav1.Loss{Group: uint64(id), Shards: shards, Reason: reason})
 		}

@@ -156,12 +156,17 @@ func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
 }
 
 func TestWhichDamageIsBeyondRepair(t *testing.T) {
-	// Each replica is whole or silent (-), unreadable, halted, or has lost records.
-	for replicas, want := range map[string]string{"u": "[1]", "h": "[0 1 2]", "hhh": "[0 1 2]", "luh": "[1]", "uuu": "", "hhu": "", "hh-": "", "lu-": ""} {
+	// Each replica is whole or silent (-), unreadable, halted, has lost records, or is on a removed node (x).
+	for replicas, want := range map[string]string{"u": "[1]", "h": "[0 1 2]", "hhh": "[0 1 2]", "luh": "[1]", "uuu": "", "hhu": "", "hh-": "", "lu-": "",
+		"hhx": "[0 1 2]", "h-x": ""} {
 		m := &shardmap.Map{Groups: []shardmap.Group{{ID: 2}}, Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 2}, {Group: 3}}}
 		var damaged []*flotillav1.DamagedReplica
 		for node, is := range replicas {
 			m.Groups[0].Members = append(m.Groups[0].Members, shardmap.Member{Node: raft.NodeID(node)})
+			if is == 'x' {
+				continue
+			}
+			m.Nodes = append(m.Nodes, shardmap.Node{ID: raft.NodeID(node)})
 			if is != '-' {
 				damaged = append(damaged, &flotillav1.DamagedReplica{Group: 2, NodeId: uint64(node), Halted: is == 'h', Lost: is == 'l', Shards: []uint64{1}})
 			}

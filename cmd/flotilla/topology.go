@@ -196,7 +196,8 @@ func newRemoveNodeCommand(g *globals) *cobra.Command {
   rebuilt on other nodes from the remaining copies. If there are not enough
   other nodes, this happens when you add one. The command is refused if a group
   has no majority without the node: then bring the node back, or see
-  "flotilla group recover --help".
+  "flotilla group recover --help". If all other replicas of one of its groups
+  are damaged, it may have the last readable copy, and you need --accept-loss.
 
 A removal cannot be undone. To use the machine again, empty its data directory
 and start it as a new node; it may have the same name.`,
@@ -204,12 +205,15 @@ and start it as a new node; it may have the same name.`,
 		Args:    checkArgs,
 	}
 	dry, wait := dryRunFlag(remove), waitFlag(remove)
+	accept := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
 	remove.RunE = func(c *cobra.Command, args []string) error {
 		node, err := nodeOf(c.Context(), g, args[0])
 		if err != nil {
 			return err
 		}
-		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: node.GetId()}, DryRun: *dry}
+		r := &flotillav1.ChangeClusterRequest{
+			Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: node.GetId()}, DryRun: *dry, AcceptLoss: *accept,
+		}
 		err = changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("node %d (%s) is removed", node.GetId(), node.GetName())
 		})

@@ -4841,11 +4841,13 @@ type ChangeClusterRequest struct {
 	//	*ChangeClusterRequest_RemakeShard
 	//	*ChangeClusterRequest_MoveShard
 	//	*ChangeClusterRequest_FinishMove
-	Change        isChangeClusterRequest_Change `protobuf_oneof:"change"`
-	DryRun        bool                          `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                 // change nothing, and tell what would move
-	AddNodes      []string                      `protobuf:"bytes,7,rep,name=add_nodes,json=addNodes,proto3" json:"add_nodes,omitempty"`            // dry run: zones of nodes that join
-	LoseNodes     []uint64                      `protobuf:"varint,8,rep,packed,name=lose_nodes,json=loseNodes,proto3" json:"lose_nodes,omitempty"` // dry run: nodes that die for good
-	Config        uint64                        `protobuf:"varint,9,opt,name=config,proto3" json:"config,omitempty"`                               // add_groups: refuse unless this is the config's number; 0: any
+	Change    isChangeClusterRequest_Change `protobuf_oneof:"change"`
+	DryRun    bool                          `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                 // change nothing, and tell what would move
+	AddNodes  []string                      `protobuf:"bytes,7,rep,name=add_nodes,json=addNodes,proto3" json:"add_nodes,omitempty"`            // dry run: zones of nodes that join
+	LoseNodes []uint64                      `protobuf:"varint,8,rep,packed,name=lose_nodes,json=loseNodes,proto3" json:"lose_nodes,omitempty"` // dry run: nodes that die for good
+	Config    uint64                        `protobuf:"varint,9,opt,name=config,proto3" json:"config,omitempty"`                               // add_groups: refuse unless this is the config's number; 0: any
+	// With remove_node, the node is removed even if it may have the last readable copy of some data.
+	AcceptLoss    bool `protobuf:"varint,15,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4994,6 +4996,13 @@ func (x *ChangeClusterRequest) GetConfig() uint64 {
 		return x.Config
 	}
 	return 0
+}
+
+func (x *ChangeClusterRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 type isChangeClusterRequest_Change interface {
@@ -6512,7 +6521,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x0e \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05begun\x18\x0f \x01(\tR\x05begun\"\x86\x04\n" +
+	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xa7\x04\n" +
 	"\x14ChangeClusterRequest\x12\x1f\n" +
 	"\n" +
 	"add_groups\x18\x01 \x01(\rH\x00R\taddGroups\x12#\n" +
@@ -6533,7 +6542,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\tadd_nodes\x18\a \x03(\tR\baddNodes\x12\x1d\n" +
 	"\n" +
 	"lose_nodes\x18\b \x03(\x04R\tloseNodes\x12\x16\n" +
-	"\x06config\x18\t \x01(\x04R\x06configB\b\n" +
+	"\x06config\x18\t \x01(\x04R\x06config\x12\x1f\n" +
+	"\vaccept_loss\x18\x0f \x01(\bR\n" +
+	"acceptLossB\b\n" +
 	"\x06change\"8\n" +
 	"\fRecoverGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +

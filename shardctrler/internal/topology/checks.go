@@ -39,7 +39,7 @@ type Comparison struct {
 	Verified, Size int64
 	// Disputed is when the replicas last differed without a majority. It is 0 if a later pass was complete.
 	Disputed int64
-	// Shards has the shards with disputed records, in ascending order.
+	// Shards has the shards with disputed records, in ascending order. It is empty if any shard may be affected.
 	Shards []uint64
 }
 
@@ -112,8 +112,9 @@ func (d *draft) reportDispute(c ReportDispute) {
 		return
 	}
 	r := d.Comparison(c.Group)
+	anyShard := len(c.Shards) == 0 || r.Disputed != 0 && len(r.Shards) == 0
 	r.Disputed = d.Time
-	shards := slices.DeleteFunc(slices.Concat(r.Shards, c.Shards), func(shard uint64) bool { return shard >= uint64(len(d.Shards)) })
+	shards := slices.DeleteFunc(slices.Concat(r.Shards, c.Shards), func(shard uint64) bool { return anyShard || shard >= uint64(len(d.Shards)) })
 	r.Shards = slices.Compact(slices.Sorted(slices.Values(shards)))
 	put(d, &d.Comparisons, r)
 }

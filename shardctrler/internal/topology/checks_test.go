@@ -108,3 +108,13 @@ func TestFindingsCountOnceAndAreBounded(t *testing.T) {
 		t.Error("a finding in the next window is no event")
 	}
 }
+
+func TestADisputeAboutAnyShardIsNotNarrowed(t *testing.T) {
+	c := newCheckedCluster(t, 5)
+	for _, shards := range [][]uint64{{3}, nil, {7}} {
+		c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: shards})
+	}
+	if r := c.Comparison(raft.ConfigGroup); r.Disputed == 0 || len(r.Shards) > 0 {
+		t.Errorf("the record is %+v", r)
+	}
+}

@@ -14,6 +14,19 @@ func isDamaged(m ObservedMember) bool { return m.Damaged }
 
 func (g ObservedGroup) hasDamage() bool { return slices.ContainsFunc(g.Members, isDamaged) }
 
+// withoutDamage returns the group as if all its members were whole. It does not change the members of g.
+func (g ObservedGroup) withoutDamage() ObservedGroup {
+	if !g.hasDamage() {
+		return g
+	}
+	g.Members = slices.Clone(g.Members)
+	for i := range g.Members {
+		g.Members[i].Damaged = false
+		g.Members[i].Unrepaired = 0
+	}
+	return g
+}
+
 // isWhole reports whether a member is known to have all data. It is not enough that no damage is reported, because a
 // new leader knows nothing about a member that has not answered it.
 func (p *planner) isWhole(m ObservedMember) bool {
@@ -45,7 +58,7 @@ func CheckLastWhole(s *State, o Observed, node raft.NodeID) error {
 		wholeElsewhere := func(m ObservedMember) bool { return m.Node != node && !m.Damaged && s.IsUp(m.Node) }
 		if seen.hasDamage() && slices.ContainsFunc(voters, there) && !slices.ContainsFunc(voters, wholeElsewhere) {
 			return Stalef("node %d may have the last readable copy of data of group %d, whose other replicas are damaged: "+
-				"bring the node back, or wait until one of them is repaired", node, seen.ID)
+				"bring the node back, or wait until one of them is repaired. If it is permanently lost, add --accept-loss", node, seen.ID)
 		}
 	}
 	return nil

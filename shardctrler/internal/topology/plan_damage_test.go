@@ -116,3 +116,17 @@ func TestNoMoveWithoutAWholeReplica(t *testing.T) {
 		}
 	}
 }
+
+// A node can mark a replica as soon as it is prepared for level 5, but a decision of level 4 cannot record that.
+func TestThePlannerSeesNoDamageBelowLevel5(t *testing.T) {
+	f := probationFleet(t, 3)
+	f.damage(2, time.Hour, f.members(2)[0])
+	seen, old := f.see(), *f.state
+	old.Level = 4
+	if g, _ := newPlanner(&old, seen).group(2); g.hasDamage() || g.Members[0].Unrepaired != 0 {
+		t.Errorf("at level 4 the planner sees %+v", g.Members)
+	}
+	if g, _ := newPlanner(f.state, seen).group(2); !g.hasDamage() {
+		t.Errorf("at level 5 the planner sees %+v", g.Members)
+	}
+}

@@ -149,7 +149,7 @@ func (c *codec) capacities(o *Observed) {
 	}
 }
 
-// damage is what the planner observes from feature level 5 on. No replica is marked as damaged before that.
+// damage is what the planner observes from feature level 5 on.
 func (c *codec) damage(o *Observed) {
 	for _, g := range o.Groups {
 		for i := range g.Members {
@@ -160,10 +160,17 @@ func (c *codec) damage(o *Observed) {
 
 // atLevel leaves out what a scene cannot store at the cluster's feature level, so that decisions can be replayed.
 func (o Observed) atLevel(s *State) Observed {
+	if s.Has(protocol.Level5) {
+		return o
+	}
+	o.Groups = slices.Clone(o.Groups)
+	for i, g := range o.Groups {
+		o.Groups[i] = g.withoutDamage()
+	}
 	if s.Has(protocol.Level4) {
 		return o
 	}
-	o.Steady, o.Nodes, o.Groups = 0, slices.Clone(o.Nodes), slices.Clone(o.Groups)
+	o.Steady, o.Nodes = 0, slices.Clone(o.Nodes)
 	for i := range o.Nodes {
 		o.Nodes[i].Cores, o.Nodes[i].Disk = 0, Disk{}
 	}

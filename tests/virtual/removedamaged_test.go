@@ -1,0 +1,45 @@
+package virtual
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+func TestRemovingTheLastWholeCopyNeedsConsent(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
+		c := tampering{nodes, t}
+		c.Set("verify-every", "5s")
+		for _, key := range strings.Fields("a b c d e f g") {
+			c.put(key, string(coldValue(key)))
+		}
+		c.Settle()
+		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: c.ID(2)}}
+		c.Stop(2)
+		for node := range 2 {
+			c.stopAndFlip(node, string(coldValue("d")[1000:1016]))
+		}
+		c.Start(0)
+		c.Start(1)
+		wait.For(t, "two damaged replicas", func() bool {
+			return c.Metric(0, "flotilla_replicas_damaged") > 0 && c.Metric(1, "flotilla_replicas_damaged") > 0
+		})
+		time.Sleep(5 * time.Second) // In virtual time, the config group learns of the damage and of the absence.
+		if _, err := c.Operator(0).ChangeCluster(t.Context(), r); !strings.Contains(fmt.Sprint(err), "--accept-loss") {
+			t.Fatalf("the removal has returned %v", err)
+		}
+		r.AcceptLoss = true
+		if _, err := c.Operator(0).ChangeCluster(t.Context(), r); err != nil {
+			t.Fatal(err)
+		}
+		c.want("a", string(coldValue("a")))
+	})
+}
