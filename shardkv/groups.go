@@ -59,7 +59,7 @@ func (g *group) leads() bool {
 }
 
 // group returns the replica of a group, or nil. It hides one that has halted, so that nothing is answered from its
-// state.
+// state. If its state machine could not be restored, it might even report an unverified import as done.
 func (s *Server) group(id raft.GroupID) *group {
 	g, ok := s.groups.Load(id)
 	if !ok || g.(*group).machine.halted() {

@@ -89,6 +89,19 @@
 // between the check that precedes a cut and the cut itself. Open refuses a missing table if there are newer ones that
 // the manifest does not name, because the manifest itself may be outdated.
 //
+// A damaged block stays in its file while other replicas use the rest. So checks keep to the bounds of the live tables,
+// and ignore what old views report.
+//
+// # Upgrading Pebble
+//
+// The handling of damage depends on details that Pebble does not promise. Check them with each new version:
+//
+//   - The names of functions on the stack (calledBy), and the texts of two errors (failedFile, inconsistentFile).
+//   - An excise reads the blocks at both ends of its range, and silently drops the rest of a table if that fails (widen).
+//   - A failed compaction is reported under Pebble's lock. One of level 0 is repeated at once. The range of any other
+//     is avoided for five minutes, even after the repair (listenForDamage).
+//   - The format of the manifest (checkManifest).
+//
 // # Files
 //
 //	DIR/LOCK, DIR/FORMAT  package disk; kind "statestore"
