@@ -1,15 +1,20 @@
 package resp
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
@@ -358,6 +363,73 @@ func TestUsageNamesTheClient(t *testing.T) {
 		want := admit.Usage{Requests: 2, ReceivedBytes: int64(len(commands)), SentBytes: 10, Connections: 1, HeldBytes: connectionBytes}
 		if usage[admit.Client{Port: admit.Redis, User: "default", Host: "127.0.0.1", Name: "batch"}] != want {
 			t.Errorf("the usage is %+v, want %+v", usage, want)
+		}
+	})
+}
+
+// mixedPipeline returns random reads and writes of values of all sizes on the keys of one client, and their replies.
+func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
+	var in, out strings.Builder
+	stored := make(map[string]string)
+	get := func(key string) string { return cmp.Or(stored[key], "$-1\r\n") }
+	for i := range 60 {
+		a, b := fmt.Sprint(client, random.IntN(4)), fmt.Sprint(client, random.IntN(4))
+		switch random.IntN(6) {
+		case 0, 1:
+			value := fmt.Sprint(i, kib(1<<random.IntN(10)/2))
+			stored[a] = bulkOf(value)
+			in.WriteString(array("SET", a, value))
+			out.WriteString("+OK\r\n")
+		case 2:
+			in.WriteString(array("GET", a) + array("GET", a) + array("GET", b))
+			out.WriteString(get(a) + get(a) + get(b))
+		case 3:
+			in.WriteString(array("MGET", a, b))
+			out.WriteString("*2\r\n" + get(a) + get(b))
+		case 4:
+			in.WriteString(array("MULTI") + array("GET", a) + array("GET", b) + array("EXEC"))
+			out.WriteString("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n" + get(a) + get(b))
+		case 5:
+			in.WriteString(array("PUBLISH", "news", kib(random.IntN(100))))
+			out.WriteString(":0\r\n")
+		}
+	}
+	return in.String(), out.String()
+}
+
+// TestPipelinesWhileMemoryComesAndGoes lets another port ask for all memory again and again. It gets that only if
+// the connections hold no promise while they wait.
+func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		n.oldLeader.Store(seed%2 == 0)
+		n.level = protocol.Level3
+		var running sync.WaitGroup
+		defer running.Wait()
+		for client := range 4 {
+			c := n.dial()
+			commands, want := mixedPipeline(random, client)
+			running.Go(func() { io.WriteString(c.nc, commands) })
+			running.Go(func() {
+				got := make([]byte, len(want))
+				if read, err := io.ReadFull(c.r, got); err != nil || string(got) != want {
+					t.Errorf("client %d has other replies than expected: %d of %d bytes, %v", client, read, len(want), err)
+				}
+			})
+		}
+		other := n.gate.Connect(admit.GRPC, "other", nil)
+		defer other.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), memoryWaitMax/2)
+		defer cancel()
+		for range 20 {
+			promise, err := other.Take(ctx, crowdedBytes*5/8)
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Duration(random.IntN(50)) * time.Millisecond)
+			promise.End()
 		}
 	})
 }
