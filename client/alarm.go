@@ -27,10 +27,7 @@ func (a *alarm) set(at time.Time) {
 	}
 	a.mu.Unlock()
 	if sooner {
-		select {
-		case a.poke <- struct{}{}:
-		default:
-		}
+		poke(a.poke)
 	}
 }
 

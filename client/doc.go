@@ -89,5 +89,6 @@
 // Package routing decides where to send each request and what to do after an answer. It is a
 // pure state machine. This package calls it under a lock, and sends and receives afterwards.
 // There is one connection to each node. Requests that are queued while a message is being sent
-// go into the next message together. Watches use a second connection, which they share.
+// go into the next message together. Large requests get a second connection, and urgent ones a third
+// if the first is crowded. Watches share another connection with the stream of shard maps.
 package client

@@ -44,8 +44,8 @@ func (g *gate) enter(weight int) bool {
 	return true
 }
 
-// pass passes the gate even if it is full. It is for steps that end a transaction: the calls that fill
-// the gate may be waiting for its locks.
+// pass passes the gate even if it is full. It is for renewals of locks, and for steps that end a
+// transaction: the calls that fill the gate may be waiting for its locks.
 func (g *gate) pass(bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -214,9 +214,7 @@ func (l *Lock) keep() {
 			return
 		}
 		sent = l.client.options.Clock()
-		// The condition keeps a late renewal from bringing the key back.
-		_, err := l.client.Put(l.ctx, l.key, encodePlace(l.token, l.spec.value), IfPresent(), TTL(l.spec.ttl))
-		switch {
+		switch err := l.renew(); {
 		case errors.Is(err, ErrConditionFailed):
 			l.end(errLockDeleted)
 		case err != nil:
@@ -229,6 +227,16 @@ func (l *Lock) keep() {
 			lapse.Reset(l.left())
 		}
 	}
+}
+
+// renew writes the lock's key again, ahead of the other calls of the client.
+func (l *Lock) renew() error {
+	// The condition keeps a late renewal from bringing the key back.
+	k := newPut(l.key, encodePlace(l.token, l.spec.value), []PutOption{IfPresent(), TTL(l.spec.ttl)})
+	defer k.release()
+	k.call.Urgent = true
+	_, err := k.run(l.ctx, l.client, "put", l.key)
+	return err
 }
 
 // Unlock ends Context, and then lets the next waiter have the lock. It goes on for a second after ctx has ended, so

@@ -33,6 +33,8 @@ const (
 type mapWatch struct {
 	servers []string
 	dialer  *GRPCDialer
+	// conns are those of the client's watches if they use the same dialer. That saves the node a connection.
+	conns   *watchConns
 	logsIn  bool
 	logger  *slog.Logger
 	behind  chan struct{}
@@ -57,6 +59,7 @@ func newMapWatch(options Options) *mapWatch {
 	return &mapWatch{
 		servers: slices.Clone(options.Servers),
 		dialer:  dialer,
+		conns:   new(watchConns),
 		logsIn:  options.logsIn(),
 		logger:  options.Logger,
 		behind:  make(chan struct{}, 1),
@@ -153,11 +156,12 @@ func (w *mapWatch) run(ctx context.Context) {
 func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	cc, err := w.dialer.open(addr)
+	conn, err := w.conns.acquire(w.dialer, Target{Addr: addr})
 	if err != nil {
 		return false, err
 	}
-	defer cc.Close()
+	defer w.conns.give(conn, true) // The next attempt gets a new connection.
+	cc := conn.WatchConn.(grpcWatchConn).cc
 	base := w.version()
 	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest)}
 	if base.Map != nil {

@@ -40,6 +40,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		Compare:   n.compareForMove,
 		Send:      n.send,
 		Scripts:   n.scripts,
+		Gate:      n.admission,
 		Users:     n.users,
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/version"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
@@ -39,6 +40,9 @@ func (d *dialer) Self() raft.NodeID {
 	d.self.Store(uint64(id.Node))
 	return id.Node
 }
+
+// OwnerGone reports whether a client's connection has closed. The node's own client then drops its slow reads.
+func (d *dialer) OwnerGone(owner uint64) bool { return d.node.admission.ByTag(admit.Tag(owner)).Gone() }
 
 // Dial connects to a node; see client.Dialer.
 func (d *dialer) Dial(ctx context.Context, to client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {

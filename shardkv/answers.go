@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -41,6 +42,9 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	}
 	if a.Ran { // it may have used other groups
 		r.Moment = c.server.latestMoment.Load()
+	}
+	if c.read != nil {
+		return c.read.limitRun(r)
 	}
 	return r
 }
@@ -105,6 +109,19 @@ func busy(format string, args ...any) *flotillav1.Response {
 
 func invalid(format string, args ...any) *flotillav1.Response {
 	return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf(format, args...)}
+}
+
+var errCallerGone = errors.New("the connection of the caller has closed")
+
+// notAdmitted is the response to a request whose wait for memory or a processor has failed.
+func (s *Server) notAdmitted(err error) *flotillav1.Response {
+	switch {
+	case s.ctx.Err() != nil:
+		return stopping()
+	case errors.Is(err, admit.ErrTooLarge), errors.Is(err, errCallerGone): // A retry would not help.
+		return invalid("%v", err)
+	}
+	return busy("%v", err)
 }
 
 // failure is Server.failure for this group.

@@ -58,14 +58,17 @@ func (b *batchRun) lock(key []byte) bool {
 func (b *batchRun) run() {
 	g := b.group
 	b.takePrograms()
-	b.Memory.Of = g.server.memory
-	b.Memory.Wait(g.server.ctx, b.LacksMemory())
+	if err := b.awaitMemory(); err != nil {
+		b.fail(g.server.notAdmitted(err))
+		return
+	}
 	if b.Replays = g.machine.closure().Why == machine.ForImport; b.Replays && b.Crosses() && b.Fetched == nil {
 		b.catchUp()
 	}
 	if b.Crosses() && b.Fetched == nil && b.fetch() {
 		return
 	}
+	endTurn := b.awaitTurn()
 	keys := &batchKeys{server: g.server, batch: b, time: g.programTime(), own: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
 	b.LeadsSince = g.leadsSince(keys.time)
@@ -76,6 +79,7 @@ func (b *batchRun) run() {
 	}
 	r := b.Run(g.server.interpreter, keys, keys.time)
 	keys.own.Close()
+	endTurn()
 	b.interrupt(r.Unfinished)
 	switch {
 	case r.LacksKeys && b.CanGoOn(&r, b.with(r.Done), keys, b.lock):

@@ -65,6 +65,20 @@
 // The history does not keep values over 64 KiB. The watch reads such a value from the store
 // if the key still has it; otherwise the watch ends with COMPACTED.
 //
+// An idle watch has one goroutine and 16 bytes for each shard. A commit wakes only the watches that it concerns.
+//
+// # Memory and processors
+//
+// The server shares the node with the other ports through Options.Gate. Requests from nodes were admitted at their
+// port, and name the client's connection as their owner.
+//
+//	origin.go         who has sent a request, and how long the promise of its message lasts
+//	read_memory.go    what becomes of an answer that does not fit
+//	read_apart.go     reads that wait for memory or a processor, and end if their caller has gone
+//	batch_admit.go    the same waits for a batch of programs
+//	stream_signs.go   signs of life for clients that wait
+//	watch_room.go     memory for large events and pages of keys. The watches of nodes never wait
+//
 // # Damage
 //
 // A replica that has halted, or differs from its group, answers nothing from its state. One that has unreadable ranges

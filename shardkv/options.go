@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -61,7 +62,10 @@ type Options struct {
 	// Scripts has the scripts of Redis clients that the node knows; nil: those that this server has run.
 	Scripts *script.Cache
 	// Users has the rights of those for whom Redis commands run; nil: there is only the user default.
-	Users  *access.Users
+	Users *access.Users
+	// Gate shares the memory and the processors of the node between clients. Nil admits everything. A Manual server
+	// must have none.
+	Gate   *admit.Gate
 	Logger *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
 	Random func() uint64

@@ -13,9 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// largeBytesMax limits the commands of a node that wait to enter logs in pieces, or are doing so.
-const largeBytesMax = 512 << 20
-
 // pieceHost sends commands that are too large for one log entry in pieces; see machine.Piece. A group's pieces go one
 // after another, and its large commands too, so entries of other requests come between them.
 type pieceHost struct {
@@ -27,8 +24,7 @@ type pieceHost struct {
 	mu     sync.Mutex // guards what follows
 	queues map[raft.GroupID][]*largeCommand
 	since  map[raft.GroupID]time.Time // since when the queue has not been empty
-	bytes  int
-	sent   uint64 // commands
+	sent   uint64                     // commands
 }
 
 // largeCommand is a command that enters the log in pieces.
@@ -73,14 +69,8 @@ func (h *pieceHost) enqueue(c *largeCommand) {
 		return
 	}
 	h.mu.Lock()
-	if h.bytes > 0 && h.bytes+len(encoded) > largeBytesMax {
-		h.mu.Unlock()
-		done(multiraft.Result{Err: multiraft.ErrBusy})
-		return
-	}
 	h.sent++
 	c.number = h.sent
-	h.bytes += len(encoded)
 	h.queues[g] = append(h.queues[g], c)
 	first := len(h.queues[g]) == 1
 	if first {
@@ -120,7 +110,6 @@ func (h *pieceHost) sendPiece(c *largeCommand) {
 // finish answers a command, and begins with the next one of its group.
 func (h *pieceHost) finish(c *largeCommand, r multiraft.Result) {
 	h.mu.Lock()
-	h.bytes -= len(c.encoded)
 	queue := h.queues[c.group]
 	queue[0] = nil // it is large
 	queue = queue[1:]

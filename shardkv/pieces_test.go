@@ -90,8 +90,8 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 			t.Fatalf("piece %d is at %d, last %t, of command %d", i, p.At, p.Last, p.Command)
 		}
 	}
-	if len(answers) != 2 || len(host.proposed) != 0 || pieces.bytes != pieceTest+1 { // of the other group
-		t.Errorf("%d answers, %d more proposals, %d bytes", len(answers), len(host.proposed), pieces.bytes)
+	if len(answers) != 2 || len(host.proposed) != 0 || len(pieces.queues) != 1 { // of the other group
+		t.Errorf("%d answers, %d more proposals, %d queues", len(answers), len(host.proposed), len(pieces.queues))
 	}
 	if pieces.Propose(1, make([]byte, pieceTest), func(multiraft.Result) {}); len(host.proposed[0].command) != pieceTest {
 		t.Error("a small command went in pieces")
@@ -121,13 +121,12 @@ func TestALargeCommandFails(t *testing.T) {
 		if !errors.Is(got.Err, c.err) || c.err == nil && got.Value != refused {
 			t.Errorf("%s: answered %v %v, want %v", name, got.Value, got.Err, c.err)
 		}
-		if len(host.proposed) != 0 || pieces.bytes != 0 || len(pieces.queues) != 0 {
+		if len(host.proposed) != 0 || len(pieces.queues) != 0 {
 			t.Errorf("%s: something is left", name)
 		}
 	}
 }
 
-// TestLargeCommandsAreBounded, each by itself and all together.
 func TestLargeCommandsAreBounded(t *testing.T) {
 	_, pieces := newPieceTest(protocol.Highest)
 	outcome := func(size int) (err error) {
@@ -136,14 +135,6 @@ func TestLargeCommandsAreBounded(t *testing.T) {
 	}
 	if err := outcome(limits.CommandBytesMax + 1); !errors.Is(err, multiraft.ErrTooLarge) {
 		t.Errorf("one that is too large: %v", err)
-	}
-	for range largeBytesMax / limits.CommandBytesMax {
-		if err := outcome(limits.CommandBytesMax); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := outcome(limits.CommandBytesMax); !errors.Is(err, multiraft.ErrBusy) {
-		t.Errorf("one too many: %v", err)
 	}
 	host, old := newPieceTest(protocol.Level2)
 	pieces = old

@@ -3,59 +3,71 @@ package shardkv
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
+
+// pushElements makes the key of shard 0 a list. Two elements need a page.
+func (b *crowded) pushElements(n int) {
+	b.eval(fmt.Sprintf("local e = string.rep('x', 1000) for i = 1, %d do redis.call('RPUSH', KEYS[1], e) end return 1", n))
+}
+
+func (b *crowded) replyOf(r *flotillav1.Response) reply.Reply {
+	b.Helper()
+	got, err := reply.Decode(b.want(r, flotillav1.Code_OK).Results[0].Value)
+	b.must(err)
+	return got
+}
 
 // TestProgramsWaitForMemory: others have all memory. Programs that need much wait, without an effect, and get their
 // whole results later. Small ones do not wait for them.
 func TestProgramsWaitForMemory(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		b, _ := acrossBench(t)
-		defer b.server.Close()
-		const elements = 2*pagesTogether + 100 // two of them need a page
-		b.eval("local e = string.rep('x', 1000) for i = 1, " + fmt.Sprint(elements) + " do redis.call('RPUSH', KEYS[1], e) end return 1")
-		synctest.Wait()
-		var others []*batches.Claim
-		for need := 1 << 30; need > 1<<20; {
-			if c := (&batches.Claim{Of: b.server.memory}); c.Grant(need) >= need {
-				others = append(others, c)
-			} else {
-				need /= 2
-			}
-		}
-		read := func(args ...string) *flotillav1.Request {
-			run := &flotillav1.Run{Keys: []uint32{1}, Reads: true}
-			for _, arg := range args {
-				run.Args = append(run.Args, []byte(arg))
-			}
-			return ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
-		}
-		ranged, counted := make(chan *flotillav1.Response, 1), make(chan int64, 1)
-		go func() { ranged <- b.do(read("lrange", keyIn(0), "0", "-1")) }()
-		go func() {
-			counted <- b.eval("redis.call('INCR', KEYS[2]) redis.call('LRANGE', KEYS[1], 0, -1) "+
-				"return redis.call('INCR', KEYS[2])", keyIn(1))
-		}()
-		synctest.Wait()
-		b.want(b.do(read("llen", keyIn(0))), flotillav1.Code_OK)
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		const elements = 2000
+		b.pushElements(elements)
+		other := admit.Claim{Gate: b.gate}
+		other.Grant(b.gate.Stats().Free)
+		ranged := b.submit(nil, askToRead("lrange", "0", "-1"))
+		counted := b.submit(nil, askToEval("redis.call('INCR', KEYS[2]) redis.call('LRANGE', KEYS[1], 0, -1) "+
+			"return redis.call('INCR', KEYS[2])", keyIn(1)))
+		b.want(b.do(askToRead("llen")), flotillav1.Code_OK)
 		if len(ranged)+len(counted) > 0 {
 			t.Error("a program has run without memory")
 		}
-		others[0].Release() // the turn
-		r := b.want(<-ranged, flotillav1.Code_OK)
-		if all, err := reply.Decode(r.Results[0].Value); err != nil || len(all.List) != elements {
-			t.Errorf("the list has %d elements, want %d (%v)", len(all.List), elements, err)
+		other.Release()
+		if n := len(b.replyOf(<-ranged).List); n != elements {
+			t.Errorf("the list has %d elements, want %d", n, elements)
 		}
-		if n := <-counted; n != 2 {
+		if n := b.replyOf(<-counted).N; n != 2 {
 			t.Errorf("the script has counted to %d", n)
 		}
-		if synctest.Wait(); others[0].Grant(1<<30) < 1<<30 {
-			t.Error("the turn was not given back")
+	})
+}
+
+func TestSlowReadsTakeTurnsAndEndWithTheirCaller(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		b.pushElements(8 * pagesTogether)
+		endTurn, err := b.connect().Turn(t.Context())
+		b.must(err)
+		forwarded := func(owner uint64) <-chan *flotillav1.Response {
+			q := askToRead("lrange", "0", "-1")
+			q.Owner = owner
+			return b.submit(nil, q)
 		}
+		stays, leaves := forwarded(7), forwarded(8)
+		script := b.submit(b.connect(), askToEval("local n = 0 while n < 9 do n = n + 1 end return n"))
+		b.want(<-b.submit(b.connect(), askToRead("llen")), flotillav1.Code_OK)
+		b.want(<-b.submit(b.connect(), &flotillav1.Request{Owner: 7, OwnerGone: true}), flotillav1.Code_INVALID)
+		if len(stays)+len(leaves)+len(script) > 0 {
+			t.Error("long work has ended without a processor")
+		}
+		b.submit(nil, &flotillav1.Request{Owner: 8, OwnerGone: true})
+		endTurn()
+		b.want(<-leaves, flotillav1.Code_BUSY)
+		b.want(<-forwarded(8), flotillav1.Code_INVALID)
+		b.want(<-stays, flotillav1.Code_OK)
+		b.want(<-script, flotillav1.Code_OK)
 	})
 }

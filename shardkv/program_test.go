@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -28,7 +28,7 @@ func TestAProgramHasItsOwnMemory(t *testing.T) {
 			for _, arg := range run.Args {
 				clear(arg)
 			}
-			env := b.server.interpreter.Env(nil, 1, new(batches.Claim))
+			env := b.server.interpreter.Env(nil, 1, new(admit.Claim))
 			if got, _ := b.server.interpreter.Command(env, &r.Program.Commands[0]); got.Text != "answer 4" {
 				t.Errorf("the script replied %q", got.Text)
 			}

@@ -2,12 +2,12 @@ package shardkv
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -38,13 +38,13 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 		answer, left, _ = frame.CutAnswer(left)
 		r.group.meter.answered(shardmap.ShardID(c.Shard), len(answer))
 	}
-	r.call.answer(&flotillav1.Response{Compared: true, Frame: answers})
+	r.reply(&flotillav1.Response{Compared: true, Frame: answers})
 }
 
 // runFrame runs a frame of programs that change nothing.
 func (r *read) runFrame(source *viewSource, clock int64) ([]byte, error) {
 	s := r.group.server
-	memory := &batches.Claim{Of: s.memory}
+	memory := &admit.Claim{Gate: s.options.Gate}
 	defer memory.Release()
 	frames := s.interpreter.NewFrames(currentSource{source, clock}, s.shardOf, clock, memory)
 	frames.Env.Level, source.space = r.group.machine.level.Load(), frames.Env.Space

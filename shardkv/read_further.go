@@ -25,7 +25,7 @@ func (r *read) finishFurther(
 		return
 	}
 	if !r.needsTime(soonest) && !r.needsTime(scan.Soonest) {
-		r.call.answer(w)
+		r.reply(w)
 	}
 }
 

@@ -1,6 +1,9 @@
 package shardkv
 
 import (
+	"errors"
+	"slices"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -32,11 +35,15 @@ const partsBytesMax = limits.RequestResultBytesMax
 // answerParts answers a read of several shards from the view.
 func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
 	w := &flotillav1.Response{Moment: state.Moment}
-	soonest, bytes := int64(0), 0
+	soonest, bytes, fits := int64(0), 0, true
 	for i := range r.parts {
 		part := partView{View: view, state: state, applied: applied, read: r, PartRead: &r.parts[i]}
+		r.room.earlier = bytes
 		told, expires, refused, err := part.answer()
+		dropped, lacks := errors.AsType[machine.NoRoom](err)
 		switch {
+		case lacks:
+			fits = false
 		case err != nil:
 			r.call.answer(r.group.readFailed(r.shard, err))
 			return
@@ -46,21 +53,26 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		case told == nil:
 			return // the read waits
 		}
-		w.Parts = append(w.Parts, told)
+		fits = fits && (bytes <= batchBytesMax || r.fits(bytes))
+		if fits { // Otherwise the read goes on only to learn the size.
+			w.Parts = append(w.Parts, told)
+		}
 		if expires != 0 && (soonest == 0 || expires < soonest) {
 			soonest = expires
 		}
 		size := resultsBytes(told.GetResults())
 		r.group.meter.answered(part.Shard, size)
-		bytes += size
+		bytes += size + int(dropped)
 		if bytes > partsBytesMax {
 			r.call.answer(invalid("the values have more than %d MiB together: read them in smaller parts",
 				partsBytesMax>>20))
 			return
 		}
 	}
-	if !r.needsTime(soonest) {
-		r.call.answer(w)
+	if !fits {
+		r.lacksRoom(bytes + (len(r.parts)+1)*responseHead)
+	} else if !r.needsTime(soonest) {
+		r.reply(w)
 	}
 }
 
@@ -102,6 +114,9 @@ func (p *partView) answer() (told *flotillav1.TxnAnswer, soonest int64, refused 
 		}
 	}
 	one := read{group: r.group, shard: p.Shard, request: p.Query}
+	if !p.Check {
+		one.request.Room = r
+	}
 	a, soonest, err := one.evaluate(p.View, p.state, record)
 	switch {
 	case err != nil:
@@ -152,7 +167,7 @@ func (p *partView) wrote(keys map[string]bool) bool {
 	r := machine.HistoryReader{History: history}
 	buf, lost := make([]byte, 64<<10), false
 	for {
-		b, end := r.Read(buf, []shardmap.ShardID{p.Shard}, func(_ shardmap.ShardID, now machine.ShardHistory) { lost = lost || now.Begin > p.Since })
+		b, end := r.Read(buf, slices.Values([]shardmap.ShardID{p.Shard}), func(_ shardmap.ShardID, now machine.ShardHistory) { lost = lost || now.Begin > p.Since })
 		if lost {
 			return true
 		}

@@ -32,7 +32,7 @@ func (r *read) answerSpread(view *statestore.View, state machine.GroupRecord, ap
 	}
 	a, soonest, err := r.request.RunIn(view, copies, state.Time)
 	if err != nil {
-		r.call.answer(r.group.readFailed(r.shard, err))
+		r.fail(r.shard, err)
 		return
 	}
 	r.finish(a, soonest)

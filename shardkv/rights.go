@@ -69,13 +69,15 @@ type filteredScan struct {
 func (f *filteredScan) begin() {
 	scan := f.request.Ops[0].GetScan()
 	f.request.Further = nil // where the scan of further shards stops would tell of keys that the user may not read
+	f.call.releaseMessage() // A step may wait for memory.
 	f.counts = scan.CountOnly
 	scan.KeysOnly, scan.CountOnly = scan.KeysOnly || f.counts, false
 	f.step()
 }
 
 func (f *filteredScan) step() {
-	(&call{server: f.server, room: f.call.room, done: f.answered}).submit(f.request)
+	c := &call{server: f.server, since: f.server.now(), from: f.call.from, owner: f.call.owner, done: f.answered}
+	c.submit(f.request)
 }
 
 func (f *filteredScan) shows(key []byte) bool { return f.user.MayStored(catalog.Read, key) }

@@ -710,7 +710,7 @@ func TestAStreamThatIsNotRead(t *testing.T) {
 				}
 			}
 		}
-		if bytes > streamBytesMax+(readers+1)*limits.ValueBytesMax || busy < 70 {
+		if bytes > int(b.server.streamBytesMax)+(readers+1)*limits.ValueBytesMax || busy < 70 {
 			t.Fatalf("%d bytes were held, %d answers were busy", bytes, busy)
 		}
 		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{ask(wireGet(key))}}

@@ -79,12 +79,6 @@ func (s *Server) movePaused(pause time.Duration) {
 	}
 }
 
-func (s *openWatches) count() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.all)
-}
-
 // txnWaitsFrom is how long a transaction must have waited to be reported. Usually it takes
 // milliseconds.
 const txnWaitsFrom = time.Second

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -44,8 +45,11 @@ func (s *watchStream) Send(p *flotillav1.WatchResponse) error {
 	}
 }
 
-func (b *bench) watch(q *flotillav1.WatchRequest) *watchStream {
-	ctx, stop := context.WithCancel(context.Background())
+func (b *bench) watch(q *flotillav1.WatchRequest) *watchStream { return b.watchFor(nil, q) }
+
+// watchFor starts the watch of a client, or of a node if owner is nil.
+func (b *bench) watchFor(owner *admit.Owner, q *flotillav1.WatchRequest) *watchStream {
+	ctx, stop := context.WithCancel(admit.WithOwner(context.Background(), owner))
 	s := &watchStream{t: b.T, ctx: ctx, stop: stop, sent: make(chan *flotillav1.WatchResponse), ended: make(chan error, 1), seen: make(map[uint64]uint64)}
 	q.Group = uint64(b.id)
 	go func() {
@@ -196,23 +200,24 @@ func TestAWatchFromElsewhereIsCompacted(t *testing.T) {
 // end, and its history must release its memory.
 func TestAReplicaTakesThePlaceOfTheOneBefore(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
+		historyBytes := b.server.history.Load()
 		for range 3 {
 			b.commit(plain(0, put("k", strings.Repeat("x", 50_000))))
 		}
 		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
 		w.expect("0 BEGIN @3")
-		if b.server.history.Load() == machine.HistoryNodeBytes {
+		if b.server.history.Load() == historyBytes {
 			t.Fatal("the history has taken nothing")
 		}
 		b.server.NewStateMachine(rigGroup)(b.host.rig.replica)
 		w.expect("NOT_LEADER 0")
-		if left := b.server.history.Load(); left != machine.HistoryNodeBytes {
-			t.Errorf("%d bytes did not come back", machine.HistoryNodeBytes-left)
+		if left := b.server.history.Load(); left != historyBytes {
+			t.Errorf("%d bytes did not come back", historyBytes-left)
 		}
 		// The old replica's history must not take memory for new entries.
 		b.commit(plain(0, put("k", strings.Repeat("x", 50_000))))
-		if left := b.server.history.Load(); left != machine.HistoryNodeBytes {
-			t.Errorf("the old one took %d bytes", machine.HistoryNodeBytes-left)
+		if left := b.server.history.Load(); left != historyBytes {
+			t.Errorf("the old one took %d bytes", historyBytes-left)
 		}
 	})
 }
@@ -431,13 +436,6 @@ func TestWrongWatchesAreRefused(t *testing.T) {
 			if got := b.watch(q).next()[0]; got != "INVALID 0" {
 				t.Errorf("%s: %s", name, got)
 			}
-		}
-		b.server.watches.all = make(map[*watch]struct{})
-		for range watchesMax {
-			b.server.watches.all[&watch{server: b.server, host: b.host, group: b.server.group(rigGroup)}] = struct{}{}
-		}
-		if got := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).next()[0]; got != "BUSY 0" {
-			t.Errorf("one watch more than there may be: %s", got)
 		}
 	})
 }

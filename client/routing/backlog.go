@@ -3,14 +3,16 @@ package routing
 import (
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // On a slow link, a request may still be queued behind others when its attempt times out, and so may its response.
 // Sending it again would only lengthen the queue. So the timeout starts again with each late response to an earlier
-// request. A node that has failed sends none, and is given up as quickly as ever.
+// request, and with each sign of life. A node that has failed sends neither, and is given up as quickly as ever.
 
-// largeBytes is the size above which the client sends a request over a second connection, which has its own queue.
+// largeBytes is the size above which every client sends a request over a second connection, which has its own queue.
 const largeBytes = 1 << 20
 
 // backlog has the times of the last request on a connection whose response was late.
@@ -47,11 +49,31 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	if c.state != stateInFlight || c.attempt.local || c.mayTakeLong() {
 		return false
 	}
-	b := c.backlog()
-	end := earlier(b.arrived.Add(r.attemptTimeout(c)), c.Deadline)
-	if b.sent.Sub(c.attempt.sent) >= r.lateAfter() || !b.arrived.After(c.attempt.sent) || !now.Before(end) {
+	var progress time.Time
+	if b := c.backlog(); b.sent.Sub(c.attempt.sent) < r.lateAfter() {
+		progress = b.arrived
+	}
+	if sign := c.attempt.link.signOfLife; sign.After(progress) && !c.Urgent { // Its next attempt passes the queue.
+		progress = sign
+	}
+	end := earlier(progress.Add(r.attemptTimeout(c)), c.Deadline)
+	if !progress.After(c.attempt.sent) || !now.Before(end) {
 		return false
 	}
 	r.timers.set(c, end)
 	return true
+}
+
+// SignOfLife says that a node has sent an empty message. It does that while it makes requests wait.
+func (r *Router) SignOfLife(now time.Time, addr string) {
+	if l := r.links[addr]; l != nil {
+		l.signOfLife = now
+	}
+}
+
+// waitedInVain reports whether a large write was refused after a wait that is longer than the time it has left. Another
+// attempt would probably be under way at the deadline, and then the caller would not know that it had no effect.
+func (c *Call) waitedInVain(now time.Time) bool {
+	refused := c.kind == kindWrite && c.history.last == Cause(flotillav1.Code_BUSY) && c.attempt.id != 0
+	return refused && c.Bytes > frame.CommandBytesMax && now.Sub(c.attempt.sent) > c.Deadline.Sub(now)
 }

@@ -32,6 +32,8 @@ type link struct {
 
 	// smallBacklog and largeBacklog say whether the two connections to the node still work off a queue.
 	smallBacklog, largeBacklog backlog
+	// signOfLife is when the node last said that it makes requests wait.
+	signOfLife time.Time
 }
 
 type linkState uint8

@@ -151,7 +151,7 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 	h.redirects = 0
 	c.state = stateWaiting
 	at := now.Add(delay)
-	if at.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(at) < lockWaitMin {
+	if c.waitedInVain(now) || at.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(at) < lockWaitMin {
 		at = c.Deadline
 	}
 	r.timers.set(c, at)

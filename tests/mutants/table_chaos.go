@@ -28,7 +28,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "resumed-watch-skips-one",
 			breaks:  "a watch that is resumed reports the change right after its token",
-			changes: in("shardkv/internal/watches/events.go", "c.begun, c.reported = true, c.version", "c.begun, c.reported = true, c.version+1"),
+			changes: in("shardkv/internal/watches/events.go", "c.phase, c.version = begun, version", "c.phase, c.version = begun, version+1"),
 			killers: chaos("TestChaos"),
 		},
 		{

@@ -223,13 +223,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "watch-goes-on-at-a-deposed-leader",
 			breaks:  "a watch ends when its node is no longer the leader",
-			changes: in("shardkv/watch.go", "\tif !w.leads() {\n\t\tleader", "\tif false {\n\t\tleader"),
+			changes: in("shardkv/watch.go", "\tif !w.group.leadsWatches() {\n\t\tleader", "\tif false {\n\t\tleader"),
 			killers: by(shardkv, "TestAWatchEndsAtADeposedLeader"),
 		},
 		{
 			name:    "watch-goes-on-without-a-quorum",
 			breaks:  "a watch ends at an isolated leader, even if the leader sleeps and does not notice",
-			changes: in("shardkv/watch.go", " && w.server.options.HasQuorum(w.group.id)\n", "\n"),
+			changes: in("shardkv/watch.go", " && g.server.options.HasQuorum(g.id)\n", "\n"),
 			killers: by(shardkv, "TestAWatchEndsWhereTheQuorumIsLost"),
 		},
 		{

@@ -187,7 +187,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "moved-before-all-was-told",
 			breaks:  "a watch is told that its shard has moved only after all changes were reported",
-			changes: in("shardkv/internal/watches/events.go", "if w.leaving && end {\n\t\tw.endMoved", "if w.leaving {\n\t\tw.endMoved"),
+			changes: in("shardkv/internal/watches/events.go", "if len(w.away) > 0 && end {\n\t\tw.endMoved", "if len(w.away) > 0 {\n\t\tw.endMoved"),
 			killers: by(shardkv, "TestALateWatchIsToldAllOfAShardThatLeft"),
 		},
 		{

@@ -32,7 +32,8 @@ const (
 // hosts and says where to go for the others.
 type KVClient interface {
 	// Batch carries many requests and responses in few messages. Responses come
-	// in any order and are matched by id.
+	// in any order and are matched by id. If a node has no memory for a message, it answers all earlier ones, and ends
+	// the stream with the trailer "flotilla-unread". Requests without an answer have had no effect then.
 	Batch(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BatchRequest, BatchResponse], error)
 	// Do is one request.
 	Do(ctx context.Context, in *Request, opts ...grpc.CallOption) (*Response, error)
@@ -101,7 +102,8 @@ type KV_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 // hosts and says where to go for the others.
 type KVServer interface {
 	// Batch carries many requests and responses in few messages. Responses come
-	// in any order and are matched by id.
+	// in any order and are matched by id. If a node has no memory for a message, it answers all earlier ones, and ends
+	// the stream with the trailer "flotilla-unread". Requests without an answer have had no effect then.
 	Batch(grpc.BidiStreamingServer[BatchRequest, BatchResponse]) error
 	// Do is one request.
 	Do(context.Context, *Request) (*Response, error)

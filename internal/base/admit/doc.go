@@ -12,6 +12,7 @@
 //   - Work within [Owner.Allowance] does not ask.
 //   - Only ports wait. Raft, moves, later steps of transactions and renewals of leases never do.
 //   - Work that waits holds no promise, because that could deadlock. [Promise.Grow] does not wait.
+//     Programs at a leader, whose port may hold a promise, use a [Claim].
 //
 // All methods may be called concurrently. A nil *Gate and a nil *Owner admit everything.
 package admit

@@ -45,6 +45,7 @@ type Gate struct {
 	// mu guards the following fields, and those of owners and promises that say so.
 	mu         sync.Mutex
 	memory     memory
+	claims     claims
 	processors processors
 	standing   standing
 	owners     owners
@@ -152,7 +153,7 @@ func (g *Gate) Stats() Stats {
 		Standing:         g.standing.total,
 		StandingLimit:    g.standingLimit(),
 		Connections:      len(g.owners.connected),
-		MemoryWaiters:    g.memory.queue.length,
+		MemoryWaiters:    g.memory.queue.length + g.claims.queue.length,
 		ProcessorWaiters: g.processors.queue.length,
 		Refusals:         g.refusals.Load(),
 		Evictions:        g.evictions.Load(),

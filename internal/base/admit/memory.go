@@ -119,6 +119,10 @@ func (o *Owner) checkSize(bytes, memory int) error {
 	if bytes <= largestPromise(memory) {
 		return nil
 	}
+	return o.refuseSize(bytes, memory)
+}
+
+func (o *Owner) refuseSize(bytes, memory int) error {
 	o.CountRefusal()
 	return fmt.Errorf("%w: it needs %s, and a node has %s in all; raise --memory",
 		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(memory))
@@ -236,6 +240,7 @@ func (g *Gate) exhausted() bool {
 
 // grantMemory grants promises from the head of the queue while they fit.
 func (g *Gate) grantMemory() {
+	g.grantClaims()
 	for g.memory.queue.length > 0 {
 		w := g.memory.queue.head()
 		if w.cost > g.free() {

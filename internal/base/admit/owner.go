@@ -58,10 +58,10 @@ type Owner struct {
 
 // account is the part of an Owner that the gate's lock guards.
 type account struct {
-	name                      string
-	promised, reserved        int
-	memoryFlow, processorFlow flow
-	evicted                   bool
+	name                                 string
+	promised, reserved                   int
+	memoryFlow, claimFlow, processorFlow flow
+	evicted                              bool
 }
 
 // owners are the connections that a gate knows.

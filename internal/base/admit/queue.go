@@ -44,6 +44,8 @@ type waiter struct {
 	owner *Owner
 	cost  int
 	since time.Time
+	// least is the part of cost that a claim cannot do without.
+	least int
 	// result receives nil if the request is granted, and otherwise the reason for its refusal.
 	result chan error
 

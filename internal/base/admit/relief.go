@@ -36,6 +36,7 @@ func (g *Gate) relieve() {
 		g.mu.Lock()
 		g.grantMemory()
 		holders = g.observeHolders(holders)
+		g.grantClaimAlone()
 		g.grantAlone(holders)
 		stalled := g.pickStalled(holders)
 		g.mu.Unlock()
@@ -57,7 +58,7 @@ func (g *Gate) relieve() {
 func (g *Gate) finishRelief() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.memory.relieving = g.memory.queue.length > 0
+	g.memory.relieving = g.memory.queue.length+g.claims.queue.length > 0
 	return !g.memory.relieving
 }
 
@@ -69,9 +70,9 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	for o := range holders {
 		pending += int(o.pending.Load())
 	}
-	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modest {
+	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modest+g.claims.promised {
 		w := g.memory.queue.head()
-		heap := g.options.Heap.Bytes()
+		heap := g.options.Heap.Bytes() + g.claims.promised
 		idle := time.Since(g.memory.moved)
 		switch {
 		case heap < budget.ceiling() && w.cost <= budget.softLimit()-heap:
@@ -80,7 +81,7 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 			return
 		case heap < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-heap:
 			g.promiseTo(w)
-		case idle < StallTime || pending > 0:
+		case idle < StallTime || pending > 0 || g.claims.promised > 0:
 			return
 		default:
 			g.memory.queue.cancel(w)
@@ -116,7 +117,7 @@ func (g *Gate) observeHolders(before map[*Owner]progress) map[*Owner]progress {
 
 // pickStalled returns the connections to close so that the head of the queue fits, the longest stalled first.
 func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
-	head := g.memory.queue.head()
+	head := cmp.Or(g.memory.queue.head(), g.claims.queue.head())
 	if head == nil {
 		return nil
 	}

@@ -139,7 +139,7 @@ func (s *sample) add(o *Owner) {
 	sum.Waited += now.Waited - before.Waited
 	if !o.Gone() {
 		sum.Connections++
-		sum.Waiting += o.memoryFlow.waiters + o.processorFlow.waiters
+		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters
 		sum.HeldBytes += int64(o.promised+o.reserved) + o.pending.Load()
 	}
 	s.clients[client] = sum

@@ -3,6 +3,7 @@ package batches
 import (
 	"errors"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -14,7 +15,7 @@ import (
 // A batch with more changes or more memory than this takes no further program.
 const (
 	changesFull = 6 << 20
-	memoryFull  = shareBytesMax / 2
+	memoryFull  = 32 << 20
 )
 
 // changesMax limits what a program or a batch writes together with its replies. They become one command in the log
@@ -30,19 +31,11 @@ const (
 // Batch is a set of programs that take effect together.
 type Batch struct {
 	Programs   []*Program
-	LeadsSince int64   // see Env
-	Replays    bool    // see Env. A program that may write is refused if one of its commands replies an error
-	Memory     Claim   // its owner releases it when the batch has ended
-	Across             // if a program uses keys of other groups
-	Frames     *Frames // if its programs are frames, and they run
-}
-
-// LacksMemory returns how much memory the batch has to wait for before it runs.
-func (b *Batch) LacksMemory() (bytes int) {
-	for _, p := range b.Programs {
-		bytes = max(bytes, p.LacksMemory)
-	}
-	return bytes
+	LeadsSince int64       // see Env
+	Replays    bool        // see Env. A program that may write is refused if one of its commands replies an error
+	Memory     admit.Claim // its owner releases it when the batch has ended
+	Across                 // if a program uses keys of other groups
+	Frames     *Frames     // if its programs are frames, and they run
 }
 
 // Keys are what a batch has to know of keys, and of the group that runs it.

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -171,7 +172,7 @@ func TestScriptsAtOnce(t *testing.T) {
 		for range ScriptsAtOnce + 8 {
 			go func() {
 				args := [][]byte{[]byte("eval"), []byte("redis.call('GET', KEYS[1]) return 7"), []byte("1"), []byte("k")}
-				if r, _ := interpreter.Command(interpreter.Env(source, 1, new(Claim)), &Command{Args: args}); r.N == 7 {
+				if r, _ := interpreter.Command(interpreter.Env(source, 1, new(admit.Claim)), &Command{Args: args}); r.N == 7 {
 					done.Add(1)
 				}
 			}()

@@ -1,6 +1,7 @@
 package batches
 
 import (
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
@@ -30,7 +31,7 @@ type Frames struct {
 
 // NewFrames prepares to run frames on the keys of a source. now is their time, in unix ms.
 func (x *Interpreter) NewFrames(from keyspace.Source, shardOf func([]byte) shardmap.ShardID, now int64,
-	c *Claim) *Frames {
+	c *admit.Claim) *Frames {
 	f := &Frames{source: from, shardOf: shardOf, x: x}
 	f.one.reuses = true
 	f.Env = x.Env(f, now, c)

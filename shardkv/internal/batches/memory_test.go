@@ -7,14 +7,12 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // records are keys of any kind, on which programs run one after another.
@@ -30,7 +28,7 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(line))})
 	}
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
-	env := interpreter.Env(x, 1, new(Claim))
+	env := interpreter.Env(x, 1, new(admit.Claim))
 	env.Level = protocol.Highest
 	env.Space.AllowLargeStrings()
 	env.Space.Work(work)
@@ -83,68 +81,21 @@ func TestNothingLargeIsBuiltInVain(t *testing.T) {
 	}
 }
 
-func TestClaimsShareTheMemory(t *testing.T) {
-	m := NewMemory()
-	gets := func(c *Claim, need int) bool { return c.Grant(need) >= need }
-	large, a, b, c := &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}
-	switch {
-	case !gets(large, shareBytesMax) || !gets(large, 1<<30):
-		t.Fatal("the first claim does not get the turn")
-	case !gets(a, shareBytesMax) || !gets(b, shareBytesMax):
-		t.Fatal("the claim with the turn has kept its share of the pool")
-	case gets(a, 2*shareBytesMax) || gets(c, 2*freeBytes):
-		t.Fatal("there is more than the pool and the turn")
-	case !gets(c, freeBytes):
-		t.Fatal("a small program gets nothing")
-	}
-	for _, claim := range []*Claim{large, a, b, c, large} {
-		claim.Release()
-	}
-	if m.pooled.Load() != 0 || len(m.turn) != 0 {
-		t.Errorf("%d bytes and %d turns are lost", m.pooled.Load(), len(m.turn))
-	}
-}
-
 // TestAProgramWithoutMemoryStops: it will run again, so it must not add the rest of its arguments first.
 func TestAProgramWithoutMemoryStops(t *testing.T) {
 	const n = 40_000
-	m := NewMemory()
-	m.turn <- struct{}{}
-	m.pooled.Store(poolBytes)
+	full := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1}})
+	defer full.Close()
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	for _, line := range []string{"rpush k", "sadd k", "hset k", "zadd k", "mset", fmt.Sprint("hsetex k fields ", n/2)} {
 		args := bytes.Fields([]byte(line))
 		for i := range n {
 			args = append(args, fmt.Append(nil, i))
 		}
-		env := interpreter.Env(make(records), 1, &Claim{Of: m})
+		env := interpreter.Env(make(records), 1, &admit.Claim{Gate: full})
 		env.Level = protocol.Highest
 		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
 			t.Errorf("%s has gone on until it had %d bytes", line, env.Space.Memory())
 		}
 	}
-}
-
-// TestAMediumProgramDoesNotNeedTheTurn: it goes on as soon as the pool has room, however long the turn is kept.
-func TestAMediumProgramDoesNotNeedTheTurn(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		m := NewMemory()
-		large, a, b, medium := &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}, &Claim{Of: m}
-		large.Grant(1 << 30)
-		a.Grant(shareBytesMax)
-		b.Grant(shareBytesMax)
-		medium.Grant(2 * freeBytes)
-		var waited atomic.Bool
-		go func() {
-			medium.Wait(t.Context(), medium.Lacks())
-			waited.Store(true)
-		}()
-		if synctest.Wait(); waited.Load() {
-			t.Fatal("it gets more than the pool has")
-		}
-		a.Release()
-		if synctest.Wait(); !waited.Load() || medium.pooled < 2*freeBytes {
-			t.Error("it waits although the pool has room")
-		}
-	})
 }

@@ -10,6 +10,9 @@ import (
 // Recent remembers keys of other groups as the batches of this node have left them, so that the next batch can begin
 // without reading them. It may be out of date, if others write the same keys.
 type Recent struct {
+	// BytesMax limits the size of all keys. It must be set before the first use.
+	BytesMax int
+
 	mu    sync.Mutex // guards what follows
 	young map[string]recentKey
 	old   map[string]recentKey // is dropped when young is full
@@ -22,10 +25,8 @@ type recentKey struct {
 	foreign int64 // unix ms: until then others are expected to write it
 }
 
-const (
-	recentBytesMax = 16 << 20 // of young, and of old
-	ForeignMs      = 1_000
-)
+// ForeignMs is how long a key is not remembered after another client has written it.
+const ForeignMs = 1_000
 
 // versionUnknown is the version of a key that a batch has written in another group.
 const versionUnknown = ^uint64(0)
@@ -118,7 +119,7 @@ func (x *Recent) add(name string, k recentKey) {
 		x.bytes -= last.size(name)
 	}
 	x.bytes += k.size(name)
-	if x.young == nil || x.bytes > recentBytesMax {
+	if x.young == nil || x.bytes > x.BytesMax/2 {
 		x.old, x.young, x.bytes = x.young, make(map[string]recentKey), k.size(name)
 	}
 	x.young[name] = k

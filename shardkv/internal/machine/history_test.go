@@ -24,7 +24,7 @@ func (h *History) told(t fataler, piece int) (all map[shardmap.ShardID][]Event) 
 	for end := false; !end; {
 		var b []byte
 		before := r.Offset
-		b, end = r.Read(buf, nil, nil)
+		b, end = r.Read(buf, func(func(shardmap.ShardID) bool) {}, nil)
 		b = bytes.Clone(b)
 		for whole := true; whole; {
 			var e Event

@@ -49,6 +49,9 @@ func (v *shardView) text(key []byte, r Record) (Record, error) {
 	if !large {
 		return r, nil
 	}
+	if v.room != nil && !v.room.Fits(v.answered+h.Bytes) {
+		return r, NoRoom(h.Bytes)
+	}
 	r.Type, r.Value = 0, make([]byte, h.Bytes)
 	it := v.iter(v.stored(keyname.Page(key, h.ID, 0)), append(v.stored(keyname.Page(key, h.ID, math.MaxUint32)), 0))
 	for ok := it.First(); ok; ok = it.Next() {

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"errors"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -13,7 +14,26 @@ type Query struct {
 	Compares  []Compare
 	Ops       []Op
 	Otherwise []Op
+	// Room limits large results. Nil means that there is always room.
+	Room Room
 }
+
+// Room decides how large the results of a query may be.
+type Room interface {
+	Fits(bytes int) bool
+}
+
+// NoRoom is the error of a query whose results do not fit. It is their size.
+type NoRoom int
+
+func (NoRoom) Error() string { return "there is no memory for the results" }
+
+const (
+	// roomStep is by how much results may grow before a query asks for room again.
+	roomStep = 1 << 20
+	// resultHead is an upper bound of what a result takes in a response besides its value.
+	resultHead = 128
+)
 
 // Clone copies the query's keys and values. A query that waits must not hold on to the message
 // that it came in.
@@ -80,14 +100,21 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 	if len(ops) != len(a.Results) {
 		a.Results = make([]Result, len(ops))
 	}
-	size := 0
+	size, asked, fits := 0, 0, true
 	for i := range ops {
 		if i < len(copies) {
 			v.shard, v.inc = copies[i].Shard, copies[i].Incarnation
 		}
+		v.room, v.answered = nil, size
+		if ops[i].Kind == OpGet {
+			v.room = q.Room
+		}
 		var expires int64
 		a.Results[i], expires, err = v.read(&ops[i])
-		if err != nil {
+		if length, lacks := errors.AsType[NoRoom](err); lacks {
+			size += int(length)
+			fits = false
+		} else if err != nil {
 			return nil, 0, err
 		}
 		note(expires)
@@ -95,6 +122,16 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		if why := excess(v.looked, size, limits.RequestResultBytesMax); why != "" {
 			return Refuse(CodeInvalid, why), 0, nil
 		}
+		if fits && q.Room != nil && size-asked > roomStep {
+			asked = size
+			fits = q.Room.Fits(size)
+		}
+		if !fits { // The query goes on only to learn the size.
+			a.Results[i] = Result{}
+		}
+	}
+	if !fits {
+		return nil, 0, NoRoom(size + (len(ops)+1)*resultHead)
 	}
 	return a, soonest, nil
 }

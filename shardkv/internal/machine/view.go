@@ -38,6 +38,10 @@ type shardView struct {
 
 	looked int    // bytes of values that were read
 	key    []byte // scratch memory
+
+	// room, if not nil, is asked before a large string is read. answered is the size of the results so far.
+	room     Room
+	answered int
 }
 
 // at is where a key is stored. The result is valid until the next call.

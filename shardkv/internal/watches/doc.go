@@ -6,6 +6,8 @@
 //
 //	events.go   changes, for each shard from BEGIN to MOVED or COMPACTED
 //	keys.go     the keys of a shard, if the watch starts with them
+//	room.go     memory for large messages, for which a watch may have to wait
+//	waker.go    which watches a commit concerns
 //
 // A watch of a shard begins when the shard is served here. It ends if the shard was handed off and
 // all its changes are reported, or if the history no longer has the next change.

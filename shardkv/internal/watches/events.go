@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -37,153 +39,169 @@ func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
 	if errors.As(err, &gap) {
 		return false, true, w.send(&flotillav1.WatchResponse{Code: flotillav1.Code_INTERNAL, Message: gap.Error()})
 	}
-	return more, len(w.cursors) == 0, err
+	return more, w.open == 0, err
 }
 
 func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
-	buf := pieces.Get().(*[]byte)
-	moved := false
-	piece, end := w.reader.Read(*buf, w.watched(), func(id shardmap.ShardID, now machine.ShardHistory) {
-		w.cursors[id].now, moved = now, true
-	})
-	if moved {
-		w.beginOrEndShards()
-	}
-	err = w.readEvents(piece)
-	w.closeView()
-	pieces.Put(buf)
+	lacks, end, err := w.readPiece()
 	if err != nil {
 		return false, err
 	}
 	w.reportChanged()
-	if w.leaving && end {
+	if len(w.away) > 0 && end {
 		w.endMoved()
 	}
-	err = w.flush(false)
-	if err == nil && w.incomplete && end {
-		more, err = w.beginWithKeys(ctx)
+	switch err := w.flush(false); {
+	case err != nil:
+		return false, err
+	case lacks > 0: // The watch holds no piece and no value while it waits.
+		return true, w.source.Room.Await(ctx, lacks)
+	case end:
+		return w.beginWithKeys(ctx)
 	}
-	return more || !end, err
+	return true, nil
 }
 
-// beginOrEndShards begins or ends the watch of each shard, depending on who serves the shard.
-func (w *Watch) beginOrEndShards() {
-	w.incomplete, w.leaving, w.awaitKeys = false, false, nil
-	for _, id := range w.watched() {
-		c := w.cursors[id]
-		w.incomplete = w.incomplete || !c.begun || !c.now.Served
-		switch {
-		case c.begun && c.version < c.now.Begin:
-			w.endCompacted(id, c.now.Begin)
-		case c.begun:
-			w.leaving = w.leaving || !c.now.Served
-		case c.now.Served:
-			w.beginServed(id, c)
-		case !c.now.Importing || w.source.Clock().Sub(w.since) >= ImportMax:
-			w.endShard(id, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Group: uint64(c.now.Peer)})
+// readPiece adds the next piece of the history to the message. If it stops at an event for which there is no memory,
+// lacks is the size of that. end means that the watch has read the whole history.
+func (w *Watch) readPiece() (lacks int, end bool, err error) {
+	buf := pieces.Get().(*[]byte)
+	defer pieces.Put(buf)
+	defer w.closeView()
+	var standings []machine.ShardHistory
+	piece, end := w.reader.Read(*buf, w.cursors.shards, func(_ shardmap.ShardID, now machine.ShardHistory) {
+		if standings == nil {
+			standings = make([]machine.ShardHistory, 0, len(w.cursors))
 		}
+		standings = append(standings, now)
+	})
+	if standings != nil {
+		w.away, w.keysFrom = nil, 0
 	}
+	for i, now := range standings {
+		w.beginOrEnd(&w.cursors[i], now)
+	}
+	lacks, all, err := w.readEvents(piece)
+	return lacks, end && all, err
 }
 
-// beginServed begins the watch of a shard that is served. A watch that starts with the keys begins
+// beginOrEnd begins or ends the watch of a shard, depending on who serves it. A watch that starts with the keys begins
 // in beginWithKeys instead.
-func (w *Watch) beginServed(id shardmap.ShardID, c *cursor) {
-	switch c.from.GetStart() {
-	case flotillav1.WatchFrom_STATE:
-		w.awaitKeys = append(w.awaitKeys, id)
-		return
-	case flotillav1.WatchFrom_NOW:
-		c.version = c.now.Through
-	default:
-		// If the shard has not reached the version, the version belongs to an earlier life of
-		// the shard.
-		c.version = c.from.GetVersion()
-		if c.version < c.now.Begin || c.version > c.now.Through {
-			w.endCompacted(id, c.now.Begin)
-			return
+func (w *Watch) beginOrEnd(c *cursor, now machine.ShardHistory) {
+	c.served = now.Served
+	switch {
+	case c.phase == ended:
+	case c.phase == begun && c.version < now.Begin:
+		w.endCompacted(c, now.Begin)
+	case !c.served:
+		if w.away == nil {
+			w.away = make(map[shardmap.ShardID]machine.Standing)
 		}
+		w.away[c.shard()] = now.Standing
+		w.endIfAbsent(c)
+	case c.phase == startsNow:
+		w.beginShard(c, now.Through)
+	case c.phase != startsAfter:
+	case c.version < now.Begin || c.version > now.Through: // A higher version belongs to an earlier life of the shard.
+		w.endCompacted(c, now.Begin)
+	default:
+		w.beginShard(c, c.version)
 	}
-	w.beginShard(id, c)
 }
 
-func (w *Watch) beginShard(id shardmap.ShardID, c *cursor) {
-	c.begun, c.reported = true, c.version
-	w.add(&flotillav1.WatchPart{Kind: flotillav1.WatchPart_BEGIN, Shard: uint64(id), Version: c.version})
+// endIfAbsent ends the watch of a shard that has not begun, unless the shard is served here or is about to be.
+func (w *Watch) endIfAbsent(c *cursor) {
+	standing, away := w.away[c.shard()]
+	if away && c.phase < begun && (!standing.Importing || w.source.Clock().Sub(w.since) >= ImportMax) {
+		w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Group: uint64(standing.Peer)})
+	}
+}
+
+func (w *Watch) beginShard(c *cursor, version uint64) {
+	c.phase, c.version = begun, version
+	w.add(&flotillav1.WatchPart{Kind: flotillav1.WatchPart_BEGIN, Shard: uint64(c.id), Version: version})
 }
 
 // endShard ends the watch of a shard.
-func (w *Watch) endShard(id shardmap.ShardID, part *flotillav1.WatchPart) {
-	part.Shard = uint64(id)
+func (w *Watch) endShard(c *cursor, part *flotillav1.WatchPart) {
+	part.Shard = uint64(c.id)
 	w.add(part)
-	delete(w.cursors, id)
-}
-
-// watched returns the shards whose watch has not ended. endShard does not change the result.
-func (w *Watch) watched() []shardmap.ShardID {
-	if len(w.shards) > len(w.cursors) {
-		w.shards = slices.DeleteFunc(w.shards, func(id shardmap.ShardID) bool { return w.cursors[id] == nil })
-	}
-	return w.shards
+	c.phase = ended
+	w.open--
+	delete(w.away, c.shard())
 }
 
 // endCompacted ends the watch of a shard because the changes before a version are not known any
 // more.
-func (w *Watch) endCompacted(id shardmap.ShardID, version uint64) {
+func (w *Watch) endCompacted(c *cursor, version uint64) {
 	w.source.Counts.Compacted.Add(1)
-	w.endShard(id, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_COMPACTED, Version: version})
+	w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_COMPACTED, Version: version})
 }
 
 // endMoved ends the watches of shards that have left, after all their events were reported.
 func (w *Watch) endMoved() {
-	w.leaving = false
-	for _, id := range w.watched() {
-		if c := w.cursors[id]; c.begun && !c.now.Served {
-			w.reportRead(id)
-			w.endShard(id, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Version: c.version, Group: uint64(c.now.Peer)})
+	for _, id := range slices.Sorted(maps.Keys(w.away)) {
+		if c := w.cursors.find(id); c.phase == begun {
+			w.reportRead(c)
+			w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Version: c.version, Group: uint64(w.away[id].Peer)})
 		}
 	}
 }
 
-func (w *Watch) add(part *flotillav1.WatchPart) { w.out.Parts = append(w.out.Parts, part) }
+func (w *Watch) add(part *flotillav1.WatchPart) { w.next.parts = append(w.next.parts, part) }
 
-// readEvents adds the events of a piece of the history to the parts of their shards.
-func (w *Watch) readEvents(piece []byte) error {
+// readEvents adds the events of a piece of the history to the message. all is false if it stops early, because the
+// message is full or lacks memory for the next event.
+func (w *Watch) readEvents(piece []byte) (lacks int, all bool, err error) {
 	for {
 		e, rest, whole := machine.CutEvent(piece)
-		if !whole {
-			return nil
+		if !whole || w.next.bytes >= PageBytes {
+			return 0, !whole, nil
+		}
+		if c := w.cursors.find(e.Shard); c != nil && c.phase == begun && e.Version > c.version {
+			if lacks, err := w.readEvent(&e, c); lacks > 0 || err != nil {
+				return lacks, false, err
+			}
 		}
 		w.reader.Offset += uint64(len(piece) - len(rest))
 		piece = rest
-		c := w.cursors[e.Shard]
-		if c == nil || !c.begun || e.Version <= c.version {
-			continue
-		}
-		if e.Version != c.version+1 {
-			return historyGap(fmt.Sprintf("group %d shard %d: the history goes from version %d to %d", w.source.Group, e.Shard, c.version, e.Version))
-		}
-		c.version = e.Version
-		if !c.listed {
-			c.listed, w.unreported = true, append(w.unreported, c)
-		}
-		if err := w.addEvent(&e, c); err != nil {
-			return err
-		}
 	}
 }
 
-func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
+// readEvent moves a cursor past an event, unless the event lacks memory.
+func (w *Watch) readEvent(e *machine.Event, c *cursor) (lacks int, err error) {
+	if e.Version != c.version+1 {
+		return 0, historyGap(fmt.Sprintf("group %d shard %d: the history goes from version %d to %d", w.source.Group, e.Shard, c.version, e.Version))
+	}
 	if w.about.All { // a watch of names
 		e.Value, e.Large, e.Type = nil, false, 0
 	}
 	if e.Large && e.Kind == machine.EventClear { // the span was not kept
 		w.endLost(e, c)
-		return nil
+		return 0, nil
 	}
 	match, err := w.about.Match(e)
-	if err != nil || !match {
-		return err
+	if match {
+		if need := mostBytes(e); !w.source.Room.Has(w.next.bytes + need) {
+			return need, nil
+		}
+		err = w.addEvent(e, c)
 	}
+	c.version++
+	c.unreported++
+	w.behind = true
+	return 0, err
+}
+
+// mostBytes returns an upper bound of the memory that an event takes in a message.
+func mostBytes(e *machine.Event) int {
+	if e.Large {
+		return eventBytes + len(e.Key) + limits.ValueBytesMax
+	}
+	return eventBytes + len(e.Key) + len(e.Value)
+}
+
+func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 	if e.Large {
 		held, err := w.lookUpValue(e)
 		if err != nil {
@@ -194,26 +212,24 @@ func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 			return nil
 		}
 	}
-	if c.part == nil {
-		c.part = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_CHANGES, Shard: uint64(e.Shard), After: c.reported}
-		w.changed = append(w.changed, e.Shard)
+	m := &w.next
+	if m.changes == nil {
+		m.changes = make(map[*cursor]*flotillav1.WatchPart)
+	}
+	if m.changes[c] == nil {
+		m.changes[c] = new(flotillav1.WatchPart)
+		m.changed = append(m.changed, c)
 	}
 	event, err := eventToWire(e)
-	c.part.Events = append(c.part.Events, event)
-	w.size += len(e.Key) + len(e.Value)
-	if err != nil || w.size < PageBytes {
-		return err
-	}
-	// The values that were not kept may add up to a lot, so send them now.
-	w.closeView() // before sending, which may take long
-	w.reportChanged()
-	return w.flush(false)
+	m.changes[c].Events = append(m.changes[c].Events, event)
+	m.bytes += eventBytes + len(e.Key) + len(e.Value)
+	return err
 }
 
-// endLost ends the watch of a shard at an event whose value is not known any more.
+// endLost ends the watch of a shard before an event whose value is not known any more.
 func (w *Watch) endLost(e *machine.Event, c *cursor) {
-	w.report(e.Shard, c, e.Version-1)
-	w.endCompacted(e.Shard, e.Version)
+	w.report(c)
+	w.endCompacted(c, e.Version)
 }
 
 // lookUpValue reads the value of an event that was too large to keep. It returns false if the key
@@ -225,7 +241,8 @@ func (w *Watch) lookUpValue(e *machine.Event) (held bool, err error) {
 			return false, err
 		}
 	}
-	r, there, err := machine.ReadString(w.view, e.Shard, w.cursors[e.Shard].now.Copy, e.Key)
+	now, _, _ := w.source.History.Shard(e.Shard)
+	r, there, err := machine.ReadString(w.view, e.Shard, now.Copy, e.Key)
 	e.Type, e.Value = r.Type, r.Text()
 	return there && r.Version == e.Version, err
 }
@@ -251,27 +268,26 @@ func eventToWire(e *machine.Event) (*flotillav1.WatchEvent, error) {
 
 // reportChanged reports the shards with events in the current piece.
 func (w *Watch) reportChanged() {
-	for _, id := range w.changed {
-		if c := w.cursors[id]; c != nil && c.part != nil {
-			w.report(id, c, c.version)
-		}
+	for _, c := range w.next.changed {
+		w.reportRead(c)
 	}
-	w.changed = w.changed[:0]
 }
 
 // reportRead reports how far a shard was read, if the client does not know that yet.
-func (w *Watch) reportRead(id shardmap.ShardID) {
-	if c := w.cursors[id]; c != nil && c.begun && c.reported < c.version {
-		w.report(id, c, c.version)
+func (w *Watch) reportRead(c *cursor) {
+	if c.phase == begun && c.unreported > 0 {
+		w.report(c)
 	}
 }
 
-// report adds a shard's events to the next message, with the version that they cover.
-func (w *Watch) report(id shardmap.ShardID, c *cursor, through uint64) {
-	if c.part == nil {
-		c.part = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_CHANGES, Shard: uint64(id), After: c.reported}
+// report adds a shard's events to the next message, with the versions that they cover.
+func (w *Watch) report(c *cursor) {
+	part := w.next.changes[c]
+	if part == nil {
+		part = new(flotillav1.WatchPart)
 	}
-	c.part.Version = through
-	w.add(c.part)
-	c.part, c.reported = nil, through
+	part.Kind, part.Shard, part.After, part.Version = flotillav1.WatchPart_CHANGES, uint64(c.id), c.reported(), c.version
+	w.add(part)
+	delete(w.next.changes, c)
+	c.unreported = 0
 }

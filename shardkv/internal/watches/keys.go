@@ -2,6 +2,7 @@ package watches
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -27,51 +28,90 @@ const (
 // beginWithKeys begins some watches that start with the shard's keys, and says whether there are more. It ends after
 // a shard with many keys, so that the other shards do not fall behind the history in the meantime.
 func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
-	if len(w.awaitKeys) == 0 {
+	c := w.nextWithKeys()
+	if c == nil {
 		return false, nil
 	}
-	for size, n := 0, 0; len(w.awaitKeys) > 0 && size < PieceBytes && n < beginsAtOnce; n++ {
-		id := w.awaitKeys[0]
-		w.awaitKeys = w.awaitKeys[1:]
-		if c := w.cursors[id]; c != nil && !c.begun && c.now.Served {
-			sent, err := w.reportKeys(ctx, id, c)
-			if err != nil {
-				return false, err
-			}
-			size += sent
-		}
+	if err := w.awaitPage(ctx, w.keysLackRoom); err != nil {
+		return false, err
 	}
-	return len(w.awaitKeys) > 0, w.flushInTime()
+	for size, n := 0, 0; c != nil && size < PieceBytes && n < beginsAtOnce; n++ {
+		before := w.next
+		sent, err := w.reportKeys(ctx, c)
+		if w.keysLackRoom = errors.Is(err, errNoRoom); w.keysLackRoom { // The shard begins again after a wait.
+			clear(w.next.parts[len(before.parts):])
+			w.next, c.phase = before, startsWithKeys
+			break
+		}
+		if err != nil {
+			return false, err
+		}
+		size += sent
+		w.keysFrom++
+		c = w.nextWithKeys()
+	}
+	return c != nil, w.flushInTime()
 }
 
+// nextWithKeys returns the next shard that can begin with its keys, or nil.
+func (w *Watch) nextWithKeys() *cursor {
+	for ; w.keysFrom < len(w.cursors); w.keysFrom++ {
+		if c := &w.cursors[w.keysFrom]; c.phase == startsWithKeys && c.served {
+			return c
+		}
+	}
+	return nil
+}
+
+// awaitPage waits until the watch may read keys. If large is true, it first waits for memory for any page.
+func (w *Watch) awaitPage(ctx context.Context, large bool) error {
+	if large {
+		if err := w.source.Room.Await(ctx, messageBytesMax); err != nil {
+			return err
+		}
+	}
+	return w.source.Room.Turn(ctx)
+}
+
+var errNoRoom = errors.New("there is no memory for the first page of a shard")
+
 // reportKeys sends the shard's keys as of one version, and returns their size. The last page stays in the next message.
-func (w *Watch) reportKeys(ctx context.Context, id shardmap.ShardID, c *cursor) (total int, err error) {
+// If the error is errNoRoom, nothing was sent.
+func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error) {
+	id := c.shard()
 	view, now, err := w.viewAt(ctx, id)
 	if err != nil {
 		return 0, err
 	}
 	defer view.Close()
 	if !now.Served {
-		return 0, nil // beginOrEndShards will handle it
+		return 0, nil // beginOrEnd will handle it
 	}
 	state, err := machine.ReadGroup(view)
 	if err != nil {
 		return 0, err
 	}
-	c.now, c.version = now, now.Through
-	w.beginShard(id, c)
+	w.beginShard(c, now.Through)
 	part := &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}
 	size := 0
 	err = machine.EachKey(view, id, now.Copy, state.Time, w.about.Key, w.about.Prefix, func(key []byte, r machine.Record) error {
 		part.Events = append(part.Events, &flotillav1.WatchEvent{Key: key, Value: r.Text(), Version: r.Version, ExpireAtMs: r.Expires, Type: uint32(r.Type)})
-		size += eventHead + len(key) + len(r.Value)
+		bytes := eventHead + len(key) + len(r.Value)
+		size += bytes
+		w.next.bytes += bytes
+		if total == 0 && !w.source.Room.Has(w.next.bytes) {
+			return errNoRoom
+		}
 		if size < PageBytes {
 			return nil
 		}
 		w.add(part)
 		total += size
 		part, size = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}, 0
-		return w.flushInTime()
+		if err := w.flushInTime(); err != nil {
+			return err
+		}
+		return w.awaitPage(ctx, true)
 	})
 	part.Kind = flotillav1.WatchPart_STATE_END
 	w.add(part)

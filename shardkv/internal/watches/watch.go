@@ -1,6 +1,7 @@
 package watches
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -22,6 +23,8 @@ type Source struct {
 	Moment  *atomic.Int64 // that the replica has reached
 	Clock   func() time.Time
 	Counts  *Counts
+	// Room may be nil, and then the watch never waits.
+	Room Room
 }
 
 // Counts are those of all watches of a node.
@@ -39,31 +42,30 @@ type Watch struct {
 	stalled chan struct{}
 
 	reader  machine.HistoryReader
-	shards  []shardmap.ShardID // those of cursors, and perhaps some whose watch has ended since
-	cursors map[shardmap.ShardID]*cursor
-	// incomplete means that the watch of a shard has not begun yet, or that a shard is not served any
-	// more.
-	incomplete bool
-	leaving    bool               // a shard whose watch has begun is not served any more
-	awaitKeys  []shardmap.ShardID // served shards that may not have begun
-	unreported []*cursor          // those that may have read further than they have reported
+	cursors cursors
+	// open is the number of shards whose watch has not ended.
+	open int
+	// away has the standing of the watched shards that are not served here.
+	away map[shardmap.ShardID]machine.Standing
+	// keysFrom is the index of the first cursor that may still have to begin with its keys.
+	keysFrom int
+	// keysLackRoom is true if there was no memory for the first keys of that shard.
+	keysLackRoom bool
+	// behind is true if a cursor may have unreported versions.
+	behind bool
 
-	changed []shardmap.ShardID        // those with events in the current piece of the history
-	view    *statestore.View          // to look up values that the history does not keep; nil until needed
-	out     *flotillav1.WatchResponse // the next message
-	size    int                       // keys and values of its events
+	view *statestore.View // to look up values that the history does not keep; nil until needed
+	next message
 }
 
-// cursor is how far a watch has come in one shard.
-type cursor struct {
-	from     *flotillav1.WatchFrom
-	place    int  // in the request
-	listed   bool // in Watch.unreported
-	now      machine.ShardHistory
-	begun    bool
-	version  uint64                // the last one that was read
-	reported uint64                // the last one that was reported
-	part     *flotillav1.WatchPart // changes that are not reported yet
+// message is a response that is being built.
+type message struct {
+	parts []*flotillav1.WatchPart
+	// changes has the events that are not in parts yet, and changed their shards in the order of the history.
+	changes map[*cursor]*flotillav1.WatchPart
+	changed []*cursor
+	// bytes is the memory of all events.
+	bytes int
 }
 
 // New checks a request and returns its watch, or the refusal. shards is the number of shards of the
@@ -72,6 +74,9 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 	if n := len(q.GetShards()); n > shards {
 		return nil, invalid("the watch has %d shards, but the cluster has only %d", n, shards)
 	}
+	if source.Room == nil {
+		source.Room = unlimited{}
+	}
 	w := &Watch{
 		source:  source,
 		about:   machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
@@ -79,28 +84,30 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		since:   source.Clock(),
 		stalled: make(chan struct{}, 1),
 		reader:  machine.HistoryReader{History: source.History},
-		cursors: make(map[shardmap.ShardID]*cursor, len(q.GetShards())),
-		out:     new(flotillav1.WatchResponse),
+		cursors: make(cursors, len(q.GetShards())),
+		open:    len(q.GetShards()),
 	}
-	all := make([]cursor, len(q.GetShards()))
-	w.shards = make([]shardmap.ShardID, 0, len(all))
 	for i, from := range q.GetShards() {
-		id := shardmap.ShardID(from.GetShard())
-		if from.GetShard() >= uint64(shards) || w.cursors[id] != nil {
-			return nil, invalid("shard %d is given twice, or does not exist: the cluster has %d shards", from.GetShard(), shards)
+		if from.GetShard() >= uint64(shards) {
+			return nil, invalidShard(from.GetShard(), shards)
 		}
 		if q.GetNames() && from.GetStart() == flotillav1.WatchFrom_STATE {
 			return nil, invalid("a watch of names cannot begin with the keys")
 		}
-		all[i].from, all[i].place, w.cursors[id] = from, i, &all[i]
-		w.shards = append(w.shards, id)
+		w.cursors[i] = cursor{id: uint16(from.GetShard()), version: from.GetVersion(), phase: firstPhase(from.GetStart())}
+	}
+	slices.SortFunc(w.cursors, func(a, b cursor) int { return cmp.Compare(a.id, b.id) })
+	for i := 1; i < len(w.cursors); i++ {
+		if w.cursors[i].id == w.cursors[i-1].id {
+			return nil, invalidShard(uint64(w.cursors[i].id), shards)
+		}
 	}
 	switch key := q.GetKey(); {
-	case len(w.shards) == 0:
+	case w.open == 0:
 		return nil, invalid("the watch has no shards")
 	case len(key) > limits.KeyBytesMax || len(q.GetPrefix()) > limits.KeyBytesMax:
 		return nil, invalid("the key or prefix is too long: the limit is %d bytes", limits.KeyBytesMax)
-	case len(key) > 0 && (len(q.GetPrefix()) > 0 || len(w.shards) > 1 || shardmap.Shard(key, shards) != w.shards[0]):
+	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.open > 1 || shardmap.Shard(key, shards) != w.cursors[0].shard()):
 		return nil, invalid("a watch of one key must name only that key's shard, and no prefix")
 	}
 	return w, nil
@@ -110,34 +117,40 @@ func invalid(format string, args ...any) *flotillav1.WatchResponse {
 	return &flotillav1.WatchResponse{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf(format, args...)}
 }
 
+func invalidShard(id uint64, shards int) *flotillav1.WatchResponse {
+	return invalid("shard %d is given twice, or does not exist: the cluster has %d shards", id, shards)
+}
+
+// Bytes returns the memory that the watch keeps for its shards and its key or prefix. It does not change, and any
+// goroutine may ask for it.
+func (w *Watch) Bytes() int {
+	return len(w.cursors)*cursorBytes + 2*(len(w.about.Key)+len(w.about.Prefix)) // A Waker has a copy.
+}
+
 // Stalled gets an element if the client did not read a page of keys in time. The stream must end
 // then, because the watch holds a view.
 func (w *Watch) Stalled() <-chan struct{} { return w.stalled }
 
 // ReportProgress reports how far the watch has come, even if nothing has changed.
 func (w *Watch) ReportProgress() error {
-	if w.incomplete {
-		w.beginOrEndShards() // a shard may have taken too long to arrive
+	for i := 0; i < len(w.cursors) && (w.behind || len(w.away) > 0); i++ {
+		w.endIfAbsent(&w.cursors[i]) // a shard may have taken too long to arrive
+		w.reportRead(&w.cursors[i])
 	}
-	slices.SortFunc(w.unreported, func(a, b *cursor) int { return a.place - b.place })
-	for _, c := range w.unreported {
-		c.listed = false
-		w.reportRead(shardmap.ShardID(c.from.GetShard()))
-	}
-	w.unreported = w.unreported[:0]
+	w.behind = false
 	return w.flush(true)
 }
 
 // flush sends the next message. If it is empty, it is sent only if always is set.
 func (w *Watch) flush(always bool) error {
-	if len(w.out.Parts) == 0 && !always {
+	if len(w.next.parts) == 0 && !always {
 		return nil
 	}
-	out := w.out
+	out := &flotillav1.WatchResponse{Parts: w.next.parts}
 	for _, part := range out.Parts {
 		w.source.Counts.Events.Add(uint64(len(part.Events)))
 	}
-	w.out, w.size = new(flotillav1.WatchResponse), 0
+	w.next = message{}
 	out.Moment = w.source.Moment.Load()
 	return w.send(out)
 }

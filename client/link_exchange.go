@@ -1,0 +1,113 @@
+package client
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// An exchange is a stream for one message of large requests. A node that has no memory for a message does not read it,
+// and so can only end its stream. With a stream of its own, that fails no other request. The stream's deadline also
+// tells the node to refuse the message before the callers give up, so they learn that it had no effect.
+
+// exchangesMax limits the exchanges of a link. Each takes some memory at the node, even while it waits.
+const exchangesMax = 32
+
+// exchange is such a stream.
+type exchange struct {
+	link     *link
+	ids      []uint64
+	deadline time.Time
+}
+
+// exchangeAll sends the large requests of a link until it ends.
+func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
+	var receivers sync.WaitGroup
+	defer receivers.Wait()
+	open := make(chan struct{}, exchangesMax)
+	for ctx.Err() == nil {
+		open <- struct{}{} // All exchanges end with ctx.
+		x := &exchange{link: l}
+		requests := x.pack(l.large.next(ctx))
+		if len(requests) == 0 {
+			<-open
+			continue
+		}
+		streamCtx, cancel := context.WithDeadline(ctx, x.deadline)
+		stream, err := flotillav1.NewKVClient(conn.cc).Batch(streamCtx)
+		receivers.Go(func() {
+			if err == nil {
+				x.receive(stream)
+			} else {
+				x.fail(err)
+			}
+			cancel()
+			<-open
+		})
+		// gRPC queues the first message at once, but takes the empty one only when that has left. So messages do not
+		// compete for a slow link. If sending fails, the receiver learns why.
+		if err == nil && stream.Send(&flotillav1.BatchRequest{ClusterId: conn.cluster, Requests: requests}) == nil {
+			_ = stream.Send(new(flotillav1.BatchRequest))
+		}
+	}
+}
+
+// pack returns the requests for the exchange. It refuses those that have used up most of their time in the queue.
+func (x *exchange) pack(requests []*flotillav1.Request, since []time.Time) (packed []*flotillav1.Request) {
+	for i, q := range requests {
+		patience := time.Duration(max(q.PatienceMs, q.TimeoutMs)) * time.Millisecond
+		if time.Since(since[i]) > patience-min(patience/8, time.Second) {
+			x.refuse(flotillav1.Code_BUSY, "the request has waited too long behind other large ones", q.Id)
+			continue
+		}
+		if end := since[i].Add(patience + time.Duration(q.GraceMs)*time.Millisecond); end.After(x.deadline) {
+			x.deadline = end
+		}
+		x.ids = append(x.ids, q.Id)
+		packed = append(packed, q)
+	}
+	return packed
+}
+
+// receive passes the node's messages on until all requests are answered.
+func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
+	for left := len(x.ids); left > 0; {
+		m, err := stream.Recv()
+		switch {
+		case err == nil:
+			left -= len(m.Responses)
+			x.link.client.responses(x.link.target.Addr, m.Responses)
+			continue
+		case len(stream.Trailer().Get(protocol.UnreadTrailer)) == 0:
+			x.fail(err)
+		case status.Code(err) == codes.ResourceExhausted:
+			x.refuse(flotillav1.Code_INVALID, status.Convert(err).Message(), x.ids...)
+		default:
+			x.refuse(flotillav1.Code_BUSY, status.Convert(err).Message(), x.ids...)
+		}
+		return
+	}
+}
+
+// fail ends the link, unless the stream has only reached its deadline. Its calls have then ended too.
+func (x *exchange) fail(err error) {
+	if status.Code(err) != codes.DeadlineExceeded && time.Now().Before(x.deadline) {
+		x.link.received(nil, foreign(err))
+	}
+}
+
+// refuse answers requests that the node has not read.
+func (x *exchange) refuse(code flotillav1.Code, why string, ids ...uint64) {
+	x.link.client.step(func(r *routing.Router, now time.Time) {
+		for _, id := range ids {
+			r.Response(now, &flotillav1.Response{Id: id, Code: code, Message: why})
+		}
+	})
+}

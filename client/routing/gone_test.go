@@ -1,0 +1,33 @@
+package routing
+
+import (
+	"testing"
+)
+
+func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
+	b, gone := newBench(t), false
+	b.r.options.Gone = func(uint64) bool { return gone }
+	for _, reads := range []bool{false, true} {
+		q := limited(long(), 0)
+		q.Ops[0].GetRun().Reads = reads
+		b.submit(q)
+		b.sent(1)
+	}
+	wake := func() {
+		var out Output
+		b.r.Take(&out)
+		b.now = out.Wake
+		b.do(func() { b.r.Tick(b.now) })
+	}
+	wake()
+	b.quiet()
+	gone = true
+	wake()
+	if notice := b.sent(1); !notice.OwnerGone || notice.Owner != 7 {
+		t.Errorf("sent %v", notice)
+	}
+	b.fails(ReasonCancelled, false)
+	if b.r.Calls() != 1 {
+		t.Error("the write must go on")
+	}
+}

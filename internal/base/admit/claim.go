@@ -1,0 +1,184 @@
+package admit
+
+import (
+	"context"
+	"math"
+	"time"
+)
+
+const (
+	// claimFreeBytes is what a claim may use without asking.
+	claimFreeBytes = 1 << 20
+	// claimGrowth is how many times its last need a claim waits for, because the work has not got to its end.
+	claimGrowth = 4
+	// nobody is the tag for work that has no owner.
+	nobody Tag = 1
+)
+
+// claims is the part of a gate's memory that claims have or wait for.
+type claims struct {
+	queue queue
+	// promised is included in memory.promised.
+	promised int
+	// moved is when the queue began, or a claim was last granted or released.
+	moved time.Time
+}
+
+// Claim is the memory of work that learns its need only while it runs, such as a script at a leader. If Grant refuses,
+// the work ends without effect, calls Wait, and runs again.
+//
+// The port of such work may hold a promise for it, even on another node. So a claim never waits for promises to end.
+// If nothing is free, claims use the memory between the ceiling and the runtime's limit: one of any size, or several
+// small ones.
+//
+// A claim without a Gate always gets memory. A claim must not be used concurrently.
+type Claim struct {
+	Gate    *Gate
+	bytes   int
+	refused int
+}
+
+// Grant returns how many bytes the work may use in all. It does not wait, so that may be less than need.
+func (c *Claim) Grant(need int) (granted int) {
+	if c.Gate == nil {
+		return math.MaxInt
+	}
+	if need > claimFreeBytes+c.bytes && !c.grow(need-c.bytes) {
+		c.refused = need
+	}
+	return claimFreeBytes + c.bytes
+}
+
+func (c *Claim) grow(bytes int) bool {
+	g := c.Gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	overtakes := c.bytes == 0 && g.claims.queue.length > 0
+	if overtakes || c.bytes+bytes > g.largestClaim() || !g.claimFits(c.bytes, bytes) {
+		return false
+	}
+	c.bytes += bytes
+	g.addClaimed(bytes)
+	return true
+}
+
+// Lacks returns the last need that Grant has refused.
+func (c *Claim) Lacks() int { return c.refused }
+
+// Wait waits until the claim has at least need bytes. The tag decides its place in the queue, and may be zero. The
+// error is ErrTooLarge or ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
+func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
+	g := c.Gate
+	if g == nil || need <= c.bytes {
+		return nil
+	}
+	c.Release()
+	o := g.ByTag(tag)
+	if o == nil || o.Gone() { // A write must take effect even if its client has not waited for the reply.
+		o = g.ByTag(nobody)
+	}
+	if need > g.largestClaim() {
+		return o.refuseSize(need, g.options.Budget.peak())
+	}
+	w := newWaiter(o, max(need, claimGrowth*min(need, g.largestClaim()/claimGrowth)))
+	w.least = need
+	g.mu.Lock()
+	if g.claims.queue.length == 0 {
+		g.claims.moved = time.Now()
+	}
+	g.claims.queue.push(w, o.Tag().user(), &o.claimFlow)
+	g.grantClaims()
+	if g.claims.queue.length > 0 {
+		g.startRelief()
+	}
+	g.mu.Unlock()
+	if err := g.await(ctx, &g.claims.queue, w); err != nil {
+		return err
+	}
+	c.bytes = w.cost
+	return nil
+}
+
+// Release gives back all that the claim has. The claim can be used again.
+func (c *Claim) Release() {
+	if c.bytes == 0 {
+		return
+	}
+	g := c.Gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.addClaimed(-c.bytes)
+	c.bytes = 0
+	g.grantMemory()
+}
+
+func (g *Gate) addClaimed(bytes int) {
+	g.claims.promised += bytes
+	g.memory.promised += bytes
+	g.claims.moved = time.Now()
+}
+
+// largestClaim is less than the largest promise, because such work leaves much garbage.
+func (g *Gate) largestClaim() int { return percent(g.options.Budget.peak(), 70) }
+
+// claimFits reports whether a claim that holds own bytes can have more.
+func (g *Gate) claimFits(own, more int) bool {
+	if g.memory.queue.length == 0 && more <= g.free() {
+		return true
+	}
+	budget, others := g.options.Budget, g.claims.promised-own
+	if others > 0 && g.claims.promised+more > budget.Share(10) {
+		return false
+	}
+	return more <= budget.RuntimeLimit()-g.options.Heap.Bytes()-others
+}
+
+// grantClaims grants claims from the head of their queue while they fit.
+func (g *Gate) grantClaims() {
+	for g.claims.queue.length > 0 {
+		w := g.claims.queue.head()
+		if !g.claimFits(0, w.cost) {
+			return
+		}
+		g.grantClaim(w)
+	}
+}
+
+func (g *Gate) grantClaim(w *waiter) {
+	g.claims.queue.serve(w)
+	g.addClaimed(w.cost)
+	w.finishWait(nil)
+}
+
+// grantClaimAlone is grantAlone for claims. The head gets what is left, if that covers its known need.
+func (g *Gate) grantClaimAlone() {
+	for g.claims.queue.length > 0 && g.claims.promised == 0 {
+		w := g.claims.queue.head()
+		left := percent(g.options.Budget.peak(), 85) - g.options.Heap.Bytes()
+		switch idle := time.Since(g.claims.moved); {
+		case idle >= settleTime && w.least <= left:
+			w.cost = min(w.cost, left)
+			g.grantClaim(w)
+		case idle < 2*StallTime: // Stalled clients are disconnected first.
+			return
+		default:
+			g.claims.queue.cancel(w)
+			w.finishWait(errNoMemory)
+		}
+	}
+}
+
+// Short reports whether a leader should refuse large work that the port of another node has admitted. It disregards
+// promises and waiters, because two nodes whose ports are full must still serve each other.
+func (g *Gate) Short() bool {
+	if g == nil {
+		return false
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	short := g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 70)
+	if short {
+		g.startRelief()
+	}
+	return short
+}

@@ -1,0 +1,141 @@
+package shardkv
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	crowdedMemory    = 64 << 20
+	nodeIP, clientIP = "10.0.0.1", "10.0.0.2"
+)
+
+// bulky is a value for which a connection has to wait if the node has no free memory.
+var bulky = strings.Repeat("x", 500_000)
+
+type fakeHeap struct{ atomic.Int64 }
+
+func (h *fakeHeap) Bytes() int { return int(h.Load()) }
+func (*fakeHeap) Collect()     {}
+
+// crowded is a bench with all shards, one processor, and a heap that the test sets.
+type crowded struct {
+	*bench
+	heap    fakeHeap
+	gate    *admit.Gate
+	network *memnet.Network
+}
+
+// serveCrowded runs a test, and checks that it leaves no memory promised or reserved.
+func serveCrowded(t *testing.T, test func(t *testing.T, b *crowded)) {
+	bubble.Test(t, func(t *testing.T) {
+		b := &crowded{network: memnet.New()}
+		b.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: crowdedMemory}, Heap: &b.heap, Cores: 1})
+		b.bench = newBench(t, rigGroup, nil, func(o *Options) {
+			o.Gate = b.gate
+			o.Send = new(otherGroups).send
+		})
+		t.Cleanup(func() {
+			b.server.Close()
+			time.Sleep(time.Second)
+			if s := b.gate.Stats(); s.Promised != 0 || s.Standing != 0 {
+				t.Errorf("in the end: %+v", s)
+			}
+			b.gate.Close()
+		})
+		b.born(0, 1, 2, 3)
+		b.level.Store(protocol.Highest)
+		time.Sleep(time.Second)
+		test(t, b)
+	})
+}
+
+func (b *crowded) must(err error) {
+	b.Helper()
+	if err != nil {
+		b.Fatal(err)
+	}
+}
+
+func (b *crowded) connect() *admit.Owner { return b.gate.Connect(admit.GRPC, "other:1", func() {}) }
+
+// fill promises all free memory to another client.
+func (b *crowded) fill() (free func()) {
+	synctest.Wait() // The promise of a read ends just after its answer.
+	promise, err := b.connect().Take(b.Context(), b.gate.Stats().Free)
+	b.must(err)
+	return promise.End
+}
+
+// submit starts a request of a client, or of another node if from is nil.
+func (b *crowded) submit(from *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
+	done := make(chan *flotillav1.Response, 1)
+	b.server.Submit(admit.WithOwner(b.Context(), from), []*flotillav1.Request{q}, func(r *flotillav1.Response) { done <- r })
+	time.Sleep(100 * time.Millisecond)
+	return done
+}
+
+type fixedMap struct{ *shardmap.Map }
+
+func (m fixedMap) Current() *shardmap.Map { return m.Map }
+func (fixedMap) Changed() <-chan struct{} { return nil }
+func (fixedMap) Refresh(uint64)           {}
+
+// goClient opens the gRPC port, and returns a client of it.
+func (b *crowded) goClient(options client.Options) *client.Client {
+	server := admitrpc.NewServer(admitrpc.Options{
+		Gate: b.gate, Port: admit.GRPC, Credentials: insecure.NewCredentials(),
+		MessageBytesMax: crowdedMemory, PartsBytesMax: wire.PartsBytesMax, WindowBytes: 64 << 10, ReadBufferBytes: 8 << 10,
+		User: func(context.Context) string { return "" }, Logger: slog.New(slog.DiscardHandler),
+	}, wire.ServerOptions()...)
+	flotillav1.RegisterKVServer(server, b.server)
+	listener, err := b.network.Host(nodeIP).Listen(b.Context(), "tcp", nodeIP+":1")
+	b.must(err)
+	go server.Serve(listener)
+	b.Cleanup(server.Stop)
+
+	m := &shardmap.Map{
+		ClusterID: "cluster", Revision: 1, Level: protocol.Highest,
+		Nodes:  []shardmap.Node{{ID: self, Addr: nodeIP + ":1"}},
+		Groups: []shardmap.Group{{ID: rigGroup, Members: []shardmap.Member{{Replica: 1, Node: self}}}},
+	}
+	for range 4 {
+		m.Shards = append(m.Shards, shardmap.Assignment{Group: rigGroup, Generation: 1})
+	}
+	host := b.network.Host(clientIP)
+	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
+	options.Maps = fixedMap{m}
+	options.Dialer = &client.GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
+	kv, err := client.New(options)
+	b.must(err)
+	b.Cleanup(func() { kv.Close() })
+	return kv
+}
+
+// askToRead is a request for a command that reads the key of shard 0.
+func askToRead(name string, args ...string) *flotillav1.Request {
+	run := &flotillav1.Run{Args: [][]byte{[]byte(name), []byte(keyIn(0))}, Keys: []uint32{1}, Reads: true}
+	for _, arg := range args {
+		run.Args = append(run.Args, []byte(arg))
+	}
+	return ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
+}

@@ -1,0 +1,70 @@
+package watches
+
+import (
+	"cmp"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// cursor is how far a watch has come in one shard. It is small, because a node may have millions.
+type cursor struct {
+	// version is the last one that was read. In the phase startsAfter it is the one that the client has asked for.
+	version uint64
+	// unreported is the number of versions that were read, but that the client has not been told about.
+	unreported uint32
+	id         uint16
+	phase      phase
+	served     bool
+}
+
+// cursorBytes is the size of a cursor.
+const cursorBytes = 16
+
+// This does not compile if a shard can have an ID that does not fit into a cursor.
+const _ = uint16(shardmap.ShardsMax - 1)
+
+func (c *cursor) shard() shardmap.ShardID { return shardmap.ShardID(c.id) }
+
+// reported returns the last version that the client was told about.
+func (c *cursor) reported() uint64 { return c.version - uint64(c.unreported) }
+
+// phase says how the watch of a shard will begin, or that it has begun or ended.
+type phase uint8
+
+const (
+	startsAfter phase = iota
+	startsNow
+	startsWithKeys
+	begun
+	ended
+)
+
+func firstPhase(start flotillav1.WatchFrom_Start) phase {
+	switch start {
+	case flotillav1.WatchFrom_NOW:
+		return startsNow
+	case flotillav1.WatchFrom_STATE:
+		return startsWithKeys
+	}
+	return startsAfter
+}
+
+// cursors are sorted by shard.
+type cursors []cursor
+
+// find returns the cursor of a shard, or nil.
+func (all cursors) find(id shardmap.ShardID) *cursor {
+	i, found := slices.BinarySearchFunc(all, id, func(c cursor, id shardmap.ShardID) int { return cmp.Compare(c.shard(), id) })
+	if !found {
+		return nil
+	}
+	return &all[i]
+}
+
+// shards yields the shard of each cursor.
+func (all cursors) shards(yield func(shardmap.ShardID) bool) {
+	for i := 0; i < len(all) && yield(all[i].shard()); i++ {
+	}
+}

@@ -1,0 +1,119 @@
+package watches
+
+import (
+	"sync"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// Waker reads the history of a group once for many watches, and wakes only those that may have something to report.
+// So a write of another key costs them next to nothing. It wakes all of them before they could fall behind the history.
+//
+// Its methods may be called concurrently.
+type Waker struct {
+	mu     sync.Mutex // It guards all fields.
+	reader machine.HistoryReader
+	// wokeAll is the offset in the history at which all watches were last woken.
+	wokeAll uint64
+	// byPrefix has the watches by their key or prefix, and lengths counts its entries by their length.
+	byPrefix map[string]*sleepers
+	lengths  map[int]int
+	// round counts the calls of Wake.
+	round uint64
+}
+
+// sleepers are the watches of one prefix.
+type sleepers struct {
+	channels map[chan<- struct{}]struct{}
+	// round is the last round of the Waker in which they were woken.
+	round uint64
+}
+
+// NewWaker returns a waker without watches.
+func NewWaker(history *machine.History) *Waker {
+	return &Waker{
+		reader:   machine.HistoryReader{History: history},
+		byPrefix: make(map[string]*sleepers),
+		lengths:  make(map[int]int),
+	}
+}
+
+// prefix returns what all keys that the watch reports begin with.
+func (w *Watch) prefix() string {
+	if len(w.about.Key) > 0 && !w.about.All {
+		return string(w.about.Key)
+	}
+	return string(w.about.Prefix)
+}
+
+// Add adds a watch. The waker sends to wake without blocking.
+func (k *Waker) Add(w *Watch, wake chan<- struct{}) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	prefix := w.prefix()
+	if k.byPrefix[prefix] == nil {
+		k.byPrefix[prefix] = &sleepers{channels: make(map[chan<- struct{}]struct{})}
+		k.lengths[len(prefix)]++
+	}
+	k.byPrefix[prefix].channels[wake] = struct{}{}
+}
+
+// Remove undoes Add.
+func (k *Waker) Remove(w *Watch, wake chan<- struct{}) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	prefix := w.prefix()
+	delete(k.byPrefix[prefix].channels, wake)
+	if len(k.byPrefix[prefix].channels) > 0 {
+		return
+	}
+	delete(k.byPrefix, prefix)
+	k.lengths[len(prefix)]--
+	if k.lengths[len(prefix)] == 0 {
+		delete(k.lengths, len(prefix))
+	}
+}
+
+// Wake reads the next piece of the history, and reports whether there is more.
+func (k *Waker) Wake() (more bool) {
+	buf := pieces.Get().(*[]byte)
+	defer pieces.Put(buf)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.round++
+	all := false
+	anyShard := func(yield func(shardmap.ShardID) bool) { yield(0) }
+	piece, end := k.reader.Read(*buf, anyShard, func(shardmap.ShardID, machine.ShardHistory) { all = true })
+	for e, rest, whole := machine.CutEvent(piece); whole; e, rest, whole = machine.CutEvent(piece) {
+		k.reader.Offset += uint64(len(piece) - len(rest))
+		piece = rest
+		all = all || e.Kind == machine.EventClear
+		for length := range k.lengths {
+			if length <= len(e.Key) {
+				k.byPrefix[string(e.Key[:length])].wake(k.round)
+			}
+		}
+	}
+	if all || k.reader.Offset-k.wokeAll >= uint64(min(PieceBytes, k.reader.History.Capacity()/4)) {
+		k.wokeAll = k.reader.Offset
+		for _, s := range k.byPrefix {
+			s.wake(k.round)
+		}
+	}
+	return !end
+}
+
+// wake wakes the watches once in a round. s may be nil.
+func (s *sleepers) wake(round uint64) {
+	if s == nil || s.round == round {
+		return
+	}
+	s.round = round
+	for c := range s.channels {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
+}

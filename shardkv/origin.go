@@ -1,0 +1,74 @@
+package shardkv
+
+import (
+	"context"
+	"sync/atomic"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+)
+
+// origin is the gRPC call in which requests have arrived. It is nil for the requests of this node's own client.
+type origin struct {
+	ctx context.Context
+	// client is the connection of a client. It is nil if the caller is a node.
+	client *admit.Owner
+	// queued is the size of the answers that a stream has not passed to gRPC yet.
+	queued atomic.Int64
+	// waiting is the number of reads that wait for memory or a processor, or run after such a wait.
+	waiting atomic.Int64
+}
+
+func newOrigin(ctx context.Context) *origin { return &origin{ctx: ctx, client: admit.OwnerOf(ctx)} }
+
+func (o *origin) isClient() bool { return o != nil && o.client != nil }
+
+// tagOf returns the owner of a request. Only nodes may name one.
+func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {
+	if o.isClient() {
+		return o.client.Tag()
+	}
+	return admit.Tag(q.GetOwner())
+}
+
+// fits reports whether a client may have another answer of the given length without waiting.
+func (o *origin) fits(length int) bool {
+	unsent := int(o.queued.Load()) + admitrpc.Unsent(o.ctx)
+	return unsent+length <= o.client.Allowance() || o.client.Fits(length)
+}
+
+// messageMemory keeps the promise of a message until none of its requests needs it.
+type messageMemory struct {
+	requests atomic.Int64
+	end      func()
+}
+
+// keepMessage takes over the promise of the message that was received last.
+func (o *origin) keepMessage(requests int) *messageMemory {
+	if !o.isClient() || requests == 0 {
+		return nil
+	}
+	m := &messageMemory{end: admitrpc.Keep(o.ctx)}
+	m.requests.Store(int64(requests))
+	return m
+}
+
+// releaseMessage gives up the call's share in the promise of its message. Further calls do nothing.
+func (c *call) releaseMessage() {
+	if m := c.message; m != nil && !c.released.Swap(true) && m.requests.Add(-1) == 0 {
+		m.end()
+	}
+}
+
+// isShortFor reports whether the node has to refuse bytes for a client's request that it has not admitted itself.
+func (c *call) isShortFor(bytes int) bool {
+	return bytes > admit.Small && c.from != nil && c.owner != 0 && c.server.options.Gate.Short()
+}
+
+// refuseShort is the answer if isShortFor is true.
+func (c *call) refuseShort() *flotillav1.Response {
+	s := c.server
+	s.options.Gate.ByTag(c.owner).CountRefusal()
+	return busy("node %d has no free memory (see flotilla top, and start --memory)", s.options.Self())
+}

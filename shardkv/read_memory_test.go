@@ -1,0 +1,85 @@
+package shardkv
+
+import (
+	"strings"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// largeReads stores large values, and returns a read of each kind for them.
+func (b *crowded) largeReads() map[string]*flotillav1.Request {
+	b.want(b.do(ask(wirePut(keyIn(0), bulky))), flotillav1.Code_OK)
+	paged := "{" + keyIn(0) + "}paged"
+	b.want(b.do(ask(wirePut(paged, strings.Repeat("x", limits.ValueBytesMax+1)))), flotillav1.Code_OK)
+	get, parts := wireGet(keyIn(0)), ask()
+	parts.Shard = 1
+	parts.Txn = &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{
+		{Shard: 0, Ops: []*flotillav1.Op{get, get, get}}, {Shard: 1, Ops: []*flotillav1.Op{wireGet(keyIn(1))}},
+	}}
+	return map[string]*flotillav1.Request{
+		"get": ask(get), "gets": ask(get, get, get, get), "paged": ask(wireGet(paged)), "parts": parts,
+		"scan":    ask(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: new(flotillav1.Scan)}}),
+		"command": askToRead("get"),
+	}
+}
+
+func TestAnAnswerNeedsRoom(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		for name, q := range b.largeReads() {
+			t.Log(name)
+			whole := largePart(b.want(b.do(q), flotillav1.Code_OK))
+			wantWhole := func(r *flotillav1.Response) {
+				t.Helper()
+				if got := largePart(b.want(r, flotillav1.Code_OK)); got != whole {
+					t.Errorf("the answer has %d bytes, want %d", got, whole)
+				}
+			}
+			free := b.fill()
+			q.Owner, q.ReplyBytes = 7, 1000
+			q.ReplyBytes = b.want(b.do(q), flotillav1.Code_BUSY).NeedBytes
+			if q.ReplyBytes == 0 {
+				t.Error("the refusal does not say how much room is needed")
+			}
+			wantWhole(b.do(q)) // Another node does not wait for promises.
+
+			direct := b.submit(b.connect(), q)
+			if len(direct) > 0 {
+				t.Error("a client got its answer without memory")
+			}
+			free()
+			wantWhole(<-direct)
+		}
+	})
+}
+
+func TestAFrameLeavesOutWhatDoesNotFit(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		b.do(ask(wirePut(keyIn(0), bulky)))
+		q := ask()
+		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Shard: 1}, wireGet(keyIn(1)))
+		q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, wireGet(keyIn(0)))
+		defer b.fill()()
+		small, rest, _ := frame.CutAnswer(b.want(<-b.submit(b.connect(), q), flotillav1.Code_OK).Frame)
+		if large, _, ok := frame.CutAnswer(rest); len(small) == 0 || len(large) > 0 || !ok {
+			t.Errorf("the answers have %d and %d bytes", len(small), len(large))
+		}
+	})
+}
+
+func TestAShortLeaderRefusesLargeForwardedRequests(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		b.heap.Store(crowdedMemory)
+		for _, q := range []*flotillav1.Request{ask(wirePut(keyIn(0), bulky)), ask(wireGet(keyIn(0)))} {
+			b.want(b.do(q), flotillav1.Code_OK) // It has no owner, so it is the other node's own work.
+			q.Owner = 7
+			b.want(b.do(q), flotillav1.Code_BUSY)
+		}
+		small := ask(wirePut(keyIn(0), "v"))
+		small.Owner = 7
+		b.want(b.do(small), flotillav1.Code_OK)
+	})
+}

@@ -1,0 +1,104 @@
+package shardkv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		kv := b.goClient(client.Options{Timeout: time.Minute})
+		usage := make(chan map[admit.Client]admit.Usage, 1)
+		go func() {
+			clients, _ := b.gate.Sample(t.Context(), time.Minute)
+			usage <- clients
+		}()
+		time.AfterFunc(20*time.Second, b.fill())
+		_, err := kv.Put(t.Context(), "k", []byte(bulky))
+		b.must(err)
+		time.AfterFunc(20*time.Second, b.fill())
+		_, err = kv.Get(t.Context(), "k")
+		b.must(err)
+		var sum admit.Usage
+		for _, u := range <-usage {
+			sum.Requests += u.Requests
+			sum.Waited += u.Waited
+		}
+		if sum.Requests != 2 || sum.Waited < 39*time.Second {
+			t.Errorf("%d requests have waited for %v", sum.Requests, sum.Waited)
+		}
+	})
+}
+
+func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		kv := b.goClient(client.Options{Timeout: 10 * time.Second})
+		defer b.fill()()
+		var puts sync.WaitGroup
+		for range 12 {
+			puts.Go(func() {
+				_, err := kv.Put(t.Context(), "k", []byte(bulky))
+				if !errors.Is(err, client.ErrBusy) || errors.Is(err, client.ErrUnknownOutcome) {
+					t.Errorf("got %v, want a refusal", err)
+				}
+			})
+		}
+		puts.Wait()
+		if _, err := kv.Get(t.Context(), "k"); !errors.Is(err, client.ErrNotFound) {
+			t.Errorf("after the refusals: %v", err)
+		}
+	})
+}
+
+func TestARequestThatIsTooLargeFailsAlone(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		kv := b.goClient(client.Options{})
+		var puts sync.WaitGroup
+		for _, size := range []int{1, len(bulky), crowdedMemory / 7, len(bulky)} {
+			puts.Go(func() {
+				_, err := kv.Put(t.Context(), "k", make([]byte, size))
+				refused := errors.Is(err, client.ErrInvalid) && !errors.Is(err, client.ErrUnknownOutcome) &&
+					strings.Contains(err.Error(), "--memory")
+				if fits := size <= len(bulky); fits && err != nil || !fits && !refused {
+					t.Errorf("%d bytes: %v", size, err)
+				}
+			})
+		}
+		puts.Wait()
+	})
+}
+
+func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		kv := b.goClient(client.Options{BytesMax: 2 << 20})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		lock, err := kv.Lock(ctx, "job")
+		b.must(err)
+		free := b.fill()
+		b.heap.Store(crowdedMemory*65/100 - admit.Small) // Not even modest requests fit.
+		var puts sync.WaitGroup
+		for i := range 40 { // They fill the first connection and the client's own limit.
+			puts.Go(func() {
+				if _, err := kv.Put(ctx, fmt.Sprint(i+10), make([]byte, admit.Small-70)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		time.Sleep(time.Minute)
+		if err := lock.Err(); err != nil || b.gate.Stats().MemoryWaiters == 0 {
+			t.Errorf("the lock: %v; the node: %+v", err, b.gate.Stats())
+		}
+		b.heap.Store(0)
+		free()
+		puts.Wait()
+	})
+}

@@ -1,0 +1,145 @@
+package shardkv
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
+)
+
+const (
+	// watchLeaderCheck is how late a watch may notice that the node no longer leads its group.
+	watchLeaderCheck = 100 * time.Millisecond
+	// watchRightsChecks is after how many such checks the rights of idle watches are checked too.
+	watchRightsChecks = 2
+)
+
+// openWatches are the streams of a node.
+type openWatches struct {
+	mu      sync.Mutex // guards what follows
+	byGroup map[*group]*groupWatches
+	closed  bool
+	running sync.WaitGroup
+}
+
+// groupWatches are the watches of one replica, with the goroutine that wakes them.
+type groupWatches struct {
+	all   map[*watch]struct{}
+	waker *watches.Waker
+	// empty is closed when the last watch has ended.
+	empty chan struct{}
+}
+
+// add adds a watch, or returns the refusal.
+func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return watchRefusal(stopping())
+	}
+	if err := w.room.owner.Reserve(watchBytes + w.Bytes()); err != nil {
+		return watchRefusal(busy("%v", err))
+	}
+	of := s.of(w.group)
+	of.all[w] = struct{}{}
+	of.waker.Add(w.Watch, w.wake)
+	s.running.Add(1)
+	return nil
+}
+
+// of returns the watches of a group, and starts their goroutine if there are none. The lock must be held.
+func (s *openWatches) of(g *group) *groupWatches {
+	if s.byGroup == nil {
+		s.byGroup = make(map[*group]*groupWatches)
+	}
+	of := s.byGroup[g]
+	if of == nil {
+		of = &groupWatches{all: make(map[*watch]struct{}), waker: watches.NewWaker(&g.machine.state.History), empty: make(chan struct{})}
+		s.byGroup[g] = of
+		s.running.Go(func() { of.wakeOnCommits(&g.machine.watchers) })
+	}
+	return of
+}
+
+func (of *groupWatches) wakeOnCommits(commits *subscribers) {
+	committed := make(chan struct{}, 1)
+	commits.add(committed)
+	defer commits.remove(committed)
+	for {
+		if of.waker.Wake() {
+			signal(committed)
+		}
+		select {
+		case <-committed:
+		case <-of.empty:
+			return
+		}
+	}
+}
+
+func (s *openWatches) remove(w *watch) {
+	defer s.running.Done()
+	w.room.owner.Release(watchBytes + w.Bytes())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	of := s.byGroup[w.group]
+	of.waker.Remove(w.Watch, w.wake)
+	delete(of.all, w)
+	if len(of.all) == 0 {
+		close(of.empty)
+		delete(s.byGroup, w.group)
+	}
+}
+
+func (s *openWatches) count() (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, of := range s.byGroup {
+		n += len(of.all)
+	}
+	return n
+}
+
+// close refuses new watches, and waits until the others have ended.
+func (s *openWatches) close() {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	s.running.Wait()
+}
+
+// supervise wakes the watches that have to end, until ctx ends.
+func (s *openWatches) supervise(ctx context.Context) {
+	ticker := tick.New(watchLeaderCheck)
+	defer ticker.Stop()
+	for n := 1; ctx.Err() == nil; n++ {
+		select {
+		case <-ctx.Done():
+		case <-ticker.C:
+			ticker.Again()
+			s.wakeEnded(n%watchRightsChecks == 0)
+		}
+	}
+}
+
+func (s *openWatches) wakeEnded(checkRights bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for g, of := range s.byGroup {
+		all := g.endsWatches()
+		if !all && !checkRights {
+			continue
+		}
+		for w := range of.all {
+			if all {
+				signal(w.wake)
+			} else if w.lostRight() {
+				w.beatDue.Store(true) // The refusal replaces the next message.
+				signal(w.wake)
+			}
+		}
+	}
+}

@@ -1,0 +1,88 @@
+package shardkv
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
+)
+
+const (
+	// watchBytes is the memory of an idle watch without its shards: the stream of gRPC, and a goroutine with its stack.
+	watchBytes = 12 << 10
+	// watchUnaskedBytes is the largest message for which a watch does not ask.
+	watchUnaskedBytes = 4 << 10
+	// watchCopies is how many times its length a message takes until it is queued for sending.
+	watchCopies = 2
+)
+
+// watchRoom implements watches.Room. Only the goroutine that reports may call its methods.
+type watchRoom struct {
+	// owner is nil for the watch of a node, which never waits.
+	owner   *admit.Owner
+	promise *admit.Promise
+	// bytes is the length of a message that the promise covers.
+	bytes   int
+	endTurn func()
+	// waiting is true during a wait. Any goroutine may read it.
+	waiting atomic.Bool
+}
+
+// Has implements watches.Room.
+func (r *watchRoom) Has(bytes int) bool {
+	if r.owner == nil || bytes <= max(r.bytes, watchUnaskedBytes) {
+		return true
+	}
+	if r.promise == nil {
+		r.promise, _ = r.owner.TryTake(0)
+	}
+	bytes += min(bytes, watches.PieceBytes) // So the watch need not ask for each event.
+	if !r.promise.Grow((bytes - r.bytes) * watchCopies) {
+		return false
+	}
+	r.bytes = bytes
+	return true
+}
+
+// Await implements watches.Room.
+func (r *watchRoom) Await(ctx context.Context, bytes int) error {
+	r.release()
+	return r.wait(ctx, func(ctx context.Context) (err error) {
+		r.promise, err = r.owner.Take(ctx, bytes*watchCopies)
+		r.bytes = bytes
+		return err
+	})
+}
+
+// Turn implements watches.Room.
+func (r *watchRoom) Turn(ctx context.Context) error {
+	if r.endTurn != nil {
+		return nil
+	}
+	return r.wait(ctx, func(ctx context.Context) (err error) {
+		r.endTurn, err = takeTurn(ctx, r.owner)
+		return err
+	})
+}
+
+// wait limits a wait, because the watch may hold a view.
+func (r *watchRoom) wait(ctx context.Context, take func(context.Context) error) error {
+	if r.owner == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, watches.PageTimeout)
+	defer cancel()
+	r.waiting.Store(true)
+	defer r.waiting.Store(false)
+	return take(ctx)
+}
+
+// release gives back the memory and the processor. It precedes each send, because that may wait for the client.
+func (r *watchRoom) release() {
+	r.promise.End()
+	if r.endTurn != nil {
+		r.endTurn()
+	}
+	r.promise, r.bytes, r.endTurn = nil, 0, nil
+}

@@ -1,0 +1,63 @@
+package shardkv
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+func TestWatchesReserveMemory(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		owner := b.connect()
+		b.watchFor(b.connect(), from(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
+		for owner.Reserve(watchBytes) == nil {
+		}
+		b.watchFor(owner, from(flotillav1.WatchFrom_NOW, 0, 0)).expect("BUSY 0")
+		owner.Close()
+		b.heap.Store(crowdedMemory)
+		b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0") // Nodes are exempt.
+	})
+}
+
+func TestLargeEventsWaitForMemory(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		changes := b.watchFor(b.connect(), from(flotillav1.WatchFrom_NOW, 0, 0))
+		changes.expect("0 BEGIN @0")
+		free := b.fill()
+		b.commit(plain(0, put("a", "v")), plain(0, put("k", bulky)))
+		changes.expect("0 CHANGES @1 PUT a=v@1")
+		keys := b.watchFor(b.connect(), from(flotillav1.WatchFrom_STATE, 0, 0))
+		for _, w := range []*watchStream{changes, keys, changes, keys} {
+			if p := <-w.sent; p.Code != flotillav1.Code_OK || len(p.Parts) > 0 {
+				t.Fatalf("got %v, want a sign of life", w.read(p))
+			}
+		}
+		free()
+		large := fmt.Sprintf("PUT k=%d bytes@2", len(bulky))
+		changes.expect("0 CHANGES @2 " + large)
+		keys.expect("0 BEGIN @2", "0 STATE @2 PUT a=v@1 "+large, "0 STATE_END @2")
+	})
+}
+
+func TestACommitWakesTheWatchesThatItConcerns(t *testing.T) {
+	serve(t, func(t *testing.T, b *bench) {
+		q := from(flotillav1.WatchFrom_NOW, 0, 0)
+		q.Prefix = []byte("config/")
+		w := b.watch(q)
+		w.expect("0 BEGIN @0")
+		began := time.Now()
+		for range 40 { // These are more than the history holds.
+			b.commit(plain(0, put("other", bulky[:30_000])))
+			time.Sleep(time.Millisecond)
+		}
+		for version := 41; version <= 42; version++ {
+			b.commit(plain(0, put("config/a", "v")))
+			w.expect(fmt.Sprintf("0 CHANGES @%d PUT config/a=v@%[1]d", version))
+		}
+		if time.Since(began) >= watchBeat {
+			t.Error("an event has waited for the next beat")
+		}
+	})
+}
