@@ -30,6 +30,7 @@ func (n *Node) serveEtcd(clients int) error {
 	o := door.Options{
 		Listener:   &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, logger: n.logger},
 		Client:     n.servers.client,
+		Gate:       n.admission,
 		Users:      n.users,
 		Passwords:  access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
 		TempDir:    filepath.Join(n.options.DataDir, etcdTempDir),

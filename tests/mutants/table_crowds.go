@@ -72,8 +72,8 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-etcd-buffers",
 			breaks:  "an etcd response gets a buffer of about its size",
-			changes: in("internal/etcd/door/outbox.go", "wire.Marshal(v)", "o.CodecV2.Marshal(v)"),
-			killers: by("./internal/etcd/door", "TestAResponseTakesAtMostTwiceItsSize"),
+			changes: in("internal/base/wire/codec.go", "return Marshal(v)", "return c.standard.Marshal(v)"),
+			killers: by("./internal/base/wire", "TestAResponseTakesAtMostTwiceItsSize"),
 		},
 	}
 }

@@ -116,6 +116,14 @@ func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, may b
 	return c, u != nil && (u.Unrestricted() || u.PermitKey(asEtcd, use, []byte(store.Key(c.etcd))) == nil)
 }
 
+// etcdOf returns the virtual etcd of a call, which is its user for the admission. Callers without rights share one user.
+func (s *Server) etcdOf(ctx context.Context) string {
+	if c, may := s.identify(ctx, catalog.Read); may {
+		return c.etcd
+	}
+	return ""
+}
+
 // isOpen reports whether clients need no login.
 func (s *Server) isOpen(t *access.Table) bool {
 	return s.userOf(t, &caller{user: access.Default, anonymous: true}) != nil

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -128,7 +129,9 @@ func (v *maintenanceService) HashKV(ctx context.Context, q *pb.HashKVRequest) (*
 		a.HashRevision = d.Revision
 	}
 	table := crc32.MakeTable(crc32.Castagnoli)
-	err = d.Pages(ctx, virtual.All(a.HashRevision), func(page *pb.RangeResponse) error {
+	memory := v.s.newReplyMemory(ctx)
+	defer memory.release()
+	err = d.Within(memory).Pages(ctx, virtual.All(a.HashRevision), func(page *pb.RangeResponse) error {
 		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&pb.RangeResponse{Kvs: page.Kvs})
 		a.Hash = crc32.Update(a.Hash, table, b)
 		return err
@@ -190,6 +193,21 @@ func (b *blobs) Write(data []byte) (int, error) {
 		}
 	}
 	return len(data), nil
+}
+
+// sendTimeout is how long a client may leave a piece of a snapshot waiting.
+const sendTimeout = 30 * time.Second
+
+// sendInTime sends a message. If that takes too long, it returns an error, with which the call must end.
+func sendInTime(send func() error) error {
+	sent := make(chan error, 1)
+	go func() { sent <- send() }() // it ends with the call
+	select {
+	case err := <-sent:
+		return err
+	case <-time.After(sendTimeout):
+		return status.Error(codes.DeadlineExceeded, "the client does not read its responses")
+	}
 }
 
 // authService only logs in. Users are those of the cluster, and etcd's calls do not change them.

@@ -141,39 +141,51 @@ func (w *watchStream) tellExcerpt(x *watcher, e *excerpt) error {
 
 // tellLarge sends a watcher one revision of any size, piece by piece. Clients join only fragments that follow each
 // other, so the stream sends nothing else meanwhile. A watcher that accepts no fragments needs room for all of it.
-func (w *watchStream) tellLarge(x *watcher) error {
+func (w *watchStream) tellLarge(x *watcher) (err error) {
+	defer w.memory.release()
+	var whole *response
+	var compacted int64
+	if x.Fragment {
+		whole, compacted, err = w.readLarge(x, func(int) error { return nil })
+	} else {
+		err = w.memory.join(func() (err error) {
+			whole, compacted, err = w.readLarge(x, w.memory.keep)
+			return err
+		})
+	}
+	switch {
+	case errors.Is(err, errTooLarge): // after a compaction clients read their keys again, and go on
+		return w.cancel(x.WatchId, x.next+1, "a revision is too large for one response: watch with fragments")
+	case err != nil:
+		return err
+	case compacted != 0:
+		return w.cancel(x.WatchId, compacted, "")
+	}
+	return whole.end()
+}
+
+// readLarge reads a watcher's next revision, unless that is compacted. It tells keep the size of what it has not sent.
+func (w *watchStream) readLarge(x *watcher, keep func(bytes int) error) (_ *response, compacted int64, _ error) {
 	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: x.next, Previous: x.PrevKv,
 		Live: x.isLive()}
-	r, held, e := response{w: w, x: x, through: x.next}, w.s.room.claim(w.ctx), w.call.Retrying()
-	defer held.release()
+	r, e := &response{w: w, x: x, through: x.next}, w.call.Retrying().Within(w.memory)
 	for more := true; more; {
 		a, err := virtual.Call(w.ctx, e, store.ReadEvents, &q)
 		if err := w.checkRead(a, err); err != nil {
-			return err
+			return nil, 0, err
 		}
 		if a.Compacted != 0 {
-			return w.cancel(x.WatchId, a.Compacted, "")
+			return nil, a.Compacted, nil
 		}
 		if err := r.add(a.List); err != nil {
-			return err
+			return nil, 0, err
 		}
-		switch err := held.reach(r.bytes); {
-		case errors.Is(err, errTooLarge): // after a compaction clients read their keys again, and go on
-			return w.cancel(x.WatchId, x.next+1, "a revision is too large for one response: watch with fragments")
-		case err != nil:
-			return err
+		if err := keep(r.bytes); err != nil {
+			return nil, 0, err
 		}
 		q.Skip, more = a.Skip, a.Skip != 0
 	}
-	last := r.last()
-	if last == nil {
-		return nil
-	}
-	send := func() error { return w.send(r.through, last) }
-	if w.s.outbox.entrust(w.ctx, last, held); held.bytes == 0 {
-		return send()
-	}
-	return sendInTime(send) // others may be waiting for the room
+	return r, 0, nil
 }
 
 // tell sends a watcher those events up to a revision that are for it. They are all that there are.

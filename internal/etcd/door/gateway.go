@@ -2,6 +2,7 @@ package door
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,6 +23,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 )
 
 // gateway serves gRPC services as JSON, at the paths that their descriptions name. etcd's own gateway would call them over another
@@ -81,10 +85,10 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 	for _, m := range d.Methods {
 		g.route(d.ServiceName, m.MethodName, func(x *exchange) error {
-			if err := http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout)); err != nil {
-				return err
-			}
-			a, err := m.Handler(service, x.ctx, x.receiveOnly, g.s.observeCall)
+			admit.OwnerOf(x.call).CountRequests(1)
+			x.source.timed = http.NewResponseController(x.w)
+			x.source.startTimeout()
+			a, err := m.Handler(service, x.call, x.receiveOnly, g.s.observeCall)
 			if err != nil {
 				return err
 			}
@@ -94,7 +98,7 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 	for _, m := range d.Streams {
 		info := &grpc.StreamServerInfo{FullMethod: "/" + d.ServiceName + "/" + m.StreamName}
 		g.route(d.ServiceName, m.StreamName, func(x *exchange) error {
-			x.mayBeEmpty = !m.ClientStreams
+			x.single = !m.ClientStreams
 			x.w.Header().Set("Connection", "close") // a stream may end with a part of its body unread, and the next request would fail
 			if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
 				return err
@@ -125,19 +129,32 @@ func pathsOf(service, method string) (paths []string) {
 // route serves a method at its paths, and at those that etcd 3.3 had.
 func (g *gateway) route(service, method string, handle func(*exchange) error) {
 	for _, path := range pathsOf(service, method) {
-		serve := func(w http.ResponseWriter, r *http.Request) {
-			x := &exchange{ctx: contextOf(r), w: w, body: io.LimitedReader{R: r.Body}}
-			x.requests = json.NewDecoder(&x.body)
-			x.end(handle(x))
-		}
+		serve := func(w http.ResponseWriter, r *http.Request) { serveCall(w, r, handle) }
 		g.HandleFunc("POST /v3/"+path, serve)
 		g.HandleFunc("POST /v3beta/"+path, serve)
 	}
 }
 
+func serveCall(w http.ResponseWriter, r *http.Request, handle func(*exchange) error) {
+	ctx, cancel := context.WithCancel(contextOf(r))
+	defer cancel()
+	call, err := admitrpc.BeginCall(ctx)
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	x := &exchange{call: call, w: w, source: admittedBody{request: r, call: call}}
+	x.body.R = &x.source
+	x.requests = json.NewDecoder(&x.body)
+	err = handle(x)
+	cancel() // A goroutine that receives may be waiting for memory.
+	call.End()
+	x.end(err)
+}
+
 // contextOf gives a request the headers that it would have with gRPC.
 func contextOf(r *http.Request) context.Context {
-	md := metadata.Pairs(authorityHeader, r.Host, "authorization", r.Header.Get("Authorization"))
+	md := metadata.Pairs(authorityHeader, r.Host, "authorization", r.Header.Get("Authorization"), "user-agent", r.UserAgent())
 	for name, values := range r.Header {
 		if name, is := strings.CutPrefix(name, runtime.MetadataHeaderPrefix); is {
 			md.Append(name, values...)
@@ -152,22 +169,23 @@ type asJSON struct{}
 // exchange is a request with its response. As a grpc.ServerStream it has only the methods that the services use.
 type exchange struct {
 	grpc.ServerStream
-	ctx        context.Context
-	w          http.ResponseWriter
-	begun      bool // a response has been written
-	mayBeEmpty bool
+	call   *admitrpc.Call
+	w      http.ResponseWriter
+	begun  bool // a response has been written
+	single bool // the client sends one request, for which an empty body may stand
 
 	sending sync.Mutex // guards ended
 	ended   bool
 
 	reading  sync.Mutex // guards what follows
+	source   admittedBody
 	body     io.LimitedReader
 	requests *json.Decoder
 	drained  bool // the body has been read to its end, or must not be read any more
 }
 
 // Context implements grpc.ServerStream.
-func (x *exchange) Context() context.Context { return x.ctx }
+func (x *exchange) Context() context.Context { return x.call }
 
 // RecvMsg implements grpc.ServerStream.
 func (x *exchange) RecvMsg(m any) error {
@@ -178,9 +196,11 @@ func (x *exchange) RecvMsg(m any) error {
 	}
 	var text json.RawMessage
 	x.body.N = bodyBytesMax
+	x.source.beginMessage()
 	err := x.requests.Decode(&text)
-	if parts := bytes.Count(text, []byte("{")); parts*partBytes > partsBytesMax { // keys and values are in base64
-		return status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", parts)
+	x.source.endMessage()
+	if err := cmp.Or(x.source.refusal, x.admitParts(text)); err != nil {
+		return err
 	}
 	if err == nil {
 		err = fromJSON.Unmarshal(text, m.(proto.Message))
@@ -189,7 +209,7 @@ func (x *exchange) RecvMsg(m any) error {
 	case err != nil && x.body.N == 0:
 		return status.Errorf(codes.ResourceExhausted, "the request has more than %d bytes", bodyBytesMax)
 	case errors.Is(err, io.EOF):
-		if x.drained = true; x.mayBeEmpty {
+		if x.drained = true; x.single {
 			return nil
 		}
 		return io.EOF
@@ -199,9 +219,20 @@ func (x *exchange) RecvMsg(m any) error {
 	return nil
 }
 
+// admitParts asks again for a message whose parts take more memory than its text.
+func (x *exchange) admitParts(text []byte) (err error) {
+	switch parts := bytes.Count(text, []byte("{")); { // keys and values are in base64
+	case parts*partBytes > partsBytesMax:
+		err = status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", parts)
+	case parts*partBytes > max(len(text), admit.Small):
+		_, err = x.call.Admit(len(text) + parts*partBytes/admit.RequestCopies)
+	}
+	return err
+}
+
 // receiveOnly reads the request of a call that is no stream. An empty body stands for an empty message.
 func (x *exchange) receiveOnly(m any) error {
-	x.mayBeEmpty = true
+	x.single = true
 	return x.RecvMsg(m)
 }
 
@@ -223,6 +254,14 @@ func (x *exchange) write(before string, m any, after string) error {
 	if err != nil {
 		return err
 	}
+	// The client may take any time to read. Meanwhile the text shows in the heap, and needs no promise.
+	x.call.ReleaseReply()
+	if x.single {
+		x.call.Release()
+	}
+	owner := admit.OwnerOf(x.call)
+	owner.AddPending(len(text))
+	defer owner.AddPending(-len(text))
 	x.begun = true
 	x.w.Header().Set("Content-Type", "application/json")
 	_, err = (&net.Buffers{[]byte(before), text, []byte(after)}).WriteTo(x.w)
@@ -252,10 +291,14 @@ func (x *exchange) end(err error) {
 	}
 }
 
-// writeError has the fields of both etcd 3.5 and 3.6.
 func writeError(w http.ResponseWriter, err error) {
+	writeJSON(w, runtime.HTTPStatusFromCode(status.Code(err)), errorFields(err))
+}
+
+// errorFields has the fields of both etcd 3.5 and 3.6.
+func errorFields(err error) map[string]any {
 	s := status.Convert(err)
-	writeJSON(w, runtime.HTTPStatusFromCode(s.Code()), map[string]any{"code": s.Code(), "error": s.Message(), "message": s.Message()})
+	return map[string]any{"code": s.Code(), "error": s.Message(), "message": s.Message()}
 }
 
 func writeJSON(w http.ResponseWriter, code int, v any) {

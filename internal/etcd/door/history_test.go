@@ -185,7 +185,7 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 			p.add(0, "-")
 			p.add(0, "-")
 			c.withPast(p)
-			c.server.room.free, c.server.room.limit = 2*fragmentBytes, test.limit
+			c.server.replyLimit = test.limit
 			s := c.watchAll(test.watchers...)
 			time.Sleep(time.Second)
 			c.change(func() {
@@ -210,9 +210,6 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 			got := fmt.Sprintf("%d events, %d whole, compacted %d", events, whole, compacted)
 			if got != test.want || p.bytes > test.readMax {
 				c.Errorf("%s: %s, and %d bytes were read; want %s", name, got, p.bytes, test.want)
-			}
-			if r := c.server.room; r.first != nil || r.shared != 0 {
-				c.Errorf("%s: the room is still taken", name)
 			}
 		})
 	}

@@ -19,14 +19,13 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	if err != nil {
 		return nil, err
 	}
-	held := v.s.room.claim(ctx)
-	response, err := a.Range(ctx, q, held.reach)
-	if err == nil {
-		v.s.outbox.entrust(ctx, response, held)
-	}
-	if held.bytes > 0 {
-		context.AfterFunc(ctx, held.release) // a call with JSON ends when its response is written
-	}
+	memory := v.s.newReplyMemory(ctx)
+	defer memory.handOver()
+	var response *pb.RangeResponse
+	err = memory.join(func() (err error) {
+		response, err = a.Within(memory).Range(ctx, q, memory.keep)
+		return err
+	})
 	return response, v.s.check(a, err)
 }
 
@@ -37,9 +36,11 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 	if err != nil {
 		return err
 	}
+	memory := v.s.newReplyMemory(stream.Context())
+	defer memory.release()
 	var header *pb.ResponseHeader
 	var count, sent int64
-	return v.s.check(a, a.Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
+	return v.s.check(a, a.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
 		if err := v.s.mayRead(a); err != nil {
 			return err
 		}
@@ -50,20 +51,25 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 		if sent += int64(len(page.Kvs)); !page.More || sent == q.Limit {
 			part.Header, part.Count, part.More = header, count, page.More
 		}
+		memory.handOver()
 		return stream.Send(&pb.RangeStreamResponse{RangeResponse: part})
 	}))
 }
 
 func (v *kvService) Put(ctx context.Context, q *pb.PutRequest) (*pb.PutResponse, error) {
-	return call(ctx, v.s, store.Put, q)
+	return write(ctx, v.s, store.Put, q, putReturns(q))
 }
 
 func (v *kvService) DeleteRange(ctx context.Context, q *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
-	return call(ctx, v.s, store.Delete, q)
+	return write(ctx, v.s, store.Delete, q, deleteReturns(q))
 }
 
 func (v *kvService) Txn(ctx context.Context, q *pb.TxnRequest) (*pb.TxnResponse, error) {
-	return call(ctx, v.s, store.TxnOp(q), q)
+	op := store.TxnOp(q)
+	if op.Reads() {
+		return read(ctx, v.s, op, q)
+	}
+	return write(ctx, v.s, op, q, txnReturns(q))
 }
 
 func (v *kvService) Compact(ctx context.Context, q *pb.CompactionRequest) (*pb.CompactionResponse, error) {

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
@@ -30,11 +31,11 @@ func (v *leaseService) LeaseRevoke(ctx context.Context, q *pb.LeaseRevokeRequest
 func (v *leaseService) LeaseTimeToLive(
 	ctx context.Context, q *pb.LeaseTimeToLiveRequest,
 ) (*pb.LeaseTimeToLiveResponse, error) {
-	return call(ctx, v.s, store.TimeToLive, q)
+	return read(ctx, v.s, store.TimeToLive, q)
 }
 
 func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	return call(ctx, v.s, store.Leases, q)
+	return read(ctx, v.s, store.Leases, q)
 }
 
 // LeaseKeepAlive renews together all leases that the client has named during the writes before. So a stream keeps
@@ -114,12 +115,14 @@ func (k *keepAlives) take() (ids []int64) {
 // renewAll answers requests. It renews each lease once, because etcd's Go client repeats an unanswered request twice a
 // second. It renews them in the order of their IDs, so that each write changes few pages.
 func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests []int64) error {
+	admit.OwnerOf(stream.Context()).CountRequests(len(requests))
+	ctx := admit.WithOwner(stream.Context(), nil) // The leader must not queue renewals behind the client's other work.
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
-		a, err := v.s.admitAs(stream.Context(), purpose{turns: v.s.leaseTurns, use: useOf(false), continues: true})
+		a, err := v.s.admitAs(ctx, purpose{turns: v.s.leaseTurns, use: useOf(false), continues: true})
 		if err != nil {
 			return err
 		}
-		renewed, err := a.KeepAlive(stream.Context(), ids)
+		renewed, err := a.KeepAlive(ctx, ids)
 		if err != nil {
 			return v.s.check(a, err)
 		}

@@ -14,8 +14,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/etcd/lockpb"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
 // A lock or election NAME is a queue of the keys NAME/LEASE, in the order of their creation. The first one holds it,
@@ -102,7 +105,7 @@ func (v *lockService) Resign(ctx context.Context, q *lockpb.Resignation) (*lockp
 }
 
 func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holder, error) {
-	a, err := call(ctx, v.s, store.Range, queueOf(q.Name, pb.RangeRequest_ASCEND))
+	a, err := read(ctx, v.s, store.Range, queueOf(q.Name, pb.RangeRequest_ASCEND))
 	switch {
 	case err != nil:
 		return nil, err
@@ -116,7 +119,7 @@ func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holde
 func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServer) error {
 	ctx, first := stream.Context(), queueOf(q.Name, pb.RangeRequest_ASCEND)
 	for {
-		a, err := call(ctx, v.s, store.Range, first)
+		a, err := read(ctx, v.s, store.Range, first)
 		if err != nil {
 			return err
 		}
@@ -136,6 +139,11 @@ func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServ
 				return io.EOF
 			}
 			leader = e.Kv
+			memory := v.s.newReplyMemory(ctx)
+			if err := memory.ensure(virtual.SizeOf(e)); err != nil {
+				return err
+			}
+			memory.handOver()
 			return stream.Send(holderOf(store.Header(a.Header.ClusterId, leader.ModRevision), leader))
 		})
 		if err != nil {
@@ -260,7 +268,8 @@ type detached struct{}
 
 // detach returns the context of a call that goes on without its client, until the server closes.
 func (s *Server) detach(call context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(context.WithValue(context.WithoutCancel(call), detached{}, true))
+	ownerless := admit.WithOwner(context.WithoutCancel(call), nil) // A leader drops the work of an owner that has gone.
+	ctx, cancel := context.WithCancel(context.WithValue(ownerless, detached{}, true))
 	stop := context.AfterFunc(s.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
 }
@@ -270,7 +279,14 @@ func (s *Server) detach(call context.Context) (context.Context, context.CancelFu
 func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit func(*mvccpb.Event) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	err := (&watchService{s: s}).Watch(&innerStream{ctx: ctx, request: q, visit: visit})
+	release, err := s.reserveVitalStream(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	admitrpc.Keep(ctx)()            // The wait may take hours.
+	ctx = admit.WithOwner(ctx, nil) // The watcher needs no reservation of its own, and sends nothing to the client.
+	err = (&watchService{s: s}).Watch(&innerStream{ctx: ctx, request: q, visit: visit})
 	if errors.Is(err, io.EOF) {
 		return nil
 	}

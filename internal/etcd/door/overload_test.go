@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -23,11 +22,13 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -44,6 +45,12 @@ type stuckCluster struct {
 	shards *shardmap.Map
 	calls  sync.WaitGroup
 	others func(op string, request []byte) (r reply.Reply, answered bool) // if it is not nil, it is asked first
+	// ignoresReplyBytes makes the leader behave like that of release 0.4.0.
+	ignoresReplyBytes bool
+
+	heap fakeHeap
+	gate *admit.Gate
+	host *memnet.Host
 
 	mu     sync.Mutex // guards what follows
 	puts   []func()
@@ -53,18 +60,28 @@ type stuckCluster struct {
 }
 
 // withPort runs a test of the port in virtual time.
-func withPort(t *testing.T, test func(*stuckCluster)) {
+func withPort(t *testing.T, test func(*stuckCluster)) { withPortOf(t, testMemory, test) }
+
+func withPortOf(t *testing.T, memory int, test func(*stuckCluster)) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &stuckCluster{T: t, users: access.NewUsers(), shards: &shardmap.Map{Shards: []shardmap.Assignment{{Group: busyGroup}, {Group: idleGroup}}}}
 		c.users.Follow(c.shards)
+		c.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: memory}, Heap: &c.heap})
+		c.host = memnet.New().Host("10.0.0.1")
+		listener, err := c.host.Listen(t.Context(), "tcp", portAddr)
+		if err != nil {
+			t.Fatal(err)
+		}
 		c.server = Serve(Options{
-			Listener: newBranch(t.Context(), new(net.TCPAddr)), Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
+			Listener: listener, Gate: c.gate, Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
 			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.up, Observe: func(string, time.Duration, error) {},
 			Refusal: func() string { return "" },
 		})
 		t.Cleanup(func() { // t.Context has ended all calls by now
 			c.calls.Wait()
 			c.server.Close(context.Background())
+			c.expectGate("in the end", 0, 0)
+			c.gate.Close()
 		})
 		test(c)
 	})
@@ -90,6 +107,10 @@ func (c *stuckCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respo
 	}
 	if c.others != nil {
 		if r, answered := c.others(string(args[2]), args[3]); answered {
+			if need := uint64(len(r.Data)); !c.ignoresReplyBytes && q.ReplyBytes > 0 && need > q.ReplyBytes {
+				done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: need}, nil)
+				return
+			}
 			done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -22,7 +23,7 @@ func TestAClientThatNamesAFailedNodeIsToldTheOthers(t *testing.T) {
 		time.Sleep(time.Minute)
 		o := c.server.options // it starts again
 		c.server.Close(c.Context())
-		o.Listener = newBranch(c.Context(), o.Listener.Addr())
+		o.Listener = admitrpc.NewBranch(c.Context(), o.Listener.Addr())
 		c.server = Serve(o)
 		for called, want := range map[string]string{
 			"10.0.0.1:5": "10.0.0.1:5 10.0.0.2:1 10.0.0.3:1",

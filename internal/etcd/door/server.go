@@ -22,6 +22,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
@@ -38,11 +40,12 @@ type Client interface {
 	WatchNamesWithPrefix(ctx context.Context, prefix string) (*client.Watcher, error)
 }
 
-// Options of a Server. All but TLS, Passwords and HasQuorum are required.
+// Options of a Server. All but Gate, TLS, Passwords and HasQuorum are required.
 type Options struct {
 	Listener  net.Listener
 	TLS       *tls.Config // it should verify certificates that clients show; nil: plain text
 	Client    Client
+	Gate      *admit.Gate
 	Users     *access.Users
 	Passwords access.Given
 	TempDir   string // for snapshots while they are sent
@@ -68,7 +71,7 @@ type Server struct {
 	stop     context.CancelFunc
 	stopping chan struct{} // is closed when Close begins
 	running  sync.WaitGroup
-	grpc     *grpc.Server
+	grpc     *admitrpc.Server
 	http     *http.Server
 
 	tenants    tenants
@@ -77,8 +80,6 @@ type Server struct {
 	feeds      feeds
 	census     census
 	roster     roster
-	room       *room
-	outbox     *outbox
 	watchers   atomic.Int64
 	calls      atomic.Int64  // in progress, without streams
 	snapshots  chan struct{} // has an element for each snapshot that is being sent
@@ -86,12 +87,19 @@ type Server struct {
 	// healthTurns limits the health checks of callers without rights.
 	healthTurns *virtual.Turns
 	leaders     leaderProbes
+
+	// replyLimit is the length of the largest reply.
+	replyLimit int
+	// trials counts the reads that may bring trialBytes.
+	trials atomic.Int64
+	spares spares
 }
 
 // Limits of the port.
 const (
 	messageBytesMax  = store.RequestBytesMax + 512<<10
 	streamsMax       = 16 << 10 // of a connection
+	windowBytes      = 64 << 10 // what a client can send on a stream that waits
 	snapshotsMax     = 2
 	handshakeTimeout = 5 * time.Second
 	idleTimeout      = 2 * time.Minute // of a connection for JSON
@@ -100,10 +108,16 @@ const (
 	turnsOfProcessor = 8               // in each group; see virtual.Turns
 )
 
+// Limits of the parts of a request, such as compares. An empty one takes two bytes on the wire, and partBytes in memory.
+const (
+	partBytes     = 128
+	partsBytesMax = 8 << 20 // far more than the largest transaction that is allowed
+)
+
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
-		room: newRoom(), outbox: newOutbox(), roster: roster{seen: make(map[string]time.Time)}}
+		replyLimit: replyLimit(o.Gate), roster: roster{seen: make(map[string]time.Time)}}
 	s.roster.load(o.RosterFile)
 	s.census.turn = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
@@ -111,14 +125,7 @@ func Serve(o Options) *Server {
 	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
 	s.turns, s.leaseTurns = virtual.NewTurns(turns, s.groupOf), virtual.NewTurns(turns, s.groupOf)
 	s.healthTurns = virtual.NewTurns(1, s.groupOf)
-	s.grpc = grpc.NewServer(
-		acceptGzip(),
-		grpc.Creds(handshaken{}), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
-		grpc.MaxRecvMsgSize(messageBytesMax), grpc.MaxConcurrentStreams(streamsMax), grpc.ReadBufferSize(bufferBytes), grpc.NumStreamWorkers(workers),
-		grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(8<<20), grpc.ForceServerCodecV2(s.outbox),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 20 * time.Second}),
-		grpc.UnaryInterceptor(s.observeCall), grpc.StreamInterceptor(s.observeStream))
+	s.grpc = s.newGRPCServer()
 	json := newGateway(s)
 	for _, to := range []grpc.ServiceRegistrar{s.grpc, json} {
 		pb.RegisterKVServer(to, &kvService{s: s})
@@ -135,7 +142,7 @@ func Serve(o Options) *Server {
 		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: withPeer,
 		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
-	forGRPC, forHTTP := newBranch(s.ctx, o.Listener.Addr()), newBranch(s.ctx, o.Listener.Addr())
+	forGRPC, forHTTP := admitrpc.NewBranch(s.ctx, o.Listener.Addr()), admitrpc.NewBranch(s.ctx, o.Listener.Addr())
 	s.running.Go(func() { _ = s.grpc.Serve(forGRPC) }) // a branch only fails when it is closed
 	s.running.Go(func() { _ = s.http.Serve(forHTTP) })
 	s.running.Go(func() { s.split(forGRPC, forHTTP) })
@@ -144,8 +151,28 @@ func Serve(o Options) *Server {
 	return s
 }
 
-// acceptGzip lets clients compress their requests. gRPC stops decompressing at messageBytesMax. Package encoding/gzip
-// would turn gzip on for all ports of the process, and compress responses, whose memory outbox could then not follow.
+func (s *Server) newGRPCServer() *admitrpc.Server {
+	o := admitrpc.Options{
+		Gate:            s.options.Gate,
+		Port:            admit.Etcd,
+		Credentials:     handshaken{},
+		MessageBytesMax: messageBytesMax,
+		PartsBytesMax:   partsBytesMax,
+		WindowBytes:     windowBytes,
+		ReadBufferBytes: bufferBytes,
+		User:            s.etcdOf,
+		Urgent:          []string{pb.Lease_LeaseKeepAlive_FullMethodName},
+		Logger:          s.options.Logger,
+	}
+	return admitrpc.NewServer(o, acceptGzip(), grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
+		grpc.MaxConcurrentStreams(streamsMax), grpc.NumStreamWorkers(workers), grpc.StaticConnWindowSize(8<<20),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 20 * time.Second}),
+		grpc.UnaryInterceptor(s.observeCall), grpc.ChainStreamInterceptor(s.observeStream, shareValues))
+}
+
+// acceptGzip lets clients compress their requests. Package encoding/gzip would turn gzip on for all ports of the
+// process, and compress responses, which would then not count as unsent.
 func acceptGzip() grpc.ServerOption {
 	//lint:ignore SA1019 gRPC supports this throughout 1.x, and has no other option for a single server.
 	return grpc.RPCDecompressor(grpc.NewGZIPDecompressor())
@@ -212,9 +239,17 @@ func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerI
 	return a, err
 }
 
-// observeStream tells no time: a stream lasts as long as its client likes.
+// observeStream reserves the memory of a stream, and observes it. It tells no time: a stream lasts as long as its client likes.
 func (s *Server) observeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	err := handle(service, stream)
+	reserve := reserveStream
+	if info.FullMethod == pb.Lease_LeaseKeepAlive_FullMethodName {
+		reserve = s.reserveVitalStream
+	}
+	release, err := reserve(stream.Context())
+	if err == nil {
+		defer release()
+		err = handle(service, stream)
+	}
 	s.options.Observe(info.FullMethod, -1, err)
 	return err
 }

@@ -1,17 +1,20 @@
 package door
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"io"
 	"net"
-	"sync"
+	"net/http"
 	"time"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
@@ -25,7 +28,7 @@ const http2Begins = "PRI"
 const acceptPause = 100 * time.Millisecond
 
 // split gives each connection to the server for its protocol.
-func (s *Server) split(forGRPC, forHTTP *branch) {
+func (s *Server) split(forGRPC, forHTTP *admitrpc.Branch) {
 	for {
 		raw, err := s.options.Listener.Accept()
 		if err != nil {
@@ -40,11 +43,33 @@ func (s *Server) split(forGRPC, forHTTP *branch) {
 				s.options.Logger.Debug("a client of the etcd port did not begin", "from", raw.RemoteAddr(), "error", err)
 				raw.Close()
 			case string(c.begun) == http2Begins:
-				forGRPC.give(c)
+				forGRPC.Give(c)
 			default:
-				forHTTP.give(c)
+				s.giveToHTTP(c, forHTTP)
 			}
 		})
+	}
+}
+
+// refusalTime is how long a client has to read why its connection is refused.
+const refusalTime = 500 * time.Millisecond
+
+// giveToHTTP passes a connection on if the node has memory for it. Otherwise it answers the first request with the reason.
+func (s *Server) giveToHTTP(c *conn, forHTTP *admitrpc.Branch) {
+	counted, err := s.grpc.Connect(c, c.tls)
+	if err == nil {
+		forHTTP.Give(counted)
+		return
+	}
+	defer c.Close()
+	text, _ := json.Marshal(errorFields(err)) // Strings and numbers cannot fail.
+	refusal := &http.Response{
+		StatusCode: http.StatusServiceUnavailable, ProtoMajor: 1, ProtoMinor: 1, Close: true,
+		Header:        http.Header{"Content-Type": {"application/json"}},
+		ContentLength: int64(len(text)), Body: io.NopCloser(bytes.NewReader(text)),
+	}
+	if c.SetDeadline(time.Now().Add(refusalTime)) == nil && refusal.Write(c) == nil {
+		_, _ = io.Copy(io.Discard, c) // Closing with unread bytes would reset the connection, and lose the response.
 	}
 }
 
@@ -53,9 +78,6 @@ type conn struct {
 	net.Conn
 	begun []byte
 	tls   credentials.TLSInfo // zero without TLS
-
-	closing sync.Once
-	closed  chan struct{}
 }
 
 // open does the handshake of TLS, and reads the first bytes.
@@ -64,7 +86,7 @@ func (s *Server) open(raw net.Conn) (*conn, error) {
 	if err := raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: raw, begun: make([]byte, len(http2Begins)), closed: make(chan struct{})}
+	c := &conn{Conn: raw, begun: make([]byte, len(http2Begins))}
 	if s.options.TLS != nil {
 		secure := tls.Server(raw, s.options.TLS)
 		if err := secure.Handshake(); err != nil {
@@ -88,72 +110,6 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// Close implements net.Conn.
-func (c *conn) Close() error {
-	defer c.closing.Do(func() { close(c.closed) })
-	return c.Conn.Close()
-}
-
-// connAddr is a local address that leads back to its connection. gRPC gives calls no other way there.
-type connAddr struct {
-	net.Addr
-	conn *conn
-}
-
-// LocalAddr implements net.Conn.
-func (c *conn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
-
-// grpcConnOf returns the connection of a call, nil if it has not come through gRPC.
-func grpcConnOf(call context.Context) *conn {
-	p, has := peer.FromContext(call)
-	if !has {
-		return nil
-	}
-	addr, _ := p.LocalAddr.(connAddr)
-	return addr.conn
-}
-
-// branch is a listener for a part of the connections.
-type branch struct {
-	conns chan net.Conn
-	addr  net.Addr
-	ctx   context.Context
-	stop  context.CancelFunc
-}
-
-func newBranch(ctx context.Context, addr net.Addr) *branch {
-	b := &branch{conns: make(chan net.Conn), addr: addr}
-	b.ctx, b.stop = context.WithCancel(ctx)
-	return b
-}
-
-func (b *branch) give(c net.Conn) {
-	select {
-	case b.conns <- c:
-	case <-b.ctx.Done():
-		c.Close()
-	}
-}
-
-// Accept implements net.Listener.
-func (b *branch) Accept() (net.Conn, error) {
-	select {
-	case c := <-b.conns:
-		return c, nil
-	case <-b.ctx.Done():
-		return nil, net.ErrClosed
-	}
-}
-
-// Close implements net.Listener.
-func (b *branch) Close() error {
-	b.stop()
-	return nil
-}
-
-// Addr implements net.Listener.
-func (b *branch) Addr() net.Addr { return b.addr }
-
 // handshaken are the credentials of a gRPC server whose connections come from open. It uses no other method.
 type handshaken struct {
 	credentials.TransportCredentials
@@ -169,5 +125,5 @@ func (handshaken) Info() credentials.ProtocolInfo { return credentials.ProtocolI
 
 // withPeer tells calls over HTTP/1 who their client is, as gRPC does.
 func withPeer(ctx context.Context, c net.Conn) context.Context {
-	return peer.NewContext(ctx, &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: c.(*conn).tls})
+	return peer.NewContext(ctx, c.(*admitrpc.Conn).Peer())
 }

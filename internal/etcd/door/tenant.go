@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/time/rate"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
@@ -20,6 +21,8 @@ import (
 type tenant struct {
 	calls *rate.Limiter
 	asked atomic.Int64 // when its settings were read, in unix ms
+	// replyBytes has the recent size of the replies to writes, by what they return.
+	replyBytes [rangesOfValues + 1]atomic.Int64
 }
 
 // settingsLast is how long a node goes by the settings that it has read.
@@ -70,6 +73,8 @@ type admitted struct {
 	caller
 	virtual.Etcd
 	need need
+	// tenant is nil if a read goes to a default etcd that does not exist.
+	tenant *tenant
 }
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the limit of calls.
@@ -88,10 +93,11 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 	}
 	users := s.options.Users.Table()
 	c.chooseEtcd(users)
-	a := &admitted{c, virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: p.turns}, p.need}
+	a := &admitted{caller: c, Etcd: virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: p.turns}, need: p.need}
 	if err := s.permit(users, &a.caller, p.use); err != nil {
 		return nil, err
 	}
+	admit.OwnerOf(ctx).SetUser(a.Name)
 	if !p.continues {
 		if err := s.checkLeader(ctx, a.Name); err != nil {
 			return nil, err
@@ -131,6 +137,7 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 			return err
 		}
 	}
+	a.tenant = t
 	if !t.calls.Allow() {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
@@ -143,7 +150,7 @@ func (t *tenant) isDue(now time.Time) bool {
 	return now.UnixMilli()-asked > settingsLast.Milliseconds() && t.asked.CompareAndSwap(asked, now.UnixMilli())
 }
 
-// call runs an operation for a client.
+// call runs an operation for a client. Its response must be small; see read and write.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
 	a, err := s.admit(ctx, useOf(op.Reads()))
 	if err != nil {

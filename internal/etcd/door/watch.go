@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
@@ -35,6 +37,7 @@ type watchStream struct {
 	call   *admitted
 	ctx    context.Context
 	stream pb.Watch_WatchServer
+	memory *replyMemory
 	feed   *feed
 	wake   signal
 	info   *store.Info   // as last read
@@ -62,6 +65,8 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 	ctx := stream.Context()
 	w := &watchStream{s: v.s, ctx: ctx, stream: stream, wake: newSignal(), watchers: make(map[int64]*watcher)}
 	w.wantsLeader = requiresLeader(ctx)
+	w.memory = v.s.newReplyMemory(ctx)
+	w.memory.take = takeForWatch
 	err := w.serve()
 	switch { // after these errors clients would give up their watches
 	case errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader:
@@ -85,7 +90,7 @@ func (w *watchStream) serve() error {
 	w.note(d.Info)
 	defer func() {
 		for _, x := range w.watchers {
-			w.count(x.WatchCreateRequest, -1)
+			w.release(x)
 		}
 	}()
 	w.beat = time.NewTicker(d.ProgressInterval)
@@ -127,6 +132,8 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- er
 			}
 			return
 		}
+		w.memory.owner.CountRequests(1)
+		admitrpc.Keep(w.ctx)() // The stream may be waiting for memory, and must hold no promise then.
 		select {
 		case requests <- q:
 		case <-w.ctx.Done():
@@ -138,19 +145,55 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- er
 // watcherBytes is the size of keys and filters for which a watcher counts once more, so that the limit of watches bounds their memory.
 const watcherBytes = 4 << 10
 
-// count counts a watcher that comes (1) or goes (-1). It returns false if the virtual etcd has no room for it.
-func (w *watchStream) count(q *pb.WatchCreateRequest, n int64) bool {
-	weight := 1 + int64(len(q.Key)+len(q.RangeEnd)+4*len(q.Filters)+len(q.ProtoReflect().GetUnknown()))/watcherBytes
-	if !w.feed.addWatchers(n*weight, w.info.MaxWatches) {
-		return false
-	}
-	w.s.watchers.Add(n)
-	return true
+// emptyWatcherBytes is the memory of a watcher without its keys and filters.
+const emptyWatcherBytes = 320
+
+// weigh returns how often a watcher counts against the limit of its virtual etcd, and its memory.
+func weigh(q *pb.WatchCreateRequest) (count int64, bytes int) {
+	bytes = len(q.Key) + len(q.RangeEnd) + 4*len(q.Filters) + len(q.ProtoReflect().GetUnknown())
+	return 1 + int64(bytes/watcherBytes), emptyWatcherBytes + bytes
 }
 
+// reserve counts a new watcher, or returns why there is no room for it.
+func (w *watchStream) reserve(q *pb.WatchCreateRequest) (why string) {
+	count, bytes := weigh(q)
+	if err := w.memory.owner.Reserve(bytes); err != nil {
+		return err.Error()
+	}
+	if !w.feed.addWatchers(count, w.info.MaxWatches) {
+		w.memory.owner.Release(bytes)
+		return "the virtual etcd has as many watches at this node as it may have"
+	}
+	w.s.watchers.Add(1)
+	return ""
+}
+
+// release undoes reserve.
+func (w *watchStream) release(x *watcher) {
+	count, bytes := weigh(x.WatchCreateRequest)
+	w.memory.owner.Release(bytes)
+	w.feed.addWatchers(-count, w.info.MaxWatches)
+	w.s.watchers.Add(-1)
+}
+
+// send waits for the memory of a response's events, and sends it.
 func (w *watchStream) send(revision int64, r *pb.WatchResponse) error {
+	bytes := 0
+	for _, e := range r.Events {
+		bytes += virtual.SizeOf(e)
+	}
+	if err := w.memory.ensure(bytes); err != nil {
+		return err
+	}
+	w.memory.handOver()
 	r.Header = store.Header(w.feed.id, revision)
 	return w.stream.Send(r)
+}
+
+// takeForWatch waits for a promise. Unlike other calls, a watch has reserved its memory already.
+func takeForWatch(ctx context.Context, bytes int) (*admit.Promise, error) {
+	promise, err := admit.OwnerOf(ctx).Take(ctx, bytes)
+	return promise, admitrpc.Refusal(err)
 }
 
 func (w *watchStream) handle(q *pb.WatchRequest) error {
@@ -218,8 +261,8 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 		why = "mvcc: watcher range is empty"
 	case q.WatchId != 0 && w.watchers[q.WatchId] != nil:
 		why = "mvcc: duplicate watch ID provided on the WatchStream"
-	case !w.count(q, 1):
-		why = "the virtual etcd has as many watches at this node as it may have"
+	default:
+		why = w.reserve(q)
 	}
 	if why != "" {
 		return w.send(revision, &pb.WatchResponse{WatchId: allWatchers, Created: true, Canceled: true, CancelReason: why})
@@ -248,7 +291,7 @@ func (w *watchStream) cancel(id, compacted int64, why string) error {
 	if w.watchers[id] == nil {
 		return nil
 	}
-	w.count(w.watchers[id].WatchCreateRequest, -1)
+	w.release(w.watchers[id])
 	delete(w.watchers, id)
 	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted, CancelReason: why}
 	if compacted != 0 { // as in etcd, the header has no revision from which a client could resume

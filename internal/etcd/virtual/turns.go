@@ -18,6 +18,8 @@ import (
 // Each group has a few turns, so a group without a leader delays no other. Etcds with waiting calls get them round-robin, and none has
 // more than half, so a busy or stalled etcd cannot starve the others. The calls of an etcd share its turn, because the leader
 // runs them as one batch. Further ones may join while nobody waits.
+//
+// The admission of the port bounds the memory of the calls that wait here.
 type Turns struct {
 	each    int
 	groupOf func(etcd string) raft.GroupID
@@ -30,13 +32,6 @@ type Turns struct {
 const (
 	turnCallsMax = 64              // calls that share a turn
 	waitMax      = 5 * time.Second // for a turn
-
-	// Limits of the memory that waiting calls take. A call that would exceed one is refused at once.
-	etcdBytesMax  = 128 << 20
-	groupBytesMax = 256 << 20
-	quietBytesMax = 64 << 10 // an etcd with no more than this is quiet
-	reserveBytes  = 64 << 20 // besides groupBytesMax, for quiet etcds only
-	callBytes     = 8 << 10  // what a call takes besides two copies of its request
 )
 
 // Errors of a call that was refused. Their code is Unavailable, because etcd's clients then retry a watch instead of ending it.
@@ -53,7 +48,6 @@ func NewTurns(each int, groupOf func(etcd string) raft.GroupID) *Turns {
 // queue has the turns of a group.
 type queue struct {
 	taken   int
-	bytes   int      // of waiters
 	answers uint64   // counts the calls that the group has answered
 	order   []*share // those with waiters; the first gets the next turn
 	byName  map[string]*share
@@ -66,11 +60,9 @@ type share struct {
 	taken   int
 	latest  *turn // may have ended
 	waiters []*waiter
-	bytes   int
 }
 
 type waiter struct {
-	bytes    int
 	answers  uint64        // the queue's count when the call arrived
 	turn     *turn         // nil until it is admitted
 	admitted chan struct{} // is closed then
@@ -84,16 +76,13 @@ type turn struct {
 }
 
 // take waits for a turn, which the call must end once. If all is nil, there is no limit.
-func (all *Turns) take(ctx context.Context, etcd string, requestBytes int) (*turn, error) {
+func (all *Turns) take(ctx context.Context, etcd string) (*turn, error) {
 	if all == nil {
 		return nil, nil
 	}
-	w := &waiter{bytes: callBytes + 2*requestBytes, admitted: make(chan struct{})}
+	w := &waiter{admitted: make(chan struct{})}
 	s, waits := all.enter(all.groupOf(etcd), etcd, w)
-	switch {
-	case s == nil:
-		return nil, ErrOverloaded
-	case !waits:
+	if !waits {
 		return w.turn, nil
 	}
 	late := time.NewTimer(waitMax)
@@ -112,7 +101,7 @@ func (all *Turns) take(ctx context.Context, etcd string, requestBytes int) (*tur
 	return t, err
 }
 
-// enter gives a call a turn, or a place in the queue. s is nil if there is neither.
+// enter gives a call a turn, or a place in the queue.
 func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -129,14 +118,10 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 		w.turn, t.calls, t.room = t, t.calls+1, t.room-1
 		return s, false
 	}
-	if !s.hasRoom(w.bytes) {
-		return nil, false
-	}
 	if len(s.waiters) == 0 {
 		q.byName[etcd], q.order = s, append(q.order, s)
 	}
 	w.answers, s.waiters = q.answers, append(s.waiters, w)
-	s.addBytes(w.bytes)
 	all.admit(q)
 	return s, w.turn == nil
 }
@@ -148,7 +133,6 @@ func (all *Turns) leave(s *share, w *waiter) (*turn, error) {
 	if w.turn != nil {
 		return w.turn, nil
 	}
-	s.addBytes(-w.bytes)
 	if s.waiters = without(s.waiters, w); len(s.waiters) == 0 {
 		s.queue.order = without(s.queue.order, s)
 	}
@@ -189,7 +173,6 @@ func (all *Turns) admit(q *queue) {
 		s.latest, t.room = t, turnCallsMax-t.calls
 		for _, w := range s.waiters[:t.calls] {
 			w.turn = t
-			s.addBytes(-w.bytes)
 			close(w.admitted)
 		}
 		s.taken, q.taken = s.taken+1, q.taken+1
@@ -199,17 +182,6 @@ func (all *Turns) admit(q *queue) {
 		}
 	}
 }
-
-// hasRoom reports whether a further call may wait.
-func (s *share) hasRoom(bytes int) bool {
-	groupMax := groupBytesMax
-	if s.bytes+bytes <= quietBytesMax {
-		groupMax += reserveBytes
-	}
-	return s.bytes+bytes <= etcdBytesMax && s.queue.bytes+bytes <= groupMax
-}
-
-func (s *share) addBytes(n int) { s.bytes, s.queue.bytes = s.bytes+n, s.queue.bytes+n }
 
 func (s *share) forgetIfEmpty() {
 	if s.taken == 0 && len(s.waiters) == 0 {

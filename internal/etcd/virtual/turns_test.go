@@ -3,7 +3,6 @@ package virtual
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -47,7 +46,7 @@ func withTurns(t *testing.T, each int, test func(*slowCluster)) {
 		}
 		c.calls.Wait()
 		for group, q := range c.turns.queues {
-			if q.taken != 0 || q.bytes != 0 || len(q.order) != 0 || len(q.byName) != 0 {
+			if q.taken != 0 || len(q.order) != 0 || len(q.byName) != 0 {
 				t.Errorf("group %d is left with %+v", group, *q)
 			}
 		}
@@ -170,41 +169,6 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 	})
 }
 
-func TestWaitingCallsAreBounded(t *testing.T) {
-	withTurns(t, 1, func(c *slowCluster) {
-		c.turns.groupOf = func(string) raft.GroupID { return 1 }
-		c.start("z")
-		const large = (etcdBytesMax/2 - callBytes) / 2
-		fit := func(etcd string, size int) (n int) {
-			for ; ; n++ {
-				refused := make(chan struct{})
-				c.calls.Go(func() {
-					turn, err := c.turns.take(c.t.Context(), etcd, size)
-					if c.turns.end(turn, true); err != nil {
-						close(refused)
-					}
-				})
-				synctest.Wait()
-				select {
-				case <-refused:
-					return n
-				default:
-				}
-			}
-		}
-		if got := fmt.Sprint(fit("a", large), fit("b", large), fit("c", large), fit("d", 0)); got != "2 2 0 8" {
-			c.t.Errorf("calls that may wait, for each etcd: %s", got)
-		}
-		// Clients can make names up, so the reserve for quiet etcds has an end too.
-		quiet := 1 // d
-		for ; quiet <= 2*reserveBytes/quietBytesMax && fit(string([]byte{byte(quiet), byte(quiet >> 8)}), (quietBytesMax-callBytes)/2) == 1; quiet++ {
-		}
-		if quiet != reserveBytes/quietBytesMax {
-			c.t.Errorf("%d quiet etcds may wait", quiet)
-		}
-	})
-}
-
 // Callers leave at the moment at which they get a turn. No turn is lost, and none is given twice.
 func TestTurnsWithCallersThatLeave(t *testing.T) {
 	const each = 3
@@ -214,7 +178,7 @@ func TestTurnsWithCallersThatLeave(t *testing.T) {
 			c.calls.Go(func() {
 				for range 200 {
 					ctx, cancel := context.WithTimeout(c.t.Context(), rand.N[time.Duration](8))
-					if turn, err := c.turns.take(ctx, string(rune('a'+etcd)), 0); err == nil {
+					if turn, err := c.turns.take(ctx, string(rune('a'+etcd))); err == nil {
 						if n := inside.Add(1); n > each {
 							c.t.Errorf("%d etcds have a turn", n)
 						}

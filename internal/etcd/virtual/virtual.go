@@ -17,6 +17,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -43,6 +44,23 @@ type Etcd struct {
 	Turns   *Turns // nil: calls do not wait for each other
 
 	retries *int // that are left; see Retrying
+	room    Room
+}
+
+// Room is the memory for the answers to the reads of one goroutine.
+type Room interface {
+	// Offer returns the length of the largest answer that the next read may bring. Accept must follow.
+	Offer() int
+	// Accept reports whether there is room for an answer, without waiting. The length is zero if the read has failed.
+	Accept(length int) bool
+	// Await waits for room for an answer that was not accepted. An error ends the call.
+	Await(length int) error
+}
+
+// Within returns an Etcd whose reads are repeated until room accepts their answers.
+func (e Etcd) Within(room Room) Etcd {
+	e.room = room
+	return e
 }
 
 // Limits of Retrying. Work that waits may hold memory, or one of the few places for snapshots.
@@ -80,20 +98,55 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 }
 
 func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, status.FromContextError(err).Err()
-	}
 	args, err := op.Args(e.Name, q)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	turn, err := e.Turns.take(ctx, e.Name, len(args[len(args)-1]))
+	answer, err := e.fetch(ctx, &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)})
 	if err != nil {
 		return nil, err
 	}
-	run := &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)}
-	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
-		TimeoutMs: uint32(TimeoutMax.Milliseconds())}
+	r, err := reply.Decode(answer)
+	if err != nil {
+		return nil, status.Error(codes.Internal, err.Error())
+	}
+	return op.Response(r)
+}
+
+// fetch returns the answer to a command. It has no turn while it waits for room.
+func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
+	for ctx.Err() == nil {
+		turn, err := e.Turns.take(ctx, e.Name)
+		if err != nil {
+			return nil, err
+		}
+		if e.room == nil || !run.Reads {
+			answer, _, err := e.submit(ctx, turn, run, 0)
+			return answer, err
+		}
+		answer, need, err := e.submit(ctx, turn, run, e.room.Offer())
+		length := max(len(answer), need)
+		switch accepted := e.room.Accept(length); {
+		case err != nil, accepted && need == 0:
+			return answer, err
+		case !accepted:
+			if err := e.room.Await(length); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return nil, status.FromContextError(ctx.Err()).Err()
+}
+
+// submit sends a command, and ends its turn. If the answer exceeds a limit other than zero, the leader may tell only its
+// length, as need.
+func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit int) (answer []byte, need int, err error) {
+	request := &flotillav1.Request{
+		Ops:        []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
+		TimeoutMs:  uint32(TimeoutMax.Milliseconds()),
+		Owner:      uint64(admit.OwnerOf(ctx).Tag()),
+		ReplyBytes: uint64(limit),
+	}
 	var response *flotillav1.Response
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
@@ -102,21 +155,19 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 		done <- err
 	})
 	select {
-	case err := <-done:
-		if err != nil {
-			return nil, StatusOf(err)
-		}
+	case err = <-done:
 	case <-ctx.Done():
-		return nil, status.FromContextError(ctx.Err()).Err()
+		return nil, 0, status.FromContextError(ctx.Err()).Err()
 	}
-	if len(response.GetResults()) != 1 {
-		return nil, status.Error(codes.Internal, "the leader has sent no result")
+	switch {
+	case err != nil:
+		return nil, 0, StatusOf(err)
+	case response.GetNeedBytes() > 0:
+		return nil, int(response.NeedBytes), nil
+	case len(response.GetResults()) != 1:
+		return nil, 0, status.Error(codes.Internal, "the leader has sent no result")
 	}
-	r, err := reply.Decode(response.Results[0].GetValue())
-	if err != nil {
-		return nil, status.Error(codes.Internal, err.Error())
-	}
-	return op.Response(r)
+	return response.Results[0].GetValue(), 0, nil
 }
 
 // StatusOf words an error of the client as etcd does, where its clients act on the words.

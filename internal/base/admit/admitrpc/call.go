@@ -25,10 +25,13 @@ type Call struct {
 	// header receives the prefix of a message. A local variable would be allocated for each message.
 	header  [5]byte
 	waiting atomic.Bool
+	// uncounted is the size of the replies since the last one that was counted as unsent.
+	uncounted int
 
 	// mu guards the following fields. A goroutine that receives may outlive the handler.
 	mu    sync.Mutex
 	held  grant
+	reply *admit.Promise
 	ended bool
 }
 
@@ -142,7 +145,7 @@ func (c *Call) grow(bytes int) bool {
 // Release gives back the memory of the latest request.
 func (c *Call) Release() { c.hold(grant{}) }
 
-// End releases the memory of the latest request, and at once that of any later one.
+// End releases all that the call holds. Whatever it is granted later is released at once.
 func (c *Call) End() {
 	c.mu.Lock()
 	held := c.held
@@ -150,6 +153,28 @@ func (c *Call) End() {
 	c.ended = true
 	c.mu.Unlock()
 	c.conn.endGrant(held)
+	c.ReleaseReply()
+}
+
+// HoldForReply ends a promise when the call has encoded its next reply, or ends.
+func HoldForReply(ctx context.Context, promise *admit.Promise) {
+	if c := callOf(ctx); c != nil {
+		promise = c.swapReply(promise)
+	}
+	promise.End()
+}
+
+// ReleaseReply ends the promise of HoldForReply.
+func (c *Call) ReleaseReply() { c.swapReply(nil).End() }
+
+// swapReply stores a promise, and returns the one that the call no longer holds.
+func (c *Call) swapReply(promise *admit.Promise) *admit.Promise {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.ended || promise == nil {
+		c.reply, promise = promise, c.reply
+	}
+	return promise
 }
 
 func (c *Call) hold(g grant) { c.conn.endGrant(c.swap(g)) }

@@ -12,17 +12,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// countedBytesMin is the smallest reply that counts as unsent. gRPC queues at most 64 KiB of smaller ones for a stream.
+// countedBytesMin is the smallest amount that is counted as unsent. Smaller replies of a stream are counted together.
 const countedBytesMin = 4 << 10
 
 // encode encodes a reply, and counts it as unsent until gRPC frees it.
-func (c *Conn) encode(reply any) (wire.Encoded, error) {
-	pieces, err := c.server.codec.Marshal(reply)
+func (c *Call) encode(reply any) (wire.Encoded, error) {
+	pieces, err := c.conn.server.codec.Marshal(reply)
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "grpc: error while marshaling: %v", err)
 	}
-	if bytes := pieces.Len(); bytes >= countedBytesMin {
-		pieces = append(slices.Clip(pieces), c.newEndMarker(bytes)) // Other streams may share the slice.
+	c.uncounted += pieces.Len()
+	if c.uncounted >= countedBytesMin {
+		pieces = append(slices.Clip(pieces), c.conn.newEndMarker(c.uncounted)) // Other streams may share the slice.
+		c.uncounted = 0
 	}
 	return wire.Encoded(pieces), nil
 }

@@ -125,7 +125,7 @@ func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
 		if err != nil {
 			return nil, err
 		}
-		return call.conn.encode(reply)
+		return call.encode(reply)
 	}
 }
 
@@ -169,7 +169,8 @@ func (s *stream) RecvMsg(m any) error {
 
 // SendMsg implements grpc.ServerStream.
 func (s *stream) SendMsg(m any) error {
-	encoded, err := s.call.conn.encode(m)
+	encoded, err := s.call.encode(m)
+	s.call.ReleaseReply()
 	if err != nil {
 		return err
 	}

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// CallBytes is the memory of a call that waits: its stream, its headers and the stack of its goroutine.
-	CallBytes = 12 << 10
+	// callBytes is the memory of a call that waits: its stream, its headers and the stack of its goroutine.
+	callBytes = 12 << 10
 	// marginMax is the longest time by which a wait ends before the deadline of its call.
 	marginMax = 2 * time.Second
 )
@@ -31,10 +31,10 @@ func take(ctx context.Context, owner *admit.Owner, bytes, buffered int) (*admit.
 	if promise, granted := owner.TryTake(bytes); granted {
 		return promise, nil
 	}
-	if err := owner.Reserve(CallBytes + buffered); err != nil {
+	if err := owner.Reserve(callBytes + buffered); err != nil {
 		return nil, Refusal(errTooManyWaiters)
 	}
-	defer owner.Release(CallBytes + buffered)
+	defer owner.Release(callBytes + buffered)
 	if deadline, has := ctx.Deadline(); has {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(time.Until(deadline)/4, marginMax)))

@@ -1,0 +1,90 @@
+package door
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+)
+
+const (
+	// testMemory is too little for trials, so that each large read is first told its size.
+	testMemory = 100 << 20
+	// fullHeap leaves room for waiters and connections, but for no promise.
+	fullHeap = 70 << 20
+
+	portAddr = "10.0.0.1:2379"
+)
+
+type fakeHeap struct{ atomic.Int64 }
+
+func (h *fakeHeap) Bytes() int { return int(h.Load()) }
+func (*fakeHeap) Collect()     {}
+
+// leaveFree promises all other memory to somebody else.
+func (c *stuckCluster) leaveFree(bytes int) *admit.Promise {
+	promise, _ := c.gate.ByTag(1).TryTake(c.gate.Stats().Free - bytes)
+	c.Cleanup(promise.End)
+	return promise
+}
+
+// slowConn pauses before each read.
+type slowConn struct {
+	net.Conn
+	pause time.Duration
+}
+
+func (c slowConn) Read(b []byte) (int, error) {
+	time.Sleep(c.pause)
+	return c.Conn.Read(b[:min(len(b), 16<<10)])
+}
+
+// dial connects a client that takes only 64 KiB of a response until it is asked to receive it.
+func (c *stuckCluster) dial(pause time.Duration) *grpc.ClientConn {
+	cc, err := grpc.NewClient("passthrough:///a.etcd.test", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(testMemory)),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			conn, err := c.host.DialContext(ctx, "tcp", portAddr)
+			return slowConn{conn, pause}, err
+		}))
+	if err != nil {
+		c.Fatal(err)
+	}
+	c.Cleanup(func() {
+		cc.Close()
+		time.Sleep(pause)
+	})
+	return cc
+}
+
+// beginPost sends a call in JSON over a new connection, and does not read the body of the response.
+func (c *stuckCluster) beginPost(path, body string) (*http.Response, error) {
+	q, err := http.NewRequestWithContext(c.Context(), http.MethodPost, "http://"+portAddr+"/v3/"+path, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	q.Host = "a.etcd.test"
+	return (&http.Transport{DialContext: c.host.DialContext, DisableKeepAlives: true}).RoundTrip(q)
+}
+
+func (c *stuckCluster) post(path, body string) error {
+	r, err := c.beginPost(path, body)
+	if err != nil {
+		return err
+	}
+	defer r.Body.Close()
+	text, err := io.ReadAll(r.Body)
+	if r.StatusCode != http.StatusOK {
+		return fmt.Errorf("%d: %s", r.StatusCode, text)
+	}
+	return err
+}

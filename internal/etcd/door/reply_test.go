@@ -1,0 +1,223 @@
+package door
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+)
+
+const largeBytes = 1 << 20
+
+// withLargeValues gives a range some pages with one large value each, and a transaction one such page. It returns the
+// number of times that they have run.
+func (c *stuckCluster) withLargeValues(pages byte) *atomic.Int64 {
+	runs, value := new(atomic.Int64), make([]byte, largeBytes)
+	page := func(n byte) *pb.RangeResponse {
+		runs.Add(1)
+		return &pb.RangeResponse{Header: store.Header(1, 2), More: n < pages, Kvs: []*mvccpb.KeyValue{{Key: []byte{n}, Value: value}}}
+	}
+	c.others = func(op string, request []byte) (reply.Reply, bool) {
+		var args [][]byte
+		switch q := new(pb.RangeRequest); {
+		case op == "range" && proto.Unmarshal(request, q) == nil:
+			args, _ = encode(page(q.Key[0] + 1))
+		case strings.HasSuffix(op, "txn"):
+			args, _ = encode(&pb.TxnResponse{Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseRange{ResponseRange: page(1)}}}})
+		default:
+			return reply.Reply{}, false
+		}
+		return reply.Bulk(args[3]), true
+	}
+	return runs
+}
+
+const allAsJSON = `{"key":"AA==","range_end":"AA=="}`
+
+// begin sends a request over a new connection, and does not read the response.
+func (c *stuckCluster) begin(ctx context.Context, method string, q proto.Message) grpc.ClientStream {
+	s, err := c.dial(0).NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
+	if err != nil || s.SendMsg(q) != nil {
+		c.Fatal("the call does not begin: ", err)
+	}
+	time.Sleep(time.Second)
+	return s
+}
+
+func (c *stuckCluster) expectGate(when string, waiters, promised int) {
+	c.Helper()
+	synctest.Wait()
+	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != promised {
+		c.Errorf("%s: %d wait and %d bytes are promised, want %d and %d", when, s.MemoryWaiters, s.Promised, waiters, promised)
+	}
+}
+
+func putAnd(q *pb.RangeRequest) *pb.TxnRequest {
+	return &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: new(pb.PutRequest)}}, rangeOp(q)}}
+}
+
+func TestALargeReplyWaitsForMemory(t *testing.T) {
+	for name, test := range map[string]struct {
+		method   string
+		q, reply proto.Message
+	}{
+		"range":       {pb.KV_Range_FullMethodName, virtual.All(0), new(pb.RangeResponse)},
+		"stream":      {pb.KV_RangeStream_FullMethodName, virtual.All(0), new(pb.RangeStreamResponse)},
+		"hash":        {pb.Maintenance_HashKV_FullMethodName, new(pb.HashKVRequest), new(pb.HashKVResponse)},
+		"transaction": {pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(virtual.All(0))}}, new(pb.TxnResponse)},
+		"write":       {pb.KV_Txn_FullMethodName, putAnd(virtual.All(0)), new(pb.TxnResponse)},
+	} {
+		for _, oldLeader := range []bool{false, true} {
+			withPort(t, func(c *stuckCluster) {
+				c.ignoresReplyBytes = oldLeader
+				c.withLargeValues(2)
+				c.heap.Store(fullHeap)
+				s := c.begin(c.Context(), test.method, test.q)
+				c.expectGate(name+" at a full node", 1, 0)
+				c.heap.Store(0)
+				time.Sleep(time.Second)
+				c.expectGate(name+" before the client reads", 0, 0)
+				if err := s.RecvMsg(test.reply); err != nil {
+					c.Errorf("%s: %v", name, err)
+				}
+			})
+		}
+	}
+}
+
+func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
+	withPortOf(t, 128<<20, func(c *stuckCluster) {
+		runs := c.withLargeValues(3)
+		for range 2 {
+			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); err != nil || runs.Swap(0) != 3 {
+				c.Errorf("pages are read again, or: %v", err)
+			}
+		}
+	})
+}
+
+func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		c.withLargeValues(4)
+		other := c.leaveFree(8 * largeBytes)
+		promised := c.gate.Stats().Promised
+		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
+		c.expectGate("after two pages", 1, promised)
+		other.End()
+		a := new(pb.RangeResponse)
+		if err := s.RecvMsg(a); err != nil || len(a.Kvs) != 4 || a.More {
+			c.Errorf("%d keys: %v", len(a.Kvs), err)
+		}
+	})
+}
+
+func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		c.withLargeValues(1)
+		c.server.replyLimit = 2 * largeBytes
+		c.meet(c.caller(idleGroup, "a"))
+		if err := c.post("kv/range", allAsJSON); !strings.Contains(fmt.Sprint(err), "too large") {
+			c.Errorf("the same range as JSON: %v", err)
+		}
+	})
+	withPortOf(t, 8<<20, func(c *stuckCluster) {
+		c.withLargeValues(4)
+		if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); status.Code(err) != codes.ResourceExhausted {
+			c.Errorf("at a tiny node: %v", err)
+		}
+	})
+}
+
+func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		runs := c.withLargeValues(2)
+		c.heap.Store(fullHeap)
+		ctx, leave := context.WithCancel(c.Context())
+		c.begin(ctx, pb.KV_Range_FullMethodName, virtual.All(0))
+		leave()
+		time.Sleep(time.Second)
+		c.heap.Store(0)
+		time.Sleep(time.Second)
+		if runs.Load() != 1 {
+			c.Errorf("%d pages were read", runs.Load())
+		}
+	})
+}
+
+func TestAWriteAsksForWhatEarlierOnesHaveReturned(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		runs := c.withLargeValues(1)
+		c.heap.Store(fullHeap)
+		for _, want := range []codes.Code{codes.OK, codes.Unavailable} {
+			_, err := pb.NewKVClient(c.dial(0)).Txn(c.Context(), putAnd(&pb.RangeRequest{Key: []byte("a")}))
+			if status.Code(err) != want || runs.Load() != 1 {
+				c.Errorf("after %d writes: %v, want %v", runs.Load(), err, want)
+			}
+		}
+	})
+}
+
+func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		c.withLargeValues(6) // That is more than the network buffers.
+		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
+		stalled, err := c.beginPost("kv/range", allAsJSON)
+		if err != nil {
+			c.Fatal(err)
+		}
+		defer stalled.Body.Close()
+		slow := pb.NewKVClient(c.dial(time.Second / 10))
+		ended := c.start(func() error {
+			_, err := slow.Range(c.Context(), virtual.All(0))
+			return err
+		})
+		time.Sleep(time.Second)
+		c.expectGate("while clients read", 0, 0)
+		c.heap.Store(fullHeap)
+		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
+		time.Sleep(admit.StallTime)
+		if evictions, err := c.gate.Stats().Evictions, <-ended; evictions != 2 || err != nil {
+			c.Errorf("%d clients are disconnected; the slow one: %v", evictions, err)
+		}
+	})
+}
+
+func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		put := func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 4*admit.Small)+`"}`) }
+		for _, heap := range []int64{testMemory, fullHeap} {
+			c.heap.Store(heap)
+			refused := c.start(put)
+			if c.answerPut() {
+				c.Errorf("a put has run with a heap of %d bytes", heap)
+			}
+			if text := fmt.Sprint(<-refused); !strings.HasPrefix(text, "503") || !strings.Contains(text, "had no effect") {
+				c.Errorf("with a heap of %d bytes: %s", heap, text)
+			}
+		}
+		c.heap.Store(0)
+		other := c.leaveFree(0)
+		ended := c.start(put)
+		time.Sleep(2 * bodyTimeout)
+		other.End()
+		c.clear()
+		if err := <-ended; err != nil {
+			c.Errorf("after a long wait: %v", err)
+		}
+	})
+}

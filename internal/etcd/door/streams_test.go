@@ -1,0 +1,136 @@
+package door
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+)
+
+func creation(q *pb.WatchCreateRequest) *pb.WatchRequest {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}
+}
+
+func TestLargeEventsWaitForMemory(t *testing.T) {
+	for _, test := range []struct {
+		events    int // One read of the history completes fewer than five.
+		fragments bool
+	}{{1, false}, {5, false}, {5, true}} {
+		withPort(t, func(c *stuckCluster) {
+			p := &past{perRead: 1}
+			p.add(0, "-")
+			p.add(0, "-")
+			p.add(largeBytes, slices.Repeat([]string{"k"}, test.events)...)
+			c.withPast(p)
+			c.heap.Store(fullHeap)
+			s := c.begin(c.Context(), pb.Watch_Watch_FullMethodName,
+				creation(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true, StartRevision: 2, Fragment: test.fragments}))
+			c.expectGate("at a full node", 1, 0)
+			c.heap.Store(0)
+			time.Sleep(time.Second)
+			c.expectGate("before the client reads", 0, 0)
+			events := 0
+			for a := new(pb.WatchResponse); events == 0 || a.Fragment; events += len(a.Events) {
+				if err := s.RecvMsg(a); err != nil {
+					c.Fatal(err)
+				}
+			}
+			if events != test.events {
+				c.Errorf("%+v: %d events", test, events)
+			}
+		})
+	}
+}
+
+func TestResponsesShareLargeValues(t *testing.T) {
+	large := &mvccpb.KeyValue{Key: []byte("k"), CreateRevision: 1, ModRevision: 2, Version: 3, Lease: -4, Value: make([]byte, sharedBytesMin)}
+	if fields := large.ProtoReflect().Descriptor().Fields().Len() + new(mvccpb.Event).ProtoReflect().Descriptor().Fields().Len(); fields != 9 {
+		t.Fatal("encodeShared does not know all fields")
+	}
+	small := &mvccpb.KeyValue{Key: []byte("s"), Value: []byte("v")}
+	sent := &pb.WatchResponse{Header: store.Header(1, 2), WatchId: 7, Fragment: true, Events: []*mvccpb.Event{
+		{Kv: large, PrevKv: small}, {Kv: small}, {Type: mvccpb.Event_DELETE, Kv: small, PrevKv: large},
+	}}
+	pieces, err := encodeShared(sent)
+	got := new(pb.WatchResponse)
+	if err != nil || proto.Unmarshal(mem.BufferSlice(pieces).Materialize(), got) != nil || !proto.Equal(got, sent) {
+		t.Fatalf("the response has changed: %v", err)
+	}
+	if len(pieces) < 2 || &pieces[1].ReadOnlyData()[0] != &large.Value[0] {
+		t.Error("the value is copied")
+	}
+}
+
+func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
+	const memory = 2 << 20
+	withPortOf(t, memory, func(c *stuckCluster) {
+		conn := c.dial(0)
+		watch := func(keyBytes int) (*pb.WatchResponse, error) {
+			s, err := pb.NewWatchClient(conn).Watch(c.Context())
+			if err != nil {
+				return nil, err
+			}
+			_ = s.Send(creation(&pb.WatchCreateRequest{Key: make([]byte, keyBytes)})) // Recv returns the reason.
+			return s.Recv()
+		}
+		watch(memory / 16)
+		if r, err := watch(memory / 16); !strings.Contains(r.GetCancelReason(), "--memory") {
+			c.Errorf("a watcher that does not fit: %v, %v", r, err)
+		}
+		var err error
+		for i := 0; err == nil && i < memory/streamBytes; i++ {
+			_, err = watch(1)
+		}
+		if status.Code(err) != codes.Unavailable {
+			c.Errorf("a stream that does not fit: %v", err)
+		}
+
+		// A put that is not answered uses up the connection's allowance.
+		c.start(func() error {
+			_, err := pb.NewKVClient(conn).Put(c.Context(), &pb.PutRequest{Value: make([]byte, c.gate.ByTag(1).Allowance()-1028)})
+			return err
+		})
+		c.heap.Store(memory)
+		renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(c.Context())
+		if err == nil {
+			_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv returns the reason.
+			_, err = renewals.Recv()
+		}
+		if err != nil {
+			c.Errorf("a renewal: %v", err)
+		}
+		waiter := admit.WithOwner(c.caller(idleGroup, "a"), c.gate.ByTag(1))
+		if err := c.server.follow(waiter, watchFrom(1).GetCreateRequest(), func(*mvccpb.Event) error { return io.EOF }); err != nil {
+			c.Errorf("waiting for a lock: %v", err)
+		}
+	})
+}
+
+func TestAWatchReservesMemoryForItsVirtualEtcdUntilItEnds(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		held := func() int64 {
+			clients, _ := c.gate.Sample(c.Context(), time.Second)
+			return clients[admit.Client{Port: admit.Etcd, User: "a", Host: "10.0.0.1", Name: "grpc-go/" + grpc.Version}].HeldBytes
+		}
+		ctx, cancel := context.WithCancel(c.Context())
+		c.begin(ctx, pb.Watch_Watch_FullMethodName, watchFrom(0))
+		before := held()
+		cancel()
+		if freed := before - held(); freed != streamBytes+emptyWatcherBytes+1 {
+			c.Errorf("the end of a watch frees %d of %d bytes", freed, before)
+		}
+	})
+}

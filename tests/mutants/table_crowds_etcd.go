@@ -1,0 +1,79 @@
+package main
+
+// etcdCrowdMutants returns bugs in the admission of gRPC calls and of the etcd port.
+func etcdCrowdMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "crowd-rpc-reads-first",
+			breaks:  "a large request waits before its body is read",
+			changes: in("internal/base/admit/admitrpc/receive.go", "if !ok || !isKnown", "if ok || !isKnown"),
+			killers: by("./internal/base/admit/admitrpc", "TestGRPCLetsUsReadTheLengthFirst"),
+		},
+		{
+			name:    "crowd-rpc-allowance-each",
+			breaks:  "the streams of a connection share its allowance",
+			changes: in("internal/base/admit/admitrpc/call.go", "<= int64(allowance) {", "> 0 {"),
+			killers: by("./internal/base/admit/admitrpc", "TestStreamsShareTheAllowance"),
+		},
+		{
+			name:    "crowd-rpc-parts-free",
+			breaks:  "the parts of a request count",
+			changes: in("internal/base/admit/admitrpc/receive.go", "parts > body.Len() &&", "false &&"),
+			killers: by("./internal/base/admit/admitrpc", "TestARequestCountsAsWhatItBecomes"),
+		},
+		{
+			name:    "crowd-rpc-unsent-free",
+			breaks:  "a client that does not read can be disconnected",
+			changes: in("internal/base/admit/admitrpc/send.go", "\tc.owner.AddPending(bytes)\n", ""),
+			killers: by("./internal/base/admit/admitrpc", "TestAStalledClientIsDisconnectedIfOthersWait"),
+		},
+		{
+			name:    "crowd-rpc-nodes-narrow",
+			breaks:  "nodes keep large windows",
+			changes: in("internal/base/admit/admitrpc/conn.go", "if !s.options.MayBeNode(dialer) {", "if !s.options.MayBeNode(dialer) || true {"),
+			killers: by("./internal/base/admit/admitrpc", "TestADistantNodeIsNoSlowerThanWithoutAdmission"),
+		},
+		{
+			name:    "crowd-etcd-reply-free",
+			breaks:  "a large reply waits for memory",
+			changes: in("internal/etcd/door/reply.go", "return length <= tinyBytes ||", "return true ||"),
+			killers: by("./internal/etcd/door", "TestALargeReplyWaitsForMemory"),
+		},
+		{
+			name:    "crowd-etcd-waits-holding",
+			breaks:  "a range holds no promise while it waits",
+			changes: in("internal/etcd/door/reply.go", "\tm.release()\n\tm.promise, err", "\tdefer m.promise.End()\n\tm.promise, err"),
+			killers: by("./internal/etcd/door", "TestARangeThatOutgrowsItsMemoryStartsOver"),
+		},
+		{
+			name:    "crowd-etcd-write-free",
+			breaks:  "a write that returns large values waits for memory",
+			changes: in("internal/etcd/door/write.go", "if guess > tinyBytes &&", "if false &&"),
+			killers: by("./internal/etcd/door", "TestAWriteAsksForWhatEarlierOnesHaveReturned"),
+		},
+		{
+			name:    "crowd-etcd-events-free",
+			breaks:  "large events wait for memory",
+			changes: in("internal/etcd/door/watch.go", "w.memory.ensure(bytes)", "w.memory.ensure(0)"),
+			killers: by("./internal/etcd/door", "TestLargeEventsWaitForMemory"),
+		},
+		{
+			name:    "crowd-etcd-json-free",
+			breaks:  "a large request in JSON waits for memory",
+			changes: in("internal/etcd/door/body.go", "b.call.Admit(length)", "b.call.Admit(0)"),
+			killers: by("./internal/etcd/door", "TestALargeRequestInJSONWaitsForMemory"),
+		},
+		{
+			name:    "crowd-etcd-renewal-asks",
+			breaks:  "a renewal does not wait for memory",
+			changes: in("internal/etcd/door/server.go", "[]string{pb.Lease_LeaseKeepAlive_FullMethodName}", "nil"),
+			killers: by("./internal/etcd/door", "TestWatchesAreRefusedBeforeLeasesAndLocks"),
+		},
+		{
+			name:    "crowd-etcd-renewal-refused",
+			breaks:  "watches leave room for a stream of renewals",
+			changes: in("internal/etcd/door/server.go", "reserve = s.reserveVitalStream", "reserve = reserveStream"),
+			killers: by("./internal/etcd/door", "TestWatchesAreRefusedBeforeLeasesAndLocks"),
+		},
+	}
+}
