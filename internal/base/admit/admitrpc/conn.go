@@ -2,6 +2,7 @@ package admitrpc
 
 import (
 	"context"
+	"io"
 	"net"
 	"slices"
 	"sync"
@@ -48,6 +49,9 @@ func (s *Server) accept(raw net.Conn) (*Conn, error) {
 	if s.options.MayBeNode == nil {
 		return s.Connect(secured, auth)
 	}
+	if err := s.greet(secured); err != nil {
+		return nil, err
+	}
 	dialer, preface, err := wire.ReadPreface(secured)
 	if err != nil {
 		return nil, err
@@ -59,6 +63,21 @@ func (s *Server) accept(raw net.Conn) (*Conn, error) {
 	c.window = wire.StreamWindowBytes
 	s.nodeConns.Give(c)
 	return nil, credentials.ErrConnDispatched
+}
+
+// emptySettings is an HTTP/2 SETTINGS frame that changes nothing.
+const emptySettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
+
+// greet lets the other end begin its calls before the server is chosen. That saves a round trip on a relayed connection.
+// A node that may soon refuse connections does not greet, so that a refused client knows that it has sent nothing.
+func (s *Server) greet(c net.Conn) error {
+	if gate := s.options.Gate; gate != nil {
+		if now := gate.Stats(); now.Heap >= now.Limit/10*7 || now.Standing >= now.StandingLimit/8*7 {
+			return nil
+		}
+	}
+	_, err := io.WriteString(c, emptySettings)
+	return err
 }
 
 // Connect admits a client's connection after its handshake. The server does this itself for the connections that it

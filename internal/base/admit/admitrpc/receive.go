@@ -74,13 +74,13 @@ func (c *Call) readHeader(from transportStream) (length int, compressed bool, er
 	if format > 1 || format == 1 && from.RecvCompress() != gzipEncoding {
 		return 0, false, status.Errorf(codes.Internal, "grpc: received unexpected payload format %d", format)
 	}
-	return int(announced), format == 1, c.checkLength(announced)
+	return int(announced), format == 1, c.checkLength("message", announced)
 }
 
 // checkLength uses the words of gRPC, because clients look for them.
-func (c *Call) checkLength(length int64) error {
+func (c *Call) checkLength(what string, length int64) error {
 	if limit := c.conn.server.options.MessageBytesMax; length > int64(limit) {
-		return status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", length, limit)
+		return status.Errorf(codes.ResourceExhausted, "grpc: received %s larger than max (%d vs. %d)", what, length, limit)
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func (c *Call) decodeGzip(body mem.BufferSlice, m any) error {
 	if err != nil {
 		return err
 	}
-	if err := c.checkLength(length); err != nil {
+	if err := c.checkLength("message after decompression", length); err != nil {
 		return err
 	}
 	switch {

@@ -263,3 +263,18 @@ func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
 		t.Error("admission slows a node down")
 	}
 }
+
+func TestTheServerSpeaksFirstUnlessItIsFull(t *testing.T) {
+	for heap, speaks := range map[int64]bool{0: true, fullHeap: false} {
+		withServer(t, func(w *world) {
+			w.heap.Store(heap)
+			conn, err := w.client.DialContext(w.Context(), "tcp", serverAddr)
+			w.must(err)
+			defer conn.Close()
+			settle()
+			if sent := w.network.Sent(serverIP, clientIP); (sent > 0) != speaks {
+				w.Errorf("with a heap of %d bytes, the server has sent %d bytes", heap, sent)
+			}
+		})
+	}
+}
