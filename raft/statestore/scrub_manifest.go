@@ -187,8 +187,11 @@ const (
 // each one is synced before the next is written.
 func checkManifest(o Options, dir string) error {
 	name, err := atomicfs.ReadMarker(o.FS, dir, "manifest")
-	if err != nil || name == "" {
+	if err != nil {
 		return nil // The store is new, or Pebble will report the error.
+	}
+	if name == "" {
+		return checkNoTables(o, dir)
 	}
 	content, err := filecheck.ReadSmall(o.FS, o.FS.PathJoin(dir, name), math.MaxInt64)
 	if err != nil {
@@ -204,6 +207,18 @@ func checkManifest(o Options, dir string) error {
 		}
 	}
 	return nil
+}
+
+// checkNoTables refuses a store that has tables, although no marker names a manifest. Pebble would take it for a new
+// store, and delete the tables.
+func checkNoTables(o Options, dir string) error {
+	names, err := o.FS.List(dir)
+	for _, name := range names {
+		if strings.HasSuffix(name, ".sst") {
+			return &DamagedError{Dir: o.Dir, Err: errors.New("it has tables, but the file marker.manifest.* is missing")}
+		}
+	}
+	return err
 }
 
 // inTrailer reports whether the rest of a block is too short for a chunk.

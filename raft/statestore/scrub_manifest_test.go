@@ -41,6 +41,18 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 	}
 }
 
+func TestOpenKeepsTheTablesIfTheMarkerIsMissing(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	dir := filepath.Join(d.options.Dir, "pebble")
+	tables, _ := filepath.Glob(filepath.Join(dir, "*.sst"))
+	markers, _ := filepath.Glob(filepath.Join(dir, "marker.manifest.*"))
+	d.must(os.Remove(markers[0]))
+	_, err := Open(d.options)
+	if left, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(left, tables) {
+		t.Fatalf("%v; %d of %d tables are left", err, len(left), len(tables))
+	}
+}
+
 func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
