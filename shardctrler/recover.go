@@ -98,6 +98,10 @@ func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1
 	if err != nil {
 		return nil, command, err
 	}
+	if chosen.GetDamaged() && len(chosen.GetVoters()) == 0 {
+		return nil, command, topology.Stalef("the replica on node %d cannot read the membership of group %d, "+
+			"so the group cannot continue from it: see \"flotilla group recover --help\"", chosen.GetNodeId(), command.Group)
+	}
 	command.Node, command.Replica = raft.NodeID(chosen.GetNodeId()), raft.ReplicaID(chosen.GetReplicaId())
 	found.Node = chosen.GetNodeId()
 	return found, command, nil
@@ -112,10 +116,14 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 	if isBeyondRepair(left) {
 		return nil
 	}
+	verdict := "the group needs no recovery"
+	if !slices.ContainsFunc(left, func(l *flotillav1.LocalReplica) bool { return !l.GetDamaged() }) {
+		verdict = "a recovery is only for a lost majority. For the damaged replicas, run \"flotilla verify\""
+	}
 	able := make(map[uint64]bool) // which replicas can vote
 	for _, l := range left {
 		if l.GetLeads() {
-			return topology.Stalef("node %d leads group %d: the group needs no recovery", l.GetNodeId(), c.Group)
+			return topology.Stalef("node %d leads group %d: %s", l.GetNodeId(), c.Group, verdict)
 		}
 		able[l.GetReplicaId()] = !l.GetSuspect()
 	}
@@ -130,7 +138,7 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 	latest := slices.MaxFunc(left, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetEpoch(), b.GetEpoch()) })
 	up, is := majority(latest.GetVoters())
 	if _, outgoing := majority(latest.GetOutgoing()); is && (outgoing || len(latest.GetOutgoing()) == 0) {
-		return topology.Stalef("group %d has a majority, %d of %d voters are up: it needs no recovery", c.Group, up, len(latest.GetVoters()))
+		return topology.Stalef("group %d has a majority, %d of %d voters are up: %s", c.Group, up, len(latest.GetVoters()), verdict)
 	}
 	if len(silent) > 0 && c.Node == 0 {
 		return topology.Stalef("nodes %v did not report their replicas of group %d: if they have just failed, try again in a few seconds, or name the node to recover from with --from", silent, c.Group)

@@ -63,6 +63,8 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		{"whole data with the shorter log, if the operator says so", damagedBeside(9), 2, 2, ""},
 		{"damaged data, if there is no other", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), none}, 0, 0, "--from"},
 		{"damaged data, if the operator says so", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), none}, 1, 1, ""},
+		{"an unreadable membership", []*flotillav1.NodeReport{report(1, &local{Damaged: true, Voters: []uint64{}}), none}, 1, 0, "membership"},
+		{"a damaged one leads", []*flotillav1.NodeReport{report(1, &local{Damaged: true, Leads: true}), none}, 0, 0, "flotilla verify"},
 		{"nobody", nil, 0, 0, "no running node"},
 		{"one leads", []*flotillav1.NodeReport{report(1, &local{Leads: true}), none}, 0, 0, "needs no recovery"},
 		{"a majority", []*flotillav1.NodeReport{report(1, &local{Voters: []uint64{1, 2, 3}}), report(2, &local{Voters: []uint64{1, 2, 3}})}, 0, 0, "needs no recovery"},
