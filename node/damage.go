@@ -55,7 +55,7 @@ func (n *Node) noteMark(key raft.ReplicaKey, different bool) {
 	n.damage.findings.add(finding{Kind: kind, Here: true, Group: key.Group, Text: fmt.Sprintf("its replica of group %d %s", key.Group, what)})
 }
 
-// noteOldMarks adds the marks that the journal lacks, because the node crashed right after it had made them.
+// noteOldMarks adds the marks and repairs that the journal lacks, because the node crashed right after it had made them.
 func (n *Node) noteOldMarks() {
 	open := make(map[raft.GroupID]bool)
 	for _, f := range n.damage.findings.after(0) {
@@ -66,6 +66,13 @@ func (n *Node) noteOldMarks() {
 	for _, key := range n.stores.states.Damaged() {
 		if !open[key.Group] {
 			n.noteMark(key, n.stores.states.Replica(key).Different())
+		}
+		delete(open, key.Group)
+	}
+	for _, key := range n.stores.replicas() {
+		if open[key.Group] {
+			text := fmt.Sprintf("its replica of group %d is whole again", key.Group)
+			n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Group: key.Group, Text: text})
 		}
 	}
 }

@@ -118,10 +118,14 @@ func (s *stores) close() error {
 	return errors.Join(errs...)
 }
 
-// unopened adds the data dir to the error of a store that could not be opened.
+// unopened adds the data dir to the error of a store that could not be opened. If the store is damaged, it says what to do.
 func (n *Node) unopened(err error) error {
 	if errors.Is(err, raft.ErrNewerVersion) {
 		return n.explain(err)
+	}
+	if errors.As(err, new(*logstore.DamagedError)) || errors.As(err, new(*statestore.DamagedError)) {
+		err = fmt.Errorf("%w. If other nodes have the data, run `flotilla node remove %s`, move the data directory away, "+
+			"and start the node with --join", err, n.options.Name)
 	}
 	return inDataDir(n.options.DataDir, err)
 }

@@ -270,7 +270,7 @@ func TestDamagedFiles(t *testing.T) {
 		return text
 	})
 	c.Start(victim)
-	stopsWith(t, c.Process(victim), "cannot be opened", filepath.Join(c.Nodes[victim].DataDir, "state"))
+	stopsWith(t, c.Process(victim), "cannot be opened", "flotilla node remove", filepath.Join(c.Nodes[victim].DataDir, "state"))
 	r.seed++
 	r.load(t, c.RESP(0)) // the others go on
 	change(t, manifest, func([]byte) []byte { return whole })
