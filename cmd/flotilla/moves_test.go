@@ -2,11 +2,14 @@ package main
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
 // TestMovesSayHowFastTheyGo: a move has a rate only while it copies and once it is known.
@@ -72,4 +75,38 @@ func TestTheBarTakesBackWhatItShowed(t *testing.T) {
 		t.Errorf("%q", out.String())
 	}
 	(&bar{}).show([]string{"nobody sees it"})
+}
+
+func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, cluster.Shape{Shards: 2, Groups: 2})
+		c.must("settings set balancing off", "settings set copy-rate 1MiB", "put {row} original")
+		kv := c.Client()
+		for i := range 20 {
+			key := fmt.Sprint("{row}", i)
+			_, err := kv.Put(t.Context(), key, bitrot.Value(key, 200<<10))
+			c.succeed(err)
+		}
+		shard, from := c.Locate("{row}")
+		to := 2 + 3 - from
+		order, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
+		c.succeed(err)
+		finish := fmt.Sprint("move finish ", order.MoveId)
+		c.expect(finish+" --accept-loss", exitFailed, "does not serve")
+		c.expect("move finish 9999 --accept-loss", exitFailed, "there is no move 9999")
+
+		// The first key has arrived when the move shows a rate, and the others take a few more seconds.
+		c.await("move list", "B/s", true)
+		c.Stop(0)
+		bitrot.Edit(t, c.Nodes[0].DataDir, to, bitrot.Replacing("original", "tampered"))
+		c.Start(0)
+		c.WaitReady(0)
+		c.await("status", "flotilla move finish", true)
+		c.expect(finish, exitFailed, "nothing was changed")
+		c.must("put {row} original", finish+" --accept-loss")
+		c.expect(fmt.Sprint("move wait ", order.MoveId), exitOK, "")
+		c.await("status", "flotilla move finish", false)
+		c.expect("get {row}", exitOK, "original")
+		c.must(finish+" --accept-loss", "verify")
+	})
 }

@@ -281,7 +281,7 @@ func explain(ctx context.Context, g *globals, err error) error {
 	if errors.Is(err, client.ErrNoQuorum) {
 		return fmt.Errorf("%w; flotilla status shows which nodes are down", err)
 	}
-	if !errors.Is(err, client.ErrUnavailable) {
+	if !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrDamaged) {
 		return err
 	}
 	if _, statusErr := getStatus(ctx, g, false); statusErr != nil && !errors.Is(statusErr, errUnknownCall) && !isDenied(statusErr) {

@@ -90,6 +90,10 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		if !*accept && remains.Follow != "" {
 			return errors.New("nothing was changed; the config group was already recovered from this node: use --accept-loss again only if it has lost its majority since")
 		}
+		if !*accept && remains.Damaged {
+			return fmt.Errorf("nothing was changed; if no node has a whole replica, copy the data directory, "+
+				"and use --accept-loss --use-damaged to continue the config group from node %s", remains.Name)
+		}
 		if !*accept {
 			return fmt.Errorf("nothing was changed; add --accept-loss to continue the config group from node %s", remains.Name)
 		}
@@ -157,7 +161,11 @@ func printRemains(out io.Writer, r *node.Remains) {
 	for i, m := range r.Voters {
 		voters[i] = fmt.Sprint(m.Node)
 	}
-	fmt.Fprintf(out, "replica of the config group: term %d, last entry %d, voters on nodes %s\n", r.LastTerm, r.Last, strings.Join(voters, ", "))
+	where := "unknown"
+	if len(voters) > 0 {
+		where = "on nodes " + strings.Join(voters, ", ")
+	}
+	fmt.Fprintf(out, "replica of the config group: term %d, last entry %d, voters %s\n", r.LastTerm, r.Last, where)
 	if r.Cut {
 		fmt.Fprintln(out, "its log is damaged: entries in the middle or at the end are missing")
 	}

@@ -3,6 +3,9 @@ package main
 import (
 	"regexp"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
@@ -22,5 +25,43 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 		latest := recoverFrom(0)
 		c.expect(at(0)+stale+" --instead", exitFailed, "has a later log")
 		c.must(at(2)+latest+" --instead", at(2)+latest, at(0)+latest)
+	})
+}
+
+func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.must("put key value", "user set kept on")
+		c.Stop(0)
+		bitrot.Edit(t, c.Nodes[0].DataDir, 1, (*statestore.Replica).MarkDifferent)
+		c.Start(0)
+		c.await("status", "flotilla config recover --help", true)
+		c.Stop(0)
+		line := "config recover --data-dir " + c.Nodes[0].DataDir
+		c.expect(line, exitFailed, "use --accept-loss --use-damaged")
+		c.expect(line+" --use-damaged", exitFailed, "nothing was changed")
+		c.expect(line+" --accept-loss", exitFailed, "add --use-damaged")
+		c.must(line + " --accept-loss --use-damaged")
+		c.Start(0)
+		c.WaitReady(0)
+		c.expect("get key", exitOK, "value")
+		c.expect("user list", exitOK, "kept")
+		c.must("verify")
+	})
+}
+
+func TestAWholeReplicaDoesNotFollowADamagedOne(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(3, smallShape)
+		for node := range 3 {
+			c.Stop(node)
+		}
+		for node := range 2 {
+			bitrot.Edit(t, c.Nodes[node].DataDir, 1, (*statestore.Replica).MarkDifferent)
+		}
+		at := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
+		follow := regexp.MustCompile(` --last-entry .*`).FindString(c.expect(at(0)+" --accept-loss --use-damaged", exitOK, ""))
+		c.must(at(1) + follow)
+		c.expect(at(2)+follow, exitFailed, "has a whole replica")
 	})
 }

@@ -171,7 +171,11 @@ func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
 	for _, group := range groups {
 		var replicas []string
 		for _, r := range group.Replicas {
-			replicas = append(replicas, fmt.Sprintf("%d:%s,%s", r.NodeId, r.Role, known(r.MatchLag)))
+			cell := fmt.Sprintf("%d:%s,%s", r.NodeId, r.Role, known(r.MatchLag))
+			if r.Damaged {
+				cell += ",damaged"
+			}
+			replicas = append(replicas, cell)
 		}
 		t.row(group.Id, named(group.LeaderNode), known(group.Term), group.Shards, strings.Join(replicas, " "))
 	}

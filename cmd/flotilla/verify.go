@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,7 +30,7 @@ const (
 
 func newVerifyCommand(g *globals) *cobra.Command {
 	var o verify.Options
-	var node string
+	var nodes, groups []string
 	command := &cobra.Command{
 		Use:   "verify",
 		Short: "Check the data for damage now, and wait for repairs",
@@ -50,12 +52,18 @@ The same checks run slowly in the background: see the setting verify-every.`,
 				return usagef("--wait %v: want 0 or more", o.Wait)
 			case o.Parallel < 1 || o.Parallel > verifyParallelMax:
 				return usagef("--parallel %d: want 1 to %d", o.Parallel, verifyParallelMax)
-			case c.Flags().Changed("group") && o.Group == 0:
-				return usagef("--group 0: want the ID of a group")
-			case c.Flags().Changed("node") && node == "":
+			case len(nodes) > 1 || len(groups) > 1:
+				return usagef("--node and --group cannot be repeated: run the command for each, or without them for everything")
+			case slices.Contains(nodes, ""):
 				return usagef("--node is empty: want the name or ID of a node")
+			case len(groups) == 1:
+				id, err := strconv.ParseUint(groups[0], 10, 64)
+				if err != nil || id == 0 {
+					return usagef("--group %q: want the ID of a group", groups[0])
+				}
+				o.Group = id
 			}
-			result, err := runVerify(c.Context(), g, o, node, c.ErrOrStderr())
+			result, err := runVerify(c.Context(), g, o, cmp.Or(nodes...), c.ErrOrStderr())
 			switch {
 			case err != nil && c.Context().Err() != nil:
 				return errors.New("interrupted: flotilla status shows what was found so far")
@@ -68,8 +76,8 @@ The same checks run slowly in the background: see the setting verify-every.`,
 			return errSilent
 		},
 	}
-	command.Flags().StringVar(&node, "node", "", "check only the files and the groups of this `NODE`")
-	command.Flags().Uint64Var(&o.Group, "group", 0, "check only the replicas of the group with this `ID`")
+	command.Flags().StringArrayVar(&nodes, "node", nil, "check only the files and the groups of this `NODE`")
+	command.Flags().StringArrayVar(&groups, "group", nil, "check only the replicas of the group with this `ID`")
 	command.Flags().DurationVar(&o.Wait, "wait", verify.DefaultWait, "wait up to this long for repairs")
 	command.Flags().IntVar(&o.Parallel, "parallel", verify.DefaultParallel, "check `N` nodes or groups at a time")
 	g.addOutputFlag(command)

@@ -96,7 +96,7 @@ func (c operated) verifyJSON(flags string, code int) (result verify.Result) {
 func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 	operate(t, func(t *testing.T, c operated) {
 		c.foundWithRows(3)
-		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2"} {
+		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2", "--node 1 --node 2", "--group 1 --group 2"} {
 			c.expect("verify "+flags, exitUsage, "--help")
 		}
 		c.expect("verify --group 9", exitFailed, "no group 9")
@@ -185,4 +185,30 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(oper
 
 func TestTheAdviceRestoresASingleReplica(t *testing.T) {
 	followAdvice(t, 1, "only replica", "Shard 0 is affected", func(c operated) { c.flipBit(0) })
+}
+
+func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(1)
+		c.flipBit(0)
+		c.expect("verify", exitFailed, "`flotilla group recover 2 --from 1`")
+		c.expect("get "+victimKey, exitFailed, "; see flotilla status\n")
+		c.expect("group list", exitOK, "1:leader,0,damaged")
+		c.expect("group recover 2 --from 1", exitFailed, "add --accept-loss")
+		c.must("group recover 2 --from 1 --accept-loss")
+		c.await("group list", "damaged", false)
+		c.expect("get "+victimKey, exitFailed, "no such key")
+		c.must("get {row}9", "verify")
+	})
+}
+
+func TestARepairCountsIfACrashKeptItOutOfTheJournal(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.restartAfter(0, func() {
+			journal := `[{"number":1,"at":"2000-01-01T00:00:00Z","kind":"damage-found","here":true,"group":2,"text":"unreadable"}]`
+			c.succeed(os.WriteFile(filepath.Join(c.Nodes[0].DataDir, "findings"), []byte(journal), 0o600))
+		})
+		c.await("status", "1 finding of damage and 1 repair", true)
+	})
 }

@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,19 +17,36 @@ type Loss struct {
 	// Shards is empty if the group has none, as the config group.
 	Shards []uint64 `json:"shards"`
 	Reason string   `json:"reason"`
-	// Commands restore the data. The operator replaces LOCATION and NEW_CLUSTER.
+	// Advice says what to do, and leads up to the commands.
+	Advice string `json:"advice"`
+	// Commands are the next steps. The operator replaces LOCATION and NEW_CLUSTER.
 	Commands []string `json:"commands"`
 }
 
 // Losses returns the damage that the cluster cannot repair. None of the commands changes the data of this cluster.
 func Losses(s *flotillav1.ClusterStatus) []Loss {
+	groups := s.GetGroups()
 	return Each(s.GetVerification().GetLosses(), func(w *flotillav1.Loss) Loss {
-		first := "flotilla backup list LOCATION"
-		if w.Group == uint64(raft.ConfigGroup) {
-			first = "flotilla backup create LOCATION"
+		loss := Loss{Group: w.Group, Shards: append([]uint64{}, w.Shards...), Reason: w.Reason,
+			Advice:   "Keep all data directories, start a new cluster, and restore a backup there",
+			Commands: []string{"flotilla backup list LOCATION", "flotilla backup restore LOCATION --server NEW_CLUSTER"}}
+		var group *flotillav1.GroupStatus
+		if i := slices.IndexFunc(groups, func(g *flotillav1.GroupStatus) bool { return g.Id == w.Group }); i >= 0 {
+			group = groups[i]
 		}
-		return Loss{Group: w.Group, Shards: append([]uint64{}, w.Shards...), Reason: w.Reason,
-			Commands: []string{first, "flotilla backup restore LOCATION --server NEW_CLUSTER"}}
+		applies := func(d *flotillav1.DamagedReplica) bool { return d.Group == w.Group && !d.Halted }
+		stopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, applies)
+		switch {
+		case w.Group == uint64(raft.ConfigGroup) && stopped:
+			loss.Advice = "Stop all nodes, copy their data directories, and recover the config group with --use-damaged"
+			loss.Commands = []string{"flotilla config recover --help"}
+		case w.Group == uint64(raft.ConfigGroup):
+			loss.Commands[0] = "flotilla backup create LOCATION"
+		case len(group.GetReplicas()) == 1:
+			loss.Advice = fmt.Sprintf("To continue without the unreadable keys, see `flotilla group recover %d --from %d`. "+
+				"Otherwise keep all data directories, start a new cluster, and restore a backup there", w.Group, group.Replicas[0].NodeId)
+		}
+		return loss
 	})
 }
 
@@ -41,8 +59,7 @@ func (l Loss) Text() string {
 	case 1:
 		affected = fmt.Sprintf("Shard %d is affected", l.Shards[0])
 	}
-	return fmt.Sprintf("group %d cannot be repaired: %s. %s. Keep all data directories, start a new cluster, and restore a backup there",
-		l.Group, l.Reason, affected)
+	return fmt.Sprintf("group %d cannot be repaired: %s. %s. %s", l.Group, l.Reason, affected, l.Advice)
 }
 
 // Finding says that damage was found or repaired.
