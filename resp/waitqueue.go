@@ -21,7 +21,7 @@ type Changes interface {
 
 const (
 	// followedMax limits the keys that a node follows for its blocked clients. Each one needs a watch at the leader of its
-	// group, and a node accepts only 1,024 watches. Other keys are polled, which takes longer but costs little.
+	// group, which takes memory that no client has reserved. Other keys are polled, which is slower but cheap.
 	followedMax = 300
 	// pollPause is the time between two polls of the keys that are not followed.
 	pollPause = 100 * time.Millisecond
