@@ -151,7 +151,7 @@ func moveToWire(m topology.Move, r *flotillav1.MoveReport, under bool) *flotilla
 	case topology.MoveServed:
 		w.Phase = phaseVerifying
 	case topology.MoveDone:
-		w.Phase, w.Verified, w.BytesDone = phaseDone, true, m.Bytes
+		w.Phase, w.Verified, w.BytesDone = phaseDone, !m.Forced, m.Bytes
 	case topology.MoveCancelled:
 		w.Phase = phaseCancelled
 	case topology.MoveFailed:

@@ -252,12 +252,15 @@ func movesLeft(moves []*flotillav1.Move, ids []uint64) (left []*flotillav1.Move,
 			return nil, fmt.Errorf("no move %d: only recent moves are kept, see flotilla move list", id)
 		case m.Ended == "":
 			left = append(left, m)
-		case !m.Verified:
+		case !isDone(m):
 			return nil, fmt.Errorf("move %d did not complete: it is %s", id, m.Phase)
 		}
 	}
 	return left, nil
 }
+
+// isDone reports whether a move has completed. After flotilla move finish, it is done without being verified.
+func isDone(m *flotillav1.Move) bool { return m.Verified || m.Phase == "done" }
 
 // unfinished returns an error if one of the moves in seen had started and did not
 // complete, and no later move of its shard followed.
@@ -267,7 +270,7 @@ func unfinished(moves []*flotillav1.Move, seen map[uint64]bool) error {
 		last[m.Shard] = max(last[m.Shard], m.Id)
 	}
 	for _, m := range moves {
-		if seen[m.Id] && m.Begun != "" && !m.Verified && last[m.Shard] == m.Id {
+		if seen[m.Id] && m.Begun != "" && !isDone(m) && last[m.Shard] == m.Id {
 			return fmt.Errorf("move %d did not complete: it is %s", m.Id, m.Phase)
 		}
 	}

@@ -106,6 +106,9 @@ func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 		c.must("put {row} original", finish+" --accept-loss")
 		c.expect(fmt.Sprint("move wait ", order.MoveId), exitOK, "")
 		c.await("status", "flotilla move finish", false)
+		if m := c.WaitMove(order.MoveId); m.Verified {
+			t.Errorf("a forced move counts as verified: %v", m)
+		}
 		c.expect("get {row}", exitOK, "original")
 		c.must(finish+" --accept-loss", "verify")
 	})
