@@ -136,7 +136,7 @@ func (c *redisConn) skip() (bytes int, err error) {
 	text := strings.TrimSpace(line[1:])
 	n, _ := strconv.Atoi(text)
 	switch {
-	case strings.HasPrefix(line, "-NOTAPPLIED"):
+	case strings.HasPrefix(line, "-NOTAPPLIED"), strings.HasPrefix(line, "-OOM"):
 		return 0, refusal{errors.New(text)}
 	case line[0] == '-':
 		return 0, errors.New(text)

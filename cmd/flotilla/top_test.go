@@ -1,0 +1,41 @@
+package main
+
+import (
+	"encoding/json"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+func TestTopNamesTheBusiestClient(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		const memory = 4 << 30
+		c.Adjust = func(_ int, o *node.Options) { o.Memory = memory }
+		c.Found(3, smallShape)
+		for _, line := range []string{"top --sort size", "top --interval 0", "top --limit 0", "start --memory 512", "dev --memory lots"} {
+			c.expect(line, exitUsage, "want")
+		}
+		conn, err := c.Dial(t.Context(), "tcp", c.RESP(1))
+		c.succeed(err)
+		defer conn.Close()
+		go io.Copy(io.Discard, conn)
+		time.AfterFunc(time.Second, func() { io.WriteString(conn, "CLIENT SETNAME batch\r\n"+strings.Repeat("GET k\r\n", 199)) })
+
+		var got topJSON
+		c.succeed(json.Unmarshal([]byte(c.expect("top --sort requests -o json", exitOK, "batch")), &got))
+		if first := got.Clients[0]; first.Name != "batch" || first.Port != "redis" || first.RequestsPerS != 100 || first.SentBytesPerS == 0 {
+			t.Errorf("the first client: %+v", first)
+		}
+		if len(got.Nodes) != 3 || got.Nodes[0].MemoryLimitBytes == 0 || got.Nodes[0].MemoryLimitBytes > memory {
+			t.Errorf("the nodes: %+v", got.Nodes)
+		}
+		c.expect("top --node "+c.Nodes[1].Name, exitOK, "batch")
+
+		c.Kill(1)
+		c.Kill(2)
+		c.expect("top", exitOK, "Not observed: "+c.Nodes[2].Name)
+	})
+}
