@@ -137,7 +137,7 @@
 //
 // In the records, an id is group(8) replica(8). A beginning is index(8) term(8)
 // mark(1) [membership if mark is 1]: the log continues after index; mark is 1 if
-// a snapshot with that membership was installed there.
+// a snapshot with that membership was installed there, or CompactKeeping has kept it.
 //
 //	kind 1   identity (JSON)
 //	     2   id: the highest replica of the group that was ever created

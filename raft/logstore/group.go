@@ -178,6 +178,15 @@ func (g *group) extend(e *raft.Entry) {
 	g.last, g.lastTerm = e.Index, e.Term
 }
 
+// compactedThrough returns the beginning of a log after CompactKeeping.
+func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) beginning {
+	b := beginning{index: index, term: term}
+	if m.Epoch != 0 {
+		b.mark = &raft.SnapshotMark{Index: index, Term: term, Membership: m}
+	}
+	return b
+}
+
 // compact removes the entries through b.index.
 func (g *group) compact(b beginning) (freed int) {
 	g.begin = b

@@ -332,6 +332,11 @@ func (s *ModelStore) Append(writes []Write, done func(error)) {
 
 // Compact is Store.Compact. It becomes durable with the next Sync of any request.
 func (s *ModelStore) Compact(id raft.ReplicaKey, through raft.Index) {
+	s.CompactKeeping(id, through, raft.Membership{})
+}
+
+// CompactKeeping is Store.CompactKeeping.
+func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, kept raft.Membership) {
 	r := s.Reader(id)
 	through = min(through, r.LastIndex())
 	if through < r.FirstIndex() {
@@ -352,7 +357,7 @@ func (s *ModelStore) Compact(id raft.ReplicaKey, through raft.Index) {
 		if !ok || through <= g.begin.index || through > g.last {
 			return
 		}
-		state.compact(id, &g, beginning{index: through, term: term})
+		state.compact(id, &g, compactedThrough(through, term, kept))
 		state.groups[id] = g
 	})
 }

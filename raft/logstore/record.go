@@ -197,7 +197,7 @@ func decodeHardState(value []byte) (raft.HardState, error) {
 }
 
 // beginning says where a log starts: after index, whose entry had term. mark is
-// set if a snapshot was installed there.
+// set if a snapshot was installed there, or if CompactKeeping has kept a membership.
 type beginning struct {
 	index raft.Index
 	term  raft.Term

@@ -61,7 +61,7 @@ type State struct {
 	First, Last raft.Index // First is the first entry that is not compacted; Last is First-1 if the log is empty
 	FirstTerm   raft.Term  // term of the entry at First-1
 	// SnapshotMark is set if the log starts after an installed snapshot and has
-	// not been compacted since.
+	// not been compacted since, or if CompactKeeping has compacted it last.
 	SnapshotMark *raft.SnapshotMark
 	Memberships  []raft.IndexedMembership // the log's membership entries, ascending
 	Suspect      bool                     // the log was cut, and ClearSuspect has not been called since
@@ -181,13 +181,19 @@ func (s *Store) Reader(id raft.ReplicaKey) raft.LogReader {
 // have applied and persisted these entries. An index after the end of the log
 // means the end.
 func (s *Store) Compact(id raft.ReplicaKey, through raft.Index) {
+	s.CompactKeeping(id, through, raft.Membership{})
+}
+
+// CompactKeeping is Compact, but also keeps a membership until the next compaction or reset; see State.SnapshotMark.
+// A membership with Epoch 0 is not kept.
+func (s *Store) CompactKeeping(id raft.ReplicaKey, through raft.Index, m raft.Membership) {
 	r := s.Reader(id)
 	through = min(through, r.LastIndex())
 	if through < r.FirstIndex() {
 		return
 	}
 	if term, err := r.Term(through); err == nil { // Otherwise the entry was compacted or truncated in the meantime.
-		s.queue.pushCompact(id, beginning{index: through, term: term})
+		s.queue.pushCompact(id, compactedThrough(through, term, m))
 	}
 }
 

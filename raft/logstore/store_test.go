@@ -337,6 +337,25 @@ func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 	closeTest(t, s)
 }
 
+func TestACompactionKeepsAMembership(t *testing.T) {
+	o := testOptions(t, vfs.NewMem())
+	s := openTest(t, o)
+	id := key(2, 1)
+	createTest(t, s, id)
+	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
+	s.CompactKeeping(id, 20, membership(3))
+	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 21 })
+	appendTest(t, s, id, raft.Write{Entries: entriesOf(51, 51, 1)})
+	for range 2 {
+		closeTest(t, s)
+		s = openTest(t, o)
+		if state, err := s.Load(id); err != nil || state.SnapshotMark == nil || state.SnapshotMark.Membership.Voters[0].Node != 3 {
+			t.Fatalf("after a restart: %+v, %v", state, err)
+		}
+	}
+	closeTest(t, s)
+}
+
 func TestWritesThatDoNotFitAreRefusedWhole(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
