@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 var errIndispensable = errors.New("the state machine cannot do without the unreadable records")
@@ -39,9 +40,8 @@ func (r *replica) acceptDamage() error {
 	}
 	for _, keys := range unreadable {
 		r.worker.h.log.Warn("deleting unreadable records of a recovered group", "group", r.key.Group, "from", keys.Lo, "to", keys.Hi)
-		empty := r.state.NewPatch(keys)
-		if err := empty.Finish(); err != nil {
-			return errors.Join(err, empty.Abort())
+		if err := r.deleteUnreadable(keys); err != nil {
+			return err
 		}
 	}
 	if err := r.state.AcceptDifference(); err != nil {
@@ -52,4 +52,34 @@ func (r *replica) acceptDamage() error {
 		return err
 	}
 	return r.applyAgain(index)
+}
+
+// deleteUnreadable replaces a range by the records that a scan can still read, such as those next to a damaged block.
+func (r *replica) deleteUnreadable(keys statestore.KeyRange) error {
+	view, err := r.state.View()
+	if err != nil {
+		return err
+	}
+	defer view.Close()
+	patch := r.state.NewPatch(keys)
+	defer patch.Abort() // It does nothing after Finish.
+	for {
+		piece, err := r.readPiece(r.worker.h.patches.ctx, view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		if err != nil {
+			return err
+		}
+		for _, record := range piece.Records {
+			if err := patch.Add(record.Key, record.Value); err != nil {
+				return err
+			}
+		}
+		next := piece.Next
+		if piece.Status == transport.PieceUnreadable {
+			next = piece.Resume
+		}
+		if !splits(next, keys) {
+			return patch.Finish()
+		}
+		keys.Lo = next
+	}
 }

@@ -18,19 +18,19 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 		then func(w *world)
 		lost bool
 	}{
-		{"it comes back", func(w *world) { w.run(patience - 2*time.Minute) }, false},
-		{"it never comes back", func(w *world) { w.run(patience + 2*time.Minute) }, true},
+		{"it comes back", func(w *world) { w.idle(patience - 2*time.Minute) }, false},
+		{"it never comes back", func(w *world) { w.idle(patience + 2*time.Minute) }, true},
 		{"a disk is nearly full", func(w *world) {
 			for _, n := range w.nodes {
 				n.host.SpareRoom(true)
 			}
-			w.run(2 * time.Minute)
+			w.idle(2 * time.Minute)
 		}, true},
 		{"there is no room for archives", func(w *world) {
 			for _, n := range w.nodes {
 				n.host.ArchiveLogMax(0)
 			}
-			w.run(2 * time.Minute)
+			w.idle(2 * time.Minute)
 		}, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -47,7 +47,7 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 			for i := range 20 {
 				w.mustPropose(group, fmt.Sprint("more", i))
 			}
-			w.run(2 * time.Minute) // flushes, and cuts the log
+			w.idle(2 * time.Minute) // flushes, and cuts the log
 			test.then(w)
 			for id, n := range w.nodes {
 				entries, _, err := n.host.Applied(group, stored, 0, 1<<20)

@@ -115,7 +115,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	switch {
 	case kept != nil:
 		defer func() { h.views.giveBack(kept, h.now()) }()
-		return readPiece(ctx, kept.view, req)
+		return r.readPiece(ctx, kept.view, req)
 	case exists:
 		return transport.Piece{Status: transport.PiecePending}, nil
 	case halted:
@@ -146,7 +146,7 @@ func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, diff
 }
 
 // readPiece reads the beginning of a range. An iterator does not use the hot table.
-func readPiece(ctx context.Context, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
+func (r *replica) readPiece(ctx context.Context, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
 	sum := newPieceSum()
 	if req.Hi != nil && bytes.Compare(req.Lo, req.Hi) >= 0 {
 		return transport.Piece{Digest: sum.hash.Sum64()}, nil
@@ -177,12 +177,27 @@ func readPiece(ctx context.Context, view *statestore.View, req transport.PieceRe
 	case statestore.IsDamage(err):
 		piece.Status = transport.PieceUnreadable
 		piece.Next = next
+		piece.Resume = resumeAfter(next, r.state.Unreadable())
 	case err != nil:
 		return transport.Piece{}, err
 	case more:
 		piece.Next = next
 	}
+	piece.Damaged = r.state.Damaged()
 	return piece, ctx.Err()
+}
+
+// resumeAfter returns the first key after failed at which an unreadable range may end, or nil. A range usually includes
+// the readable key that follows its damaged block, and that key may be the last good copy.
+func resumeAfter(failed []byte, unreadable []statestore.KeyRange) []byte {
+	for _, bad := range unreadable {
+		for _, key := range [][]byte{bytes.TrimSuffix(bad.Hi, []byte{0}), bad.Hi} {
+			if bytes.Compare(key, failed) > 0 {
+				return key
+			}
+		}
+	}
+	return nil
 }
 
 // pieceSum computes Piece.Digest and Piece.Bytes. Nodes of all versions must compute the same.

@@ -33,6 +33,9 @@ type Verdict struct {
 	Finding Finding
 	// Reason says why the replica was not checked, or why a different one could not be marked.
 	Reason string
+	// NeedsCopy is true if the replica was not checked because it has halted or needs a snapshot. It gets none during a
+	// dispute, so it cannot decide one.
+	NeedsCopy bool
 	// Differences has the first records in which a replica differs from the majority or, in a dispute, from the first
 	// replica that could be read.
 	Differences []Difference
@@ -73,6 +76,12 @@ func (h *Host) Compare(ctx context.Context, group raft.GroupID, from []byte) (Co
 // marks replicas that differ from the majority, which starts their repair. It fails if no replica could be read, and the
 // caller should then try again.
 func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys statestore.KeyRange) (Comparison, error) {
+	return h.CompareTrusting(ctx, group, keys, 0)
+}
+
+// CompareTrusting is CompareRange, but the replica on the trusted node wins if no majority agrees. That replica must be
+// a voter without known damage, because it will have to replace the states of the others.
+func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys statestore.KeyRange, trusted raft.NodeID) (Comparison, error) {
 	r, ok := h.find(group)
 	switch {
 	case !ok:
@@ -80,21 +89,24 @@ func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys states
 	case h.opts.Peers == nil:
 		return Comparison{}, errNoPeers
 	}
-	c, _, err := r.compare(ctx, keys, checkpointWait)
+	c, _, err := r.compare(ctx, keys, checkpointWait, trusted)
 	return c, err
 }
 
-// compare is CompareRange. It also returns the reading behind each verdict. After a majority has agreed, it waits for the
+// compare is CompareTrusting. It also returns the reading behind each verdict. After a majority has agreed, it waits for the
 // other replicas no longer than grace.
-func (r *replica) compare(ctx context.Context, keys statestore.KeyRange, grace time.Duration) (Comparison, []*reading, error) {
+func (r *replica) compare(
+	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID,
+) (Comparison, []*reading, error) {
 	h, group := r.worker.h, r.key.Group
 	index, err := h.TakeCheckpoint(ctx, group, 0)
 	if err != nil {
 		return Comparison{}, nil, err
 	}
-	readings := r.newReadings(index)
+	readings := r.newReadings(index, trusted)
 	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: h.opts.Limits.CompareBytes, DigestOnly: true}
 	r.readAll(ctx, readings, req, grace)
+	readAroundDamage(ctx, readings, keys)
 	if ctx.Err() != nil {
 		return Comparison{}, nil, ctx.Err()
 	}
@@ -146,6 +158,23 @@ func (r *replica) readAll(ctx context.Context, readings []*reading, req transpor
 	}
 }
 
+// readAroundDamage compares what the damaged replicas can read, if there is no majority without them. Otherwise a
+// snapshot could replace their good records by wrong ones.
+func readAroundDamage(ctx context.Context, readings []*reading, keys statestore.KeyRange) {
+	reference, isMajority := referenceOf(readings)
+	if reference == nil || isMajority {
+		return
+	}
+	if reference.piece.Next != nil {
+		keys.Hi = reference.piece.Next
+	}
+	for _, a := range readings {
+		if a.err == nil && !a.complete() && a.contradicts(ctx, reference.source, keys) {
+			a.contradicted = reference
+		}
+	}
+}
+
 func (r *replica) isOwn(a *reading) bool { return a.id.Replica == r.key }
 
 func (c *Comparison) hasDifference() bool {
@@ -156,7 +185,11 @@ func (c *Comparison) hasDifference() bool {
 type reading struct {
 	*source
 	voter bool
-	piece transport.Piece
+	// trusted is true if an operator has chosen this replica to win disputes.
+	trusted bool
+	piece   transport.Piece
+	// contradicted is a complete reading from which this incomplete one is known to differ, or nil.
+	contradicted *reading
 }
 
 func (a *reading) complete() bool { return a.err == nil && a.piece.Status == transport.PieceRead }
@@ -165,8 +198,18 @@ func (a *reading) equals(b *reading) bool {
 	return a.complete() && b.complete() && a.piece.Digest == b.piece.Digest
 }
 
+// differsFrom reports whether a has other records than the complete reading b.
+func (a *reading) differsFrom(b *reading) bool {
+	return a.complete() && !a.equals(b) || a.contradicted != nil && a.contradicted == b
+}
+
+// winsDisputes reports whether the reading counts like that of a majority, if there is none.
+func (a *reading) winsDisputes() bool {
+	return a.trusted && a.voter && a.complete() && !a.piece.Damaged
+}
+
 // newReadings returns an empty reading for each member. Nobody waits for a member that needs a snapshot.
-func (r *replica) newReadings(index raft.Index) (readings []*reading) {
+func (r *replica) newReadings(index raft.Index, trusted raft.NodeID) (readings []*reading) {
 	r.worker.run(func() {
 		if r.phase == gone {
 			return
@@ -175,29 +218,31 @@ func (r *replica) newReadings(index raft.Index) (readings []*reading) {
 		for _, m := range membership.All() {
 			s := r.worker.h.newSource(r.key.Group, m, index)
 			if r.needsSnapshot(m) && r.worker.h.alive(m.Node) {
-				s.err = errLags
+				s.err = errBehindLog
 			}
-			readings = append(readings, &reading{source: s, voter: slices.Contains(membership.Voters, m)})
+			readings = append(readings, &reading{source: s, voter: slices.Contains(membership.Voters, m), trusted: m.Node == trusted})
 		}
 	})
 	return readings
 }
 
-// judge returns a verdict for each reading. reference is a reading of the majority, or else the first complete one. It
-// is nil if none is complete.
+// judge returns a verdict for each reading. reference is a reading of the majority, or else the trusted one, or else
+// the first complete one. It is nil if none is complete.
 func judge(readings []*reading) (verdicts []Verdict, reference *reading) {
 	reference, isMajority := referenceOf(readings)
-	disagree := slices.ContainsFunc(readings, func(a *reading) bool { return a.complete() && !a.equals(reference) })
+	disagree := slices.ContainsFunc(readings, func(a *reading) bool { return a.differsFrom(reference) })
+	decided := isMajority || disagree && reference.winsDisputes()
 	for _, a := range readings {
 		v := Verdict{Member: a.member}
 		switch {
 		case a.err != nil:
 			v.Reason = a.err.Error()
-		case !a.complete():
+			v.NeedsCopy = a.needsCopy()
+		case !a.complete() && !a.differsFrom(reference):
 			v.Finding = Unreadable
-		case isMajority && a.equals(reference):
+		case decided && a.equals(reference):
 			v.Finding = Equal
-		case isMajority:
+		case decided:
 			v.Finding = Different
 		case disagree:
 			v.Finding = Disputed
@@ -223,7 +268,7 @@ func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 		if equal > voters/2 {
 			return a, true
 		}
-		if reference == nil && a.complete() {
+		if reference == nil && a.complete() || a.winsDisputes() {
 			reference = a
 		}
 	}

@@ -115,9 +115,9 @@
 //
 // The replica first tries a patch (patch.go). It asks the leader for a checkpoint and stops applying there. It then
 // fetches each unreadable range from the views of the other replicas, piece by piece. They need not be whole: where one
-// cannot read on, the next continues. All pieces have the index of the replica's own state. If a piece is missing or
-// two replicas disagree about it, the range stays as it is. A halted replica can be patched only by others that have
-// the same index, because they have halted at the same entry or have applied nothing since.
+// cannot read on, the next continues. All pieces have the index of the replica's own state. A part that nobody can read
+// stays as it is, and so does a range about which two replicas disagree. A halted replica can be patched only by others
+// that have the same index, because they have halted at the same entry or have applied nothing since.
 //
 // If patches fail or the replica has halted, it accepts a snapshot from a whole leader.
 // From the first offer on, the follower applies nothing, so that a later
@@ -136,10 +136,11 @@
 //
 // [Host.Compare] takes a checkpoint, and asks each replica for the digest of a bounded range. A replica that differs
 // from a majority of the voters is marked, and halts until a snapshot has replaced its state. Without such a majority
-// nothing is marked.
+// nothing is marked, unless an operator chooses a replica with [Host.CompareTrusting].
 //
 // A replica whose applied record is unreadable starts halted, at the beginning of its log. It keeps and acknowledges
-// entries, but does not vote until a snapshot or an entry tells it the members.
+// entries. It also votes and campaigns, because each cut leaves a copy of the membership in the log. If that is
+// missing, it does neither until a snapshot or an entry tells it the members.
 //
 // # How much of the log is kept
 //

@@ -100,12 +100,8 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	case unreadable != nil && !statestore.IsDamage(unreadable):
 		return nil, unreadable
 	case unreadable != nil:
-		// The replica halts at the start of its log and keeps all entries, because it has acknowledged them. It
-		// does not vote until the log or a snapshot tells it the members.
-		applied, term, err = startOf(h.opts.Log.Reader(key))
-		if err != nil {
-			return nil, err
-		}
+		// The replica halts at the start of its log and keeps all entries, because it has acknowledged them.
+		applied, term, membership = startOf(stored, first)
 	case applied == 0:
 		membership = first
 	}
@@ -139,14 +135,17 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	return r, nil
 }
 
-// startOf returns the index and term of the entry before the first one of a log.
-func startOf(log raft.LogReader) (raft.Index, raft.Term, error) {
-	index := log.FirstIndex() - 1
-	if index == 0 {
-		return 0, 0, nil
+// startOf returns the index and term of the entry before the first one of a log, and the membership to begin with. That
+// has Epoch 0 if the log was cut without keeping one. The replica must then not vote, because it could elect a replica
+// that a recovery has excluded.
+func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, raft.Membership) {
+	switch {
+	case log.First == 1:
+		return 0, 0, first
+	case log.SnapshotMark != nil:
+		return log.First - 1, log.FirstTerm, log.SnapshotMark.Membership
 	}
-	term, err := log.Term(index)
-	return index, term, err
+	return log.First - 1, log.FirstTerm, raft.Membership{}
 }
 
 // record records a replica durably and returns its first membership. If the replica is already

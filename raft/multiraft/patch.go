@@ -82,7 +82,8 @@ type patchAttempts struct {
 }
 
 // Lost returns the unreadable ranges of this node's replica that no member could supply in the last attempt to repair
-// them, although all members have answered. The caller must not change the result.
+// them, although all members have answered. A member that has halted at another index may still be able to read them.
+// The caller must not change the result.
 func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
 	if r, ok := h.find(group); ok && r.state.Damaged() {
 		if lost := r.repair.lost.Load(); lost != nil {
@@ -130,7 +131,8 @@ func (r *replica) startPatch() {
 	}
 	r.repair.patch.running = true
 	membership := r.core.Membership()
-	attempt := func() error { return r.patch(h.patches.ctx, membership.All()) }
+	p := &patcher{r: r, members: membership.All(), patient: h.now().Sub(r.repair.since) < witnessPatience}
+	attempt := func() error { return r.patch(h.patches.ctx, p) }
 	if r.repair.patch.accepted {
 		r.repair.patch.accepted = false
 		attempt = func() error { return r.whilePaused(r.acceptDamage) }
@@ -149,7 +151,12 @@ func (r *replica) patchEnded(took time.Duration, err error) {
 	h := r.worker.h
 	p := &r.repair.patch
 	p.running = false
-	if err != nil && r.phase != gone {
+	switch {
+	case err == nil || r.phase == gone:
+	case errors.Is(err, errAwaitsWitness):
+		// This is no reason to accept a snapshot, which would lack the same witness.
+		p.notBefore = h.now().Add(witnessPause + patchRest*took)
+	default:
 		h.log.Warn("could not repair a replica with the records of others", "group", r.key.Group, "replica", r.key.Replica, "err", err)
 		pause := min(patchPause<<min(p.failures, 16), patchPauseMax)
 		p.notBefore = h.now().Add(pause + patchRest*took)
@@ -163,9 +170,9 @@ func (r *replica) patchEnded(took time.Duration, err error) {
 
 // patch stops applying at an index for which the other replicas have views, and replaces the unreadable ranges with
 // their records.
-func (r *replica) patch(ctx context.Context, members []raft.Member) error {
+func (r *replica) patch(ctx context.Context, p *patcher) error {
 	if r.apply.hasHalted() {
-		return r.patchHalted(ctx, members)
+		return r.patchHalted(ctx, p)
 	}
 	h := r.worker.h
 	r.apply.wantHold()
@@ -178,7 +185,7 @@ func (r *replica) patch(ctx context.Context, members []raft.Member) error {
 	if err != nil {
 		return fmt.Errorf("no checkpoint: %w", err)
 	}
-	return r.patchAt(ctx, index, members)
+	return p.patchAt(ctx, index)
 }
 
 // reachOwnCheckpoint asks the leader for a checkpoint, and waits until the applier has stopped there.
@@ -206,16 +213,17 @@ func (r *replica) reachOwnCheckpoint(ctx context.Context) (index raft.Index, err
 // patchHalted patches a replica that cannot reach a checkpoint. That works if others have halted at the same index,
 // because one entry needs the damaged records of them all. They may have failed in different batches, so each first
 // repeats its last batch entry by entry.
-func (r *replica) patchHalted(ctx context.Context, members []raft.Member) error {
+func (r *replica) patchHalted(ctx context.Context, p *patcher) error {
 	var index raft.Index
 	if err := r.whilePaused(func() (err error) { index, err = r.state.Index(); return err }); err != nil {
 		return err
 	}
-	err := r.patchAt(ctx, index, members)
-	if err == nil {
+	err := p.patchAt(ctx, index)
+	improved := err == nil || p.replaced // The entry may not need the records that are still missing.
+	if improved {
 		r.keepView(index) // The others may still need it, and this replica may halt again before it can send a snapshot.
 	}
-	if ctx.Err() != nil || err != nil && r.apply.isStepping() {
+	if ctx.Err() != nil || !improved && r.apply.isStepping() {
 		return err
 	}
 	return errors.Join(err, r.whilePaused(func() error { return r.applyAgain(index) }))

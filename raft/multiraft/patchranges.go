@@ -2,11 +2,10 @@ package multiraft
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
-	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -14,115 +13,155 @@ import (
 )
 
 var (
-	errLost     = errors.New("no replica can read a part of the damaged range")
-	errDisputed = errors.New("the other replicas disagree about the damaged range")
+	errLost          = errors.New("no replica at the same index can read a part of the damaged range")
+	errAwaitsWitness = errors.New("waiting for a second replica to confirm the records")
 )
 
-// patchAt replaces each unreadable range that the other members can supply. The replica must stay at the given index.
-func (r *replica) patchAt(ctx context.Context, index raft.Index, members []raft.Member) (failed error) {
-	h := r.worker.h
-	var sources []*source
-	for _, m := range members {
+// gapError says that no source has supplied a part of a range.
+type gapError struct {
+	keys statestore.KeyRange
+	// cause is errLost, or the failure of a source that may have these records.
+	cause error
+}
+
+func (e *gapError) Error() string { return e.cause.Error() }
+
+// patcher is one attempt to replace the unreadable ranges of a replica.
+type patcher struct {
+	r       *replica
+	members []raft.Member
+	// patient is true until the replica has been damaged for witnessPatience.
+	patient bool
+	// own is the replica's own view, and sources are those of the other members.
+	own     *source
+	sources []*source
+	// lost has the gaps whose cause is errLost.
+	lost []statestore.KeyRange
+	// replaced is true once any range has been replaced.
+	replaced bool
+}
+
+// patchAt replaces all unreadable records that the other members can supply. The replica must stay at the given index.
+func (p *patcher) patchAt(ctx context.Context, index raft.Index) (failed error) {
+	r, h := p.r, p.r.worker.h
+	p.own = h.newSource(r.key.Group, raft.Member{Replica: r.key.Replica, Node: h.opts.Self}, index)
+	for _, m := range p.members {
 		s := h.newSource(r.key.Group, m, index)
 		defer func() { _ = s.release(ctx, false) }()
 		if m.Replica != r.key.Replica {
-			sources = append(sources, s)
+			p.sources = append(p.sources, s)
 		}
 	}
-	var lost []statestore.KeyRange
 	for _, keys := range r.state.Unreadable() {
-		err := r.patchRange(ctx, keys, sources)
-		if errors.Is(err, errLost) {
-			lost = append(lost, keys)
-		}
-		if failed == nil {
-			failed = err
-		}
+		failed = cmp.Or(failed, p.patchAroundGaps(ctx, keys))
 	}
-	r.repair.lost.Store(&lost)
+	r.repair.lost.Store(&p.lost)
 	return failed
 }
 
+// patchAroundGaps replaces the parts of a range that some source can read. The part before a gap is fetched twice,
+// because a statestore.Patch needs its bounds in advance.
+func (p *patcher) patchAroundGaps(ctx context.Context, keys statestore.KeyRange) (failed error) {
+	for {
+		var gap *gapError
+		if err := p.patchRange(ctx, keys); !errors.As(err, &gap) {
+			return cmp.Or(err, failed)
+		}
+		failed = gap
+		p.noteGap(gap)
+		if !bytes.Equal(gap.keys.Lo, keys.Lo) {
+			if err := p.patchRange(ctx, statestore.KeyRange{Lo: keys.Lo, Hi: gap.keys.Lo}); err != nil {
+				return err
+			}
+		}
+		if bytes.Equal(gap.keys.Hi, keys.Hi) {
+			return failed
+		}
+		keys.Lo = gap.keys.Hi
+	}
+}
+
+func (p *patcher) noteGap(gap *gapError) {
+	switch last := len(p.lost) - 1; {
+	case !errors.Is(gap.cause, errLost):
+	case last >= 0 && bytes.Equal(p.lost[last].Hi, gap.keys.Lo):
+		p.lost[last].Hi = gap.keys.Hi
+	default:
+		p.lost = append(p.lost, gap.keys)
+	}
+}
+
 // patchRange collects a range piece by piece, and replaces it in one step. If a piece is missing, nothing changes.
-func (r *replica) patchRange(ctx context.Context, keys statestore.KeyRange, sources []*source) error {
-	patch := r.state.NewPatch(keys)
+func (p *patcher) patchRange(ctx context.Context, keys statestore.KeyRange) error {
+	patch := p.r.state.NewPatch(keys)
 	defer patch.Abort() // It does nothing after Finish.
 	for {
-		piece, err := r.nextPiece(ctx, keys, sources)
+		piece, err := p.nextPiece(ctx, keys)
 		switch {
-		case err != nil:
-			return err
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case r.apply.isClosed():
+		case p.r.apply.isClosed():
 			return ErrStopped
+		case err != nil:
+			return err
 		}
 		for _, record := range piece.Records {
 			if err := patch.Add(record.Key, record.Value); err != nil {
 				return err
 			}
 		}
-		if piece.Next == nil {
-			return r.whilePaused(patch.Finish)
+		if piece.Next == nil || bytes.Equal(piece.Next, keys.Hi) {
+			err := p.r.whilePaused(patch.Finish)
+			p.replaced = p.replaced || err == nil
+			return err
 		}
 		keys.Lo = piece.Next
 	}
 }
 
-// nextPiece returns the beginning of a range from the first source that can read any of it.
-func (r *replica) nextPiece(ctx context.Context, keys statestore.KeyRange, sources []*source) (transport.Piece, error) {
-	failed := errLost
-	for i, s := range sources {
+// nextPiece returns the beginning of a range from the first source that can read any of it, or else a *gapError.
+func (p *patcher) nextPiece(ctx context.Context, keys statestore.KeyRange) (transport.Piece, error) {
+	gap := &gapError{keys: keys, cause: errLost}
+	for _, s := range p.sources {
 		piece, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
 		switch {
 		case errors.Is(err, errHalted):
 		case err != nil:
-			failed = fmt.Errorf("replica on node %d: %w", s.member.Node, err)
+			gap.cause = fmt.Errorf("replica on node %d: %w", s.member.Node, err)
 		case piece.Status == transport.PieceRead || len(piece.Records) > 0:
-			return piece, r.confirmPiece(ctx, keys, piece, slices.Concat(sources[:i], sources[i+1:]))
+			return piece, p.confirmPiece(ctx, keys, piece, s)
+		case splits(piece.Resume, gap.keys):
+			gap.keys.Hi = piece.Resume
 		}
 	}
-	return transport.Piece{}, failed
+	return transport.Piece{}, gap
 }
 
-// confirmPiece fails if another source has other records for the same keys. Otherwise a wrong record could get a majority.
-func (r *replica) confirmPiece(ctx context.Context, keys statestore.KeyRange, piece transport.Piece, others []*source) error {
-	if piece.Next != nil {
-		keys.Hi = piece.Next
-	}
-	confirmed := false
-	for _, s := range others {
-		complete, err := s.confirm(ctx, keys, piece.Records)
+// confirmPiece fails if another replica has other records for the same keys. Otherwise a wrong record could get a
+// majority. It also fails while it is worth waiting for an absent replica. That is not the case if the supplier is
+// damaged too, because the two could halt at different entries meanwhile.
+func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, piece transport.Piece, supplier *source) error {
+	var confirmed, absent bool
+	for _, s := range p.sources {
+		if s == supplier {
+			continue
+		}
+		complete, err := s.confirm(ctx, keys, piece)
 		if err != nil {
 			return err
 		}
 		confirmed = confirmed || complete
+		absent = absent || s.isAbsent()
 	}
-	if !confirmed {
-		r.worker.h.stats.unconfirmedCopies.Add(1)
+	switch {
+	case confirmed:
+		return nil
+	case absent && p.patient && !piece.Damaged:
+		return errAwaitsWitness
 	}
+	if _, err := p.own.confirm(ctx, keys, piece); err != nil {
+		return err
+	}
+	p.r.worker.h.stats.unconfirmedCopies.Add(1)
 	return nil
-}
-
-// confirm returns errDisputed if the source has other records in a part of the range that it can read. It passes damage
-// in growing steps, because a failed read is slow. complete is true if the source has read everything.
-func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, records []transport.Record) (complete bool, err error) {
-	for skip := 1; ; skip *= 2 {
-		got, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
-		if err != nil {
-			return false, nil
-		}
-		n := len(records)
-		if got.Status == transport.PieceUnreadable {
-			n, _ = slices.BinarySearchFunc(records, got.Next, func(r transport.Record, key []byte) int { return bytes.Compare(r.Key, key) })
-		}
-		if got.Digest != digestOf(records[:n]) {
-			return false, errDisputed
-		}
-		if n+skip >= len(records) {
-			return skip == 1 && got.Status == transport.PieceRead, nil
-		}
-		records = records[n+skip:]
-		keys.Lo = records[0].Key
-	}
 }

@@ -24,6 +24,7 @@ const (
 var (
 	errNodeDown     = errors.New("its node is down")
 	errLags         = errors.New("it has not caught up with the log")
+	errBehindLog    = errors.New("it waits for a full copy")
 	errHalted       = errors.New("it waits for a repair")
 	errGarbledPiece = errors.New("its records do not match their digest")
 )
@@ -48,6 +49,14 @@ func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
 	}
 	return h.opts.Peers(node)
 }
+
+// needsCopy reports whether the replica will reach no checkpoint until it has got the state of another one.
+func (s *source) needsCopy() bool {
+	return errors.Is(s.err, errHalted) || errors.Is(s.err, errBehindLog)
+}
+
+// isAbsent reports whether a read has failed, but the replica may answer at a later checkpoint.
+func (s *source) isAbsent() bool { return s.err != nil && !s.needsCopy() }
 
 // read returns a piece with the status PieceRead or PieceUnreadable. It waits until the replica has reached the checkpoint.
 func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece transport.Piece, err error) {

@@ -239,15 +239,34 @@ func (r *replica) logUse(size int64, durable raft.Index) logUse {
 
 // cut deletes parts of the logs. The workers do it between steps of their cores.
 func (t *trimmer) cut(cuts []cut) {
+	memberships := make([]raft.Membership, len(cuts))
+	for i, c := range cuts {
+		_, _, memberships[i], _ = t.h.opts.States.Replica(c.key).Applied() // After an error, the log keeps none.
+	}
 	for _, w := range t.h.workers {
 		w.run(func() {
-			for _, c := range cuts {
+			for i, c := range cuts {
 				if r := w.groups[c.key.Group]; r != nil && r.key == c.key {
-					t.h.opts.Log.Compact(c.key, c.through)
+					t.compact(c, memberships[i])
 					t.h.stats.logCuts.Add(1)
 				}
 			}
 		})
+	}
+}
+
+// membershipKeeper is implemented by both stores of package logstore.
+type membershipKeeper interface {
+	CompactKeeping(raft.ReplicaKey, raft.Index, raft.Membership)
+}
+
+// compact cuts a log, and leaves a copy of the applied membership there. A replica needs it to take part in elections if
+// its applied record becomes unreadable. If the copy is newer than the cut, the log still has its entry.
+func (t *trimmer) compact(c cut, applied raft.Membership) {
+	if log, ok := t.h.opts.Log.(membershipKeeper); ok {
+		log.CompactKeeping(c.key, c.through, applied)
+	} else {
+		t.h.opts.Log.Compact(c.key, c.through)
 	}
 }
 

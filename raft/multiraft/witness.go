@@ -22,6 +22,11 @@ const (
 	witnessLifeFactor = 10
 	// witnessTries is how often a step must fail before the leader does without it.
 	witnessTries = 3
+	// witnessPatience is how long a snapshot or a patch waits for a witness that is down or slow. It outlasts a restart.
+	// It is not longer, because the group depends on a single whole replica meanwhile.
+	witnessPatience = 30 * time.Second
+	// witnessPause is the pause between the attempts of a patch during that time.
+	witnessPause = 500 * time.Millisecond
 	// witnessGrace is how long a step waits for slow replicas after a majority has agreed.
 	witnessGrace = 50 * time.Millisecond
 	// disputePause is the pause before a disputed range is compared again.
@@ -40,12 +45,22 @@ type witnessed struct {
 	own Finding
 	// failures counts the consecutive attempts in which no witness could be read.
 	failures int
+	// waitingSince is when a witness was first absent.
+	waitingSince time.Time
 	// unconfirmed is true if a part of the state had no witness.
 	unconfirmed bool
 }
 
 // blocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
 func (w witnessed) blocked() bool { return w.own != Equal && w.own != NotChecked }
+
+// keepsWaiting notes that a witness is absent, and returns false after witnessPatience.
+func (w *witnessed) keepsWaiting() bool {
+	if w.waitingSince.IsZero() {
+		w.waitingSince = w.used
+	}
+	return w.used.Sub(w.waitingSince) < witnessPatience
+}
 
 // giveUp ends the comparison. If no other replica can be read, the leader's state is the best that there is.
 func (w *witnessed) giveUp() {
@@ -62,22 +77,23 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 	defer h.sends.noteComparing(s)()
 	for ctx.Err() == nil {
 		var w witnessed
-		var wanted, hasWitness bool
+		var wanted, hasWitness, mayCommit bool
 		r.worker.run(func() {
 			w, wanted = r.witnessFor(s.to)
 			hasWitness = wanted && r.hasWitness()
+			mayCommit = wanted && r.mayCommitWithout(s.to)
 		})
 		switch {
 		case !wanted:
 			return false
 		case w.done && !w.unconfirmed:
 			return true
-		case w.done || !hasWitness:
+		case w.done || !hasWitness || !mayCommit:
 			h.stats.unconfirmedCopies.Add(1)
 			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", s.to.Replica)
 			return true
 		}
-		advanced := r.witnessStep(ctx, &w, s.repairs)
+		advanced := r.witnessStep(ctx, &w, s)
 		w.took += h.now().Sub(w.used)
 		w.used = h.now()
 		r.worker.run(func() { r.repair.witnessed[s.to.Replica] = w })
@@ -89,8 +105,8 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 }
 
 // witnessStep compares the next range, and returns false if that has to be repeated later.
-func (r *replica) witnessStep(ctx context.Context, w *witnessed, repairs bool) (advanced bool) {
-	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: w.next}, witnessGrace)
+func (r *replica) witnessStep(ctx context.Context, w *witnessed, s send) (advanced bool) {
+	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: w.next}, witnessGrace, 0)
 	w.own = NotChecked
 	var confirmed, metDamage bool
 	if i := slices.IndexFunc(readings, r.isOwn); i >= 0 {
@@ -100,12 +116,15 @@ func (r *replica) witnessStep(ctx context.Context, w *witnessed, repairs bool) (
 		metDamage = own.complete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
 	}
 	// The group may be unable to commit a checkpoint until this follower has its snapshot.
-	urgent := !repairs && errors.Is(err, errLags)
+	urgent := !s.repairs && errors.Is(err, errLags) && slices.Contains(*r.voters.Load(), s.to.Node)
+	absent := err != nil || slices.ContainsFunc(readings, func(a *reading) bool { return a.voter && a.isAbsent() })
 	switch {
 	case w.blocked():
 		return false
 	case confirmed:
 		w.failures = 0
+	case absent && !urgent && w.keepsWaiting():
+		return false
 	case w.failures < witnessTries-1 && !urgent:
 		w.failures++
 		return false
@@ -120,12 +139,31 @@ func (r *replica) witnessStep(ctx context.Context, w *witnessed, repairs bool) (
 	return true
 }
 
-// hasWitness reports whether another replica may reach a checkpoint. Only the worker may call it.
+// hasWitness reports whether another replica may reach a checkpoint. A voter counts even if its node is down. Only the
+// worker may call it.
 func (r *replica) hasWitness() bool {
-	return slices.ContainsFunc(r.core.Status().Progress, func(p raft.ProgressStatus) bool {
+	core := r.core.Status()
+	return slices.ContainsFunc(core.Progress, func(p raft.ProgressStatus) bool {
 		applies := p.State != raft.Snapshot && p.Damage != raft.Halted
-		return applies && p.Member.Replica != r.key.Replica && r.worker.h.alive(p.Member.Node)
+		expected := core.Membership.IsVoter(p.Member.Replica) || r.worker.h.alive(p.Member.Node)
+		return applies && expected && p.Member.Replica != r.key.Replica
 	})
+}
+
+// mayCommitWithout returns false if the group has no quorum while this voter waits for its snapshot. Only the worker may
+// call it.
+func (r *replica) mayCommitWithout(to raft.Member) bool {
+	if !r.needsSnapshot(to) {
+		return true
+	}
+	silent := func(m raft.Member) bool { return r.needsSnapshot(m) || !r.worker.h.alive(m.Node) }
+	membership := r.core.Membership()
+	for _, voters := range [][]raft.Member{membership.Voters, membership.Outgoing} {
+		if acking := slices.DeleteFunc(slices.Clone(voters), silent); len(acking) <= len(voters)/2 && slices.Contains(voters, to) {
+			return false
+		}
+	}
+	return true
 }
 
 // witnessFor returns the state of the comparison for a follower, and whether that follower still wants a snapshot.

@@ -34,7 +34,7 @@ func newComparedWorld(t *testing.T, tune ...func(*Options)) *comparedWorld {
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprintf("%d=v", i))
 	}
-	w.run(15 * time.Second)
+	w.idle(15 * time.Second)
 	return w
 }
 
@@ -186,7 +186,7 @@ func TestASlowReplicaIsNotChecked(t *testing.T) {
 	w.nodes[3].noSync = false
 	views := &w.nodes[3].host.views
 	w.until("it has reached the checkpoint", func() bool { return len(views.kept) == 1 })
-	w.run(viewIdleMax)
+	w.idle(viewIdleMax)
 	w.until("its view has expired", func() bool { return len(views.kept) == 0 })
 }
 
@@ -210,7 +210,7 @@ func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
 	w.falsify(1, "k9", []byte("w"))
 	w.falsify(3, "k0", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
-	w.run(time.Minute)
+	w.idle(time.Minute)
 	w.wantValues("k9", "w", "v", "v")
 	if len(w.reports) < 2 || len(w.reports) > 4 {
 		t.Errorf("got %d reports, want the difference and a few of the dispute", len(w.reports))

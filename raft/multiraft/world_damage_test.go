@@ -17,7 +17,7 @@ func newDamageWorld(t *testing.T, tune func(*Options)) *world {
 	w.halts = true
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "#a")
-	w.run(15 * time.Second)
+	w.idle(15 * time.Second)
 	return w
 }
 
@@ -85,9 +85,9 @@ func TestARepairThatDoesNotFitRests(t *testing.T) {
 		}
 	}
 	offer(statestore.ErrNoRoom)
-	w.run(time.Minute)
+	w.idle(time.Minute)
 	offer(ErrSnapshotRefused)
-	w.run(repairRest)
+	w.idle(repairRest)
 	offer(statestore.ErrNoRoom)
 }
 

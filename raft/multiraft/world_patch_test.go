@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -79,7 +80,7 @@ func TestAPatchDoesNotSpreadAWrongRecord(t *testing.T) {
 	w := newComparedWorld(t)
 	w.falsify(1, "k2", []byte("w"))
 	w.damage("k2", 3)
-	w.run(time.Minute)
+	w.idle(time.Minute)
 	w.wantValues("k2", "w", "v", "v")
 	if len(w.reports) == 0 {
 		t.Error("the dispute was not reported")
@@ -100,6 +101,25 @@ func TestAHaltedReplicaIsRepairedAfterTheOthers(t *testing.T) {
 
 func TestReplicasThatHaltAtOneEntryRepairEachOther(t *testing.T) {
 	w := newComparedWorld(t)
+	w.haltAtOneEntry()
+	w.untilWhole()
+}
+
+func TestALostRecordDoesNotKeepReplicasHalted(t *testing.T) {
+	w := newComparedWorld(t)
+	w.damage("k2", 1, 2, 3)
+	w.idle(5 * time.Second)
+	if leader := w.leader(2); leader != 1 {
+		if err := w.nodes[leader].host.Transfer(2, 1); err != nil {
+			t.Fatal(err)
+		}
+		w.run(time.Second)
+	}
+	w.haltAtOneEntry()
+}
+
+// haltAtOneEntry proposes an entry that meets other damage on each replica, and waits until all have applied it.
+func (w *world) haltAtOneEntry() {
 	keys := []string{"#a", "#b", "#c"}
 	w.mustPropose(2, "#b")
 	w.mustPropose(2, "#c")
@@ -122,7 +142,6 @@ func TestReplicasThatHaltAtOneEntryRepairEachOther(t *testing.T) {
 		}
 	}
 	w.run(time.Second)
-	w.untilWhole()
 	w.same(2, 18)
 	for _, key := range append(keys, "#d") {
 		w.wantValues(key, "xx", "xx", "xx")
@@ -178,12 +197,65 @@ func TestAnIdleReplicaSuppliesOneThatHasHaltedAtItsIndex(t *testing.T) {
 	}
 }
 
-func TestALaggingReplicaDelaysAPatchOnlyBriefly(t *testing.T) {
+func TestAPatchWaitsForAWitnessOnlyForAWhile(t *testing.T) {
+	w := newComparedWorld(t)
+	w.crash(2)
+	w.damageRange(3, "k1", "k2")
+	w.idle(witnessPatience + 2*time.Second)
+	if len(w.repairs) != 1 || w.repairs[0].Snapshot || w.repairs[0].Took < witnessPatience {
+		t.Errorf("repairs: %+v", w.repairs)
+	}
+}
+
+func TestDamagedReplicasDoNotWaitForALaggingWitness(t *testing.T) {
 	w := newComparedWorld(t)
 	w.nodes[2].noSync = true
+	w.damageRange(1, "k5", "k6")
 	w.damageRange(3, "k1", "k2")
 	w.run(2 * time.Second)
-	if w.stateOf(3).Damaged() {
-		t.Error("the replica is still damaged")
+	if len(w.repairs) == 0 {
+		t.Error("both replicas are still damaged")
+	}
+}
+
+func TestRecordsBesideLostOnesArePatched(t *testing.T) {
+	w := newComparedWorld(t)
+	for _, id := range w.order {
+		w.damageRange(id, "k3", "k4")
+		w.damageRange(id, "k6", "k7")
+	}
+	w.damageRange(2, "k4", "k5")
+	w.damageRange(3, "k1", "k9")
+	w.run(5 * time.Second)
+	for _, id := range w.order {
+		for i := range 10 {
+			key := fmt.Sprint("k", i)
+			if got := w.nodes[id].states.HasDamageAt(replicaOn(id), []byte(key)); got != (i == 3 || i == 6) {
+				t.Errorf("%s is unreadable on node %d: %v", key, id, got)
+			}
+			w.wantValues(key, "v", "v", "v")
+		}
+		if lost := w.nodes[id].host.Lost(2); len(lost) != 2 {
+			t.Errorf("node %d has lost %q", id, lost)
+		}
+	}
+}
+
+func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
+	w := newComparedWorld(t)
+	w.mustPropose(2, "#b")
+	w.same(2, 12)
+	for i, key := range []string{"k1", "#a", "#b"} {
+		id := w.order[i]
+		w.nodes[id].states.Damage(replicaOn(id), []byte(key), []byte(key+"\x00"))
+	}
+	w.mustPropose(2, "#a")
+	w.mustPropose(2, "#b")
+	w.idle(2 * witnessPatience)
+	w.wantValues("#a", "xx", "x", "xx")
+	w.wantValues("#b", "xx", "x", "x")
+	w.wantValues("k1", "v", "v", "v")
+	if len(w.repairs) > 0 || len(w.nodes[1].host.Lost(2)) != 1 {
+		t.Errorf("repairs: %+v, lost: %q", w.repairs, w.nodes[1].host.Lost(2))
 	}
 }

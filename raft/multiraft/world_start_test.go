@@ -7,44 +7,95 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// crashWithoutRecord stops node 3, and makes the applied record of its replica unreadable.
-func (w *world) crashWithoutRecord() raft.ReplicaKey {
-	key := raft.ReplicaKey{Group: 2, Replica: 3}
-	w.nodes[3].states.Flush()
-	w.run(5 * time.Second)
-	w.crash(3)
-	w.nodes[3].states.DamageApplied(key)
-	return key
+// crashWithoutRecord stops nodes, and makes the applied records of their replicas unreadable.
+func (w *world) crashWithoutRecord(ids ...raft.NodeID) {
+	for _, id := range ids {
+		w.nodes[id].states.Flush()
+	}
+	w.idle(5 * time.Second)
+	for _, id := range ids {
+		w.crash(id)
+		w.nodes[id].states.DamageApplied(replicaOn(id))
+	}
 }
 
-func TestAReplicaStartsWithoutItsAppliedRecord(t *testing.T) {
+func TestOneAppliedRecordIsEnough(t *testing.T) {
 	for _, keep := range []int64{1, 1 << 20} {
-		w := newDamageWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = keep })
-		w.group(3, 1, 1, 2, 3)
-		w.mustPropose(3, "a")
-		w.mustPropose(2, "b")
-		last := w.statusOf(1).Last
-		w.crashWithoutRecord()
-		w.crash(1)
-		w.up(3)
-		w.mustPropose(3, "b")
-		w.run(10 * time.Second)
-		if s := w.statusOf(3); s.Damage != raft.Halted || s.Suspect || s.Last != last || s.Leader.Node != 0 || (s.Applied > 0) != (keep == 1) {
-			t.Fatalf("want a halted replica with the log through %d that elects nobody: %+v", last, s)
+		for _, lags := range []bool{false, true} {
+			w := newComparedWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = keep })
+			if lags {
+				w.crash(3) // Only a damaged replica can win the next election.
+			}
+			w.mustPropose(2, "#a")
+			w.crashWithoutRecord(1, 2)
+			w.up(1)
+			w.up(2)
+			if s := w.statusOf(2); s.Damage != raft.Halted || s.Suspect || (s.Applied > 0) != (keep == 1) {
+				t.Fatalf("want a halted replica at the start of its log: %+v", s)
+			}
+			if lags {
+				w.up(3)
+			}
+			w.untilWhole()
+			w.same(2, 12)
+			w.wantValues("#a", "xx", "xx", "xx")
 		}
-
-		w.up(1)
-		w.untilWhole()
-		w.crash(1)
-		w.mustPropose(2, "c")
-		w.up(1)
-		w.same(2, 3)
 	}
+}
+
+func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
+	w := newDamageWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = 1 })
+	w.crash(1)
+	w.crash(2)
+	if err := w.nodes[3].host.Recover(replicaOn(3), 1000, 10); err != nil {
+		t.Fatal(err)
+	}
+	w.idle(20 * time.Second)
+	w.propose(3, 2, "b") // The next sync makes the cut of the log durable.
+	w.crashWithoutRecord(3)
+	for _, id := range w.order {
+		w.up(id)
+	}
+	if log, err := w.nodes[3].store.Load(replicaOn(3)); err != nil || len(log.Memberships) > 0 {
+		t.Fatalf("want a log without the entry of the recovery: %+v, %v", log, err)
+	}
+	w.idle(10 * time.Second)
+	if s := w.statusOf(3); s.Membership.Floor != 10 || s.Leader.Node != 3 {
+		t.Errorf("the survivor has forgotten its recovery: %+v", s)
+	}
+}
+
+// Earlier releases keep no membership when they cut a log.
+func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
+	w := newDamageWorld(t, func(o *Options) {
+		o.Limits.FollowerKeepBytes = 1
+		o.Log = struct{ Log }{o.Log}
+	})
+	w.group(3, 1, 1, 2, 3)
+	w.mustPropose(3, "a")
+	w.mustPropose(2, "b")
+	last := w.statusOf(1).Last
+	w.crashWithoutRecord(3)
+	w.crash(1)
+	w.up(3)
+	w.mustPropose(3, "b")
+	w.idle(10 * time.Second)
+	if s := w.statusOf(3); s.Damage != raft.Halted || s.Suspect || s.Last != last || s.Leader.Node != 0 {
+		t.Fatalf("want a halted replica with the log through %d that elects nobody: %+v", last, s)
+	}
+
+	w.up(1)
+	w.untilWhole()
+	w.crash(1)
+	w.mustPropose(2, "c")
+	w.up(1)
+	w.same(2, 3)
 }
 
 func TestLeftoverStateWithoutItsAppliedRecordIsDeleted(t *testing.T) {
 	w := newDamageWorld(t, nil)
-	key, n := w.crashWithoutRecord(), w.nodes[3]
+	w.crashWithoutRecord(3)
+	key, n := replicaOn(3), w.nodes[3]
 	log, err := n.log.Open()
 	if err == nil {
 		err = log.Remove(key)

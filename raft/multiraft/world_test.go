@@ -306,6 +306,14 @@ func (w *world) run(d time.Duration) {
 	}
 }
 
+// idle is like run, but takes only one step in 10 ms. It is for long waits in which little happens.
+func (w *world) idle(d time.Duration) {
+	for end := w.now.Add(d); w.now.Before(end); {
+		w.now = w.now.Add(9 * time.Millisecond)
+		w.step()
+	}
+}
+
 // until runs until the condition holds, and fails after a minute of the
 // world's time.
 func (w *world) until(what string, ok func() bool) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 func keepNoLog(o *Options) { o.Limits.LogKeepBytes = 1 }
@@ -30,7 +31,7 @@ func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 		t.Errorf("got %d reports, want one of the dispute", len(w.reports))
 	}
 	w.mustPropose(2, "9=settled")
-	w.run(disputePause)
+	w.idle(disputePause)
 	w.wantValues("k9", "settled", "settled", "settled")
 }
 
@@ -66,5 +67,102 @@ func TestALearnerIsQueuedWhileItsLeaderCompares(t *testing.T) {
 	r.voters.Store(&[]raft.NodeID{1, 2}) // Only learners are listed.
 	if got, want := leader.Snapshots(), []SnapshotProgress{{For: replicaOn(3), Queued: true}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// haltOn makes a follower halt at a write.
+func (w *world) haltOn(id raft.NodeID) {
+	w.nodes[id].states.Damage(replicaOn(id), []byte("#a"), []byte("#b"))
+	w.mustPropose(2, "#a")
+	w.until("the replica halts", func() bool { return w.statusOf(id).Damage == raft.Halted })
+}
+
+func TestARepairWaitsForAWitnessThatRestarts(t *testing.T) {
+	for name, harm := range map[string]func(*comparedWorld){
+		"patch":    func(w *comparedWorld) { w.damage("k9", 3) },
+		"snapshot": func(w *comparedWorld) { w.haltOn(3) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newComparedWorld(t)
+			w.falsify(1, "k9", []byte("w"))
+			w.crash(2)
+			harm(w)
+			w.idle(witnessPatience / 2)
+			w.up(2)
+			w.idle(2 * witnessPatience)
+			w.wantValues("k9", "w", "v", "v")
+		})
+	}
+}
+
+func TestASnapshotWaitsForAWitnessOnlyForAWhile(t *testing.T) {
+	w := newComparedWorld(t)
+	w.crash(2)
+	w.haltOn(3)
+	w.idle(witnessPatience + 5*time.Second)
+	w.wantValues("#a", "xx", "x", "xx")
+}
+
+// The receiver can tell that k25 does not exist, although the key is in its unreadable range.
+func TestAReceiverContradictsAnUnconfirmedCopy(t *testing.T) {
+	w := newComparedWorld(t)
+	w.falsify(1, "k25", []byte("w"))
+	w.crash(2)
+	w.damageRange(3, "k2", "k3")
+	w.idle(3 * witnessPatience)
+	w.wantValues("k25", "w", "", "")
+	if len(w.reports) == 0 {
+		t.Error("the dispute was not reported")
+	}
+}
+
+// trust compares the keys from k9 on, and lets a node win a dispute.
+func (w *world) trust(id raft.NodeID) []Verdict {
+	w.t.Helper()
+	c, err := w.nodes[w.leader(2)].host.CompareTrusting(w.t.Context(), 2, statestore.KeyRange{Lo: []byte("k9")}, id)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return c.Replicas
+}
+
+func TestAnOperatorDecidesADispute(t *testing.T) {
+	for trusted, want := range map[raft.NodeID]string{1: "w", 2: "v"} {
+		for _, halts := range []bool{false, true} {
+			w := newComparedWorld(t, keepNoLog)
+			w.falsify(1, "k9", []byte("w"))
+			if halts {
+				w.haltOn(3)
+			} else {
+				w.leaveBehind(3)
+				w.up(3)
+			}
+			w.idle(5 * time.Second)
+			if v := w.trust(3); v[0].Finding != Disputed || !v[2].NeedsCopy {
+				t.Fatalf("trusting a replica that cannot be read: %+v", v)
+			}
+			w.trust(trusted)
+			w.idle(disputePause + 5*time.Second)
+			w.wantValues("k9", want, want, want)
+			w.wantFindings(Equal, Equal, Equal)
+		}
+	}
+}
+
+func TestTrustDoesNotBeatAMajority(t *testing.T) {
+	w := newComparedWorld(t)
+	w.falsify(1, "k9", []byte("w"))
+	if v := w.trust(1); v[0].Finding != Different || v[1].Finding != Equal {
+		t.Errorf("got %+v", v)
+	}
+}
+
+func TestADamagedReplicaWinsNoDispute(t *testing.T) {
+	w := newComparedWorld(t)
+	w.crash(3)
+	w.falsify(1, "k9", []byte("w"))
+	w.damage("k1", 2)
+	if v := w.trust(2); v[0].Finding != Disputed {
+		t.Errorf("got %+v", v)
 	}
 }

@@ -34,7 +34,7 @@ type PieceRequest struct {
 	DigestOnly bool
 }
 
-// Piece is the beginning of a range. Replicas with equal states return equal pieces.
+// Piece is the beginning of a range. Replicas with equal, whole states return equal pieces.
 type Piece struct {
 	Status PieceStatus
 	// Next is where the following piece begins. With PieceRead, it is nil if the piece reaches the end of the range.
@@ -43,6 +43,11 @@ type Piece struct {
 	Digest  uint64
 	Bytes   int64
 	Records []Record
+	// Resume is a key after Next from which a read may succeed again. It is nil unless the status is PieceUnreadable and
+	// the replica knows where that damage ends.
+	Resume []byte
+	// Damaged is true if the replica knows of damage anywhere in its state.
+	Damaged bool
 }
 
 // Record is a key of a replica's state, with its value.

@@ -54,7 +54,10 @@ func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c Checkpoint, req P
 	if PieceStatus(read.Status) > PieceHalted {
 		return Piece{}, raft.ErrNewerVersion
 	}
-	piece := Piece{Status: PieceStatus(read.Status), Next: nilIfEmpty(read.Next), Digest: read.Digest, Bytes: read.Bytes}
+	piece := Piece{
+		Status: PieceStatus(read.Status), Next: nilIfEmpty(read.Next), Digest: read.Digest, Bytes: read.Bytes,
+		Resume: nilIfEmpty(read.Resume), Damaged: read.Damaged,
+	}
 	for _, r := range read.Records {
 		piece.Records = append(piece.Records, Record{Key: r.Key, Value: r.Value})
 	}
@@ -120,7 +123,10 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 		// A huge record counts as one chunk, so that a low rate does not make the caller time out.
 		return s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), int(min(piece.Bytes, SnapshotChunkBytesMax)))
 	})
-	read := &flotillav1.CheckpointPiece{Status: uint32(piece.Status), Next: piece.Next, Digest: piece.Digest, Bytes: piece.Bytes}
+	read := &flotillav1.CheckpointPiece{
+		Status: uint32(piece.Status), Next: piece.Next, Digest: piece.Digest, Bytes: piece.Bytes,
+		Resume: piece.Resume, Damaged: piece.Damaged,
+	}
 	for _, r := range piece.Records {
 		read.Records = append(read.Records, &flotillav1.CheckpointRecord{Key: r.Key, Value: r.Value})
 	}

@@ -22,7 +22,7 @@ func (r *recorder) TakeCheckpoint(_ context.Context, g raft.GroupID, holder raft
 
 func (r *recorder) ReadCheckpoint(_ context.Context, c Checkpoint, req PieceRequest) (Piece, error) {
 	record := Record{Key: fmt.Append(nil, c), Value: fmt.Appendf(nil, "%#v", req)}
-	return Piece{Status: PieceUnreadable, Next: req.Hi, Digest: 7, Bytes: 8, Records: []Record{record}}, nil
+	return Piece{Status: PieceUnreadable, Next: req.Hi, Digest: 7, Bytes: 8, Records: []Record{record}, Resume: req.Lo, Damaged: true}, nil
 }
 
 func (r *recorder) ReleaseCheckpoint(_ context.Context, c Checkpoint, different bool) error {

@@ -97,13 +97,13 @@ func blockMutants() []*mutant {
 			name:    "block-record-taken-for-empty",
 			breaks:  "a replica without a readable applied record halts",
 			changes: in("raft/multiraft/lifecycle.go", "cmp.Or(unreadable, ", "cmp.Or("),
-			killers: by("./raft/multiraft", "TestAReplicaStartsWithoutItsAppliedRecord"),
+			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
 		},
 		{
 			name:    "block-members-not-recalled",
 			breaks:  "a repair tells a replica the members that it has forgotten",
 			changes: in("raft/snapshot.go", "r.memberships.recall(s)", ""),
-			killers: by("./raft/multiraft", "TestAReplicaStartsWithoutItsAppliedRecord"),
+			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
 		},
 	}
 }

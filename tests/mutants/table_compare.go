@@ -49,7 +49,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "compare-current-state",
 			breaks:  "replicas are compared at one index",
-			changes: in("raft/multiraft/checkpoints.go", "return readPiece(ctx, kept.view, req)", "now, _ := r.state.View(); return readPiece(ctx, now, req)"),
+			changes: in("raft/multiraft/checkpoints.go", "return r.readPiece(ctx, kept.view, req)", "now, _ := r.state.View(); return r.readPiece(ctx, now, req)"),
 			killers: []killer{sim},
 		},
 		{
@@ -61,7 +61,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-confirmed-up-to-damage",
 			breaks:  "a replica also confirms the records after its own damage",
-			changes: in("raft/multiraft/patchranges.go", "n+skip >= len(records)", "skip > 0"),
+			changes: in("raft/multiraft/confirm.go", "!splits(skipped.Hi, keys)", "skip > 0"),
 			killers: by("./raft/multiraft", "TestAPartlyDamagedReplicaContradictsAPatch"),
 		},
 		{
@@ -73,13 +73,13 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-unconfirmed",
 			breaks:  "a patch takes no piece about which replicas disagree",
-			changes: in("raft/multiraft/patchranges.go", "got.Digest != digestOf(records[:n])", "false"),
+			changes: in("raft/multiraft/confirm.go", "got.Digest != digestOf(records[:n])", "false"),
 			killers: append(by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"), sim),
 		},
 		{
 			name:    "patch-ends-early",
 			breaks:  "a piece that damage has ended is not the end of its range",
-			changes: in("raft/multiraft/patchranges.go", "piece.Next == nil {", "piece.Next == nil || piece.Status == transport.PieceUnreadable {"),
+			changes: in("raft/multiraft/patchranges.go", "bytes.Equal(piece.Next, keys.Hi)", "piece.Status == transport.PieceUnreadable"),
 			killers: append(by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"), sim),
 		},
 		{
@@ -93,6 +93,72 @@ func compareMutants() []*mutant {
 			breaks:  "a halted replica advances to the entry that fails",
 			changes: in("raft/multiraft/applyqueue.go", " || e.Index <= q.stepThrough", ""),
 			killers: by("./raft/multiraft", "TestReplicasThatHaltAtOneEntryRepairEachOther"),
+		},
+		{
+			name:    "gap-ends-patch",
+			breaks:  "a patch continues after records that no replica can read",
+			changes: in("raft/multiraft/patchranges.go", "case splits(piece.Resume, gap.keys):", "case false:"),
+			killers: by("./raft/multiraft", "TestRecordsBesideLostOnesArePatched"),
+		},
+		{
+			name:    "gap-undoes-patch",
+			breaks:  "a patch keeps the records before a gap",
+			changes: in("raft/multiraft/patchranges.go", "!bytes.Equal(gap.keys.Lo, keys.Lo)", "false"),
+			killers: by("./raft/multiraft", "TestRecordsBesideLostOnesArePatched"),
+		},
+		{
+			name:    "gap-is-emptied",
+			breaks:  "a patch does not delete records that only halted replicas have",
+			changes: in("raft/multiraft/patchranges.go", "return transport.Piece{}, gap", "return transport.Piece{}, nil"),
+			killers: by("./raft/multiraft", "TestReplicasThatHaltApartKeepTheirRecords"),
+		},
+		{
+			name:    "cut-forgets-members",
+			breaks:  "a log keeps the membership when it is cut",
+			changes: in("raft/multiraft/trimmer.go", "c.through, applied)", "c.through, raft.Membership{})"),
+			killers: by("./raft/multiraft", "TestOneAppliedRecordIsEnough"),
+		},
+		{
+			name:    "recordless-forgets-recovery",
+			breaks:  "a replica without its applied record remembers a recovery",
+			changes: in("raft/multiraft/lifecycle.go", "log.SnapshotMark.Membership", "first"),
+			killers: by("./raft/multiraft", "TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas"),
+		},
+		{
+			name:    "patch-impatient",
+			breaks:  "a patch waits for an absent witness",
+			changes: in("raft/multiraft/patchranges.go", "absent && p.patient", "absent && false"),
+			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
+		},
+		{
+			name:    "snapshot-impatient",
+			breaks:  "a snapshot waits for an absent witness",
+			changes: in("raft/multiraft/witness.go", "!urgent && w.keepsWaiting()", "false"),
+			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
+		},
+		{
+			name:    "patch-ignores-receiver",
+			breaks:  "an unconfirmed patch must agree with what its receiver can read",
+			changes: in("raft/multiraft/patchranges.go", "p.own.confirm(", "supplier.confirm("),
+			killers: by("./raft/multiraft", "TestAReceiverContradictsAnUnconfirmedCopy"),
+		},
+		{
+			name:    "snapshot-ignores-receiver",
+			breaks:  "an unconfirmed snapshot must agree with what damaged replicas can read",
+			changes: in("raft/multiraft/compare.go", "a.contradicted = reference", "a.contradicted = nil"),
+			killers: by("./raft/multiraft", "TestAReceiverContradictsAnUnconfirmedCopy"),
+		},
+		{
+			name:    "trust-picks-first",
+			breaks:  "the trusted replica wins a dispute",
+			changes: in("raft/multiraft/compare.go", " || a.winsDisputes()", ""),
+			killers: by("./raft/multiraft", "TestAnOperatorDecidesADispute"),
+		},
+		{
+			name:    "trust-damaged",
+			breaks:  "a damaged replica wins no dispute",
+			changes: in("raft/multiraft/compare.go", " && !a.piece.Damaged", ""),
+			killers: by("./raft/multiraft", "TestADamagedReplicaWinsNoDispute"),
 		},
 	}
 }

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -71,6 +72,9 @@ func (p peerCheckpoints) ReadCheckpoint(
 ) (piece transport.Piece, err error) {
 	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
 		piece, err = host.ReadCheckpoint(ctx, c, req)
+		if w := p.n.w; slices.ContainsFunc(piece.Records, func(r transport.Record) bool { return w.wrong.is(c.Replica.Group, r.Key) }) {
+			w.wrong.offered(w.find(p.to), c.Replica, p.n, true)
+		}
 		return err
 	})
 	if err == nil && len(piece.Records) > 0 {

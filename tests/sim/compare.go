@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // comparisons says how far the replicas of each group have been compared.
@@ -20,6 +21,8 @@ type comparison struct {
 	running bool
 	// last is true for the pass that ends the run. It repeats each step until all replicas are equal.
 	last, done bool
+	// trusted is the node that the operator has chosen to win a dispute, or 0.
+	trusted raft.NodeID
 }
 
 func (all comparisons) of(g raft.GroupID) *comparison {
@@ -56,7 +59,7 @@ func (n *node) compare(g raft.GroupID) {
 	w.begin(func() {
 		defer func() { pass.running = false }()
 		for (caller{n, life}).sleep(context.Background(), 0) == nil {
-			c, err := life.host.Compare(context.Background(), g, pass.next)
+			c, err := life.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.next}, pass.trusted)
 			w.note("compare", n.place, uint64(g), uint64(c.Index), func() string { return fmt.Sprint(c.Replicas, err) })
 			equal := err == nil && !slices.ContainsFunc(c.Replicas, unequal)
 			if err != nil || pass.last && !equal {

@@ -78,11 +78,13 @@
 //
 // With ONLY=unreadable, ranges of keys become unreadable at one replica of a group or at all of them, but each record
 // keeps a good copy (unreadable.go). In some runs one replica also has a wrong record (wrong.go). Nodes crash during
-// repairs. All replicas must end whole, with three exceptions that the result counts (repairs.go):
+// repairs, and start without applied records.
+//
+// All replicas must end whole, with three exceptions that the result counts (repairs.go):
 //
 //	StuckApart       The good copies are at replicas that have stopped at different indexes.
-//	StuckInDispute   Replicas disagree, and the one that could decide has halted or is behind the log.
-//	WrongCopied      The wrong record was copied after a host had reported a copy without a witness.
+//	StuckInDispute   Replicas disagree without a majority, and the operator has no whole, right one to trust.
+//	WrongCopied      The wrong record was copied while no voter could be a witness, or the copy could not wait for one.
 //
 // A run with a stuck group ends early. No replica may have lost a record, and all answers so far must be right.
 //

@@ -407,11 +407,14 @@ func (m watchedMachine) Restored(r *statestore.Replica) error {
 		return err
 	}
 	applied, _, _, err := r.Applied()
+	if err != nil {
+		return err
+	}
 	m.n.w.levels.has(m.n, r.ID().Group, applied)
 	if v := m.n.w.raft.group(r.ID().Group).log(r.ID().Replica); m.n.w.options.Unreadable {
 		v.applied = applied // A halted replica repeats the batch that has failed.
 	}
-	return err
+	return nil
 }
 
 // SetDamage implements multiraft.DamageObserver.

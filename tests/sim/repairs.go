@@ -91,7 +91,8 @@ func (w *world) endIfStuck() {
 	w.done = true
 }
 
-// stuckCounter returns the counter for the reason why some group is beyond repair, or nil if none is.
+// stuckCounter returns the counter for the reason why some group is beyond repair, or nil if none is. It decides the
+// disputes that an operator can decide.
 func (w *world) stuckCounter() *int {
 	all := w.replicas()
 	for _, leader := range all {
@@ -108,7 +109,7 @@ func (w *world) stuckCounter() *int {
 		case len(g.voters) < len(leader.Membership.Voters):
 		case g.isApart():
 			return &w.counts.StuckApart
-		case g.isDisputed():
+		case g.isDisputed() && !g.decide():
 			return &w.counts.StuckInDispute
 		}
 	}
@@ -123,10 +124,32 @@ type stuckGroup struct {
 
 // stop returns the first entry that a replica cannot apply without a repair or a snapshot, or 0 if it follows the log.
 func (g stuckGroup) stop(r replica) raft.Index {
-	if r.Damage == raft.Halted || r.Commit+1 < g.leader.n.store.Reader(g.leader.Key).FirstIndex() {
+	if r.Damage == raft.Halted || g.isBehind(r) {
 		return r.Applied + 1
 	}
 	return 0
+}
+
+// isBehind reports whether the leader's log may no longer have the entries that a replica needs.
+func (g stuckGroup) isBehind(r replica) bool {
+	return r.Commit+1 < g.leader.n.store.Reader(g.leader.Key).FirstIndex()
+}
+
+// decide lets a whole replica without the wrong record win the dispute. It returns false if there is none.
+func (g stuckGroup) decide() bool {
+	w := g.leader.n.w
+	for _, r := range g.voters {
+		if g.stop(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isAt(r.n, r.Key) {
+			continue
+		}
+		if pass := w.comparisons.of(r.Key.Group); pass.trusted == 0 {
+			pass.trusted = r.n.id
+			w.counts.Decided++
+		}
+		g.leader.n.compare(r.Key.Group)
+		return true
+	}
+	return false
 }
 
 // isApart reports whether no voter can send a snapshot, and the good copies that each one needs are at other indexes.
@@ -135,7 +158,7 @@ func (g stuckGroup) isApart() bool {
 		hasSource := func(o replica) bool { return g.stop(o) == g.stop(r) && !o.state().Different() }
 		canPatch := func(keys statestore.KeyRange) bool { return g.canRead(keys, hasSource) }
 		follows := g.stop(r) == 0
-		patches := follows || r.Damage == raft.Halted && !r.state().Different()
+		patches := follows || r.Damage == raft.Halted && !r.state().Different() && !r.isRecordless()
 		if follows && r.Damage == raft.Whole || patches && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
 			return false
 		}
@@ -159,8 +182,9 @@ func (g stuckGroup) isDisputed() bool {
 	}
 	votes := make(map[bool]int)
 	for _, r := range g.voters {
-		if g.stop(r) == 0 && r.canRead(string(x.key)) {
-			votes[x.isAt(r.n, r.Key)]++
+		// The model can tell that a key does not exist, even in a damaged range.
+		if has := x.isAt(r.n, r.Key); g.stop(r) == 0 && (!has || r.canRead(string(x.key))) {
+			votes[has]++
 		}
 	}
 	return len(votes) == 2 && max(votes[true], votes[false]) <= len(g.voters)/2

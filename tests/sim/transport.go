@@ -154,6 +154,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	}
 	there := o.process
 	w.note("snapshot", n.place, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", o.place) })
+	w.wrong.offered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, o, false)
 	passes := func() bool {
 		if !w.wait(w.upTo(2 * w.profile.delay)) {
 			return false

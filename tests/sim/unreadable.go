@@ -68,7 +68,12 @@ func (r replica) keys() (keys []string) {
 	return keys
 }
 
-func (r replica) canRead(key string) bool { return !r.n.states.HasDamageAt(r.Key, []byte(key)) }
+// canRead is false for all keys of a replica that does not know its applied index.
+func (r replica) canRead(key string) bool {
+	return !r.n.states.HasDamageAt(r.Key, []byte(key)) && !r.isRecordless()
+}
+
+func (r replica) isRecordless() bool { return r.n.states.HasDamageAt(r.Key, nil) }
 
 // runningVoters returns those voters of a group that run and have a state, in random order. It returns none if the group
 // has no leader, has fewer than three voters or is changing them.
@@ -100,6 +105,12 @@ func (w *world) unreadableTurn() {
 	if len(voters) == 0 {
 		return
 	}
+	if good := voters[0]; !good.n.states.HasDamage(good.Key) && !w.wrong.isAt(good.n, good.Key) && w.chance(5) {
+		for _, r := range voters[1:] {
+			r.crashWithoutRecord()
+		}
+		return
+	}
 	first := voters[0].drawKeys()
 	if x := w.wrong; x != nil && x.replica.Group == g && w.chance(30) {
 		first = []string{string(x.key)}
@@ -120,6 +131,17 @@ func (w *world) unreadableTurn() {
 	if w.chance(50) {
 		voters[0].n.scrub()
 	}
+}
+
+// crashWithoutRecord crashes the node, and makes the applied record of the replica unreadable.
+func (r replica) crashWithoutRecord() {
+	n := r.n
+	n.w.note("recordless", n.place, uint64(r.Key.Group), 0, nil)
+	n.states.Flush()
+	n.crash()
+	n.states.DamageApplied(r.Key)
+	n.planRestart()
+	n.w.counts.Recordless++
 }
 
 // damage makes the range of some sorted keys unreadable, unless the other voters lack a good copy of a part of it.

@@ -73,6 +73,10 @@ type Counts struct {
 	RepairCrashes int
 	// These count the planted wrong records, the verdicts against them, and those that were copied without a witness.
 	Wrong, Outvoted, WrongCopied int
+	// Decided counts the disputes that the operator has decided.
+	Decided int
+	// Recordless counts the replicas whose applied record became unreadable.
+	Recordless int
 	// These count the runs that have ended with a group beyond repair; see repairs.go.
 	StuckApart, StuckInDispute int
 }
@@ -133,6 +137,8 @@ func (c *Counts) Add(o Counts) {
 	c.Wrong += o.Wrong
 	c.Outvoted += o.Outvoted
 	c.WrongCopied += o.WrongCopied
+	c.Decided += o.Decided
+	c.Recordless += o.Recordless
 	c.StuckApart += o.StuckApart
 	c.StuckInDispute += o.StuckInDispute
 }

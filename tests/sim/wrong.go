@@ -18,6 +18,10 @@ type wrongRecord struct {
 	key     []byte
 	// unconfirmed is the number of unconfirmed copies that the hosts had made when the record was planted.
 	unconfirmed uint64
+	// excused is true if it was offered to a replica that was allowed to take it without a witness.
+	excused bool
+	// planted is the time at which the record appeared.
+	planted time.Duration
 	// spread is true if it was copied while no second replica could be read. It may then win.
 	spread bool
 }
@@ -44,7 +48,7 @@ func (w *world) plantWrongRecord() {
 	}
 	r.n.states.Flush()
 	w.note("wrong", r.n.place, uint64(r.Key.Group), uint64(key[0]), nil)
-	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, unconfirmed: w.unconfirmedCopies()}
+	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, planted: w.now, unconfirmed: w.unconfirmedCopies()}
 	w.counts.Wrong++
 	if w.chance(50) {
 		w.profile.compareEvery = time.Hour // The record has time to meet snapshots and patches.
@@ -75,6 +79,33 @@ func (x *wrongRecord) isAt(n *node, key raft.ReplicaKey) bool {
 	return has
 }
 
+// witnessPatience is how long package multiraft lets a copy wait for an absent witness.
+const witnessPatience = 30 * time.Second
+
+// offered is called when a replica offers a snapshot or a piece of a patch to a node. It notes whether the copy may be
+// made without a witness.
+func (x *wrongRecord) offered(from *node, key raft.ReplicaKey, to *node, isPatch bool) {
+	if !x.isAt(from, key) || !from.up() || from.host == nil {
+		return
+	}
+	status, _ := from.host.Status(key.Group)
+	g := stuckGroup{leader: replica{from, status}}
+	witnesses := len(status.Membership.Voters)
+	needed := false
+	for _, r := range x.w.replicas() {
+		if r.Key.Group != key.Group || !status.Membership.IsVoter(r.Key.Replica) {
+			continue
+		}
+		if r.n == from || r.n == to || g.stop(r) != 0 || !r.canRead(string(x.key)) {
+			witnesses--
+		}
+		// Without its witnesses, the group may need this voter for a quorum.
+		needed = needed || r.n == to && !isPatch && g.isBehind(r)
+	}
+	urgent := needed || isPatch && from.isMarked(key.Group)
+	x.excused = x.excused || witnesses == 0 || urgent || x.w.now-x.planted >= witnessPatience
+}
+
 // check checks Good Copies.
 func (x *wrongRecord) check() {
 	if x == nil {
@@ -85,7 +116,7 @@ func (x *wrongRecord) check() {
 		for _, key := range n.log.Known() {
 			switch {
 			case x.spread || key == x.replica || !x.isAt(n, key):
-			case w.unconfirmedCopies() == x.unconfirmed:
+			case !x.excused || w.unconfirmedCopies() == x.unconfirmed:
 				w.fail("Good Copies", "node %d has got the wrong record of group %d", n.place, key.Group)
 			default:
 				x.spread = true

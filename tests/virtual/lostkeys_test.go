@@ -57,8 +57,7 @@ func portsOf(c *nodetest.Cluster) map[string]port {
 	}
 }
 
-// One group has some rows for each port. All replicas lose the same row, and each loses another one of its own.
-// The rows lie apart, because unreadable ranges that touch are repaired only as a whole.
+// One group has some rows for each port. All replicas lose the same row, and each loses another one of its own nearby.
 func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
@@ -66,7 +65,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
 		c := tampering{nodes, t}
 		c.Set("verify-every", "off")
-		const rows, lost = 14, 12
+		const rows, lost = 9, 5
 		for name, p := range portsOf(nodes) {
 			for row := range rows {
 				if err := p.put(t.Context(), fmt.Sprintf("%s%02d", name, row)); err != nil {
@@ -77,7 +76,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		c.Settle()
 		for node := range 3 {
 			for name := range portsOf(nodes) {
-				for _, row := range []int{3 + 3*node, lost} {
+				for _, row := range []int{lost + []int{-1, 1, -2}[node], lost} {
 					c.stopAndFlip(node, string(coldValue(fmt.Sprintf("%s%02d", name, row))[1000:1016]))
 				}
 			}
@@ -90,7 +89,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		}
 		var readers sync.WaitGroup
 		for name, p := range portsOf(nodes) {
-			for row := 0; row < rows; row += 3 {
+			for row := lost - 2; row <= lost+1; row++ {
 				readers.Go(func() {
 					key := fmt.Sprintf("%s%02d", name, row)
 					ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
@@ -105,7 +104,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		readers.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := c.Client().Append(ctx, "go12", []byte("more")); !errors.Is(err, client.ErrDamaged) {
+		if _, err := c.Client().Append(ctx, "go05", []byte("more")); !errors.Is(err, client.ErrDamaged) {
 			t.Errorf("a write to a lost key has returned %v", err)
 		}
 		c.put("go00", "new")

@@ -281,6 +281,8 @@ type CheckpointPiece struct {
 	Digest        uint64                 `protobuf:"varint,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	Bytes         int64                  `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Records       []*CheckpointRecord    `protobuf:"bytes,5,rep,name=records,proto3" json:"records,omitempty"`
+	Resume        []byte                 `protobuf:"bytes,6,opt,name=resume,proto3" json:"resume,omitempty"`
+	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -348,6 +350,20 @@ func (x *CheckpointPiece) GetRecords() []*CheckpointRecord {
 		return x.Records
 	}
 	return nil
+}
+
+func (x *CheckpointPiece) GetResume() []byte {
+	if x != nil {
+		return x.Resume
+	}
+	return nil
+}
+
+func (x *CheckpointPiece) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
 }
 
 type CheckpointRecord struct {
@@ -524,13 +540,15 @@ const file_flotilla_v1_checkpoints_proto_rawDesc = "" +
 	"\x02hi\x18\x04 \x01(\fR\x02hi\x12\x1b\n" +
 	"\tbytes_max\x18\x05 \x01(\x03R\bbytesMax\x12\x1f\n" +
 	"\vdigest_only\x18\x06 \x01(\bR\n" +
-	"digestOnly\"\xa4\x01\n" +
+	"digestOnly\"\xd6\x01\n" +
 	"\x0fCheckpointPiece\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\x04R\x06digest\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x127\n" +
-	"\arecords\x18\x05 \x03(\v2\x1d.flotilla.v1.CheckpointRecordR\arecords\":\n" +
+	"\arecords\x18\x05 \x03(\v2\x1d.flotilla.v1.CheckpointRecordR\arecords\x12\x16\n" +
+	"\x06resume\x18\x06 \x01(\fR\x06resume\x12\x18\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\":\n" +
 	"\x10CheckpointRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\xa4\x01\n" +

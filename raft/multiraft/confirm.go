@@ -1,0 +1,81 @@
+package multiraft
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+var errDisputed = errors.New("the replicas disagree about the damaged range")
+
+// confirm checks a piece that another replica has read from the beginning of keys. It returns errDisputed if the source
+// has other records in a part that it can read. It passes damage in growing steps, because a failed read is slow.
+// complete is true if the source has read everything.
+func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece transport.Piece) (complete bool, err error) {
+	if piece.Next != nil {
+		keys.Hi = piece.Next
+	}
+	records := piece.Records
+	for skip := 1; ; skip = min(2*skip, pieceBytes) {
+		got, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
+		if err != nil {
+			return false, nil
+		}
+		n := len(records)
+		if got.Status == transport.PieceUnreadable {
+			n = countBefore(records, got.Next)
+		}
+		if got.Digest != digestOf(records[:n]) {
+			return false, errDisputed
+		}
+		if got.Status == transport.PieceRead {
+			return skip == 1, nil
+		}
+		skipped := keys
+		if n+skip < len(records) {
+			skipped.Hi = records[n+skip].Key
+		}
+		if splits(got.Resume, skipped) {
+			skipped.Hi = got.Resume
+		}
+		if !splits(skipped.Hi, keys) {
+			return false, nil
+		}
+		keys.Lo = skipped.Hi
+		records = records[countBefore(records, keys.Lo):]
+	}
+}
+
+// contradicts reports whether the source can read a record in a range that differs from what other has.
+func (s *source) contradicts(ctx context.Context, other *source, keys statestore.KeyRange) bool {
+	for s.err == nil {
+		piece, err := other.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		if err != nil || piece.Status != transport.PieceRead {
+			break
+		}
+		if _, err := s.confirm(ctx, keys, piece); err != nil {
+			return true
+		}
+		if !splits(piece.Next, keys) {
+			break
+		}
+		keys.Lo = piece.Next
+	}
+	return false
+}
+
+// countBefore returns how many of some sorted records precede a key.
+func countBefore(records []transport.Record, key []byte) int {
+	n, _ := slices.BinarySearchFunc(records, key, func(r transport.Record, key []byte) int { return bytes.Compare(r.Key, key) })
+	return n
+}
+
+// splits reports whether a key lies strictly between the bounds of a range. A nil key does not.
+func splits(key []byte, keys statestore.KeyRange) bool {
+	return bytes.Compare(key, keys.Lo) > 0 && (keys.Hi == nil || bytes.Compare(key, keys.Hi) < 0)
+}
