@@ -51,15 +51,16 @@ func (n checker) CheckFiles(ctx context.Context, group raft.GroupID, progress fu
 	return result, nil
 }
 
-func (n checker) CompareRange(ctx context.Context, group raft.GroupID, from []byte) (*flotillav1.CompareRangeResponse, error) {
+func (n checker) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
 	host := n.host.Load()
 	if host == nil {
 		return nil, errors.New("this node has no replicas yet")
 	}
+	group, from := raft.GroupID(r.Group), r.From
 	if len(from) == 0 {
 		from = nil
 	}
-	c, err := host.Compare(ctx, group, from)
+	c, err := host.CompareTrusting(ctx, group, statestore.KeyRange{Lo: from}, raft.NodeID(r.TrustedNode))
 	if err != nil {
 		return nil, err
 	}
@@ -67,6 +68,7 @@ func (n checker) CompareRange(ctx context.Context, group raft.GroupID, from []by
 	for _, v := range c.Replicas {
 		answer.Verdicts = append(answer.Verdicts, &flotillav1.ReplicaVerdict{Group: uint64(group), NodeId: uint64(v.Member.Node),
 			Kind: verdictKind(v.Finding), Reason: strings.ToValidUTF8(v.Reason, "?")})
+		answer.NeedsCopy = answer.NeedsCopy || v.NeedsCopy
 	}
 	if slices.ContainsFunc(c.Replicas, isDisputed) {
 		answer.DisputedShards = n.shardsIn(group, disputedRanges(c))

@@ -97,7 +97,8 @@ func (n *Node) replicaRepaired(r multiraft.Repair) {
 // replicasDiffer is the host's callback when a comparison of a group that this node leads has found a difference. A
 // replica that was outvoted reports that itself.
 func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
-	dispute := finding{Kind: shardctrler.FindingDifferent, Group: group, Text: "its replicas differ, and no majority says which is right"}
+	dispute := finding{Kind: shardctrler.FindingDifferent, Group: group,
+		Text: fmt.Sprintf("its replicas differ, and no majority says which is right: run flotilla verify --group %d", group)}
 	if slices.ContainsFunc(c.Replicas, isDisputed) && !n.damage.findings.addUnlessRecent(dispute) {
 		return // Nothing is repaired, so the replicas themselves keep the evidence.
 	}

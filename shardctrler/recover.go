@@ -91,7 +91,7 @@ func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1
 			found.Moving = append(found.Moving, uint64(m.Shard))
 		}
 	}
-	if err := mayRecover(found.Replicas, command, silent); err != nil {
+	if err := mayRecover(found.Replicas, command, silent); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
 		return nil, command, err
 	}
 	chosen, err := chooseReplica(found.Replicas, command)
@@ -154,6 +154,18 @@ func isBeyondRepair(left []*flotillav1.LocalReplica) bool {
 		later := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
 		return l.GetDamaged() && alone && !slices.ContainsFunc(left, later)
 	})
+}
+
+// hasHalted reports whether a group cannot be repaired, and at most one of its voters still applies entries. Without that
+// one, the others can answer no client, although they are a majority.
+func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
+	var damaged []*flotillav1.DamagedReplica
+	for _, r := range reports {
+		damaged = append(damaged, r.GetChecks().GetDamaged()...)
+	}
+	voters := votersIfAllDamaged(m, group, damaged)
+	reason, _ := lossOf(voters)
+	return reason != "" && len(applying(voters)) <= 1
 }
 
 // chooseReplica returns the replica on the node that the operator has named, or else the one with the best log.

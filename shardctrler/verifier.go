@@ -24,7 +24,7 @@ type Checker interface {
 	// goroutine at a time.
 	CheckFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (*flotillav1.CheckProgress, error)
 	// CompareRange compares a bounded range of the replicas of a group that this node leads.
-	CompareRange(ctx context.Context, group raft.GroupID, from []byte) (*flotillav1.CompareRangeResponse, error)
+	CompareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error)
 	// Checks is called for each node report, so it must not wait for the disk.
 	Checks() *flotillav1.NodeChecks
 	// NoteLoss is called repeatedly at the leader of the config group, as long as a group cannot be repaired.
@@ -128,7 +128,7 @@ func (v verifier) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRe
 	if _, err := v.c.mapForChecks(); err != nil {
 		return nil, err
 	}
-	answer, err := v.c.options.Checker.CompareRange(ctx, raft.GroupID(r.Group), r.From)
+	answer, err := v.c.options.Checker.CompareRange(ctx, r)
 	if err == nil {
 		return answer, nil
 	}

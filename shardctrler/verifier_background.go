@@ -85,7 +85,7 @@ func (c *Controller) compareWhileLeading(ctx context.Context, at leading, starte
 
 func (c *Controller) compareScheduled(ctx context.Context, r *scheduledRange, done chan<- *scheduledRange) {
 	var err error
-	if r.result, err = c.compareRange(ctx, r.group, []byte(r.from)); err != nil {
+	if r.result, err = c.compareRange(ctx, &flotillav1.CompareRangeRequest{Group: uint64(r.group), From: []byte(r.from)}); err != nil {
 		c.logger.Debug("could not compare replicas", "group", r.group, "error", err)
 	}
 	select {

@@ -70,7 +70,8 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 	ctx, began := stream.Context(), time.Now()
 	result := new(flotillav1.CheckProgress)
 	for from := []byte(nil); ; {
-		step, err := v.c.comparePatiently(ctx, raft.GroupID(r.Group), from, result.Verdicts)
+		next := &flotillav1.CompareRangeRequest{Group: r.Group, From: from, TrustedNode: r.TrustedNode}
+		step, err := v.c.comparePatiently(ctx, next, result.Verdicts)
 		if err != nil {
 			if slices.ContainsFunc(result.Verdicts, isDamage) {
 				_ = stream.Send(result) // The caller learns of the damage so far, and then of the error.
@@ -94,12 +95,12 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 }
 
 // comparePatiently repeats a range while the group has no leader, or a replica that was equal so far is not checked.
-func (c *Controller) comparePatiently(ctx context.Context, group raft.GroupID, from []byte, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
+func (c *Controller) comparePatiently(ctx context.Context, r *flotillav1.CompareRangeRequest, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
 	worthWaiting := func(v *flotillav1.ReplicaVerdict) bool {
 		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && soFar.of(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
 	}
 	for end := (time.Time{}); ; sleep(ctx, rangePause) {
-		step, err := c.compareRange(ctx, group, from)
+		step, err := c.compareRange(ctx, r)
 		if end.IsZero() {
 			end = time.Now().Add(rangePatience)
 		}
@@ -111,13 +112,14 @@ func (c *Controller) comparePatiently(ctx context.Context, group raft.GroupID, f
 	}
 }
 
-// compareRange compares one range at the group's leader, and records a dispute that no absent replica could settle.
+// compareRange compares one range at the group's leader, and records a dispute that needs an operator.
 // The error has the code Aborted if another attempt may succeed.
-func (c *Controller) compareRange(ctx context.Context, group raft.GroupID, from []byte) (*flotillav1.CompareRangeResponse, error) {
+func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
 	m, err := c.mapForChecks()
 	if err != nil {
 		return nil, err
 	}
+	group := raft.GroupID(r.Group)
 	g, exists := m.Group(group)
 	if !exists {
 		return nil, status.Errorf(codes.NotFound, "there is no group %d", group)
@@ -127,19 +129,25 @@ func (c *Controller) compareRange(ctx context.Context, group raft.GroupID, from 
 	c.mu.Unlock()
 	why := "the group has no leader that answers"
 	for _, node := range g.LikelyLeaders(hint) {
-		step, err := c.compareRangeAt(ctx, node, &flotillav1.CompareRangeRequest{Group: uint64(group), From: from})
+		step, err := c.compareRangeAt(ctx, node, r)
 		if err != nil {
 			if status.Code(err) != codes.Unavailable {
 				why = status.Convert(err).Message()
 			}
 			continue
 		}
-		if all := verdicts(step.Verdicts); all.has(flotillav1.ReplicaVerdict_DISPUTED) && !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED) {
+		if needsOperator(step) {
 			c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Disputed: &flotillav1.Loss{Group: uint64(group), Shards: step.DisputedShards}})
 		}
 		return step, nil
 	}
 	return nil, status.Error(codes.Aborted, why)
+}
+
+// needsOperator reports whether a step has found a dispute that no absent replica could settle, or that holds up a copy.
+func needsOperator(step *flotillav1.CompareRangeResponse) bool {
+	all := verdicts(step.Verdicts)
+	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (step.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))
 }
 
 func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {

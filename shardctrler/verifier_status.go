@@ -100,17 +100,13 @@ func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*f
 		byGroup[raft.GroupID(d.Group)] = append(byGroup[raft.GroupID(d.Group)], d)
 	}
 	for id, replicas := range byGroup {
-		g, _ := m.Group(id)
-		g.Members = slices.DeleteFunc(slices.Clone(g.Members), func(member shardmap.Member) bool {
-			_, exists := m.Node(member.Node)
-			return !exists // A node that was removed cannot bring its copy back.
-		})
-		if reason, shards := lossOf(g, replicas); reason != "" {
-			all = append(all, &flotillav1.Loss{Group: uint64(id), Shards: shards, Reason: reason})
+		voters := votersIfAllDamaged(m, id, replicas)
+		if reason, shards := lossOf(voters); reason != "" {
+			all = append(all, &flotillav1.Loss{Group: uint64(id), Shards: shards, Reason: reason, LastNode: lastApplying(voters)})
 		}
 	}
 	for _, d := range disputes {
-		all = append(all, &flotillav1.Loss{Group: d.Group, Shards: d.Shards, Reason: "its replicas differ, and no majority of them agrees"})
+		all = append(all, &flotillav1.Loss{Group: d.Group, Shards: d.Shards, Disputed: true, Reason: "its replicas differ, and no majority of them agrees"})
 	}
 	for _, loss := range all {
 		if len(loss.Shards) > 0 {
@@ -126,21 +122,44 @@ func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*f
 	return all
 }
 
-// lossOf says why a group cannot be repaired, or returns "" if it may be. No shards means any of them. A voter that
-// has reported no damage may have a good copy, even if it is down.
-func lossOf(g shardmap.Group, damaged []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
-	var voters []*flotillav1.DamagedReplica
+// votersIfAllDamaged returns the voters of a group, or none if one of them has reported no damage. That one may have a
+// good copy, even if it is down.
+func votersIfAllDamaged(m *shardmap.Map, id raft.GroupID, damaged []*flotillav1.DamagedReplica) (voters []*flotillav1.DamagedReplica) {
+	g, _ := m.Group(id)
 	for _, member := range g.Members {
-		i := slices.IndexFunc(damaged, func(d *flotillav1.DamagedReplica) bool { return d.NodeId == uint64(member.Node) })
-		switch {
+		i := slices.IndexFunc(damaged, func(d *flotillav1.DamagedReplica) bool {
+			return d.Group == uint64(g.ID) && d.NodeId == uint64(member.Node)
+		})
+		switch _, exists := m.Node(member.Node); {
+		case !exists: // A node that was removed cannot bring its copy back.
 		case member.Learner:
 		case i < 0:
-			return "", nil
+			return nil
 		default:
 			voters = append(voters, damaged[i])
 		}
 	}
-	applies := slices.ContainsFunc(voters, func(d *flotillav1.DamagedReplica) bool { return !d.Halted })
+	return voters
+}
+
+// applying returns the replicas that have not halted.
+func applying(voters []*flotillav1.DamagedReplica) []*flotillav1.DamagedReplica {
+	return slices.DeleteFunc(slices.Clone(voters), (*flotillav1.DamagedReplica).GetHalted)
+}
+
+// lastApplying returns the node of the only voter that has not halted, or 0.
+func lastApplying(voters []*flotillav1.DamagedReplica) uint64 {
+	if left := applying(voters); len(left) == 1 {
+		return left[0].NodeId
+	}
+	return 0
+}
+
+// lossOf says why a group with these damaged voters cannot be repaired, or returns "" if it may be. No shards means any
+// of them.
+func lossOf(voters []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
+	left := applying(voters)
+	applies := len(left) > 0
 	switch {
 	case len(voters) == 0:
 		return "", nil
@@ -151,11 +170,14 @@ func lossOf(g shardmap.Group, damaged []*flotillav1.DamagedReplica) (reason stri
 	case !applies:
 		return "all its replicas are damaged and have stopped", nil
 	}
-	for _, d := range voters {
+	for _, d := range left {
 		if !d.Lost {
 			continue
 		}
 		reason = "none of its replicas can read some records"
+		if len(left) < len(voters) {
+			reason = "some records are unreadable, and the replicas that may have them have stopped at earlier writes"
+		}
 		if len(d.Shards) == 0 {
 			return reason, nil
 		}

@@ -37,7 +37,8 @@ the node gets new replicas like any other.
 
 A damaged replica is used only if you name its node with --from. The group then
 keeps its wrong values, and deletes the keys that it cannot read: restore them
-from a backup. This also works for a group whose only replica is damaged. If the
+from a backup. This also works for a group with a majority, if all its replicas
+are damaged beyond repair and at most one of them still applies writes. If the
 group's own records are unreadable, it stays damaged. Then stop the node, keep a
 copy of its data directory, and continue as if no replica were left.
 
@@ -227,6 +228,9 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 			fmt.Fprintf(&b, "- a part of the data on node %d is unreadable: a group that continues from there deletes the keys "+
 				"in that part. If other records are affected, it stays damaged; see flotilla group recover --help\n", l.GetNodeId())
 		}
+	}
+	if chosen.GetDamaged() && len(r.GetReplicas()) > 1 {
+		b.WriteString("- the other replicas are deleted, although they may have good copies: copy their data directories first\n")
 	}
 	if len(r.GetMoving()) > 0 {
 		fmt.Fprintf(&b, "- shards %s are moving to or from the group\n", idsText(r.GetMoving()))

@@ -30,7 +30,7 @@ const (
 
 func newVerifyCommand(g *globals) *cobra.Command {
 	var o verify.Options
-	var nodes, groups []string
+	var nodes, groups, trusted []string
 	command := &cobra.Command{
 		Use:   "verify",
 		Short: "Check the data for damage now, and wait for repairs",
@@ -41,10 +41,15 @@ for the repairs, and checks these replicas again.
 The exit code is 1 if damage was found, even if it was repaired, or if something
 could not be checked. Ctrl-C stops the checks, but not the repairs.
 
+If the replicas of a group differ and no majority agrees, nothing is repaired.
+With --trust, the replica on that node then replaces those that differ from it.
+This cannot be undone. A majority still wins against a trusted node.
+
 The same checks run slowly in the background: see the setting verify-every.`,
 		Example: `  flotilla verify
   flotilla verify --node n2
-  flotilla verify --group 3 -o json`,
+  flotilla verify --group 3 -o json
+  flotilla verify --group 3 --trust n2`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
@@ -56,6 +61,8 @@ The same checks run slowly in the background: see the setting verify-every.`,
 				return usagef("--node and --group cannot be repeated: run the command for each, or without them for everything")
 			case slices.Contains(nodes, ""):
 				return usagef("--node is empty: want the name or ID of a node")
+			case len(trusted) > 0 && (len(trusted) > 1 || trusted[0] == "" || len(groups) == 0 || len(nodes) > 0):
+				return usagef("--trust needs the name or ID of one node, --group, and no --node")
 			case len(groups) == 1:
 				id, err := strconv.ParseUint(groups[0], 10, 64)
 				if err != nil || id == 0 {
@@ -63,7 +70,7 @@ The same checks run slowly in the background: see the setting verify-every.`,
 				}
 				o.Group = id
 			}
-			result, err := runVerify(c.Context(), g, o, cmp.Or(nodes...), c.ErrOrStderr())
+			result, err := runVerify(c.Context(), g, o, cmp.Or(nodes...), cmp.Or(trusted...), c.ErrOrStderr())
 			switch {
 			case err != nil && c.Context().Err() != nil:
 				return errors.New("interrupted: flotilla status shows what was found so far")
@@ -78,6 +85,7 @@ The same checks run slowly in the background: see the setting verify-every.`,
 	}
 	command.Flags().StringArrayVar(&nodes, "node", nil, "check only the files and the groups of this `NODE`")
 	command.Flags().StringArrayVar(&groups, "group", nil, "check only the replicas of the group with this `ID`")
+	command.Flags().StringArrayVar(&trusted, "trust", nil, "let the replica on this `NODE` win if no majority of --group agrees")
 	command.Flags().DurationVar(&o.Wait, "wait", verify.DefaultWait, "wait up to this long for repairs")
 	command.Flags().IntVar(&o.Parallel, "parallel", verify.DefaultParallel, "check `N` nodes or groups at a time")
 	g.addOutputFlag(command)
@@ -85,7 +93,7 @@ The same checks run slowly in the background: see the setting verify-every.`,
 }
 
 // runVerify uses the servers in --server, and the other nodes if those fail meanwhile.
-func runVerify(ctx context.Context, g *globals, o verify.Options, node string, notes io.Writer) (*verify.Result, error) {
+func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust string, notes io.Writer) (*verify.Result, error) {
 	s, err := getStatus(ctx, g, false)
 	if err != nil {
 		return nil, err
@@ -96,6 +104,13 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node string, n
 			return nil, err
 		}
 		o.Node = n.Id
+	}
+	if trust != "" {
+		n, err := nodeOf(ctx, g, trust)
+		if err != nil {
+			return nil, err
+		}
+		o.Trust = n.Id
 	}
 	addrs, _ := g.servers() // getStatus has checked them.
 	for _, n := range s.Nodes[:min(len(s.Nodes), verifySpares)] {

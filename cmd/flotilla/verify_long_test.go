@@ -6,10 +6,12 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -28,19 +30,99 @@ func TestLongAdviceForHaltedReplicas(t *testing.T) {
 	})
 }
 
+// haltAt makes the replica on a node halt at a write to a key.
+func (c operated) haltAt(node int, key string) {
+	bitrot.Flip(c.t, c.Nodes[node].DataDir, rowValue(key))
+	_, err := c.Client().Append(c.t.Context(), key, []byte("+"))
+	c.succeed(err)
+}
+
+func (c operated) wantRow(key, suffix string) {
+	c.t.Helper()
+	if item, err := c.Client().Get(c.t.Context(), key); string(item.Value) != string(rowValue(key))+suffix {
+		c.t.Errorf("%s is wrong: %v", key, err)
+	}
+}
+
+// decideDispute follows the advice for a dispute, in which the last node is right.
+func (c operated) decideDispute(shards string) {
+	r := c.verifyJSON("", exitFailed)
+	if len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, "no majority") || r.TookMs > time.Minute.Milliseconds() {
+		c.t.Fatalf("%+v", r)
+	}
+	command := r.Lost[0].Commands[0]
+	c.expect("status --check", exitFailed, shards)
+	c.expect("status", exitOK, command)
+	flags := strings.NewReplacer("flotilla verify ", "", "NODE", c.Nodes[2].Name).Replace(command)
+	if r := c.verifyJSON(flags, exitFailed); !r.Whole {
+		c.t.Fatalf("%+v", r)
+	}
+	c.must("verify")
+	c.wantRow(victimKey, "")
+}
+
 func TestLongAdviceForADisputedRecord(t *testing.T) {
-	followAdvice(t, 3, "no majority", "Shard 0 is affected", func(c operated) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(3)
 		c.falsify(0)
 		c.falsify(1)
+		c.decideDispute("Shard 0 is affected")
+	})
+}
+
+func TestLongAdviceForADisputeBesideAHaltedReplica(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(3)
+		c.falsify(0)
+		c.restartAfter(1, func() {})
+		c.haltAt(1, "{row}2")
+		c.await("events", "run flotilla verify --group 2", true)
+		c.expect("verify --group 2 --trust "+c.Nodes[1].Name, exitFailed, "trust another node")
+		c.decideDispute("Shard 0 is affected")
+		c.wantRow("{row}2", "+")
 	})
 }
 
 func TestLongAdviceForTheConfigGroup(t *testing.T) {
-	followAdvice(t, 3, "no majority", "No shard is affected", func(c operated) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(3)
 		c.must("settings set balancing off")
 		c.Settle()
 		c.falsifyIn(0, raft.ConfigGroup, []byte("an operator changes"))
 		c.falsifyIn(1, raft.ConfigGroup, []byte("an operator changes"))
+		c.decideDispute("No shard is affected")
+	})
+}
+
+func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundWithRows(3)
+		c.must("settings set verify-every off")
+		c.restartAfter(0, func() {})
+		c.restartAfter(1, func() {})
+		// Node 1 is down and node 0 has halted when node 2 finds its damage. Node 1 halts before it reaches a checkpoint.
+		c.flipBit(2)
+		c.Stop(1)
+		bitrot.Flip(t, c.Nodes[1].DataDir, rowValue("{row}7"))
+		_, err := c.Client().Append(t.Context(), "{row}7", []byte("+"))
+		c.succeed(err)
+		c.haltAt(0, "{row}2")
+		c.Start(1)
+		c.await("status", "have stopped at earlier writes", true)
+		r := c.verifyJSON("", exitFailed)
+		command := fmt.Sprint("group recover 2 --from ", c.ID(2))
+		if len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Advice, command) {
+			t.Fatalf("%+v", r)
+		}
+		c.expect("group recover 2", exitFailed, "leads group 2")
+		c.must(command + " --accept-loss")
+		c.await("status", "cannot be repaired", false)
+		c.Settle()
+		c.must("verify")
+		c.wantRow("{row}2", "+")
+		c.wantRow("{row}7", "+")
+		c.wantRow("{row}4", "")
+		c.wantRow("{row}6", "")
 	})
 }
 

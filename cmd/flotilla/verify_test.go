@@ -96,7 +96,8 @@ func (c operated) verifyJSON(flags string, code int) (result verify.Result) {
 func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 	operate(t, func(t *testing.T, c operated) {
 		c.foundWithRows(3)
-		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2", "--node 1 --node 2", "--group 1 --group 2"} {
+		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2", "--node 1 --node 2", "--group 1 --group 2",
+			"--trust 1", "--group 2 --trust="} {
 			c.expect("verify "+flags, exitUsage, "--help")
 		}
 		c.expect("verify --group 9", exitFailed, "no group 9")

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -231,7 +232,7 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 				c.checkWhole()
 				return
 			}
-			if writes == 1 || len(result.Lost) != 1 {
+			if writes == 1 || len(result.Lost) != 1 || !strings.Contains(result.Lost[0].Reason, "have stopped") {
 				t.Errorf("flotilla verify prints %s", stdout)
 			}
 			for _, key := range keyInEachGroup(c.Cluster, "other") {

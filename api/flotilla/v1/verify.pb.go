@@ -132,8 +132,10 @@ func (x *CheckFilesRequest) GetGroup() uint64 {
 }
 
 type CompareGroupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// If replicas differ and no majority agrees, the one on this node wins. 0 means that none does.
+	TrustedNode   uint64 `protobuf:"varint,2,opt,name=trusted_node,json=trustedNode,proto3" json:"trusted_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -171,6 +173,13 @@ func (*CompareGroupRequest) Descriptor() ([]byte, []int) {
 func (x *CompareGroupRequest) GetGroup() uint64 {
 	if x != nil {
 		return x.Group
+	}
+	return 0
+}
+
+func (x *CompareGroupRequest) GetTrustedNode() uint64 {
+	if x != nil {
+		return x.TrustedNode
 	}
 	return 0
 }
@@ -380,6 +389,7 @@ type CompareRangeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	From          []byte                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	TrustedNode   uint64                 `protobuf:"varint,3,opt,name=trusted_node,json=trustedNode,proto3" json:"trusted_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -428,6 +438,13 @@ func (x *CompareRangeRequest) GetFrom() []byte {
 	return nil
 }
 
+func (x *CompareRangeRequest) GetTrustedNode() uint64 {
+	if x != nil {
+		return x.TrustedNode
+	}
+	return 0
+}
+
 type CompareRangeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The next range begins with this key. It is empty after the last range.
@@ -436,8 +453,10 @@ type CompareRangeResponse struct {
 	Verdicts []*ReplicaVerdict `protobuf:"bytes,3,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
 	// These shards have disputed records.
 	DisputedShards []uint64 `protobuf:"varint,4,rep,packed,name=disputed_shards,json=disputedShards,proto3" json:"disputed_shards,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If needs_copy is set, a replica waits for a full copy, which it does not get during a dispute.
+	NeedsCopy     bool `protobuf:"varint,5,opt,name=needs_copy,json=needsCopy,proto3" json:"needs_copy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CompareRangeResponse) Reset() {
@@ -496,6 +515,13 @@ func (x *CompareRangeResponse) GetDisputedShards() []uint64 {
 		return x.DisputedShards
 	}
 	return nil
+}
+
+func (x *CompareRangeResponse) GetNeedsCopy() bool {
+	if x != nil {
+		return x.NeedsCopy
+	}
+	return false
 }
 
 type RecordChecksRequest struct {
@@ -898,10 +924,14 @@ func (x *DamagedReplica) GetShards() []uint64 {
 
 // Loss is damage that the cluster cannot repair.
 type Loss struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Shards        []uint64               `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Group  uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Shards []uint64               `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// If disputed is set, nothing is missing, but an operator has to choose a replica.
+	Disputed bool `protobuf:"varint,4,opt,name=disputed,proto3" json:"disputed,omitempty"`
+	// This node has the only replica that still applies entries, if all others have halted. Otherwise it is 0.
+	LastNode      uint64 `protobuf:"varint,5,opt,name=last_node,json=lastNode,proto3" json:"last_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -955,6 +985,20 @@ func (x *Loss) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *Loss) GetDisputed() bool {
+	if x != nil {
+		return x.Disputed
+	}
+	return false
+}
+
+func (x *Loss) GetLastNode() uint64 {
+	if x != nil {
+		return x.LastNode
+	}
+	return 0
 }
 
 // Verification sums up the checks of a cluster. Times are in Unix milliseconds.
@@ -1159,9 +1203,10 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\x18flotilla/v1/verify.proto\x12\vflotilla.v1\"B\n" +
 	"\x11CheckFilesRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\x04R\x05group\"+\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\"N\n" +
 	"\x13CompareGroupRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\x04R\x05group\"\xb8\x01\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
+	"\ftrusted_node\x18\x02 \x01(\x04R\vtrustedNode\"\xb8\x01\n" +
 	"\rCheckProgress\x12\x1d\n" +
 	"\n" +
 	"bytes_done\x18\x01 \x01(\x03R\tbytesDone\x12\x1f\n" +
@@ -1184,15 +1229,18 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\vFileProblem\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05cause\x18\x02 \x01(\tR\x05cause\x12\x1a\n" +
-	"\brepaired\x18\x03 \x01(\bR\brepaired\"?\n" +
+	"\brepaired\x18\x03 \x01(\bR\brepaired\"b\n" +
 	"\x13CompareRangeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\fR\x04from\"\xa2\x01\n" +
+	"\x04from\x18\x02 \x01(\fR\x04from\x12!\n" +
+	"\ftrusted_node\x18\x03 \x01(\x04R\vtrustedNode\"\xc1\x01\n" +
 	"\x14CompareRangeResponse\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\fR\x04next\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x127\n" +
 	"\bverdicts\x18\x03 \x03(\v2\x1b.flotilla.v1.ReplicaVerdictR\bverdicts\x12'\n" +
-	"\x0fdisputed_shards\x18\x04 \x03(\x04R\x0edisputedShards\"\xc7\x01\n" +
+	"\x0fdisputed_shards\x18\x04 \x03(\x04R\x0edisputedShards\x12\x1d\n" +
+	"\n" +
+	"needs_copy\x18\x05 \x01(\bR\tneedsCopy\"\xc7\x01\n" +
 	"\x13RecordChecksRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
 	"\bfindings\x18\x02 \x03(\v2\x14.flotilla.v1.FindingR\bfindings\x126\n" +
@@ -1222,11 +1270,13 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\x06halted\x18\x03 \x01(\bR\x06halted\x12\x1c\n" +
 	"\tdifferent\x18\x04 \x01(\bR\tdifferent\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12\x16\n" +
-	"\x06shards\x18\x06 \x03(\x04R\x06shards\"L\n" +
+	"\x06shards\x18\x06 \x03(\x04R\x06shards\"\x85\x01\n" +
 	"\x04Loss\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xc4\x02\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x1a\n" +
+	"\bdisputed\x18\x04 \x01(\bR\bdisputed\x12\x1b\n" +
+	"\tlast_node\x18\x05 \x01(\x04R\blastNode\"\xc4\x02\n" +
 	"\fVerification\x12\x19\n" +
 	"\bevery_ms\x18\x01 \x01(\x03R\aeveryMs\x12\x1f\n" +
 	"\vverified_ms\x18\x02 \x01(\x03R\n" +

@@ -19,11 +19,12 @@ type Loss struct {
 	Reason string   `json:"reason"`
 	// Advice says what to do, and leads up to the commands.
 	Advice string `json:"advice"`
-	// Commands are the next steps. The operator replaces LOCATION and NEW_CLUSTER.
+	// Commands are the next steps. The operator replaces LOCATION, NEW_CLUSTER and NODE.
 	Commands []string `json:"commands"`
 }
 
-// Losses returns the damage that the cluster cannot repair. None of the commands changes the data of this cluster.
+// Losses returns the damage that the cluster cannot repair. Only the command for a dispute changes the data of this
+// cluster.
 func Losses(s *flotillav1.ClusterStatus) []Loss {
 	groups := s.GetGroups()
 	return Each(s.GetVerification().GetLosses(), func(w *flotillav1.Loss) Loss {
@@ -34,17 +35,24 @@ func Losses(s *flotillav1.ClusterStatus) []Loss {
 		if i := slices.IndexFunc(groups, func(g *flotillav1.GroupStatus) bool { return g.Id == w.Group }); i >= 0 {
 			group = groups[i]
 		}
+		survivor := w.LastNode
+		if len(group.GetReplicas()) == 1 {
+			survivor = group.Replicas[0].NodeId
+		}
 		applies := func(d *flotillav1.DamagedReplica) bool { return d.Group == w.Group && !d.Halted }
 		stopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, applies)
 		switch {
+		case w.Disputed:
+			loss.Advice = "Read the file `differences` in the data directory of its leader, and choose the node whose records are right"
+			loss.Commands = []string{fmt.Sprintf("flotilla verify --group %d --trust NODE", w.Group)}
 		case w.Group == uint64(raft.ConfigGroup) && stopped:
 			loss.Advice = "Stop all nodes, copy their data directories, and recover the config group with --use-damaged"
 			loss.Commands = []string{"flotilla config recover --help"}
 		case w.Group == uint64(raft.ConfigGroup):
 			loss.Commands[0] = "flotilla backup create LOCATION"
-		case len(group.GetReplicas()) == 1:
+		case survivor != 0:
 			loss.Advice = fmt.Sprintf("To continue without the unreadable keys, see `flotilla group recover %d --from %d`. "+
-				"Otherwise keep all data directories, start a new cluster, and restore a backup there", w.Group, group.Replicas[0].NodeId)
+				"Otherwise keep all data directories, start a new cluster, and restore a backup there", w.Group, survivor)
 		}
 		return loss
 	})

@@ -19,6 +19,8 @@ type target struct{ node, group uint64 }
 // check is one call, with the outcome of its latest attempt.
 type check struct {
 	target
+	// trusted is Options.Trust.
+	trusted uint64
 	// estimate is the number of bytes that the progress shows until the node knows better.
 	estimate int64
 	last     *flotillav1.CheckProgress
@@ -37,7 +39,7 @@ func (c *check) run(ctx context.Context, v flotillav1.VerifierClient, progress f
 	defer func(began time.Time) { c.took = time.Since(began) }(time.Now())
 	var stream grpc.ServerStreamingClient[flotillav1.CheckProgress]
 	if c.node == 0 {
-		stream, c.err = v.CompareGroup(ctx, &flotillav1.CompareGroupRequest{Group: c.group})
+		stream, c.err = v.CompareGroup(ctx, &flotillav1.CompareGroupRequest{Group: c.group, TrustedNode: c.trusted})
 	} else {
 		stream, c.err = v.CheckFiles(ctx, &flotillav1.CheckFilesRequest{NodeId: c.node, Group: c.group})
 	}

@@ -70,7 +70,7 @@ func (r *run) plan() {
 // checkOf returns the check of a target. A new one is due.
 func (r *run) checkOf(t target) *check {
 	if r.checks[t] == nil {
-		r.checks[t] = &check{target: t, due: true, err: errNotRun}
+		r.checks[t] = &check{target: t, trusted: r.Trust, due: true, err: errNotRun}
 	}
 	return r.checks[t]
 }

@@ -45,6 +45,8 @@ type Options struct {
 	Node uint64
 	// Group limits the checks to the replicas of this group and their files, unless it is 0.
 	Group uint64
+	// Trust is the node whose replica of Group wins if no majority agrees, or 0.
+	Trust uint64
 	// Wait bounds the total wait for repairs. If it is 0, Run does not wait.
 	Wait time.Duration
 	// Parallel is how many nodes or groups are checked at a time. If it is 0, DefaultParallel applies.
@@ -119,8 +121,20 @@ func (r *run) checkScope() error {
 		return fmt.Errorf("there is no group %d: see flotilla group list", r.Group)
 	case r.Group != 0 && !r.covers(r.Group):
 		return fmt.Errorf("node %d has no replica of group %d: see flotilla group list", r.Node, r.Group)
+	case r.Trust != 0 && !r.hasReplica(r.Trust, r.Group):
+		return fmt.Errorf("node %d has no replica of group %d: see flotilla group list", r.Trust, r.Group)
+	case r.Trust != 0 && r.damage[damageKey{target: target{r.Trust, r.Group}}] != nil:
+		return fmt.Errorf("the replica of group %d on node %d is damaged, so it cannot replace the others: trust another node", r.Group, r.Trust)
 	}
 	return nil
+}
+
+// isHopeless reports whether the replicas of a group wait in vain. The status still shows a dispute that Trust has decided.
+func (r *run) isHopeless(group uint64) bool {
+	decided := r.Trust != 0 && slices.ContainsFunc(slices.Collect(maps.Values(r.damage)), func(d *Damage) bool { return d.Kind == Different })
+	return slices.ContainsFunc(r.status.Verification.GetLosses(), func(l *flotillav1.Loss) bool {
+		return l.Group == group && (!l.Disputed || !decided)
+	})
 }
 
 func pauses() backoff.Backoff {
@@ -187,7 +201,7 @@ func (r *run) awaitRepairs(ctx context.Context) error {
 				continue
 			}
 			left++
-			if !slices.ContainsFunc(v.Losses, func(l *flotillav1.Loss) bool { return l.Group == d.Group }) {
+			if !r.isHopeless(d.Group) {
 				hopeless = 0
 			}
 		}
