@@ -40,7 +40,9 @@ func etcdCrowds() []crowd {
 			return list(m, conn, stayTime)
 		})},
 		{name: "connections", size: 1000, written: etcdKeyExists, member: put(event)},
-		watchersOfOneKey(event),
+		watchersOfOneKey("watchers", event),
+		watchersOfOneKey("events", make([]byte, 400e3)),
+		{name: "transactions", size: 150, prepare: fillList, written: etcdKeyExists, member: atEtcd(putAndListLate)},
 	}
 }
 
@@ -74,7 +76,8 @@ func atEtcd(f func(*member, *grpc.ClientConn) error) func(*member) error {
 
 // classify wraps the errors that say that the node has refused a call.
 func classify(err error) error {
-	if err != nil && (status.Code(err) == codes.ResourceExhausted || strings.Contains(err.Error(), admit.ErrBusy.Error())) {
+	if err != nil && (status.Code(err) == codes.ResourceExhausted || strings.Contains(err.Error(), admit.ErrBusy.Error()) ||
+		strings.HasSuffix(err.Error(), "the call had no effect")) {
 		return refusal{err}
 	}
 	return err
@@ -102,6 +105,15 @@ func list(m *member, conn *grpc.ClientConn, delay time.Duration) error {
 	return wantLength(len(r.Kvs), listKeys)
 }
 
+// putAndListLate is a write with a large reply, which the node cannot drop and read again.
+func putAndListLate(m *member, conn *grpc.ClientConn) error {
+	put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(m.key)}}
+	all := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("list/"), RangeEnd: []byte("list0")}}
+	m.gather()
+	q := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}, {Request: all}}}
+	return callAndReadLate(m, conn, pb.KV_Txn_FullMethodName, q, new(pb.TxnResponse), stayTime)
+}
+
 // callAndReadLate makes a unary call, and begins to read its response after a delay.
 func callAndReadLate(m *member, conn *grpc.ClientConn, method string, request, response any, delay time.Duration) error {
 	stream, err := conn.NewStream(m.ctx, &grpc.StreamDesc{}, method)
@@ -114,10 +126,10 @@ func callAndReadLate(m *member, conn *grpc.ClientConn, method string, request, r
 }
 
 // watchersOfOneKey is a crowd in which each connection has ten streams with a watch.
-func watchersOfOneKey(value []byte) crowd {
+func watchersOfOneKey(name string, value []byte) crowd {
 	key := []byte("watched")
 	create := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}}
-	return crowd{name: "watchers", size: 300,
+	return crowd{name: name, size: 300,
 		trigger: func(w *world) error { return errorOf(w.etcd.Put(w.ctx, &pb.PutRequest{Key: key, Value: value})) },
 		member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
 			var streams [10]pb.Watch_WatchClient

@@ -46,6 +46,12 @@ func etcdCrowdMutants() []*mutant {
 			killers: by("./internal/etcd/door", "TestARangeThatOutgrowsItsMemoryStartsOver"),
 		},
 		{
+			name:    "crowd-etcd-all-scout",
+			breaks:  "a crowd that lists one range learns its size once",
+			changes: in("internal/etcd/door/sizes.go", "} else if size.get() == 0 {", "} else if false {"),
+			killers: by("./internal/etcd/door", "TestOnlyOneOfACrowdReadsToLearnTheSize"),
+		},
+		{
 			name:    "crowd-etcd-write-free",
 			breaks:  "a write that returns large values waits for memory",
 			changes: in("internal/etcd/door/write.go", "if guess > tinyBytes &&", "if false &&"),

@@ -10,6 +10,7 @@
 //	leader.go    calls that must fail at once without a leader
 //	health.go    /health
 //	reply.go     the memory of replies to reads
+//	sizes.go     the sizes of ranges that were read lately
 //	write.go     the memory of replies to writes
 //	streams.go   the memory of streams
 //	kv.go        keys

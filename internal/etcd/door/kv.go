@@ -21,6 +21,7 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	}
 	memory := v.s.newReplyMemory(ctx)
 	defer memory.handOver()
+	memory.expected = v.s.sizes.find(ctx, a.Name, q)
 	var response *pb.RangeResponse
 	err = memory.join(func() (err error) {
 		response, err = a.Within(memory).Range(ctx, q, memory.keep)

@@ -59,6 +59,8 @@ type replyMemory struct {
 	// latest is the size of the latest answer.
 	latest  int
 	onTrial bool
+	// expected is the size of the range that is joined, or nil.
+	expected *rangeSize
 }
 
 // newReplyMemory returns the memory for the replies of a call. The caller must release it.
@@ -105,6 +107,7 @@ func (m *replyMemory) Accept(length int) bool {
 		m.server.trials.Add(-1)
 	}
 	m.latest = length
+	m.expected.suggest(m.guess(length))
 	return length <= tinyBytes || m.fits(m.kept+length)
 }
 
@@ -157,9 +160,17 @@ func (m *replyMemory) ensure(length int) error {
 
 // join runs build until it has had room for all its answers. build calls keep after each one.
 func (m *replyMemory) join(build func() error) error {
+	if expected := m.bounded(m.expected.get()); expected > tinyBytes {
+		if err := m.ensure(expected); err != nil {
+			return err
+		}
+	}
 	for {
 		m.joining = true
 		err := build()
+		if err == nil {
+			m.expected.set(withSlack(m.kept))
+		}
 		need := m.kept + m.latest
 		m.joining, m.kept, m.latest = false, 0, 0
 		if !errors.Is(err, errStartOver) {
@@ -192,6 +203,11 @@ func (m *replyMemory) guess(need int) int {
 		return withSlack(need)
 	}
 	return max(withSlack(need), min(4*need, m.limit(), m.server.options.Gate.Share(2)/m.copies))
+}
+
+// bounded limits a length that is known only from other calls, so that it cannot make this one too large.
+func (m *replyMemory) bounded(length int) int {
+	return min(length, m.server.options.Gate.Share(4)/m.copies)
 }
 
 // handOver lets the promise end when the call has encoded its next reply. It must not last while the client reads.

@@ -111,6 +111,27 @@ func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
 	})
 }
 
+func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
+	withPort(t, func(c *stuckCluster) {
+		runs := c.withLargeValues(1)
+		answer := c.others
+		c.others = func(op string, request []byte) (reply.Reply, bool) {
+			time.Sleep(scoutTime / 10)
+			return answer(op, request)
+		}
+		c.heap.Store(fullHeap)
+		for range 5 {
+			c.start(func() error { return c.get(admit.WithOwner(c.caller(idleGroup, "a"), c.gate.ByTag(1))) })
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(scoutTime / 2)
+		c.expectGate("at a full node", 5, 0)
+		if runs.Load() != 1 {
+			c.Errorf("%d pages were read", runs.Load())
+		}
+	})
+}
+
 func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 	withPort(t, func(c *stuckCluster) {
 		c.withLargeValues(4)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"hash/maphash"
 	"iter"
 	"log/slog"
 	"net"
@@ -93,6 +94,7 @@ type Server struct {
 	// trials counts the reads that may bring trialBytes.
 	trials atomic.Int64
 	spares spares
+	sizes  rangeSizes
 }
 
 // Limits of the port.
@@ -118,6 +120,7 @@ const (
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
 		replyLimit: replyLimit(o.Gate), roster: roster{seen: make(map[string]time.Time)}}
+	s.sizes.seed = maphash.MakeSeed()
 	s.roster.load(o.RosterFile)
 	s.census.turn = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())

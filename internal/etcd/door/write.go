@@ -1,6 +1,7 @@
 package door
 
 import (
+	"cmp"
 	"context"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -25,8 +26,9 @@ const (
 )
 
 const (
-	// rangeGuessBytes is the smallest guess for rangesOfValues.
-	rangeGuessBytes = 1 << 20
+	// rangeGuessBytes is the smallest guess for rangesOfValues, and firstGuessBytes the one before any reply.
+	rangeGuessBytes = 512 << 10
+	firstGuessBytes = 8 << 20
 	// guessDecay is the part of a guess that a smaller reply takes away.
 	guessDecay = 8
 )
@@ -71,12 +73,13 @@ func write[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q, va
 		return nil, err
 	}
 	lately := &a.tenant.replyBytes[values]
-	guess := int(lately.Load())
-	if values == rangesOfValues {
-		guess = max(guess, rangeGuessBytes)
-	}
 	memory := s.newReplyMemory(ctx)
 	defer memory.handOver()
+	guess := int(lately.Load())
+	if values == rangesOfValues {
+		guess = max(cmp.Or(guess, firstGuessBytes), rangeGuessBytes)
+	}
+	guess = memory.bounded(2 * guess) // The reply is also written to the log.
 	if guess > tinyBytes && !memory.fits(guess) {
 		// The new promise replaces that of the request.
 		if err := memory.wait(guess + sizeOf(q)*admit.RequestCopies/admit.ReplyCopies); err != nil {

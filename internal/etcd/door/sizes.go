@@ -1,0 +1,82 @@
+package door
+
+import (
+	"context"
+	"hash/maphash"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// Hundreds of clients often list the same range at once. If each of them read a page only to learn its size, the
+// leader would be too busy to serve any. So one finds it out, and the others wait for memory before they read.
+
+const (
+	rangeSizesMax = 1024
+	// scoutTime is how long a call waits for another one to learn the size of their range.
+	scoutTime = time.Second
+)
+
+// rangeSizes has the sizes of ranges that were read lately. A range replaces any other one in its slot.
+type rangeSizes struct {
+	seed  maphash.Seed
+	slots [rangeSizesMax]atomic.Pointer[rangeSize]
+}
+
+// rangeSize is the expected length of the reply for a range.
+type rangeSize struct {
+	hash  uint64
+	bytes atomic.Int64
+	// known is closed when bytes is first set.
+	known chan struct{}
+	first sync.Once
+}
+
+// find returns the size of a range, or nil if the request returns at most one key. The caller must set it.
+func (all *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest) *rangeSize {
+	if rangeReturns(q) != rangesOfValues {
+		return nil
+	}
+	hash := maphash.Comparable(all.seed, struct {
+		etcd         string
+		key, end     uint64
+		limit, since int64
+		keysOnly     bool
+	}{etcd, maphash.Bytes(all.seed, q.Key), maphash.Bytes(all.seed, q.RangeEnd), q.Limit, q.MinModRevision, q.KeysOnly})
+	slot := &all.slots[hash%rangeSizesMax]
+	size := slot.Load()
+	if size == nil || size.hash != hash {
+		size = &rangeSize{hash: hash, known: make(chan struct{})}
+		slot.Store(size)
+	} else if size.get() == 0 {
+		select {
+		case <-size.known:
+		case <-time.After(scoutTime):
+		case <-ctx.Done():
+		}
+	}
+	return size
+}
+
+func (s *rangeSize) get() int {
+	if s == nil {
+		return 0
+	}
+	return int(s.bytes.Load())
+}
+
+// suggest sets the size unless it is known.
+func (s *rangeSize) suggest(bytes int) {
+	if s.get() == 0 {
+		s.set(bytes)
+	}
+}
+
+func (s *rangeSize) set(bytes int) {
+	if s != nil {
+		s.bytes.Store(int64(bytes))
+		s.first.Do(func() { close(s.known) })
+	}
+}
