@@ -3,6 +3,7 @@ package shardkv
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
@@ -27,6 +28,7 @@ func TestProgramsWaitForMemory(t *testing.T) {
 	serveCrowded(t, func(t *testing.T, b *crowded) {
 		const elements = 2000
 		b.pushElements(elements)
+		synctest.Wait() // The write releases its memory after its answer.
 		other := admit.Claim{Gate: b.gate}
 		other.Grant(b.gate.Stats().Free)
 		ranged := b.submit(nil, askToRead("lrange", "0", "-1"))

@@ -301,3 +301,15 @@ func TestAnIdleGroupKeepsNothing(t *testing.T) {
 		t.Fatalf("%d bytes for one write", h.ring.size())
 	}
 }
+
+func TestALateHistoryUsesTheOverdraft(t *testing.T) {
+	var budget atomic.Int64
+	for _, want := range []int{historyBytesShort, 2 * historyBytesMin} {
+		h := &History{Budget: &budget, Overdraft: historyBytesShort}
+		for h.grow() {
+		}
+		if h.ring.size() != want {
+			t.Errorf("the history has %d bytes, want %d", h.ring.size(), want)
+		}
+	}
+}
