@@ -31,13 +31,16 @@ type ask struct {
 	over bool
 }
 
+// takeFunc is a method of admit.Owner that waits for a promise.
+type takeFunc func(ctx context.Context, bytes int) (*admit.Promise, error)
+
 // ask waits for a promise, and calls done with the pipe's lock, unless the pipe is abandoned or stop is called first.
-func (p *pipe) ask(bytes int, done func(*admit.Promise, error)) *ask {
+func (p *pipe) ask(take takeFunc, bytes int, done func(*admit.Promise, error)) *ask {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	a := &ask{cancel: cancel}
 	p.asking.Go(func() {
 		defer cancel()
-		promise, err := p.replies.owner.Take(ctx, bytes)
+		promise, err := take(ctx, bytes)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if a.over || p.abandoned() {
@@ -172,7 +175,7 @@ func (p *pipe) mustAsk(d demand) bool {
 
 // askForGrant begins a wait that ends with a pinned grant, or sets fault.
 func (p *pipe) askForGrant(weight int, fault *string) *ask {
-	return p.ask(weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
+	return p.ask(p.replies.owner.TakeEvenIfGone, weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
 		if err != nil {
 			*fault = refusalText(err)
 			return

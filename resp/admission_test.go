@@ -32,6 +32,8 @@ type crowded struct {
 	oldLeader atomic.Bool
 	// delivered counts the bytes of all answers.
 	delivered atomic.Int64
+	// lastOwner is the tag of the latest request.
+	lastOwner atomic.Uint64
 }
 
 // runCrowded runs a test, and checks that all memory is given back afterwards.
@@ -64,6 +66,7 @@ func (n *crowded) Collect()      {}
 func (n *crowded) NewLane() Lane { return n }
 
 func (n *crowded) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	n.lastOwner.Store(req.Owner)
 	n.model.Submit(req, func(resp *flotillav1.Response, err error) {
 		switch size := uint64(resp.SizeVT()); {
 		case n.oldLeader.Load() || req.ReplyBytes == 0:
@@ -329,6 +332,32 @@ func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
 			n.dial().expect(bulkOf(fmt.Sprint(clients)), "GET", "n")
 		})
 	}
+}
+
+func TestALargeWriteRunsAfterItsClientHasGone(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		free, c := n.fill(), n.dial()
+		c.send(array("SET", "k", "v") + array("SET", "k", kib(100)))
+		n.expectWaiters(1)
+		n.gate.ByTag(admit.Tag(n.lastOwner.Load())).Close() // A reset of the connection does this.
+		n.expectWaiters(1)
+		free()
+		time.Sleep(time.Second)
+		n.dial().expect(":102400\r\n", "STRLEN", "k")
+	})
+}
+
+func TestAPausedWriteHoldsNoPromise(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c := n.dial()
+		c.expect("+OK\r\n", "CLIENT", "PAUSE", "2000", "WRITE")
+		c.send(array("SET", "k", kib(200)))
+		time.Sleep(time.Second)
+		if promised := n.gate.Stats().Promised; promised != 0 {
+			t.Errorf("%d bytes are promised", promised)
+		}
+		c.expectReplies("+OK")
+	})
 }
 
 func TestHalfClosedClientsGetTheirReplies(t *testing.T) {

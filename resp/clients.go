@@ -107,6 +107,7 @@ func (p *pause) blocks(cmd *command) bool {
 // waitForUnpause waits until the pause is over, or the server is closed. It returns false if the connection ends first.
 func (c *conn) waitForUnpause(cmd *command) bool {
 	c.pipe.flush()
+	c.pipe.endGrants()
 	for c.server.pause.blocks(cmd) {
 		select {
 		case <-time.After(pausePoll):

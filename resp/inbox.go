@@ -51,9 +51,10 @@ func (in *inbox) add(f *message) bool {
 		return true
 	}
 	size := len(f.bytes) + messageBytes
-	// An inbox may hold as much as is left for all of them, so the fullest ones are closed first.
+	// An inbox may hold as much as is left for all of them, so the fullest ones are closed first. Beyond that,
+	// the limit falls slowly, so that one huge message does not close the subscribers of other channels.
 	left := in.pool.share - int(in.pool.messages.Load())
-	limit := min(inboxBytesMax, max(left, in.owner.Allowance()))
+	limit := min(inboxBytesMax, max(left, (left+in.pool.share)/32, in.owner.Allowance()))
 	floods := left < -in.pool.share && size > limit && f.holders.Load() == 0
 	in.over = floods || in.tooSlow(in.bytes+size, limit, time.Now())
 	if in.over {

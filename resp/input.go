@@ -175,7 +175,8 @@ func (in *input) hasRoom() bool {
 	if bytes < in.owner.Allowance() {
 		return true
 	}
-	return bytes < min(in.pool.share, aheadBytesMax) && in.owner.Fits(2*bytes+2*in.pool.share)
+	limit := min(in.pool.share, aheadBytesMax)
+	return bytes < limit && in.owner.Fits(2*bytes+2*limit)
 }
 
 // readPiece reads once, ahead of the parser.

@@ -87,7 +87,8 @@ func (p *pipe) hasShareFor(size int) bool {
 func (p *pipe) drop(r *request, size int) {
 	r.unframe()
 	p.replies.estimate(size / r.ops)
-	if r.single() || r.sealed || size <= p.replies.pool.share/16 {
+	share := p.replies.pool.share
+	if r.single() || r.sealed || size <= share/16 || size <= share/2 && p.hasShareFor(size) {
 		r.need = size
 		p.rereads.add(r)
 		return
@@ -150,7 +151,7 @@ func (p *pipe) holdsUp(r *request) bool {
 func (p *pipe) askForRoom(r *request) {
 	q := &p.rereads
 	q.asking = true
-	p.ask(r.need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
+	p.ask(p.replies.owner.Take, r.need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
 		q.asking = false
 		if err == nil {
 			p.reread(r, promise)

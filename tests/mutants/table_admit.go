@@ -4,6 +4,12 @@ package main
 func admitMutants() []*mutant {
 	return []*mutant{
 		{
+			name:    "admit-drops-write-of-gone",
+			breaks:  "a large Redis write runs even if its client has gone",
+			changes: in("resp/admission.go", "owner.TakeEvenIfGone", "owner.Take"),
+			killers: by("./resp", "TestALargeWriteRunsAfterItsClientHasGone"),
+		},
+		{
 			name:    "admit-ignores-promises",
 			breaks:  "open promises count against free memory",
 			changes: in("internal/base/admit/memory.go", " - g.memory.promised\n", "\n"),

@@ -79,12 +79,13 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 	return &Promise{owner: o, bytes: bytes}, nil
 }
 
-// TakeRequest is Take for a request of the given length that has not been read yet.
-func (o *Owner) TakeRequest(ctx context.Context, length int) (*Promise, error) {
-	if err := o.CheckRequest(length); err != nil {
-		return nil, err
+// TakeEvenIfGone is Take for a write that must still run if its client disconnects, because later ones do.
+func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error) {
+	promise, err := o.Take(ctx, bytes)
+	if err != nil && ctx.Err() == nil && o.Gone() {
+		return o.gate.ByTag(nobody).Take(ctx, bytes)
 	}
-	return o.Take(ctx, length*RequestCopies)
+	return promise, err
 }
 
 // CheckRequest returns ErrTooLarge if a request of the given length is too large for some node of the cluster.
