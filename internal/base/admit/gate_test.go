@@ -262,3 +262,24 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 		}
 	})
 }
+
+func TestRedisConnectionsLeaveRoomForOperators(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		for range 300 {
+			n.connect("").ReserveConnection(mib)
+		}
+		if err := n.Connect(GRPC, "host:1", nil).ReserveConnection(mib); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestAPeakOfTheHeapRefusesNoWatcher(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		n.live.Store(900)
+		o := n.connect("")
+		if tiny, large := o.Reserve(500), o.Reserve(Small); tiny != nil || !errors.Is(large, ErrBusy) {
+			t.Errorf("tiny: %v; large: %v", tiny, large)
+		}
+	})
+}

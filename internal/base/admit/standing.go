@@ -4,6 +4,9 @@ import "fmt"
 
 var errNoStandingRoom = fmt.Errorf("%w: it has no memory for more connections, watches or subscriptions (see flotilla top, and start --memory)", ErrBusy)
 
+// tinyReservation is granted even at a peak of the heap. That passes, but an etcd client never retries a refused watcher.
+const tinyReservation = 4 << 10
+
 // standing counts the memory of things that last: connections, watches and subscriptions. It is part of the heap,
 // and is counted only so that it leaves room for requests.
 type standing struct {
@@ -13,9 +16,10 @@ type standing struct {
 
 func (g *Gate) standingLimit() int { return g.options.Budget.Share(4) }
 
-// ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy.
+// ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy. The other ports
+// leave some room for the gRPC port, which the commands of operators need.
 func (o *Owner) ReserveConnection(bytes int) error {
-	return o.reserve(bytes, func(left int) bool { return left >= 0 })
+	return o.reserve(bytes, func(left int) bool { return left >= o.gate.standingLimit()/64 || left >= 0 && o.port == GRPC })
 }
 
 // Reserve reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
@@ -39,7 +43,7 @@ func (o *Owner) reserve(bytes int, allowed func(left int) bool) error {
 	if o.Gone() {
 		return waitEnded{o.ctx.Err()}
 	}
-	if g.exhausted() {
+	if bytes > tinyReservation && g.exhausted() {
 		g.startRelief()
 		o.CountRefusal()
 		return errNoMemory

@@ -107,8 +107,10 @@ func (c *Call) Admit(length int) (asked bool, err error) {
 		return false, nil
 	}
 	buffered := c.conn.window
-	if c.single {
+	if _, hasDeadline := c.Deadline(); c.single || hasDeadline { // The Go client sends one message on such a stream.
 		buffered = min(buffered, length)
+	}
+	if c.single {
 		length += unaryLength
 	}
 	if allowance := c.conn.owner.Allowance(); length <= allowance {
