@@ -121,12 +121,23 @@ func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
 		defer call.End()
 		call.conn.owner.CountRequests(1)
 		call.single = true
+		growStack(0)
 		reply, err := handle(service, call, func(m any) error { return call.receive(m, decode) }, intercept)
 		if err != nil {
 			return nil, err
 		}
 		return call.encode(reply)
 	}
+}
+
+// growStack gives the goroutine the stack that a usual call needs. That is cheap while the stack has few frames.
+// Otherwise the runtime copies it deep in the decoder, and again in the handler.
+//
+//go:noinline
+func growStack(index int) byte {
+	var frame [4 << 10]byte
+	frame[index]++
+	return frame[len(frame)-1]
 }
 
 func (s *Server) interceptStream(service any, inner grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
