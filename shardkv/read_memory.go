@@ -37,6 +37,11 @@ func (r *replyRoom) exceedsLimit(length int) bool { return r.limit > 0 && length
 // Fits implements machine.Room.
 func (r *read) Fits(length int) bool { return r.fits(r.room.earlier + length) }
 
+// MayAssemble implements machine.Room. That takes milliseconds, so a client's read needs a processor for it.
+func (r *read) MayAssemble(length int) bool {
+	return (r.apart.long || r.call.owner == 0 || length <= batchBytesMax) && r.Fits(length)
+}
+
 func (r *read) fits(length int) bool {
 	switch c := r.call; {
 	case r.room.exceedsLimit(length):
@@ -80,7 +85,11 @@ func (r *read) lacksRoom(length int) {
 	case r.room.exceedsLimit(length):
 		c.answer(needsRoom(length))
 	case c.from.isClient():
+		r.apart.long = true
 		r.answerApart(needs{reply: length})
+	case !r.apart.long && !c.isShortFor(length):
+		r.apart.long = true
+		r.answerApart(needs{})
 	default:
 		c.answer(c.refuseShort())
 	}

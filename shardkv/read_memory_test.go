@@ -83,3 +83,19 @@ func TestAShortLeaderRefusesLargeForwardedRequests(t *testing.T) {
 		b.want(b.do(small), flotillav1.Code_OK)
 	})
 }
+
+func TestALargeStringIsReadInATurn(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		q := b.largeReads()["paged"]
+		q.Owner = 7
+		endTurn, err := b.connect().Turn(t.Context())
+		b.must(err)
+		direct, forwarded := b.submit(b.connect(), q), b.submit(nil, q)
+		if len(direct)+len(forwarded) > 0 {
+			t.Error("a reader of the server has assembled the string")
+		}
+		endTurn()
+		b.want(<-direct, flotillav1.Code_OK)
+		b.want(<-forwarded, flotillav1.Code_OK)
+	})
+}

@@ -102,3 +102,19 @@ func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
 		puts.Wait()
 	})
 }
+
+func TestAMessageThatTakesLongTravelsOnce(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		kv := b.goClient(client.Options{Timeout: time.Minute})
+		b.network.Limit(clientIP, nodeIP, 100_000)
+		b.network.Limit(nodeIP, clientIP, 100_000)
+		_, err := kv.Put(t.Context(), "k", []byte(bulky))
+		b.must(err)
+		_, err = kv.Get(t.Context(), "k")
+		b.must(err)
+		time.Sleep(time.Minute)
+		if up, down := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(up, down)) > len(bulky)*11/10 {
+			t.Errorf("%d and %d bytes were sent for %d", up, down, len(bulky))
+		}
+	})
+}

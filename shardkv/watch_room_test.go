@@ -2,10 +2,13 @@ package shardkv
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestWatchesReserveMemory(t *testing.T) {
@@ -58,6 +61,42 @@ func TestACommitWakesTheWatchesThatItConcerns(t *testing.T) {
 		}
 		if time.Since(began) >= watchBeat {
 			t.Error("an event has waited for the next beat")
+		}
+	})
+}
+
+func TestAWatchOfManyShardsBeginsWithAllKeys(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		shards := make([]shardmap.ShardID, 512)
+		for i := range shards {
+			shards[i] = shardmap.ShardID(i)
+		}
+		b := newBench(t, rigGroup, nil, func(o *Options) { o.Shards = func() int { return len(shards) } })
+		defer b.server.Close()
+		b.born(shards...)
+		var want, got []string
+		for _, id := range shards {
+			version, keys := 0, ""
+			if id%7 == 0 {
+				b.commit(plain(id, put("a", "v")), plain(id, put("z", "v")))
+				version = 2
+			}
+			if id%5 == 1 {
+				b.commit(plain(id, put("config/a", "v")))
+				version++
+				keys = fmt.Sprint(" PUT config/a=v@", version)
+			}
+			want = append(want, fmt.Sprintf("%d BEGIN @%d", id, version), fmt.Sprintf("%d STATE_END @%d%s", id, version, keys))
+		}
+		q := from(flotillav1.WatchFrom_STATE, 0, shards...)
+		q.Prefix = []byte("config/")
+		for w := b.watch(q); len(got) < len(want); {
+			got = append(got, w.next()...)
+		}
+		slices.Sort(want)
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	})
 }

@@ -49,7 +49,7 @@ func (v *shardView) text(key []byte, r Record) (Record, error) {
 	if !large {
 		return r, nil
 	}
-	if v.room != nil && !v.room.Fits(v.answered+h.Bytes) {
+	if v.room != nil && !v.room.MayAssemble(v.answered+h.Bytes) {
 		return r, NoRoom(h.Bytes)
 	}
 	r.Type, r.Value = 0, make([]byte, h.Bytes)

@@ -20,7 +20,10 @@ type Query struct {
 
 // Room decides how large the results of a query may be.
 type Room interface {
+	// Fits reports whether results of this size may be kept.
 	Fits(bytes int) bool
+	// MayAssemble reports whether a large string may be read from its pages now. bytes includes earlier results.
+	MayAssemble(bytes int) bool
 }
 
 // NoRoom is the error of a query whose results do not fit. It is their size.

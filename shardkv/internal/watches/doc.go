@@ -5,7 +5,7 @@
 // where the watch is, so nothing is buffered for a slow client:
 //
 //	events.go   changes, for each shard from BEGIN to MOVED or COMPACTED
-//	keys.go     the keys of a shard, if the watch starts with them
+//	keys.go     the keys of a shard, if the watch starts with them; empty.go has the shards without any
 //	room.go     memory for large messages, for which a watch may have to wait
 //	waker.go    which watches a commit concerns
 //

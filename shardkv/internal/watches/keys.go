@@ -28,14 +28,17 @@ const (
 // beginWithKeys begins some watches that start with the shard's keys, and says whether there are more. It ends after
 // a shard with many keys, so that the other shards do not fall behind the history in the meantime.
 func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
-	c := w.nextWithKeys()
-	if c == nil {
+	if w.nextWithKeys() == nil {
 		return false, nil
 	}
 	if err := w.awaitPage(ctx, w.keysLackRoom); err != nil {
 		return false, err
 	}
-	for size, n := 0, 0; c != nil && size < PieceBytes && n < beginsAtOnce; n++ {
+	if err := w.beginEmpty(ctx); err != nil {
+		return false, err
+	}
+	c := w.nextWithKeys()
+	for size := 0; c != nil && size < PieceBytes && len(w.next.parts) < 2*beginsAtOnce; { // A shard has two parts.
 		before := w.next
 		sent, err := w.reportKeys(ctx, c)
 		if w.keysLackRoom = errors.Is(err, errNoRoom); w.keysLackRoom { // The shard begins again after a wait.

@@ -51,6 +51,8 @@ type Watch struct {
 	keysFrom int
 	// keysLackRoom is true if there was no memory for the first keys of that shard.
 	keysLackRoom bool
+	// probedTo is the index of the first cursor that beginEmpty has not looked at.
+	probedTo int
 	// behind is true if a cursor may have unreported versions.
 	behind bool
 
