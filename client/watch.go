@@ -100,7 +100,7 @@ func WithState() WatchOption {
 
 const (
 	watchQueue     = 16              // messages that wait for Next; each is at most 256 KiB and one value
-	watchSilence   = 4 * time.Second // before a silent node is given up; nodes send something every second
+	watchSilence   = 4 * time.Second // before a silent node is given up; nodes send something at least every two seconds
 	watchStood     = time.Second     // a stream that lasted this long is replaced without a wait
 	watchWaitMin   = 4 * time.Millisecond
 	watchWaitMax   = 500 * time.Millisecond

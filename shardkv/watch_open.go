@@ -3,6 +3,7 @@ package shardkv
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -19,6 +20,8 @@ const (
 
 // openWatches are the streams of a node.
 type openWatches struct {
+	streams atomic.Int64
+
 	mu      sync.Mutex // guards what follows
 	byGroup map[*group]*groupWatches
 	closed  bool
@@ -46,6 +49,7 @@ func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
 	of := s.of(w.group)
 	of.all[w] = struct{}{}
 	of.waker.Add(w.Watch, w.wake)
+	s.streams.Add(1)
 	s.running.Add(1)
 	return nil
 }
@@ -88,20 +92,14 @@ func (s *openWatches) remove(w *watch) {
 	of := s.byGroup[w.group]
 	of.waker.Remove(w.Watch, w.wake)
 	delete(of.all, w)
+	s.streams.Add(-1)
 	if len(of.all) == 0 {
 		close(of.empty)
 		delete(s.byGroup, w.group)
 	}
 }
 
-func (s *openWatches) count() (n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, of := range s.byGroup {
-		n += len(of.all)
-	}
-	return n
-}
+func (s *openWatches) count() int { return int(s.streams.Load()) }
 
 // close refuses new watches, and waits until the others have ended.
 func (s *openWatches) close() {

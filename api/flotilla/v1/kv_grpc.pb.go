@@ -40,7 +40,7 @@ type KVClient interface {
 	// Watch tells what changes in shards of one group, from its leader. First
 	// each shard begins, then come its changes in the order of its log, without
 	// a gap, until it ends: moved, or compacted. A response whose code is not OK
-	// ends the stream. A second does not pass without a response.
+	// ends the stream. A response comes every second, or every two on a node with many watches.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 }
 
@@ -110,7 +110,7 @@ type KVServer interface {
 	// Watch tells what changes in shards of one group, from its leader. First
 	// each shard begins, then come its changes in the order of its log, without
 	// a gap, until it ends: moved, or compacted. A response whose code is not OK
-	// ends the stream. A second does not pass without a response.
+	// ends the stream. A response comes every second, or every two on a node with many watches.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	mustEmbedUnimplementedKVServer()
 }
