@@ -2,6 +2,7 @@ package shardkv
 
 import (
 	"context"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -132,6 +133,9 @@ func takeTurn(ctx context.Context, owner *admit.Owner) (end func(), err error) {
 	if err != nil || owner == nil {
 		return endTurn, err
 	}
+	// Go runs a goroutine that another has just woken ahead of those that the network has woken. So turns that follow
+	// each other could keep small requests from running.
+	runtime.Gosched()
 	limit := time.AfterFunc(turnMax, endTurn)
 	return func() {
 		limit.Stop()
