@@ -73,7 +73,7 @@ func (c *stuckCluster) beginPost(path, body string) (*http.Response, error) {
 		return nil, err
 	}
 	q.Host = "a.etcd.test"
-	return (&http.Transport{DialContext: c.host.DialContext, DisableKeepAlives: true}).RoundTrip(q)
+	return (&http.Transport{DialContext: c.host.DialContext, DisableKeepAlives: true, ResponseHeaderTimeout: 4 * bodyTimeout}).RoundTrip(q)
 }
 
 func (c *stuckCluster) post(path, body string) error {
