@@ -128,14 +128,17 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 
 // ReleaseCheckpoint implements transport.Checkpoints. It ignores a verdict on a view that is gone, because a snapshot
 // may have replaced that state.
-func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, different bool) error {
+func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outcome transport.Outcome) error {
 	existed := h.views.drop(func(v *keptView) bool { return v.id == c })
-	if !different {
+	if !outcome.Different && !outcome.Unanimous {
 		return nil
 	}
 	r, ok := h.find(c.Replica.Group)
 	if !existed || !ok || r.key != c.Replica {
 		return errNoCheckpoint
+	}
+	if outcome.Unanimous {
+		return r.noteUnanimous(outcome.Lo, outcome.Hi)
 	}
 	h.log.Error("replica differs from the majority of its group", "group", r.key.Group, "replica", r.key.Replica, "index", c.Index)
 	if err := r.state.MarkDifferent(); err != nil {
@@ -184,6 +187,7 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 		piece.Next = next
 	}
 	piece.Damaged = r.state.Damaged()
+	piece.Unconfirmed = r.state.Unconfirmed()
 	return piece, ctx.Err()
 }
 

@@ -120,8 +120,14 @@ func (r *replica) compare(
 		c.Next, err = r.skipUnreadable(readings, keys)
 	}
 	for i, each := range readings {
-		different := verdicts[i].Finding == Different
-		if err := each.release(ctx, different); err != nil && different {
+		outcome := transport.Outcome{Different: verdicts[i].Finding == Different}
+		if each.piece.Unconfirmed && each.isUnanimous(readings) {
+			outcome = transport.Outcome{Unanimous: true, Lo: keys.Lo, Hi: keys.Hi}
+			if c.Next != nil {
+				outcome.Hi = c.Next
+			}
+		}
+		if err := each.release(ctx, outcome); err != nil && outcome.Different {
 			verdicts[i].Reason = "it could not be marked: " + err.Error()
 		}
 	}
@@ -265,7 +271,7 @@ func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 				equal++
 			}
 		}
-		if equal > voters/2 {
+		if equal > voters/2 && !a.isInDoubt(readings) {
 			return a, true
 		}
 		if reference == nil && a.complete() || a.winsDisputes() {

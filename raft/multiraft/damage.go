@@ -34,7 +34,8 @@ type repair struct {
 	// patch says when the replica tries to fetch its unreadable ranges. Only the worker uses it.
 	patch patchAttempts
 	// witnessed has an element for each follower that waits for a snapshot. Only the worker uses it.
-	witnessed map[raft.ReplicaID]witnessed
+	witnessed    map[raft.ReplicaID]witnessed
+	confirmation confirmation
 	// lost is the result of Host.Lost.
 	lost atomic.Pointer[[]statestore.KeyRange]
 	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.

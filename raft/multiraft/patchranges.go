@@ -47,7 +47,7 @@ func (p *patcher) patchAt(ctx context.Context, index raft.Index) (failed error) 
 	p.own = h.newSource(r.key.Group, raft.Member{Replica: r.key.Replica, Node: h.opts.Self}, index)
 	for _, m := range p.members {
 		s := h.newSource(r.key.Group, m, index)
-		defer func() { _ = s.release(ctx, false) }()
+		defer func() { _ = s.release(ctx, transport.Outcome{}) }()
 		if m.Replica != r.key.Replica {
 			p.sources = append(p.sources, s)
 		}
@@ -162,6 +162,6 @@ func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, pi
 	if _, err := p.own.confirm(ctx, keys, piece); err != nil {
 		return err
 	}
-	p.r.worker.h.stats.unconfirmedCopies.Add(1)
+	p.r.noteUnconfirmedCopy(len(p.sources) > 1)
 	return nil
 }

@@ -97,13 +97,13 @@ func digestOf(records []transport.Record) uint64 {
 }
 
 // release closes the replica's view. If that fails, the view expires.
-func (s *source) release(ctx context.Context, different bool) error {
+func (s *source) release(ctx context.Context, outcome transport.Outcome) error {
 	if !s.h.alive(s.member.Node) {
 		return errNodeDown
 	}
 	ctx, cancel := s.h.withTimeout(ctx, checkpointWait)
 	defer cancel()
-	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, different)
+	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, outcome)
 }
 
 // poll calls try until it is done or fails. It returns errLags if a call that began after the limit is not done.

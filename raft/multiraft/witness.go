@@ -89,7 +89,7 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 		case w.done && !w.unconfirmed:
 			return true
 		case w.done || !hasWitness || !mayCommit:
-			h.stats.unconfirmedCopies.Add(1)
+			r.noteUnconfirmedCopy(hasWitness)
 			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", s.to.Replica)
 			return true
 		}

@@ -224,7 +224,7 @@ func TestALateVerdictIsIgnored(t *testing.T) {
 	w.wantFindings(Equal, Equal, Different)
 	w.untilWhole()
 	old := transport.Checkpoint{Replica: replicaOn(3), Index: index}
-	if err := w.nodes[3].host.ReleaseCheckpoint(t.Context(), old, true); err == nil || w.stateOf(3).Different() {
+	if err := w.nodes[3].host.ReleaseCheckpoint(t.Context(), old, transport.Outcome{Different: true}); err == nil || w.stateOf(3).Different() {
 		t.Errorf("the repaired replica was marked: %v", err)
 	}
 }

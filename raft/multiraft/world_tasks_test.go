@@ -89,10 +89,10 @@ func (p worldPeer) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, r
 	return h.ReadCheckpoint(ctx, c, req)
 }
 
-func (p worldPeer) ReleaseCheckpoint(ctx context.Context, c transport.Checkpoint, different bool) error {
+func (p worldPeer) ReleaseCheckpoint(ctx context.Context, c transport.Checkpoint, outcome transport.Outcome) error {
 	h, err := p.reach(ctx)
 	if err != nil {
 		return err
 	}
-	return h.ReleaseCheckpoint(ctx, c, different)
+	return h.ReleaseCheckpoint(ctx, c, outcome)
 }

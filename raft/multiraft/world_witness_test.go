@@ -166,3 +166,44 @@ func TestADamagedReplicaWinsNoDispute(t *testing.T) {
 		t.Errorf("got %+v", v)
 	}
 }
+
+// copyWithoutAWitness lets node 3 copy k9 from node 1 while node 2 is down.
+func (w *comparedWorld) copyWithoutAWitness(snapshot bool) {
+	w.crash(2)
+	if snapshot {
+		w.haltOn(3)
+	} else {
+		w.damage("k9", 3)
+	}
+	w.idle(witnessPatience + 5*time.Second)
+	w.up(2)
+	w.idle(5 * time.Second)
+}
+
+func TestAnUnconfirmedCopyOutvotesNobody(t *testing.T) {
+	for _, snapshot := range []bool{false, true} {
+		w := newComparedWorld(t)
+		w.falsify(1, "k9", []byte("w"))
+		w.copyWithoutAWitness(snapshot)
+		if _, err := w.nodes[w.leader(2)].host.Compare(t.Context(), 2, []byte("l")); err != nil { // This leaves a gap.
+			t.Fatal(err)
+		}
+		w.wantFindings(Disputed, Disputed, Disputed)
+		w.idle(5 * time.Second)
+		w.wantValues("k9", "w", "v", "w")
+
+		w.trust(2)
+		w.idle(disputePause)
+		w.wantValues("k9", "v", "v", "v")
+	}
+}
+
+func TestACopyIsConfirmedByTheNextPass(t *testing.T) {
+	for _, snapshot := range []bool{false, true} {
+		w := newComparedWorld(t)
+		w.copyWithoutAWitness(snapshot)
+		w.wantFindings(Equal, Equal, Equal)
+		w.falsify(2, "k9", []byte("w"))
+		w.wantFindings(Equal, Different, Equal)
+	}
+}

@@ -67,18 +67,6 @@ func (e *pebbleEngine) acceptDifference(id raft.ReplicaKey) error {
 	})
 }
 
-// loadDifferent marks the replicas that these file names stand for.
-func (c *containment) loadDifferent(names []string) {
-	for _, name := range names {
-		var id raft.ReplicaKey
-		_, err := fmt.Sscanf(name, differentName, &id.Group, &id.Replica)
-		if err == nil && name == fmt.Sprintf(differentName, id.Group, id.Replica) {
-			c.different.add(id)
-			c.marks.add(id)
-		}
-	}
-}
-
 // unmarkDifferent removes the mark after the whole state was replaced. The caller has the turn, and syncs the directory.
 func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
 	if !e.different().has(id) {

@@ -27,3 +27,17 @@ func TestDifferentUntilReplaced(t *testing.T) {
 		t.Error("the mark has outlasted the repair")
 	}
 }
+
+func TestUnconfirmedUntilDestroyed(t *testing.T) {
+	d := newDamageRig(t, protocol.Level5)
+	s := openTest(t, d.options)
+	d.must(errors.Join(s.Replica(key(2, 1)).SetUnconfirmed(true), s.Replica(key(3, 1)).SetUnconfirmed(true)))
+	d.must(s.Replica(key(3, 1)).Destroy())
+	closeTest(t, s)
+
+	s = openTest(t, d.options)
+	defer closeTest(t, s)
+	if kept, destroyed := s.Replica(key(2, 1)), s.Replica(key(3, 1)); !kept.Unconfirmed() || kept.Damaged() || destroyed.Unconfirmed() {
+		t.Errorf("unconfirmed: %v and %v; damaged: %v", kept.Unconfirmed(), destroyed.Unconfirmed(), s.Damaged())
+	}
+}

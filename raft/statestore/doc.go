@@ -109,6 +109,7 @@
 //	DIR/install/          incoming snapshots and bulk data; emptied by Open
 //	DIR/DAMAGED-G-R       an empty file that marks replica R of group G
 //	DIR/DIFFERENT-G-R     the same for a replica that differs from its group
+//	DIR/UNCONFIRMED-G-R   the same for Replica.SetUnconfirmed
 //	DIR/UNREADABLE        a line of JSON with the damaged files and the holes, and a line with its xxhash64
 //	DIR/kept/             hard links to the files from which holes were cut
 //

@@ -47,6 +47,9 @@ type engine interface {
 	// different has the replicas that markDifferent has marked.
 	different() *marks
 	markDifferent(id raft.ReplicaKey) error
+	// unconfirmed has the replicas that setUnconfirmed has marked.
+	unconfirmed() *marks
+	setUnconfirmed(id raft.ReplicaKey, marked bool) error
 	acceptDifference(id raft.ReplicaKey) error
 
 	// level is the feature level that the store is prepared for. prepare raises it durably.

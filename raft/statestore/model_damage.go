@@ -17,7 +17,7 @@ type modelDamage struct {
 	onDamage func(raft.ReplicaKey)
 	marks    marks
 
-	different marks
+	different, unconfirmed marks
 }
 
 // patched removes the damage from a span, and the mark if nothing else is known.

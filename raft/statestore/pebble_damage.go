@@ -33,6 +33,8 @@ type containment struct {
 	turn chan struct{}
 	// different has the replicas that differ from their groups. They are in marks too.
 	different marks
+	// unconfirmed has the marks of SetUnconfirmed, which do not mean damage.
+	unconfirmed marks
 	// recordless has the replicas that Contain has found without an applied record. They run without knowing their state,
 	// so they stay marked until an Install or the next Open, even if the damage goes away.
 	recordless marks
@@ -50,15 +52,22 @@ func openContainment(o Options) (*containment, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", o.Dir, err)
 	}
+	c.marks.load(names, markName)
+	c.marks.load(names, differentName)
+	c.different.load(names, differentName)
+	c.unconfirmed.load(names, unconfirmedName)
+	return c, c.loadMap(o.FS)
+}
+
+// load adds the replicas whose group and id stand in a file name of the given format.
+func (m *marks) load(names []string, format string) {
 	for _, name := range names {
 		var id raft.ReplicaKey
-		_, err := fmt.Sscanf(name, markName, &id.Group, &id.Replica)
-		if err == nil && name == fmt.Sprintf(markName, id.Group, id.Replica) {
-			c.marks.add(id)
+		_, err := fmt.Sscanf(name, format, &id.Group, &id.Replica)
+		if err == nil && name == fmt.Sprintf(format, id.Group, id.Replica) {
+			m.add(id)
 		}
 	}
-	c.loadDifferent(names)
-	return c, c.loadMap(o.FS)
 }
 
 // inTurn runs do while no other replica is being marked or replaced.

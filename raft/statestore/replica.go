@@ -143,7 +143,7 @@ func (r *Replica) Destroy() error {
 	if err := r.engine.excise(r.prefix, r.end); err != nil {
 		return fmt.Errorf("destroy state of group %d replica %d: %w", r.id.Group, r.id.Replica, err)
 	}
-	return nil
+	return r.SetUnconfirmed(false)
 }
 
 // View is the state of a replica at one moment. Only one goroutine may use it at

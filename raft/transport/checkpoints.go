@@ -14,9 +14,17 @@ type Checkpoints interface {
 	TakeCheckpoint(ctx context.Context, group raft.GroupID, holder raft.ReplicaID) (raft.Index, error)
 	// ReadCheckpoint reads the beginning of a range.
 	ReadCheckpoint(ctx context.Context, c Checkpoint, req PieceRequest) (Piece, error)
-	// ReleaseCheckpoint says that c is not needed any more. different is true if its content differs from that of a
-	// majority of the voters.
-	ReleaseCheckpoint(ctx context.Context, c Checkpoint, different bool) error
+	// ReleaseCheckpoint says that c is not needed any more.
+	ReleaseCheckpoint(ctx context.Context, c Checkpoint, outcome Outcome) error
+}
+
+// Outcome is what a comparison has found out about a checkpoint. The zero value says nothing.
+type Outcome struct {
+	// Different is true if the content differs from that of a majority of the voters.
+	Different bool
+	// Unanimous is true if all voters have the same records in [Lo, Hi). A nil bound means no bound.
+	Unanimous bool
+	Lo, Hi    []byte
 }
 
 // Checkpoint identifies the state of one replica at one index.
@@ -48,6 +56,8 @@ type Piece struct {
 	Resume []byte
 	// Damaged is true if the replica knows of damage anywhere in its state.
 	Damaged bool
+	// Unconfirmed is true if the replica may agree with another one only because one has copied from the other.
+	Unconfirmed bool
 }
 
 // Record is a key of a replica's state, with its value.

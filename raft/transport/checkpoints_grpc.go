@@ -56,7 +56,7 @@ func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c Checkpoint, req P
 	}
 	piece := Piece{
 		Status: PieceStatus(read.Status), Next: nilIfEmpty(read.Next), Digest: read.Digest, Bytes: read.Bytes,
-		Resume: nilIfEmpty(read.Resume), Damaged: read.Damaged,
+		Resume: nilIfEmpty(read.Resume), Damaged: read.Damaged, Unconfirmed: read.Unconfirmed,
 	}
 	for _, r := range read.Records {
 		piece.Records = append(piece.Records, Record{Key: r.Key, Value: r.Value})
@@ -64,13 +64,14 @@ func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c Checkpoint, req P
 	return piece, nil
 }
 
-func (p peerCheckpoints) ReleaseCheckpoint(ctx context.Context, c Checkpoint, different bool) error {
+func (p peerCheckpoints) ReleaseCheckpoint(ctx context.Context, c Checkpoint, outcome Outcome) error {
 	client, err := p.client()
 	if err != nil {
 		return err
 	}
 	_, err = client.Release(ctx, &flotillav1.ReleaseCheckpointRequest{
-		Envelope: p.t.envelopeTo(p.node), Checkpoint: c.encode(), Different: different,
+		Envelope: p.t.envelopeTo(p.node), Checkpoint: c.encode(),
+		Different: outcome.Different, Unanimous: outcome.Unanimous, Lo: outcome.Lo, Hi: outcome.Hi,
 	})
 	return err
 }
@@ -125,7 +126,7 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 	})
 	read := &flotillav1.CheckpointPiece{
 		Status: uint32(piece.Status), Next: piece.Next, Digest: piece.Digest, Bytes: piece.Bytes,
-		Resume: piece.Resume, Damaged: piece.Damaged,
+		Resume: piece.Resume, Damaged: piece.Damaged, Unconfirmed: piece.Unconfirmed,
 	}
 	for _, r := range piece.Records {
 		read.Records = append(read.Records, &flotillav1.CheckpointRecord{Key: r.Key, Value: r.Value})
@@ -135,7 +136,8 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 
 func (s *checkpointService) Release(ctx context.Context, req *flotillav1.ReleaseCheckpointRequest) (*flotillav1.ReleaseCheckpointResponse, error) {
 	err := s.handle(ctx, req.Envelope, func(ctx context.Context, h Checkpoints) error {
-		return h.ReleaseCheckpoint(ctx, decodeCheckpoint(req.Checkpoint), req.Different)
+		return h.ReleaseCheckpoint(ctx, decodeCheckpoint(req.Checkpoint),
+			Outcome{Different: req.Different, Unanimous: req.Unanimous, Lo: nilIfEmpty(req.Lo), Hi: nilIfEmpty(req.Hi)})
 	})
 	return &flotillav1.ReleaseCheckpointResponse{}, err
 }

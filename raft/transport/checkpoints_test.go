@@ -22,11 +22,11 @@ func (r *recorder) TakeCheckpoint(_ context.Context, g raft.GroupID, holder raft
 
 func (r *recorder) ReadCheckpoint(_ context.Context, c Checkpoint, req PieceRequest) (Piece, error) {
 	record := Record{Key: fmt.Append(nil, c), Value: fmt.Appendf(nil, "%#v", req)}
-	return Piece{Status: PieceUnreadable, Next: req.Hi, Digest: 7, Bytes: 8, Records: []Record{record}, Resume: req.Lo, Damaged: true}, nil
+	return Piece{Status: PieceUnreadable, Next: req.Hi, Digest: 7, Bytes: 8, Records: []Record{record}, Resume: req.Lo, Unconfirmed: true, Damaged: true}, nil
 }
 
-func (r *recorder) ReleaseCheckpoint(_ context.Context, c Checkpoint, different bool) error {
-	return fmt.Errorf("released %d %v", c.Index, different)
+func (r *recorder) ReleaseCheckpoint(_ context.Context, c Checkpoint, outcome Outcome) error {
+	return fmt.Errorf("released %d %v", c.Index, outcome)
 }
 
 func TestCheckpointCallsArriveUnchanged(t *testing.T) {
@@ -42,7 +42,8 @@ func TestCheckpointCallsArriveUnchanged(t *testing.T) {
 			t.Errorf("read: got %+v, %v, want %+v", got, err, want)
 		}
 	}
-	if err := peer.ReleaseCheckpoint(t.Context(), c, true); err == nil || !strings.Contains(err.Error(), "released 42 true") {
+	outcome := Outcome{Different: true, Unanimous: true, Lo: []byte{1}, Hi: []byte{2}}
+	if err := peer.ReleaseCheckpoint(t.Context(), c, outcome); err == nil || !strings.Contains(err.Error(), "released 42 {true true [1] [2]}") {
 		t.Errorf("release: %v", err)
 	}
 

@@ -5,6 +5,24 @@ func compareMutants() []*mutant {
 	sim := killer{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}
 	return []*mutant{
 		{
+			name:    "unconfirmed-outvotes",
+			breaks:  "a copy and its source do not outvote a third replica",
+			changes: in("raft/multiraft/compare.go", " && !a.isInDoubt(readings)", ""),
+			killers: by("./raft/multiraft", "TestAnUnconfirmedCopyOutvotesNobody"),
+		},
+		{
+			name:    "unconfirmed-gap",
+			breaks:  "only agreement on all keys confirms a copy",
+			changes: in("raft/multiraft/unconfirmed.go", "bytes.Compare(lo, c.upTo) > 0", "false"),
+			killers: by("./raft/multiraft", "TestAnUnconfirmedCopyOutvotesNobody"),
+		},
+		{
+			name:    "unconfirmed-for-ever",
+			breaks:  "a whole pass confirms a copy",
+			changes: in("raft/multiraft/unconfirmed.go", "return hi == nil", "return false"),
+			killers: by("./raft/multiraft", "TestACopyIsConfirmedByTheNextPass"),
+		},
+		{
 			name:    "checkpoint-within-batch",
 			breaks:  "a checkpoint ends a batch",
 			changes: in("raft/multiraft/applyqueue.go", "isCheckpoint || e.Index <= q.stepThrough", "isCheckpoint && false || e.Index <= q.stepThrough"),

@@ -83,6 +83,6 @@ func (p peerCheckpoints) ReadCheckpoint(
 	return piece, err
 }
 
-func (p peerCheckpoints) ReleaseCheckpoint(ctx context.Context, c transport.Checkpoint, different bool) error {
-	return p.call(ctx, func(host transport.Checkpoints) error { return host.ReleaseCheckpoint(ctx, c, different) })
+func (p peerCheckpoints) ReleaseCheckpoint(ctx context.Context, c transport.Checkpoint, outcome transport.Outcome) error {
+	return p.call(ctx, func(host transport.Checkpoints) error { return host.ReleaseCheckpoint(ctx, c, outcome) })
 }

@@ -180,12 +180,14 @@ func (g stuckGroup) isDisputed() bool {
 	if x == nil {
 		return false
 	}
-	votes := make(map[bool]int)
+	votes, unconfirmed := make(map[bool]int), make(map[bool]bool)
 	for _, r := range g.voters {
 		// The model can tell that a key does not exist, even in a damaged range.
 		if has := x.isAt(r.n, r.Key); g.stop(r) == 0 && (!has || r.canRead(string(x.key))) {
 			votes[has]++
+			unconfirmed[has] = unconfirmed[has] || r.state().Unconfirmed()
 		}
 	}
-	return len(votes) == 2 && max(votes[true], votes[false]) <= len(g.voters)/2
+	wins := func(has bool) bool { return votes[has] > len(g.voters)/2 && !unconfirmed[has] }
+	return len(votes) == 2 && !wins(true) && !wins(false)
 }

@@ -22,7 +22,7 @@ type wrongRecord struct {
 	excused bool
 	// planted is the time at which the record appeared.
 	planted time.Duration
-	// spread is true if it was copied while no second replica could be read. It may then win.
+	// spread is true if it was copied while no second replica could be read. It must still outvote nobody.
 	spread bool
 }
 
@@ -137,7 +137,9 @@ func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
 		return true
 	}
 	x.w.counts.Outvoted++
-	return x.spread || v.Member.Replica == x.replica.Replica
+	// After a snapshot, the replica may have lost the record since the checkpoint. So the verdict counts, not its state.
+	hasRecord := func(d multiraft.Difference) bool { return d.Got != nil }
+	return v.Member.Replica == x.replica.Replica || x.spread && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
 }
 
 // checkHalted fails if a replica that is marked as different applies an entry.

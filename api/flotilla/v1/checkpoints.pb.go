@@ -283,6 +283,7 @@ type CheckpointPiece struct {
 	Records       []*CheckpointRecord    `protobuf:"bytes,5,rep,name=records,proto3" json:"records,omitempty"`
 	Resume        []byte                 `protobuf:"bytes,6,opt,name=resume,proto3" json:"resume,omitempty"`
 	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	Unconfirmed   bool                   `protobuf:"varint,8,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +367,13 @@ func (x *CheckpointPiece) GetDamaged() bool {
 	return false
 }
 
+func (x *CheckpointPiece) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
 type CheckpointRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -423,7 +431,11 @@ type ReleaseCheckpointRequest struct {
 	Envelope   *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
 	Checkpoint *Checkpoint            `protobuf:"bytes,2,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// True if the view has turned out to differ from those of a majority of the voters.
-	Different     bool `protobuf:"varint,3,opt,name=different,proto3" json:"different,omitempty"`
+	Different bool `protobuf:"varint,3,opt,name=different,proto3" json:"different,omitempty"`
+	// True if all voters had the same records in [lo, hi). An empty bound means no bound.
+	Unanimous     bool   `protobuf:"varint,4,opt,name=unanimous,proto3" json:"unanimous,omitempty"`
+	Lo            []byte `protobuf:"bytes,5,opt,name=lo,proto3" json:"lo,omitempty"`
+	Hi            []byte `protobuf:"bytes,6,opt,name=hi,proto3" json:"hi,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -477,6 +489,27 @@ func (x *ReleaseCheckpointRequest) GetDifferent() bool {
 		return x.Different
 	}
 	return false
+}
+
+func (x *ReleaseCheckpointRequest) GetUnanimous() bool {
+	if x != nil {
+		return x.Unanimous
+	}
+	return false
+}
+
+func (x *ReleaseCheckpointRequest) GetLo() []byte {
+	if x != nil {
+		return x.Lo
+	}
+	return nil
+}
+
+func (x *ReleaseCheckpointRequest) GetHi() []byte {
+	if x != nil {
+		return x.Hi
+	}
+	return nil
 }
 
 type ReleaseCheckpointResponse struct {
@@ -540,7 +573,7 @@ const file_flotilla_v1_checkpoints_proto_rawDesc = "" +
 	"\x02hi\x18\x04 \x01(\fR\x02hi\x12\x1b\n" +
 	"\tbytes_max\x18\x05 \x01(\x03R\bbytesMax\x12\x1f\n" +
 	"\vdigest_only\x18\x06 \x01(\bR\n" +
-	"digestOnly\"\xd6\x01\n" +
+	"digestOnly\"\xf8\x01\n" +
 	"\x0fCheckpointPiece\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x16\n" +
@@ -548,16 +581,20 @@ const file_flotilla_v1_checkpoints_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x127\n" +
 	"\arecords\x18\x05 \x03(\v2\x1d.flotilla.v1.CheckpointRecordR\arecords\x12\x16\n" +
 	"\x06resume\x18\x06 \x01(\fR\x06resume\x12\x18\n" +
-	"\adamaged\x18\a \x01(\bR\adamaged\":\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\x12 \n" +
+	"\vunconfirmed\x18\b \x01(\bR\vunconfirmed\":\n" +
 	"\x10CheckpointRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xa4\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xe2\x01\n" +
 	"\x18ReleaseCheckpointRequest\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x127\n" +
 	"\n" +
 	"checkpoint\x18\x02 \x01(\v2\x17.flotilla.v1.CheckpointR\n" +
 	"checkpoint\x12\x1c\n" +
-	"\tdifferent\x18\x03 \x01(\bR\tdifferent\"\x1b\n" +
+	"\tdifferent\x18\x03 \x01(\bR\tdifferent\x12\x1c\n" +
+	"\tunanimous\x18\x04 \x01(\bR\tunanimous\x12\x0e\n" +
+	"\x02lo\x18\x05 \x01(\fR\x02lo\x12\x0e\n" +
+	"\x02hi\x18\x06 \x01(\fR\x02hi\"\x1b\n" +
 	"\x19ReleaseCheckpointResponse2\x82\x02\n" +
 	"\vCheckpoints\x12O\n" +
 	"\x04Take\x12\".flotilla.v1.TakeCheckpointRequest\x1a#.flotilla.v1.TakeCheckpointResponse\x12H\n" +
