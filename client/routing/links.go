@@ -93,6 +93,7 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	}
 	waiting := l.waiting
 	l.waiting = nil
+	wasHealthy := l.state == linkUp && l.delay == 0
 	l.state = linkIdle
 	l.delay = min(max(l.delay*13/10, reconnectMin), reconnectMax)
 	l.retryAt = now.Add(l.delay)
@@ -112,7 +113,8 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 			r.failed(now, c, l.cause, l.message)
 		}
 	}
-	for _, c := range r.sentOver(l) {
+	sent := r.sentOver(l)
+	for _, c := range sent {
 		if c.state == stateInFlight { // the failure of one step of a transaction ends the others
 			r.failed(now, c, lost, l.message)
 		}
@@ -121,6 +123,11 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 		if c.state == stateLinking && c.attempt.link == l {
 			r.failed(now, c, l.cause, l.message)
 		}
+	}
+	// If only the link was cut, the other members will name the same leader, and a node can reach that through a third
+	// one. So it connects while it asks them, which saves several round trips.
+	if r.options.Self != nil && wasHealthy && len(sent) > 0 && lost == CauseLost {
+		r.connect(l)
 	}
 }
 
