@@ -62,7 +62,7 @@ func (n *Node) startServers(each clients) error {
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
 	flotillav1.RegisterClosuresServer(d.grpc, n.closures)
 	n.kv.RegisterBackup(d.grpc, n.copies)
-	n.pubsub.Register(d.grpc)
+	n.pubsub.RegisterWith(d.grpc)
 	n.reach.Register(d.grpc)
 	healthv1.RegisterHealthServer(d.grpc, d.health)
 	reflection.Register(d.grpc)

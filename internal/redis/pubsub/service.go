@@ -21,7 +21,10 @@ type service struct {
 }
 
 // Register adds the hub's services to a gRPC server.
-func (h *Hub) Register(server grpc.ServiceRegistrar) {
+func (h *Hub) Register(server *grpc.Server) { h.RegisterWith(server) }
+
+// RegisterWith is Register for any registrar. The signature of Register is released through resp.Options.
+func (h *Hub) RegisterWith(server grpc.ServiceRegistrar) {
 	flotillav1.RegisterPubSubServer(server, service{hub: h})
 	flotillav1.RegisterCursorsServer(server, cursorService{hub: h})
 	flotillav1.RegisterChannelsServer(server, channelService{hub: h})

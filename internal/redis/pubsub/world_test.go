@@ -70,7 +70,7 @@ func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	})
 	n.server = grpc.NewServer()
 	if register == nil {
-		register = func(s *grpc.Server) { n.Register(s) }
+		register = n.Register
 	}
 	register(n.server)
 	served := make(chan struct{})
