@@ -24,7 +24,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "damage-forgotten-by-restart",
 			breaks:  "a mark survives a restart",
-			changes: in("raft/statestore/pebble_damage.go", "c.marks.add(id)", "c.marks.has(id)"),
+			changes: in("raft/statestore/pebble_damage.go", "c.marks.load(names, markName)", ""),
 			killers: by("./raft/statestore", "TestAMarkGoesWithItsDamage"),
 		},
 		{
