@@ -28,15 +28,35 @@
 // outcome for the same serial, and ignores an earlier one. So a proposal can be sent any number of
 // times, and no record has to expire.
 //
+// # Restores
+//
+// A restore is a numbered series of control commands, which write keys into an empty group. From the first
+// to the last, the phase record makes the group refuse reads and other commands. The last one is proposed
+// only after the backup's checksum is verified.
+//
+// # Decisions
+//
+// A recovery or a deletion must reach replicas that the group's log no longer reaches. So it is also a
+// decision, which every node stores for ever in the file "decisions", and passes on to all others. A replica
+// that a decision excludes is fenced: it takes no commands and serves no reads. A recovery counts the earlier
+// ones that it knew of. If the latest has missed one, there are two histories, and both are fenced.
+//
 // # Formats
 //
 // Numbers are big-endian.
 //
 //	command in the log   version(1: 1) node(2) slot(2) boot(8) number(8) | the caller's command
+//	control command      version(1: 128) node(2) slot(2) boot(8) number(8) | phase | any number of pieces
+//	phase                stage(1: 0 serving, 1 restoring, 2 deleted, 3 aborted) id of the restore(8) parts(8)
+//	piece                continues(1) length of the key(2) length of the value(4) | key | value
+//	backup               "flotilla rsm backup\n" version(1: 1) group(8) CRC-32(4) | a snapshot stream of statestore
+//	decisions            version(1: 1) | any number of decisions | CRC-32(4)
+//	decision             group(8) hash of the founders(4) floor(8) survivor(8; 0: deleted) earlier recoveries(4)
 //	outcome              0 | result
 //	                     1 | for the error and each that it wraps: length(uvarint) text
 //	                     2   the slot has a later serial; never stored
 //	state                'd' key              -> value
+//	                     'p'                  -> phase
 //	                     's' node(2) slot(2)  -> boot(8) number(8) | outcome
 //	replica id           epoch of the membership that added it(3) hash of the founders(3) node(2)
 //
@@ -51,4 +71,6 @@
 //
 //	request   id(8) length(4) | operation(1) group(8) hash of the founders(4) body
 //	answer    id(8) length(4) | status(1) body
+//
+// On a second stream the server sends its decisions, in the format of the file.
 package rsm

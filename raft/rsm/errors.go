@@ -14,6 +14,12 @@ var (
 	ErrClosed = errors.New("rsm: the host is closed")
 	// ErrNotMember means that this node has no replica of the group to read from.
 	ErrNotMember = errors.New("rsm: this node is not a member of the group")
+	// ErrDeleted means that the group was deleted.
+	ErrDeleted = errors.New("rsm: the group was deleted")
+	// ErrRestoring means that a restore of the group is running, or was interrupted and must be repeated.
+	ErrRestoring = errors.New("rsm: a restore of the group is not finished")
+	// ErrBadBackup means that a backup is damaged, incomplete, or of a later version.
+	ErrBadBackup = errors.New("rsm: bad backup")
 	// ErrTooLarge means that a command, or a key, the changes or the result of it, exceed a limit.
 	ErrTooLarge = errors.New("rsm: too large")
 )

@@ -20,6 +20,8 @@ type Group struct {
 	founders founders
 	apply    ApplyFunc
 	slots    slots
+	applied  event // fires when the replica has applied entries
+	cleared  clearance
 
 	local      atomic.Pointer[local] // never nil
 	lastLeader atomic.Uint64         // the node that has last answered a search; 0: none
@@ -55,6 +57,9 @@ func (h *Host) openGroup(id raft.GroupID, nodes []raft.NodeID, apply ApplyFunc) 
 		return nil, errors.New("the ApplyFunc is nil")
 	}
 	g := &Group{host: h, id: id, founders: founders, apply: apply, slots: slots{taken: make(chan struct{}, slotsMax)}}
+	if g.fate().deleted {
+		return nil, ErrDeleted
+	}
 	g.local.Store(&local{changed: make(chan struct{})})
 	g.replacing.Lock()
 	defer g.replacing.Unlock()
@@ -83,15 +88,29 @@ func (h *Host) find(id raft.GroupID) (*Group, bool) {
 // After an error that matches [ErrUnknownOutcome] the command may have taken effect, or may still do
 // so. After any other error it has none. An error of the ApplyFunc is returned as a [*RejectedError].
 func (g *Group) Propose(ctx context.Context, command []byte) (result []byte, err error) {
-	if len(command) > commandBytesMax {
-		return nil, fmt.Errorf("%w: the command has %d bytes, at most %d", ErrTooLarge, len(command), commandBytesMax)
+	if err := checkCommandSize(command); err != nil {
+		return nil, err
 	}
+	return g.propose(ctx, commandVersion, command)
+}
+
+func checkCommandSize(command []byte) error {
+	if len(command) > commandBytesMax {
+		return fmt.Errorf("%w: the command has %d bytes, at most %d", ErrTooLarge, len(command), commandBytesMax)
+	}
+	return nil
+}
+
+// propose proposes a command of the program, or a control command.
+func (g *Group) propose(ctx context.Context, version byte, command []byte) (result []byte, err error) {
 	t := ticket{node: g.host.options.Self, boot: g.host.stores.boot}
 	if t.slot, t.number, err = g.slots.take(ctx); err != nil {
 		return nil, fmt.Errorf("rsm: group %d: %w: %d other proposals are waiting", g.id, err, slotsMax)
 	}
 	defer g.slots.release(t.slot)
-	a, unsure, err := g.askLeader(ctx, opPropose, encodeCommand(t, command))
+	encoded := encodeCommand(t, command)
+	encoded[0] = version
+	a, unsure, err := g.askLeader(ctx, opPropose, encoded)
 	switch {
 	case err == nil:
 		return decodeOutcome(a.body)
@@ -116,13 +135,16 @@ func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 		if err := r.ended(reason); err != nil {
 			return fmt.Errorf("rsm: read group %d: %w", g.id, err)
 		}
+		if err := g.fenced(l.replica); err != nil && err != errUnfinished {
+			return fmt.Errorf("read group %d: %w", g.id, err)
+		}
 		if l.replica == 0 {
 			return fmt.Errorf("read group %d: %w", g.id, ErrNotMember)
 		}
 		index, err := g.readIndex(ctx, l)
 		if err == nil {
-			var called bool
-			if called, err = g.readAt(l.replica, index, read); called {
+			var final bool
+			if final, err = g.readAt(l.replica, index, read); final {
 				return err
 			}
 		}
@@ -134,6 +156,9 @@ func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 // readIndex returns an index that the replica has applied, and that includes all that was committed
 // before the call.
 func (g *Group) readIndex(ctx context.Context, l *local) (raft.Index, error) {
+	if err := g.mayServe(l); err != nil {
+		return 0, err
+	}
 	if l.leader == 0 {
 		return 0, errNoLeader
 	}
@@ -153,8 +178,8 @@ func (g *Group) readIndex(ctx context.Context, l *local) (raft.Index, error) {
 	return 0, fmt.Errorf("the leader, node %d, has not confirmed the read", l.leader)
 }
 
-// readAt calls read with a view of a replica, if that includes index.
-func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View) error) (called bool, err error) {
+// readAt calls read with a view of a replica, if that includes index. final is false if the caller should try again.
+func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View) error) (final bool, err error) {
 	h := g.host
 	if err := h.life.enter(); err != nil {
 		return false, err
@@ -172,6 +197,10 @@ func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View
 	if applied, err := stored.Index(); err != nil || applied < index {
 		return false, cmp.Or(err, errors.New("the replica was removed"))
 	}
+	p, err := readPhase(stored.Get)
+	if err := cmp.Or(err, p.refusal()); err != nil {
+		return true, fmt.Errorf("read group %d: %w", g.id, err)
+	}
 	return true, read(v)
 }
 
@@ -181,16 +210,27 @@ type Status struct {
 	Members []raft.NodeID // the nodes that vote, ascending
 	Joining []raft.NodeID // those that AddMember has begun to add, ascending
 	Applied raft.Index    // how far this node has applied the log. Followers do that a little later
+
+	// Term rises with each election.
+	Term raft.Term
+	// Committed is how far this node knows the log to be committed.
+	Committed raft.Index
+	// Unreachable lists the members and joining nodes that do not answer this node's pings, ascending.
+	Unreachable []raft.NodeID
+	// Behind says how many committed entries each member or joining node lacks. It is nil except at the leader.
+	Behind map[raft.NodeID]uint64
 }
 
-// Status describes the group without asking other nodes. It is zero if this node has no replica.
+// Status describes the group without asking other nodes. It is zero if this node has no replica, or
+// one that a recovery forbids to serve.
 func (g *Group) Status() Status {
 	s, ok := g.host.raft.Status(g.id)
-	if !ok {
+	if !ok || g.fenced(s.Key.Replica) != nil {
 		return Status{}
 	}
 	m := s.Membership
 	return Status{
 		Leader: s.Leader.Node, Members: nodesOf(m.Voters, m.Outgoing), Joining: nodesOf(m.Learners), Applied: s.Applied,
+		Term: s.Term, Committed: s.Commit, Unreachable: unreachable(s), Behind: behind(s),
 	}
 }

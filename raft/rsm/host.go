@@ -31,6 +31,8 @@ type Host struct {
 	server    *grpc.Server
 	gossip    *gossip.Gossip // nil: off
 	peers     peers
+	ledger    ledger
+	hearing   hearing
 
 	recorded map[raft.GroupID]raft.ReplicaID // the replicas that Open has found; never modified
 	groups   sync.Map                        // raft.GroupID -> *Group
@@ -78,6 +80,10 @@ func (h *Host) open() error {
 	if err := h.openRaft(secured); err != nil {
 		return err
 	}
+	if err := h.ledger.open(h.options.fs, h.options.Dir); err != nil {
+		return err
+	}
+	h.hearing.began = time.Now()
 	if err := h.peers.open(h); err != nil {
 		return err
 	}
@@ -92,6 +98,7 @@ func (h *Host) open() error {
 			h.life.fail(err)
 		}
 	})
+	h.life.spawn(h.enforce)
 	h.life.spawn(h.follow)
 	h.life.spawn(h.upkeep)
 	return nil

@@ -68,10 +68,10 @@ func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a ans
 	var reason error
 	wait := searchWaitFirst
 	for r := g.retries(ctx); ; {
-		if err := r.ended(reason); err != nil {
+		l := g.local.Load()
+		if err := cmp.Or(r.ended(reason), g.fate().refusal()); err != nil {
 			return answer{}, unsure, err
 		}
-		l := g.local.Load()
 		a, lost := g.tryLeader(ctx, l, wait, g.request(op, body))
 		if lost {
 			unsure, wait = true, min(2*wait, searchWaitMost)
@@ -90,9 +90,11 @@ func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a ans
 // tryLeader makes one attempt. A member asks the leader that its replica knows, until that changes. Any
 // other node searches. lost reports whether a node may have got the request without telling the outcome.
 func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r request) (a answer, lost bool) {
-	switch {
-	case l.replica == 0:
+	switch fence := g.fenced(l.replica); {
+	case l.replica == 0 || fence == errExcluded:
 		return g.search(ctx, wait, r)
+	case fence != nil:
+		return failure(statusRetry, fence), false
 	case l.leader == 0:
 		return failure(statusRetry, errNoLeader), false
 	}
@@ -146,7 +148,7 @@ func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.Nod
 	h, answers := g.host, make(chan answer, 1)
 	var over *stream
 	if node == h.options.Self {
-		g.serve(r, func(a answer) { answers <- a })
+		h.serve(r, func(a answer) { answers <- a })
 	} else if over = h.peers.stream(node); over == nil {
 		return failure(statusElsewhere, fmt.Errorf("node %d is not connected", node))
 	} else if r.id = over.send(r, answers); r.id == 0 {

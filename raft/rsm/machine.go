@@ -73,6 +73,8 @@ func encodeCommand(t ticket, command []byte) []byte {
 // checkCommand refuses what encodeCommand cannot have returned.
 func checkCommand(b []byte) error {
 	switch {
+	case len(b) > 0 && b[0] == controlVersion:
+		return checkControl(b)
 	case len(b) > 0 && b[0] > commandVersion:
 		return fmt.Errorf("a command was %w: it has version %d", raft.ErrNewerVersion, b[0])
 	case len(b) < headerBytes || len(b) > headerBytes+commandBytesMax || b[0] != commandVersion:
@@ -90,15 +92,20 @@ type machine struct {
 	bytes int    // of the present entry
 	// serials are those that the machine has stored since Restored, by node and slot. They save reading the record.
 	serials map[[slotBytes]byte]*[serialBytes]byte
+	// phase is a copy of the stored one.
+	phase phase
+	// onCommitted is called when changes have become visible. It must not block.
+	onCommitted func(phase)
 }
 
 func (m *machine) Finish(*statestore.Batch) {}
-func (m *machine) Committed(raft.Index)     {}
+func (m *machine) Committed(raft.Index)     { m.onCommitted(m.phase) }
 
-// Restored forgets the serials, because a snapshot may have later ones.
-func (m *machine) Restored(*statestore.Replica) error {
+// Restored forgets the serials, because a snapshot may have later ones, and reads the phase.
+func (m *machine) Restored(r *statestore.Replica) (err error) {
 	m.serials = nil
-	return nil
+	m.phase, err = readPhase(r.Get)
+	return err
 }
 
 // Apply gives each command its outcome as the result.
@@ -135,7 +142,7 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	if m.bytes > entryBytesMax {
 		return []byte{outcomeLater}, nil
 	}
-	outcome = m.run(b, command[headerBytes:])
+	outcome = m.dispatch(b, command)
 	m.bytes += len(outcome) + m.state.bytes
 	m.state.reset()
 	b.SetJoined(m.key, serial, outcome)

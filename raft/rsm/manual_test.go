@@ -7,6 +7,11 @@ import (
 )
 
 func TestTheManualQuotesTheExample(t *testing.T) {
+	checkQuotes(t, "docs/raft.md", "example_test.go")
+	checkQuotes(t, "docs/raft-service.md", "example_service_test.go")
+}
+
+func checkQuotes(t *testing.T, page, source string) {
 	text := func(path string) string {
 		b, err := os.ReadFile(path)
 		if err != nil {
@@ -14,13 +19,13 @@ func TestTheManualQuotesTheExample(t *testing.T) {
 		}
 		return strings.ReplaceAll(string(b), "\t", "")
 	}
-	example, blocks := text("example_test.go"), strings.Split(text("../../docs/raft.md"), "```go\n")[1:]
+	example, blocks := text(source), strings.Split(text("../../"+page), "```go\n")[1:]
 	if len(blocks) == 0 {
-		t.Error("docs/raft.md has no Go code")
+		t.Errorf("%s has no Go code", page)
 	}
 	for _, block := range blocks {
 		if code, _, _ := strings.Cut(block, "```"); !strings.Contains(example, code) {
-			t.Errorf("docs/raft.md has code that the example does not have:\n%s", code)
+			t.Errorf("%s has code that the example does not have:\n%s", page, code)
 		}
 	}
 }

@@ -58,6 +58,8 @@ type Options struct {
 
 	fs     vfs.FS // for tests
 	limits multiraft.Limits
+
+	partBytes int // of a restore, for tests
 }
 
 const (

@@ -121,7 +121,7 @@ func (ps *peers) run(node raft.NodeID) (accepted bool) {
 	ctx, cancel := context.WithCancel(ps.host.life.ctx)
 	defer cancel()
 	opened, err := ps.connect(ctx, node)
-	if err != nil {
+	if err != nil || ps.host.followDecisions(ctx, node, cancel) != nil {
 		return false
 	}
 	s := &stream{out: newOutbox[request](), waiting: make(map[uint64]chan<- answer)}
@@ -141,6 +141,15 @@ func (ps *peers) run(node raft.NodeID) (accepted bool) {
 
 // connect waits until it reaches a node, and that has accepted a stream.
 func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error) {
+	opened, err := ps.dial(ctx, node, service().Streams[0])
+	if err == nil {
+		_, err = receive(opened)
+	}
+	return opened, err
+}
+
+// dial waits until it reaches a node, and opens a stream.
+func (ps *peers) dial(ctx context.Context, node raft.NodeID, kind grpc.StreamDesc) (messages, error) {
 	h := ps.host
 	conn, ok := h.transport.Conn(node)
 	if !ok {
@@ -152,11 +161,7 @@ func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error
 		keyTo, strconv.FormatUint(uint64(node), 10),
 		keyBoot, strconv.FormatUint(h.stores.boot, 10),
 		keyAddr, h.options.Addr)
-	opened, err := conn.NewStream(ctx, &service().Streams[0], "/"+serviceName+"/"+streamName, grpc.WaitForReady(true))
-	if err == nil {
-		_, err = receive(opened)
-	}
-	return opened, err
+	return conn.NewStream(ctx, &kind, "/"+serviceName+"/"+kind.StreamName, grpc.WaitForReady(true))
 }
 
 // stream carries this node's requests to another node.

@@ -109,6 +109,9 @@ func (h *Host) replicaRemoved(key raft.ReplicaKey) {
 // resume starts the replica that the directory has, or the first one of a founder. The caller holds
 // replacing.
 func (g *Group) resume() error {
+	if g.fate().deleted { // The decision has arrived while the group was being opened.
+		return ErrDeleted
+	}
 	self := g.host.options.Self
 	if replica, ok := g.host.recorded[g.id]; ok {
 		if !g.founders.owns(replica, self) {
@@ -131,7 +134,9 @@ func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
 	g.setReplica(replica) // first, because it may learn of a leader before Start returns
 	err := g.host.raft.Start(multiraft.ReplicaSpec{
 		Group: g.id, Replica: replica, First: first, Lazy: true,
-		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine { return &machine{apply: g.apply} },
+		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine {
+			return &machine{apply: g.apply, onCommitted: func(p phase) { g.committed(replica, p) }}
+		},
 	})
 	if err != nil {
 		g.setReplica(0)
@@ -146,6 +151,9 @@ func (g *Group) join(replica raft.ReplicaID) error {
 	defer g.replacing.Unlock()
 	if g.local.Load().replica >= replica {
 		return nil
+	}
+	if err := g.checkJoin(replica); err != nil {
+		return err
 	}
 	if err := g.remove(); err != nil {
 		return err

@@ -39,7 +39,7 @@ func service() *grpc.ServiceDesc {
 		Streams: []grpc.StreamDesc{{
 			StreamName: streamName, ClientStreams: true, ServerStreams: true,
 			Handler: func(h any, s grpc.ServerStream) error { return h.(*Host).serveStream(s) },
-		}},
+		}, decisionsStream()},
 	}
 }
 
@@ -102,6 +102,8 @@ func (h *Host) admit(ctx context.Context) error {
 func (h *Host) serve(r request, done func(answer)) {
 	g, ok := h.find(r.group)
 	switch {
+	case r.op == opInspect:
+		h.runTask(func() answer { return h.serveInspect(r) }, done)
 	case !ok:
 		done(failure(statusElsewhere, fmt.Errorf("node %d has not opened the group", h.options.Self)))
 	case r.founders != g.founders.hash:
@@ -114,15 +116,24 @@ func (h *Host) serve(r request, done func(answer)) {
 
 // serve is Host.serve for a request of this group.
 func (g *Group) serve(r request, done func(answer)) {
+	if err := g.mayServe(g.local.Load()); err != nil && r.op != opJoin {
+		done(failure(statusElsewhere, err))
+		return
+	}
 	if r.op == opPropose {
 		g.serveProposal(r.body, done)
 		return
 	}
+	g.host.runTask(func() answer { return g.serveTask(r) }, done)
+}
+
+// runTask carries out a request in a goroutine of its own, unless there are too many.
+func (h *Host) runTask(task func() answer, done func(answer)) {
 	select {
-	case g.host.tasks <- struct{}{}:
-		g.host.life.spawn(func() {
-			defer func() { <-g.host.tasks }()
-			done(g.serveTask(r))
+	case h.tasks <- struct{}{}:
+		h.life.spawn(func() {
+			defer func() { <-h.tasks }()
+			done(task())
 		})
 	default:
 		done(answerTo(multiraft.ErrBusy, nil))

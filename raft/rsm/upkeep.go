@@ -24,7 +24,7 @@ func (h *Host) upkeep() {
 			g, ok := h.find(s.Key.Group)
 			switch {
 			case !ok || h.life.leaving.Load():
-			case s.Leader.Node == 0 || !s.Membership.IsVoter(s.Key.Replica):
+			case s.Leader.Node == 0 || !s.Membership.IsVoter(s.Key.Replica) || g.fenced(s.Key.Replica) != nil:
 				g.checkRemoved(ctx, s.Key.Replica)
 			case h.shouldLead(s):
 				lead := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
@@ -52,7 +52,7 @@ func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 		return
 	}
 	m, err := raft.DecodeMembership(a.body)
-	if _, member := m.Member(replica); err == nil && !member && m.Epoch > epochOf(replica) {
+	if _, member := m.Member(replica); err == nil && !member && m.Epoch > epochOf(replica) && g.isCurrent(m) {
 		g.retire(replica)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// operation is what a request asks for. All but opJoin go to the leader.
+// operation is what a request asks for. All but opJoin and opInspect go to the leader.
 type operation uint8
 
 const (
@@ -22,6 +22,8 @@ const (
 	opChange     operation = 3 // body: the next members, with the present epoch
 	opJoin       operation = 4 // body: the id of a replica to start(8), or 0 to ask whether the node is ready
 	opLead       operation = 5 // body: the id of a replica that wants to lead(8)
+
+	opInspect operation = 16 // body: a membership. Answer: a report
 )
 
 // request is a call of one node at another.

@@ -46,8 +46,8 @@ func (in *Install) record(key, value []byte) error {
 // changed, unless the store has stopped. Nothing may be committed to the replica
 // during the call.
 func (in *Install) Finish() error {
-	if in.err == nil && !in.stream.ended {
-		in.err = fmt.Errorf("%w: it ends after %d records without an end mark", ErrBadStream, in.stream.records)
+	if in.err == nil {
+		in.err = in.stream.checkEnded()
 	}
 	if in.err == nil {
 		in.err = in.raw.finish()

@@ -5,6 +5,24 @@ func rsmMutants() []*mutant {
 	const rsm = "./raft/rsm"
 	return []*mutant{
 		{
+			name:    "rsm-serves-before-it-has-heard",
+			breaks:  "replicas that return after a recovery form no second group",
+			changes: in("raft/rsm/fence.go", "case !g.host.hasHeard():", "case false:"),
+			killers: by(rsm, "TestLostReplicasThatReturnFormNoSecondGroup"),
+		},
+		{
+			name:    "rsm-obeys-a-deletion-by-lost-replicas",
+			breaks:  "lost replicas cannot delete a recovered group",
+			changes: in("raft/rsm/ledger.go", " && d.floor == f.latest.floor", ""),
+			killers: by(rsm, "TestTheOldMajorityCannotHarmARecoveredGroup"),
+		},
+		{
+			name:    "rsm-mixes-two-restores",
+			breaks:  "a restore keeps no key of an interrupted one",
+			changes: in("raft/rsm/control.go", "== 1 && restoring:\n\t\tdeleteData(b)", "== 1 && restoring:"),
+			killers: by(rsm, "TestHalfARestoreIsNeverVisible"),
+		},
+		{
 			name:    "rsm-repeats-a-command",
 			breaks:  "a proposal takes effect at most once",
 			changes: in("raft/rsm/machine.go", "if err != nil || !used {", "if err != nil || !used || true {"),

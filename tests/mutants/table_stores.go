@@ -95,7 +95,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "truncated-stream-installed",
 			breaks:  "an incomplete snapshot stream is not installed",
-			changes: in("raft/statestore/install.go", "if in.err == nil && !in.stream.ended {", "if false {"),
+			changes: in("raft/statestore/readstream.go", "if !r.ended {", "if false {"),
 			killers: by(statestore, "TestBadStreamsAreRefusedAndChangeNothing"),
 		},
 		{

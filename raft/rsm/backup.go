@@ -1,0 +1,156 @@
+package rsm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// The package comment shows the format of a backup.
+const (
+	backupMagic     = "flotilla rsm backup\n"
+	backupVersion   = 1
+	backupHeadBytes = len(backupMagic) + 1 + 8 + crc32.Size
+)
+
+// Backup writes the keys and values of the group at one moment to w. They include all commands that had
+// taken effect when Backup was called. Commands go on meanwhile. Like [Group.Read], it works at any member,
+// and needs a majority to begin.
+//
+// After an error, what was written is incomplete, and Restore refuses it. Neither ctx nor Close
+// interrupts a write that blocks.
+func (g *Group) Backup(ctx context.Context, w io.Writer) error {
+	if w == nil {
+		return errors.New("rsm: Backup needs a writer")
+	}
+	if err := g.host.life.enter(); err != nil {
+		return err
+	}
+	defer g.host.life.leave()
+	snapshot, err := g.snapshot(ctx)
+	if err == nil {
+		err = errors.Join(g.writeBackup(ctx, w, snapshot), snapshot.Close())
+	}
+	if err != nil {
+		return fmt.Errorf("rsm: back up group %d: %w", g.id, err)
+	}
+	return nil
+}
+
+// snapshot returns a current snapshot that has no unfinished restore. Unlike the view of a read, it may be
+// kept for hours.
+func (g *Group) snapshot(ctx context.Context) (*statestore.Snapshot, error) {
+	replica := g.local.Load().replica
+	var before phase
+	err := g.Read(ctx, func(v *View) (err error) {
+		before, err = readPhase(v.get)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	state := g.host.stores.states.Replica(g.key(replica))
+	snapshot, err := state.Snapshot()
+	if err != nil {
+		return nil, err
+	}
+	after, err := readPhase(state.Get)
+	switch {
+	case err != nil:
+	case g.local.Load().replica != replica:
+		err = ErrNotMember
+	case after != before:
+		err = cmp.Or(after.refusal(), ErrRestoring)
+	default:
+		return snapshot, nil
+	}
+	return nil, errors.Join(err, snapshot.Close())
+}
+
+func (g *Group) writeBackup(ctx context.Context, w io.Writer, snapshot *statestore.Snapshot) error {
+	chunk := seal(binary.BigEndian.AppendUint64(append([]byte(backupMagic), backupVersion), uint64(g.id)))
+	for {
+		err := cmp.Or(g.host.Err(), ctx.Err())
+		if err != nil {
+			return err
+		}
+		if _, err := w.Write(chunk); err != nil {
+			return err
+		}
+		if chunk, err = snapshot.Next(); err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+// VerifyBackup reads a whole backup, and returns the group that it was made of. The error matches
+// [ErrBadBackup] if Restore would refuse the data.
+func VerifyBackup(r io.Reader) (raft.GroupID, error) {
+	group, err := readBackupHead(r)
+	if err != nil {
+		return 0, err
+	}
+	return group, readBackupKeys(r, func(_, _ []byte) error { return nil })
+}
+
+func readBackupHead(r io.Reader) (raft.GroupID, error) {
+	if r == nil {
+		return 0, errors.New("rsm: the reader is nil")
+	}
+	head, err := io.ReadAll(io.LimitReader(r, int64(backupHeadBytes)))
+	if err != nil {
+		return 0, err
+	}
+	_, intact := unseal(head)
+	fields, isBackup := bytes.CutPrefix(head, []byte(backupMagic))
+	switch {
+	case !isBackup:
+		return 0, fmt.Errorf("%w: it does not begin as a backup does", ErrBadBackup)
+	case len(head) < backupHeadBytes || !intact:
+		return 0, fmt.Errorf("%w: its header is damaged", ErrBadBackup)
+	case fields[0] != backupVersion:
+		return 0, fmt.Errorf("%w: it was %w: it has version %d", ErrBadBackup, raft.ErrNewerVersion, fields[0])
+	}
+	return raft.GroupID(binary.BigEndian.Uint64(fields[1:])), nil
+}
+
+// readBackupKeys visits the program's keys. The other records belong to the group that was backed up. The
+// keys can be trusted only after it has returned nil.
+func readBackupKeys(r io.Reader, visit func(key, value []byte) error) error {
+	err := statestore.ReadStream(r, func(key, value []byte) error {
+		key, isData := bytes.CutPrefix(key, []byte{dataPrefix})
+		switch {
+		case !isData:
+			return nil
+		case len(key) > keyBytesMax || len(value) > changesBytesMax:
+			return fmt.Errorf("%w: a key has %d bytes, and its value %d", ErrBadBackup, len(key), len(value))
+		}
+		return visit(key, value)
+	})
+	if errors.Is(err, statestore.ErrBadStream) {
+		return fmt.Errorf("%w: %w", ErrBadBackup, err)
+	}
+	return err
+}
+
+// seal appends the checksum of b.
+func seal(b []byte) []byte { return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)) }
+
+// unseal removes the checksum, and reports whether it is right.
+func unseal(b []byte) (content []byte, intact bool) {
+	end := len(b) - crc32.Size
+	if end < 0 {
+		return nil, false
+	}
+	return b[:end], crc32.ChecksumIEEE(b[:end]) == binary.BigEndian.Uint32(b[end:])
+}

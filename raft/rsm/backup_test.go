@@ -1,0 +1,197 @@
+package rsm
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// assign is a state machine for commands of the form KEY=VALUE.
+func assign(s *State, command []byte) ([]byte, error) {
+	key, value, _ := bytes.Cut(command, []byte("="))
+	s.Set(string(key), value)
+	return nil, nil
+}
+
+const sourceGroup = 7
+
+// withBackup runs a test with the nodes 1 to 3, whose group 1 is empty, and a backup that needs many commands.
+func withBackup(t *testing.T, test func(t *testing.T, w *world, backup []byte, keys map[string]string)) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.tune = func(_ raft.NodeID, o *Options) { o.partBytes = 50 }
+		w.start(1, 2, 3)
+		source, err := w.node(1).Group(sourceGroup, []raft.NodeID{1}, assign)
+		w.must(err)
+		keys := map[string]string{"": "no key", "empty": "", "k": "41", "long": strings.Repeat("abcdefg", 25)}
+		for i := range 10 {
+			keys[fmt.Sprint("key", i)] = fmt.Sprint("value", i)
+		}
+		for key, value := range keys {
+			_, err := source.Propose(w.within(time.Minute), []byte(key+"="+value))
+			w.must(err)
+		}
+		var backup bytes.Buffer
+		w.must(source.Backup(w.within(callMax), &backup))
+		test(t, w, backup.Bytes(), keys)
+	})
+}
+
+func (w *world) restore(node raft.NodeID, backup io.Reader) error {
+	return w.at(node).Restore(w.within(time.Minute), sourceGroup, backup)
+}
+
+func (w *world) wantKeys(want map[string]string, nodes ...raft.NodeID) {
+	w.t.Helper()
+	for _, node := range nodes {
+		got := make(map[string]string)
+		w.must(w.at(node).Read(w.within(time.Minute), func(v *View) error {
+			for key, value := range v.Prefix("") {
+				got[key] = string(value)
+			}
+			return nil
+		}))
+		if !maps.Equal(got, want) {
+			w.t.Fatalf("node %d has %v, want %v", node, got, want)
+		}
+	}
+}
+
+// interlude is an empty reader that runs a function.
+type interlude func()
+
+func (f interlude) Read([]byte) (int, error) {
+	f()
+	return 0, io.EOF
+}
+
+// interrupted returns a reader that calls f in the middle of a backup.
+func interrupted(backup []byte, f func()) io.Reader {
+	half := len(backup) / 2
+	return io.MultiReader(bytes.NewReader(backup[:half]), interlude(f), bytes.NewReader(backup[half:]))
+}
+
+func TestARestoreSurvivesTheLossOfTheLeader(t *testing.T) {
+	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
+		leader, _, _ := w.roles()
+		w.start(4)
+		w.must(w.restore(4, interrupted(backup, func() { w.kill(leader) })))
+		w.start(leader)
+		w.wantKeys(keys, 1, 2, 3)
+		w.wantAdd(1, 42)
+
+		wantError(t, w.restore(1, bytes.NewReader(backup)), "the group has keys")
+		w.wantRead(3, 42)
+	})
+}
+
+func TestABadBackupHasNoEffect(t *testing.T) {
+	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
+		if group, err := VerifyBackup(iotest.OneByteReader(bytes.NewReader(backup))); group != sourceGroup || err != nil {
+			t.Fatalf("got the group %d and %v", group, err)
+		}
+		all := [][]byte{append(slices.Clone(backup), 0)}
+		for i := range backup {
+			flipped := slices.Clone(backup)
+			flipped[i] ^= 1 << (i % 8)
+			all = append(all, flipped, backup[:i])
+		}
+		for i, bad := range all {
+			_, err := VerifyBackup(bytes.NewReader(bad))
+			wantError(t, err, "", ErrBadBackup)
+			if i%75 == 0 {
+				wantError(t, w.restore(1, bytes.NewReader(bad)), "", ErrBadBackup)
+				w.wantKeys(nil, 3)
+			}
+		}
+		head := slices.Clone(backup[:backupHeadBytes-4])
+		head[len(backupMagic)]++
+		wantError(t, w.restore(1, bytes.NewReader(seal(head))), "version 2", ErrBadBackup, raft.ErrNewerVersion)
+		wantError(t, w.at(1).Restore(t.Context(), 1, bytes.NewReader(backup)), "is of group 7, not of group 1")
+
+		ctx, cancel := context.WithCancel(t.Context())
+		wantError(t, w.at(1).Restore(ctx, sourceGroup, interrupted(backup, cancel)), "", context.Canceled)
+		w.wantKeys(nil, 1, 2, 3)
+		w.wantAdd(2, 1)
+	})
+}
+
+func TestHalfARestoreIsNeverVisible(t *testing.T) {
+	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
+		other := bytes.ReplaceAll(backup, []byte("key0"), []byte("kex0"))
+		err := w.restore(1, interrupted(other, func() { w.kill(1) }))
+		wantError(t, err, "could not undo", ErrRestoring)
+		if errors.Is(err, ErrUnknownOutcome) {
+			t.Errorf("the restore cannot have succeeded, but the error is %q", err)
+		}
+		w.must(w.node(2).Close())
+		w.must(w.node(3).Close())
+		w.start(1, 2, 3)
+		_, err = add(w.within(time.Minute), w.at(2), "k")
+		wantError(t, err, "", ErrRestoring)
+		_, err = read(w.within(callMax), w.at(3), "k")
+		wantError(t, err, "", ErrRestoring)
+		wantError(t, w.at(1).Backup(w.within(callMax), io.Discard), "", ErrRestoring)
+
+		w.must(w.restore(3, bytes.NewReader(backup)))
+		w.wantKeys(keys, 1, 2, 3)
+	})
+}
+
+func TestTheLaterOfTwoRestoresWins(t *testing.T) {
+	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
+		err := w.restore(1, interrupted(backup, func() { w.must(w.restore(2, bytes.NewReader(backup))) }))
+		wantError(t, err, "another restore")
+		w.wantKeys(keys, 1, 2, 3)
+	})
+}
+
+// busyWriter runs a function before each write.
+type busyWriter struct {
+	bytes.Buffer
+	before func()
+}
+
+func (b *busyWriter) Write(p []byte) (int, error) {
+	b.before()
+	return b.Buffer.Write(p)
+}
+
+func TestABackupShowsTheMomentOfItsCall(t *testing.T) {
+	inWorld(t, 2, func(t *testing.T, w *world) {
+		w.start(1, 2, 3)
+		leader, follower, _ := w.roles()
+		sum := 0
+		backup := &busyWriter{before: func() {
+			sum++
+			w.wantAdd(leader, sum)
+		}}
+		backup.before()
+		w.must(w.at(follower).Backup(w.within(time.Minute), backup))
+		target := w.node(3).groups[2]
+		w.must(target.Restore(w.within(time.Minute), 1, backup))
+		if got, err := read(w.within(callMax), target, "k"); got != 1 || err != nil {
+			t.Fatalf("got %d, %v, want 1", got, err)
+		}
+	})
+}
+
+func TestCutControlCommandsStayOutOfTheLog(t *testing.T) {
+	command := encodeCommand(ticket{}, piece{key: []byte("key"), value: []byte("value")}.appendTo(phase{parts: 1}.encode()))
+	command[0] = controlVersion
+	for n := range len(command) + 1 {
+		whole := n == len(command) || n == headerBytes+phaseBytes
+		if err := checkCommand(command[:n]); (err == nil) != whole {
+			t.Errorf("the first %d bytes: got %v", n, err)
+		}
+	}
+}

@@ -1,0 +1,179 @@
+package rsm
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// Control commands restore and delete a group. The machine applies them itself. They use slots as the
+// program's commands do, so each takes effect at most once. The package comment shows the formats.
+const (
+	controlVersion = 128
+	phaseKey       = "p"
+	phaseBytes     = 17
+)
+
+// stage says whether a group takes the program's commands.
+type stage uint8
+
+const (
+	stageServing   stage = 0
+	stageRestoring stage = 1
+	stageDeleted   stage = 2
+	// stageAborted occurs only in commands. It deletes the keys of a restore, and leads to stageServing.
+	stageAborted stage = 3
+)
+
+// phase is the record that control commands keep in the state. Each of them begins with the phase that
+// it asks for. A group that has applied none has the zero value.
+type phase struct {
+	stage stage
+	// restore is the random id of the latest restore.
+	restore uint64
+	// parts counts the commands of that restore.
+	parts uint64
+}
+
+func (p phase) encode() []byte {
+	b := binary.BigEndian.AppendUint64([]byte{byte(p.stage)}, p.restore)
+	return binary.BigEndian.AppendUint64(b, p.parts)
+}
+
+func decodePhase(b []byte) (p phase, rest []byte, err error) {
+	if len(b) < phaseBytes {
+		return phase{}, nil, fmt.Errorf("cannot decode a phase of %d bytes", len(b))
+	}
+	if stage(b[0]) > stageAborted {
+		return phase{}, nil, fmt.Errorf("a phase was %w: it has stage %d", raft.ErrNewerVersion, b[0])
+	}
+	return phase{stage(b[0]), binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])}, b[phaseBytes:], nil
+}
+
+func readPhase(get func(key []byte) ([]byte, bool, error)) (phase, error) {
+	record, found, err := get([]byte(phaseKey))
+	if err != nil || !found {
+		return phase{}, err
+	}
+	p, _, err := decodePhase(record)
+	return p, err
+}
+
+// refusal returns why the program can neither read nor change the state, or nil.
+func (p phase) refusal() error {
+	switch p.stage {
+	case stageRestoring:
+		return ErrRestoring
+	case stageDeleted:
+		return ErrDeleted
+	}
+	return nil
+}
+
+// piece is a key of a backup with its value, or with as much of the value as fits into a command.
+type piece struct {
+	key, value []byte
+	// continues is true if the previous command has the value's beginning.
+	continues bool
+}
+
+const pieceHeadBytes = 7
+
+func (p piece) appendTo(b []byte) []byte {
+	var continues byte
+	if p.continues {
+		continues = 1
+	}
+	b = binary.BigEndian.AppendUint16(append(b, continues), uint16(len(p.key)))
+	b = binary.BigEndian.AppendUint32(b, uint32(len(p.value)))
+	return append(append(b, p.key...), p.value...)
+}
+
+var errPiece = errors.New("cannot decode a part of a restore")
+
+// eachPiece visits the pieces of a command. They share its memory.
+func eachPiece(b []byte, visit func(piece) error) error {
+	for len(b) > 0 {
+		if len(b) < pieceHeadBytes || b[0] > 1 {
+			return errPiece
+		}
+		keyEnd := pieceHeadBytes + uint64(binary.BigEndian.Uint16(b[1:]))
+		end := keyEnd + uint64(binary.BigEndian.Uint32(b[3:]))
+		if end > uint64(len(b)) {
+			return errPiece
+		}
+		if err := visit(piece{key: b[pieceHeadBytes:keyEnd], value: b[keyEnd:end], continues: b[0] == 1}); err != nil {
+			return err
+		}
+		b = b[end:]
+	}
+	return nil
+}
+
+// checkControl refuses a control command, with its header, that the machine could not decode.
+func checkControl(command []byte) error {
+	_, pieces, err := decodePhase(command[min(len(command), headerBytes):])
+	return cmp.Or(err, eachPiece(pieces, func(piece) error { return nil }))
+}
+
+var (
+	errNotEmpty    = errors.New("the group has keys: restore into an empty group")
+	errInterrupted = errors.New("another restore has taken over, or a recovery has lost a part of this one")
+)
+
+// dispatch applies a new command of either kind. An error of the store is left in the state.
+func (m *machine) dispatch(b *statestore.Batch, command []byte) (outcome []byte) {
+	refusal := m.phase.refusal()
+	switch {
+	case command[0] == controlVersion && m.phase.stage != stageDeleted:
+		refusal = m.control(b, command[headerBytes:])
+	case refusal == nil:
+		return m.run(b, command[headerBytes:])
+	}
+	if refusal != nil {
+		return encodeRejection(refusal)
+	}
+	return []byte{outcomeResult}
+}
+
+// control applies a control command, or returns why it has no effect.
+func (m *machine) control(b *statestore.Batch, command []byte) (refusal error) {
+	next, pieces, _ := decodePhase(command) // checkCommand has accepted it.
+	restoring := m.phase.stage == stageRestoring
+	sameRestore := restoring && m.phase.restore == next.restore
+	switch {
+	case next.stage == stageDeleted:
+	case next.stage == stageAborted && sameRestore:
+		deleteData(b)
+		next.stage = stageServing
+	case next.parts == 1 && restoring:
+		deleteData(b)
+	case next.parts == 1:
+		for range m.state.Range("", "") {
+			return errNotEmpty
+		}
+	case !sameRestore || next.parts != m.phase.parts+1:
+		return errInterrupted
+	}
+	err := eachPiece(pieces, func(p piece) error { return m.storePiece(b, p) })
+	m.state.err = cmp.Or(m.state.err, err)
+	m.phase = next
+	b.Set([]byte(phaseKey), next.encode())
+	return nil
+}
+
+func deleteData(b *statestore.Batch) { b.DeleteRange([]byte{dataPrefix}, []byte{dataPrefix + 1}) }
+
+func (m *machine) storePiece(b *statestore.Batch, p piece) (err error) {
+	key := m.state.stored(string(p.key))
+	var beginning []byte
+	if p.continues {
+		beginning, _, err = b.Get(key)
+	}
+	b.SetJoined(key, beginning, p.value)
+	return err
+}

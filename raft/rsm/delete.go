@@ -1,0 +1,81 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// Delete deletes the group and its data at all nodes, for ever. Any node may call it, and it needs a
+// majority. Nodes that are down delete their replicas when they are back. Afterwards the group's methods
+// and [Host.Group] return [ErrDeleted], so a new group needs a new id.
+//
+// Delete does nothing if the group is deleted. After [ErrUnknownOutcome], call it again.
+func (g *Group) Delete(ctx context.Context) error {
+	err := g.checkMembersKnowControl(ctx)
+	if err == nil {
+		_, err = g.propose(ctx, controlVersion, phase{stage: stageDeleted}.encode())
+	}
+	if err != nil && !errors.Is(err, ErrDeleted) {
+		return fmt.Errorf("rsm: delete group %d: %w", g.id, err)
+	}
+	// The deletion is committed. Waiting only makes sure that this host no longer lists the group.
+	for r := g.retries(ctx); !g.fate().deleted && r.ended(nil) == nil; {
+		r.pause(nil)
+	}
+	return nil
+}
+
+// committed is called by a replica's machine when its changes are visible, and after a start.
+func (g *Group) committed(replica raft.ReplicaID, p phase) {
+	g.applied.fire()
+	if p.stage == stageDeleted {
+		g.host.life.spawn(func() { g.recordDeletion(replica) })
+	}
+}
+
+// recordDeletion adds the deletion that a replica has applied to the ledger. The other members learn of it
+// from there, because the leader may be gone before it has told them of the commit.
+func (g *Group) recordDeletion(replica raft.ReplicaID) {
+	applied, _, m, err := g.host.stores.states.Replica(g.key(replica)).Applied()
+	if err == nil && applied > 0 {
+		err = g.host.ledger.add(decision{group: g.name(), floor: m.Floor})
+	}
+	if err != nil {
+		g.host.life.fail(err)
+	}
+}
+
+// removeDeleted deletes the replicas of deleted groups, whether or not the program has opened them.
+func (h *Host) removeDeleted() error {
+	for _, open := range h.groups.Range {
+		if g := open.(*Group); g.fate().deleted {
+			if err := g.forget(); err != nil {
+				return err
+			}
+		}
+	}
+	for _, record := range h.raft.Recorded() {
+		if h.ledger.fate(nameOf(record.ID)).deleted && !h.isOpen(record.ID.Group) {
+			if err := h.raft.Remove(record.ID); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (h *Host) isOpen(id raft.GroupID) bool {
+	_, open := h.find(id)
+	return open
+}
+
+// forget deletes the replica of a deleted group, and takes the group out of the host.
+func (g *Group) forget() error {
+	g.replacing.Lock()
+	defer g.replacing.Unlock()
+	defer g.host.groups.CompareAndDelete(g.id, g)
+	return g.remove()
+}

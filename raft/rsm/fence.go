@@ -1,0 +1,140 @@
+package rsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+var (
+	errSplit = errors.New("the group was recovered at two nodes that did not know of each other: " +
+		"recover it again at the node whose data you want to keep")
+	errExcluded   = fmt.Errorf("%w: the group was recovered without its replica", ErrNotMember)
+	errUnfinished = errors.New("the recovery at this node is not finished: if it was interrupted, repeat it")
+	errHearing    = errors.New("the node has just started, and is asking the others whether the group was recovered")
+)
+
+// clearance remembers the checks that a group has passed at this node.
+type clearance struct {
+	// heard is true after the host's hearing.
+	heard atomic.Bool
+	// floor is that of the latest recovery that this node has applied as the survivor.
+	floor atomic.Uint64
+}
+
+func (g *Group) fate() fate { return g.host.ledger.fate(g.name()) }
+
+// refusal returns why no replica of the group serves, or nil.
+func (f fate) refusal() error {
+	switch {
+	case f.deleted:
+		return ErrDeleted
+	case f.split:
+		return errSplit
+	}
+	return nil
+}
+
+// fenced returns why the decisions forbid a replica to serve, or nil. A fenced replica keeps its data until a
+// leader of the recovered group is found, because it may be the last copy.
+func (g *Group) fenced(replica raft.ReplicaID) error {
+	switch f := g.fate(); {
+	case f.refusal() != nil:
+		return f.refusal()
+	case replica == 0 || replica >= f.latest.floor:
+		return nil
+	case replica != f.latest.survivor:
+		return errExcluded
+	case !g.hasApplied(f.latest):
+		return errUnfinished
+	}
+	return nil
+}
+
+// hasApplied reports whether the survivor has applied its recovery. It has not after a crash in Recover, or if
+// its directory is a copy from before.
+func (g *Group) hasApplied(recovery decision) bool {
+	if g.cleared.floor.Load() == uint64(recovery.floor) {
+		return true
+	}
+	if g.host.life.enter() != nil {
+		return false
+	}
+	defer g.host.life.leave()
+	_, _, m, err := g.host.stores.states.Replica(g.key(recovery.survivor)).Applied()
+	if err != nil || m.Floor != recovery.floor {
+		return false
+	}
+	g.cleared.floor.Store(uint64(m.Floor))
+	return true
+}
+
+// mayServe returns why the replica must not take commands or serve reads now, or nil.
+func (g *Group) mayServe(l *local) error {
+	switch {
+	case g.cleared.heard.Load():
+	case l.leader == 0: // The replica may still be starting, so the host does not know whom to hear.
+		return cmp.Or(g.fenced(l.replica), errNoLeader)
+	case !g.host.hasHeard():
+		return cmp.Or(g.fenced(l.replica), errHearing)
+	default:
+		g.cleared.heard.Store(true)
+	}
+	return g.fenced(l.replica)
+}
+
+// isCurrent reports whether a membership belongs to the only history of the group that may go on.
+func (g *Group) isCurrent(m raft.Membership) bool {
+	f := g.fate()
+	return !f.split && m.Floor == f.latest.floor
+}
+
+// checkJoin refuses a replica that no current membership can have added, because it would replace the one here.
+func (g *Group) checkJoin(replica raft.ReplicaID) error {
+	f := g.fate()
+	if replica < f.latest.floor {
+		return errExcluded
+	}
+	return f.refusal()
+}
+
+// enforce acts on new decisions until the host ends. It first finishes the deletions that a crash has interrupted.
+func (h *Host) enforce() {
+	for seen := 0; ; {
+		decisions, grown := h.ledger.after(seen)
+		seen += len(decisions)
+		for _, d := range decisions {
+			if g, open := h.find(d.group.id); open && g.name() == d.group {
+				g.announceFence()
+			}
+		}
+		if err := h.removeDeleted(); err != nil {
+			h.life.fail(err)
+		}
+		select {
+		case <-grown:
+		case <-h.Done():
+			return
+		}
+	}
+}
+
+// announceFence wakes the calls that wait for a replica, if that is now fenced.
+func (g *Group) announceFence() {
+	old := g.local.Load()
+	err := g.fenced(old.replica)
+	if err == nil {
+		return
+	}
+	if err == errSplit || err == errExcluded {
+		g.host.options.Logger.Warn("the replica on this node no longer serves", "group", g.id, "reason", err)
+	}
+	next := *old
+	next.changed = make(chan struct{})
+	if g.local.CompareAndSwap(old, &next) { // Otherwise the calls were just woken.
+		close(old.changed)
+	}
+}

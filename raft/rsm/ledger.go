@@ -1,0 +1,185 @@
+package rsm
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// The package comment explains decisions, and shows their format.
+const (
+	ledgerName    = "decisions"
+	ledgerVersion = 1
+	decisionBytes = 32
+)
+
+// groupName tells apart groups that have the same id and different founders.
+type groupName struct {
+	id       raft.GroupID
+	founders uint32
+}
+
+func (g *Group) name() groupName { return groupName{g.id, g.founders.hash} }
+
+func nameOf(key raft.ReplicaKey) groupName {
+	return groupName{key.Group, uint32(key.Replica>>hashShift) & hashMask}
+}
+
+// decision is a recovery or a deletion of a group.
+type decision struct {
+	group groupName
+	// floor is that of the membership which the recovery begins, or which has applied the deletion.
+	floor raft.ReplicaID
+	// survivor is the replica from which the group is recovered. It is 0 in a deletion.
+	survivor raft.ReplicaID
+	// earlier counts the recoveries of the group that the survivor knew of.
+	earlier uint32
+}
+
+func encodeDecisions(decisions []decision) []byte {
+	b := []byte{ledgerVersion}
+	for _, d := range decisions {
+		b = binary.BigEndian.AppendUint64(b, uint64(d.group.id))
+		b = binary.BigEndian.AppendUint32(b, d.group.founders)
+		b = binary.BigEndian.AppendUint64(b, uint64(d.floor))
+		b = binary.BigEndian.AppendUint64(b, uint64(d.survivor))
+		b = binary.BigEndian.AppendUint32(b, d.earlier)
+	}
+	return seal(b)
+}
+
+func decodeDecisions(b []byte) (decisions []decision, err error) {
+	b, intact := unseal(b)
+	switch {
+	case intact && len(b) > 0 && b[0] > ledgerVersion:
+		return nil, fmt.Errorf("the list of decisions was %w: it has version %d", raft.ErrNewerVersion, b[0])
+	case !intact || len(b)%decisionBytes != 1:
+		return nil, errors.New("the list of decisions is damaged: copy the file from another node")
+	}
+	for d := range slices.Chunk(b[1:], decisionBytes) {
+		decisions = append(decisions, decision{
+			group:    groupName{raft.GroupID(binary.BigEndian.Uint64(d)), binary.BigEndian.Uint32(d[8:])},
+			floor:    raft.ReplicaID(binary.BigEndian.Uint64(d[12:])),
+			survivor: raft.ReplicaID(binary.BigEndian.Uint64(d[20:])),
+			earlier:  binary.BigEndian.Uint32(d[28:]),
+		})
+	}
+	return decisions, nil
+}
+
+// fate is what follows from the decisions about a group. The zero value is that of an ordinary group.
+type fate struct {
+	recoveries uint32
+	// latest is the recovery with the highest floor.
+	latest decision
+	// split is true if the latest recovery did not know of all others, so that there are two histories.
+	split bool
+	// deleted is true if the group was deleted, and not just by replicas that a recovery has excluded.
+	deleted bool
+}
+
+func fateOf(decisions []decision) (f fate) {
+	for _, d := range decisions {
+		if d.survivor == 0 {
+			continue
+		}
+		f.recoveries++
+		if d.floor > f.latest.floor {
+			f.latest = d
+		}
+	}
+	f.split = f.recoveries > f.latest.earlier+1
+	f.deleted = !f.split && slices.ContainsFunc(decisions, func(d decision) bool {
+		return d.survivor == 0 && d.floor == f.latest.floor
+	})
+	return f
+}
+
+// ledger has all decisions that this node knows of. They are durable before they are visible.
+type ledger struct {
+	fs    vfs.FS
+	path  string
+	grown event
+
+	// writing is held while the file is replaced. Its holder may read the fields below without mu.
+	writing sync.Mutex
+
+	mu sync.RWMutex // guards all below
+	// all only grows. Nodes pass it on in order, so a decision comes after those that its maker knew of.
+	all     []decision
+	byGroup map[groupName][]decision
+}
+
+// open reads the file, which exists only after the first decision.
+func (l *ledger) open(fs vfs.FS, dir string) error {
+	l.fs = fs
+	l.path = fs.PathJoin(dir, ledgerName)
+	l.byGroup = make(map[groupName][]decision)
+	f, err := fs.Open(l.path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer f.Close()
+	b, err := io.ReadAll(f)
+	if err != nil {
+		return err
+	}
+	decisions, err := decodeDecisions(b)
+	if err != nil {
+		return fmt.Errorf("%s: %w", l.path, err)
+	}
+	l.publish(decisions)
+	return nil
+}
+
+// add stores those of the decisions that are new.
+func (l *ledger) add(decisions ...decision) error {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	fresh := slices.DeleteFunc(slices.Clone(decisions), func(d decision) bool {
+		return slices.Contains(l.byGroup[d.group], d)
+	})
+	if len(fresh) == 0 {
+		return nil
+	}
+	if err := disk.WriteFile(l.fs, l.path, encodeDecisions(slices.Concat(l.all, fresh))); err != nil {
+		return err
+	}
+	l.publish(fresh)
+	l.grown.fire()
+	return nil
+}
+
+func (l *ledger) publish(decisions []decision) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.all = append(l.all, decisions...)
+	for _, d := range decisions {
+		l.byGroup[d.group] = append(l.byGroup[d.group], d)
+	}
+}
+
+// after returns the decisions after the first n, and a channel that is closed when there may be more.
+func (l *ledger) after(n int) ([]decision, <-chan struct{}) {
+	grown := l.grown.next()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.all[n:], grown
+}
+
+func (l *ledger) fate(group groupName) fate {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return fateOf(l.byGroup[group])
+}

@@ -1,0 +1,94 @@
+package rsm
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// MemState is the state of a group in memory, for unit tests of an [ApplyFunc]. It needs no host, and
+// has the limits and errors of a real group. Only one goroutine may use it at a time.
+type MemState struct {
+	// View shows the current keys, and stays valid.
+	View
+	// Now is the time that the next commands see. It begins at 2000-01-01, and only the test changes it.
+	Now time.Time
+
+	disk    *statestore.Model
+	replica *statestore.Replica
+}
+
+// NewMemState returns an empty state.
+func NewMemState() *MemState {
+	disk := statestore.NewModel()
+	replica := statestore.OpenModel(disk, nil).Replica(raft.ReplicaKey{Group: 1, Replica: 1})
+	return &MemState{
+		View: View{get: replica.Get, newIter: replica.NewIter},
+		Now:  time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC),
+		disk: disk, replica: replica,
+	}
+}
+
+var errNotDeterministic = errors.New("rsm: the ApplyFunc is not deterministic: two calls gave different results or changes")
+
+// Apply applies a command, and returns what [Group.Propose] would. It calls apply twice, as two replicas
+// do, and fails without effect if the calls disagree.
+func (t *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err error) {
+	if apply == nil || t.replica == nil {
+		return nil, errors.New("rsm: Apply needs a function, and a state from NewMemState")
+	}
+	if err := checkCommandSize(command); err != nil {
+		return nil, err
+	}
+	b, discarded := t.replica.NewBatch(), t.replica.NewBatch()
+	defer b.Close()
+	defer discarded.Close()
+	first, second := t.try(b, apply, command), t.try(discarded, apply, command)
+	if err := cmp.Or(first.err, second.err); err != nil {
+		return nil, err
+	}
+	if !first.equals(second) {
+		return nil, errNotDeterministic
+	}
+	b.SetApplied(1, 1, raft.Membership{})
+	if err := b.Commit(); err != nil {
+		return nil, err
+	}
+	t.disk.Flush() // The model keeps all versions that are not flushed.
+	return decodeOutcome(first.outcome)
+}
+
+// trial is what one call of an ApplyFunc has done.
+type trial struct {
+	outcome []byte
+	changes []change
+	err     error
+}
+
+// try runs a command on a new machine, which writes to b.
+func (t *MemState) try(b *statestore.Batch, apply ApplyFunc, command []byte) trial {
+	m := machine{apply: apply, state: State{View: View{get: b.Get, newIter: b.Iter}, stamp: t.Now.UnixMilli()}}
+	own := bytes.Clone(command)
+	outcome := m.run(b, own)
+	m.state.get = nil
+	switch {
+	case m.state.err != nil:
+		return trial{err: m.state.err}
+	case !bytes.Equal(own, command):
+		return trial{err: errors.New("rsm: the ApplyFunc has changed its command")}
+	case outcome[0] != outcomeResult:
+		return trial{outcome: outcome}
+	}
+	return trial{outcome: outcome, changes: m.state.changes.within("", "")}
+}
+
+func (t trial) equals(other trial) bool {
+	return bytes.Equal(t.outcome, other.outcome) && slices.EqualFunc(t.changes, other.changes, func(a, b change) bool {
+		return a.key == b.key && bytes.Equal(a.value, b.value) && (a.value == nil) == (b.value == nil)
+	})
+}

@@ -1,0 +1,134 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+// Watch calls read as [Group.Read] does: at once, and again after the state has changed. One call may
+// cover many commands, and a call may find nothing new. A slow function does not delay the group.
+//
+// Watch waits through elections and restores. It ends with the error of read or of ctx, or if the node
+// has no replica. A node that is cut off from its group gets no calls.
+func (g *Group) Watch(ctx context.Context, read func(*View) error) error {
+	if read == nil {
+		return errors.New("rsm: Watch needs a function")
+	}
+	for {
+		applied, l := g.applied.next(), g.local.Load()
+		called := false
+		err := g.Read(ctx, func(v *View) error {
+			called = true
+			return read(v)
+		})
+		if err != nil && (called || !errors.Is(err, ErrRestoring)) {
+			return err
+		}
+		select {
+		case <-applied:
+		case <-l.changed:
+		case <-ctx.Done():
+		case <-g.host.Done():
+		}
+	}
+}
+
+// WhileLeader calls job each time this node becomes the leader of the group, and cancels the job's
+// context when it no longer is. It runs one job at a time. It ends with ctx, the host or the group, or
+// with an error that a job returns before its context is canceled.
+//
+// A leader that is cut off or paused learns late of its successor, so jobs on two nodes can overlap.
+// Whatever must happen only once has to be decided by a command.
+func (g *Group) WhileLeader(ctx context.Context, job func(context.Context) error) error {
+	if job == nil {
+		return errors.New("rsm: WhileLeader needs a function")
+	}
+	for r := g.retries(ctx); ; {
+		l := g.local.Load()
+		if err := r.ended(nil); err != nil {
+			return fmt.Errorf("rsm: group %d: %w", g.id, err)
+		}
+		switch {
+		case g.fate().deleted:
+			return fmt.Errorf("group %d: %w", g.id, ErrDeleted)
+		case l.leader != g.host.options.Self:
+			g.awaitChange(ctx, l)
+		case g.mayServe(l) != nil:
+			r.pause(l.changed)
+		default:
+			if err := g.runJob(ctx, l, job); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// runJob runs the job of one leadership. Unless the job fails, it returns when that leadership has ended.
+func (g *Group) runJob(ctx context.Context, l *local, job func(context.Context) error) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watching.Go(func() {
+		g.awaitChange(ctx, l)
+		cancel()
+	})
+	watching.Go(func() { g.wakeIfCutOff(ctx, l) })
+	if err := job(ctx); err != nil && ctx.Err() == nil {
+		return err
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// cutOffEvery is how often a leader with a job checks that it reaches a majority.
+const cutOffEvery = 500 * time.Millisecond
+
+// wakeIfCutOff makes an idle leader step down if it loses its majority. Otherwise it would sleep on, and its job
+// would never end.
+func (g *Group) wakeIfCutOff(ctx context.Context, l *local) {
+	for tick.Sleep(ctx, cutOffEvery) == nil {
+		if s, runs := g.host.raft.Status(g.id); runs && !s.HasQuorum {
+			_, _ = g.readIndex(ctx, l) // It only serves to wake the replica.
+		}
+	}
+}
+
+// awaitChange waits until l is replaced, or ctx or the host has ended.
+func (g *Group) awaitChange(ctx context.Context, l *local) {
+	select {
+	case <-l.changed:
+	case <-ctx.Done():
+	case <-g.host.Done():
+	}
+}
+
+// event wakes any number of goroutines. It allocates nothing while none waits.
+type event struct {
+	mu      sync.Mutex // guards waiting
+	waiting chan struct{}
+}
+
+// next returns a channel that the next call of fire closes.
+func (e *event) next() <-chan struct{} {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.waiting == nil {
+		e.waiting = make(chan struct{})
+	}
+	return e.waiting
+}
+
+func (e *event) fire() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.waiting != nil {
+		close(e.waiting)
+		e.waiting = nil
+	}
+}

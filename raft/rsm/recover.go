@@ -1,0 +1,209 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// A node counts as lost if it answers none of lossSurveys surveys, which have lossPause between them.
+	// That is long enough for a host that has just started to connect, and for an election.
+	lossSurveys = 4
+	lossPause   = 1500 * time.Millisecond
+	// recoveryEpochs is by how much a recovery raises the epoch. It must exceed the changes of members that
+	// the survivor has missed.
+	recoveryEpochs = 1 << 14
+)
+
+// Loss describes what a recovery gives up.
+type Loss struct {
+	// Nodes are the members that do not answer or have no usable replica, ascending.
+	Nodes []raft.NodeID
+	// Last is the last log entry that is kept. No surviving node can tell how many came after it.
+	Last raft.Index
+	// Token accepts this loss if it is passed to [Group.Recover]. It is valid for one recovery of this group at
+	// this node, also after a restart. So it does no harm if it is left in a program's flags.
+	Token string
+}
+
+// PlanRecovery checks whether the group has lost its majority, and whether this node has the best replica
+// that is left. It asks all known nodes for 5 to 13 seconds, and changes nothing. If a recovery is not
+// needed or belongs on another node, the error says so.
+func (g *Group) PlanRecovery(ctx context.Context) (Loss, error) {
+	loss, _, err := g.planRecovery(ctx)
+	if err != nil {
+		return Loss{}, fmt.Errorf("rsm: recover group %d: %w", g.id, err)
+	}
+	return loss, nil
+}
+
+// Recover makes this node the only member of a group that has permanently lost its majority. Commands that
+// this replica lacks are lost, even if they were acknowledged. acceptLoss must be the token from
+// [Group.PlanRecovery], whose checks Recover repeats. Afterwards, call [Group.AddMember] for the other nodes.
+//
+// Switch the lost nodes off first. Their replicas stop serving as soon as they reach any node that knows
+// of the recovery. If a majority of them runs and reaches none, it takes commands that will be lost.
+//
+// If ctx or the process ends first, the recovery may have begun. Plan it again.
+func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
+	loss, recovery, err := g.planRecovery(ctx)
+	if err == nil && acceptLoss != loss.Token {
+		err = fmt.Errorf("the token %q does not accept the loss of the nodes %v: get one from PlanRecovery", acceptLoss, loss.Nodes)
+	}
+	if err == nil {
+		err = g.carryOut(ctx, recovery)
+	}
+	if err != nil {
+		return fmt.Errorf("rsm: recover group %d: %w", g.id, err)
+	}
+	return nil
+}
+
+// carryOut records a recovery before it changes the replica, so that no crash leaves a recovered group whose
+// old replicas are not fenced.
+func (g *Group) carryOut(ctx context.Context, recovery decision) error {
+	h := g.host
+	if err := h.life.enter(); err != nil {
+		return err
+	}
+	defer h.life.leave()
+	if err := h.ledger.add(recovery); err != nil {
+		h.life.fail(err)
+		return err
+	}
+	if err := h.raft.Recover(g.key(recovery.survivor), epochOf(recovery.floor), recovery.floor); err != nil {
+		return err
+	}
+	_, _, err := g.askLeader(ctx, opMembership, nil)
+	return err
+}
+
+func (g *Group) planRecovery(ctx context.Context) (Loss, decision, error) {
+	e, err := g.gatherEvidence(ctx)
+	if err == nil {
+		err = e.check()
+	}
+	if err != nil {
+		return Loss{}, decision{}, err
+	}
+	epoch := max(e.members.Epoch, epochOf(e.fate.latest.floor)) + recoveryEpochs
+	if epoch >= epochMax {
+		return Loss{}, decision{}, errors.New("the group has had too many recoveries and changes of members")
+	}
+	own := e.reports[e.self]
+	recovery := decision{group: g.name(), floor: raft.ReplicaID(epoch << epochShift), survivor: own.Replica, earlier: e.fate.recoveries}
+	loss := Loss{Nodes: e.lost(), Last: own.Last}
+	facts := fmt.Append(encodeDecisions([]decision{recovery}), loss.Nodes, loss.Last, g.host.stores.randomID)
+	sum := sha256.Sum256(facts)
+	loss.Token = fmt.Sprintf("%d-%x", g.id, sum[:4])
+	return loss, recovery, nil
+}
+
+// evidence is what a node has found out about a group that it is asked to recover.
+type evidence struct {
+	self raft.NodeID
+	// members is the latest membership in this node's log.
+	members raft.Membership
+	fate    fate
+	// reports has the latest answer of each node, including this one.
+	reports reports
+}
+
+func (g *Group) gatherEvidence(ctx context.Context) (evidence, error) {
+	h := g.host
+	e := evidence{self: h.options.Self, reports: make(reports)}
+	for round := 1; ; round++ {
+		s, runs := h.raft.Status(g.id)
+		switch {
+		case g.fate().deleted:
+			return e, ErrDeleted
+		case !runs:
+			return e, cmp.Or(h.Err(), ErrNotMember)
+		}
+		e.members = s.Membership
+		e.fate = g.fate()
+		maps.Copy(e.reports, g.survey(ctx, append(h.peers.nodes(), e.self), e.members))
+		if err := cmp.Or(h.Err(), ctx.Err()); err != nil || round == lossSurveys {
+			return e, err
+		}
+		if err := tick.Sleep(ctx, lossPause); err != nil {
+			return e, err
+		}
+	}
+}
+
+// check returns why the group must not be recovered at this node, or nil.
+func (e evidence) check() error {
+	own := e.reports[e.self]
+	for _, node := range e.reports.nodes() {
+		if err := e.checkNode(node); err != nil {
+			return err
+		}
+	}
+	if !own.Fenced && e.hasMajority(e.members.Voters) && (!e.members.Joint() || e.hasMajority(e.members.Outgoing)) {
+		return errors.New("a majority of the members is up, so it needs no recovery")
+	}
+	if !own.Usable {
+		return errors.New("the replica on this node is empty, damaged or halted")
+	}
+	if best := e.best(); best != e.self {
+		return fmt.Errorf("node %d has the best replica that is left: recover the group there", best)
+	}
+	return nil
+}
+
+// checkNode returns what one node's report says against the recovery, or nil.
+func (e evidence) checkNode(node raft.NodeID) error {
+	r := e.reports[node]
+	switch {
+	case r.Obstacle != "":
+		return fmt.Errorf("node %d %s", node, r.Obstacle)
+	case r.Leads && !r.Fenced:
+		return fmt.Errorf("node %d leads the group, so it needs no recovery", node)
+	case r.Usable && !r.Fenced && e.reports[e.self].Fenced:
+		return fmt.Errorf("node %d has a replica from after the latest recovery: recover the group there", node)
+	}
+	for _, reached := range r.Reaches {
+		if _, answered := e.reports[reached]; !answered {
+			return fmt.Errorf("node %d is not lost: it answers the pings of node %d", reached, node)
+		}
+	}
+	return nil
+}
+
+func (e evidence) hasMajority(voters []raft.Member) bool {
+	up := 0
+	for _, voter := range voters {
+		if r := e.reports[voter.Node]; r.Replica == voter.Replica && !r.Suspect {
+			up++
+		}
+	}
+	return up > len(voters)/2
+}
+
+// best returns the node with the latest log of this replica's history. Among equals it is the one with the lowest
+// id, so that only one survivor succeeds if all of them try.
+func (e evidence) best() raft.NodeID {
+	own := e.reports[e.self]
+	rivals := slices.DeleteFunc(e.reports.nodes(), func(node raft.NodeID) bool {
+		r := e.reports[node]
+		return !r.Usable || r.Floor != own.Floor || r.Survivor != own.Survivor
+	})
+	return slices.MaxFunc(rivals, func(a, b raft.NodeID) int {
+		x, y := e.reports[a], e.reports[b]
+		return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.Last, y.Last), cmp.Compare(b, a))
+	})
+}
+
+func (e evidence) lost() []raft.NodeID {
+	return slices.DeleteFunc(nodesOf(e.members.All()), func(node raft.NodeID) bool { return e.reports[node].Usable })
+}

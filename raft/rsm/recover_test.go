@@ -1,0 +1,228 @@
+package rsm
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// startWithOne starts nodes, and waits until all founders have applied one command.
+func (w *world) startWithOne(nodes ...raft.NodeID) {
+	w.t.Helper()
+	w.start(nodes...)
+	w.roles()
+	w.wantAdd(1, 1)
+	for _, node := range w.founders {
+		w.wantRead(node, 1)
+	}
+}
+
+func (w *world) recoverAt(node raft.NodeID) Loss {
+	w.t.Helper()
+	loss, err := w.at(node).PlanRecovery(w.within(time.Minute))
+	w.must(err)
+	w.must(w.at(node).Recover(w.within(time.Minute), loss.Token))
+	return loss
+}
+
+func (w *world) wantNoRecovery(node raft.NodeID, reason string) {
+	w.t.Helper()
+	_, err := w.at(node).PlanRecovery(w.within(time.Minute))
+	wantError(w.t, err, reason)
+}
+
+// awaitNoReplica waits until the nodes have no replica of group 1 on their disks.
+func (w *world) awaitNoReplica(nodes ...raft.NodeID) {
+	w.t.Helper()
+	wait.Promised(w.t, time.Minute, func() error {
+		for _, node := range nodes {
+			if records := w.node(node).raft.Recorded(); len(records) > 0 && records[0].ID.Group == 1 {
+				return fmt.Errorf("node %d has a replica", node)
+			}
+		}
+		return nil
+	})
+}
+
+func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		w.kill(1)
+		w.kill(2)
+		wantError(t, w.at(3).Recover(w.within(time.Minute), "yes"), "does not accept the loss of the nodes [1 2]")
+		loss := w.recoverAt(3)
+		w.wantAdd(3, 2)
+		w.kill(3)
+		w.start(3)
+
+		// The lost nodes elect a leader long before they hear from the survivor.
+		w.net.Delay(ipOf(3), ipOf(1), 300*time.Millisecond)
+		w.net.Delay(ipOf(3), ipOf(2), 300*time.Millisecond)
+		w.start(1, 2)
+		if got, err := add(w.within(time.Minute), w.at(2), "k"); got != 3 || err != nil {
+			t.Fatalf("got %d, %v, want 3", got, err)
+		}
+		_, err := read(w.within(callMax), w.at(1), "k")
+		wantError(t, err, "", ErrNotMember)
+		w.net.Delay(ipOf(3), ipOf(1), 0)
+		w.net.Delay(ipOf(3), ipOf(2), 0)
+		w.awaitNoReplica(1, 2)
+		w.must(w.at(1).AddMember(w.within(time.Minute), 1))
+		w.must(w.at(1).AddMember(w.within(time.Minute), 2))
+		w.wantRead(2, 3)
+
+		w.kill(1)
+		w.kill(2)
+		wantError(t, w.at(3).Recover(w.within(time.Minute), loss.Token), "does not accept")
+	})
+}
+
+func TestNeedlessRecoveriesAreRefused(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3, 4)
+		w.wantNoRecovery(4, "not a member")
+		w.kill(1)
+		w.wantNoRecovery(3, "needs no recovery")
+		w.net.Cut(ipOf(2), ipOf(3))
+		w.net.Cut(ipOf(3), ipOf(2))
+		w.wantNoRecovery(3, "node 2 is not lost: it answers the pings of node 4")
+		w.net.HealAll()
+		w.kill(2)
+		w.groups = 0
+		w.start(2)
+		w.wantNoRecovery(3, "node 2 has a replica that does not run")
+	})
+}
+
+func TestOnlyTheBestSurvivorRecovers(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.founders = []raft.NodeID{1, 2, 3, 4, 5}
+		w.startWithOne(w.founders...)
+		w.kill(4)
+		w.wantAdd(1, 2)
+		w.wantRead(5, 2)
+		w.kill(1)
+		w.kill(3)
+		w.kill(2)
+		w.start(4)
+		w.wantNoRecovery(4, "node 5 has the best replica")
+		if loss := w.recoverAt(5); !slices.Equal(loss.Nodes, []raft.NodeID{1, 2, 3}) {
+			t.Errorf("the lost nodes are %v", loss.Nodes)
+		}
+		w.must(w.at(5).AddMember(w.within(time.Minute), 4))
+		w.wantRead(4, 2)
+	})
+}
+
+func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3, 4)
+		w.kill(1)
+		w.kill(2)
+		w.recoverAt(3)
+		w.kill(3)
+		w.start(1, 2) // Only node 4 can tell them.
+		_, err := add(w.within(5*time.Second), w.at(2), "k")
+		wantError(t, err, "")
+		w.wantNoRecovery(2, "node 1 has the best replica")
+		w.recoverAt(1)
+		w.wantAdd(2, 2)
+	})
+}
+
+func TestTwoRecoveriesStopBothSides(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		w.kill(2)
+		w.isolate(3)
+		w.recoverAt(1)
+		w.recoverAt(3)
+		w.wantAdd(3, 2)
+		w.net.HealAll()
+		wait.For(t, "both know", func() bool { return w.at(1).fate().split && w.at(3).fate().split })
+		_, err := add(w.within(callMax), w.at(1), "k")
+		wantError(t, err, "recovered at two nodes")
+		_, err = read(w.within(callMax), w.at(3), "k")
+		wantError(t, err, "recovered at two nodes")
+		w.recoverAt(3)
+		w.awaitNoReplica(1)
+		w.wantAdd(1, 3)
+	})
+}
+
+func TestACrashInARecoveryLeavesTheGroupFenced(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		w.kill(2)
+		w.kill(3)
+		_, recovery, err := w.at(1).planRecovery(w.within(time.Minute))
+		w.must(err)
+		w.must(w.node(1).ledger.add(recovery))
+		w.kill(1)
+		w.start(1, 3)
+		_, err = add(w.within(5*time.Second), w.at(1), "k")
+		wantError(t, err, "if it was interrupted, repeat it")
+		w.recoverAt(1)
+		w.wantAdd(3, 2)
+	})
+}
+
+func TestTheOldMajorityCannotHarmARecoveredGroup(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		w.isolate(3)
+		w.recoverAt(3)
+		w.must(w.at(1).RemoveMember(w.within(time.Minute), 3))
+		w.must(w.at(1).Delete(w.within(time.Minute)))
+		w.net.HealAll()
+		wait.For(t, "the survivor knows of the deletion", func() bool {
+			decisions, _ := w.node(3).ledger.after(0)
+			return len(decisions) == 2
+		})
+		wantError(t, w.at(3).join(w.at(3).founders.member(9, 3).Replica), "recovered without")
+		w.wantAdd(3, 2)
+	})
+}
+
+func TestADeletedGroupStaysDeleted(t *testing.T) {
+	inWorld(t, 2, func(t *testing.T, w *world) {
+		wantGroups := func(node raft.NodeID, want ...raft.GroupID) {
+			t.Helper()
+			if got := w.node(node).Groups(); !slices.Equal(got, want) {
+				t.Fatalf("node %d has the groups %v, want %v", node, got, want)
+			}
+		}
+		w.startWithOne(1, 2, 3, 4)
+		wantGroups(4, 1, 2)
+		w.kill(3)
+		w.must(w.at(4).Delete(w.within(time.Minute)))
+		wantGroups(4, 2)
+		_, err := add(w.within(callMax), w.at(4), "k")
+		wantError(t, err, "", ErrDeleted)
+		_, err = read(w.within(callMax), w.at(1), "k")
+		wantError(t, err, "", ErrDeleted)
+		w.must(w.at(2).Delete(w.within(time.Minute)))
+		w.awaitNoReplica(1, 2)
+
+		w.kill(1)
+		w.kill(2)
+		w.kill(4)
+		w.groups = 0
+		w.start(3)
+		wantGroups(3, 1, 2)
+		w.start(4)
+		w.awaitNoReplica(3)
+		wantGroups(3, 2)
+		_, err = w.node(3).Group(1, w.founders, counters)
+		wantError(t, err, "", ErrDeleted)
+
+		w.must(disk.WriteFile(w.node(1).disk, "data/"+ledgerName, []byte("damaged")))
+		_, err = Open(w.options(1))
+		wantError(t, err, "copy the file from another node")
+	})
+}

@@ -1,0 +1,109 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// partBytesDefault is the size at which a command of a restore is full.
+	partBytesDefault = 4 << 20
+	// abortWait limits how long a restore that has failed tries to remove its keys.
+	abortWait = 5 * time.Second
+)
+
+// Restore fills a group that has no keys from a backup. from is the id of the group that was backed up,
+// which may be in another cluster. A backup of any other group is refused. Call Restore at one node, member
+// or not. The data reaches the replicas through the log.
+//
+// The keys appear all at once, after the backup's checksum is verified. Until then, reads and commands may
+// fail with [ErrRestoring]. After an error the group is empty again, which may take five seconds beyond
+// the end of ctx. There are two exceptions:
+//
+//   - If the error matches ErrRestoring, or the process has died, the group may go on refusing calls. Call
+//     Restore again, at any node.
+//   - If it matches [ErrUnknownOutcome], the restore may have succeeded.
+func (g *Group) Restore(ctx context.Context, from raft.GroupID, backup io.Reader) error {
+	r := restorer{group: g, id: rand.Uint64(), partBytes: cmp.Or(g.host.options.partBytes, partBytesDefault)}
+	if err := r.run(ctx, from, backup); err != nil {
+		return fmt.Errorf("rsm: restore group %d: %w", g.id, errors.Join(err, r.abort(ctx)))
+	}
+	return nil
+}
+
+// restorer turns a backup into control commands, and proposes one at a time.
+type restorer struct {
+	group     *Group
+	id        uint64
+	partBytes int
+	// parts counts the commands that were proposed.
+	parts uint64
+	// pieces are those of the next command.
+	pieces []byte
+}
+
+func (r *restorer) run(ctx context.Context, from raft.GroupID, backup io.Reader) error {
+	source, err := readBackupHead(backup)
+	if err != nil {
+		return err
+	}
+	if source != from {
+		return fmt.Errorf("the backup is of group %d, not of group %d", source, from)
+	}
+	if err := r.group.checkMembersKnowControl(ctx); err != nil {
+		return err
+	}
+	if err := readBackupKeys(backup, func(key, value []byte) error { return r.add(ctx, key, value) }); err != nil {
+		return err
+	}
+	return r.send(ctx, stageServing)
+}
+
+// add adds a key to the next command, and proposes the commands that become full.
+func (r *restorer) add(ctx context.Context, key, value []byte) error {
+	for continues := false; !continues || len(value) > 0; continues = true {
+		n := min(len(value), r.partBytes)
+		if len(r.pieces) > 0 && len(r.pieces)+n > r.partBytes {
+			if err := r.send(ctx, stageRestoring); err != nil {
+				return err
+			}
+		}
+		r.pieces = piece{key: key, value: value[:n], continues: continues}.appendTo(r.pieces)
+		value = value[n:]
+	}
+	return nil
+}
+
+// send proposes the pieces. With stageServing they are the last.
+func (r *restorer) send(ctx context.Context, next stage) error {
+	r.parts++
+	command := append(phase{stage: next, restore: r.id, parts: r.parts}.encode(), r.pieces...)
+	r.pieces = r.pieces[:0]
+	_, err := r.group.propose(ctx, controlVersion, command)
+	if next != stageServing && errors.Is(err, ErrUnknownOutcome) {
+		// The restore has failed, whatever becomes of this part.
+		return cmp.Or(r.group.host.Err(), ctx.Err(), errInterrupted)
+	}
+	return err
+}
+
+// abort removes what the restore has stored. It has no effect on a restore that is complete, or on another one.
+func (r *restorer) abort(ctx context.Context) error {
+	if r.parts == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortWait)
+	defer cancel()
+	_, err := r.group.propose(ctx, controlVersion, phase{stage: stageAborted, restore: r.id}.encode())
+	if err == nil || errors.Is(err, errInterrupted) || errors.Is(err, ErrDeleted) {
+		return nil
+	}
+	return fmt.Errorf("%w: could not undo it: %v", ErrRestoring, err)
+}

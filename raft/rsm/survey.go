@@ -1,0 +1,140 @@
+package rsm
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// surveyWait limits how long a survey waits for a node.
+const surveyWait = 2 * time.Second
+
+// report is what a node has of a group. It is the answer to opInspect, as JSON.
+type report struct {
+	// Obstacle says why the node cannot describe a replica that it may have.
+	Obstacle string
+	// Reaches lists the members in the question that answer the node's pings.
+	Reaches []raft.NodeID
+	// Usable is true if the group could be recovered from the node's replica.
+	Usable bool
+	// Fenced is true if a decision forbids the replica to serve.
+	Fenced bool
+	// Leads is true if the replica is the leader, and reaches a majority.
+	Leads bool
+	// Suspect is true if the replica does not vote, because its log has lost entries.
+	Suspect bool
+	// Replica is 0 if the node has none.
+	Replica  raft.ReplicaID
+	Last     raft.Index
+	LastTerm raft.Term
+	// Floor and Survivor are those of the replica's membership. Only logs with the same ones can be compared.
+	Floor, Survivor raft.ReplicaID
+}
+
+const obstacleOld = "runs version 0.4.0: upgrade it first"
+
+// serveInspect reports on a group, which need not be open.
+func (h *Host) serveInspect(r request) answer {
+	m, err := raft.DecodeMembership(r.body)
+	if err != nil {
+		return failure(statusRefused, err)
+	}
+	found := h.inspect(groupName{r.group, r.founders})
+	for _, node := range nodesOf(m.All()) {
+		h.transport.Ask(node) // The next survey sees the result.
+		if h.transport.Alive(node) {
+			found.Reaches = append(found.Reaches, node)
+		}
+	}
+	body, err := json.Marshal(found)
+	return answerTo(err, body)
+}
+
+func (h *Host) inspect(name groupName) report {
+	g, open := h.find(name.id)
+	s, runs := h.raft.Status(name.id)
+	if !open || !runs || g.name() != name {
+		for _, record := range h.raft.Recorded() {
+			if nameOf(record.ID) == name && !record.Lost {
+				return report{Obstacle: "has a replica that does not run: open the group there"}
+			}
+		}
+		return report{}
+	}
+	_, member := s.Membership.Member(s.Key.Replica)
+	return report{
+		Usable:  member && s.Last > 0 && s.Damage == raft.Whole,
+		Fenced:  g.fenced(s.Key.Replica) != nil,
+		Leads:   s.Role == raft.Leader && s.HasQuorum,
+		Suspect: s.Suspect,
+		Replica: s.Key.Replica, Last: s.Last, LastTerm: s.LastTerm,
+		Floor: s.Membership.Floor, Survivor: s.Membership.Survivor,
+	}
+}
+
+// reports has an element for each node that has answered a survey.
+type reports map[raft.NodeID]report
+
+func (rs reports) nodes() []raft.NodeID { return slices.Sorted(maps.Keys(rs)) }
+
+// survey asks all of the nodes at once about the group, and about the members of m.
+func (g *Group) survey(ctx context.Context, nodes []raft.NodeID, m raft.Membership) reports {
+	ctx, cancel := context.WithTimeout(ctx, surveyWait)
+	defer cancel()
+	question := g.request(opInspect, m.Encode())
+	answers := make([]*report, len(nodes))
+	var asking sync.WaitGroup
+	for i, node := range nodes {
+		asking.Go(func() { answers[i] = g.askForReport(ctx, node, question) })
+	}
+	asking.Wait()
+	found := make(reports)
+	for i, node := range nodes {
+		if answers[i] != nil {
+			found[node] = *answers[i]
+		}
+	}
+	return found
+}
+
+// askForReport returns nil if the node does not answer.
+func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question request) *report {
+	for r := g.retries(ctx); r.ended(nil) == nil && !g.host.transport.Silent(node); r.pause(nil) {
+		switch a := g.call(ctx, nil, node, question); a.status {
+		case statusRefused:
+			return &report{Obstacle: obstacleOld}
+		case statusOK:
+			found := new(report)
+			if err := json.Unmarshal(a.body, found); err != nil {
+				found.Obstacle = "has sent an answer that cannot be decoded"
+			}
+			return found
+		}
+	}
+	return nil
+}
+
+// checkMembersKnowControl fails if a member that is up would stop at a control command.
+func (g *Group) checkMembersKnowControl(ctx context.Context) error {
+	a, _, err := g.askLeader(ctx, opMembership, nil)
+	if err != nil {
+		return err
+	}
+	m, err := raft.DecodeMembership(a.body)
+	if err != nil {
+		return err
+	}
+	found := g.survey(ctx, nodesOf(m.All()), m)
+	for _, node := range found.nodes() {
+		if found[node].Obstacle == obstacleOld {
+			return fmt.Errorf("node %d %s", node, obstacleOld)
+		}
+	}
+	return nil
+}
