@@ -110,7 +110,7 @@ long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
 # node comes first, because it takes longest.
 # Only the compiler gets a larger heap, because the race detector multiplies a test's memory.
 race-on  = export CGO_ENABLED=1; GOGC=400 $(GO) list -race -test -export $(1) >/dev/null && $(FEW) $(UNIT) -race $(1)
-SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/transport|internal/(etcd|redis/pubsub))(/|$$)'
+SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/(rsm|transport)|internal/(etcd|redis/pubsub))(/|$$)'
 
 race: $(GATE) ## the race detector on the concurrent packages that serve requests; needs a C compiler
 	$(call timed,race,$(call race-on,./node $$(.ci/concurrent | grep -E $(SERVING))))

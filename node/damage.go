@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -69,7 +70,7 @@ func (n *Node) noteOldMarks() {
 		}
 		delete(open, key.Group)
 	}
-	for _, key := range n.stores.replicas() {
+	for _, key := range datadir.Replicas(n.stores.log) {
 		if open[key.Group] {
 			text := fmt.Sprintf("its replica of group %d is whole again", key.Group)
 			n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Group: key.Group, Text: text})

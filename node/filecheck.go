@@ -2,17 +2,15 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"path/filepath"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
-	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
 // checkedFile is the file in the data dir that records how far the files have been checked.
@@ -28,21 +26,11 @@ func (n *Node) openFileCheck() {
 		FS:        disk.Private(vfs.Default),
 		Path:      filepath.Join(n.options.DataDir, checkedFile),
 		Logger:    n.logger,
-		List:      n.stores.files,
+		List:      datadir.Files(n.stores.log, n.stores.states),
 		Alarm:     n.stores.logDamaged,
 		OnProblem: n.noteFileProblem,
 	})
 	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
-}
-
-// files lists the files with the state of a group. For group 0 it lists all files, including those of the log.
-func (s *stores) files(ctx context.Context, group raft.GroupID) ([]filecheck.File, error) {
-	states, err := s.states.Files(group)
-	if err != nil || group != 0 {
-		return states, err
-	}
-	log, err := s.log.Files(ctx, s.flushState)
-	return append(states, log...), err
 }
 
 // alarmChecker implements logstore.Options.OnDamage.
@@ -51,45 +39,6 @@ func (s *stores) alarmChecker() {
 	case s.logDamaged <- struct{}{}:
 	default:
 	}
-}
-
-// appliedIn implements logstore.Options.Applied. The log opens before the state store, so the result opens that store
-// itself for a moment.
-func appliedIn(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
-	return func(replicas []raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
-		states, err := openStatesQuietly(fs, dataDir, func() []raft.ReplicaKey { return replicas })
-		if err != nil {
-			return nil, err
-		}
-		applied := make(map[raft.ReplicaKey]logstore.Applied)
-		for _, key := range replicas {
-			state := states.Replica(key)
-			index, term, _, _ := state.Applied() // The index is 0 if the record is unreadable.
-			if _, installed, err := state.SnapshotMark(); installed || err != nil {
-				term = 0
-			}
-			applied[key] = logstore.Applied{Index: index, Term: term}
-		}
-		return applied, states.Close()
-	}
-}
-
-// flushState implements logstore.FlushState. It gives up after flushWait, because a flush needs room on the disk.
-func (s *stores) flushState(ctx context.Context, key raft.ReplicaKey) (raft.Index, error) {
-	const flushWait, flushPoll = time.Minute, 50 * time.Millisecond
-	ctx, cancel := context.WithTimeout(ctx, flushWait)
-	defer cancel()
-	state := s.states.Replica(key)
-	applied, _, _, err := state.Applied()
-	if err == nil {
-		err = s.states.AsyncFlush()
-	}
-	for ; err == nil; err = tick.Sleep(ctx, flushPoll) {
-		if durable, err := state.DurableApplied(); err != nil || durable >= applied {
-			return durable, err
-		}
-	}
-	return 0, fmt.Errorf("flush the state of group %d: %w", key.Group, err)
 }
 
 // setFileCheckPeriod sets how often the node reads all its files, with immediate effect. 0 means never.

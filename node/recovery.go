@@ -9,8 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -73,10 +72,10 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 	}
 	log, err := logstore.Open(logstore.Options{
 		Dir: dir, FS: around.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
-		Applied: appliedIn(around.disk(), dataDir),
+		Applied: datadir.Applied(around.disk(), dataDir),
 	})
 	if err != nil {
-		return nil, inDataDir(dataDir, err)
+		return nil, datadir.WrapError(dataDir, err)
 	}
 	return log, nil
 }
@@ -87,19 +86,7 @@ func openStoppedStates(dataDir string, log *logstore.Store) (*statestore.Store, 
 	if err != nil {
 		return nil, err
 	}
-	return openStatesQuietly(around.disk(), dataDir, (&stores{log: log}).replicas)
-}
-
-// openStatesQuietly opens a state store that reports to nobody. A node finds its marks later.
-func openStatesQuietly(fs vfs.FS, dataDir string, replicas func() []raft.ReplicaKey) (*statestore.Store, error) {
-	states, err := statestore.Open(statestore.Options{
-		Dir: filepath.Join(dataDir, "state"), FS: fs, Logger: slog.New(slog.DiscardHandler),
-		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {}, Replicas: replicas,
-	})
-	if err != nil {
-		return nil, inDataDir(dataDir, err)
-	}
-	return states, nil
+	return datadir.OpenStatesQuietly(around.disk(), dataDir, func() []raft.ReplicaKey { return datadir.Replicas(log) })
 }
 
 func inspect(log *logstore.Store, dataDir string) (*Remains, error) {

@@ -1,57 +1,29 @@
 package node
 
 import (
-	"fmt"
 	"path/filepath"
-	"strings"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
-
-// ownerPrefix, followed by the node's random ID, is the name of an empty file in the state directory. It ties that
-// directory to the log, which holds the node's identity. Without it, a node would serve the state of another cluster if
-// the replica IDs happen to match, and otherwise delete it as a leftover. Releases before 0.5.0 ignore the file.
-const ownerPrefix = "OWNER-"
 
 // ownDataDir returns the node's identity, and creates one in a new data dir. It refuses a state directory that was
 // written with another log.
 func (n *Node) ownDataDir() (logstore.Identity, error) {
 	fs, dir := disk.Private(n.around.disk()), filepath.Join(n.options.DataDir, "state")
 	stored, _ := n.stores.log.Identity()
-	marked, err := checkStateOwner(fs, dir, stored.RandomID)
+	marked, err := datadir.CheckOwner(fs, dir, stored.RandomID)
 	if err != nil {
-		return stored, inDataDir(n.options.DataDir, err)
+		return stored, datadir.WrapError(n.options.DataDir, err)
 	}
 	identity, err := n.identity.own(n.options)
 	if err != nil || marked {
 		return identity, err
 	}
 	// A node must be able to start on a full disk. The next start tries again.
-	if err := disk.WriteFile(fs, filepath.Join(dir, ownerPrefix+identity.RandomID), nil); err != nil {
+	if err := datadir.MarkOwner(fs, dir, identity.RandomID); err != nil {
 		n.logger.Warn("could not mark the state directory as this node's", "error", err)
 	}
 	return identity, nil
-}
-
-// checkStateOwner reports whether a state directory has the mark of a node, and returns an error if it has that of
-// another. randomID is empty if the log is new.
-func checkStateOwner(fs vfs.FS, dir, randomID string) (marked bool, err error) {
-	names, err := fs.List(dir)
-	for _, name := range names {
-		switch owner, isMark := strings.CutPrefix(name, ownerPrefix); {
-		case !isMark || filepath.Ext(name) != "": // A crash may have left a temporary file.
-		case owner == randomID:
-			marked = true
-		case randomID == "":
-			return false, fmt.Errorf("%s has the data of a node, but the directory log beside it is empty: mount it or "+
-				"put it back. If it is permanently lost, remove the node from the cluster, and then use a new data dir", dir)
-		default:
-			return false, fmt.Errorf("%s and the directory log beside it belong to different nodes: "+
-				"check the mounts, or put the right one back", dir)
-		}
-	}
-	return marked, err
 }

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -52,7 +52,7 @@ func (n *Node) openStores(filesMax int) error {
 		Metrics:      n.metrics,
 		SegmentBytes: logSegmentBytes,
 		OnDamage:     s.alarmChecker,
-		Applied:      appliedIn(fs, n.options.DataDir),
+		Applied:      datadir.Applied(fs, n.options.DataDir),
 	})
 	if err != nil {
 		return n.unopened(err)
@@ -69,7 +69,7 @@ func (n *Node) openStores(filesMax int) error {
 		HotBytes:      hot,
 		OpenFilesMax:  filesMax,
 		OnDamage:      n.replicaDamaged,
-		Replicas:      s.replicas,
+		Replicas:      func() []raft.ReplicaKey { return datadir.Replicas(s.log) },
 		OnMended: func(key raft.ReplicaKey) {
 			if host := n.host.Load(); host != nil {
 				host.Damaged(key)
@@ -93,14 +93,6 @@ func (n *Node) openStores(filesMax int) error {
 	n.life.running.Go(n.watchRoom)
 	go s.reclaim(n.life.ctx, n.logger)
 	return nil
-}
-
-// replicas lists the replicas that have a log. Each gets it before it has any state.
-func (s *stores) replicas() (keys []raft.ReplicaKey) {
-	for _, record := range s.log.Replicas() {
-		keys = append(keys, record.ID)
-	}
-	return keys
 }
 
 // close closes the stores that are open.
@@ -127,15 +119,7 @@ func (n *Node) unopened(err error) error {
 		err = fmt.Errorf("%w. If other nodes have the data, run `flotilla node remove %s`, move the data directory away, "+
 			"and start the node with --join", err, n.options.Name)
 	}
-	return inDataDir(n.options.DataDir, err)
-}
-
-// inDataDir adds the data dir to an error, unless the error already names a file in it.
-func inDataDir(dir string, err error) error {
-	if strings.Contains(err.Error(), filepath.Clean(dir)+string(filepath.Separator)) {
-		return err
-	}
-	return fmt.Errorf("data dir %s: %w", dir, err)
+	return datadir.WrapError(n.options.DataDir, err)
 }
 
 // explain adds the data dir to an error about damaged data, because Pebble names only a

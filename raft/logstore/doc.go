@@ -10,7 +10,8 @@
 //     Calls come in the order in which the writes were queued.
 //   - Create makes a replica durable and must come before its first write. The
 //     store remembers the highest ReplicaID of each group for ever and refuses to
-//     create a replica whose id is not higher, unless that replica exists.
+//     create a replica whose id is not higher, unless that replica exists. Only
+//     Replace makes an exception.
 //   - Terms, votes and replica records are stored in two places. Both are synced
 //     before done is called.
 //   - If the log has lost its end, Open notices it (see below). All replicas are

@@ -34,6 +34,8 @@ type Identity struct {
 	// Archives are the archives of the cluster that have told this node about
 	// themselves.
 	Archives []Archive `json:",omitempty"`
+	// Roster is what a host of package rsm knows about its cluster, in that package's encoding.
+	Roster []byte `json:",omitempty"`
 }
 
 // Archive is an archive of the cluster, for which its nodes keep the log.
@@ -88,14 +90,49 @@ func (s *Store) Create(id raft.ReplicaKey, first raft.Membership) error {
 		if highest := s.highest[id.Group]; id.Replica <= highest {
 			return fmt.Errorf("create replica %d of group %d, which had %d: %w", id.Replica, id.Group, highest, ErrOldReplica)
 		}
-		record := Record{ID: id, First: first}
-		s.highest[id.Group] = id.Replica
-		s.frame.add(recordReplica, encodeID(id), encodeReplica(record))
-		t.votes = append(t.votes, voteRecord{seq: t.seq, kind: voteCreated, id: id, payload: first.Encode()})
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.groups[id] = &group{id: id, record: record}
+		s.create(t, id, first)
 		return nil
+	})
+}
+
+func (s *Store) create(t *turn, id raft.ReplicaKey, first raft.Membership) {
+	record := Record{ID: id, First: first}
+	s.frame.add(recordReplica, encodeID(id), encodeReplica(record))
+	t.votes = append(t.votes, voteRecord{seq: t.seq, kind: voteCreated, id: id, payload: first.Encode()})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.groups[id] = &group{id: id, record: record}
+	s.highest[id.Group] = max(s.highest[id.Group], id.Replica)
+}
+
+// Highest returns the highest id that a replica of the group has ever had here, or 0.
+func (s *Store) Highest(group raft.GroupID) raft.ReplicaID {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.highest[group]
+}
+
+// Replace removes a replica and creates another one of its group, in one durable step. The new id may be lower. So the
+// caller must know that no replica with that id has promised anything here.
+func (s *Store) Replace(old raft.ReplicaKey, replica raft.ReplicaID, first raft.Membership) error {
+	id := raft.ReplicaKey{Group: old.Group, Replica: replica}
+	return s.change(func(t *turn) error {
+		g, exists := s.group(old)
+		_, taken := s.group(id)
+		var err error
+		switch {
+		case s.lost:
+			err = ErrVotesLost
+		case !exists:
+			err = ErrNoReplica
+		case taken:
+			err = ErrOldReplica
+		default:
+			s.remove(t, g)
+			s.create(t, id, first)
+			return nil
+		}
+		return fmt.Errorf("replace replica %d of group %d by %d: %w", old.Replica, old.Group, replica, err)
 	})
 }
 
@@ -103,20 +140,23 @@ func (s *Store) Create(id raft.ReplicaKey, first raft.Membership) error {
 // again. Removing a replica that does not exist has no effect.
 func (s *Store) Remove(id raft.ReplicaKey) error {
 	return s.change(func(t *turn) error {
-		g, exists := s.group(id)
-		if !exists {
-			return nil
+		if g, exists := s.group(id); exists {
+			s.remove(t, g)
 		}
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		s.frame.add(recordRemoved, encodeID(id))
-		t.votes = append(t.votes, voteRecord{seq: t.seq, kind: voteRemoved, id: id})
-		s.tails.left(g.reset(raft.SnapshotMark{Index: g.last, Term: g.lastTerm}))
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.groups, id)
 		return nil
 	})
+}
+
+func (s *Store) remove(t *turn, g *group) {
+	id := g.id
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	s.frame.add(recordRemoved, encodeID(id))
+	t.votes = append(t.votes, voteRecord{seq: t.seq, kind: voteRemoved, id: id})
+	s.tails.left(g.reset(raft.SnapshotMark{Index: g.last, Term: g.lastTerm}))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.groups, id)
 }
 
 // Replicas returns the existing replicas, sorted by id.

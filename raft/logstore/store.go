@@ -33,7 +33,7 @@ type Store struct {
 	frame   frame
 	mover   mover
 	tails   tailBudget
-	highest map[raft.GroupID]raft.ReplicaID
+	highest map[raft.GroupID]raft.ReplicaID // changed under mu, so that Highest can read it
 	votes   *votesFile
 
 	pending  pendingTurn

@@ -107,7 +107,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	}
 	// The applier adds the view before it advances the index, so the index must be read first.
 	applied := r.apply.appliedIndex()
-	halted := r.apply.hasHalted()
+	halted := r.apply.hasHalted() || r.suspension.err() != nil
 	if applied == c.Index {
 		r.keepView(applied)
 	}

@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -42,6 +43,8 @@ type repair struct {
 	holdUntil time.Time
 	// restUntil is the end of repairRest. Only the worker uses it.
 	restUntil time.Time
+	// suspended is true if a suspension is why the core counts as halted. Only the worker uses it.
+	suspended bool
 	// stalled is true while the replica applies no entries.
 	stalled atomic.Bool
 	// logFull is true if the log is larger than Limits.HaltedLogBytes.
@@ -62,7 +65,9 @@ func (h *Host) Damaged(key raft.ReplicaKey) {
 // halt stops applying after the state machine has failed with err. It returns false if the whole host has to stop.
 // Only the owner of the state machine may call it.
 func (r *replica) halt(err error) bool {
-	if !r.spec.HaltOnDamage || !r.state.Different() && !r.state.Contain(err) {
+	if r.spec.Isolated && errors.Is(err, ErrSuspend) {
+		r.suspension.reason.Store(&err)
+	} else if !r.spec.HaltOnDamage || !r.state.Different() && !r.state.Contain(err) {
 		return false
 	}
 	r.apply.halt()
@@ -76,8 +81,10 @@ func (r *replica) learnDamage() {
 		r.apply.halt()
 	}
 	damage := raft.Whole
+	halted := r.apply.hasHalted()
+	suspended := r.suspension.err()
 	switch {
-	case r.apply.hasHalted():
+	case halted, suspended != nil:
 		damage = raft.Halted
 	case r.state.Damaged():
 		damage = raft.Unreadable
@@ -87,19 +94,24 @@ func (r *replica) learnDamage() {
 	}
 	h := r.worker.h
 	log := h.log.With("group", r.key.Group, "replica", r.key.Replica, "applied", r.apply.appliedIndex())
-	switch damage {
-	case raft.Whole:
+	switch {
+	case suspended != nil:
+		log.Error("replica is suspended and applies nothing", "err", suspended)
+	case damage == raft.Whole && r.repair.suspended:
+		log.Warn("suspended replica continues")
+	case damage == raft.Whole:
 		log.Info("damaged replica has been repaired")
 		r.repaired()
-	case raft.Unreadable:
+	case damage == raft.Unreadable:
 		log.Warn("replica is damaged and waits for a repair")
-	case raft.Halted:
+	default:
 		log.Warn("replica is damaged and applies nothing until it is repaired")
 		r.repair.patch.notBefore = time.Time{} // The others may still be at this index.
 	}
 	if r.core.Damage() == raft.Whole {
 		r.repair.since = h.now()
 	}
+	r.repair.suspended = suspended != nil
 	r.core.SetDamage(damage)
 	if observer, ok := r.machine.(DamageObserver); ok {
 		observer.SetDamage(damage)

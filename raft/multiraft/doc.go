@@ -193,6 +193,10 @@
 // leaders, even in groups that are asleep. The host resumes as soon as everything makes
 // progress.
 //
+// A state machine with ReplicaSpec.Isolated does not silence the host. After a second in Apply, a new applier takes the
+// place of its own. After StuckAfter the replica is suspended until the batch ends (suspend.go): it counts as halted, but
+// accepts no repair.
+//
 // After each silence the time limits double, up to eight times the normal ones, until ten minutes
 // have passed without a silence. Otherwise, if the disks of all nodes pause occasionally,
 // leaderships would keep moving from node to node.

@@ -115,6 +115,8 @@ func (r *replica) patchIsDue() bool {
 	switch {
 	case r.repair.patch.running, now.Before(r.repair.patch.notBefore):
 		return false
+	case r.suspension.err() != nil:
+		return false
 	case r.installing, now.Before(r.repair.holdUntil):
 		return false
 	case r.core.Role() == raft.Leader && now.Sub(r.repair.since) < leaderPatchDelay:

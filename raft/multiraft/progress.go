@@ -83,9 +83,10 @@ type progress struct {
 	stopped chan struct{}
 
 	// Only check uses these.
-	looked time.Time // the last turn of a host without goroutines
-	factor int       // factor of the time limits
-	calm   int       // number of checks since something was stuck
+	looked   time.Time  // the last turn of a host without goroutines
+	factor   int        // factor of the time limits
+	calm     int        // number of checks since something was stuck
+	relieved []*replica // those whose applier has left the pool
 }
 
 func newProgress(h *Host) *progress {
@@ -160,6 +161,7 @@ func (g *progress) check() {
 		}
 	}
 	g.publish(first)
+	g.relieveAppliers(limit)
 	for _, p := range newlyStuck { // after publish, because logging may block for the same reason
 		g.logChange(p)
 	}

@@ -326,6 +326,10 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 			refused = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
 			return
 		}
+		if err := r.suspension.err(); err != nil {
+			refused = fmt.Errorf("%w: %v", ErrSnapshotRefused, err)
+			return
+		}
 		if r.prefersPatch() {
 			refused = fmt.Errorf("%w: the replica fetches only its damaged ranges", ErrSnapshotRefused)
 			return
@@ -347,6 +351,8 @@ func (r *replica) wants(s transport.SnapshotHeader) error {
 	switch {
 	case r.phase == gone:
 		return ErrStopped
+	case r.suspension.err() != nil:
+		return fmt.Errorf("%w: the replica was suspended during the transfer", ErrSnapshotRefused)
 	case !r.core.WantsSnapshot(s.From, s.Term, s.Mark.Index):
 		return fmt.Errorf("%w: the replica already has the entries through %d", ErrSnapshotRefused, s.Mark.Index)
 	}

@@ -14,7 +14,7 @@ type StateMachine interface {
 	// Apply applies the commands of one entry and writes the changes to b, which also contains the
 	// applied index. An entry must have the same effect at every replica. results has one element
 	// for each command. If Apply returns an error, the node stops, because the state machine has
-	// met a command that it must not skip. For an exception see ReplicaSpec.HaltOnDamage.
+	// met a command that it must not skip. For exceptions see ReplicaSpec.HaltOnDamage and Isolated.
 	Apply(b *statestore.Batch, e Applied, results []any) error
 	// Finish is called once for each batch, after its last entry and before the commit. It writes
 	// values that every entry changes, so that the batch contains them only once. The resulting
@@ -66,6 +66,9 @@ type ReplicaSpec struct {
 	// stops. It needs statestore.Options.OnDamage. The next call of the state machine is Restored, which must discard
 	// whatever the failed call has left in memory.
 	HaltOnDamage bool
+	// Isolated keeps a state machine that hangs, or returns ErrSuspend, from stopping other groups. Only this replica is
+	// then suspended; see Host.Suspended. It has no effect on a call that hangs in a host without goroutines.
+	Isolated bool
 	// Dispensable reports whether the state machine can continue without the records in a range. Host.Recover deletes
 	// such a range if it is unreadable. It may be nil.
 	Dispensable func(statestore.KeyRange) bool
@@ -148,6 +151,10 @@ func (r *replica) applyCommands(b *statestore.Batch, e *raft.Entry, s *applyScra
 	s.commands = commands
 	for range len(commands) - firstCommand {
 		s.results = append(s.results, nil)
+	}
+	if r.spec.Isolated {
+		r.suspension.setCalling(true)
+		defer r.suspension.setCalling(false)
 	}
 	return r.machine.Apply(b, Applied{
 		Index:    e.Index,

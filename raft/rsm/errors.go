@@ -22,6 +22,10 @@ var (
 	ErrBadBackup = errors.New("rsm: bad backup")
 	// ErrTooLarge means that a command, or a key, the changes or the result of it, exceed a limit.
 	ErrTooLarge = errors.New("rsm: too large")
+	// ErrUnknownCommand is for an ApplyFunc to return or wrap, if a later version of the program may know the command.
+	// The replica then halts before that command until the program is started again. It still votes and keeps the log.
+	// If no replica knows the command, the whole group waits. So check commands before you propose them.
+	ErrUnknownCommand = errors.New("rsm: this version of the program does not know the command")
 )
 
 // RejectedError is what Propose returns if the ApplyFunc has returned an error. The command has

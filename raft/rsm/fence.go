@@ -74,6 +74,9 @@ func (g *Group) hasApplied(recovery decision) bool {
 
 // mayServe returns why the replica must not take commands or serve reads now, or nil.
 func (g *Group) mayServe(l *local) error {
+	if err := g.unready(); err != nil {
+		return err
+	}
 	switch {
 	case g.cleared.heard.Load():
 	case l.leader == 0: // The replica may still be starting, so the host does not know whom to hear.

@@ -22,10 +22,12 @@ type Group struct {
 	slots    slots
 	applied  event // fires when the replica has applied entries
 	cleared  clearance
+	health   health
 
 	local      atomic.Pointer[local] // never nil
 	lastLeader atomic.Uint64         // the node that has last answered a search; 0: none
 	replacing  sync.Mutex            // held while the replica is started or removed
+	misfounded raft.ReplicaID        // an unused replica of other founders, which does not run; guarded by replacing
 }
 
 // Group opens the group with this id, which must not be 0. Call it once after each Open, at every node
@@ -33,7 +35,8 @@ type Group struct {
 //
 // The group begins with a replica at each of the founders, and works once a majority of them has opened
 // it. All nodes must name the same founders, for ever: later changes of the members do not alter this
-// list. Any other node has no replica until [Group.AddMember] gives it one.
+// list. Any other node has no replica until [Group.AddMember] gives it one. A wrong list can be
+// corrected at the next start, unless the group has run with it.
 func (h *Host) Group(id raft.GroupID, founders []raft.NodeID, apply ApplyFunc) (*Group, error) {
 	if err := h.life.enter(); err != nil {
 		return nil, err
@@ -41,7 +44,7 @@ func (h *Host) Group(id raft.GroupID, founders []raft.NodeID, apply ApplyFunc) (
 	defer h.life.leave()
 	g, err := h.openGroup(id, founders, apply)
 	if err != nil {
-		return nil, fmt.Errorf("rsm: open group %d: %w", id, err)
+		return nil, fmt.Errorf("rsm: open group %d: %w", id, cmp.Or(h.Err(), err))
 	}
 	return g, nil
 }
@@ -124,7 +127,7 @@ func (g *Group) propose(ctx context.Context, version byte, command []byte) (resu
 // all commands that had taken effect when Read was called, at any node. Commands go on meanwhile.
 //
 // Read needs the leader and a majority, and tries again until ctx ends. It writes nothing to a disk.
-// At a node without a replica it returns [ErrNotMember].
+// At a node without a replica it returns [ErrNotMember], and at one that has halted [ErrUnknownCommand].
 func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 	if read == nil {
 		return errors.New("rsm: Read needs a function")
@@ -140,6 +143,9 @@ func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 		}
 		if l.replica == 0 {
 			return fmt.Errorf("read group %d: %w", g.id, ErrNotMember)
+		}
+		if err := g.halted(); err != nil {
+			return fmt.Errorf("rsm: read group %d: %w", g.id, err)
 		}
 		index, err := g.readIndex(ctx, l)
 		if err == nil {

@@ -93,13 +93,18 @@ func (h *Host) open() error {
 	h.server = grpc.NewServer(append(transport.ServerOptions(), grpc.Creds(secured))...)
 	h.transport.Register(h.server)
 	h.server.RegisterService(service(), h)
+	h.server.RegisterService(greetings(), h)
 	h.life.spawn(func() {
 		if err := h.server.Serve(h.transport.Listener(h.listener)); err != nil {
 			h.life.fail(err)
 		}
 	})
 	h.life.spawn(h.enforce)
+	h.life.spawn(h.peers.finishStart)
 	h.life.spawn(h.follow)
+	h.life.spawn(h.stampProgress)
+	h.life.spawn(h.checkFiles)
+	h.life.spawn(h.compareReplicas)
 	h.life.spawn(h.upkeep)
 	return nil
 }
@@ -129,11 +134,15 @@ func (h *Host) openRaft(secured credentials.TransportCredentials) error {
 		if host := opened.Load(); host != nil {
 			host.Flushed()
 		}
+	}, func(key raft.ReplicaKey) {
+		if host := opened.Load(); host != nil {
+			host.Damaged(key)
+		}
 	})
 	if err != nil {
 		return err
 	}
-	over := transport.Options{Logger: o.Logger, Credentials: secured, ReuseChunks: true, OnTwin: h.life.fail}
+	over := transport.Options{Logger: o.Logger, Credentials: secured, ReuseChunks: true, OnTwin: h.life.fail, Admit: h.peers.admits}
 	if o.Network != nil {
 		over.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return o.Network.DialContext(ctx, "tcp", addr)
@@ -144,13 +153,17 @@ func (h *Host) openRaft(secured credentials.TransportCredentials) error {
 	}
 	h.transport.SetPartners(nil) // until there are groups
 	h.raft, err = multiraft.Open(multiraft.Options{
-		Self: o.Self, Log: h.stores.log, States: h.stores.states, Transport: h.transport, Logger: o.Logger,
-		OnLeader:   h.leaderChanged,
-		OnRemoved:  h.replicaRemoved,
-		OnPartners: func() { signal(h.changed) },
-		OnFatal:    h.life.fail,
-		Lateness:   h.transport.Lateness,
-		Limits:     o.limits,
+		Self: o.Self, Log: h.stores.log, States: h.stores.states, Logger: o.Logger,
+		Transport:    guardedTransport{h.transport, &h.peers},
+		Peers:        h.checkpointsOf,
+		OnLeader:     h.leaderChanged,
+		OnDifference: h.replicasDiffer,
+		OnRemoved:    h.replicaRemoved,
+		OnPartners:   func() { signal(h.changed) },
+		OnFatal:      h.life.fail,
+		Lateness:     h.transport.Lateness,
+		Limits:       o.limits,
+		Appliers:     o.appliers,
 	})
 	if err != nil {
 		return err

@@ -18,6 +18,8 @@ const (
 	// The pause before a call tries again. It ends early if the replica learns of a leader.
 	pauseFirst = 2 * time.Millisecond
 	pauseMost  = 250 * time.Millisecond
+	// inquireAfter is after how many pauses without a leader a call suspects the list of founders.
+	inquireAfter = 6
 
 	// How long a node without a replica waits for an answer, because nothing tells it of an election.
 	// The time grows, so that a slow leader gets through.
@@ -30,19 +32,19 @@ var errNoLeader = errors.New("no leader is known: a majority of the members must
 // retries paces the attempts of one call.
 type retries struct {
 	ctx    context.Context
-	life   *life
+	group  *Group
 	pauses int
 }
 
-func (g *Group) retries(ctx context.Context) retries { return retries{ctx: ctx, life: &g.host.life} }
+func (g *Group) retries(ctx context.Context) retries { return retries{ctx: ctx, group: g} }
 
 // ended returns an error if the call must give up. reason is why the last attempt has failed, or nil.
 func (r *retries) ended(reason error) error {
-	err := cmp.Or(r.life.err(), r.ctx.Err())
+	err := cmp.Or(r.group.host.Err(), r.ctx.Err())
 	if err == nil || reason == nil {
 		return err
 	}
-	return fmt.Errorf("%w: %v", err, reason)
+	return fmt.Errorf("%w: %v", err, r.group.explain(reason))
 }
 
 // pause waits before the next attempt, at most until wake is closed.
@@ -50,11 +52,14 @@ func (r *retries) pause(wake <-chan struct{}) {
 	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMost}.Jittered(r.pauses, rand.Uint64()))
 	defer timer.Stop()
 	r.pauses++
+	if g := r.group; r.pauses > inquireAfter && g.local.Load().leader == 0 {
+		g.inquire()
+	}
 	select {
 	case <-timer.C:
 	case <-wake:
 	case <-r.ctx.Done():
-	case <-r.life.ctx.Done():
+	case <-r.group.host.Done():
 	}
 }
 

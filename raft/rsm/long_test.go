@@ -12,3 +12,9 @@ func TestLongFaults(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { runFaults(t, seed, 5) })
 	}
 }
+
+func TestLongMistakes(t *testing.T) {
+	for seed := range uint64(20) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { runMistakes(t, seed, 3) })
+	}
+}

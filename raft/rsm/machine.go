@@ -14,7 +14,7 @@ import (
 
 // ApplyFunc is a state machine. It applies one command to the state of a group, and returns a result of
 // up to 1 MiB for the proposer. If it returns an error, its changes are discarded, and the proposer gets
-// a [RejectedError].
+// a [RejectedError]. The exception is [ErrUnknownCommand].
 //
 // Each replica calls it for each command, in the same order and one at a time, and again for recent
 // commands after a crash. Different groups call it concurrently. So it must
@@ -104,6 +104,7 @@ func (m *machine) Committed(raft.Index)     { m.onCommitted(m.phase) }
 // Restored forgets the serials, because a snapshot may have later ones, and reads the phase.
 func (m *machine) Restored(r *statestore.Replica) (err error) {
 	m.serials = nil
+	m.state.err = nil // The damage that it has met may be repaired.
 	m.phase, err = readPhase(r.Get)
 	return err
 }
@@ -187,6 +188,10 @@ func (m *machine) addSlot(slot [slotBytes]byte) *[serialBytes]byte {
 func (m *machine) run(b *statestore.Batch, command []byte) (outcome []byte) {
 	s := &m.state
 	result, err := m.apply(s, command)
+	if errors.Is(err, ErrUnknownCommand) {
+		s.err = cmp.Or(s.err, fmt.Errorf("%w: %w", multiraft.ErrSuspend, err))
+		return nil
+	}
 	if err == nil && len(result) > resultBytesMax {
 		err = fmt.Errorf("%w: the result has %d bytes, at most %d", ErrTooLarge, len(result), resultBytesMax)
 	}

@@ -10,6 +10,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -25,10 +26,10 @@ type Options struct {
 	// Dir holds the log and the state of all groups. Open creates it if necessary.
 	Dir string
 	// Self is this node's id, from 1 to 65535. It belongs to Dir for ever. If a node loses Dir, it must
-	// come back under a new id, because it has forgotten its votes.
+	// come back under a new id, because it has forgotten its votes. The others refuse the old one.
 	Self raft.NodeID
-	// Peers has the HOST:PORT of the nodes, and may include this one. A node introduces itself to its
-	// peers, so the nodes that already run need not list a new one.
+	// Peers has the HOST:PORT of the nodes, and may include this one. Nodes tell each other the addresses
+	// that they know, and keep them in Dir. So a new node needs to list only one that runs.
 	Peers map[raft.NodeID]string
 	// Addr is the HOST:PORT at which the others reach this node. Default: Peers[Self]. Port 0 takes a
 	// free one.
@@ -56,15 +57,18 @@ type Options struct {
 	// Network replaces the network of the operating system, for tests.
 	Network gossip.Network
 
-	fs     vfs.FS // for tests
-	limits multiraft.Limits
-
-	partBytes int // of a restore, for tests
+	// The rest is for tests.
+	fs          vfs.FS
+	limits      multiraft.Limits
+	appliers    int
+	forgetAfter time.Duration
+	partBytes   int // of a restore
 }
 
 const (
 	nodeMax         = math.MaxUint16 // the formats have two bytes for it
 	clusterBytesMax = 48             // what gossip carries
+	addrBytesMax    = 300            // more than a DNS name with a port
 	clusterDefault  = "rsm"
 )
 
@@ -73,6 +77,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.Listen = cmp.Or(o.Listen, o.Addr)
 	o.Cluster = cmp.Or(o.Cluster, clusterDefault)
 	o.Logger = cmp.Or(o.Logger, slog.New(warningsOnly{slog.Default().Handler()}))
+	o.forgetAfter = cmp.Or(o.forgetAfter, forgetAfter)
 	if o.fs == nil {
 		o.fs = disk.Private(vfs.Default)
 	}
@@ -130,7 +135,7 @@ func checkNode(node raft.NodeID) error {
 // checkAddr refuses an address that another node cannot connect to.
 func checkAddr(addr string) error {
 	host, port, err := net.SplitHostPort(addr)
-	if err != nil || port == "" {
+	if err != nil || port == "" || len(addr) > addrBytesMax {
 		return hosts.NotHostPort(addr)
 	}
 	if ip, _ := netip.ParseAddr(host); host == "" || ip.IsUnspecified() {

@@ -14,32 +14,48 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// peersMax limits the nodes that a host learns of. It ignores further ones.
-const peersMax = 1024
+const (
+	// peersMax limits the nodes that a host learns of. It refuses further ones.
+	peersMax = 1024
+	// forgetAfter is how long a host tries to reach a node that is neither in Options.Peers nor in one of its groups.
+	forgetAfter = time.Hour
+	// regreetPause lets the news of many nodes share a greeting.
+	regreetPause = 100 * time.Millisecond
+)
 
 // peers are the other nodes, each with the stream for this node's requests.
 type peers struct {
-	host *Host
+	host     *Host
+	started  chan struct{} // closed when the host may serve
+	answered chan struct{} // has an element if an attempt to greet a node has ended
+	logged   protocol.Refusals
 
 	mu    sync.RWMutex // guards known and its values
 	known map[raft.NodeID]*peer
 }
 
 type peer struct {
-	fixed  bool    // the address is from Options.Peers
-	boot   uint64  // of the process that has told the address
-	stream *stream // nil: not connected
+	standing
+	wake   chan struct{} // has an element if the node should be greeted again
+	fixed  bool          // the address is from Options.Peers
+	boot   uint64        // of the process that has told the address
+	stream *stream       // nil: not connected
 }
 
-// open begins to connect to Options.Peers.
+// open begins to connect to Options.Peers, and to the nodes of the roster.
 func (ps *peers) open(h *Host) error {
-	ps.host, ps.known = h, make(map[raft.NodeID]*peer)
+	r, _ := h.stores.identity.copyFor(0, 0)
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
+	ps.host = h
+	ps.known = make(map[raft.NodeID]*peer)
+	ps.started = make(chan struct{})
+	ps.answered = make(chan struct{}, 1)
 	for node, addr := range h.options.Peers {
 		if node == h.options.Self {
 			continue
@@ -49,18 +65,52 @@ func (ps *peers) open(h *Host) error {
 		}
 		ps.known[node].fixed = true
 	}
+	for node, n := range r.Nodes {
+		ps.moveLocked(node, n.Addr, n.Boot)
+	}
 	return nil
 }
 
-// learn records an address that a process has told, itself or through gossip. Options.Peers and later
-// processes count more.
+// learn takes an address from gossip or from a third node, unless a later process of the node is known, or the present
+// address works.
 func (ps *peers) learn(node raft.NodeID, addr string, boot uint64) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if p := ps.known[node]; p == nil || p.boot < boot && p.stream == nil {
+		ps.moveLocked(node, addr, boot)
+	}
+}
+
+func (ps *peers) learnAll(r *roster) {
+	for node, n := range r.Nodes {
+		ps.learn(node, n.Addr, n.Boot)
+	}
+}
+
+// spread connects to the nodes that are new in the roster, and tells all nodes about them.
+func (ps *peers) spread() {
+	r, _ := ps.host.stores.identity.copyFor(0, 0)
+	ps.learnAll(&r)
+	ps.regreet(ps.nodes())
+}
+
+// regreet has the nodes greeted again soon.
+func (ps *peers) regreet(nodes []raft.NodeID) {
+	ps.mu.RLock()
+	defer ps.mu.RUnlock()
+	for _, node := range nodes {
+		if p := ps.known[node]; p != nil {
+			signal(p.wake)
+		}
+	}
+}
+
+// moveLocked sets the address of a node, unless it is invalid, or Options.Peers has one.
+func (ps *peers) moveLocked(node raft.NodeID, addr string, boot uint64) {
 	if node == ps.host.options.Self || checkNode(node) != nil || checkAddr(addr) != nil {
 		return
 	}
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	if p := ps.known[node]; p == nil && len(ps.known) >= peersMax || p != nil && (p.fixed || p.boot >= boot) {
+	if p := ps.known[node]; p == nil && len(ps.known) >= peersMax || p != nil && p.fixed {
 		return
 	}
 	if ps.setLocked(node, addr) == nil {
@@ -73,10 +123,27 @@ func (ps *peers) setLocked(node raft.NodeID, addr string) error {
 		return err
 	}
 	if ps.known[node] == nil {
-		ps.known[node] = new(peer)
-		ps.host.life.spawn(func() { ps.keep(node) })
+		p := &peer{wake: make(chan struct{}, 1)}
+		ps.known[node] = p
+		ps.host.life.spawn(func() { ps.keep(node, p) })
 	}
 	return nil
+}
+
+// forget drops a node that is gone. It returns false if the host still needs the node.
+func (ps *peers) forget(node raft.NodeID) bool {
+	h := ps.host
+	needed := slices.Contains(h.raft.Partners(), node)
+	ps.mu.Lock()
+	if needed = needed || ps.known[node].fixed; !needed {
+		delete(ps.known, node)
+		h.transport.RemovePeer(node)
+	}
+	ps.mu.Unlock()
+	if !needed {
+		h.stores.identity.forgetAddr(node)
+	}
+	return !needed
 }
 
 // nodes returns the known nodes, ascending.
@@ -102,24 +169,55 @@ func (ps *peers) setStream(node raft.NodeID, s *stream) {
 	ps.known[node].stream = s
 }
 
-// keep runs one stream to a node after another, until the host ends. So the node learns this one's
-// address also after a restart. The transport logs why a node refuses this one.
-func (ps *peers) keep(node raft.NodeID) {
+// keep runs one stream to a node after another, until the host ends or forgets the node.
+func (ps *peers) keep(node raft.NodeID, p *peer) {
 	pauses := backoff.Backoff{First: 10 * time.Millisecond, Most: time.Second}
-	for failures := 0; ; failures++ {
-		if accepted := ps.run(node); accepted {
+	reached := time.Now()
+	for failures := 0; time.Since(reached) < ps.host.options.forgetAfter || !ps.forget(node); failures++ {
+		if accepted := ps.run(node, p); accepted {
 			failures = 0
+			reached = time.Now()
 		}
-		if tick.Sleep(ps.host.life.ctx, pauses.Wait(failures)) != nil {
+		select {
+		case <-time.After(pauses.Wait(failures)):
+		case <-p.wake:
+		case <-ps.host.Done():
 			return
 		}
 	}
 }
 
-// run runs one stream until it breaks.
-func (ps *peers) run(node raft.NodeID) (accepted bool) {
+// keepGreeting greets a node whenever there is news, until ctx ends or one of the two no longer accepts the other.
+func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, known versions) {
+	for {
+		select {
+		case <-p.wake:
+		case <-ctx.Done():
+			return
+		}
+		if err := ps.host.greet(ctx, node, &known); errors.Is(err, errGreetingLate) {
+			signal(p.wake) // On a slow link, the greeting waits behind large commands.
+		} else if err != nil {
+			ps.noteGreeting(p, err)
+			return
+		}
+		_ = tick.Sleep(ctx, regreetPause) // The select notices the end.
+	}
+}
+
+// run greets a node, and then runs one stream until it breaks.
+func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	ctx, cancel := context.WithCancel(ps.host.life.ctx)
 	defer cancel()
+	var known versions
+	before, _ := ps.standingOf(node)
+	// After a failure, the next attempt waits for a connection. Others fail at once, so that the failure is known.
+	wait := before.trouble != nil && !errors.Is(before.trouble, errIsTwin)
+	err := ps.host.greet(ctx, node, &known, grpc.WaitForReady(wait))
+	ps.noteGreeting(p, err)
+	if err != nil {
+		return false
+	}
 	opened, err := ps.connect(ctx, node)
 	if err != nil || ps.host.followDecisions(ctx, node, cancel) != nil {
 		return false
@@ -131,6 +229,10 @@ func (ps *peers) run(node raft.NodeID) (accepted bool) {
 		defer cancel()
 		_ = s.out.drain(ctx, opened) // the receiving side gets the reason too
 	})
+	sending.Go(func() {
+		defer cancel()
+		ps.keepGreeting(ctx, node, p, known)
+	})
 	err = s.receiveAll(opened)
 	cancel()
 	ps.setStream(node, nil)
@@ -139,7 +241,7 @@ func (ps *peers) run(node raft.NodeID) (accepted bool) {
 	return true
 }
 
-// connect waits until it reaches a node, and that has accepted a stream.
+// connect opens a stream, and waits until the node has accepted it.
 func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error) {
 	opened, err := ps.dial(ctx, node, service().Streams[0])
 	if err == nil {
@@ -148,7 +250,7 @@ func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error
 	return opened, err
 }
 
-// dial waits until it reaches a node, and opens a stream.
+// dial opens a stream to a node that was just greeted.
 func (ps *peers) dial(ctx context.Context, node raft.NodeID, kind grpc.StreamDesc) (messages, error) {
 	h := ps.host
 	conn, ok := h.transport.Conn(node)
@@ -160,66 +262,7 @@ func (ps *peers) dial(ctx context.Context, node raft.NodeID, kind grpc.StreamDes
 		keyFrom, strconv.FormatUint(uint64(h.options.Self), 10),
 		keyTo, strconv.FormatUint(uint64(node), 10),
 		keyBoot, strconv.FormatUint(h.stores.boot, 10),
+		keyGreets, "1",
 		keyAddr, h.options.Addr)
-	return conn.NewStream(ctx, &kind, "/"+serviceName+"/"+kind.StreamName, grpc.WaitForReady(true))
-}
-
-// stream carries this node's requests to another node.
-type stream struct {
-	out *outbox[request]
-
-	mu      sync.Mutex               // guards all below
-	lastID  uint64                   // of a request
-	waiting map[uint64]chan<- answer // nil: the stream has ended
-}
-
-// send queues a request, and returns its id, or 0 if the stream is full or has ended. answers must have
-// room for the answer.
-func (s *stream) send(r request, answers chan<- answer) (id uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.lastID++
-	r.id = s.lastID
-	if s.waiting == nil || !s.out.push(r) {
-		return 0
-	}
-	s.waiting[r.id] = answers
-	return r.id
-}
-
-// take stops waiting for a request. It returns the channel for its answer, or nil if none waits.
-func (s *stream) take(id uint64) chan<- answer {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	answers := s.waiting[id]
-	delete(s.waiting, id)
-	return answers
-}
-
-// receiveAll delivers answers until the stream breaks.
-func (s *stream) receiveAll(from messages) error {
-	for {
-		message, err := receive(from)
-		if err != nil {
-			return err
-		}
-		err = eachAnswer(message, func(a answer) {
-			if answers := s.take(a.id); answers != nil {
-				answers <- a
-			}
-		})
-		if err != nil {
-			return err
-		}
-	}
-}
-
-// end gives all waiting requests the same answer.
-func (s *stream) end(a answer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, answers := range s.waiting {
-		answers <- a
-	}
-	s.waiting = nil
+	return conn.NewStream(ctx, &kind, "/"+serviceName+"/"+kind.StreamName)
 }

@@ -1,14 +1,13 @@
 package rsm
 
 import (
+	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/fnv"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -97,6 +96,9 @@ func (h *Host) leaderChanged(c multiraft.LeaderChange) {
 	if old.replica == c.Replica && g.local.CompareAndSwap(old, next) { // otherwise the replica is being removed
 		close(old.changed)
 	}
+	if next.leader != 0 && !g.health.unconfirmed.Load() {
+		g.health.otherFounders.Store(nil)
+	}
 }
 
 // replicaRemoved is multiraft's OnRemoved.
@@ -115,25 +117,25 @@ func (g *Group) resume() error {
 	self := g.host.options.Self
 	if replica, ok := g.host.recorded[g.id]; ok {
 		if !g.founders.owns(replica, self) {
-			return fmt.Errorf("it was founded by other nodes than %v", g.founders.nodes)
+			return g.correctFounders(replica)
 		}
 		return g.start(replica, raft.Membership{})
 	}
 	if !slices.Contains(g.founders.nodes, self) {
 		return nil
 	}
-	err := g.start(g.founders.member(1, self).Replica, g.founders.membership())
-	if errors.Is(err, logstore.ErrOldReplica) {
+	if g.host.stores.log.Highest(g.id) != 0 {
 		return nil // the node has left the group
 	}
-	return err
+	return g.start(g.founders.member(1, self).Replica, g.founders.membership())
 }
 
 // start starts a replica. The caller holds replacing.
 func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
+	g.health.unconfirmed.Store(g.needsConfirmation(replica))
 	g.setReplica(replica) // first, because it may learn of a leader before Start returns
 	err := g.host.raft.Start(multiraft.ReplicaSpec{
-		Group: g.id, Replica: replica, First: first, Lazy: true,
+		Group: g.id, Replica: replica, First: first, Lazy: true, HaltOnDamage: true, Isolated: true,
 		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine {
 			return &machine{apply: g.apply, onCommitted: func(p phase) { g.committed(replica, p) }}
 		},
@@ -175,7 +177,8 @@ func (g *Group) retire(replica raft.ReplicaID) {
 
 // remove deletes the replica, if there is one. The caller holds replacing.
 func (g *Group) remove() error {
-	replica := g.local.Load().replica
+	replica := cmp.Or(g.local.Load().replica, g.misfounded)
+	g.misfounded = 0
 	if replica == 0 {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package rsm
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -27,6 +28,7 @@ const (
 	keyTo      = "rsm-to"
 	keyBoot    = "rsm-boot"
 	keyAddr    = "rsm-addr-bin"
+	keyGreets  = "rsm-greets" // Release 0.4.0 does not send it.
 )
 
 // tasksMax limits the requests other than proposals that a host works on. Further ones are told to retry.
@@ -45,7 +47,8 @@ func service() *grpc.ServiceDesc {
 
 // serveStream answers the requests of another node until the stream breaks.
 func (h *Host) serveStream(s grpc.ServerStream) error {
-	if err := h.admit(s.Context()); err != nil {
+	from, boot, err := h.admit(s.Context())
+	if err != nil {
 		return grpcstatus.Error(codes.FailedPrecondition, err.Error())
 	}
 	if err := s.SendMsg(new(wrapperspb.BytesValue)); err != nil {
@@ -65,6 +68,9 @@ func (h *Host) serveStream(s grpc.ServerStream) error {
 		for ctx.Err() == nil {
 			message, err := receive(s)
 			if err == nil {
+				err = h.peers.admits(from, boot)
+			}
+			if err == nil {
 				err = eachRequest(message, serve)
 			}
 			if err != nil {
@@ -78,8 +84,8 @@ func (h *Host) serveStream(s grpc.ServerStream) error {
 	return out.drain(ctx, s)
 }
 
-// admit refuses a stream that is meant for another node, and learns the caller's address.
-func (h *Host) admit(ctx context.Context) error {
+// admit returns the process that has opened a stream, or an error if its requests are not accepted.
+func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err error) {
 	text := func(key string) string {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {
 			return values[0]
@@ -90,11 +96,12 @@ func (h *Host) admit(ctx context.Context) error {
 		n, _ := strconv.ParseUint(text(key), 10, 64) // after an error it is not a valid id
 		return n
 	}
-	if o := &h.options; text(keyCluster) != o.Cluster || raft.NodeID(number(keyTo)) != o.Self {
-		return fmt.Errorf("this is node %d of cluster %q", o.Self, o.Cluster)
+	from, boot = raft.NodeID(number(keyFrom)), number(keyBoot)
+	err = h.checkAddressee(text(keyCluster), from, raft.NodeID(number(keyTo)))
+	if err == nil && text(keyGreets) == "" {
+		err = h.admitUngreeted(ctx, from, text(keyAddr), boot)
 	}
-	h.peers.learn(raft.NodeID(number(keyFrom)), text(keyAddr), number(keyBoot))
-	return nil
+	return from, boot, cmp.Or(err, h.peers.admits(from, boot))
 }
 
 // serve carries out a request of any node, without blocking. It calls done at most once, which must not
@@ -107,7 +114,7 @@ func (h *Host) serve(r request, done func(answer)) {
 	case !ok:
 		done(failure(statusElsewhere, fmt.Errorf("node %d has not opened the group", h.options.Self)))
 	case r.founders != g.founders.hash:
-		reason := fmt.Errorf("node %d has opened the group with other founders: %v", h.options.Self, g.founders.nodes)
+		reason := fmt.Errorf("node %d %s: %v", h.options.Self, otherFoundersText, g.founders.nodes)
 		done(failure(statusElsewhere, reason))
 	default:
 		g.serve(r, done)
@@ -165,6 +172,9 @@ func (g *Group) serveProposal(command []byte, done func(answer)) {
 		outcome, _ := r.Value.([]byte)
 		if len(outcome) > 0 && outcome[0] == outcomeLater {
 			r.Err = multiraft.ErrBusy
+		}
+		if errors.Is(r.Err, multiraft.ErrDamaged) {
+			r.Err = cmp.Or(g.host.raft.Suspended(g.id), r.Err)
 		}
 		done(answerTo(r.Err, outcome))
 	})

@@ -24,7 +24,7 @@ func decisionsStream() grpc.StreamDesc {
 
 // serveDecisions sends all decisions, and then each new one. An empty list says that the caller has them all.
 func (h *Host) serveDecisions(s grpc.ServerStream) error {
-	if err := h.admit(s.Context()); err != nil {
+	if _, _, err := h.admit(s.Context()); err != nil {
 		return grpcstatus.Error(codes.FailedPrecondition, err.Error())
 	}
 	for sent := 0; ; {

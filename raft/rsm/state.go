@@ -22,7 +22,7 @@ const (
 // got it, and in one goroutine at a time. Values are copies, which the caller may keep and change.
 //
 // Its methods return no errors. If the disk fails, they return nothing, and the function's work is
-// discarded: Read returns the error, and a host that applies a command stops.
+// discarded: Read returns the error, and a replica that applies a command halts until it is repaired.
 type View struct {
 	get     func(key []byte) ([]byte, bool, error) // nil: the view is no longer valid
 	newIter func(lo, hi []byte) *statestore.Iter

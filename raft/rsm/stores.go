@@ -1,14 +1,13 @@
 package rsm
 
 import (
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"time"
+	"io/fs"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -21,48 +20,48 @@ type stores struct {
 	log    *logstore.Store
 	states *statestore.Store
 
+	// logDamaged has an element if a read of the log has met damage that the file check has not seen yet.
+	logDamaged chan struct{}
+
+	identity identity
 	randomID string // of the directory
 	boot     uint64 // higher than that of every earlier process with this directory
 }
 
 // open opens the stores. After an error the caller must still call close.
-func (s *stores) open(o Options, onFatal func(error), onFlushed func()) (err error) {
+func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage func(raft.ReplicaKey)) (err error) {
+	s.logDamaged = make(chan struct{}, 1)
 	s.log, err = logstore.Open(logstore.Options{
 		Dir: o.fs.PathJoin(o.Dir, "log"), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
+		OnDamage: func() { signal(s.logDamaged) },
+		Applied:  datadir.Applied(o.fs, o.Dir),
 	})
 	if err != nil {
 		return err
 	}
-	if err := s.claim(o); err != nil {
+	stateDir := o.fs.PathJoin(o.Dir, "state")
+	stored, _ := s.log.Identity()
+	marked, err := datadir.CheckOwner(o.fs, stateDir, stored.RandomID)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	own, err := s.identity.claim(s.log, o)
+	if err != nil {
+		return err
+	}
+	s.randomID = own.Dir
+	s.boot = own.Boot
 	cache := pebble.NewCache(cacheBytes + statestore.MemTablesBytes)
 	defer cache.Unref() // the store has its own reference
 	s.states, err = statestore.Open(statestore.Options{
-		Dir: o.fs.PathJoin(o.Dir, "state"), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
-		Cache: cache, OnFlushed: onFlushed,
+		Dir: stateDir, FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
+		Cache: cache, OnFlushed: onFlushed, OnDamage: onDamage, OnMended: onDamage, PrepareOnDamage: true,
+		Replicas: func() []raft.ReplicaKey { return datadir.Replicas(s.log) },
 	})
-	return err
-}
-
-// claim checks that the directory is this node's, and durably takes the next boot number. The number
-// follows the clock if it can, so that it also grows if the directory is an older copy.
-func (s *stores) claim(o Options) error {
-	id, known := s.log.Identity()
-	if !known {
-		id = logstore.Identity{ClusterID: o.Cluster, Node: o.Self, RandomID: rand.Text(), LastNodes: make([]byte, 8)}
+	if err != nil || marked {
+		return err
 	}
-	if id.ClusterID != o.Cluster || id.Node != o.Self {
-		return fmt.Errorf("%s belongs to node %d of cluster %q, not to node %d of cluster %q",
-			o.Dir, id.Node, id.ClusterID, o.Self, o.Cluster)
-	}
-	if len(id.LastNodes) != 8 { // the field that the log store leaves to its caller
-		return fmt.Errorf("%s belongs to another kind of program", o.Dir)
-	}
-	s.randomID = id.RandomID
-	s.boot = max(binary.BigEndian.Uint64(id.LastNodes)+1, uint64(max(0, time.Now().UnixNano())))
-	id.LastNodes = binary.BigEndian.AppendUint64(nil, s.boot)
-	return s.log.SetIdentity(id)
+	return datadir.MarkOwner(o.fs, stateDir, s.randomID)
 }
 
 // close closes the stores that are open.

@@ -13,6 +13,7 @@ import (
 
 const (
 	upkeepEvery = 2 * time.Second
+	stampEvery  = 2 * time.Second
 	upkeepWait  = 500 * time.Millisecond // for an answer
 )
 
@@ -22,9 +23,13 @@ func (h *Host) upkeep() {
 	for tick.Sleep(ctx, upkeepEvery) == nil {
 		for _, s := range h.raft.Statuses() {
 			g, ok := h.find(s.Key.Group)
+			if ok {
+				g.health.suspect.Store(s.Suspect)
+			}
 			switch {
 			case !ok || h.life.leaving.Load():
 			case s.Leader.Node == 0 || !s.Membership.IsVoter(s.Key.Replica) || g.fenced(s.Key.Replica) != nil:
+				g.inquire()
 				g.checkRemoved(ctx, s.Key.Replica)
 			case h.shouldLead(s):
 				lead := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
@@ -41,7 +46,8 @@ func (h *Host) shouldLead(s multiraft.GroupStatus) bool {
 	preferred := voters[uint64(s.Key.Group)%uint64(len(voters))]
 	// A member that this node does not reach may still be served by the present leader.
 	unreached := slices.ContainsFunc(s.Members, func(m multiraft.MemberStatus) bool { return !m.Alive })
-	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !unreached && !h.raft.SlowDisk()
+	fit := s.Damage == raft.Whole && !s.Suspect && !h.raft.SlowDisk()
+	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !unreached && fit
 }
 
 // checkRemoved deletes the replica if the group has removed it. No leader tells that to a replica that
@@ -54,5 +60,22 @@ func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 	m, err := raft.DecodeMembership(a.body)
 	if _, member := m.Member(replica); err == nil && !member && m.Epoch > epochOf(replica) && g.isCurrent(m) {
 		g.retire(replica)
+	}
+}
+
+// stampProgress gives the directory a new stamp whenever its replicas have moved on, and tells their partners. These can
+// then recognize an earlier copy of it.
+func (h *Host) stampProgress() {
+	var stamped uint64
+	for tick.Sleep(h.life.ctx, stampEvery) == nil {
+		applied := h.raft.Stats().EntriesApplied
+		progressed := applied != stamped
+		if h.stores.identity.flush(progressed) != nil {
+			return // The log store has ended the host.
+		}
+		if progressed {
+			h.peers.regreet(h.raft.Partners())
+		}
+		stamped = applied
 	}
 }

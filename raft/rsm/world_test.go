@@ -64,6 +64,7 @@ type world struct {
 	founders []raft.NodeID
 	groups   int                         // each node opens the groups 1 to this
 	tune     func(raft.NodeID, *Options) // may be nil
+	programs map[raft.NodeID]ApplyFunc   // for nodes that do not run counters
 	log      logTail
 	ending   sync.WaitGroup // killed hosts that still close
 
@@ -130,8 +131,12 @@ func (w *world) start(nodes ...raft.NodeID) {
 		w.must(err)
 		p := &process{Host: h, groups: make(map[raft.GroupID]*Group)}
 		p.socket, p.disk = o.Network.(*memnet.Host), vfs.Root(o.fs).(*vfs.MemFS)
+		apply, special := w.programs[node]
+		if !special {
+			apply = counters
+		}
 		for id := range raft.GroupID(w.groups) {
-			p.groups[id+1], err = h.Group(id+1, w.founders, counters)
+			p.groups[id+1], err = h.Group(id+1, w.founders, apply)
 			if err != nil {
 				h.Close()
 				w.t.Fatal(err)

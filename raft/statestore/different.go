@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -48,7 +47,7 @@ func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
 		if e.different().has(id) {
 			return nil
 		}
-		if err := disk.WriteFile(e.fs, e.differentPath(id), nil); err != nil {
+		if err := e.writeMark(e.differentPath(id)); err != nil {
 			return e.failed(fmt.Errorf("mark a replica as different: %w", err))
 		}
 		e.different().add(id)

@@ -24,6 +24,7 @@ type containment struct {
 	onDamage func(raft.ReplicaKey)
 	onMended func(raft.ReplicaKey)
 	replicas func() []raft.ReplicaKey
+	prepares bool // see Options.PrepareOnDamage
 	marks    marks
 	known    atomic.Pointer[damageMap]
 	reports  reports
@@ -45,7 +46,7 @@ type containment struct {
 // openContainment reads the marks and the damage map of a store.
 func openContainment(o Options) (*containment, error) {
 	c := &containment{
-		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage, onMended: o.OnMended, replicas: o.Replicas,
+		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage, onMended: o.OnMended, replicas: o.Replicas, prepares: o.PrepareOnDamage,
 		reports: reports{added: make(chan struct{}, 1)}, found: make(chan struct{}, 1), turn: make(chan struct{}, 1),
 	}
 	names, err := o.FS.List(o.Dir)
@@ -80,7 +81,17 @@ func (c *containment) inTurn(do func() error) error {
 // contains reports whether the store tries to continue after damage. Below level 5 it does not, because an older
 // release would ignore the marks, and its leaders would repair nothing.
 func (e *pebbleEngine) contains() bool {
-	return e.damage.onDamage != nil && e.level() >= protocol.Level5
+	return e.damage.onDamage != nil && (e.damage.prepares || e.level() >= protocol.Level5)
+}
+
+// writeMark durably creates the file of a mark, after it has shut out the releases that would ignore it.
+func (e *pebbleEngine) writeMark(path string) error {
+	if e.damage.prepares {
+		if err := e.prepare(protocol.Level5); err != nil {
+			return err
+		}
+	}
+	return disk.WriteFile(e.fs, path, nil)
 }
 
 // rest waits for d. It returns false at once if the store closes.
@@ -230,7 +241,7 @@ func (e *pebbleEngine) mark(id raft.ReplicaKey, cause error) error {
 		return nil
 	}
 	e.damage.log.Error("the data of a replica is damaged", "group", id.Group, "replica", id.Replica, "err", cause.Error())
-	if err := disk.WriteFile(e.fs, e.markPath(id), nil); err != nil {
+	if err := e.writeMark(e.markPath(id)); err != nil {
 		return e.failed(fmt.Errorf("mark a damaged replica: %w", err))
 	}
 	e.damage.marks.add(id)

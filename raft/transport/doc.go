@@ -25,6 +25,8 @@
 // A stream of a node, while another process of the same node is up. The answer is
 // AlreadyExists; see Options.OnTwin.
 //
+// A stream of a process that Options.Admit does not accept. The answer is Unavailable.
+//
 // A Raft message that has no body or one of a later version, an id of 0, the same sender and
 // recipient, a term or index above 2^63, or entries with gaps. It is dropped and counted. The
 // core, not the transport, decides whether a message fits the state of its group.

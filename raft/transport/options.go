@@ -56,6 +56,9 @@ type Options struct {
 	// process of the same node, which has the same data or a copy of it. This process must stop,
 	// because both would vote under one name. OnTwin may be called more than once. It may be nil.
 	OnTwin func(error)
+	// Admit, if set, is asked before each stream, batch and ping of a peer's process. An error ends the stream, and the
+	// peer tries again soon. Admit must return quickly.
+	Admit func(node raft.NodeID, boot uint64) error
 	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler calls next
 	// again or returns. Set it if the handler keeps no chunks: it saves an allocation for each.
 	ReuseChunks bool

@@ -117,7 +117,18 @@ func (t *Transport) admit(first *flotillav1.Envelope) (envelope, error) {
 		t.count.streamsRefused.Add(1)
 		return e, errTwin
 	}
-	return e, nil
+	return e, t.askOwner(e)
+}
+
+// askOwner refuses a process that Options.Admit does not accept.
+func (t *Transport) askOwner(e envelope) error {
+	if t.opts.Admit == nil {
+		return nil
+	}
+	if err := t.opts.Admit(e.from, e.boot); err != nil {
+		return status.Error(codes.Unavailable, err.Error())
+	}
+	return nil
 }
 
 // check refuses a stream that this node must not accept.
@@ -161,7 +172,7 @@ func (t *Transport) receiveMessages(in *inbound, stream grpc.ServerStream) error
 	t.inbounds.adopt(in, messageStream, hello.from)
 	var ms []raft.Message
 	for {
-		if err := t.checkLevel(hello); err != nil {
+		if err := cmp.Or(t.checkLevel(hello), t.askOwner(hello)); err != nil {
 			return err
 		}
 		ms = t.deliver(in, hello.from, batch, ms)
@@ -220,7 +231,7 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 		if in.isSuperseded() {
 			return errSuperseded
 		}
-		if err := t.checkLevel(hello); err != nil {
+		if err := cmp.Or(t.checkLevel(hello), t.askOwner(hello)); err != nil {
 			t.pingsEnded(in, hello.from, err)
 			return err
 		}

@@ -30,7 +30,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "damage-beside-old-release",
 			breaks:  "below level 5, damage stops the store",
-			changes: in("raft/statestore/pebble_damage.go", "protocol.Level5", "protocol.Level4"),
+			changes: in("raft/statestore/pebble_damage.go", ">= protocol.Level5", ">= protocol.Level4"),
 			killers: by("./raft/statestore", "TestDamageThatStopsTheStore"),
 		},
 		{

@@ -81,7 +81,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-foreign-state-opened",
 			breaks:  "a node refuses the state of another",
-			changes: in("node/stateowner.go", "case owner == randomID:", "case owner != \"\":"),
+			changes: in("internal/base/datadir/owner.go", "case owner == randomID:", "case owner != \"\":"),
 			killers: by("./node", "TestLogAndStateMustBelongTogether"),
 		},
 		{

@@ -1,0 +1,153 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// startWait is how long a starting host waits for nodes that neither answer nor refuse the connection.
+const startWait = time.Second
+
+var errNotAdmitted = errors.New("the two nodes have not admitted each other")
+
+// standing is what the greetings between this host and another node have decided.
+type standing struct {
+	// admitted is the boot number of the process whose messages and requests are accepted, or 0.
+	admitted uint64
+	// trusted is true if the process at the node's address may get messages.
+	trusted bool
+	// asked is true once an attempt to greet the node has ended, and trouble is the error of the latest one.
+	asked   bool
+	trouble error
+}
+
+// starting reports whether the host still asks the other nodes about its directory. It serves nobody meanwhile.
+func (ps *peers) starting() bool {
+	select {
+	case <-ps.started:
+		return false
+	default:
+		return true
+	}
+}
+
+// finishStart lets the host serve as soon as every node that it can reach has had the chance to object.
+func (ps *peers) finishStart() {
+	timer := time.NewTimer(startWait)
+	defer timer.Stop()
+	for patient := true; ps.awaitsAnswers(patient); {
+		select {
+		case <-ps.answered:
+		case <-timer.C:
+			patient = false
+		case <-ps.host.Done():
+			return
+		}
+	}
+	if ps.host.Err() == nil {
+		close(ps.started)
+		ps.regreet(ps.nodes())
+	}
+}
+
+func (ps *peers) awaitsAnswers(patient bool) bool {
+	ps.mu.RLock()
+	defer ps.mu.RUnlock()
+	for _, p := range ps.known {
+		if patient && !p.asked || errors.Is(p.trouble, errIsTwin) {
+			return true
+		}
+	}
+	return patient && len(ps.known) == 0 && len(ps.host.options.Join) > 0
+}
+
+// noteGreeting records the result of greeting a node.
+func (ps *peers) noteGreeting(p *peer, err error) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	p.asked = true
+	p.trouble = err
+	if err == nil || errors.As(err, new(refusal)) {
+		p.trusted = err == nil
+	}
+	signal(ps.answered)
+}
+
+// admit accepts a process from now on, in place of earlier ones of its node.
+func (ps *peers) admit(node raft.NodeID, addr string, boot uint64) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if p := ps.known[node]; p != nil && p.admitted > boot {
+		return
+	}
+	ps.moveLocked(node, addr, boot)
+	if p := ps.known[node]; p != nil && p.admitted != boot {
+		p.admitted = boot
+		signal(p.wake)
+	}
+}
+
+// refuse stops accepting a process, logs the reason once, and returns it as a refusal.
+func (ps *peers) refuse(node raft.NodeID, boot uint64, reason error) error {
+	if ps.logged.Record(fmt.Sprint(node, boot), reason.Error()) {
+		ps.host.options.Logger.Error("cannot work with another node", "peer", node, "err", reason)
+	}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if p := ps.known[node]; p != nil && p.admitted == boot {
+		p.admitted = 0
+	}
+	return refusal{reason}
+}
+
+// admits implements transport.Options.Admit.
+func (ps *peers) admits(node raft.NodeID, boot uint64) error {
+	ps.mu.RLock()
+	defer ps.mu.RUnlock()
+	if p := ps.known[node]; p == nil || p.admitted != boot || boot == 0 {
+		return errNotAdmitted
+	}
+	return nil
+}
+
+func (ps *peers) standingOf(node raft.NodeID) (s standing, known bool) {
+	ps.mu.RLock()
+	defer ps.mu.RUnlock()
+	if p := ps.known[node]; p != nil {
+		return p.standing, true
+	}
+	return standing{}, false
+}
+
+// isConnecting reports whether a node has no stream yet, although nothing speaks against one.
+func (ps *peers) isConnecting(node raft.NodeID) bool {
+	s, known := ps.standingOf(node)
+	return known && (s.trouble == nil || errors.Is(s.trouble, errStarting)) && ps.stream(node) == nil
+}
+
+// guardedTransport sends only to trusted nodes. A node of another cluster may have admitted this host before it had
+// joined its own.
+type guardedTransport struct {
+	*transport.Transport
+	peers *peers
+}
+
+func (t guardedTransport) Send(to raft.NodeID, ms []raft.Message) {
+	if s, _ := t.peers.standingOf(to); s.trusted {
+		t.Transport.Send(to, ms)
+	}
+}
+
+func (t guardedTransport) SendSnapshot(
+	ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, next func() ([]byte, error),
+) error {
+	if s, _ := t.peers.standingOf(to); !s.trusted {
+		return errNotAdmitted
+	}
+	return t.Transport.SendSnapshot(ctx, to, h, next)
+}

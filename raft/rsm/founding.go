@@ -1,0 +1,156 @@
+package rsm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
+)
+
+const (
+	// otherFoundersText marks the answer of a node that has other founders. Release 0.4.0 has no status for that.
+	otherFoundersText = "has opened the group with other founders"
+	// inquiryPause is the least time between two inquiries of a group.
+	inquiryPause = 500 * time.Millisecond
+	// inquiryPoll is how often an inquiry looks whether a node has finished connecting.
+	inquiryPoll = 10 * time.Millisecond
+)
+
+var errUnconfirmed = errors.New("the other nodes have not confirmed that this one is the only founder")
+
+// correctFounders replaces a replica that was made with other founders, if the group has never worked with those. The
+// caller holds replacing.
+func (g *Group) correctFounders(wrong raft.ReplicaID) error {
+	h := g.host
+	records := h.raft.Recorded()
+	i := slices.IndexFunc(records, func(r logstore.Record) bool { return r.ID == g.key(wrong) })
+	if i < 0 {
+		return fmt.Errorf("replica %d was replaced: open the host again", wrong)
+	}
+	first := nodesOf(records[i].First.Voters)
+	unused, err := g.isUnused(wrong, len(first) == 1)
+	switch {
+	case err != nil:
+		return err
+	case len(first) == 0:
+		return fmt.Errorf("it was founded by other nodes than %v", g.founders.nodes)
+	case !unused:
+		return fmt.Errorf("it was founded by other nodes than %v, and has run with those: %v", g.founders.nodes, first)
+	case !slices.Contains(g.founders.nodes, h.options.Self):
+		g.misfounded = wrong // This list may be wrong too. Without the record, the node would seem to have left the group.
+		return nil
+	}
+	right := g.founders.member(1, h.options.Self).Replica
+	if err := h.stores.log.Replace(g.key(wrong), right, g.founders.membership()); err != nil {
+		return err
+	}
+	if err := h.raft.Remove(g.key(wrong)); err != nil {
+		return err
+	}
+	return g.start(right, g.founders.membership())
+}
+
+// isUnused reports whether nobody can depend on a replica that does not run. One of several founders must not even have
+// voted. An only founder has elected itself, but must have had no commands and no other members.
+func (g *Group) isUnused(replica raft.ReplicaID, onlyFounder bool) (bool, error) {
+	s, key := &g.host.stores, g.key(replica)
+	stored, err := s.log.Load(key)
+	switch {
+	case err != nil, stored.Suspect, len(stored.Memberships) > 0:
+		return false, err
+	case !onlyFounder:
+		return stored.HardState == raft.HardState{} && stored.Last == 0, nil
+	}
+	for next := stored.First; next <= stored.Last; {
+		entries, err := s.log.Reader(key).Entries(next, stored.Last+1, messageBytes)
+		if err != nil || slices.ContainsFunc(entries, func(e raft.Entry) bool { return e.Kind != raft.EntryNoop }) {
+			return false, err
+		}
+		next += raft.Index(len(entries))
+	}
+	state := s.states.Replica(key)
+	if _, _, m, err := state.Applied(); err != nil || m.Epoch > 1 {
+		return false, err
+	}
+	view, err := state.View()
+	if err != nil {
+		return false, err
+	}
+	keys := view.NewIter([]byte{dataPrefix}, []byte{slotPrefix + 1})
+	empty := !keys.First()
+	err = cmp.Or(keys.Close(), view.Close())
+	return empty && err == nil, err
+}
+
+// needsConfirmation reports whether a replica would begin a group all by itself. No election checks its founders then.
+func (g *Group) needsConfirmation(replica raft.ReplicaID) bool {
+	if len(g.founders.nodes) > 1 || epochOf(replica) > 1 || len(g.host.peers.nodes())+len(g.host.options.Join) == 0 {
+		return false
+	}
+	unused, err := g.isUnused(replica, true)
+	return unused || errors.Is(err, logstore.ErrNoReplica)
+}
+
+// inquire asks other nodes in the background whether they have the same founders, unless it has just done so.
+func (g *Group) inquire() {
+	h := g.host
+	if !g.health.inquiring.CompareAndSwap(false, true) {
+		return
+	}
+	h.life.spawn(func() {
+		defer g.health.inquiring.Store(false)
+		select {
+		case <-h.peers.started:
+		case <-h.Done():
+			return
+		}
+		nodes := g.founders.nodes
+		if g.health.unconfirmed.Load() || g.local.Load().replica == 0 {
+			nodes = h.peers.nodes()
+		}
+		if reason := g.findOtherFounders(nodes); reason == nil {
+			g.health.otherFounders.Store(nil)
+			g.health.unconfirmed.Store(false)
+		} else if g.health.otherFounders.Swap(&reason) == nil {
+			h.options.Logger.Error("nodes disagree about the founders of a group", "group", g.id, "err", reason)
+		}
+		_ = tick.Sleep(h.life.ctx, inquiryPause) // The goroutine ends in any case.
+	})
+}
+
+// findOtherFounders returns the answer of a node that disagrees, or nil. It asks all at once, because some may be silent.
+func (g *Group) findOtherFounders(nodes []raft.NodeID) (reason error) {
+	h := g.host
+	ctx, cancel := context.WithTimeout(h.life.ctx, startWait)
+	defer cancel()
+	for slices.ContainsFunc(nodes, h.peers.isConnecting) && tick.Sleep(ctx, inquiryPoll) == nil {
+	}
+	answers := make(chan answer, len(nodes))
+	asked := 0
+	for _, node := range nodes {
+		if over := h.peers.stream(node); over != nil {
+			if id := over.send(g.request(opJoin, make([]byte, 8)), answers); id != 0 {
+				defer over.take(id)
+				asked++
+			}
+		}
+	}
+	for late := time.After(upkeepWait); asked > 0; asked-- {
+		select {
+		case a := <-answers:
+			if bytes.Contains(a.body, []byte(otherFoundersText)) {
+				return fmt.Errorf("%w, and this node with %v", a.err(), g.founders.nodes)
+			}
+		case <-late:
+			return nil
+		}
+	}
+	return nil
+}

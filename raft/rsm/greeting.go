@@ -1,0 +1,223 @@
+package rsm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	greetingService = "flotilla.rsm.v1.Nodes"
+	greetingMethod  = "Greet"
+
+	// greetingWait limits one exchange of greetings.
+	greetingWait = 10 * time.Second
+	// greetingBytesMax is more than the largest roster needs.
+	greetingBytesMax = 2 << 20
+)
+
+// greeting is both the request and the answer with which two nodes compare their rosters.
+type greeting struct {
+	Cluster []byte
+	To      raft.NodeID
+	Roster  roster
+	// Version is that of the sender's roster, and Has is the version of the recipient's that the sender has seen.
+	Version, Has uint64
+	// Brief is true if the roster has only the sender and the recipient.
+	Brief bool
+	// Starting is true while the sender only asks. Nobody records it then, because its directory may be wrong.
+	Starting bool
+	// Twin is true in an answer if the sender hears another process of the recipient.
+	Twin bool
+}
+
+// versions says which rosters two processes have exchanged. The zero value means none.
+type versions struct{ ours, theirs uint64 }
+
+// refusal is why two nodes must not work together, until an operator has corrected a mistake.
+type refusal struct{ error }
+
+var (
+	// errTwin puts a process off while this host hears another one of its node. errIsTwin is what that process gets.
+	// If this lasts, its transport ends it.
+	errTwin   = errors.New("another process of that node is running")
+	errIsTwin = errors.New("it hears another process of this node")
+
+	errGreetingLate = errors.New("no answer")
+)
+
+func greetings() *grpc.ServiceDesc {
+	handle := func(h any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+		var request wrapperspb.BytesValue
+		if err := decode(&request); err != nil {
+			return nil, err
+		}
+		answer, err := h.(*Host).serveGreeting(request.Value)
+		return wrapperspb.Bytes(answer), err
+	}
+	return &grpc.ServiceDesc{
+		ServiceName: greetingService,
+		HandlerType: (*any)(nil),
+		Methods:     []grpc.MethodDesc{{MethodName: greetingMethod, Handler: handle}},
+	}
+}
+
+// newGreeting returns a greeting for a node that has a version of the roster, or 0.
+func (h *Host) newGreeting(to raft.NodeID, has uint64) *greeting {
+	g := &greeting{Cluster: []byte(h.options.Cluster), To: to, Starting: h.peers.starting()}
+	g.Roster, g.Version = h.stores.identity.copyFor(to, has)
+	g.Brief = g.Version == has
+	return g
+}
+
+// decodeGreeting refuses a greeting that is malformed, or meant for another node.
+func (h *Host) decodeGreeting(b []byte) (*greeting, error) {
+	g := new(greeting)
+	if len(b) > greetingBytesMax || json.Unmarshal(b, g) != nil {
+		return nil, errors.New("cannot decode the greeting")
+	}
+	return g, errors.Join(h.checkAddressee(string(g.Cluster), g.Roster.Self, g.To), g.Roster.check())
+}
+
+func (h *Host) checkAddressee(cluster string, from, to raft.NodeID) error {
+	if o := &h.options; cluster != o.Cluster || to != o.Self || from == o.Self {
+		return fmt.Errorf("node %d of cluster %q listens at this address", o.Self, o.Cluster)
+	}
+	return nil
+}
+
+// serveGreeting answers even a node that it refuses, so that this node sees the evidence too.
+func (h *Host) serveGreeting(request []byte) ([]byte, error) {
+	if err := h.life.enter(); err != nil {
+		return nil, err
+	}
+	defer h.life.leave()
+	g, err := h.decodeGreeting(request)
+	if err != nil {
+		return nil, grpcstatus.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err = h.hear(g); err != nil {
+		g.Has = 0
+	}
+	answer := h.newGreeting(g.Roster.Self, g.Has)
+	answer.Twin = errors.Is(err, errTwin)
+	return json.Marshal(answer)
+}
+
+// greet exchanges greetings with a node, and returns nil if this host may send to it.
+func (h *Host) greet(ctx context.Context, node raft.NodeID, known *versions, options ...grpc.CallOption) error {
+	conn, ok := h.transport.Conn(node)
+	if !ok {
+		return ErrClosed
+	}
+	ours := h.newGreeting(node, known.ours)
+	ours.Has = known.theirs
+	request, err := json.Marshal(ours)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, greetingWait)
+	defer cancel()
+	var answer wrapperspb.BytesValue
+	err = conn.Invoke(ctx, "/"+greetingService+"/"+greetingMethod, wrapperspb.Bytes(request), &answer, options...)
+	switch s := grpcstatus.Convert(err); s.Code() {
+	case codes.OK:
+	case codes.Unimplemented: // The node runs release 0.4.0.
+		if ours.Starting {
+			return errStarting
+		}
+		return nil
+	case codes.FailedPrecondition:
+		return h.peers.refuse(node, 0, errors.New(s.Message()))
+	case codes.DeadlineExceeded:
+		return fmt.Errorf("%w: %s", errGreetingLate, s.Message())
+	default:
+		return errors.New(s.Message())
+	}
+	theirs, err := h.decodeGreeting(answer.Value)
+	switch {
+	case err != nil:
+		return h.peers.refuse(node, 0, err)
+	case theirs.Twin:
+		return errIsTwin
+	}
+	*known = versions{ours: ours.Version, theirs: theirs.Version}
+	if err := h.hear(theirs); err != nil || !ours.Starting {
+		return err
+	}
+	return errStarting
+}
+
+// hear admits the sender of a greeting, or returns why not. It ends the host if its own directory is the wrong one.
+func (h *Host) hear(g *greeting) error {
+	node, sender := g.Roster.Self, g.Roster.own()
+	if g.Brief && h.peers.admits(node, sender.Boot) != nil {
+		return errNotAdmitted
+	}
+	if h.hearsTwin(node, sender.Boot) && h.stores.identity.mayHave(node, sender.Dir) {
+		return errTwin
+	}
+	accept := !g.Starting && !h.peers.starting()
+	news, err := h.stores.identity.examine(&g.Roster, accept)
+	switch {
+	case errors.As(err, new(expulsion)):
+		h.options.Logger.Error("this node stops", "dir", h.options.Dir, "err", err)
+		h.life.fail(fmt.Errorf("%s: %w", h.options.Dir, err))
+		return err
+	case err != nil:
+		return h.peers.refuse(node, sender.Boot, err)
+	case !accept:
+		if g.Starting {
+			delete(g.Roster.Nodes, node)
+		}
+		if h.peers.starting() {
+			h.peers.learnAll(&g.Roster) // These nodes may have evidence too.
+		}
+		return errStarting
+	}
+	h.peers.admit(node, sender.Addr, sender.Boot)
+	if news {
+		h.peers.spread()
+	}
+	return nil
+}
+
+// hearsTwin reports whether another process of a node is alive.
+func (h *Host) hearsTwin(node raft.NodeID, boot uint64) bool {
+	l, _ := h.transport.Liveness(node)
+	return l.Up && l.Boot != boot && !h.transport.Leaving(node)
+}
+
+// admitUngreeted admits a process of release 0.4.0. Nothing is known about its directory.
+func (h *Host) admitUngreeted(ctx context.Context, node raft.NodeID, addr string, boot uint64) error {
+	select {
+	case <-h.peers.started:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := h.life.enter(); err != nil {
+		return err
+	}
+	defer h.life.leave()
+	if h.hearsTwin(node, boot) {
+		return errTwin
+	}
+	news, err := h.stores.identity.noteAddr(node, addr, boot)
+	if err != nil {
+		return err
+	}
+	h.peers.admit(node, addr, boot)
+	if news {
+		h.peers.spread()
+	}
+	return nil
+}

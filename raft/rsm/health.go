@@ -1,0 +1,125 @@
+package rsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+)
+
+// health has the problems of a group that this package finds itself.
+type health struct {
+	// otherFounders is set if another node has opened the group with other founders.
+	otherFounders atomic.Pointer[error]
+	// unconfirmed is true while the only founder of a new group has not made sure that the other nodes agree.
+	unconfirmed atomic.Bool
+	// inquiring is true while a goroutine asks other nodes for their founders.
+	inquiring atomic.Bool
+	// suspect is true if the replica has lost log entries, as of the latest upkeep.
+	suspect atomic.Bool
+	// disputed is true if the latest comparison at this node has found replicas that differ, and no majority.
+	disputed atomic.Bool
+}
+
+var (
+	errDamaged  = errors.New("its replica here is damaged or differs from the others, and waits for a repair")
+	errDisputed = errors.New("its replicas differ, and no majority says which is right: remove the wrong members, and add them again")
+	errSuspect  = errors.New("this node has lost log entries, and does not vote until a leader has caught it up")
+)
+
+// Err returns what is wrong with the group at this node, or nil. It asks no other node. The error may go away, and other
+// groups are not affected. It reports
+//
+//   - a replica that has halted at [ErrUnknownCommand], or whose ApplyFunc has not returned for five seconds;
+//   - a replica that waits for a repair and, at the leader, replicas that differ without a majority;
+//   - a mistake that may keep the group from electing a leader, such as other founders or nodes of another cluster;
+//   - a replica that a recovery has excluded, and a group that was deleted;
+//   - the error of [Host.Err].
+//
+// An election, or members that are down, are no error. [Group.Status] shows those.
+func (g *Group) Err() error {
+	h := g.host
+	if err := h.life.enter(); err != nil {
+		return err
+	}
+	defer h.life.leave()
+	l := g.local.Load()
+	err := cmp.Or(h.Err(), g.fenced(l.replica), h.raft.Suspended(g.id))
+	switch {
+	case err != nil:
+	case l.replica != 0 && h.stores.states.Replica(g.key(l.replica)).Damaged():
+		err = errDamaged
+	case l.leader == h.options.Self && g.health.disputed.Load():
+		err = errDisputed
+	case l.replica != 0 && l.leader == 0, g.health.unconfirmed.Load():
+		err = g.mistake()
+	}
+	if err != nil {
+		return fmt.Errorf("rsm: group %d: %w", g.id, err)
+	}
+	return nil
+}
+
+// mistake returns a known reason why the group may have no leader, or nil.
+func (g *Group) mistake() error {
+	if reason := g.health.otherFounders.Load(); reason != nil {
+		return *reason
+	}
+	for node := range g.candidates() {
+		if s, _ := g.host.peers.standingOf(node); errors.As(s.trouble, new(refusal)) || errors.Is(s.trouble, errIsTwin) {
+			return fmt.Errorf("node %d: %w", node, s.trouble)
+		}
+	}
+	if g.health.suspect.Load() {
+		return errSuspect
+	}
+	return nil
+}
+
+// explain adds what is known about the cause to the reason why a call has given up.
+func (g *Group) explain(reason error) error {
+	cause := g.host.raft.Suspended(g.id)
+	if cause == nil && (g.local.Load().leader == 0 || g.unready() != nil) {
+		cause = cmp.Or(g.mistake(), g.unreached())
+	}
+	if cause == nil {
+		return reason
+	}
+	return fmt.Errorf("%w (%v)", reason, cause)
+}
+
+// unreached returns why a node that may lead cannot be reached, or nil.
+func (g *Group) unreached() error {
+	for node := range g.candidates() {
+		s, known := g.host.peers.standingOf(node)
+		if s.trouble != nil {
+			return fmt.Errorf("node %d: %w", node, s.trouble)
+		}
+		if !known && node != g.host.options.Self {
+			return fmt.Errorf("the address of node %d is unknown", node)
+		}
+	}
+	return nil
+}
+
+// unready returns an error while the replica must not serve, although it may lead.
+func (g *Group) unready() error {
+	switch {
+	case g.host.peers.starting():
+		return errStarting
+	case g.health.unconfirmed.Load():
+		g.inquire()
+		return errUnconfirmed
+	}
+	return nil
+}
+
+// halted returns an error if the replica applies nothing until the program is started again.
+func (g *Group) halted() error {
+	if err := g.host.raft.Suspended(g.id); errors.Is(err, multiraft.ErrSuspend) {
+		return err
+	}
+	return nil
+}

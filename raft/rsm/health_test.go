@@ -1,0 +1,134 @@
+package rsm
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// outdatedAt returns programs in which some nodes answer the command "new KEY" with an error.
+func outdatedAt(err error, nodes ...raft.NodeID) map[raft.NodeID]ApplyFunc {
+	programs := make(map[raft.NodeID]ApplyFunc)
+	for _, node := range nodes {
+		programs[node] = func(s *State, command []byte) ([]byte, error) {
+			if strings.HasPrefix(string(command), "new") {
+				return nil, fmt.Errorf("%q: %w", command, err)
+			}
+			return counters(s, command)
+		}
+	}
+	return programs
+}
+
+func (w *world) proposeNew(node raft.NodeID) error {
+	_, err := w.at(node).Propose(w.within(callMax), []byte("new k"))
+	return err
+}
+
+func TestAnUnknownCommandHaltsOnlyItsReplica(t *testing.T) {
+	inWorld(t, 2, func(t *testing.T, w *world) {
+		w.programs = outdatedAt(ErrUnknownCommand, 2)
+		w.startAndMeet()
+		w.must(w.proposeNew(2))
+		time.Sleep(2 * upkeepEvery)
+		changes := w.node(2).raft.Stats().LeaderChanges
+		time.Sleep(2 * upkeepEvery)
+		if s := w.node(2).raft.Stats(); s.LeaderChanges != changes || s.SnapshotsInstalled > 0 {
+			t.Errorf("the halted replica has tried to lead, or has skipped the command: %+v", s)
+		}
+		_, err := read(t.Context(), w.at(2), "k")
+		wantError(t, err, `"new k"`, ErrUnknownCommand)
+		wantError(t, w.at(2).Err(), "halted", ErrUnknownCommand)
+		_, err = read(w.within(callMax), w.node(2).groups[2], "k")
+		w.must(err)
+		w.kill(3)
+		w.wantAdd(2, 3) // The halted replica still counts for the majority.
+
+		w.programs = nil
+		w.kill(2)
+		w.start(2)
+		w.wantRead(2, 3)
+		w.must(w.at(2).Err())
+	})
+}
+
+func TestAGroupWaitsForOneNodeThatKnowsACommand(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.programs = outdatedAt(ErrUnknownCommand, 1, 2, 3)
+		w.startAndMeet()
+		wantError(t, w.proposeNew(1), "does not know the command", ErrUnknownOutcome)
+		w.programs = nil
+		w.kill(3)
+		w.start(3)
+		w.wantAdd(1, 3)
+	})
+}
+
+func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.programs = outdatedAt(errRefused, 3)
+		w.tune = trimEarly
+		w.startAndMeet()
+		time.Sleep(compareLook)
+		w.must(w.proposeNew(1))
+		w.wantRead(3, 1)
+		time.Sleep(3 * time.Second) // The wrong state reaches the disk.
+		w.programs = nil
+		w.kill(3)
+		w.start(3)
+		w.wantRead(3, 1)
+		time.Sleep(compareLook)
+		w.wantRead(3, 2)
+		if whole, marked := w.node(1).stores.states.Level(), w.node(3).stores.states.Level(); whole != 1 || marked != 5 {
+			t.Errorf("the stores have the levels %d and %d: only a mark must shut out release 0.4.0", whole, marked)
+		}
+	})
+}
+
+func TestTwoReplicasThatDifferAreReported(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.founders = []raft.NodeID{1, 2}
+		w.programs = outdatedAt(errRefused, 1)
+		w.startAndMeet()
+		w.must(w.proposeNew(2))
+		w.wantProblem(2, 2*compareLook, "replicas differ")
+		w.must(w.at(2).RemoveMember(w.within(callMax), 1))
+		w.wantProblem(2, 2*compareLook, "<nil>")
+	})
+}
+
+func TestCommandsThatHangStopOnlyTheirGroups(t *testing.T) {
+	const hanging = 3 // more than there are appliers
+	inWorld(t, hanging+1, func(t *testing.T, w *world) {
+		released := make(chan struct{})
+		release := sync.OnceFunc(func() { close(released) })
+		defer release()
+		program := func(s *State, command []byte) ([]byte, error) {
+			if strings.HasPrefix(string(command), "hang") {
+				<-released
+			}
+			return counters(s, command)
+		}
+		w.programs = map[raft.NodeID]ApplyFunc{1: program, 2: program, 3: program}
+		w.tune = func(_ raft.NodeID, o *Options) { o.appliers = hanging - 1 }
+		w.startAndMeet()
+		for id := range raft.GroupID(hanging) {
+			_, err := w.node(1).groups[id+1].Propose(w.within(time.Second), []byte("hang k"))
+			wantError(t, err, "", ErrUnknownOutcome)
+		}
+		for range 4 {
+			_, err := add(w.within(callMax), w.node(1).groups[hanging+1], "k")
+			w.must(err)
+			time.Sleep(5 * time.Second)
+		}
+		w.wantNoService(1, "has not returned")
+		release()
+		w.wantAdd(1, 3)
+		w.wantRead(1, 3)
+		w.must(w.at(1).Err())
+	})
+}

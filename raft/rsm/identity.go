@@ -1,0 +1,219 @@
+package rsm
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
+)
+
+// identity keeps a host's roster in the log store, so that the roster is lost or copied together with the votes.
+type identity struct {
+	log *logstore.Store
+
+	// mu guards all below. It is held until a change is durable, because no other node may hear of one before.
+	mu     sync.Mutex
+	roster roster
+	// version grows whenever the roster gains a directory or an address.
+	version uint64
+	// unsaved is true if the roster has changes that need not be durable at once.
+	unsaved bool
+	// suspect is true if this process has turned out to run on an older copy. It still tells its gaps, so that witnesses
+	// refuse it, but no longer stores them.
+	suspect bool
+}
+
+// expulsion is the reason why this host must stop, after another node has shown that its directory is wrong.
+type expulsion struct{ error }
+
+// errStarting puts a node off while it, or this one, still asks the others about its directory.
+var errStarting = errors.New("the node is starting, and asks the others whether its directory is the right one")
+
+// nextStamp follows the clock if it can, so that an older copy of a directory does not repeat a stamp.
+func nextStamp(last uint64) uint64 { return max(last+1, uint64(max(0, time.Now().UnixNano()))) }
+
+// claim checks that the log is this node's, and durably takes the next boot number. It returns the node's own record.
+func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
+	id, known := log.Identity()
+	if !known {
+		id = logstore.Identity{ClusterID: o.Cluster, Node: o.Self, RandomID: rand.Text(), LastNodes: make([]byte, 8)}
+	}
+	if id.ClusterID != o.Cluster || id.Node != o.Self {
+		return nodeRecord{}, fmt.Errorf("%s belongs to node %d of cluster %q, not to node %d of cluster %q",
+			o.Dir, id.Node, id.ClusterID, o.Self, o.Cluster)
+	}
+	if len(id.LastNodes) != 8 {
+		return nodeRecord{}, fmt.Errorf("%s belongs to another kind of program", o.Dir)
+	}
+	r := roster{Self: o.Self, Nodes: make(map[raft.NodeID]nodeRecord)}
+	if len(id.Roster) > 0 {
+		if err := errors.Join(json.Unmarshal(id.Roster, &r), r.check()); err != nil {
+			return nodeRecord{}, fmt.Errorf("%s is damaged: %w", o.Dir, err)
+		}
+	}
+	last := binary.BigEndian.Uint64(id.LastNodes)
+	boot := nextStamp(last)
+	r.Nodes[o.Self] = nodeRecord{Dir: id.RandomID, Addr: o.Addr, Boot: boot, Stamp: boot}
+	r.Gaps = append(r.Gaps[max(0, len(r.Gaps)+1-gapsMax):], gap{After: last, Before: boot})
+	if log.Cut() {
+		r.Gaps = nil // The log store has made all replicas suspect already.
+	}
+	i.log = log
+	i.roster = r
+	i.version = 1
+	return r.own(), i.saveWith(id)
+}
+
+// saveWith stores the roster in id. LastNodes has the latest stamp, because release 0.4.0 continues from there.
+func (i *identity) saveWith(id logstore.Identity) (err error) {
+	id.LastNodes = binary.BigEndian.AppendUint64(nil, i.roster.own().Stamp)
+	stored := i.roster
+	if i.suspect {
+		stored.Gaps = nil
+	}
+	if id.Roster, err = json.Marshal(stored); err != nil {
+		return err
+	}
+	i.unsaved = false
+	return i.log.SetIdentity(id)
+}
+
+// saveLocked makes the roster durable. If that fails, the log store ends the host.
+func (i *identity) saveLocked() error {
+	id, _ := i.log.Identity()
+	return i.saveWith(id)
+}
+
+// changedLocked saves the roster if it has news, and otherwise leaves that to flush.
+func (i *identity) changedLocked(news bool) error {
+	if !news {
+		i.unsaved = true
+		return nil
+	}
+	i.version++
+	return i.saveLocked()
+}
+
+// stampLocked durably takes a stamp that is later than the given one.
+func (i *identity) stampLocked(after uint64) error {
+	before := i.roster.own()
+	own := before
+	own.Stamp = nextStamp(max(own.Stamp, after))
+	i.roster.Nodes[i.roster.Self] = own
+	err := i.saveLocked()
+	if err != nil {
+		i.roster.Nodes[i.roster.Self] = before
+	}
+	return err
+}
+
+// flush saves what is unsaved. If the node has made progress, it also takes a new stamp.
+func (i *identity) flush(progressed bool) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	switch {
+	case progressed:
+		return i.stampLocked(0)
+	case i.unsaved:
+		return i.saveLocked()
+	}
+	return nil
+}
+
+// copyFor returns the roster and its version. If the node has that version already, the copy has only the two nodes.
+func (i *identity) copyFor(node raft.NodeID, has uint64) (roster, uint64) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	r := &i.roster
+	if has == i.version {
+		return roster{Self: r.Self, Nodes: map[raft.NodeID]nodeRecord{r.Self: r.own(), node: r.Nodes[node]}}, has
+	}
+	return roster{Self: r.Self, Nodes: maps.Clone(r.Nodes), Gaps: slices.Clone(r.Gaps)}, i.version
+}
+
+// mayHave reports whether a node is known with this directory, or with none.
+func (i *identity) mayHave(node raft.NodeID, dir string) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	known := i.roster.Nodes[node].Dir
+	return known == "" || known == dir
+}
+
+// examine returns an error if the roster of another node contradicts this one. Otherwise it merges the two if accept is
+// set, and reports whether that has brought news.
+func (i *identity) examine(other *roster, accept bool) (news bool, err error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	r := &i.roster
+	if r.disagrees(other, r.Self) && r.isAlone() {
+		return false, i.replacedLocked(other)
+	}
+	if err := r.conflict(other); err != nil {
+		return false, err
+	}
+	switch {
+	case r.hasSkipped(other), other.Nodes[r.Self].Stamp > r.own().Stamp:
+		return false, i.outdatedLocked(other)
+	case other.hasSkipped(r):
+		return false, fmt.Errorf("node %d runs on an older copy of its directory", other.Self)
+	case !accept:
+		return false, nil
+	}
+	news = r.merge(other)
+	return news, i.changedLocked(news)
+}
+
+// replacedLocked expels a host that has taken the ID of another. It keeps the address of the witness, so that the next
+// start asks that node before it serves.
+func (i *identity) replacedLocked(witness *roster) error {
+	i.roster.put(witness.Self, nodeRecord{Addr: witness.own().Addr})
+	reason := fmt.Errorf("node %d knows node %d with another directory: this one is new, or belongs to another cluster. "+
+		"Put the right one back, or start with an empty directory and a new ID, add that ID to the groups, and remove the old one",
+		witness.Self, i.roster.Self)
+	return expulsion{errors.Join(reason, i.saveLocked())}
+}
+
+// outdatedLocked expels a host whose directory is an older copy. Once all replicas are suspect, the evidence has done its
+// work, and must not stop the next start.
+func (i *identity) outdatedLocked(witness *roster) error {
+	reason := fmt.Errorf("the directory is an older copy: node %d has seen a later state of it. "+
+		"Put the right one back, or start the node again: its replicas then vote when leaders have caught them up", witness.Self)
+	err := i.log.MarkSuspect()
+	if err == nil {
+		seen := witness.Nodes[i.roster.Self]
+		i.suspect = true
+		err = i.stampLocked(max(seen.Boot, seen.Stamp))
+	}
+	return expulsion{errors.Join(reason, err)}
+}
+
+// noteAddr records the address of a node of release 0.4.0, which tells no roster.
+func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (news bool, err error) {
+	told := nodeRecord{Addr: addr, Boot: boot}
+	if err := told.check(node); err != nil {
+		return false, err
+	}
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	news = i.roster.learn(node, told)
+	return news, i.changedLocked(news)
+}
+
+// forgetAddr drops the address of a node that is gone.
+func (i *identity) forgetAddr(node raft.NodeID) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if n, known := i.roster.Nodes[node]; known {
+		n.Addr = ""
+		i.roster.Nodes[node] = n
+		i.unsaved = true
+	}
+}

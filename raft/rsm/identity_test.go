@@ -1,0 +1,323 @@
+package rsm
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// copyDisk returns what a snapshot of a node's volume would have.
+func (w *world) copyDisk(node raft.NodeID) *vfs.MemFS {
+	synctest.Wait()
+	return w.node(node).disk.CrashClone(vfs.CrashCloneCfg{})
+}
+
+// swapDisk gives a stopped node another disk, and returns the one that it had.
+func (w *world) swapDisk(node raft.NodeID, disk *vfs.MemFS) *vfs.MemFS {
+	old := w.node(node).disk
+	w.node(node).disk = disk
+	return old
+}
+
+// wantStop runs a program with these options. It must end with an error, without having served a call.
+func (w *world) wantStop(o Options, text string) {
+	w.t.Helper()
+	h, err := Open(o)
+	if err != nil {
+		wantError(w.t, err, text)
+		return
+	}
+	defer h.Close()
+	g, err := h.Group(1, w.founders, counters)
+	if err == nil {
+		_, err = add(w.within(4*callMax), g, "k")
+		wantError(w.t, err, "", ErrClosed)
+	}
+	wantError(w.t, err, text)
+}
+
+// wantProblem waits until group 1 reports an error at a node.
+func (w *world) wantProblem(node raft.NodeID, limit time.Duration, text string) {
+	w.t.Helper()
+	wait.Promised(w.t, limit, func() error {
+		if err := w.at(node).Err(); !strings.Contains(fmt.Sprint(err), text) {
+			return fmt.Errorf("node %d reports %v, want %q", node, err, text)
+		}
+		return nil
+	})
+}
+
+func (w *world) wantNoService(node raft.NodeID, text string) {
+	w.t.Helper()
+	_, err := read(w.within(callMax), w.at(node), "k")
+	wantError(w.t, err, text)
+	_, err = add(w.within(time.Second), w.at(node), "k")
+	wantError(w.t, err, text)
+	wantError(w.t, w.at(node).Err(), text)
+}
+
+// startAndMeet starts the founders, and returns when each knows the directories of the others.
+func (w *world) startAndMeet() {
+	w.t.Helper()
+	w.start(w.founders...)
+	w.roles()
+	w.wantAdd(1, 1)
+	time.Sleep(time.Second)
+}
+
+func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startAndMeet()
+		w.wantAdd(3, 2)
+		for _, node := range w.founders {
+			w.kill(node)
+		}
+		w.swapDisk(1, vfs.NewCrashableMem())
+		w.swapDisk(2, vfs.NewCrashableMem())
+		w.start(1, 2)
+		w.wantAdd(1, 1)
+		w.start(3)
+		w.wantNoService(3, "belong to different clusters")
+		w.wantAdd(2, 2)
+
+		w.kill(3) // The stranger has left no trace, so the ID is still free.
+		w.swapDisk(3, vfs.NewCrashableMem())
+		w.start(3)
+		w.wantRead(3, 2)
+	})
+}
+
+func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
+	for text, wrong := range map[string]func(*world) *vfs.MemFS{
+		"node 1 knows node 3 with another directory": func(*world) *vfs.MemFS { return vfs.NewCrashableMem() },
+		"the directory is an older copy":             func(w *world) *vfs.MemFS { return w.copyDisk(3) },
+	} {
+		inWorld(t, 1, func(t *testing.T, w *world) {
+			w.startAndMeet()
+			disk := wrong(w)
+			w.wantAdd(3, 2)
+			time.Sleep(3 * stampEvery)
+			w.kill(1)
+			w.wantAdd(3, 3) // Only the nodes 2 and 3 have this command.
+			w.kill(2)
+			w.kill(3)
+			w.start(1)
+			w.swapDisk(3, disk)
+			w.wantStop(w.options(3), text)
+			if strings.Contains(text, "older") {
+				w.start(3)
+				w.wantNoService(3, "has lost log entries")
+			}
+			w.start(2)
+			w.wantRead(1, 3)
+			if strings.Contains(text, "older") {
+				w.wantRead(3, 3)
+				time.Sleep(time.Second)
+				w.kill(2)
+				w.wantAdd(3, 4)
+			}
+		})
+	}
+}
+
+func TestAnEmptyMajorityAsksBeforeItServes(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startAndMeet()
+		for _, node := range []raft.NodeID{1, 2} {
+			w.kill(node)
+			w.swapDisk(node, vfs.NewCrashableMem())
+			w.net.Delay(ipOf(3), ipOf(node), startWait/5)
+		}
+		w.start(1)
+		w.wantStop(w.options(2), "another directory")
+	})
+}
+
+func TestACopyOfARunningNodeStops(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.tune = listOnlyNodeOne
+		w.startAndMeet()
+		w.wantStop(w.twinOf(3), "is already running")
+		w.kill(1)
+		w.wantAdd(3, 2)
+	})
+}
+
+// twinOf returns the options of a second process, on a copy of a node's disk.
+func (w *world) twinOf(node raft.NodeID) Options {
+	o := w.options(node)
+	o.fs = w.copyDisk(node)
+	o.Addr = addrOf(99)
+	o.Network = w.net.Host(ipOf(99))
+	return o
+}
+
+// withHalfOf returns the options of a stopped node, on a copy of its disk in which the log or the state is that of
+// another disk. If that is nil, the half is missing.
+func (w *world) withHalfOf(node raft.NodeID, half string, other *vfs.MemFS) Options {
+	o := w.options(node)
+	o.fs = w.copyDisk(node)
+	w.must(o.fs.RemoveAll("data/" + half))
+	if other != nil {
+		_, err := vfs.Clone(other, o.fs, "data/"+half, "data/"+half)
+		w.must(err)
+	}
+	return o
+}
+
+func TestTheLogAndTheStateBelongTogether(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.tune = trimEarly
+		w.startAndMeet()
+		time.Sleep(3 * time.Second)
+		w.kill(3)
+		w.wantStop(w.withHalfOf(3, "log", nil), "the directory log beside it is empty")
+		w.wantStop(w.withHalfOf(3, "state", w.copyDisk(1)), "belong to different nodes")
+		w.wantStop(w.withHalfOf(3, "state", nil), "the entries between them are missing")
+	})
+}
+
+func listOnlyNodeOne(node raft.NodeID, o *Options) {
+	o.Addr = addrOf(node)
+	o.Peers = map[raft.NodeID]string{1: addrOf(1)}
+}
+
+func TestNodesLearnAndKeepAddresses(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.tune = listOnlyNodeOne
+		w.founders = []raft.NodeID{1}
+		w.start(1, 2, 3)
+		w.must(w.at(2).AddMember(w.within(callMax), 2))
+		w.must(w.at(3).AddMember(w.within(callMax), 3))
+		w.kill(1)
+		w.wantAdd(2, 1)
+		w.kill(2)
+		w.kill(3)
+		w.start(2)
+		w.tune = func(node raft.NodeID, o *Options) {
+			listOnlyNodeOne(33, o)
+			o.Network = w.net.Host(ipOf(33))
+		}
+		w.start(3)
+		w.wantAdd(3, 2)
+
+		// An empty node 1 lists nobody. It stops when the others find it, and from then on it asks them first.
+		w.tune = listOnlyNodeOne
+		w.swapDisk(1, vfs.NewCrashableMem())
+		h, err := Open(w.options(1))
+		w.must(err)
+		time.Sleep(callMax)
+		wantError(t, errors.Join(h.Err(), h.Close()), "another directory")
+		w.wantStop(w.options(1), "another directory")
+	})
+}
+
+func TestOnlyUnneededNodesAreForgotten(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.tune = func(node raft.NodeID, o *Options) {
+			listOnlyNodeOne(node, o)
+			o.forgetAfter = 5 * time.Second
+		}
+		w.startAndMeet()
+		w.start(4)
+		w.wantAdd(4, 2)
+		w.kill(3)
+		w.kill(4)
+		time.Sleep(2 * greetingWait)
+		w.kill(1)
+		w.start(1)
+		w.wantAdd(1, 3)
+		if got := w.node(1).peers.nodes(); !slices.Equal(got, []raft.NodeID{2, 3}) {
+			t.Errorf("node 1 connects to %v, want the members", got)
+		}
+		w.start(4)
+		w.wantAdd(4, 4)
+	})
+}
+
+func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2)
+		w.wantAdd(1, 1)
+		for _, wrong := range [][]raft.NodeID{{1, 2, 3, 4}, {3}, {1, 3}, {3}, {2, 3}, {1, 2}} {
+			w.founders = wrong
+			w.start(3)
+			_, err := add(w.within(time.Second), w.at(3), "k")
+			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrong))
+			w.kill(3)
+		}
+		w.founders = []raft.NodeID{1, 2, 3}
+		w.start(3)
+		w.wantRead(3, 1)
+		w.kill(1)
+		w.kill(3)
+		w.start(3)
+		w.wantAdd(3, 2)
+	})
+}
+
+func TestFoundersOfAGroupThatHasRunStay(t *testing.T) {
+	for _, compacted := range []bool{false, true} {
+		inWorld(t, 1, func(t *testing.T, w *world) {
+			w.tune = trimEarly
+			w.founders = []raft.NodeID{1}
+			w.start(1)
+			w.wantAdd(1, 1)
+			if compacted {
+				time.Sleep(5 * time.Second)
+			}
+			w.kill(1)
+			w.founders = []raft.NodeID{1, 2}
+			w.wantStop(w.options(1), "has run with those: [1]")
+		})
+	}
+}
+
+func TestOnlyAdmittedProcessesAreHeard(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startAndMeet()
+		h := w.node(1)
+		h.stores.identity.mu.Lock()
+		h.stores.identity.roster.Nodes[3] = nodeRecord{Dir: "another"}
+		h.stores.identity.mu.Unlock()
+		h.peers.regreet([]raft.NodeID{3})
+		time.Sleep(time.Second)
+		if h.transport.Alive(3) {
+			t.Error("the streams of a refused node stay open")
+		}
+	})
+}
+
+func TestMalformedGreetingsAreRefused(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1)
+		for name, spoil := range map[string]func(*greeting){
+			"no nodes":      func(g *greeting) { g.Roster.Nodes = nil },
+			"node 0":        func(g *greeting) { g.Roster.Nodes[0] = nodeRecord{} },
+			"a huge stamp":  func(g *greeting) { g.Roster.Nodes[1] = nodeRecord{Stamp: 1 << 63} },
+			"too many gaps": func(g *greeting) { g.Roster.Gaps = make([]gap, gapsMax+1) },
+			"another node":  func(g *greeting) { g.To = 3 },
+		} {
+			sender := roster{Self: 2, Nodes: map[raft.NodeID]nodeRecord{2: {Dir: "d", Boot: 1}}}
+			g := &greeting{Cluster: []byte(clusterDefault), To: 1, Roster: sender}
+			spoil(g)
+			request, err := json.Marshal(g)
+			w.must(err)
+			if _, err := w.node(1).serveGreeting(request); err == nil {
+				t.Errorf("a greeting with %s was accepted", name)
+			}
+		}
+		w.start(2)
+		w.wantAdd(2, 1)
+	})
+}

@@ -1,0 +1,200 @@
+package rsm
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func TestMistakes(t *testing.T) { runMistakes(t, 1, 1) }
+
+// runMistakes has three nodes add to a counter and read it, while an operator makes each mistake so many times, in random
+// order and beside kills and cuts. One node with the evidence stays reachable. Each mistake must give a clear error, and
+// the history must be linearizable.
+func runMistakes(t *testing.T, seed uint64, rounds int) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		m := mistakes{faults: faults{world: w, random: rand.New(rand.NewPCG(seed, 0))}}
+		m.runOtherCluster()
+		w.start(1, 2, 3)
+		var h history
+		ctx, stop := context.WithCancel(t.Context())
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		defer stop()
+		for _, node := range w.founders {
+			random := rand.New(rand.NewPCG(seed, uint64(node)))
+			clients.Go(func() {
+				for ctx.Err() == nil {
+					h.call(ctx, t, w.at(node), random)
+					time.Sleep(time.Duration(random.IntN(500)) * time.Millisecond)
+				}
+			})
+		}
+		all := []func(){m.wipe, m.runCopy, m.swap, m.restoreOld, m.wrongFounders, m.wrongPeers, m.secondCluster}
+		for range rounds {
+			for _, i := range m.random.Perm(len(all)) {
+				m.drawRoles()
+				all[i]()
+				m.mend()
+			}
+		}
+		stop()
+		clients.Wait()
+		sum, err := add(w.within(4*callMax), w.at(1), "k")
+		w.must(err)
+		w.must(h.check(sum - 1))
+		for _, node := range w.founders {
+			w.wantRead(node, sum)
+		}
+		if sum < 20*rounds {
+			t.Errorf("too little has happened: %d additions", sum)
+		}
+	})
+}
+
+type mistakes struct {
+	faults
+	// The mistake happens at the victim. The witness can be reached meanwhile, and the third node often cannot.
+	victim, witness, third raft.NodeID
+	// foreign has the disks of another cluster with the same IDs and addresses.
+	foreign map[raft.NodeID]*vfs.MemFS
+}
+
+func (m *mistakes) runOtherCluster() {
+	m.startAndMeet()
+	m.foreign = make(map[raft.NodeID]*vfs.MemFS)
+	for _, node := range m.founders {
+		m.kill(node)
+		m.foreign[node] = m.swapDisk(node, vfs.NewCrashableMem())
+	}
+}
+
+func (m *mistakes) drawRoles() {
+	order := m.random.Perm(3)
+	m.victim, m.witness, m.third = m.founders[order[0]], m.founders[order[1]], m.founders[order[2]]
+	m.pause()
+}
+
+// endanger kills the victim after the witness has missed commands, and often takes the third node away too.
+func (m *mistakes) endanger() {
+	m.isolate(m.witness)
+	m.pause()
+	m.kill(m.victim)
+	m.net.HealAll()
+	switch m.random.IntN(3) {
+	case 0:
+		m.kill(m.third)
+	case 1:
+		m.isolate(m.third)
+	}
+	if m.random.IntN(2) == 0 {
+		m.kill(m.witness)
+		m.start(m.witness)
+	}
+}
+
+// mend starts the nodes that were killed, and waits until all serve.
+func (m *mistakes) mend() {
+	m.net.HealAll()
+	for _, node := range m.founders {
+		if m.node(node).Err() == ErrClosed { // A host that has failed has another error.
+			m.start(node)
+		}
+	}
+	for _, node := range m.founders {
+		_, err := read(m.within(4*callMax), m.at(node), "k")
+		m.must(err)
+		wait.Promised(m.t, callMax, func() error {
+			if m.node(node).raft.Recorded()[0].Suspect {
+				return errSuspect
+			}
+			return nil
+		})
+	}
+}
+
+func (m *mistakes) withDisk(node raft.NodeID, disk *vfs.MemFS) Options {
+	o := m.options(node)
+	o.fs = disk
+	return o
+}
+
+func (m *mistakes) wipe() {
+	m.endanger()
+	m.wantStop(m.withDisk(m.victim, vfs.NewCrashableMem()), "another directory")
+}
+
+func (m *mistakes) runCopy() {
+	if m.random.IntN(2) == 0 {
+		m.kill(m.third)
+	}
+	m.wantStop(m.twinOf(m.victim), "is already running")
+}
+
+func (m *mistakes) swap() {
+	m.endanger()
+	m.wantStop(m.withDisk(m.victim, m.copyDisk(m.third)), "belongs to node")
+	m.wantStop(m.withHalfOf(m.victim, "state", m.copyDisk(m.third)), "belong to different nodes")
+	m.wantStop(m.withHalfOf(m.victim, "log", m.foreign[m.victim]), "belong to different nodes")
+}
+
+// restoreOld starts the victim on an older copy. The operator then keeps that copy, or puts the right disk back.
+func (m *mistakes) restoreOld() {
+	old := m.copyDisk(m.victim)
+	_, err := add(m.within(callMax), m.at(m.victim), "other")
+	m.must(err)
+	time.Sleep(3 * stampEvery)
+	m.endanger()
+	m.wantStop(m.withDisk(m.victim, old), "older copy")
+	if m.random.IntN(2) == 0 {
+		m.swapDisk(m.victim, old)
+	}
+	m.start(m.victim)
+	m.pause()
+}
+
+func (m *mistakes) wrongFounders() {
+	m.endanger()
+	right := m.founders
+	m.founders = [][]raft.NodeID{{m.victim}, {m.victim, m.witness}, {1, 2, 3, 4}}[m.random.IntN(3)]
+	m.wantStop(m.options(m.victim), "founded by other nodes")
+	m.founders = right
+}
+
+func (m *mistakes) wrongPeers() {
+	m.endanger()
+	m.tune = func(_ raft.NodeID, o *Options) {
+		o.Peers[m.witness], o.Peers[m.third] = o.Peers[m.third], o.Peers[m.witness]
+	}
+	m.start(m.victim)
+	m.tune = nil
+	_, err := read(m.within(callMax), m.at(m.victim), "k")
+	wantError(m.t, err, "listens at this address")
+	m.kill(m.victim)
+}
+
+// secondCluster runs a majority of the other cluster beside the witness.
+func (m *mistakes) secondCluster() {
+	m.kill(m.victim)
+	m.kill(m.third)
+	var g *Group
+	for _, node := range []raft.NodeID{m.victim, m.third} {
+		h, err := Open(m.withDisk(node, m.foreign[node]))
+		m.must(err)
+		defer h.Close()
+		g, err = h.Group(1, m.founders, counters)
+		m.must(err)
+	}
+	if sum, err := read(m.within(callMax), g, "k"); sum != 1 || err != nil {
+		m.t.Fatalf("the other cluster reads %d, %v, want 1", sum, err)
+	}
+	m.wantProblem(m.witness, callMax, "different clusters")
+	m.pause()
+}

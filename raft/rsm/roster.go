@@ -1,0 +1,154 @@
+package rsm
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+const (
+	// rosterMax limits the nodes in a roster. Beyond it, a node that is met replaces one that is gone.
+	rosterMax = 2 * peersMax
+	// gapsMax is for how many starts a directory can be recognized as an older copy.
+	gapsMax = 64
+)
+
+// roster is what a directory knows about itself and the other nodes of its cluster; see the package comment. It is
+// stored and sent as JSON. Its methods do no I/O.
+type roster struct {
+	Self raft.NodeID
+	// Nodes includes Self.
+	Nodes map[raft.NodeID]nodeRecord
+	// Gaps has one element for each recent start, the oldest first.
+	Gaps []gap `json:",omitempty"`
+}
+
+// nodeRecord describes one node.
+type nodeRecord struct {
+	// Dir is the random ID of the node's directory. Once it is set, it never changes.
+	Dir string `json:",omitempty"`
+	// Addr is empty if the node has been gone for long.
+	Addr string `json:",omitempty"`
+	// Boot is the first stamp of the node's latest process.
+	Boot uint64 `json:",omitempty"`
+	// Stamp is the latest one that the node itself has told.
+	Stamp uint64 `json:",omitempty"`
+}
+
+// gap lies between the last stamp of a process and the first of the next. The directory has issued none in between.
+type gap struct{ After, Before uint64 }
+
+func (r *roster) own() nodeRecord { return r.Nodes[r.Self] }
+
+// check refuses a roster that no host can have made.
+func (r *roster) check() error {
+	if own := r.own(); own.Dir == "" || own.Boot == 0 || len(r.Nodes) > rosterMax || len(r.Gaps) > gapsMax {
+		return errors.New("the list of nodes is incomplete or too long")
+	}
+	for node, n := range r.Nodes {
+		if err := n.check(node); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (n nodeRecord) check(node raft.NodeID) error {
+	if checkNode(node) != nil || max(len(n.Dir), len(n.Addr)) > addrBytesMax || max(n.Boot, n.Stamp) >= 1<<63 {
+		return fmt.Errorf("the record of node %d is invalid", node)
+	}
+	return nil
+}
+
+// isAlone reports whether no other node has ever been admitted with its directory.
+func (r *roster) isAlone() bool {
+	for node, n := range r.Nodes {
+		if node != r.Self && n.Dir != "" {
+			return false
+		}
+	}
+	return true
+}
+
+// disagrees reports whether two rosters know a node with different directories.
+func (r *roster) disagrees(other *roster, node raft.NodeID) bool {
+	ours, theirs := r.Nodes[node].Dir, other.Nodes[node].Dir
+	return ours != "" && theirs != "" && ours != theirs
+}
+
+// conflict returns an error if two rosters cannot belong to one cluster.
+func (r *roster) conflict(other *roster) error {
+	for _, node := range slices.Sorted(maps.Keys(other.Nodes)) {
+		if r.disagrees(other, node) {
+			return fmt.Errorf("nodes %d and %d belong to different clusters, or node %d has lost its data: "+
+				"they know that node with different directories", r.Self, other.Self, node)
+		}
+	}
+	return nil
+}
+
+// hasSkipped reports whether a witness has seen this directory in a state that it has never had.
+func (r *roster) hasSkipped(witness *roster) bool {
+	seen := witness.Nodes[r.Self]
+	if seen.Dir != r.own().Dir {
+		return false
+	}
+	return seen.Boot > r.own().Boot || slices.ContainsFunc(r.Gaps, func(g gap) bool {
+		return g.contains(seen.Boot) || g.contains(seen.Stamp)
+	})
+}
+
+func (g gap) contains(stamp uint64) bool { return g.After < stamp && stamp < g.Before }
+
+// merge adds what an admitted node knows. It returns true if a directory or an address is new.
+func (r *roster) merge(other *roster) (news bool) {
+	r.makeRoomFor(other.Self)
+	sender := other.own()
+	sender.Stamp = max(sender.Stamp, r.Nodes[other.Self].Stamp)
+	news = r.put(other.Self, sender)
+	for node, told := range other.Nodes {
+		if node != other.Self && r.learn(node, told) {
+			news = true
+		}
+	}
+	return news
+}
+
+// learn takes a record from hearsay, if that knows more. It keeps the stamp, which may be evidence against the node.
+func (r *roster) learn(node raft.NodeID, told nodeRecord) (news bool) {
+	known := r.Nodes[node]
+	identifies := known.Dir == "" && told.Dir != ""
+	isLater := known.Dir == told.Dir && told.Boot > known.Boot
+	if node == r.Self || !identifies && !isLater {
+		return false
+	}
+	told.Stamp = known.Stamp
+	return r.put(node, told)
+}
+
+// put sets a record if there is room. It returns true if the directory or the address is new.
+func (r *roster) put(node raft.NodeID, n nodeRecord) (news bool) {
+	old, known := r.Nodes[node]
+	if !known && len(r.Nodes) >= rosterMax {
+		return false
+	}
+	r.Nodes[node] = n
+	return old.Dir != n.Dir || old.Addr != n.Addr
+}
+
+// makeRoomFor drops the oldest of the nodes that are gone, if the roster is full.
+func (r *roster) makeRoomFor(node raft.NodeID) {
+	if _, known := r.Nodes[node]; known || len(r.Nodes) < rosterMax {
+		return
+	}
+	var oldest raft.NodeID
+	for other, n := range r.Nodes {
+		if n.Addr == "" && (oldest == 0 || n.Boot < r.Nodes[oldest].Boot) {
+			oldest = other
+		}
+	}
+	delete(r.Nodes, oldest)
+}

@@ -1,0 +1,63 @@
+package rsm
+
+import "sync"
+
+// stream carries this node's requests to another node.
+type stream struct {
+	out *outbox[request]
+
+	mu      sync.Mutex               // guards all below
+	lastID  uint64                   // of a request
+	waiting map[uint64]chan<- answer // nil: the stream has ended
+}
+
+// send queues a request, and returns its id, or 0 if the stream is full or has ended. answers must have
+// room for the answer.
+func (s *stream) send(r request, answers chan<- answer) (id uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lastID++
+	r.id = s.lastID
+	if s.waiting == nil || !s.out.push(r) {
+		return 0
+	}
+	s.waiting[r.id] = answers
+	return r.id
+}
+
+// take stops waiting for a request. It returns the channel for its answer, or nil if none waits.
+func (s *stream) take(id uint64) chan<- answer {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	answers := s.waiting[id]
+	delete(s.waiting, id)
+	return answers
+}
+
+// receiveAll delivers answers until the stream breaks.
+func (s *stream) receiveAll(from messages) error {
+	for {
+		message, err := receive(from)
+		if err != nil {
+			return err
+		}
+		err = eachAnswer(message, func(a answer) {
+			if answers := s.take(a.id); answers != nil {
+				answers <- a
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// end gives all waiting requests the same answer.
+func (s *stream) end(a answer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, answers := range s.waiting {
+		answers <- a
+	}
+	s.waiting = nil
+}

@@ -1,0 +1,182 @@
+package rsm
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+const (
+	// checkFilesEvery is the time in which a host reads all its files.
+	checkFilesEvery = 7 * 24 * time.Hour
+	// compareEvery is the time between two comparisons of a group whose members keep running.
+	compareEvery = 24 * time.Hour
+	// compareAgainAfter replaces it after a comparison in which not all live replicas were equal.
+	compareAgainAfter = time.Minute
+	// compareLook is how often a host looks for comparisons that are due.
+	compareLook = 10 * time.Second
+	// compareRest lengthens compareAgainAfter by a multiple of the time that the comparison took.
+	compareRest = 10
+	// compareBytesPerSecond limits what the comparisons of one leader read at each replica.
+	compareBytesPerSecond = 8 << 20
+)
+
+// checkFiles reads the files in the background until the host ends. The stores start the repair of what is damaged.
+func (h *Host) checkFiles() {
+	o, s := &h.options, &h.stores
+	checker := filecheck.New(filecheck.Options{
+		FS: o.fs, Path: o.fs.PathJoin(o.Dir, "checked"), Logger: o.Logger,
+		List:      datadir.Files(s.log, s.states),
+		Alarm:     s.logDamaged,
+		OnProblem: func(filecheck.Problem, bool) {}, // The checker logs it.
+	})
+	checker.SetPeriod(checkFilesEvery)
+	checker.Run(h.life.ctx)
+}
+
+// pass is one comparison of all keys of a group, at its leader.
+type pass struct {
+	// boots has the processes of the live members at the beginning. Another process may run another ApplyFunc.
+	boots map[raft.ReplicaID]uint64
+	began time.Time
+	// next is the key at which the pass continues.
+	next []byte
+	// due is when the next pass begins at the latest. It is zero until this one has ended.
+	due time.Time
+	// unequal is true if a live replica was not found equal, and disputed if there was no majority either.
+	unequal, disputed bool
+}
+
+// compareReplicas compares the groups that this node leads, until the host ends. They take turns step by step, so a large
+// one does not hold up the others.
+func (h *Host) compareReplicas() {
+	ctx := h.life.ctx
+	var passes map[raft.GroupID]*pass
+	for tick.Sleep(ctx, compareLook) == nil {
+		passes = h.planPasses(passes)
+		pending := slices.Sorted(maps.Keys(passes))
+		for began := time.Now(); len(pending) > 0 && time.Since(began) < compareAgainAfter; {
+			pending = slices.DeleteFunc(pending, func(id raft.GroupID) bool { return !h.compareStep(id, passes[id]) })
+		}
+	}
+}
+
+// planPasses returns the latest pass of each group that this node leads, after beginning those that are due.
+func (h *Host) planPasses(before map[raft.GroupID]*pass) map[raft.GroupID]*pass {
+	passes := make(map[raft.GroupID]*pass)
+	for _, s := range h.raft.Statuses() {
+		if g, open := h.find(s.Key.Group); !open || s.Role != raft.Leader || g.fenced(s.Key.Replica) != nil {
+			continue
+		}
+		p := before[s.Key.Group]
+		boots := make(map[raft.ReplicaID]uint64)
+		for _, m := range s.Members {
+			if m.Alive {
+				boots[m.Replica], _ = h.transport.Boot(m.Node)
+			}
+		}
+		if len(boots) < 2 {
+			h.setDisputed(s.Key.Group, false)
+			continue
+		}
+		if p == nil || !p.due.IsZero() && (time.Now().After(p.due) || p.lacks(boots)) {
+			p = &pass{boots: boots, began: time.Now()}
+		}
+		passes[s.Key.Group] = p
+	}
+	return passes
+}
+
+// lacks reports whether one of the processes was not compared.
+func (p *pass) lacks(boots map[raft.ReplicaID]uint64) bool {
+	for replica, boot := range boots {
+		if p.boots[replica] != boot {
+			return true
+		}
+	}
+	return false
+}
+
+// compareStep compares the next range of a group, and rests. It returns true if another step can follow at once.
+func (h *Host) compareStep(id raft.GroupID, p *pass) (more bool) {
+	if !p.due.IsZero() || h.Err() != nil {
+		return false
+	}
+	c, err := h.raft.Compare(h.life.ctx, id, p.next)
+	if err != nil {
+		return false // The next look tries again.
+	}
+	for _, v := range c.Replicas {
+		p.unequal = p.unequal || v.Finding != multiraft.Equal && p.boots[v.Member.Replica] != 0
+		p.disputed = p.disputed || v.Finding == multiraft.Disputed
+	}
+	p.next = c.Next
+	if p.next == nil {
+		pause := compareEvery
+		if p.unequal {
+			pause = min(pause, compareAgainAfter+compareRest*time.Since(p.began))
+		}
+		p.due = time.Now().Add(pause)
+		h.setDisputed(id, p.disputed)
+	}
+	rest := time.Duration(c.Bytes) * time.Second / compareBytesPerSecond
+	return tick.Sleep(h.life.ctx, rest) == nil && p.next != nil
+}
+
+func (h *Host) setDisputed(id raft.GroupID, disputed bool) {
+	if g, ok := h.find(id); ok {
+		g.health.disputed.Store(disputed)
+	}
+}
+
+// replicasDiffer is multiraft's OnDifference. It logs a key, because the repair destroys the evidence.
+func (h *Host) replicasDiffer(id raft.GroupID, c multiraft.Comparison) {
+	for _, v := range c.Replicas {
+		if v.Finding == multiraft.Disputed {
+			h.setDisputed(id, true)
+		} else if v.Finding != multiraft.Different {
+			continue
+		}
+		h.options.Logger.Error("replicas differ: the ApplyFunc is not deterministic, or not the same at all nodes",
+			"group", id, "member", v.Member.Node, "finding", v.Finding.String(), "first", firstDifference(v))
+	}
+}
+
+func firstDifference(v multiraft.Verdict) string {
+	if len(v.Differences) == 0 {
+		return ""
+	}
+	if key := v.Differences[0].Key; len(key) > 0 && key[0] == dataPrefix {
+		return fmt.Sprintf("key %.100q", key[1:])
+	}
+	return "the result or the error of a command"
+}
+
+// checkpointsOf is multiraft's Peers.
+func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
+	return peerCheckpoints{h.transport.CheckpointsOf(node)}
+}
+
+// peerCheckpoints presents a node of release 0.4.0 as one that reaches no checkpoint. Otherwise each snapshot would wait
+// for it as a witness.
+type peerCheckpoints struct{ transport.Checkpoints }
+
+func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, r transport.PieceRequest) (transport.Piece, error) {
+	piece, err := p.Checkpoints.ReadCheckpoint(ctx, c, r)
+	if grpcstatus.Code(err) == codes.Unimplemented {
+		return transport.Piece{Status: transport.PieceHalted}, nil
+	}
+	return piece, err
+}
