@@ -164,11 +164,11 @@ func (r *replica) readAll(ctx context.Context, readings []*reading, req transpor
 	}
 }
 
-// readAroundDamage compares what the damaged replicas can read, if there is no majority without them. Otherwise a
-// snapshot could replace their good records by wrong ones.
+// readAroundDamage compares what the damaged replicas can read, if there is no independent majority without them.
+// Otherwise a snapshot could replace their good records by wrong ones.
 func readAroundDamage(ctx context.Context, readings []*reading, keys statestore.KeyRange) {
 	reference, isMajority := referenceOf(readings)
-	if reference == nil || isMajority {
+	if reference == nil || isMajority && !reference.mayBeCopied(readings) {
 		return
 	}
 	if reference.piece.Next != nil {
@@ -206,7 +206,7 @@ func (a *reading) equals(b *reading) bool {
 
 // differsFrom reports whether a has other records than the complete reading b.
 func (a *reading) differsFrom(b *reading) bool {
-	return a.complete() && !a.equals(b) || a.contradicted != nil && a.contradicted == b
+	return a.complete() && !a.equals(b) || a.contradicted != nil && a.contradicted.equals(b)
 }
 
 // winsDisputes reports whether the reading counts like that of a majority, if there is none.

@@ -150,7 +150,7 @@ func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, pi
 		if err != nil {
 			return err
 		}
-		confirmed = confirmed || complete
+		confirmed = confirmed || complete && !s.unconfirmed && !supplier.unconfirmed
 		absent = absent || s.isAbsent()
 	}
 	switch {

@@ -203,7 +203,7 @@ func (s *sends) stream(next send) (raft.Index, error) {
 	next.r.worker.inbox.call(next.r.pinNow)
 	header := transport.SnapshotHeader{
 		Group: next.r.key.Group, From: next.r.key.Replica, To: next.to.Replica,
-		Term: next.r.published.Load().Term, Mark: snapshot.Mark,
+		Term: next.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: next.r.state.Unconfirmed(),
 	}
 	s.h.log.Info("sending snapshot", "group", header.Group, "to", header.To, "peer", next.to.Node, "index", snapshot.Mark.Index)
 	return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, next.to.Node, header, snapshot.Next)
@@ -428,6 +428,9 @@ func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.I
 // on a full disk the old state remains. Any other failure stops the host (ErrStopped).
 func (r *replica) installState(s transport.SnapshotHeader, install *statestore.Install) error {
 	r.worker.h.views.dropReplica(r.key)
+	if s.Unconfirmed {
+		r.markUnconfirmed()
+	}
 	err := install.Finish()
 	if errors.Is(err, statestore.ErrBadStream) || errors.Is(err, statestore.ErrNoRoom) || statestore.IsDamage(err) {
 		return err

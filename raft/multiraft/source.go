@@ -36,6 +36,8 @@ type source struct {
 	id     transport.Checkpoint
 	// err is the first failure of a read. Later reads repeat it, so that a slow replica costs only one timeout.
 	err error
+	// unconfirmed is true if a read has shown that the replica is marked as unconfirmed.
+	unconfirmed bool
 }
 
 func (h *Host) newSource(group raft.GroupID, m raft.Member, index raft.Index) *source {
@@ -67,6 +69,7 @@ func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece tr
 		piece, err = s.readOnce(ctx, req)
 		return piece.Status != transport.PiecePending, err
 	})
+	s.unconfirmed = s.unconfirmed || piece.Unconfirmed
 	return piece, s.err
 }
 

@@ -7,8 +7,9 @@ import (
 )
 
 // A copy that no third replica has confirmed may duplicate a wrong record, and its two holders would then outvote the
-// replica that is right. So the replica that makes such a copy marks itself first. A majority that includes it outvotes
-// no voter, and the difference becomes a dispute. The mark ends when all voters have agreed on all keys.
+// replica that is right. So every replica that takes such a copy is marked first, and so is the sender of a snapshot.
+// A marked replica confirms no further copy, which passes the mark on. A majority that includes one outvotes no voter,
+// and the difference becomes a dispute. The mark ends when all voters have agreed on all keys.
 
 // confirmation is how far the voters have agreed since the replica was marked, or since the process started.
 type confirmation struct {
@@ -19,14 +20,16 @@ type confirmation struct {
 
 // noteUnconfirmedCopy must precede a copy without a witness. mayOutvote is true if a third replica keeps its state.
 func (r *replica) noteUnconfirmedCopy(mayOutvote bool) {
-	h := r.worker.h
-	h.stats.unconfirmedCopies.Add(1)
-	if !mayOutvote {
-		return
+	r.worker.h.stats.unconfirmedCopies.Add(1)
+	if mayOutvote {
+		r.markUnconfirmed()
 	}
+}
+
+func (r *replica) markUnconfirmed() {
 	r.repair.confirmation.restart()
 	if err := r.state.SetUnconfirmed(true); err != nil { // The group may need the copy even if this disk is full.
-		h.log.Warn("could not record that a copy is unconfirmed", "group", r.key.Group, "err", err)
+		r.worker.h.log.Warn("could not record that a copy is unconfirmed", "group", r.key.Group, "err", err)
 	}
 }
 
@@ -57,9 +60,14 @@ func (c *confirmation) extend(lo, hi []byte) (complete bool) {
 	return hi == nil
 }
 
+// mayBeCopied reports whether a marked replica is among those that agree with a.
+func (a *reading) mayBeCopied(readings []*reading) bool {
+	return slices.ContainsFunc(readings, func(b *reading) bool { return b.piece.Unconfirmed && b.equals(a) })
+}
+
 // isInDoubt reports whether a voter differs from a, while those that agree with a may have copied from each other.
 func (a *reading) isInDoubt(readings []*reading) bool {
-	copied := slices.ContainsFunc(readings, func(b *reading) bool { return b.piece.Unconfirmed && b.equals(a) })
+	copied := a.mayBeCopied(readings)
 	return copied && slices.ContainsFunc(readings, func(b *reading) bool { return b.voter && b.differsFrom(a) })
 }
 

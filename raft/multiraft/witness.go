@@ -47,7 +47,7 @@ type witnessed struct {
 	failures int
 	// waitingSince is when a witness was first absent.
 	waitingSince time.Time
-	// unconfirmed is true if a part of the state had no witness.
+	// unconfirmed is true if a part of the state had no witness, or one that is marked as unconfirmed.
 	unconfirmed bool
 }
 
@@ -113,6 +113,7 @@ func (r *replica) witnessStep(ctx context.Context, w *witnessed, s send) (advanc
 		own := readings[i]
 		w.own = c.Replicas[i].Finding
 		confirmed = slices.ContainsFunc(readings, func(a *reading) bool { return a != own && a.equals(own) })
+		w.unconfirmed = w.unconfirmed || own.mayBeCopied(readings) && !own.isUnanimous(readings)
 		metDamage = own.complete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
 	}
 	// The group may be unable to commit a checkpoint until this follower has its snapshot.

@@ -207,3 +207,54 @@ func TestACopyIsConfirmedByTheNextPass(t *testing.T) {
 		w.wantFindings(Equal, Different, Equal)
 	}
 }
+
+// moveToFour moves the replica of a node to node 4.
+func (w *world) moveToFour(old raft.NodeID) {
+	w.t.Helper()
+	change := func(voters, learners []raft.Member) {
+		leader := w.leader(2)
+		w.nodes[leader].host.ChangeMembership(2, w.statusOf(leader).Membership.Epoch, voters, learners, func(err error) {
+			if err != nil {
+				w.t.Error(err)
+			}
+		})
+		w.idle(witnessPatience + 5*time.Second)
+	}
+	voters, added := slices.Clone(w.statusOf(old).Membership.Voters), raft.Member{Replica: 4, Node: 4}
+	w.startOn(4, ReplicaSpec{Group: 2, Replica: 4})
+	change(slices.Clone(voters), []raft.Member{added})
+	change(append(slices.DeleteFunc(voters, func(m raft.Member) bool { return m.Node == old }), added), nil)
+}
+
+func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
+	for maker, harm := range map[raft.NodeID]func(*world){
+		1: func(w *world) { w.haltOn(3) },
+		3: func(w *world) { w.damage("k9", 3) },
+	} {
+		w := newWorld(t, 4, withPeers)
+		w.halts = true
+		w.group(2, 1, 1, 2, 3)
+		w.mustPropose(2, "#a")
+		w.mustPropose(2, "9=v")
+		w.idle(15 * time.Second)
+		w.falsify(1, "k9", []byte("w"))
+		w.nodes[1].host.opts.Log.Compact(replicaOn(1), 1) // A new replica needs a snapshot.
+		w.crash(2)
+		harm(w)
+		w.idle(witnessPatience + 5*time.Second)
+		w.moveToFour(maker)
+		w.up(2)
+		w.idle(5 * time.Second)
+		w.wantFindings(Disputed, Disputed, Disputed)
+	}
+}
+
+// Node 2 can tell that k25 does not exist, although the key is in its unreadable range.
+func TestAnUnconfirmedCopyConfirmsNoRepair(t *testing.T) {
+	w := newComparedWorld(t)
+	w.falsify(1, "k25", []byte("w"))
+	w.copyWithoutAWitness(true)
+	w.damageRange(2, "k2", "k3")
+	w.idle(2 * witnessPatience)
+	w.wantValues("k25", "w", "", "w")
+}

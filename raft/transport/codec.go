@@ -404,6 +404,7 @@ func (h *SnapshotHeader) encode() *flotillav1.SnapshotHeader {
 		Term:          uint64(h.Term),
 		Mark:          encodeMark(&h.Mark),
 		BytesEstimate: uint64(max(0, h.BytesEstimate)),
+		Unconfirmed:   h.Unconfirmed,
 	}
 }
 
@@ -425,6 +426,7 @@ func decodeHeader(h *flotillav1.SnapshotHeader) (SnapshotHeader, error) {
 		Term:          raft.Term(h.GetTerm()),
 		Mark:          mark,
 		BytesEstimate: int64(h.GetBytesEstimate()),
+		Unconfirmed:   h.GetUnconfirmed(),
 	}, nil
 }
 

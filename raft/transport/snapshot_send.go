@@ -28,6 +28,8 @@ type SnapshotHeader struct {
 	Mark     raft.SnapshotMark
 	// BytesEstimate is the expected size, for progress reports; 0: unknown.
 	BytesEstimate int64
+	// Unconfirmed is true if the state may have records that no independent replica has confirmed.
+	Unconfirmed bool
 }
 
 // snapshotSender has what all outgoing snapshots share.

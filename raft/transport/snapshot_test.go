@@ -21,7 +21,7 @@ func testHeader() SnapshotHeader {
 		Group: 7, From: 1, To: 2, Term: 5,
 		Mark: raft.SnapshotMark{Index: 1000, Term: 4, Membership: raft.Membership{
 			Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}}}},
-		BytesEstimate: 1 << 20,
+		BytesEstimate: 1 << 20, Unconfirmed: true,
 	}
 }
 

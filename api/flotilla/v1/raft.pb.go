@@ -1356,6 +1356,7 @@ type SnapshotHeader struct {
 	Term          uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"` // the leader's
 	Mark          *SnapshotMark          `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`
 	BytesEstimate uint64                 `protobuf:"varint,6,opt,name=bytes_estimate,json=bytesEstimate,proto3" json:"bytes_estimate,omitempty"`
+	Unconfirmed   bool                   `protobuf:"varint,7,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // the state may have records that no independent replica has confirmed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1430,6 +1431,13 @@ func (x *SnapshotHeader) GetBytesEstimate() uint64 {
 		return x.BytesEstimate
 	}
 	return 0
+}
+
+func (x *SnapshotHeader) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
 }
 
 type SnapshotReply struct {
@@ -1613,7 +1621,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\bchecksum\x18\x05 \x01(\x04R\bchecksum\x12\x12\n" +
 	"\x04last\x18\x06 \x01(\bR\x04last\x12\x1a\n" +
 	"\btransfer\x18\a \x01(\x04R\btransfer\x12\x16\n" +
-	"\x06cancel\x18\b \x01(\bR\x06cancel\"\xd2\x01\n" +
+	"\x06cancel\x18\b \x01(\bR\x06cancel\"\xf4\x01\n" +
 	"\x0eSnapshotHeader\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
 	"\ffrom_replica\x18\x02 \x01(\x04R\vfromReplica\x12\x1d\n" +
@@ -1621,7 +1629,8 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"to_replica\x18\x03 \x01(\x04R\ttoReplica\x12\x12\n" +
 	"\x04term\x18\x04 \x01(\x04R\x04term\x12-\n" +
 	"\x04mark\x18\x05 \x01(\v2\x19.flotilla.v1.SnapshotMarkR\x04mark\x12%\n" +
-	"\x0ebytes_estimate\x18\x06 \x01(\x04R\rbytesEstimate\"u\n" +
+	"\x0ebytes_estimate\x18\x06 \x01(\x04R\rbytesEstimate\x12 \n" +
+	"\vunconfirmed\x18\a \x01(\bR\vunconfirmed\"u\n" +
 	"\rSnapshotReply\x12\x1c\n" +
 	"\tinstalled\x18\x01 \x01(\bR\tinstalled\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +

@@ -1311,6 +1311,16 @@ func (m *SnapshotHeader) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Unconfirmed {
+		i--
+		if m.Unconfirmed {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x38
+	}
 	if m.BytesEstimate != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BytesEstimate))
 		i--
@@ -2077,6 +2087,9 @@ func (m *SnapshotHeader) SizeVT() (n int) {
 	}
 	if m.BytesEstimate != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.BytesEstimate))
+	}
+	if m.Unconfirmed {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -5136,6 +5149,26 @@ func (m *SnapshotHeader) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
+		case 7:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Unconfirmed", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Unconfirmed = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
