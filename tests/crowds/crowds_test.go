@@ -67,8 +67,6 @@ type member struct {
 }
 
 func TestCrowds(t *testing.T) {
-	t.Setenv("GOGC", "") // The nodes must choose these themselves.
-	t.Setenv("GOMEMLIMIT", "")
 	for _, port := range []struct {
 		name   string
 		crowds []crowd
@@ -88,31 +86,23 @@ func (c crowd) run(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	lock, err := w.kv.Lock(w.ctx, "kept")
-	if err != nil {
-		t.Fatal(err)
-	}
-	stopProbes := w.startProbes(t)
+	stopBystander := w.startChild(t, "bystander")
 	began := time.Now()
 	outcomes := c.visit(t, w)
-	took, medians := time.Since(began), stopProbes()
+	took, latencies := time.Since(began), stopBystander()
 
 	peak := w.peakMiB(t)
-	if peak > *memoryMiB {
-		t.Errorf("a node had %d MiB", peak)
-	}
-	if err := lock.Err(); err != nil {
-		t.Errorf("the lock was lost: %v", err)
-	}
 	began = time.Now()
 	wait.NoError(t, w.servesLargeValues)
 	recovery := time.Since(began)
 	served, refused := c.judge(t, w, outcomes)
-	t.Logf("%s: %d clients, %d served, %d refused in %.0f s; peak %d MiB; small reads %v; recovered in %.1f s",
-		t.Name(), len(outcomes), served, refused, took.Seconds(), peak, medians, recovery.Seconds())
+	t.Logf("%s: %d clients, %d served, %d refused in %.0f s; peak %d MiB; %s recovered in %.1f s",
+		t.Name(), len(outcomes), served, refused, took.Seconds(), peak, latencies, recovery.Seconds())
 }
 
 func newWorld(t *testing.T) *world {
+	t.Setenv("GOGC", "") // The nodes must choose these themselves.
+	t.Setenv("GOMEMLIMIT", "")
 	c := processes.New(t, *nodes)
 	c.Adjust = func(i int, line []string) []string {
 		line = append(line, "--etcd-listen", c.Etcd(i), "--pprof", fmt.Sprintf("--memory=%dMiB", *memoryMiB))

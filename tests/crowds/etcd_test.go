@@ -3,6 +3,7 @@
 package crowds
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -47,7 +48,7 @@ func etcdCrowds() []crowd {
 }
 
 // connect returns a connection that the node has accepted. Its small window leaves unread replies at the node.
-func connect(m *member, addr string) (*grpc.ClientConn, error) {
+func connect(ctx context.Context, addr string) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(8<<20), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	if err != nil {
@@ -55,7 +56,7 @@ func connect(m *member, addr string) (*grpc.ClientConn, error) {
 	}
 	conn.Connect()
 	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
-		if state == connectivity.TransientFailure || !conn.WaitForStateChange(m.ctx, state) || conn.GetState() == connectivity.Idle {
+		if state == connectivity.TransientFailure || !conn.WaitForStateChange(ctx, state) || conn.GetState() == connectivity.Idle {
 			conn.Close()
 			return nil, refusal{errors.New("the node did not accept the connection")}
 		}
@@ -65,7 +66,7 @@ func connect(m *member, addr string) (*grpc.ClientConn, error) {
 
 func atEtcd(f func(*member, *grpc.ClientConn) error) func(*member) error {
 	return func(m *member) error {
-		conn, err := connect(m, m.Etcd(0))
+		conn, err := connect(m.ctx, m.Etcd(0))
 		if err != nil {
 			return err
 		}

@@ -33,10 +33,11 @@ func goCrowds() []crowd {
 				return wantLength(len(item.Value), len(large))
 			})
 		})},
-		slowGRPCReaders(large),
+		slowGRPCReaders("slow", large),
+		slowGRPCReaders("transactions", large, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("{large}.read")}}}),
 		{name: "connections", size: 500, written: keyExists, member: put(event)},
 		{name: "watchers", size: 500, member: withClient(mirror),
-			trigger: func(w *world) error { return errorOf(w.kv.Put(w.ctx, "config/new", event)) }},
+			trigger: func(w *world) error { return errorOf(w.kv.Put(w.ctx, newSetting, event)) }},
 	}
 }
 
@@ -74,9 +75,15 @@ func mirror(m *member, kv *client.Client) error {
 	}
 	defer mirror.Close()
 	m.gather()
+	return awaitNewSetting(ctx, mirror)
+}
+
+const newSetting = "config/new"
+
+func awaitNewSetting(ctx context.Context, mirror *client.Mirror) error {
 	for mirror.Err() == nil {
 		changed := mirror.Changed()
-		if _, found := mirror.Get("config/new"); found {
+		if _, found := mirror.Get(newSetting); found {
 			return nil
 		}
 		select {
@@ -89,17 +96,18 @@ func mirror(m *member, kv *client.Client) error {
 }
 
 // slowGRPCReaders is a crowd that uses plain gRPC, because the Go client always reads at once.
-func slowGRPCReaders(value []byte) crowd {
+func slowGRPCReaders(name string, value []byte, more ...*flotillav1.Op) crowd {
 	var leader string
 	request := &flotillav1.Request{Id: 1, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("large")}}}}}
-	return crowd{name: "slow", size: 150,
+	request.Ops = append(request.Ops, more...)
+	return crowd{name: name, size: 150,
 		prepare: func(w *world) error {
 			leader = w.GRPC(w.LeaderOf("large"))
 			request.Shard, request.Group = w.Locate("large")
 			return errorOf(w.kv.Put(w.ctx, "large", value))
 		},
 		member: func(m *member) error {
-			conn, err := connect(m, leader)
+			conn, err := connect(m.ctx, leader)
 			if err != nil {
 				return err
 			}
@@ -112,7 +120,7 @@ func slowGRPCReaders(value []byte) crowd {
 				return classify(err)
 			case r.Code == flotillav1.Code_BUSY:
 				return refusal{errors.New(r.Message)}
-			case len(r.Results) != 1:
+			case len(r.Results) != len(request.Ops):
 				return fmt.Errorf("%v: %s", r.Code, r.Message)
 			}
 			return wantLength(len(r.Results[0].Value), len(value))

@@ -3,16 +3,12 @@
 package crowds
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -38,7 +34,7 @@ func confine(t *testing.T) []string {
 	return []string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, dir}
 }
 
-// peakMiB returns the most resident memory that any node has had. It ends the test if a node has died.
+// peakMiB returns the most resident memory that any node has had. It fails if that is too much, or a node has died.
 func (w *world) peakMiB(t *testing.T) (peak int) {
 	for i := range w.Nodes {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", w.Process(i).Cmd.Process.Pid))
@@ -49,56 +45,10 @@ func (w *world) peakMiB(t *testing.T) (peak int) {
 		}
 		peak = max(peak, kib>>10)
 	}
+	if peak > *memoryMiB {
+		t.Errorf("a node had %d MiB", peak)
+	}
 	return peak
-}
-
-// startProbes reads a small key at each port, until stop is called. That returns the median times.
-func (w *world) startProbes(t *testing.T) (stop func() map[string]time.Duration) {
-	if _, err := w.kv.Put(w.ctx, "small", []byte("1")); err != nil {
-		t.Fatal(err)
-	}
-	redis := w.Redis(0)
-	ctx, cancel := context.WithCancel(w.ctx)
-	var probes sync.WaitGroup
-	var mu sync.Mutex
-	medians := make(map[string]time.Duration)
-	for port, read := range map[string]func() error{
-		"redis": func() error { return redis.Get(ctx, "small").Err() },
-		"go":    func() error { return errorOf(w.kv.Get(ctx, "small")) },
-		"etcd":  func() error { return errorOf(w.etcd.Range(ctx, &pb.RangeRequest{Key: []byte("small")})) },
-	} {
-		if err := read(); err != nil {
-			t.Errorf("%s before the crowd: %v", port, err)
-		}
-		probes.Go(func() {
-			median, failures := probe(ctx, read)
-			if len(failures) > 0 {
-				t.Errorf("%d small reads failed at the %s port, first with: %v", len(failures), port, failures[0])
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			medians[port] = median.Round(100 * time.Microsecond)
-		})
-	}
-	return func() map[string]time.Duration {
-		cancel()
-		probes.Wait()
-		return medians
-	}
-}
-
-func probe(ctx context.Context, read func() error) (median time.Duration, failures []error) {
-	var durations []time.Duration
-	for len(durations) == 0 || ctx.Err() == nil {
-		time.Sleep(20 * time.Millisecond)
-		began := time.Now()
-		if err := read(); err != nil && ctx.Err() == nil {
-			failures = append(failures, err)
-		}
-		durations = append(durations, time.Since(began))
-	}
-	slices.Sort(durations)
-	return durations[len(durations)/2], failures
 }
 
 func errorOf[T any](_ T, err error) error { return err }

@@ -25,12 +25,10 @@ func redisCrowds() []crowd {
 			m.gather()
 			return repeat(func() error { return c.call(len(large), "GET large") })
 		})},
-		{name: "slow", size: 150, prepare: putLarge, member: atRedis(func(m *member, c *redisConn) error {
-			m.gather()
-			c.send("GET large")
-			time.Sleep(stayTime)
-			return c.expect(len(large))
-		})},
+		{name: "slow", size: 150, prepare: putLarge, member: readLate(len(large), "GET large")},
+		{name: "transactions", size: 150, prepare: putLarge, member: readLate(len(large), "MULTI", "GET large", "INCR {large}.read", "EXEC")},
+		{name: "scripts", size: 150, prepare: putLarge,
+			member: readLate(len(large), "EVAL redis.call('incr',KEYS[2]);return(redis.call('get',KEYS[1])) 2 large {large}.read")},
 		{name: "connections", size: 1000, written: keyExists, member: atRedis(func(m *member, c *redisConn) error {
 			m.gather()
 			return c.call(0, "SET "+m.key, message)
@@ -48,6 +46,23 @@ func redisCrowds() []crowd {
 			return repeat(func() error { return atRedis(giveUpOnHash)(m) })
 		}},
 	}
+}
+
+// readLate returns a member that sends commands, and reads the replies after a while. Only the last reply is long.
+func readLate(replyBytes int, commands ...string) func(*member) error {
+	return atRedis(func(m *member, c *redisConn) error {
+		m.gather()
+		for _, command := range commands {
+			c.send(command)
+		}
+		time.Sleep(stayTime)
+		for range commands[1:] {
+			if err := c.expect(0); err != nil {
+				return err
+			}
+		}
+		return c.expect(replyBytes)
+	})
 }
 
 func keyExists(w *world, key string) (bool, error) {
