@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -31,8 +32,12 @@ type side struct {
 
 func (s *side) push(q *flotillav1.Request) {
 	s.mu.Lock()
-	s.queue = append(s.queue, q)
-	s.since = append(s.since, time.Now())
+	at := len(s.queue)
+	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.Small { // Other groups keep locks until it arrives.
+		at = 0
+	}
+	s.queue = slices.Insert(s.queue, at, q)
+	s.since = slices.Insert(s.since, at, time.Now())
 	s.mu.Unlock()
 	poke(s.poke)
 }

@@ -37,6 +37,7 @@ func (n *Node) newGRPCServer(callers *gate) *admitrpc.Server {
 		ReadBufferBytes: clientReadBufferBytes,
 		User:            d.guard.UserName,
 		MayBeNode:       n.mayBeNode,
+		IsNode:          d.guard.MayBeNode,
 		Logger:          n.logger,
 	}, append(more, grpc.ConnectionTimeout(handshakeTimeout))...)
 }

@@ -159,7 +159,7 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 			// A small command waits on, because later ones may depend on it, as they do on MULTI or SELECT.
 			return fault
 		case asked == nil && p.replies.open == 0 && !p.full(d.received) && p.mustAsk(d):
-			if d.received > admit.Small && waiting.fit(owner, d.received) != "" {
+			if d.received > admit.Small && waiting.fitRequest(owner, d.received) != "" {
 				return errUsedUp
 			}
 			asked = p.askForGrant(p.grantSize(d), &fault)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
@@ -34,6 +36,8 @@ type crowded struct {
 	delivered atomic.Int64
 	// lastOwner is the tag of the latest request.
 	lastOwner atomic.Uint64
+	// writeNeed is the size that the backend expects for the answer to any write.
+	writeNeed atomic.Uint64
 }
 
 // runCrowded runs a test, and checks that all memory is given back afterwards.
@@ -67,9 +71,14 @@ func (n *crowded) NewLane() Lane { return n }
 
 func (n *crowded) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	n.lastOwner.Store(req.Owner)
+	writes := slices.ContainsFunc(req.Ops, wire.Writes)
+	if need := n.writeNeed.Load(); writes && req.ReplyBytes > 0 && need > req.ReplyBytes {
+		go done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: need}, nil)
+		return
+	}
 	n.model.Submit(req, func(resp *flotillav1.Response, err error) {
 		switch size := uint64(resp.SizeVT()); {
-		case n.oldLeader.Load() || req.ReplyBytes == 0:
+		case n.oldLeader.Load() || req.ReplyBytes == 0 || writes:
 		case n.gate.ByTag(admit.Tag(req.Owner)).Gone():
 			resp = &flotillav1.Response{Code: flotillav1.Code_BUSY}
 		case size > req.ReplyBytes:
@@ -265,8 +274,8 @@ func TestStalledClientsMakeRoom(t *testing.T) {
 func TestLastingMemoryIsReserved(t *testing.T) {
 	runCrowded(t, func(t *testing.T, n *crowded) {
 		c := n.dial()
-		c.send(array("MULTI") + strings.Repeat(array("SET", "k", kib(800)), 3) + array("EXEC"))
-		c.expectReplies("+OK", "+QUEUED", "+QUEUED", "-"+errUsedUp, "-EXECABORT")
+		c.send(array("MULTI") + strings.Repeat(array("SET", "k", kib(800)), 6) + array("EXEC"))
+		c.expectReplies("+OK", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "-"+errUsedUp, "-EXECABORT")
 		c.do("SUBSCRIBE", "news")
 		c.do("UNSUBSCRIBE")
 		stats := n.gate.Stats()
@@ -460,5 +469,42 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 			time.Sleep(time.Duration(random.IntN(50)) * time.Millisecond)
 			promise.End()
 		}
+	})
+}
+
+func TestAWriteWaitsForTheMemoryOfItsReplyAndKeepsItsPlace(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c := n.dial()
+		n.writeNeed.Store(1 << 20)
+		free := n.fill()
+		io.WriteString(c.nc, array("INCR", "a")+array("INCR", "a")+array("GET", "a"))
+		n.expectWaiters(1)
+		free()
+		c.expectReplies(":1", ":2", "$1\r\n2")
+	})
+}
+
+func TestAWriteThatWaitsForItsReplyRunsAfterItsClientHasGone(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c := n.dial()
+		n.writeNeed.Store(1 << 20)
+		free := n.fill()
+		io.WriteString(c.nc, array("INCR", "a"))
+		n.expectWaiters(1)
+		n.gate.ByTag(admit.Tag(n.lastOwner.Load())).Close()
+		n.expectWaiters(1)
+		free()
+		c.expectReplies(":1")
+	})
+}
+
+func TestALargeReportWaitsForMemory(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c := n.dial()
+		free := n.fill()
+		io.WriteString(c.nc, array(append([]string{"COMMAND", "INFO"}, slices.Repeat([]string{"client"}, 300)...)...))
+		n.expectWaiters(1)
+		free()
+		c.expectReplies("*300")
 	})
 }

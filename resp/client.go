@@ -22,7 +22,7 @@ func clientCommand() *command {
 		own("client|setname", "Name this connection", 0, runClientSetName),
 		own("client|setinfo", "Tell the client library", 0, runClientSetInfo),
 		own("client|info", "Describe this connection", 0, runClientInfo),
-		own("client|list", "Describe all connections of this node", 0, runClientList),
+		own("client|list", "Describe all connections of this node", 0, report(runClientList)),
 		own("client|reply", "Mute or unmute replies", notInMulti, runClientReply),
 		own("client|no-evict", "Accepted; connections are never evicted", 0, runClientSwitch),
 		own("client|no-touch", "Accepted; keys have no access times", 0, runClientSwitch),

@@ -11,11 +11,11 @@ import (
 
 // commandCommand is the command COMMAND with its subcommands. It also runs without a subcommand.
 func commandCommand() *command {
-	return own("command", "Describe commands", 0, runCommand,
+	return own("command", "Describe commands", 0, report(runCommand),
 		own("command|count", "Count the commands", 0, runCommandCount),
-		own("command|info", "Describe commands for clients", 0, runCommandInfo),
-		own("command|docs", "Describe commands for people", 0, runCommandDocs),
-		own("command|list", "Names of the commands", 0, runCommandList),
+		own("command|info", "Describe commands for clients", 0, report(runCommandInfo)),
+		own("command|docs", "Describe commands for people", 0, report(runCommandDocs)),
+		own("command|list", "Names of the commands", 0, report(runCommandList)),
 		own("command|getkeys", "Keys in a command", 0, runCommandGetKeys),
 		own("command|help", "Describe COMMAND's subcommands", 0, help(
 			"(no subcommand)", "    Describe every command.",

@@ -302,7 +302,7 @@ func runKeys(j *job) {
 		if size > replyBytesMax {
 			return j.failed(unsupported + "the reply would be larger than 64 MiB; use SCAN")
 		}
-		return j.accepts(reserved.fit(j.c.owner, held))
+		return j.accepts(reserved.fitRequest(j.c.owner, held))
 	})
 	if ok {
 		j.reply(reply.Bulks(keys))

@@ -45,11 +45,17 @@ func (p *pool) holdMessage(bytes int) {
 	p.messages.Add(int64(bytes))
 }
 
-// offer returns how large an answer a read without a promise may bring in. Each read gets a part of what the others
+// writeOfferMax limits the offer to a write. One that may have a larger answer waits longer for a leader that has failed.
+const writeOfferMax = 512 << 10
+
+// offer returns how large an answer a request without a promise may bring in. Each one gets a part of what the others
 // have left. So a large read on a quiet node runs only once, and a crowd learns its sizes without getting the values.
 // The caller must withdraw the offer when the answer has arrived.
-func (p *pool) offer() int {
+func (p *pool) offer(write bool) int {
 	bytes := max(p.share/4-int(p.offered.Load()), 0) / 8
+	if write {
+		bytes = min(bytes, writeOfferMax)
+	}
 	p.offered.Add(int64(bytes))
 	return bytes
 }
@@ -110,12 +116,16 @@ type reservation struct{ bytes int }
 
 // resize reserves or releases the difference to bytes. If it returns an error line, nothing has changed.
 func (r *reservation) resize(o *admit.Owner, bytes int) (fault string) {
+	return r.resizeWith(o.Reserve, o, bytes)
+}
+
+func (r *reservation) resizeWith(reserve func(int) error, o *admit.Owner, bytes int) (fault string) {
 	switch {
 	case bytes < r.bytes:
 		o.Release(r.bytes - bytes)
 	case bytes > r.bytes:
 		// The commands that a client has sent before it left still run.
-		if err := o.Reserve(bytes - r.bytes); err != nil && !o.Gone() {
+		if err := reserve(bytes - r.bytes); err != nil && !o.Gone() {
 			return errUsedUp
 		}
 	}
@@ -123,9 +133,14 @@ func (r *reservation) resize(o *admit.Owner, bytes int) (fault string) {
 	return ""
 }
 
-// fit is like resize, but counts only whole allowances. So small work reserves nothing, and large work rarely asks.
+// fit is like resize, but counts only whole allowances, so small work reserves nothing, and large work rarely asks.
 func (r *reservation) fit(o *admit.Owner, bytes int) (fault string) {
 	return r.resize(o, bytes-bytes%o.Allowance())
+}
+
+// fitRequest is fit for a request that soon ends. One of them at a time may exceed the share of its connection.
+func (r *reservation) fitRequest(o *admit.Owner, bytes int) (fault string) {
+	return r.resizeWith(o.ReserveForRequest, o, bytes-bytes%o.Allowance())
 }
 
 func (r *reservation) release(o *admit.Owner) { r.resize(o, 0) }

@@ -16,10 +16,10 @@ func pubsubCommands() []*command {
 		own("punsubscribe", "End subscriptions to patterns", notInMulti, unsubscribe(pubsub.Patterns)),
 		own("sunsubscribe", "End subscriptions to shard channels", notInMulti, unsubscribe(pubsub.ShardChannels)),
 		own("pubsub", "Describe the subscriptions of all clients", 0, nil,
-			own("pubsub|channels", "Channels with subscribers", 0, listChannels(pubsub.Channels)),
+			own("pubsub|channels", "Channels with subscribers", 0, report(listChannels(pubsub.Channels))),
 			own("pubsub|numsub", "Numbers of subscribers", 0, countSubscribers(pubsub.Channels)),
 			own("pubsub|numpat", "Number of patterns", 0, runNumPat),
-			own("pubsub|shardchannels", "Shard channels with subscribers", 0, listChannels(pubsub.ShardChannels)),
+			own("pubsub|shardchannels", "Shard channels with subscribers", 0, report(listChannels(pubsub.ShardChannels))),
 			own("pubsub|shardnumsub", "Numbers of subscribers to shard channels", 0, countSubscribers(pubsub.ShardChannels)),
 			own("pubsub|help", "Describe PUBSUB's subcommands", 0, help(
 				"CHANNELS [<pattern>]", "    List the channels that have subscribers.",

@@ -10,6 +10,7 @@ import (
 
 // The size of a reply is not known before the read has run. If there is no room for the answer, the leader or this node
 // drops it, and the read runs again with a promise. It keeps its place in the order, so no later write overtakes it.
+// A write takes the same way, but only the leader can drop its answer, before it has an effect.
 //
 // The connection's share never holds back the reply that the client gets next. So a client that reads gets all its
 // values. If it stops reading, the dropped reads fail, so that the rest of its pipeline can run.
@@ -46,23 +47,23 @@ func roomFor(need int) int { return need + need/8 + 1<<10 }
 // room returns the size of an answer that is kept without asking. The admission of a command includes a short reply.
 func (r *request) room() int { return roomFor(r.need) + len(r.items)<<10 + r.ops<<7 }
 
-// offerRoom limits the answer to a read that is about to be submitted. A frame has a limit of its own.
+// offerRoom limits the answer to a request that is about to be submitted. A frame has a limit of its own.
 func (p *pipe) offerRoom(r *request) {
-	if r.write || r.framed {
+	if r.framed {
 		return
 	}
 	if r.need == 0 {
-		r.offer = p.replies.pool.offer()
+		r.offer = p.replies.pool.offer(r.write)
 	}
 	r.req.ReplyBytes = uint64(max(r.offer, r.room(), p.replies.owner.Allowance()))
+	if r.write && r.need == 0 {
+		r.req.ReplyBytes = min(r.req.ReplyBytes, writeOfferMax)
+	}
 }
 
-// missingRoom returns the size of the answer to a read if it was or must be dropped, and otherwise zero.
+// missingRoom returns the size of an answer if it was or must be dropped, and otherwise zero.
 func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
-	if r.write {
-		return 0
-	}
-	if need := resp.GetNeedBytes(); need > 0 {
+	if need := resp.GetNeedBytes(); need > 0 || r.write {
 		return int(need)
 	}
 	size := len(resp.GetFrame())
@@ -151,14 +152,18 @@ func (p *pipe) holdsUp(r *request) bool {
 func (p *pipe) askForRoom(r *request) {
 	q := &p.rereads
 	q.asking = true
-	p.ask(p.replies.owner.Take, r.need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
+	take := p.replies.owner.Take
+	if r.write {
+		take = p.replies.owner.TakeEvenIfGone
+	}
+	p.ask(take, r.need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
 		q.asking = false
 		if err == nil {
 			p.reread(r, promise)
 		} else {
 			p.failRead(r, refusalText(err))
 		}
-		for errors.Is(err, admit.ErrBusy) && len(q.dropped) > 0 {
+		for errors.Is(err, admit.ErrBusy) && len(q.dropped) > 0 && !q.dropped[0].write {
 			p.failRead(q.pop(), refusalText(err))
 		}
 		p.resume()

@@ -34,7 +34,7 @@ func (e *slowCommand) request() *flotillav1.SlowRequest {
 
 func slowLogCommand() *command {
 	return own("slowlog", "The commands that took longest lately", 0, nil,
-		own("slowlog|get", "The last slow commands", 0, runSlowLogGet),
+		own("slowlog|get", "The last slow commands", 0, report(runSlowLogGet)),
 		own("slowlog|len", "Number of slow commands that are kept", 0, runSlowLogLen),
 		own("slowlog|reset", "Forget them", 0, runSlowLogReset),
 		own("slowlog|help", "Describe SLOWLOG's subcommands", 0, help(

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -38,7 +39,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		s := &steps[i]
 		*s = step{pipe: j.c.pipe, done: done}
 		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, reads: !slices.ContainsFunc(req.Ops, wire.Writes)}
-		s.offer = j.c.server.pool.offer()
+		s.offer = j.c.server.pool.offer(!s.attempt.reads)
 		s.start(max(s.offer, owner.Allowance()))
 	}
 	fault, total := "", 0
@@ -71,12 +72,9 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 
 // reread waits for a promise, and runs a step again whose answer was dropped.
 func (j *job) reread(s *step) (fault string) {
-	j.c.pipe.endGrants()
-	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
-	defer cancel()
-	promise, err := j.c.owner.Take(ctx, s.need*admit.ReplyCopies)
-	if err != nil {
-		return refusalText(err)
+	promise, fault := j.awaitReplyMemory(s.need)
+	if fault != "" {
+		return fault
 	}
 	defer promise.End()
 	s.start(roomFor(s.need))
@@ -86,6 +84,18 @@ func (j *job) reread(s *step) (fault string) {
 	case <-j.c.gone:
 		return errGivenUp
 	}
+}
+
+// awaitReplyMemory waits for a promise in the middle of a command.
+func (j *job) awaitReplyMemory(size int) (_ *admit.Promise, fault string) {
+	j.c.pipe.endGrants()
+	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
+	defer cancel()
+	promise, err := j.c.owner.Take(ctx, size*admit.ReplyCopies)
+	if err != nil {
+		return nil, refusalText(err)
+	}
+	return promise, ""
 }
 
 // step is one request of runRequests.
@@ -99,12 +109,10 @@ type step struct {
 	offer, need int
 }
 
-// start submits the request. room limits the answer if it is a read.
+// start submits the request. room limits the answer.
 func (s *step) start(room int) {
-	if s.attempt.reads {
-		s.attempt.req.ReplyBytes = uint64(room)
-	}
-	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin))
+	s.attempt.req.ReplyBytes = uint64(room)
+	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin) + limits.ExtraTime(s.need))
 }
 
 func (s *step) shards() []shardmap.ShardID {

@@ -57,7 +57,7 @@ func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string)
 		return fmt.Sprintf(unsupported+"the transaction is too large: it may have %d commands and %d MiB", opsMax, bytesMax>>20)
 	case t.broken:
 		return ""
-	case t.reserved.fit(t.owner, t.bytes+size+len(t.queued)*queuedBytes) != "":
+	case t.reserved.fitRequest(t.owner, t.bytes+size+len(t.queued)*queuedBytes) != "":
 		t.fail()
 		return errUsedUp
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -158,8 +159,23 @@ func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 		default:
 			c.serve(resp.Results)
 		}
-		c.end()
+		c.endAfter(resp.SizeVT())
 	})
+}
+
+// endAfter ends a request whose answer had the given size. Clients cannot ask for the memory of what they wait for. So
+// after a large answer, the queue pauses until there is memory for another one.
+func (c *queueCall) endAfter(size int) {
+	all := c.queue.all
+	if size <= admit.Small || all.gate.Anonymous().Fits(size) {
+		c.end()
+		return
+	}
+	go func() { // It ends with the server's context.
+		promise, _ := all.gate.Anonymous().Take(all.ctx, size*admit.ReplyCopies) // After a refusal the clients are served too.
+		promise.End()
+		all.update(c.end)
+	}()
 }
 
 // peeked decides whether the commands of the clients have to run.

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -37,6 +38,7 @@ const (
 type waitQueues struct {
 	changes Changes // nil: poll
 	cluster *cluster
+	gate    *admit.Gate
 	limit   time.Duration // for a request
 	ctx     context.Context
 	close   context.CancelFunc
@@ -108,7 +110,7 @@ const (
 )
 
 func newWaitQueues(c *cluster, o *Options) *waitQueues {
-	all := &waitQueues{changes: o.Changes, cluster: c, limit: o.RequestTimeout, byKey: make(map[string]*waitQueue), byConn: make(map[uint64]*waiter)}
+	all := &waitQueues{changes: o.Changes, cluster: c, gate: o.Admission, limit: o.RequestTimeout, byKey: make(map[string]*waitQueue), byConn: make(map[uint64]*waiter)}
 	all.ctx, all.close = context.WithCancel(context.Background())
 	all.poll.lane = c.backend.NewLane()
 	return all

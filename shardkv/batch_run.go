@@ -124,6 +124,7 @@ var interruptions = map[batches.Reason]leader.Interruption{
 	batches.ShardAway:       leader.ShardAway,
 	batches.NeedsListing:    leader.Suspended,
 	batches.NeedsReceivers:  leader.Suspended,
+	batches.NeedsRoom:       leader.Suspended,
 	batches.ReadFailed:      leader.Suspended,
 }
 
@@ -143,6 +144,8 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 			c.listKeys(u.Prefix)
 		case batches.NeedsReceivers:
 			c.countReceivers(u.Messages)
+		case batches.NeedsRoom:
+			c.awaitRoom(u.AnswerBytes, true, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
 		}

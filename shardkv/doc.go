@@ -74,6 +74,7 @@
 //
 //	origin.go         who has sent a request, and how long the promise of its message lasts
 //	read_memory.go    what becomes of an answer that does not fit
+//	write_memory.go   the same for the answer to a write
 //	read_apart.go     reads that wait for memory or a processor, and end if their caller has gone
 //	batch_admit.go    the same waits for a batch of programs
 //	stream_signs.go   signs of life for clients that wait

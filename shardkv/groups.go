@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -29,6 +30,7 @@ type group struct {
 	raisingLevel   atomic.Bool // the group's feature level is being raised
 	over           overSessions
 	folds          folds
+	largeResults   admit.Window
 	counts         counts
 	keyCount       keyCount
 	meter          meter

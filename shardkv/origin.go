@@ -16,13 +16,19 @@ type origin struct {
 	client *admit.Owner
 	// queued is the size of the answers that a stream has not passed to gRPC yet.
 	queued atomic.Int64
-	// waiting is the number of reads that wait for memory or a processor, or run after such a wait.
+	// waiting is the number of requests that wait for memory or a processor, or run after such a wait.
 	waiting atomic.Int64
 }
 
 func newOrigin(ctx context.Context) *origin { return &origin{ctx: ctx, client: admit.OwnerOf(ctx)} }
 
 func (o *origin) isClient() bool { return o != nil && o.client != nil }
+
+func (o *origin) addWaiting(requests int) {
+	if o != nil {
+		o.waiting.Add(int64(requests))
+	}
+}
 
 // tagOf returns the owner of a request. Only nodes may name one.
 func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {

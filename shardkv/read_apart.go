@@ -71,9 +71,7 @@ func (r *read) answerApart(n needs) {
 
 func (r *read) countGoroutine(n int32) {
 	r.apart.goroutines.Add(n)
-	if from := r.call.from; from != nil {
-		from.waiting.Add(int64(n))
-	}
+	r.call.from.addWaiting(int(n))
 }
 
 // runApart waits for what the read needs, and runs it.

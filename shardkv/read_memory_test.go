@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 
@@ -97,5 +98,18 @@ func TestALargeStringIsReadInATurn(t *testing.T) {
 		endTurn()
 		b.want(<-direct, flotillav1.Code_OK)
 		b.want(<-forwarded, flotillav1.Code_OK)
+	})
+}
+
+func TestLongReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		b.pushElements(1000)
+		q := ask()
+		for range 50 {
+			q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, askToRead("lpos", "missing").Ops...)
+		}
+		if answers := b.want(b.do(q), flotillav1.Code_OK).Frame; !bytes.Equal(answers, frame.Refusals(50)) {
+			t.Error("a reader of the server has read the whole list")
+		}
 	})
 }

@@ -38,10 +38,11 @@ type links struct {
 
 func newWheel(expire func(*call)) *wheel { return &wheel{expire: expire, wake: make(chan struct{}, 1)} }
 
-// add puts a call into the slot of its deadline.
+// add puts a call into the slot of its deadline, and takes it out of an earlier one.
 func (w *wheel) add(c *call, after time.Duration) {
 	ticks := max(1, int(after/wheelTick))
 	w.mu.Lock()
+	w.unlink(c)
 	c.links = links{
 		slot:        (w.at + (ticks-1)%wheelSlots) % wheelSlots,
 		revolutions: (ticks - 1) / wheelSlots,

@@ -30,7 +30,7 @@ func (c *Call) backlog() *backlog {
 
 // attemptTimeout is how long a node may take to answer a call.
 func (r *Router) attemptTimeout(c *Call) time.Duration {
-	return r.options.AttemptTimeout<<min(c.history.silences, silencesMax) + limits.ExtraTime(c.Bytes)
+	return r.options.AttemptTimeout<<min(c.history.silences, silencesMax) + limits.ExtraTime(c.loggedBytes())
 }
 
 // lateAfter is the time after which a response is late. Groups answer in any order, so a request that was sent less

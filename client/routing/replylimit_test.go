@@ -64,3 +64,31 @@ func TestEachPartOfAFrameHasItsOwnReplyLimit(t *testing.T) {
 		t.Errorf("sent %v, and ended with %v", sent, got)
 	}
 }
+
+func TestAWriteAsksForRoomOnlyIfItHadNoEffect(t *testing.T) {
+	b := wideBench(t)
+	b.submit(limited(puts(0), 100))
+	b.holdBack(b.sent(1), 500)
+	b.needs(500)
+
+	b.submit(limited(puts(0), 100))
+	b.answer(b.sent(1), flotillav1.Code_UNKNOWN)
+	if len(b.sends) == 0 {
+		b.pass()
+	}
+	if again := b.sends[0].Request; again.ReplyBytes != 0 {
+		t.Errorf("after an unknown outcome, sent %v", again)
+	}
+}
+
+func TestATransactionThatNeedsRoomReleasesItsLocks(t *testing.T) {
+	b := wideBench(t)
+	b.hear(3)
+	b.submit(limited(puts(0, 3), 100))
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+	b.holdBack(b.toStep(3, flotillav1.Txn_DECIDE), 500)
+	if q := b.toStep(0, flotillav1.Txn_RESOLVE); q.Txn.Verdict != flotillav1.Txn_ABORTED {
+		t.Errorf("sent %v", q)
+	}
+	b.needs(1000)
+}

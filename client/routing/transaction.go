@@ -195,7 +195,7 @@ func (r *Router) request(now time.Time, p *party, kind kind, q *flotillav1.Reque
 func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 	q.Times = p.txn.call.Request.GetTimes()
 	q.Owner = p.txn.call.Request.GetOwner()
-	if p.txn.fetchesValues() {
+	if p.txn.fetchesValues() || kind == kindWrite {
 		q.ReplyBytes = p.txn.call.Request.GetReplyBytes()
 	}
 	c := &Call{
@@ -283,6 +283,8 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 	switch {
 	case f != nil:
 		r.stepFailed(now, c, f)
+	case t.method == methodCommit && p.GetNeedBytes() > 0:
+		r.askForRoomOfAll(now, t, int(p.NeedBytes))
 	case t.method == methodCommit:
 		r.stepAnswered(now, c, p)
 	default:

@@ -75,7 +75,7 @@ func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 	c.Release()
 	o := g.ByTag(tag)
 	if o == nil || o.Gone() { // A write must take effect even if its client has not waited for the reply.
-		o = g.ByTag(nobody)
+		o = g.Anonymous()
 	}
 	if need > g.largestClaim() {
 		return o.refuseSize(need, g.options.Budget.peak())

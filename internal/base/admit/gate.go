@@ -102,7 +102,7 @@ func (g *Gate) await(ctx context.Context, q *queue, w *waiter) error {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if w.index >= 0 {
+	if w.inHeap {
 		q.cancel(w)
 		w.finishWait(waitEnded{cause})
 		g.grantMemory()
@@ -123,7 +123,7 @@ func (w *waiter) finishWait(err error) {
 type waitEnded struct{ cause error }
 
 func (waitEnded) Error() string {
-	return ErrBusy.Error() + ": the request waited too long for memory or a processor"
+	return ErrBusy.Error() + ": the request waited too long for memory or for its turn"
 }
 
 func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }

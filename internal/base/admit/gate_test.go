@@ -283,3 +283,23 @@ func TestAPeakOfTheHeapRefusesNoWatcher(t *testing.T) {
 		}
 	})
 }
+
+func TestOneRequestAtATimeMayExceedItsShare(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		first, second := n.connect(""), n.connect("")
+		if err := errors.Join(first.ReserveForRequest(100*mib), first.ReserveForRequest(150*mib)); err != nil {
+			t.Fatal(err)
+		}
+		if first.ReserveForRequest(50*mib) == nil || second.ReserveForRequest(100*mib) == nil || second.Reserve(mib) != nil {
+			t.Error("the excess must be limited, belong to one connection, and leave room for watches")
+		}
+		first.Close()
+		if err := second.ReserveForRequest(250 * mib); err != nil {
+			t.Errorf("after the first has closed: %v", err)
+		}
+		second.Release(251 * mib)
+		if s := n.standing; s.total+s.excess != 0 {
+			t.Errorf("in the end: %+v", s)
+		}
+	})
+}

@@ -83,7 +83,7 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error) {
 	promise, err := o.Take(ctx, bytes)
 	if err != nil && ctx.Err() == nil && o.Gone() {
-		return o.gate.ByTag(nobody).Take(ctx, bytes)
+		return o.gate.Anonymous().Take(ctx, bytes)
 	}
 	return promise, err
 }

@@ -2,6 +2,7 @@ package admit
 
 import (
 	"context"
+	"math"
 	"math/rand/v2"
 	"sync/atomic"
 
@@ -128,6 +129,9 @@ func (g *Gate) ByTag(tag Tag) *Owner {
 	return g.owners.remote[tag]
 }
 
+// Anonymous returns the owner of work for several connections, or for one that has closed.
+func (g *Gate) Anonymous() *Owner { return g.ByTag(nobody) }
+
 func (s *owners) remember(o *Owner) {
 	if len(s.remote) >= remoteOwnersMax {
 		clear(s.remote)
@@ -145,7 +149,7 @@ func (o *Owner) Close() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	o.cancel()
-	o.addReserved(-o.reserved)
+	o.release(math.MaxInt)
 	id := o.Tag().connection()
 	if g.owners.connected[id] != o {
 		return

@@ -2,6 +2,7 @@ package admit
 
 import (
 	"container/heap"
+	"maps"
 	"time"
 )
 
@@ -12,18 +13,22 @@ import (
 type queue struct {
 	// users has the users with waiters, and idle users who are ahead of the clock.
 	users map[userID]*userQueue
+	// waiting has the users with waiters.
+	waiting indexedHeap[*userQueue]
 	// clock is the service that the user who went last had received before. An idle user starts from it.
 	clock    int64
 	arrivals uint64
 	length   int
 }
 
-// idleUsersMax limits how many users a queue remembers although they do not wait.
+// idleUsersMax is how many more idle users than waiting ones a queue remembers.
 const idleUsersMax = 64
 
 // userQueue holds the waiters of one user.
 type userQueue struct {
-	waiters waiterHeap
+	heapPosition
+	queue   *queue
+	waiters indexedHeap[*waiter]
 	served  int64
 	// clock is the service that each waiting connection would have received if all were served at once.
 	clock int64
@@ -52,8 +57,7 @@ type waiter struct {
 	flow    *flow
 	finish  int64
 	arrival uint64
-	// index is the position in the user's heap, or -1 if the waiter has left the queue.
-	index int
+	heapPosition
 }
 
 func newWaiter(o *Owner, cost int) *waiter {
@@ -74,6 +78,7 @@ func (q *queue) push(w *waiter, user userID, f *flow) {
 	q.length++
 	w.flow, w.finish, w.arrival = f, f.finish, q.arrivals
 	heap.Push(&f.user.waiters, w)
+	f.user.reorder()
 }
 
 // activate returns the queue of a user who is about to wait. Time spent idle earns no credit.
@@ -83,32 +88,26 @@ func (q *queue) activate(user userID) *userQueue {
 	}
 	u := q.users[user]
 	if u == nil {
-		u = new(userQueue)
+		q.forgetIdleUsers()
+		u = &userQueue{queue: q}
 		q.users[user] = u
 	}
 	u.served = max(u.served, q.clock)
 	return u
 }
 
+func (q *queue) forgetIdleUsers() {
+	if len(q.users) > 2*len(q.waiting)+idleUsersMax {
+		maps.DeleteFunc(q.users, func(_ userID, u *userQueue) bool { return !u.inHeap })
+	}
+}
+
 // head returns the waiter that is next, or nil.
 func (q *queue) head() *waiter {
-	var first *userQueue
-	for id, u := range q.users {
-		switch {
-		case len(u.waiters) == 0:
-			if len(q.users) > idleUsersMax {
-				delete(q.users, id)
-			}
-		case first == nil, u.served < first.served:
-			first = u
-		case u.served == first.served && u.waiters[0].arrival < first.waiters[0].arrival:
-			first = u
-		}
-	}
-	if first == nil {
+	if len(q.waiting) == 0 {
 		return nil
 	}
-	return first.waiters[0]
+	return q.waiting[0].waiters[0]
 }
 
 // serve removes the head, and charges its cost.
@@ -127,6 +126,7 @@ func (q *queue) cancel(w *waiter) {
 
 func (q *queue) remove(w *waiter) {
 	heap.Remove(&w.flow.user.waiters, w.index)
+	w.flow.user.reorder()
 	q.length--
 	w.flow.waiters--
 	if w.flow.waiters == 0 {
@@ -143,37 +143,31 @@ func (f *flow) charge(cost int) {
 func (u *userQueue) charge(cost int) {
 	u.served += int64(cost)
 	u.clock += int64(cost / max(u.flows, 1))
+	u.reorder()
 }
 
-// waiterHeap implements heap.Interface. The waiter that would finish first is on top.
-type waiterHeap []*waiter
-
-func (h waiterHeap) Len() int { return len(h) }
-
-func (h waiterHeap) Less(i, j int) bool {
-	if h[i].finish != h[j].finish {
-		return h[i].finish < h[j].finish
+// reorder gives the user its place in the queue after its service or its waiters have changed.
+func (u *userQueue) reorder() {
+	switch users, waits := &u.queue.waiting, len(u.waiters) > 0; {
+	case waits && u.inHeap:
+		heap.Fix(users, u.index)
+	case waits:
+		heap.Push(users, u)
+	case u.inHeap:
+		heap.Remove(users, u.index)
 	}
-	return h[i].arrival < h[j].arrival
 }
 
-func (h waiterHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].index = i
-	h[j].index = j
+func (u *userQueue) before(other *userQueue) bool {
+	if u.served != other.served {
+		return u.served < other.served
+	}
+	return u.waiters[0].arrival < other.waiters[0].arrival
 }
 
-func (h *waiterHeap) Push(x any) {
-	w := x.(*waiter)
-	w.index = len(*h)
-	*h = append(*h, w)
-}
-
-func (h *waiterHeap) Pop() any {
-	last := len(*h) - 1
-	w := (*h)[last]
-	(*h)[last] = nil
-	*h = (*h)[:last]
-	w.index = -1
-	return w
+func (w *waiter) before(other *waiter) bool {
+	if w.finish != other.finish {
+		return w.finish < other.finish
+	}
+	return w.arrival < other.arrival
 }

@@ -12,6 +12,9 @@ const tinyReservation = 4 << 10
 type standing struct {
 	total  int
 	byUser map[userID]int
+	// excess is what excessOwner holds beyond the limits; see ReserveForRequest. It is not part of total.
+	excess      int
+	excessOwner *Owner
 }
 
 func (g *Gate) standingLimit() int { return g.options.Budget.Share(4) }
@@ -27,9 +30,35 @@ func (o *Owner) ReserveConnection(bytes int) error {
 // A connection may hold at most as much as is left, and a user 15 times as much. So those who have most are refused
 // first, and there is still room for new connections then.
 func (o *Owner) Reserve(bytes int) error {
-	return o.reserve(bytes, func(left int) bool {
-		return o.reserved+bytes <= left && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= left
-	})
+	return o.reserve(bytes, func(left int) bool { return o.isWithinShare(bytes, left) })
+}
+
+func (o *Owner) isWithinShare(bytes, left int) bool {
+	return o.reserved+bytes <= left && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= left
+}
+
+// ReserveForRequest is Reserve for a request that grows over time, such as a queued transaction. One connection at a
+// time may exceed its share, up to the length of the largest reply that could run alone.
+func (o *Owner) ReserveForRequest(bytes int) error {
+	if o == nil || o.reserveExcess(bytes) {
+		return nil
+	}
+	return o.Reserve(bytes)
+}
+
+func (o *Owner) reserveExcess(bytes int) bool {
+	g, s := o.gate, &o.gate.standing
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch {
+	case o.isWithinShare(bytes, g.standingLimit()-s.total-bytes):
+	case o.Gone(), s.excess > 0 && s.excessOwner != o:
+	case o.reserved+s.excess+bytes <= largestPromise(g.options.Budget.peak())/ReplyCopies && !g.exhausted():
+		s.excess += bytes
+		s.excessOwner = o
+		return true
+	}
+	return false
 }
 
 // reserve reserves bytes if allowed accepts what would be left then.
@@ -63,6 +92,18 @@ func (o *Owner) Release(bytes int) {
 	}
 	o.gate.mu.Lock()
 	defer o.gate.mu.Unlock()
+	o.release(bytes)
+}
+
+func (o *Owner) release(bytes int) {
+	if s := &o.gate.standing; s.excessOwner == o {
+		part := min(bytes, s.excess)
+		bytes -= part
+		s.excess -= part
+		if s.excess == 0 {
+			s.excessOwner = nil
+		}
+	}
 	o.addReserved(-min(bytes, o.reserved))
 }
 

@@ -9,9 +9,8 @@
 //	tenant.go    the limits of a virtual etcd at this node; virtual.Turns limits all together
 //	leader.go    calls that must fail at once without a leader
 //	health.go    /health
-//	reply.go     the memory of replies to reads
+//	reply.go     the memory of replies
 //	sizes.go     the sizes of ranges that were read lately
-//	write.go     the memory of replies to writes
 //	streams.go   the memory of streams
 //	kv.go        keys
 //	lease.go     leases

@@ -58,19 +58,15 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 }
 
 func (v *kvService) Put(ctx context.Context, q *pb.PutRequest) (*pb.PutResponse, error) {
-	return write(ctx, v.s, store.Put, q, putReturns(q))
+	return call(ctx, v.s, store.Put, q)
 }
 
 func (v *kvService) DeleteRange(ctx context.Context, q *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
-	return write(ctx, v.s, store.Delete, q, deleteReturns(q))
+	return call(ctx, v.s, store.Delete, q)
 }
 
 func (v *kvService) Txn(ctx context.Context, q *pb.TxnRequest) (*pb.TxnResponse, error) {
-	op := store.TxnOp(q)
-	if op.Reads() {
-		return read(ctx, v.s, op, q)
-	}
-	return write(ctx, v.s, op, q, txnReturns(q))
+	return call(ctx, v.s, store.TxnOp(q), q)
 }
 
 func (v *kvService) Compact(ctx context.Context, q *pb.CompactionRequest) (*pb.CompactionResponse, error) {

@@ -31,11 +31,11 @@ func (v *leaseService) LeaseRevoke(ctx context.Context, q *pb.LeaseRevokeRequest
 func (v *leaseService) LeaseTimeToLive(
 	ctx context.Context, q *pb.LeaseTimeToLiveRequest,
 ) (*pb.LeaseTimeToLiveResponse, error) {
-	return read(ctx, v.s, store.TimeToLive, q)
+	return call(ctx, v.s, store.TimeToLive, q)
 }
 
 func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	return read(ctx, v.s, store.Leases, q)
+	return call(ctx, v.s, store.Leases, q)
 }
 
 // LeaseKeepAlive renews together all leases that the client has named during the writes before. So a stream keeps

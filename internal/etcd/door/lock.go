@@ -105,7 +105,7 @@ func (v *lockService) Resign(ctx context.Context, q *lockpb.Resignation) (*lockp
 }
 
 func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holder, error) {
-	a, err := read(ctx, v.s, store.Range, queueOf(q.Name, pb.RangeRequest_ASCEND))
+	a, err := call(ctx, v.s, store.Range, queueOf(q.Name, pb.RangeRequest_ASCEND))
 	switch {
 	case err != nil:
 		return nil, err
@@ -119,7 +119,7 @@ func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holde
 func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServer) error {
 	ctx, first := stream.Context(), queueOf(q.Name, pb.RangeRequest_ASCEND)
 	for {
-		a, err := read(ctx, v.s, store.Range, first)
+		a, err := call(ctx, v.s, store.Range, first)
 		if err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ func (v *lockService) acquire(
 func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandate, *pb.ResponseHeader, error) {
 	m := &lockpb.Mandate{Name: q.Name, Lease: q.Lease}
 	if m.Lease == 0 {
-		l, err := call(ctx, v.s, store.Grant, &pb.LeaseGrantRequest{TTL: claimTTL})
+		l, err := callAsStep(ctx, v.s, store.Grant, &pb.LeaseGrantRequest{TTL: claimTTL})
 		if err != nil {
 			return nil, nil, err
 		}
@@ -184,7 +184,7 @@ func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandat
 	same := &pb.Compare{Key: m.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
 	ctx, cancel := v.s.detach(ctx) // a caller that leaves must not leave a key behind
 	defer cancel()
-	a, err := call(ctx, v.s, store.Txn, &pb.TxnRequest{
+	a, err := callAsStep(ctx, v.s, store.Txn, &pb.TxnRequest{
 		Compare: []*pb.Compare{same},
 		Success: []*pb.RequestOp{own, first},
 		Failure: []*pb.RequestOp{putOp(m, q.Value), own, first},
@@ -210,7 +210,7 @@ func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, lost error) 
 	before := queueOf(m.Name, pb.RangeRequest_DESCEND)
 	before.MaxCreateRevision, before.KeysOnly = m.Rev-1, true
 	for {
-		a, err := call(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(before)))
+		a, err := callAsStep(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(before)))
 		switch {
 		case err != nil:
 			return nil, err

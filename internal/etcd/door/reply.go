@@ -11,12 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// The size of a reply is not known in advance. So a read tells the leader how much it has room for. If the answer is
-// larger, the call gets a promise and reads again. A reply that is joined from several answers grows its promise. If
+// The size of a reply is not known in advance. So a call tells the leader how much it has room for. If the answer is
+// larger, the call gets a promise and runs again. A reply that is joined from several answers grows its promise. If
 // that fails, it drops what it has, waits for a larger promise, and starts over.
 
 const (
@@ -221,16 +219,4 @@ func (m *replyMemory) handOver() {
 func (m *replyMemory) release() {
 	m.promise.End()
 	m.promise, m.granted = nil, 0
-}
-
-// read runs a read for a client, which is sent the response next.
-func read[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	a, err := s.admit(ctx, catalog.Read)
-	if err != nil {
-		return nil, err
-	}
-	memory := s.newReplyMemory(ctx)
-	defer memory.handOver()
-	response, err := virtual.Call(ctx, a.Within(memory), op, q)
-	return response, s.check(a, err)
 }

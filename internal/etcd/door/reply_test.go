@@ -82,7 +82,7 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 		"transaction": {pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(virtual.All(0))}}, new(pb.TxnResponse)},
 		"write":       {pb.KV_Txn_FullMethodName, putAnd(virtual.All(0)), new(pb.TxnResponse)},
 	} {
-		for _, oldLeader := range []bool{false, true} {
+		for _, oldLeader := range []bool{false, name != "write"} { // Only the leader can drop the reply to a write.
 			withPort(t, func(c *stuckCluster) {
 				c.ignoresReplyBytes = oldLeader
 				c.withLargeValues(2)
@@ -180,15 +180,21 @@ func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
 	})
 }
 
-func TestAWriteAsksForWhatEarlierOnesHaveReturned(t *testing.T) {
+func TestLargeWritesGoToTheLeaderFewAtATime(t *testing.T) {
 	withPort(t, func(c *stuckCluster) {
-		runs := c.withLargeValues(1)
-		c.heap.Store(fullHeap)
-		for _, want := range []codes.Code{codes.OK, codes.Unavailable} {
-			_, err := pb.NewKVClient(c.dial(0)).Txn(c.Context(), putAnd(&pb.RangeRequest{Key: []byte("a")}))
-			if status.Code(err) != want || runs.Load() != 1 {
-				c.Errorf("after %d writes: %v, want %v", runs.Load(), err, want)
+		for _, bytes := range []int{1400e3, 1400e3, 1400e3, 1} {
+			c.begin(c.Context(), pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, bytes)})
+		}
+		for _, want := range []int{3, 1} { // The small write passes the third large one.
+			var puts []func()
+			c.change(func() { puts, c.puts = c.puts, nil })
+			if len(puts) != want {
+				c.Errorf("the leader has %d writes, want %d", len(puts), want)
 			}
+			for _, answer := range puts {
+				answer()
+			}
+			time.Sleep(time.Second)
 		}
 	})
 }

@@ -36,7 +36,7 @@ type rangeSize struct {
 
 // find returns the size of a range, or nil if the request returns at most one key. The caller must set it.
 func (all *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest) *rangeSize {
-	if rangeReturns(q) != rangesOfValues {
+	if q.CountOnly || len(q.RangeEnd) == 0 || q.Limit == 1 {
 		return nil
 	}
 	hash := maphash.Comparable(all.seed, struct {

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
@@ -21,8 +22,6 @@ import (
 type tenant struct {
 	calls *rate.Limiter
 	asked atomic.Int64 // when its settings were read, in unix ms
-	// replyBytes has the recent size of the replies to writes, by what they return.
-	replyBytes [rangesOfValues + 1]atomic.Int64
 }
 
 // settingsLast is how long a node goes by the settings that it has read.
@@ -73,8 +72,6 @@ type admitted struct {
 	caller
 	virtual.Etcd
 	need need
-	// tenant is nil if a read goes to a default etcd that does not exist.
-	tenant *tenant
 }
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the limit of calls.
@@ -137,7 +134,6 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 			return err
 		}
 	}
-	a.tenant = t
 	if !t.calls.Allow() {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
@@ -150,14 +146,22 @@ func (t *tenant) isDue(now time.Time) bool {
 	return now.UnixMilli()-asked > settingsLast.Milliseconds() && t.asked.CompareAndSwap(asked, now.UnixMilli())
 }
 
-// call runs an operation for a client. Its response must be small; see read and write.
+// call runs an operation for a client, which is sent the response next.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
 	a, err := s.admit(ctx, useOf(op.Reads()))
 	if err != nil {
 		return nil, err
 	}
-	response, err := virtual.Call(ctx, a.Etcd, op, q)
+	memory := s.newReplyMemory(ctx)
+	defer memory.handOver()
+	response, err := virtual.Call(ctx, a.Within(memory), op, q)
 	return response, s.check(a, err)
+}
+
+// callAsStep runs an operation for a call that may wait afterwards, and so must hold no promise.
+func callAsStep[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
+	defer admitrpc.HoldForReply(ctx, nil)
+	return call(ctx, s, op, q)
 }
 
 // check forgets a virtual etcd that is gone. It returns err.

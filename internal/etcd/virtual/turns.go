@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -47,10 +48,11 @@ func NewTurns(each int, groupOf func(etcd string) raft.GroupID) *Turns {
 
 // queue has the turns of a group.
 type queue struct {
-	taken   int
-	answers uint64   // counts the calls that the group has answered
-	order   []*share // those with waiters; the first gets the next turn
-	byName  map[string]*share
+	taken       int
+	answers     uint64   // counts the calls that the group has answered
+	order       []*share // those with waiters; the first gets the next turn
+	byName      map[string]*share
+	largeWrites admit.Window
 }
 
 // share is what one etcd has in a queue: turns, waiters or both.
@@ -101,15 +103,29 @@ func (all *Turns) take(ctx context.Context, etcd string) (*turn, error) {
 	return t, err
 }
 
-// enter gives a call a turn, or a place in the queue.
-func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+// queueOf returns the queue of a group. The lock must be held.
+func (all *Turns) queueOf(group raft.GroupID) *queue {
 	q := all.queues[group]
 	if q == nil {
 		q = &queue{byName: make(map[string]*share)}
 		all.queues[group] = q
 	}
+	return q
+}
+
+// window returns the window for large writes to the group of an etcd.
+func (all *Turns) window(etcd string) *admit.Window {
+	group := all.groupOf(etcd)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return &all.queueOf(group).largeWrites
+}
+
+// enter gives a call a turn, or a place in the queue.
+func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	q := all.queueOf(group)
 	if s = q.byName[etcd]; s == nil {
 		s = &share{queue: q, name: etcd}
 	}

@@ -47,7 +47,7 @@ type Etcd struct {
 	room    Room
 }
 
-// Room is the memory for the answers to the reads of one goroutine.
+// Room is the memory for the answers to the calls of one goroutine.
 type Room interface {
 	// Offer returns the length of the largest answer that the next read may bring. Accept must follow.
 	Offer() int
@@ -57,7 +57,7 @@ type Room interface {
 	Await(length int) error
 }
 
-// Within returns an Etcd whose reads are repeated until room accepts their answers.
+// Within returns an Etcd whose calls are repeated until room accepts their answers.
 func (e Etcd) Within(room Room) Etcd {
 	e.room = room
 	return e
@@ -102,7 +102,12 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	answer, err := e.fetch(ctx, &flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)})
+	var answer []byte
+	if run := (&flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)}); run.Reads {
+		answer, err = e.fetch(ctx, run)
+	} else {
+		answer, err = e.write(ctx, run, guessAnswer(q))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -113,14 +118,14 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	return op.Response(r)
 }
 
-// fetch returns the answer to a command. It has no turn while it waits for room.
+// fetch returns the answer to a read. It has no turn while it waits for room.
 func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 	for ctx.Err() == nil {
 		turn, err := e.Turns.take(ctx, e.Name)
 		if err != nil {
 			return nil, err
 		}
-		if e.room == nil || !run.Reads {
+		if e.room == nil {
 			answer, _, err := e.submit(ctx, turn, run, 0)
 			return answer, err
 		}

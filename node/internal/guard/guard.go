@@ -68,6 +68,13 @@ func (g *Guard) UserName(ctx context.Context) string {
 	return fmt.Sprintf("%.*s", userNameBytesMax, g.newCaller(ctx, "").userName())
 }
 
+// MayBeNode reports whether a call says that it comes from a node, and has a certificate that a node could have. It does
+// not need the shard map, because nodes call each other before they are in it.
+func (g *Guard) MayBeNode(ctx context.Context) bool {
+	c := g.newCaller(ctx, "")
+	return c.saysNode && (!g.options.TLS || c.isServer())
+}
+
 // Allows reports whether the client of a call in progress could also call another method. It records no refusal.
 func (g *Guard) Allows(ctx context.Context, method string) bool {
 	c := g.newCaller(ctx, method)

@@ -74,10 +74,11 @@ type Result struct {
 // Unfinished is a program that this batch cannot commit. Why says what has to happen to it.
 type Unfinished struct {
 	*Program
-	Why      Reason
-	Err      error              // if Why is ReadFailed
-	Prefix   []byte             // if Why is NeedsListing
-	Messages []keyspace.Message // if Why is NeedsReceivers
+	Why         Reason
+	Err         error              // if Why is ReadFailed
+	Prefix      []byte             // if Why is NeedsListing
+	Messages    []keyspace.Message // if Why is NeedsReceivers
+	AnswerBytes int                // if Why is NeedsRoom
 }
 
 // Reason is why a batch cannot commit a program.
@@ -90,6 +91,7 @@ const (
 	ShardAway                     // its group does not serve its shard any more
 	NeedsListing                  // it runs again when the names of keys are listed
 	NeedsReceivers                // it runs again when the subscribers of messages are counted
+	NeedsRoom                     // it runs again when there is memory for its answer
 	ReadFailed                    // the store cannot be read; it is answered
 )
 
@@ -136,6 +138,10 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 			r.leave(b.Programs[i:])
 			r.Entry = b.entry(env.Space, r.Done, keys)
 			return r
+		case p.Room != nil && !p.Room.FitsAnswer(p.answerBytes()):
+			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: NeedsRoom, AnswerBytes: p.answerBytes()})
+			size += p.size() // The work counts, so that the batch ends soon.
+			p.Answer, p.changes = nil, nil
 		default:
 			r.Done = append(r.Done, p)
 			size += p.size()

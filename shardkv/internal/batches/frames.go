@@ -1,6 +1,8 @@
 package batches
 
 import (
+	"slices"
+
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -13,8 +15,12 @@ import (
 // In a frame, each command is a program of its own. It is refused if it does anything but use a few pages of its own
 // shard for a few microseconds.
 
-// framePagesMax is how many pages of collections a command of a frame may read.
-const framePagesMax = 64
+const (
+	// framePagesMax is how many pages of collections a command of a frame may read.
+	framePagesMax = 64
+	// framePagesAfterExcess replaces it once a command has needed more, because all its work was in vain.
+	framePagesAfterExcess = 4
+)
 
 // Frames runs frames of programs in one space.
 type Frames struct {
@@ -27,6 +33,9 @@ type Frames struct {
 	pages   int          // that it has read
 	changes int          // the size of what all commands have changed
 	x       *Interpreter
+	// large has the keys of the commands that have needed too many pages. Later commands on these keys are refused at
+	// once. The space keeps the pages, so each of them would get further, and take longer.
+	large map[string]bool
 }
 
 // NewFrames prepares to run frames on the keys of a source. now is their time, in unix ms.
@@ -44,10 +53,26 @@ func (f *Frames) Load(name []byte) (keyspace.Stored, bool, error) {
 	if keyname.IsPage(name) {
 		f.pages++
 	}
-	if f.pages > framePagesMax || !IsKey(name) {
+	if f.hasReadTooMuch() || !IsKey(name) {
 		return keyspace.Stored{}, false, nil
 	}
 	return f.source.Load(name)
+}
+
+func (f *Frames) hasReadTooMuch() bool {
+	return f.pages > framePagesMax || f.large != nil && f.pages > framePagesAfterExcess
+}
+
+func (f *Frames) isLarge(key []byte) bool { return f.large[string(key)] }
+
+// noteLarge adds the keys of the command that has run to f.large.
+func (f *Frames) noteLarge() {
+	if f.large == nil {
+		f.large = make(map[string]bool)
+	}
+	for _, key := range f.part.Keys {
+		f.large[string(key)] = true
+	}
 }
 
 func (f *Frames) allows(name []byte) bool {
@@ -88,10 +113,13 @@ func (f *Frames) Run(p *Program) {
 // runOne runs a command, and keeps its changes. If it returns false, nothing is left of it.
 func (f *Frames) runOne() bool {
 	space, p := f.Env.Space, &f.one
-	if f.changes > changesFull || space.Memory() > memoryFull {
+	if f.changes > changesFull || space.Memory() > memoryFull || f.large != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
 		return false
 	}
 	counts := f.x.Run(p, f.Env) && !p.Refused() && space.Published() == 0
+	if f.hasReadTooMuch() {
+		f.noteLarge()
+	}
 	if !counts || p.size() > changesFull || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
 		space.Undo()
 		return false

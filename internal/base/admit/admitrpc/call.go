@@ -158,7 +158,7 @@ func (c *Call) End() {
 	c.ReleaseReply()
 }
 
-// HoldForReply ends a promise when the call has encoded its next reply, or ends.
+// HoldForReply ends a promise when the call has encoded its next reply, or ends. An earlier promise ends at once.
 func HoldForReply(ctx context.Context, promise *admit.Promise) {
 	if c := callOf(ctx); c != nil {
 		promise = c.swapReply(promise)

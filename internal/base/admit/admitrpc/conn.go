@@ -138,7 +138,7 @@ func (c *Conn) disconnect() { go c.Close() }
 // identify learns from the first call who has opened the connection.
 func (c *Conn) identify(ctx context.Context) {
 	o := &c.server.options
-	if o.MayBeNode != nil && wire.FromNode(ctx) {
+	if o.IsNode != nil && o.IsNode(ctx) {
 		c.fromNode = true
 		c.registered.Swap(nil).Close()
 		return

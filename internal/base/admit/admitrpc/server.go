@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// Options configure a Server. All but Gate, Urgent and MayBeNode are required.
+// Options configure a Server. All but Gate, Urgent, MayBeNode and IsNode are required.
 type Options struct {
 	Gate        *admit.Gate
 	Port        admit.Port
@@ -33,7 +33,9 @@ type Options struct {
 	Urgent []string
 	// MayBeNode reports whether a connection gets the windows of a node. It is nil if nodes do not use the port.
 	MayBeNode func(wire.Dialer) bool
-	Logger    *slog.Logger
+	// IsNode reports whether a connection is exempt from the admission, given its first call. It may be nil too.
+	IsNode func(context.Context) bool
+	Logger *slog.Logger
 }
 
 // Server is a gRPC server with admission. Its methods behave like those of grpc.Server.

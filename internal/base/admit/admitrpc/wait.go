@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -12,12 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-const (
-	// callBytes is the memory of a call that waits: its stream, its headers and the stack of its goroutine.
-	callBytes = 12 << 10
-	// marginMax is the longest time by which a wait ends before the deadline of its call.
-	marginMax = 2 * time.Second
-)
+// callBytes is the memory of a call that waits: its stream, its headers and the stack of its goroutine.
+const callBytes = 12 << 10
 
 // Take is admit.Owner.Take for the owner of a call. The error is a Refusal. The caller must hold no promise, not even
 // that of its request; see Keep.
@@ -25,8 +20,7 @@ func Take(ctx context.Context, bytes int) (*admit.Promise, error) {
 	return take(ctx, admit.OwnerOf(ctx), bytes, 0)
 }
 
-// take reserves the memory that the call occupies while it waits, so that waiters cannot fill the heap. It gives up
-// before the deadline, because a client that times out cannot know that its request had no effect.
+// take reserves the memory that the call occupies while it waits, so that waiters cannot fill the heap.
 func take(ctx context.Context, owner *admit.Owner, bytes, buffered int) (*admit.Promise, error) {
 	if promise, granted := owner.TryTake(bytes); granted {
 		return promise, nil
@@ -35,11 +29,8 @@ func take(ctx context.Context, owner *admit.Owner, bytes, buffered int) (*admit.
 		return nil, Refusal(errTooManyWaiters)
 	}
 	defer owner.Release(callBytes + buffered)
-	if deadline, has := ctx.Deadline(); has {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(time.Until(deadline)/4, marginMax)))
-		defer cancel()
-	}
+	ctx, cancel := admit.BeforeDeadline(ctx)
+	defer cancel()
 	promise, err := owner.Take(ctx, bytes)
 	return promise, Refusal(err)
 }

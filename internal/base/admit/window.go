@@ -1,0 +1,91 @@
+package admit
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// Window limits the bytes of large writes that are on their way through one group. Memory alone would admit more than
+// a group can commit before the writes time out, and small writes would queue behind them.
+//
+// The zero value is an empty window. It must be used with one gate only, whose lock guards it.
+type Window struct {
+	queue queue
+	// flows has an entry for each connection with waiters.
+	flows map[*Owner]*flow
+	used  int
+}
+
+// windowBytes is the size of a Window. A leader sends as much to a follower without waiting for an answer.
+const windowBytes = 4 << 20
+
+// Enter waits until a write fits into the window, or the window is empty. The caller may hold a promise, but must not
+// wait for one before it calls leave. The error is ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
+func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave func(), err error) {
+	if o == nil {
+		return func() {}, nil
+	}
+	g := o.gate
+	if o.Gone() { // A write must take effect even if its client has not waited for the reply.
+		o = g.Anonymous()
+	}
+	w := newWaiter(o, bytes)
+	g.mu.Lock()
+	window.queue.push(w, o.Tag().user(), window.flowOf(o))
+	window.grant()
+	g.mu.Unlock()
+
+	err = g.await(ctx, &window.queue, w)
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if window.flowOf(o).waiters == 0 {
+		delete(window.flows, o)
+	}
+	if err != nil {
+		window.grant()
+		return nil, err
+	}
+	return sync.OnceFunc(func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		window.used -= bytes
+		window.grant()
+	}), nil
+}
+
+func (w *Window) flowOf(o *Owner) *flow {
+	if w.flows == nil {
+		w.flows = make(map[*Owner]*flow)
+	}
+	if w.flows[o] == nil {
+		w.flows[o] = new(flow)
+	}
+	return w.flows[o]
+}
+
+func (w *Window) grant() {
+	for w.queue.length > 0 {
+		next := w.queue.head()
+		if w.used > 0 && w.used+next.cost > windowBytes {
+			return
+		}
+		w.queue.serve(next)
+		w.used += next.cost
+		next.finishWait(nil)
+	}
+}
+
+// marginMax is the longest time by which a wait ends before the deadline of its call.
+const marginMax = 2 * time.Second
+
+// BeforeDeadline returns a context for a wait that ends somewhat earlier than ctx. A client that times out cannot know
+// that its request had no effect, but one that is refused does.
+func BeforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+	deadline, has := ctx.Deadline()
+	if !has {
+		return ctx, func() {}
+	}
+	return context.WithDeadline(ctx, deadline.Add(-min(time.Until(deadline)/4, marginMax)))
+}

@@ -1,0 +1,35 @@
+package admit
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+)
+
+func TestAWindowAdmitsWhatFitsOrOneWrite(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		var window Window
+		enter := func(bytes int) (func(), error) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			return n.connect("").Enter(ctx, &window, bytes)
+		}
+		leave, err := enter(2 * windowBytes)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := enter(1); !errors.Is(err, ErrBusy) {
+			t.Errorf("beside a huge write: %v", err)
+		}
+		time.AfterFunc(time.Second/2, leave)
+		for i, want := range []error{nil, nil, ErrBusy} {
+			if _, err := enter(windowBytes / 2); !errors.Is(err, want) {
+				t.Errorf("half %d: %v, want %v", i, err, want)
+			}
+		}
+		if len(window.flows) > 0 {
+			t.Errorf("the window remembers %d connections", len(window.flows))
+		}
+	})
+}

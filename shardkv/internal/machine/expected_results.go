@@ -1,0 +1,66 @@
+package machine
+
+import (
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// lookupsMax limits the keys that ExpectedResults reads. Further values count with the average size.
+const lookupsMax = 256
+
+// Lookup returns the encoded record of a key, or nil. The result is valid until the next call.
+type Lookup func(shard shardmap.ShardID, key []byte) []byte
+
+// ExpectedResults estimates the size of the values in the answer to a command, as if it were applied now and both of
+// its branches ran. It returns zero for a frame, which refuses large values itself.
+func ExpectedResults(command Command, lookup Lookup) int {
+	var e resultEstimate
+	var parts []TxnPart
+	switch c := command.(type) {
+	case *Write:
+		e.add(c.Shard, c.Ops, lookup)
+		e.add(c.Shard, c.Otherwise, lookup)
+	case *Prepare:
+		parts = c.Parts
+	case *Decide:
+		parts = c.Parts
+	}
+	for i := range parts {
+		e.add(parts[i].Shard, parts[i].Ops, lookup)
+		e.add(parts[i].Shard, parts[i].Otherwise, lookup)
+	}
+	return int(min(e.scans*scanBytesMax+e.found*max(e.values, lookupsMax)/lookupsMax, limits.EntryResultBytesMax))
+}
+
+type resultEstimate struct {
+	// values is the number of operations that may return a value, and found is the size of those that were looked up.
+	values, found int64
+	scans         int64
+}
+
+func (e *resultEstimate) add(shard shardmap.ShardID, ops []Op, lookup Lookup) {
+	for i := range ops {
+		if ops[i].Kind == OpScan && !ops[i].Span.CountOnly {
+			e.scans++
+		}
+		if !ops[i].answersValue() {
+			continue
+		}
+		e.values++
+		if e.values <= lookupsMax {
+			e.found += int64(valueSize(lookup(shard, ops[i].Key)))
+		}
+	}
+}
+
+func valueSize(encoded []byte) int {
+	if encoded == nil {
+		return 0
+	}
+	record, err := decodeRecord(encoded)
+	if err != nil {
+		return 0 // Applying the command reports this.
+	}
+	view := shardView{third: true}
+	return view.size(&record)
+}

@@ -1,0 +1,149 @@
+package shardkv
+
+import (
+	"context"
+	"math"
+	"sync/atomic"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+)
+
+// A short write can have an answer of megabytes, which cannot be dropped once the write has taken effect. So the leader
+// learns the size before the write enters the log: a program has run by then, and for operations it looks up the values.
+//
+//	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller makes room, and asks again.
+//	a client of this port                  The write waits for a promise.
+//	operations                             They also wait for the group's window, because Raft does not see their size.
+
+// writeRoom is what a write knows about the memory for its answer.
+type writeRoom struct {
+	replyRoom
+	// timeout is the time that the write gets after a wait, and patience is how long it may wait in all.
+	timeout, patience time.Duration
+	// end gives back what the write has waited for.
+	end atomic.Pointer[func()]
+}
+
+func (r *writeRoom) init(q *flotillav1.Request, from *origin) {
+	r.limit = int(min(q.GetReplyBytes(), math.MaxInt32))
+	r.timeout = serverTimeout(q.GetTimeoutMs())
+	r.patience = r.timeout / 2
+	if from.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no signs of life.
+		r.patience = serverTimeout(q.GetPatienceMs()) * 3 / 4
+	}
+}
+
+func (r *writeRoom) release() {
+	if r.end.Load() == nil {
+		return
+	}
+	if end := r.end.Swap(nil); end != nil {
+		(*end)()
+	}
+}
+
+// largeResults returns the expected size of the answer to a client's operations, or zero if that is small.
+func (c *call) largeResults(command machine.Command) int {
+	if command == nil || c.owner == 0 && c.room.limit == 0 {
+		return 0
+	}
+	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.Small && c.group.leads() {
+		return length
+	}
+	return 0
+}
+
+// lookUp implements machine.Lookup.
+func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
+	owner, _, _, _ := g.machine.owned.now(shard)
+	record, _, _ := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, key)) // Applying reports errors.
+	return record
+}
+
+// startWithLargeResults starts operations once there is room for an answer of the given length.
+func (c *call) startWithLargeResults(r *requests.Request, length int) {
+	others := c.group.otherShards(r)
+	start := func() {
+		command, err := machine.DecodeCommand(c.Command, new(machine.Write)) // The sender may have reused the memory of r.
+		if err != nil {
+			c.answer(invalid("%v", err))
+			return
+		}
+		c.start(command, others)
+	}
+	holdsLocks := r.Txn != nil && r.Txn.LocksElsewhere()
+	c.awaitRoom(length, c.from.isClient() && !holdsLocks, start)
+}
+
+// FitsAnswer implements batches.Room.
+func (c *call) FitsAnswer(length int) bool {
+	switch {
+	case length <= max(admit.Small, c.room.promised):
+		return true
+	case c.room.exceedsLimit(length):
+		return false
+	}
+	return !c.from.isClient() || c.from.fits(length)
+}
+
+// awaitRoom calls then once there is room for an answer of the given length, or refuses the write.
+func (c *call) awaitRoom(length int, needsPromise bool, then func()) {
+	s := c.server
+	if c.room.exceedsLimit(length) {
+		c.answer(needsRoom(length))
+		return
+	}
+	if s.options.Manual {
+		then()
+		return
+	}
+	c.room.release()
+	c.prolong(c.room.patience + c.room.timeout)
+	if !s.runners.run(func() {
+		if err := c.takeRoom(length, needsPromise); err != nil {
+			c.answer(s.notAdmitted(err))
+		}
+		if c.answered.Load() {
+			c.room.release()
+			return
+		}
+		c.prolong(c.room.timeout + limits.ExtraTime(length))
+		then()
+	}) {
+		c.answer(stopping())
+	}
+}
+
+// takeRoom waits for the promise and the window. The caller must release the room, even after an error.
+func (c *call) takeRoom(length int, needsPromise bool) (err error) {
+	s := c.server
+	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience))
+	defer cancel()
+	var promise *admit.Promise
+	var leave func()
+	c.from.addWaiting(1) // The signs of life go on until the answer, which may take long too.
+	defer c.room.end.Store(new(func() {
+		promise.End()
+		if leave != nil {
+			leave()
+		}
+		c.from.addWaiting(-1)
+	}))
+	owner := s.options.Gate.ByTag(c.owner)
+	if needsPromise {
+		c.releaseMessage() // Nobody may hold a promise while waiting for another one.
+		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), length*admit.ReplyCopies+c.Bytes*admit.RequestCopies)
+		c.room.promised = length + length/4 // The values may grow.
+	}
+	if err == nil && c.program == nil {
+		leave, err = owner.Enter(ctx, &c.group.largeResults, length)
+	}
+	return err
+}

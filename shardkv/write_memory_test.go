@@ -1,0 +1,64 @@
+package shardkv
+
+import (
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// markKey is the key that the writes of these tests create.
+var markKey = "{" + keyIn(0) + "}mark"
+
+func (b *crowded) isMarked() bool {
+	q := ask(wireGet(markKey))
+	return len(b.want(b.do(q), flotillav1.Code_OK).Results[0].Value) > 0
+}
+
+func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
+	for name, q := range map[string]*flotillav1.Request{
+		"get":    ask(wireGet(keyIn(0)), wirePut(markKey, "1")),
+		"scan":   ask(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: new(flotillav1.Scan)}}, wirePut(markKey, "1")),
+		"script": askToEval("redis.call('SET', KEYS[2], 1) return redis.call('GET', KEYS[1])", markKey),
+	} {
+		t.Run(name, func(t *testing.T) {
+			serveCrowded(t, func(t *testing.T, b *crowded) {
+				b.want(b.do(ask(wirePut(keyIn(0), bulky))), flotillav1.Code_OK)
+				q.Owner, q.ReplyBytes = 7, admit.Small
+				q.ReplyBytes = b.want(b.do(q), flotillav1.Code_BUSY).NeedBytes
+				if q.ReplyBytes < uint64(len(bulky)) || b.isMarked() {
+					t.Fatalf("a refusal asks for %d bytes; effect: %v", q.ReplyBytes, b.isMarked())
+				}
+				free := b.fill()
+				b.want(<-b.submit(b.connect(), q), flotillav1.Code_BUSY) // Its time is up.
+				direct := b.submit(b.connect(), q)
+				if len(direct) > 0 || b.isMarked() {
+					t.Fatal("the write of a client has run without memory")
+				}
+				free()
+				if got := largePart(b.want(<-direct, flotillav1.Code_OK)); got < len(bulky) || !b.isMarked() {
+					t.Errorf("the answer has %d bytes; effect: %v", got, b.isMarked())
+				}
+			})
+		})
+	}
+}
+
+func TestOperationsWithLargeResultsWaitForTheWindow(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		b.want(b.do(ask(wirePut(keyIn(0), bulky))), flotillav1.Code_OK)
+		q := ask(wireGet(keyIn(0)), wirePut(markKey, "1"))
+		q.Owner = 7
+		for range 2 { // The second round shows that the write has left the window.
+			leave, err := b.connect().Enter(t.Context(), &b.server.group(raft.GroupID(q.Group)).largeResults, crowdedMemory)
+			b.must(err)
+			forwarded := b.submit(nil, q)
+			if len(forwarded) > 0 {
+				t.Error("the write has passed a full window")
+			}
+			leave()
+			b.want(<-forwarded, flotillav1.Code_OK)
+		}
+	})
+}
