@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
@@ -22,13 +23,13 @@ const etcdTempDir = "etcd-snapshots"
 // etcdRosterFile has the addresses of the etcd ports that the node has seen.
 const etcdRosterFile = "etcd-addresses"
 
-// serveEtcd serves the etcd port, if the node has one. clients limits its connections.
-func (n *Node) serveEtcd(clients int) error {
+// serveEtcd serves the etcd port, if the node has one. clients and spare limit its connections.
+func (n *Node) serveEtcd(clients int, spare *semaphore.Weighted) error {
 	if n.listeners.etcd == nil {
 		return nil
 	}
 	o := door.Options{
-		Listener:   &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, logger: n.logger},
+		Listener:   &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, spare: spare, logger: n.logger},
 		Client:     n.servers.client,
 		Gate:       n.admission,
 		Users:      n.users,

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
@@ -27,12 +28,19 @@ type openFiles struct {
 	clients
 }
 
-// clients has the largest number of connections for each port.
-type clients struct{ grpc, resp, http, etcd int }
+// clients has the number of connections that each port can always have.
+type clients struct {
+	grpc, resp, http, etcd int
+	// spare is how many more the gRPC port and the etcd port can have together.
+	spare int
+}
 
-// withEtcd gives the etcd port half of the connections of gRPC and RESP.
+// withEtcd takes half of the connections of RESP for the etcd port. That port shares most of its connections with the
+// gRPC port, because often only one of the two is in heavy use.
 func (c clients) withEtcd() clients {
-	return clients{grpc: c.grpc / 2, resp: c.resp / 2, http: c.http, etcd: c.grpc/2 + c.resp/2}
+	both := c.grpc + c.resp/2
+	own := both / 12
+	return clients{grpc: own, resp: c.resp / 2, http: c.http, etcd: own, spare: both - 2*own}
 }
 
 // Limits of openFiles.
@@ -66,15 +74,17 @@ const (
 // connection beyond the limit for a short time, and for good if its first call comes from a node.
 type gate struct {
 	net.Listener
-	what   string
-	max    int
+	what string
+	max  int
+	// spare has the connections beyond max that the gate shares with another one. It may be nil.
+	spare  *semaphore.Weighted
 	nodes  bool // other nodes connect too
 	logger *slog.Logger
 
 	crowded atomic.Bool // unproven is not empty
 
 	mu       sync.Mutex        // guards what follows
-	open     int               // connections that count against max
+	open     int               // connections that count against max or spare
 	unproven map[string]*gated // connections beyond max, by remote address
 	told     time.Time         // when closed connections were last logged
 }
@@ -105,14 +115,14 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	in := &gated{Conn: c, gate: g}
-	if g.open < g.max {
+	if g.open < g.max || g.spare != nil && g.spare.TryAcquire(1) {
 		g.open++
 		in.placed = true
 		return in
 	}
 	if time.Since(g.told) > gateSilence {
 		g.told = time.Now()
-		g.logger.Warn("too many connections, closing new ones of clients: raise ulimit -n, or close unused connections", "port", g.what, "max", g.max)
+		g.logger.Warn("too many connections, closing new ones of clients: raise ulimit -n, or close unused connections", "port", g.what, "max", g.open)
 	}
 	if !g.nodes || len(g.unproven) >= unprovenMax {
 		return nil
@@ -149,6 +159,9 @@ func (c *gated) Close() error {
 	if c.placed {
 		c.placed = false
 		c.gate.open--
+		if c.gate.open >= c.gate.max {
+			c.gate.spare.Release(1)
+		}
 	}
 	c.gate.mu.Unlock()
 	return c.Conn.Close()

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -31,7 +32,7 @@ func TestTheDoorIsFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	var said bytes.Buffer
-	door := &gate{Listener: inner, what: "gRPC", max: 2, logger: slog.New(slog.NewTextHandler(&said, nil))}
+	door := &gate{Listener: inner, what: "gRPC", max: 1, spare: semaphore.NewWeighted(1), logger: slog.New(slog.NewTextHandler(&said, nil))}
 	accepted := make(chan net.Conn, 10)
 	ended := make(chan error, 1)
 	go func() {

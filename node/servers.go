@@ -7,6 +7,7 @@ import (
 	"math"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
 
@@ -46,7 +47,8 @@ type servers struct {
 // limits the connections of a port.
 func (n *Node) startServers(each clients) error {
 	d := &n.servers
-	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, nodes: true, logger: n.logger}
+	spare := semaphore.NewWeighted(int64(each.spare))
+	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, spare: spare, nodes: true, logger: n.logger}
 	d.guard = n.newGuard()
 	d.grpc = n.newGRPCServer(callers)
 	d.health = newHealthService(n.serves)
@@ -110,7 +112,7 @@ func (n *Node) startServers(each clients) error {
 	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger}
 	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
 		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
-	if err := n.serveEtcd(each.etcd); err != nil {
+	if err := n.serveEtcd(each.etcd, spare); err != nil {
 		return err
 	}
 

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/flotilla-kv/flotilla/client"
 )
 
@@ -43,16 +45,21 @@ func runMirrors(written context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(written), 3*patience)
 	defer cancel()
 	mirrors := make([]*client.Mirror, mirrorsOfChild)
+	var starting errgroup.Group
+	starting.SetLimit(16)
 	for i := range mirrors {
 		kv, err := client.New(client.Options{Servers: []string{flag.Arg(0)}})
 		if err != nil {
 			return err
 		}
-		giveUp := time.AfterFunc(startTime, cancel)
-		if mirrors[i], err = kv.Mirror(ctx, "config/"); err != nil {
+		starting.Go(func() (err error) {
+			defer time.AfterFunc(startTime, cancel).Stop()
+			mirrors[i], err = kv.Mirror(ctx, "config/")
 			return err
-		}
-		giveUp.Stop()
+		})
+	}
+	if err := starting.Wait(); err != nil {
+		return err
 	}
 	fmt.Print(ready)
 	<-written.Done()

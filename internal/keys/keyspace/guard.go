@@ -29,6 +29,9 @@ func (s *Space) TakesLong() {
 	}
 }
 
+// BreaksConfinement reports whether the current program was denied because of Confine.
+func (s *Space) BreaksConfinement() bool { return errors.Is(s.denied, errConfined) }
+
 // Denied is the first error of the guard or of Confine in the current program.
 // If there is one, no results of the program count.
 func (s *Space) Denied() error { return s.denied }

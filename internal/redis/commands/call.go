@@ -128,6 +128,21 @@ func (c *Call) list(i int) *keyspace.List     { return c.typed(i, keyspace.KindL
 func (c *Call) zset(i int) *keyspace.ZSet     { return c.typed(i, keyspace.KindZSet).ZSet() }
 func (c *Call) stream(i int) *keyspace.Stream { return c.typed(i, keyspace.KindStream).Stream() }
 
+// quickElementsMax is how many elements a command may list while other commands wait for it.
+const quickElementsMax = 2048
+
+// mustRunApart reports whether a command that is about to list n elements should end at once. It then runs again.
+func (c *Call) mustRunApart(n int) bool {
+	if n <= quickElementsMax {
+		return false
+	}
+	c.Space.TakesLong()
+	if c.Space.BreaksConfinement() {
+		c.fail("ERR " + c.Space.Denied().Error())
+	}
+	return c.failed()
+}
+
 // roomFor is for how many of n elements of a collection to make room at first. A command on a huge collection may be
 // ended long before it has all.
 func roomFor(n int) int { return min(n, 64<<10) }

@@ -66,6 +66,9 @@ func runHMGet(c *Call) { c.answerValues(c.hash(1), c.args[2:], func([]byte) {}) 
 
 func runHGetAll(c *Call) {
 	h := c.hash(1)
+	if c.mustRunApart(h.Len()) {
+		return
+	}
 	list := make([][]byte, 0, roomFor(2*h.Len()))
 	h.Each(func(name, value []byte) bool { list = append(list, name, value); return true })
 	c.answer(reply.BulkMap(list))
@@ -73,6 +76,9 @@ func runHGetAll(c *Call) {
 
 func runHKeys(c *Call) {
 	h := c.hash(1)
+	if c.mustRunApart(h.Len()) {
+		return
+	}
 	names := make([][]byte, 0, roomFor(h.Len()))
 	h.Each(func(name, _ []byte) bool { names = append(names, name); return true })
 	c.answer(reply.Bulks(names))
@@ -80,6 +86,9 @@ func runHKeys(c *Call) {
 
 func runHVals(c *Call) {
 	h := c.hash(1)
+	if c.mustRunApart(h.Len()) {
+		return
+	}
 	values := make([][]byte, 0, roomFor(h.Len()))
 	h.Each(func(_, value []byte) bool { values = append(values, value); return true })
 	c.answer(reply.Bulks(values))

@@ -120,6 +120,9 @@ func runLLen(c *Call) { c.answerInt(c.list(1).Len()) }
 func runLRange(c *Call) {
 	s, l := c.span(2), c.list(1)
 	from, to := s.of(l.Len())
+	if c.mustRunApart(to - from) {
+		return
+	}
 	items := make([][]byte, 0, roomFor(to-from))
 	if from < to {
 		l.Each(from, false, func(i int, item []byte) bool { items = append(items, item); return i+1 < to })

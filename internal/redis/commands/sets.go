@@ -57,8 +57,12 @@ func runSMIsMember(c *Call) {
 	c.answerEach(c.args[2:], func(member []byte) reply.Reply { return reply.Bool(s.Has(member)) })
 }
 
-func runSCard(c *Call)    { c.answerInt(c.set(1).Len()) }
-func runSMembers(c *Call) { c.answer(reply.BulkSet(membersOf(c.set(1)))) }
+func runSCard(c *Call) { c.answerInt(c.set(1).Len()) }
+func runSMembers(c *Call) {
+	if s := c.set(1); !c.mustRunApart(s.Len()) {
+		c.answer(reply.BulkSet(membersOf(s)))
+	}
+}
 
 func runSPop(c *Call) {
 	n, counted := int64(1), len(c.args) > 2
