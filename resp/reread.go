@@ -121,14 +121,14 @@ func (p *pipe) resume() {
 	q := &p.rereads
 	for len(q.dropped) > 0 && !q.asking && !p.abandoned() {
 		r := q.dropped[0]
-		allowed := p.hasShareFor(r.need) || p.holdsUp(r)
+		allowed := p.hasShareFor(r.need) || p.holdsUp(r) || r.write && p.output == outputStalled
 		if allowed {
 			if promise, ok := p.replies.owner.TryTake(r.need * admit.ReplyCopies); ok {
 				p.reread(q.pop(), promise)
 				continue
 			}
 		}
-		if p.output == outputStalled {
+		if p.output == outputStalled && !r.write { // Later writes may depend on this one.
 			p.failRead(q.pop(), errUnread)
 			continue
 		}

@@ -145,7 +145,8 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 		case batches.NeedsReceivers:
 			c.countReceivers(u.Messages)
 		case batches.NeedsRoom:
-			c.awaitRoom(u.AnswerBytes, true, c.resume)
+			// After conflicts, a program may keep other writes off its keys.
+			c.awaitRoom(roomWanted{length: u.AnswerBytes, promise: true, atOnce: u.Tries > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
 		}

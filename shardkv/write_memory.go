@@ -19,13 +19,13 @@ import (
 // learns the size before the write enters the log: a program has run by then, and for operations it looks up the values.
 //
 //	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller makes room, and asks again.
-//	a client of this port                  The write waits for a promise.
+//	a client of this port                  The write waits for a promise, unless other groups keep locks for it.
 //	operations                             They also wait for the group's window, because Raft does not see their size.
 
 // writeRoom is what a write knows about the memory for its answer.
 type writeRoom struct {
 	replyRoom
-	// timeout is the time that the write gets after a wait, and patience is how long it may wait in all.
+	// timeout is the time for a write that does not wait. patience is how long the caller waits from its arrival.
 	timeout, patience time.Duration
 	// end gives back what the write has waited for.
 	end atomic.Pointer[func()]
@@ -34,9 +34,9 @@ type writeRoom struct {
 func (r *writeRoom) init(q *flotillav1.Request, from *origin) {
 	r.limit = int(min(q.GetReplyBytes(), math.MaxInt32))
 	r.timeout = serverTimeout(q.GetTimeoutMs())
-	r.patience = r.timeout / 2
+	r.patience = r.timeout
 	if from.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no signs of life.
-		r.patience = serverTimeout(q.GetPatienceMs()) * 3 / 4
+		r.patience = serverTimeout(q.GetPatienceMs())
 	}
 }
 
@@ -54,7 +54,7 @@ func (c *call) largeResults(command machine.Command) int {
 	if command == nil || c.owner == 0 && c.room.limit == 0 {
 		return 0
 	}
-	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.Small && c.group.leads() {
+	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.Small {
 		return length
 	}
 	return 0
@@ -62,6 +62,9 @@ func (c *call) largeResults(command machine.Command) int {
 
 // lookUp implements machine.Lookup.
 func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
+	if !g.leads() { // The write will be refused anyway.
+		return nil
+	}
 	owner, _, _, _ := g.machine.owned.now(shard)
 	record, _, _ := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, key)) // Applying reports errors.
 	return record
@@ -78,8 +81,27 @@ func (c *call) startWithLargeResults(r *requests.Request, length int) {
 		}
 		c.start(command, others)
 	}
-	holdsLocks := r.Txn != nil && r.Txn.LocksElsewhere()
-	c.awaitRoom(length, c.from.isClient() && !holdsLocks, start)
+	wanted := roomWanted{length: length, promise: c.from.isClient()}
+	if r.Txn != nil && r.Txn.LocksElsewhere() {
+		if wanted.promise && c.isShortFor(length) {
+			c.answer(c.refuseShort())
+			return
+		}
+		wanted.promise = false
+		// Writes in the window may wait for locks. So only a step that keeps the order of the groups may wait for them.
+		_, prepares := r.Txn.Command.(*machine.Prepare)
+		wanted.atOnce = prepares && !r.Txn.Wait
+	}
+	c.awaitRoom(wanted, start)
+}
+
+// roomWanted is what a write needs before it may go on.
+type roomWanted struct {
+	length int
+	// promise is true if the memory for the answer is this node's concern.
+	promise bool
+	// atOnce is true if the write must be refused instead of waiting.
+	atOnce bool
 }
 
 // FitsAnswer implements batches.Room.
@@ -93,9 +115,9 @@ func (c *call) FitsAnswer(length int) bool {
 	return !c.from.isClient() || c.from.fits(length)
 }
 
-// awaitRoom calls then once there is room for an answer of the given length, or refuses the write.
-func (c *call) awaitRoom(length int, needsPromise bool, then func()) {
-	s := c.server
+// awaitRoom calls then once there is room for the answer, or refuses the write.
+func (c *call) awaitRoom(wanted roomWanted, then func()) {
+	s, length := c.server, wanted.length
 	if c.room.exceedsLimit(length) {
 		c.answer(needsRoom(length))
 		return
@@ -107,14 +129,14 @@ func (c *call) awaitRoom(length int, needsPromise bool, then func()) {
 	c.room.release()
 	c.prolong(c.room.patience + c.room.timeout)
 	if !s.runners.run(func() {
-		if err := c.takeRoom(length, needsPromise); err != nil {
+		if err := c.takeRoom(wanted); err != nil {
 			c.answer(s.notAdmitted(err))
 		}
 		if c.answered.Load() {
 			c.room.release()
 			return
 		}
-		c.prolong(c.room.timeout + limits.ExtraTime(length))
+		c.prolong(min(c.room.timeout+limits.ExtraTime(length), c.room.patience-time.Since(c.since)))
 		then()
 	}) {
 		c.answer(stopping())
@@ -122,10 +144,13 @@ func (c *call) awaitRoom(length int, needsPromise bool, then func()) {
 }
 
 // takeRoom waits for the promise and the window. The caller must release the room, even after an error.
-func (c *call) takeRoom(length int, needsPromise bool) (err error) {
-	s := c.server
-	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience))
+func (c *call) takeRoom(wanted roomWanted) (err error) {
+	s, length := c.server, wanted.length
+	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience/2)) // The rest is for the commit.
 	defer cancel()
+	if wanted.atOnce {
+		cancel()
+	}
 	var promise *admit.Promise
 	var leave func()
 	c.from.addWaiting(1) // The signs of life go on until the answer, which may take long too.
@@ -137,9 +162,10 @@ func (c *call) takeRoom(length int, needsPromise bool) (err error) {
 		c.from.addWaiting(-1)
 	}))
 	owner := s.options.Gate.ByTag(c.owner)
-	if needsPromise {
+	if wanted.promise {
 		c.releaseMessage() // Nobody may hold a promise while waiting for another one.
-		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), length*admit.ReplyCopies+c.Bytes*admit.RequestCopies)
+		bytes := min(c.Bytes+length*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies
+		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
 		c.room.promised = length + length/4 // The values may grow.
 	}
 	if err == nil && c.program == nil {

@@ -53,6 +53,7 @@ type refusal struct{ error }
 // world is a cluster that a crowd visits. Redis and etcd clients all use its first node.
 type world struct {
 	*processes.Cluster
+	t    *testing.T
 	ctx  context.Context
 	kv   *client.Client
 	etcd pb.KVClient
@@ -109,7 +110,7 @@ func newWorld(t *testing.T) *world {
 		return slices.Concat(confine(t), line)
 	}
 	c.Found(*nodes, cluster.Shape{Shards: 1024, Groups: 4, Replicas: min(*nodes, 3)})
-	return &world{Cluster: c, ctx: t.Context(), kv: c.Client(), etcd: pb.NewKVClient(c.ConnAs(c.Etcd(0), nil))}
+	return &world{Cluster: c, t: t, ctx: t.Context(), kv: c.Client(), etcd: pb.NewKVClient(c.ConnAs(c.Etcd(0), nil))}
 }
 
 func memberKey(i int) string { return fmt.Sprint("member/", i) }
@@ -118,7 +119,7 @@ func memberKey(i int) string { return fmt.Sprint("member/", i) }
 func (c crowd) visit(t *testing.T, w *world) []error {
 	ctx, cancel := context.WithTimeout(w.ctx, patience)
 	defer cancel()
-	w = &world{Cluster: w.Cluster, ctx: ctx, kv: w.kv, etcd: w.etcd}
+	w = &world{Cluster: w.Cluster, t: t, ctx: ctx, kv: w.kv, etcd: w.etcd}
 	outcomes := make([]error, c.size**times)
 	var gathering, running sync.WaitGroup
 	gathering.Add(len(outcomes))

@@ -2,6 +2,7 @@
 // memory. It needs Linux.
 //
 //	make crowds
-//	make crowds ONLY=mirrors MIB=2048
+//	make crowds ONLY=Mirrors MIB=2048 NODES=1
+//	make crowds ONLY=Limits MIB=2048
 //	make crowds ONLY=redis/slow MIB=2048 TIMES=10 NODES=1
 package crowds

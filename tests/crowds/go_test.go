@@ -3,13 +3,16 @@
 package crowds
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
 func goCrowds() []crowd {
@@ -35,6 +38,7 @@ func goCrowds() []crowd {
 		})},
 		slowGRPCReaders("slow", large),
 		slowGRPCReaders("transactions", large, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("{large}.read")}}}),
+		releasedClients(huge),
 		{name: "connections", size: 500, written: keyExists, member: put(event)},
 		{name: "watchers", size: 500, member: withClient(mirror),
 			trigger: func(w *world) error { return errorOf(w.kv.Put(w.ctx, newSetting, event)) }},
@@ -124,5 +128,23 @@ func slowGRPCReaders(name string, value []byte, more ...*flotillav1.Op) crowd {
 				return fmt.Errorf("%v: %s", r.Code, r.Message)
 			}
 			return wantLength(len(r.Results[0].Value), len(value))
+		}}
+}
+
+// releasedClients is a crowd of clients of 0.4.0, which do not know that a node can make them wait. All must get through.
+func releasedClients(value []byte) crowd {
+	var binary string
+	return crowd{name: "released", size: 12, written: keyExists,
+		prepare: func(w *world) error {
+			binary = releases.All[3].Binary(w.t)
+			return nil
+		},
+		member: func(m *member) error {
+			put := exec.CommandContext(m.ctx, binary, "put", m.key, "-", "--server", m.GRPC(0), "--timeout", patience.String())
+			put.Stdin = bytes.NewReader(value)
+			if output, err := put.CombinedOutput(); err != nil {
+				return fmt.Errorf("%w: %s", err, output)
+			}
+			return nil
 		}}
 }

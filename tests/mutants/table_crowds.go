@@ -16,6 +16,30 @@ func crowdMutants() []*mutant {
 			killers: by("./shardkv", "TestAnAnswerNeedsRoom"),
 		},
 		{
+			name:    "crowd-kv-write-unsized",
+			breaks:  "the answer to a write needs room",
+			changes: in("shardkv/submit.go", "if length > 0 {", "if length < 0 {"),
+			killers: by("./shardkv", "TestAWriteHasNoEffectUntilItsAnswerHasRoom"),
+		},
+		{
+			name:    "crowd-kv-script-unsized",
+			breaks:  "the answer to a script needs room",
+			changes: in("shardkv/submit.go", "c.program.Room = c", ""),
+			killers: by("./shardkv", "TestAWriteHasNoEffectUntilItsAnswerHasRoom"),
+		},
+		{
+			name:    "crowd-kv-doubtful-write-limited",
+			breaks:  "a write that may have had an effect gets no new number",
+			changes: in("client/routing/replylimit.go", "c.history.possible || ", ""),
+			killers: by("./client/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
+		},
+		{
+			name:    "crowd-kv-frame-reads-on",
+			breaks:  "a frame never reads a whole large collection",
+			changes: in("shardkv/internal/batches/frames.go", "\t\tf.noteLarge()", ""),
+			killers: by("./shardkv", "TestLongReadsInAFrameDoNotBuildOnEachOther"),
+		},
+		{
 			name:    "crowd-kv-reply-unasked",
 			breaks:  "a large answer waits for memory",
 			changes: in("shardkv/read_memory.go", "return c.from.fits(length)", "return true"),

@@ -126,10 +126,10 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 			return nil, err
 		}
 		if e.room == nil {
-			answer, _, err := e.submit(ctx, turn, run, 0)
+			answer, _, err := e.submit(ctx, turn, run, 0, func() {})
 			return answer, err
 		}
-		answer, need, err := e.submit(ctx, turn, run, e.room.Offer())
+		answer, need, err := e.submit(ctx, turn, run, e.room.Offer(), func() {})
 		length := max(len(answer), need)
 		switch accepted := e.room.Accept(length); {
 		case err != nil, accepted && need == 0:
@@ -144,8 +144,8 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 }
 
 // submit sends a command, and ends its turn. If the answer exceeds a limit other than zero, the leader may tell only its
-// length, as need.
-func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit int) (answer []byte, need int, err error) {
+// length, as need. ended is called together with the end of the turn.
+func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit int, ended func()) (answer []byte, need int, err error) {
 	request := &flotillav1.Request{
 		Ops:        []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
 		TimeoutMs:  uint32(TimeoutMax.Milliseconds()),
@@ -156,6 +156,7 @@ func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
 		e.Turns.end(turn, err == nil) // not earlier: the cluster has the work, even if the caller has left
+		ended()
 		response = r
 		done <- err
 	})

@@ -41,21 +41,22 @@ func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guess int) (answer
 
 // submitWrite is submit for a write whose answer is known to have about the expected length. It takes bytes of the window.
 func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, expected, bytes int) (answer []byte, need int, err error) {
+	leave := func() {}
 	if bytes > largeWriteBytes && e.Turns != nil {
-		leave, err := e.enterWindow(ctx, bytes)
+		leave, err = e.enterWindow(ctx, bytes)
 		if err != nil {
 			return nil, 0, ErrOverloaded
 		}
-		defer leave()
 	}
 	turn, err := e.Turns.take(ctx, e.Name)
 	if err != nil {
+		leave()
 		return nil, 0, err
 	}
 	if e.room == nil {
-		return e.submit(ctx, turn, run, 0)
+		return e.submit(ctx, turn, run, 0, leave)
 	}
-	return e.submit(ctx, turn, run, max(admit.Small, expected+expected/8))
+	return e.submit(ctx, turn, run, max(admit.Small, expected+expected/8), leave)
 }
 
 func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err error) {
@@ -70,7 +71,7 @@ func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err err
 func guessAnswer(request any) (bytes int) {
 	switch q := request.(type) {
 	case *pb.RangeRequest:
-		if len(q.GetRangeEnd()) > 0 && !q.CountOnly && q.Limit != 1 {
+		if len(q.GetRangeEnd()) > 0 && !q.CountOnly && !q.KeysOnly && q.Limit != 1 {
 			return rangeGuessBytes
 		}
 	case *pb.DeleteRangeRequest:

@@ -47,7 +47,7 @@ func (e *resultEstimate) add(shard shardmap.ShardID, ops []Op, lookup Lookup) {
 			continue
 		}
 		e.values++
-		if e.values <= lookupsMax {
+		if e.values <= lookupsMax && e.found < limits.EntryResultBytesMax {
 			e.found += int64(valueSize(lookup(shard, ops[i].Key)))
 		}
 	}
