@@ -508,3 +508,21 @@ func TestALargeReportWaitsForMemory(t *testing.T) {
 		c.expectReplies("*300")
 	})
 }
+
+func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		first, second := n.dial(), n.dial()
+		first.send(array("BLPOP", "list", "0"))
+		time.Sleep(time.Second)
+		second.send(array("BLPOP", "list", "0"))
+		time.Sleep(time.Second)
+		free := n.fill()
+		push := n.dial()
+		push.expect(":1\r\n", "EVAL", "return redis.call('RPUSH', KEYS[1], string.rep('v', 500000))", "1", "list")
+		first.expectReplies("*2")
+		n.expectWaiters(1)
+		free()
+		push.expect(":1\r\n", "RPUSH", "list", "v")
+		second.expectReplies("*2")
+	})
+}

@@ -101,7 +101,7 @@ func TestALargeStringIsReadInATurn(t *testing.T) {
 	})
 }
 
-func TestLongReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
+func TestReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
 	serveCrowded(t, func(t *testing.T, b *crowded) {
 		b.pushElements(1000)
 		q := ask()

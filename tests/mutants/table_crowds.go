@@ -37,7 +37,7 @@ func crowdMutants() []*mutant {
 			name:    "crowd-kv-frame-reads-on",
 			breaks:  "a frame never reads a whole large collection",
 			changes: in("shardkv/internal/batches/frames.go", "\t\tf.noteLarge()", ""),
-			killers: by("./shardkv", "TestLongReadsInAFrameDoNotBuildOnEachOther"),
+			killers: by("./shardkv", "TestReadsInAFrameDoNotBuildOnEachOther"),
 		},
 		{
 			name:    "crowd-kv-reply-unasked",

@@ -54,8 +54,8 @@ func etcdCrowdMutants() []*mutant {
 		{
 			name:    "crowd-etcd-write-free",
 			breaks:  "a write that returns large values waits for memory",
-			changes: in("internal/etcd/door/write.go", "if guess > tinyBytes &&", "if false &&"),
-			killers: by("./internal/etcd/door", "TestAWriteAsksForWhatEarlierOnesHaveReturned"),
+			changes: in("internal/etcd/virtual/write.go", "if e.room == nil {", "if true {"),
+			killers: by("./internal/etcd/door", "TestALargeReplyWaitsForMemory"),
 		},
 		{
 			name:    "crowd-etcd-events-free",

@@ -405,3 +405,13 @@ func TestRefusalsAreRecorded(t *testing.T) {
 		t.Errorf("the record has not forgotten %v", record.Refusals)
 	}
 }
+
+func TestOnlyAServerMayClaimToBeANode(t *testing.T) {
+	g := New(Options{TLS: true})
+	if g.MayBeNode(from(user("app"), "user-agent", wire.NodeAgent)) || g.MayBeNode(from(server("new"))) {
+		t.Error("a client counts as a node")
+	}
+	if !g.MayBeNode(from(server("new"), "user-agent", wire.NodeAgent)) {
+		t.Error("a node that is not registered yet counts as a client")
+	}
+}

@@ -1,0 +1,66 @@
+package virtual
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// TestWritesWithLargeRepliesTakeEffectOnce counts with writes that a leader first refuses for lack of room, so that the
+// port sends them again under a new number. Meanwhile answers get lost.
+func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, cluster.Shape{Groups: 2})
+		kv := c.Client()
+		if _, err := kv.Put(t.Context(), "large", bytes.Repeat([]byte("v"), 600_000)); err != nil {
+			t.Fatal(err)
+		}
+		c.Delay(10 * time.Millisecond)
+		leader := c.LeaderOf("large")
+		time.AfterFunc(100*time.Millisecond+rand.N(200*time.Millisecond), func() { c.Isolate(leader) })
+		time.AfterFunc(1500*time.Millisecond, c.Heal)
+		var clients sync.WaitGroup
+		for i, counter := range []string{"{large}a", "{large}b", "c", "d", "e", "f"} {
+			commands := []string{"MULTI", "GET large", "INCR " + counter, "EXEC"}
+			if i%2 == 0 {
+				commands = []string{fmt.Sprintf(`EVAL "redis.call('INCR', KEYS[2]) return redis.call('GET', KEYS[1])" 2 large %s`, counter)}
+			}
+			clients.Go(func() {
+				redis := connTo(c, (leader+1)%3)
+				defer redis.close()
+				served, unknown := repeatUntilServed(redis, commands, 4)
+				item, err := kv.Get(t.Context(), counter)
+				if got, _ := strconv.Atoi(string(item.Value)); err != nil || served < 4 || got < served || got > served+unknown {
+					t.Errorf("%s is %d (%v) after %d replies and %d unknown outcomes", counter, got, err, served, unknown)
+				}
+			})
+		}
+		clients.Wait()
+	})
+}
+
+// repeatUntilServed sends commands until the last of them has succeeded so many times, or has failed too often.
+func repeatUntilServed(redis *conn, commands []string, times int) (served, unknown int) {
+	for tries := 0; served < times && tries < 5*times; tries++ {
+		var err error
+		for _, command := range commands {
+			_, err = redis.do(command)
+		}
+		switch {
+		case err == nil:
+			served++
+		case !strings.HasPrefix(err.Error(), "NOTAPPLIED"):
+			unknown++
+		}
+	}
+	return served, unknown
+}
