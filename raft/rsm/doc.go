@@ -63,7 +63,25 @@
 // If two programs disagree about the founders, the hash makes their replicas drop each other's
 // messages. Otherwise they would count different majorities for one log.
 //
+// # Identity
+//
+// A cluster has no ID of its own, because no node is there first to choose one. Instead each directory
+// has a random ID, and a roster with those of all nodes that it has heard of. Two processes exchange
+// their rosters in a greeting, before any message or request. If they know a node with different
+// directories, they refuse each other. Otherwise both merge the rosters durably. Any two majorities of a
+// group share a node ID, so two histories of that group cannot mix.
+//
+// A directory also issues growing stamps: one at each start, which is the boot number, and one every two
+// seconds while it applies entries. It remembers the gap before each start. If another node has seen a
+// stamp in such a gap, or beyond the latest, the directory is an older copy. Its replicas become suspect,
+// as after a cut log.
+//
+// A starting host only asks. It is recorded and admitted once the nodes that it can reach have answered,
+// so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
+//
 // # Between nodes
+//
+// A greeting is a unary call with JSON in both directions. A node of 0.4.0 has none, and is admitted by name.
 //
 // A node keeps a gRPC stream to each other node, on the transport's connection. Its metadata names the
 // cluster, both nodes, and the caller's boot number and address. The server accepts it with an empty

@@ -53,13 +53,19 @@ func (g *Group) Err() error {
 		err = errDamaged
 	case l.leader == h.options.Self && g.health.disputed.Load():
 		err = errDisputed
-	case l.replica != 0 && l.leader == 0, g.health.unconfirmed.Load():
+	case l.replica != 0 && !g.reachesLeader(), g.health.unconfirmed.Load():
 		err = g.mistake()
 	}
 	if err != nil {
 		return fmt.Errorf("rsm: group %d: %w", g.id, err)
 	}
 	return nil
+}
+
+// reachesLeader reports whether the replica knows a leader, and can send requests to it.
+func (g *Group) reachesLeader() bool {
+	leader := g.local.Load().leader
+	return leader == g.host.options.Self || g.host.peers.stream(leader) != nil
 }
 
 // mistake returns a known reason why the group may have no leader, or nil.
@@ -81,7 +87,7 @@ func (g *Group) mistake() error {
 // explain adds what is known about the cause to the reason why a call has given up.
 func (g *Group) explain(reason error) error {
 	cause := g.host.raft.Suspended(g.id)
-	if cause == nil && (g.local.Load().leader == 0 || g.unready() != nil) {
+	if cause == nil && (!g.reachesLeader() || g.unready() != nil) {
 		cause = cmp.Or(g.mistake(), g.unreached())
 	}
 	if cause == nil {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -20,7 +19,7 @@ type identity struct {
 	log *logstore.Store
 
 	// mu guards all below. It is held until a change is durable, because no other node may hear of one before.
-	mu     sync.Mutex
+	mu     diskLock
 	roster roster
 	// version grows whenever the roster gains a directory or an address.
 	version uint64
@@ -30,6 +29,12 @@ type identity struct {
 	// refuse it, but no longer stores them.
 	suspect bool
 }
+
+// diskLock is a mutex that may be held while the disk hangs. Unlike with sync.Mutex, virtual time passes meanwhile.
+type diskLock chan struct{}
+
+func (l diskLock) Lock()   { l <- struct{}{} }
+func (l diskLock) Unlock() { <-l }
 
 // expulsion is the reason why this host must stop, after another node has shown that its directory is wrong.
 type expulsion struct{ error }
@@ -66,6 +71,7 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 	if log.Cut() {
 		r.Gaps = nil // The log store has made all replicas suspect already.
 	}
+	i.mu = make(diskLock, 1)
 	i.log = log
 	i.roster = r
 	i.version = 1

@@ -139,7 +139,7 @@ func TestAnEmptyMajorityAsksBeforeItServes(t *testing.T) {
 			w.net.Delay(ipOf(3), ipOf(node), startWait/5)
 		}
 		w.start(1)
-		w.wantStop(w.options(2), "another directory")
+		w.wantStop(w.options(2), "knows node 2 with another directory")
 	})
 }
 
@@ -319,5 +319,30 @@ func TestMalformedGreetingsAreRefused(t *testing.T) {
 		}
 		w.start(2)
 		w.wantAdd(2, 1)
+	})
+}
+
+func TestNothingIsSentToAnAddressThatWasNotGreeted(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.start(1, 2)
+		w.wantAdd(1, 1)
+		for _, node := range []raft.NodeID{1, 2} {
+			if third := w.node(node).transport.Peers()[1]; third.QueueMessages > 0 {
+				t.Errorf("node %d has messages for whoever listens at %s", node, third.Addr)
+			}
+		}
+	})
+}
+
+func TestAFounderThatHasLeftNeverFoundsAgain(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startAndMeet()
+		w.must(w.at(3).RemoveMember(w.within(callMax), 3))
+		w.wantNoReplica(3, 2*upkeepEvery)
+		for _, w.founders = range [][]raft.NodeID{{3}, {1, 3}, {2, 3}, {1, 2, 3, 4}, {1, 2, 3}} {
+			w.kill(3)
+			w.start(3)
+			w.wantNoReplica(3, 0)
+		}
 	})
 }

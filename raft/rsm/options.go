@@ -2,7 +2,6 @@ package rsm
 
 import (
 	"cmp"
-	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -10,6 +9,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -58,11 +58,12 @@ type Options struct {
 	Network gossip.Network
 
 	// The rest is for tests.
-	fs          vfs.FS
-	limits      multiraft.Limits
-	appliers    int
-	forgetAfter time.Duration
-	partBytes   int // of a restore
+	fs              vfs.FS
+	limits          multiraft.Limits
+	appliers        int
+	checkFilesEvery time.Duration
+	forgetAfter     time.Duration
+	partBytes       int // of a restore
 }
 
 const (
@@ -77,6 +78,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.Listen = cmp.Or(o.Listen, o.Addr)
 	o.Cluster = cmp.Or(o.Cluster, clusterDefault)
 	o.Logger = cmp.Or(o.Logger, slog.New(warningsOnly{slog.Default().Handler()}))
+	o.Logger = slog.New(impatient{o.Logger.Handler(), new(atomic.Int64)})
 	o.forgetAfter = cmp.Or(o.forgetAfter, forgetAfter)
 	if o.fs == nil {
 		o.fs = disk.Private(vfs.Default)
@@ -142,19 +144,4 @@ func checkAddr(addr string) error {
 		return fmt.Errorf("%q: want a host that other nodes can reach; option Listen is for all interfaces", addr)
 	}
 	return nil
-}
-
-// warningsOnly drops the records below slog.LevelWarn.
-type warningsOnly struct{ slog.Handler }
-
-func (w warningsOnly) Enabled(ctx context.Context, level slog.Level) bool {
-	return level >= slog.LevelWarn && w.Handler.Enabled(ctx, level)
-}
-
-func (w warningsOnly) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return warningsOnly{w.Handler.WithAttrs(attrs)}
-}
-
-func (w warningsOnly) WithGroup(name string) slog.Handler {
-	return warningsOnly{w.Handler.WithGroup(name)}
 }

@@ -1,6 +1,7 @@
 package rsm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -42,7 +43,7 @@ func (h *Host) checkFiles() {
 		Alarm:     s.logDamaged,
 		OnProblem: func(filecheck.Problem, bool) {}, // The checker logs it.
 	})
-	checker.SetPeriod(checkFilesEvery)
+	checker.SetPeriod(cmp.Or(o.checkFilesEvery, checkFilesEvery))
 	checker.Run(h.life.ctx)
 }
 

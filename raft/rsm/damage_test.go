@@ -1,0 +1,107 @@
+package rsm
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func blobOf(key string) []byte { return bitrot.Value(key, 64<<10) }
+
+// blobs adds two commands to counters. "put KEY" stores a value that fills a block, and "get KEY" returns it.
+func blobs(s *State, command []byte) ([]byte, error) {
+	switch verb, key, _ := strings.Cut(string(command), " "); verb {
+	case "put":
+		s.Set(key, blobOf(key))
+		return nil, nil
+	case "get":
+		value, _ := s.Get(key)
+		return value, nil
+	}
+	return counters(s, command)
+}
+
+// startWithBlobs starts the founders, and puts the blobs "a" to "e" into their tables.
+func (w *world) startWithBlobs() {
+	w.programs = map[raft.NodeID]ApplyFunc{1: blobs, 2: blobs, 3: blobs}
+	w.startAndMeet()
+	for _, key := range "abcde" {
+		_, err := w.at(1).Propose(w.within(callMax), []byte("put "+string(key)))
+		w.must(err)
+	}
+	for _, node := range w.founders {
+		w.wantRead(node, 1)
+		w.must(w.node(node).stores.states.Flush())
+	}
+}
+
+// flip changes a bit wherever a text first occurs in a file of a directory.
+func (w *world) flip(node raft.NodeID, dir string, text []byte) {
+	w.t.Helper()
+	fs := w.node(node).disk
+	names, err := fs.List(dir)
+	w.must(err)
+	found := false
+	for _, name := range names {
+		file, err := fs.OpenReadWrite(dir+"/"+name, vfs.WriteCategoryUnspecified)
+		w.must(err)
+		content, _ := io.ReadAll(file) // It may be a directory.
+		if at := bytes.Index(content, text); at >= 0 {
+			found = true
+			_, err = file.WriteAt([]byte{content[at] ^ 1}, int64(at))
+		}
+		w.must(errors.Join(err, file.Sync(), file.Close()))
+	}
+	if !found {
+		w.t.Fatalf("node %d does not have %q in %s", node, text, dir)
+	}
+}
+
+func (w *world) flipBlob(node raft.NodeID, key string) {
+	w.flip(node, "data/state/pebble", blobOf(key)[32:48])
+}
+
+func (w *world) readBlob(node raft.NodeID, key string) error {
+	return w.at(node).Read(w.within(callMax), func(v *View) error {
+		if value, _ := v.Get(key); !bytes.Equal(value, blobOf(key)) {
+			return errors.New("the value is wrong")
+		}
+		return nil
+	})
+}
+
+func TestAFlippedBitIsRepaired(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithBlobs()
+		w.kill(3)
+		w.flipBlob(3, "c")
+		w.start(3)
+		_, err := w.at(3).Propose(w.within(callMax), []byte("get c"))
+		w.must(err)
+		wait.Promised(t, 2*callMax, func() error { return w.readBlob(3, "c") })
+		w.wantAdd(3, 2)
+		w.wantRead(3, 2)
+	})
+}
+
+func TestFilesAreCheckedInTheBackground(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.founders = []raft.NodeID{1}
+		w.programs = map[raft.NodeID]ApplyFunc{1: blobs}
+		w.tune = func(_ raft.NodeID, o *Options) { o.checkFilesEvery = 10 * time.Second }
+		w.start(1)
+		_, err := w.at(1).Propose(w.within(callMax), []byte("put c"))
+		w.must(errors.Join(err, w.node(1).stores.states.Flush()))
+		w.flipBlob(1, "c")
+		w.wantProblem(1, 2*time.Minute, "is damaged")
+	})
+}

@@ -1,0 +1,73 @@
+package rsm
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// logWait is how long the host waits for a line of its log to be written.
+	logWait = time.Second
+	// overdueLinesMax limits the lines that nobody waits for. Further ones are dropped.
+	overdueLinesMax = 1024
+)
+
+// impatient keeps a handler that blocks from stopping the host, for example if nobody reads its pipe. While the handler
+// works, each line is written before the call returns, so none is lost if the program exits.
+type impatient struct {
+	slog.Handler
+	// overdue counts the lines that are not written yet, and that nobody waits for.
+	overdue *atomic.Int64
+}
+
+func (i impatient) Handle(ctx context.Context, r slog.Record) error {
+	overdue := i.overdue.Load()
+	if overdue >= overdueLinesMax {
+		return nil
+	}
+	r = r.Clone()
+	written, abandoned := make(chan error), make(chan struct{})
+	go func() {
+		err := i.Handler.Handle(ctx, r)
+		select {
+		case written <- err:
+		case <-abandoned:
+			i.overdue.Add(-1)
+		}
+	}()
+	if overdue == 0 {
+		select {
+		case err := <-written:
+			return err
+		case <-time.After(logWait):
+		}
+	}
+	i.overdue.Add(1)
+	close(abandoned)
+	return nil
+}
+
+func (i impatient) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return impatient{i.Handler.WithAttrs(attrs), i.overdue}
+}
+
+func (i impatient) WithGroup(name string) slog.Handler {
+	return impatient{i.Handler.WithGroup(name), i.overdue}
+}
+
+// warningsOnly drops the records below slog.LevelWarn.
+type warningsOnly struct{ slog.Handler }
+
+func (w warningsOnly) Enabled(ctx context.Context, level slog.Level) bool {
+	return level >= slog.LevelWarn && w.Handler.Enabled(ctx, level)
+}
+
+func (w warningsOnly) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return warningsOnly{w.Handler.WithAttrs(attrs)}
+}
+
+func (w warningsOnly) WithGroup(name string) slog.Handler {
+	return warningsOnly{w.Handler.WithGroup(name)}
+}

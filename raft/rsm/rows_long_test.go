@@ -1,0 +1,179 @@
+//go:build long
+
+package rsm
+
+import (
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// TestLongRows tries the rows of docs/raft-faults.md that no quick test has. Node 2 leads when a fault begins.
+func TestLongRows(t *testing.T) {
+	for name, row := range map[string]func(*testing.T, *world){
+		"killed while starting": func(_ *testing.T, w *world) {
+			w.startAndMeet()
+			for i := range 20 {
+				w.kill(2)
+				w.start(2)
+				time.Sleep(time.Duration(i*i) * 100 * time.Microsecond)
+			}
+			w.wantAdd(2, 2)
+		},
+		"the log hangs": func(t *testing.T, w *world) {
+			released := make(chan struct{})
+			defer close(released)
+			w.startThenSync(func() error { <-released; return nil })
+			w.wantAddWithin(1, 20*time.Second, 2)
+		},
+		"a full disk": func(t *testing.T, w *world) {
+			w.startThenSync(func() error { return syscall.ENOSPC })
+			w.wantAdd(1, 2)
+			wantError(t, w.node(2).Err(), "no space")
+		},
+		"a cut log": func(_ *testing.T, w *world) {
+			w.startAndMeet()
+			time.Sleep(2 * stampEvery)
+			w.kill(3)
+			w.flip(3, "data/log/segments", []byte("add k"))
+			w.start(3)
+			w.wantRead(3, 1)
+			time.Sleep(time.Second)
+			w.kill(2)
+			w.wantAdd(3, 2)
+		},
+		"lost votes": func(_ *testing.T, w *world) {
+			w.startAndMeet()
+			time.Sleep(2 * stampEvery)
+			w.kill(3)
+			w.flip(3, "data/log/segments", []byte("add k"))
+			w.flip(3, "data/log", []byte("FLVO"))
+			w.wantStop(w.options(3), "votes")
+		},
+		"different records at all replicas": func(t *testing.T, w *world) {
+			keys := map[raft.NodeID]string{1: "b", 2: "c", 3: "d"}
+			w.restartWithFlips(keys)
+			for node, key := range keys {
+				wait.Promised(t, time.Minute, func() error { return w.readBlob(node, key) })
+			}
+		},
+		"the same record at all replicas": func(t *testing.T, w *world) {
+			w.restartWithFlips(map[raft.NodeID]string{1: "c", 2: "c", 3: "c"})
+			wantError(t, w.readBlob(1, "c"), "damaged")
+			w.wantProblem(1, callMax, "is damaged")
+			w.wantAddWithin(1, 20*time.Second, 2)
+		},
+		"a newer format": func(_ *testing.T, w *world) {
+			w.start(1)
+			w.kill(1)
+			w.must(disk.WriteFile(w.node(1).disk, "data/state/FORMAT", []byte("flotilla statestore 99\n")))
+			w.wantStop(w.options(1), "newer version")
+		},
+		"a directory of another program": func(_ *testing.T, w *world) {
+			o := w.options(1)
+			w.must(o.fs.MkdirAll("data/log", 0o700))
+			w.must(disk.WriteFile(o.fs, "data/log/FORMAT", []byte("notes")))
+			w.wantStop(o, "something else")
+		},
+		"a deaf leader": func(_ *testing.T, w *world) {
+			w.startAndMeet()
+			w.net.Cut(ipOf(1), ipOf(2))
+			w.net.Cut(ipOf(3), ipOf(2))
+			w.wantAdd(1, 2)
+		},
+		"one cut link": func(t *testing.T, w *world) {
+			w.startAndMeet()
+			w.net.Cut(ipOf(1), ipOf(2))
+			w.net.Cut(ipOf(2), ipOf(1))
+			w.wantAdd(3, 2)
+			_, err := read(w.within(callMax), w.at(1), "k")
+			wantError(t, err, "no leader")
+			w.net.HealAll()
+			w.wantAddWithin(1, 2*callMax, 3)
+		},
+		"slow links": func(_ *testing.T, w *world) {
+			for _, from := range w.founders {
+				for _, to := range w.founders {
+					w.net.Delay(ipOf(from), ipOf(to), 50*time.Millisecond)
+				}
+			}
+			w.startAndMeet()
+			w.kill(2)
+			w.wantAdd(1, 2)
+		},
+		"a clock that was ahead": func(_ *testing.T, w *world) {
+			w.startAndMeet()
+			old := w.copyDisk(3)
+			i := &w.node(3).stores.identity
+			i.mu.Lock()
+			w.must(i.stampLocked(uint64(time.Now().Add(time.Hour).UnixNano())))
+			i.mu.Unlock()
+			w.kill(3)
+			w.start(3)
+			w.wantAdd(3, 2)
+			w.kill(3)
+			w.swapDisk(3, old)
+			w.wantStop(w.options(3), "older copy")
+			w.start(3)
+			w.wantAdd(3, 3)
+		},
+		"two of three have older copies": func(t *testing.T, w *world) {
+			w.startAndMeet()
+			for node, old := range map[raft.NodeID]*vfs.MemFS{1: w.copyDisk(1), 3: w.copyDisk(3)} {
+				time.Sleep(2 * stampEvery)
+				w.kill(node)
+				w.swapDisk(node, old)
+				w.wantStop(w.options(node), "older copy")
+			}
+			time.Sleep(callMax)
+			w.start(1, 3)
+			w.wantNoService(1, "has lost log entries")
+			loss, err := w.at(1).PlanRecovery(t.Context())
+			w.must(err)
+			w.must(w.at(1).Recover(t.Context(), loss.Token))
+			w.wantAdd(1, 2)
+		},
+	} {
+		t.Run(name, func(t *testing.T) { inWorld(t, 1, row) })
+	}
+}
+
+func (w *world) wantAddWithin(node raft.NodeID, limit time.Duration, want int) {
+	w.t.Helper()
+	if got, err := add(w.within(limit), w.at(node), "k"); got != want || err != nil {
+		w.t.Fatalf("add at node %d: got %d, %v, want %d", node, got, err, want)
+	}
+}
+
+// startThenSync starts the founders. From then on, each sync of the log at node 2 calls sync first.
+func (w *world) startThenSync(sync func() error) {
+	var begun atomic.Bool
+	w.tune = func(node raft.NodeID, o *Options) {
+		o.fs = errorfs.Wrap(o.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if node == 2 && begun.Load() && op.Kind == errorfs.OpFileSyncData && strings.Contains(op.Path, "segments") {
+				return sync()
+			}
+			return nil
+		}))
+	}
+	w.startAndMeet()
+	begun.Store(true)
+}
+
+func (w *world) restartWithFlips(keys map[raft.NodeID]string) {
+	w.startWithBlobs()
+	for node, key := range keys {
+		w.kill(node)
+		w.flipBlob(node, key)
+	}
+	w.start(w.founders...)
+}

@@ -1,0 +1,116 @@
+package main
+
+// rsmGuardMutants returns bugs in the guards of package rsm against mistakes and damage.
+func rsmGuardMutants() []*mutant {
+	const rsm = "./raft/rsm"
+	return []*mutant{
+		{
+			name:    "rsm-guard-admits-another-cluster",
+			breaks:  "nodes of different clusters refuse each other",
+			changes: in("raft/rsm/identity.go", "r.conflict(other); err != nil", "r.conflict(other); err != nil && false"),
+			killers: by(rsm, "TestANodeOfAnEarlierClusterIsRefused"),
+		},
+		{
+			name:    "rsm-guard-empty-directory-runs",
+			breaks:  "a node with an empty directory and a used ID stops",
+			changes: in("raft/rsm/identity.go", "&& r.isAlone()", "&& false"),
+			killers: by(rsm, "TestANodeThatHasLostCommandsDoesNotVote"),
+		},
+		{
+			name:    "rsm-guard-older-copy-votes",
+			breaks:  "an older copy votes only when it has caught up",
+			changes: in("raft/rsm/identity.go", "err := i.log.MarkSuspect()", "var err error"),
+			killers: by(rsm, "TestANodeThatHasLostCommandsDoesNotVote"),
+		},
+		{
+			name:    "rsm-guard-tells-no-progress",
+			breaks:  "a copy of a running directory is recognized later",
+			changes: in("raft/rsm/upkeep.go", "h.peers.regreet(h.raft.Partners())", "h.peers.regreet(nil)"),
+			killers: by(rsm, "TestANodeThatHasLostCommandsDoesNotVote"),
+		},
+		{
+			name:    "rsm-guard-starts-without-asking",
+			breaks:  "a host asks the nodes that it reaches before it serves",
+			changes: in("raft/rsm/admission.go", "patient := true", "patient := false"),
+			killers: by(rsm, "TestAnEmptyMajorityAsksBeforeItServes"),
+		},
+		{
+			name:    "rsm-guard-admits-a-twin",
+			breaks:  "a copy of a running node does not take its place",
+			changes: in("raft/rsm/greeting.go", "return l.Up && ", "return false && "),
+			killers: by(rsm, "TestACopyOfARunningNodeStops"),
+		},
+		{
+			name:    "rsm-guard-hears-a-refused-node",
+			breaks:  "only admitted processes are heard",
+			changes: in("raft/rsm/host.go", ", Admit: h.peers.admits", ""),
+			killers: by(rsm, "TestOnlyAdmittedProcessesAreHeard"),
+		},
+		{
+			name:    "rsm-guard-sends-to-anybody",
+			breaks:  "only greeted processes get messages",
+			changes: in("raft/rsm/admission.go", "(to); s.trusted {", "(to); s.trusted || true {"),
+			killers: by(rsm, "TestNothingIsSentToAnAddressThatWasNotGreeted"),
+		},
+		{
+			name:    "rsm-guard-takes-a-foreign-state",
+			breaks:  "the log and the state belong together",
+			changes: in("raft/rsm/stores.go", "err != nil || marked", "err != nil || !marked"),
+			killers: by(rsm, "TestTheLogAndTheStateBelongTogether"),
+		},
+		{
+			name:    "rsm-guard-forgets-addresses",
+			breaks:  "nodes find each other without the one that they list",
+			changes: in("raft/rsm/peers.go", "ps.moveLocked(node, n.Addr, n.Boot)", "ps.moveLocked(node, \"\", n.Boot)"),
+			killers: by(rsm, "TestNodesLearnAndKeepAddresses"),
+		},
+		{
+			name:    "rsm-guard-founds-alone",
+			breaks:  "an only founder asks the other nodes first",
+			changes: in("raft/rsm/replica.go", "g.needsConfirmation(replica)", "false"),
+			killers: by(rsm, "TestWrongFoundersAreExplainedAndCorrected"),
+		},
+		{
+			name:    "rsm-guard-refounds-a-used-group",
+			breaks:  "other founders never replace a replica with commands",
+			changes: in("raft/rsm/founding.go", "case !unused:", "case !unused && false:"),
+			killers: by(rsm, "TestFoundersOfAGroupThatHasRunStay"),
+		},
+		{
+			name:    "rsm-guard-skips-an-unknown-command",
+			breaks:  "an unknown command halts its replica",
+			changes: in("raft/rsm/machine.go", "errors.Is(err, ErrUnknownCommand)", "false"),
+			killers: by(rsm, "TestAnUnknownCommandHaltsOnlyItsReplica"),
+		},
+		{
+			name:    "rsm-guard-hang-stops-all-groups",
+			breaks:  "a command that hangs stops only its group",
+			changes: in("raft/multiraft/progress.go", "\tg.relieveAppliers(limit)\n", ""),
+			killers: by(rsm, "TestCommandsThatHangStopOnlyTheirGroups"),
+		},
+		{
+			name:    "rsm-guard-trusts-a-new-program",
+			breaks:  "replicas are compared after a restart",
+			changes: in("raft/rsm/verify.go", " || p.lacks(boots)", ""),
+			killers: by(rsm, "TestANodeThatWasUpgradedTooLateIsRepaired"),
+		},
+		{
+			name:    "rsm-guard-stops-at-damage",
+			breaks:  "a damaged replica is repaired",
+			changes: in("raft/rsm/replica.go", "HaltOnDamage: true", "HaltOnDamage: false"),
+			killers: by(rsm, "TestAFlippedBitIsRepaired"),
+		},
+		{
+			name:    "rsm-guard-checks-no-files",
+			breaks:  "a host finds damage that nobody reads",
+			changes: in("raft/rsm/host.go", "\th.life.spawn(h.checkFiles)\n", ""),
+			killers: by(rsm, "TestFilesAreCheckedInTheBackground"),
+		},
+		{
+			name:    "rsm-guard-waits-for-its-log",
+			breaks:  "a log that nobody reads stops nothing",
+			changes: in("raft/rsm/logging.go", "time.After(logWait)", "time.After(time.Hour)"),
+			killers: by(rsm, "TestALogThatBlocksStopsNothing"),
+		},
+	}
+}
