@@ -153,7 +153,7 @@ func (e evidence) check() error {
 		return errors.New("a majority of the members is up, so it needs no recovery")
 	}
 	if !own.Usable {
-		return errors.New("the replica on this node is empty, damaged or halted")
+		return errors.New("the replica on this node is empty or damaged")
 	}
 	if best := e.best(); best != e.self {
 		return fmt.Errorf("node %d has the best replica that is left: recover the group there", best)

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -224,5 +226,75 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 		w.must(disk.WriteFile(w.node(1).disk, "data/"+ledgerName, []byte("damaged")))
 		_, err = Open(w.options(1))
 		wantError(t, err, "copy the file from another node")
+	})
+}
+
+func TestAHaltedSurvivorIsNotPassedOver(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.founders = []raft.NodeID{1, 2, 3, 4, 5}
+		w.programs = outdatedAt(ErrUnknownCommand, 5)
+		w.startWithOne(w.founders...)
+		w.kill(4)
+		w.must(w.proposeNew(2))
+		w.wantProblem(5, time.Minute, "halted")
+		w.kill(1)
+		w.kill(3)
+		w.kill(2)
+		w.start(4)
+		w.wantNoRecovery(4, "node 5 has a replica that applies no commands")
+	})
+}
+
+func TestAGroupRecoversFromOlderCopies(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		for _, node := range w.founders { // This is what a host does with an older copy of its directory.
+			w.must(w.node(node).stores.log.MarkSuspect())
+			w.kill(node)
+		}
+		w.start(1, 2, 3)
+		w.recoverAt(1)
+		w.wantAdd(1, 2)
+		w.kill(1)
+		w.start(1)
+		w.must(w.at(2).AddMember(w.within(time.Minute), 2))
+		w.wantRead(2, 2)
+	})
+}
+
+func TestDecisionsStayInTheirCluster(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		for _, node := range w.founders {
+			w.kill(node)
+		}
+		w.node(1).disk = vfs.NewCrashableMem()
+		w.node(2).disk = vfs.NewCrashableMem()
+		w.start(1, 2)
+		w.must(w.at(1).Delete(w.within(time.Minute)))
+		w.start(3)
+		w.recoverAt(3)
+		w.wantAdd(3, 2)
+		wantError(t, w.at(1).Err(), "", ErrDeleted)
+	})
+}
+
+func TestAHostWaitsForDecisionsThatAreUnderWay(t *testing.T) {
+	inWorld(t, 1, func(t *testing.T, w *world) {
+		w.startWithOne(1, 2, 3)
+		w.kill(1)
+		w.kill(2)
+		var deletions []decision
+		for id := range raft.GroupID(5000) {
+			deletions = append(deletions, decision{group: groupName{id: 100 + id}})
+		}
+		w.must(w.node(3).ledger.add(deletions...))
+		w.recoverAt(3)
+		w.wantAdd(3, 2)
+		w.net.Limit(ipOf(3), ipOf(1), 40_000)
+		w.net.Limit(ipOf(3), ipOf(2), 40_000)
+		w.start(1, 2)
+		_, err := read(w.within(time.Minute), w.at(2), "k")
+		wantError(t, err, "", ErrNotMember)
 	})
 }

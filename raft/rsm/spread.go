@@ -85,9 +85,13 @@ func (h *Host) receiveDecisions(from messages) error {
 	}
 }
 
-// hearingMax limits how long a host that has started waits for the decisions of other nodes. It cannot wait
-// for ever, because a majority must be able to restart without the others.
-const hearingMax = 2 * time.Second
+const (
+	// hearingMax limits how long a host that has started waits for the decisions of nodes that do not answer. It
+	// cannot wait for ever, because a majority must be able to restart without the others.
+	hearingMax = 2 * time.Second
+	// slowHearingMax is that limit for nodes that have answered its greeting.
+	slowHearingMax = 10 * time.Second
+)
 
 // hearing is the time after a start in which a host serves nothing, because its groups may have been
 // recovered without it.
@@ -99,11 +103,15 @@ type hearing struct {
 
 // hasHeard reports whether the hearing is over for the replicas that run now.
 func (h *Host) hasHeard() bool {
-	if time.Since(h.hearing.began) >= hearingMax {
+	waited := time.Since(h.hearing.began)
+	if waited >= slowHearingMax {
 		return true
 	}
 	return !slices.ContainsFunc(slices.Concat(h.peers.nodes(), h.raft.Partners()), func(node raft.NodeID) bool {
-		_, heard := h.hearing.heard.Load(node)
-		return !heard && node != h.options.Self
+		if _, heard := h.hearing.heard.Load(node); heard || node == h.options.Self {
+			return false
+		}
+		s, _ := h.peers.standingOf(node)
+		return waited < hearingMax || s.asked && h.peers.isConnecting(node)
 	})
 }

@@ -67,6 +67,9 @@ func (h *Host) inspect(name groupName) report {
 		}
 		return report{}
 	}
+	if err := h.raft.Suspended(name.id); err != nil { // Its log may have commands that no other survivor has.
+		return report{Obstacle: fmt.Sprintf("has a replica that applies no commands: correct its program first (%v)", err)}
+	}
 	_, member := s.Membership.Member(s.Key.Replica)
 	return report{
 		Usable:  member && s.Last > 0 && s.Damage == raft.Whole,
