@@ -26,9 +26,9 @@ type lockSpec struct {
 const (
 	lockTTLDefault = 10 * time.Second
 	lockTTLMin     = 100 * time.Millisecond
-	// lockValueBytesMax keeps the queue small, which each waiter reads.
+	// lockValueBytesMax keeps the queue small, which the node reads for each waiter.
 	lockValueBytesMax = 4 << 10
-	// unlockGrace is how long Unlock goes on after its context has ended.
+	// unlockGrace is how long Unlock or a claim goes on after its context has ended.
 	unlockGrace = time.Second
 )
 
@@ -58,6 +58,11 @@ type Lock struct {
 	ctx    context.Context // its cause matches ErrNotHeld
 	end    context.CancelCauseFunc
 
+	// version is the latest known version of key. Only renew changes it.
+	version uint64
+	// claimed is set before the claim is sent.
+	claimed atomic.Bool
+
 	unlocks  atomic.Int64 // calls of Unlock
 	vanished atomic.Bool  // the first has found no key
 
@@ -82,7 +87,8 @@ var (
 // To elect a leader, let all candidates call Lock. The holder leads, and the others find it with Client.Holder.
 //
 // Each holder or waiter has a key that begins with name, and is in the shard of the key name. That key itself is not
-// used, so a lock may have the name of the key that it guards.
+// used, so a lock may have the name of the key that it guards. A Mirror leaves these keys out, but Scan, Watch and
+// Clear treat them like any others. If they are deleted, the holder loses the lock, and the waiters queue up again.
 func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
 	return c.lock(ctx, lockSpec{name: name, waits: true}, options)
 }
@@ -153,6 +159,9 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 // TTL before the lock can expire. context.Cause then tells the same as Err. It has the values of the context that was
 // given to Client.Lock, but does not end with that one.
 //
+// It also ends if the lock's key is deleted, for example by Clear. The client watches the key, so that normally takes
+// milliseconds, or half a second if it has to poll. Another caller may get the lock in that time.
+//
 // Its methods Err and Done look at the clock. So a process that was paused learns at once that it has lost the lock.
 // A context that is derived from it learns that a moment later.
 func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
@@ -214,28 +223,26 @@ func (l *Lock) keep() {
 			return
 		}
 		sent = l.client.options.Clock()
-		switch err := l.renew(); {
-		case errors.Is(err, ErrConditionFailed):
-			l.end(errLockDeleted)
-		case err != nil:
+		if l.renew() != nil {
 			failures++
-		default:
-			failures = 0
-			l.mu.Lock()
-			l.renewed = sent
-			l.mu.Unlock()
-			lapse.Reset(l.left())
+			continue
 		}
+		failures = 0
+		l.mu.Lock()
+		l.renewed = sent
+		l.mu.Unlock()
+		lapse.Reset(l.left())
 	}
 }
 
-// renew writes the lock's key again, ahead of the other calls of the client.
+// renew extends the TTL of the lock's key.
 func (l *Lock) renew() error {
-	// The condition keeps a late renewal from bringing the key back.
-	k := newPut(l.key, encodePlace(l.token, l.spec.value), []PutOption{IfPresent(), TTL(l.spec.ttl)})
-	defer k.release()
-	k.call.Urgent = true
-	_, err := k.run(l.ctx, l.client, "put", l.key)
+	claimed, condition := l.claimed.Load(), IfPresent()
+	if !claimed { // The claim may overtake this write, and must not be undone by it.
+		condition = IfVersion(l.version)
+	}
+	version, err := l.writePlace(l.ctx, claimed, condition)
+	l.version = max(l.version, version)
 	return err
 }
 

@@ -2,43 +2,17 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"iter"
-	"slices"
-	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
-// A lock is a queue of keys with a TTL, in one shard. Each holder or waiter has one, its place:
-//
-//	key    name "/lock/" 26 random letters                   if the name has a tag
-//	       name "{" name "}.lock/" 26 random letters         otherwise
-//	value  token in decimal " " value of LockValue
-//
-// The token is the version with which the key was created, so it is greater than those of all earlier places. The first
-// write cannot know it yet, and has the token 0, which stands for the key's version. Renewals write it out.
-//
-// The place with the lowest token holds the lock. A waiter watches only the place before its own. When that is gone, it
-// reads the queue again, because it may have been that of another waiter.
-//
-// Clients of different releases share locks, so this format must stay.
-
-// Holder describes who holds a lock.
-type Holder struct {
-	Token uint64 // see Lock.Token; 0 if the lock is free
-	Value []byte // see LockValue
-}
-
-// place is a holder or a waiter.
-type place struct {
-	key string
-	Holder
-}
+// A lock is a queue of places; package lockqueue has their format. A waiter watches only the place before its own. When
+// that is gone, it asks for the place before its own again, because another waiter may have left. If there is none, it
+// claims the lock, and watches its own place from then on.
 
 // lockNameBytesMax leaves room in a key for the name twice.
 const lockNameBytesMax = 1 << 10
@@ -48,50 +22,31 @@ func queuePrefix(name string) (string, error) {
 	if name == "" || len(name) > lockNameBytesMax {
 		return "", fmt.Errorf("%w: the name has %d bytes, want 1 to %d", ErrInvalid, len(name), lockNameBytesMax)
 	}
-	if namesRoutingKey([]byte(name)) {
-		return name + "/lock/", nil
-	}
-	if name += "{" + name + "}"; !namesRoutingKey([]byte(name)) {
+	prefix, valid := lockqueue.Prefix(name)
+	if !valid {
 		return "", fmt.Errorf("%w: the name has braces without a tag between them", ErrInvalid)
 	}
-	return name + ".lock/", nil // not the keys of a lock that has this tag in its name
+	return prefix, nil
 }
 
-// placeIDBytes is the length of the random end of a place's key.
-const placeIDBytes = 26
-
-func encodePlace(token uint64, value []byte) []byte {
-	return append(append(strconv.AppendUint(nil, token, 10), ' '), value...)
-}
-
-// queueOf returns the places among the keys with a lock's prefix, the holder first. Other keys may be those of a lock
-// whose name begins with that prefix.
-func queueOf(prefix string, items []Item) (queue []place) {
-	for _, item := range items {
-		number, value, found := bytes.Cut(item.Value, []byte(" "))
-		token, err := strconv.ParseUint(string(number), 10, 64)
-		if found && err == nil && len(item.Key) == len(prefix)+placeIDBytes {
-			queue = append(queue, place{item.Key, Holder{Token: cmp.Or(token, item.Version), Value: value}})
-		}
-	}
-	slices.SortFunc(queue, func(a, b place) int { return cmp.Compare(a.Token, b.Token) })
-	return queue
-}
-
-// readQueue reads the places of a lock. A scan is no snapshot, but it has all places that are older than it and stay.
-func (c *Client) readQueue(ctx context.Context, name string) ([]place, error) {
+// placeBefore reads the place just before a token or, if there is none, the first place. Its Token is 0 if the queue is
+// empty. A scan is no snapshot, but it sees all places that are older than it and stay.
+func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (key string, p lockqueue.Place, err error) {
 	prefix, err := queuePrefix(name)
 	if err != nil {
-		return nil, err
+		return "", p, err
 	}
-	var items []Item
-	for item, err := range c.Scan(ctx, Prefix(prefix)) {
+	// Nodes send one place for each page, but those of 0.4.0 send all.
+	search := lockqueue.Search{PrefixBytes: len(prefix), Before: token}
+	for item, err := range c.Scan(ctx, Prefix(prefix), scanOption(func(s *scanSpec) { s.placeBefore = token })) {
 		if err != nil {
-			return nil, err
+			return "", p, err
 		}
-		items = append(items, item)
+		if search.Offer(len(item.Key), item.Value, item.Version) {
+			key = item.Key
+		}
 	}
-	return queueOf(prefix, items), nil
+	return key, search.Found, nil
 }
 
 // acquire takes a new place in the queue, and waits until it is the first. After an error it has left the queue.
@@ -101,8 +56,8 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 		return nil, err
 	}
 	spec.value = bytes.Clone(spec.value)
-	l := &Lock{client: c, spec: spec, key: prefix + rand.Text()[:placeIDBytes], renewed: c.options.Clock()}
-	put, err := c.Put(ctx, l.key, encodePlace(0, spec.value), TTL(spec.ttl))
+	l := &Lock{client: c, spec: spec, key: lockqueue.NewKey(prefix), renewed: c.options.Clock()}
+	put, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
 	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
 		l.abandon(ctx, unknown.Write)
 	}
@@ -110,6 +65,7 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 		return nil, err
 	}
 	l.token = put.Version
+	l.version = put.Version
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	if !c.background(l.keep) {
 		l.end(errLockClosed)
@@ -119,6 +75,7 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 		l.leave(ctx) // or else the place expires
 		return nil, err
 	}
+	c.background(l.watchPlace) // If the client is closed, keep ends the lock.
 	return l, nil
 }
 
@@ -131,19 +88,19 @@ func (l *Lock) abandon(ctx context.Context, w WriteID) {
 	}
 }
 
-// awaitTurn returns nil when the lock's place is the first in the queue.
+// awaitTurn returns nil when the lock's place is the first in the queue, and is claimed.
 func (l *Lock) awaitTurn(ctx context.Context) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(l.ctx, cancel)
 	defer stop()
 	for tries := 0; ; tries++ {
-		first, err := l.step(waiting)
+		claimed, err := l.step(waiting)
 		if lost := l.Err(); lost != nil {
 			return lost
 		}
 		switch {
-		case first:
+		case claimed:
 			return nil
 		case err == nil:
 			tries = 0
@@ -155,22 +112,66 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 	}
 }
 
-// step reads the queue. Unless the lock's place is the first, it waits until the one before it may be gone.
-func (l *Lock) step(ctx context.Context) (first bool, err error) {
-	queue, err := l.client.readQueue(ctx, l.spec.name)
-	if err != nil {
+// step claims the lock if its place is the first. Otherwise it waits until the place before it may be gone.
+func (l *Lock) step(ctx context.Context) (claimed bool, err error) {
+	switch key, p, err := l.client.placeBefore(ctx, l.spec.name, l.token); {
+	case err != nil:
 		return false, err
-	}
-	switch at := slices.IndexFunc(queue, func(p place) bool { return p.key == l.key }); {
-	case at < 0:
+	case key == l.key:
+		err := l.claim(ctx)
+		return err == nil, err
+	case p.Token == 0 || p.Token >= l.token:
 		l.end(errLockDeleted)
 		return false, nil
-	case at == 0:
-		return true, nil
 	case !l.spec.waits:
 		return false, ErrLocked
 	default:
-		return false, l.client.awaitGone(ctx, queue[at-1].key)
+		return false, l.client.awaitGone(ctx, key)
+	}
+}
+
+// claim shows observers that the place holds the lock. They may see that before the answer arrives, so claim goes on
+// for a while after ctx has ended.
+func (l *Lock) claim(ctx context.Context) error {
+	ctx, cancel := withGrace(ctx, unlockGrace)
+	defer cancel()
+	l.claimed.Store(true)
+	for tries := 0; ; tries++ {
+		_, err := l.writePlace(ctx, true, IfPresent())
+		if err == nil || l.Err() != nil || !passing(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+			return err
+		}
+	}
+}
+
+// writePlace writes the lock's key again, ahead of the other calls of the client. The condition must keep a late write
+// from bringing the key back. writePlace ends the lock if the key is gone. version is that of the key, or 0 if unknown.
+func (l *Lock) writePlace(ctx context.Context, claimed bool, condition PutOption) (version uint64, err error) {
+	place := lockqueue.Place{Token: l.token, Claimed: claimed, Value: l.spec.value}
+	k := newPut(l.key, place.Encode(), []PutOption{condition, TTL(l.spec.ttl)})
+	defer k.release()
+	k.call.Urgent = true
+	result, err := k.run(ctx, l.client, "put", l.key)
+	if unmet, is := errors.AsType[*ConditionError](err); is {
+		if !unmet.Present {
+			l.end(errLockDeleted)
+		}
+		return unmet.Found.Version, err
+	}
+	return result.GetVersion(), err
+}
+
+// watchPlace ends the lock as soon as its key is gone. After a lasting error it leaves that to the next renewal.
+func (l *Lock) watchPlace() {
+	for tries := 0; ; tries++ {
+		err := l.client.awaitGone(l.ctx, l.key)
+		if err == nil {
+			l.end(errLockDeleted)
+			return
+		}
+		if !passing(err) || tick.Sleep(l.ctx, lockPauses.Wait(tries)) != nil {
+			return
+		}
 	}
 }
 
@@ -185,6 +186,9 @@ func (c *Client) awaitGone(ctx context.Context, key string) error {
 }
 
 func (c *Client) watchUntilGone(ctx context.Context, key string) error {
+	if _, able := c.options.Dialer.(WatchDialer); !able {
+		return errNoWatch
+	}
 	w, err := c.Watch(ctx, key, WithState(), endIfBusy)
 	if err != nil {
 		return err
@@ -201,56 +205,4 @@ func (c *Client) watchUntilGone(ctx context.Context, key string) error {
 			return nil
 		}
 	}
-}
-
-// Holder returns who holds a lock, and so who has won an election. The error matches ErrNotFound if the lock is free.
-// A holder that has died counts until its lock expires.
-func (c *Client) Holder(ctx context.Context, name string) (Holder, error) {
-	queue, err := c.readQueue(ctx, name)
-	if err == nil && len(queue) == 0 {
-		err = ErrNotFound
-	}
-	if err != nil {
-		return Holder{}, fmt.Errorf("holder of %q: %w", clip(name), err)
-	}
-	return queue[0].Holder, nil
-}
-
-// WatchHolder yields the holder of a lock, at first and after each change. The Token is 0 while the lock is free. If
-// the loop is slow, it skips to the latest holder. It yields an error and ends when ctx does, or as a Mirror would.
-func (c *Client) WatchHolder(ctx context.Context, name string) iter.Seq2[Holder, error] {
-	return func(yield func(Holder, error) bool) {
-		if err := c.watchHolder(ctx, name, func(h Holder) bool { return yield(h, nil) }); err != nil {
-			yield(Holder{}, fmt.Errorf("watch holder of %q: %w", clip(name), err))
-		}
-	}
-}
-
-func (c *Client) watchHolder(ctx context.Context, name string, yield func(Holder) bool) error {
-	prefix, err := queuePrefix(name)
-	if err != nil {
-		return err
-	}
-	m, err := c.mirror(ctx, prefix)
-	if err != nil {
-		return err
-	}
-	defer m.Close()
-	for told, began := uint64(0), false; m.Err() == nil; began = true {
-		changed := m.Changed()
-		var holder Holder
-		if queue := queueOf(prefix, m.Items()); len(queue) > 0 {
-			holder = queue[0].Holder
-		}
-		if (!began || holder.Token != told) && !yield(holder) {
-			return nil
-		}
-		told = holder.Token
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return m.Err()
 }

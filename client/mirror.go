@@ -8,8 +8,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -17,20 +19,27 @@ import (
 // methods are safe for concurrent use.
 //
 // A mirror usually lags by a few milliseconds, so it may not have a write that has just returned. While it cannot reach
-// the cluster, it keeps its keys and lags further. It never goes back in time, and never shows a shard that is half
-// loaded. Changes of one shard arrive in order, but shards are independent of each other: put a tag in braces into the
-// prefix, as in "config{app}/", if the order of all changes matters.
+// the cluster, it keeps its keys and lags further; Age tells how far. It never goes back in time.
 //
-// A string of more than 4 MiB that changes while its shard loads may go back for a moment; see Event.
-// Collections have their Type but no Value. Virtual etcds are left out.
+// The keys of one shard are always as they were at one moment. So Items shows all changes that a transaction has made
+// in a shard, or none. Shards are independent of each other: a mirror may show a transaction in one shard and not yet in
+// another, or a later write without an earlier one. If that matters, put a tag in braces into the prefix, as in
+// "config{app}/". All its keys are then in one shard.
+//
+// A string of more than 4 MiB that changes while its shard loads may be ahead and then go back for a moment; see Event.
+// Collections have their Type but no Value. Virtual etcds and the keys of Client.Lock are left out.
+//
+// A node of 0.4.0 may send a transaction in parts, and may begin a mirror without one that was just acknowledged.
 type Mirror struct {
 	watcher  *Watcher
 	database int
+	keeps    func(Event) bool   // whether the key of an EventPut belongs into the mirror
 	loading  map[int]shardItems // shards between an EventReset and its EventComplete. Only advance uses it
 	ended    chan struct{}      // closed when follow has returned
 
 	mu      sync.RWMutex       // guards what follows
 	shards  map[int]shardItems // those that have been loaded
+	current map[int]time.Time  // each shard has the writes that were acknowledged before its time
 	changed chan struct{}
 	err     error
 }
@@ -44,24 +53,34 @@ type shardItems map[string]Item
 //
 // ctx limits only the loading. If it has no deadline, Mirror fails when nothing has arrived for Options.Timeout.
 func (c *Client) Mirror(ctx context.Context, prefix string) (*Mirror, error) {
-	m, err := c.mirror(ctx, prefix)
+	m, err := c.mirror(ctx, prefix, isOrdinary)
 	if err != nil {
 		return nil, fmt.Errorf("mirror %q: %w", clip(prefix), err)
 	}
 	return m, nil
 }
 
-func (c *Client) mirror(ctx context.Context, prefix string) (*Mirror, error) {
+// isOrdinary reports whether an EventPut is about neither a lock nor a virtual etcd. A mirror cannot follow etcds,
+// because a clear does not say whether it has spared them.
+func isOrdinary(e Event) bool {
+	return e.Type != TypeEtcd && (e.Expires.IsZero() || !lockqueue.IsPlace(e.Key, e.Value))
+}
+
+func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bool) (*Mirror, error) {
+	began := time.Now()
 	if _, err := c.WaitMap(ctx); err != nil { // the watch would not heed ctx
 		return nil, err
 	}
-	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix)}, []WatchOption{WithState()})
+	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix), whole: true}, []WatchOption{WithState()})
 	if err != nil {
 		return nil, err
 	}
 	m := &Mirror{
-		watcher: w, database: c.database, loading: make(map[int]shardItems), ended: make(chan struct{}),
-		shards: make(map[int]shardItems), changed: make(chan struct{}),
+		watcher: w, database: c.database, keeps: keeps, loading: make(map[int]shardItems), ended: make(chan struct{}),
+		shards: make(map[int]shardItems), current: make(map[int]time.Time), changed: make(chan struct{}),
+	}
+	for shard := range w.delivered {
+		m.current[int(shard)] = began
 	}
 	if err = m.load(ctx); err == nil && !c.background(m.follow) {
 		err = ErrClosed
@@ -102,23 +121,42 @@ func (m *Mirror) follow() {
 	close(m.changed)
 }
 
-// advance waits for a message of the watch, and applies its events together.
+// advance waits for the next events of the watch, and applies them together.
 func (m *Mirror) advance(ctx context.Context) error {
-	e, err := m.watcher.Next(ctx)
-	if err != nil {
-		return err
+	for {
+		switch item, err := m.watcher.nextItem(ctx); {
+		case err != nil:
+			return err
+		case item.confirms != nil:
+			m.confirm(item.confirms)
+		default:
+			m.applyAll(item.events)
+			return nil
+		}
 	}
+}
+
+func (m *Mirror) confirm(c *confirmation) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	changed := m.apply(e)
-	for len(m.watcher.batch.events) > 0 {
-		changed = m.apply(m.watcher.pop()) || changed
+	for _, shard := range c.shards {
+		if c.time.After(m.current[shard]) {
+			m.current[shard] = c.time
+		}
+	}
+}
+
+func (m *Mirror) applyAll(events []Event) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	changed := false
+	for _, e := range events {
+		changed = m.apply(e) || changed
 	}
 	if changed {
 		close(m.changed)
 		m.changed = make(chan struct{})
 	}
-	return nil
 }
 
 // apply carries out an event, and reports whether readers see a difference.
@@ -142,7 +180,7 @@ func (m *Mirror) apply(e Event) (changed bool) {
 		maps.DeleteFunc(items, func(key string, _ Item) bool {
 			return strings.HasPrefix(key, e.Prefix) && key >= e.Key && (e.End == "" || key < e.End)
 		})
-	case e.Kind == EventPut && e.Type != TypeEtcd: // a clear does not say whether it has spared an etcd
+	case e.Kind == EventPut && m.keeps(e):
 		if items == nil {
 			items = make(shardItems)
 			into[e.Shard] = items
@@ -188,6 +226,22 @@ func (m *Mirror) Changed() <-chan struct{} {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.changed
+}
+
+// Age returns how long ago the cluster last confirmed that the mirror was up to date. It sends no request. The mirror has
+// every write that was acknowledged before then, with a margin: the time that the confirmation took to arrive, and about
+// a second in which a leader may not know that it was replaced.
+//
+// Age normally stays below 3 s, even if no key changes. It grows while any shard is out of reach, is loading, or waits
+// for the decision of a transaction, and after the mirror has ended. A health check might fail above 10 s.
+func (m *Mirror) Age() (age time.Duration) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	now := time.Now()
+	for _, current := range m.current {
+		age = max(age, now.Sub(current))
+	}
+	return age
 }
 
 // Err returns nil while the mirror follows the cluster, or tries to. Afterwards it returns why the mirror has ended:

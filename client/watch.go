@@ -79,6 +79,8 @@ type watchSpec struct {
 	names       bool // see WatchNames
 	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it. Otherwise it keeps trying.
 	endsIfBusy bool
+	// whole is true for the watch of a Mirror, which takes items instead of calling Next.
+	whole bool
 }
 
 // FromVersion begins after the given version of a key, which a Get or an Event has returned.
@@ -153,10 +155,15 @@ type watchItem struct {
 	events  []Event
 	through uint64
 	partial bool
+	// confirms is set only in the watch of a Mirror. The other fields are then zero.
+	confirms *confirmation
 }
 
 // Watch watches a key. It returns when the watch has begun. ctx is for the whole watch, not
 // only for its start.
+//
+// A write that was acknowledged before the call is not reported as a change, and is among the keys of WithState. For
+// that, the watch first waits for transactions that are writing its keys, as a read does.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
@@ -303,16 +310,24 @@ func (w *Watcher) Next(ctx context.Context) (Event, error) {
 		if len(w.batch.events) > 0 {
 			return w.pop(), nil
 		}
-		select {
-		case w.batch = <-w.items:
-		case <-ctx.Done():
-			return Event{}, ctx.Err()
-		case <-w.ended:
-			return Event{}, w.why()
+		var err error
+		if w.batch, err = w.nextItem(ctx); err != nil {
+			return Event{}, err
 		}
 		if len(w.batch.events) == 0 {
 			w.delivered[w.batch.shard] = delivered{w.batch.through, w.batch.partial}
 		}
+	}
+}
+
+func (w *Watcher) nextItem(ctx context.Context) (watchItem, error) {
+	select {
+	case item := <-w.items:
+		return item, nil
+	case <-ctx.Done():
+		return watchItem{}, ctx.Err()
+	case <-w.ended:
+		return watchItem{}, w.why()
 	}
 }
 

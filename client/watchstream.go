@@ -31,6 +31,8 @@ type watchShard struct {
 	retryAt time.Time
 
 	continuous bool // of a watch of names: the last mark was an EventComplete
+	// held has the events through version that a Mirror must not get yet. They stay if the stream changes.
+	held []Event
 }
 
 // watchBack returns shards from a stream to the watchPlacer.
@@ -183,6 +185,11 @@ type watchStream struct {
 	stop    context.CancelFunc
 	silent  atomic.Bool // the node sent nothing for too long
 	served  bool        // a shard has begun
+
+	// holding lists the shards that may have held events, perhaps more than once.
+	holding []shardmap.ShardID
+	// confirmed is the time in the last confirmation.
+	confirmed time.Time
 }
 
 // run reads the stream until it ends, and returns the shards.
@@ -314,10 +321,14 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 		if len(p.GetParts()) > 0 {
 			s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.Learn(p.GetMoment()) })
 		}
+		current := time.Now().Add(-time.Duration(p.GetLagMs()) * time.Millisecond)
 		for _, part := range p.GetParts() {
 			if err := s.part(to, part); err != nil {
 				return nil, err
 			}
+		}
+		if s.watcher.about.whole && !p.GetUnfinished() {
+			err = s.release(current)
 		}
 	}
 	// Other codes, even Internal, may come from the connection instead of the node.
@@ -411,11 +422,13 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 		}
 	case flotillav1.WatchFrom_STATE:
 		sh.version = version
+		sh.held = nil
 		return s.push(sh, []Event{{Kind: EventReset, Shard: int(sh.id), Version: version}}, true)
 	default:
 		if version != sh.version {
 			return s.gap(sh, version)
 		}
+		s.hold(sh, nil) // An earlier stream may have left events.
 	}
 	if s.watcher.about.names {
 		s.resume(sh)
@@ -452,7 +465,9 @@ func (s *watchStream) changes(sh *watchShard, p *flotillav1.WatchPart) error {
 		sh.version = e.Version
 	}
 	sh.version = max(sh.version, p.GetVersion())
-	if err := s.push(sh, events, false); err != nil {
+	if s.watcher.about.whole {
+		s.hold(sh, events)
+	} else if err := s.push(sh, events, false); err != nil {
 		sh.version = before
 		return err
 	}
@@ -518,7 +533,10 @@ var errNotRead = errors.New("the queue is full before the watch is ready")
 // push queues events for Next and waits if the queue is full. Before Watch has returned, Next is
 // not called. The stream then ends instead, and another one begins later.
 func (s *watchStream) push(sh *watchShard, events []Event, partial bool) error {
-	item := watchItem{shard: sh.id, events: events, through: sh.version, partial: partial}
+	return s.queue(watchItem{shard: sh.id, events: events, through: sh.version, partial: partial})
+}
+
+func (s *watchStream) queue(item watchItem) error {
 	w := s.watcher
 	select {
 	case w.items <- item:

@@ -63,6 +63,7 @@ type filteredScan struct {
 	until   time.Time
 
 	counts bool
+	places requests.PlaceFilter
 	page   *flotillav1.Response // nil until the first step is answered
 }
 
@@ -70,6 +71,8 @@ func (f *filteredScan) begin() {
 	scan := f.request.Ops[0].GetScan()
 	f.request.Further = nil // where the scan of further shards stops would tell of keys that the user may not read
 	f.call.releaseMessage() // A step may wait for memory.
+	f.places = requests.PlaceFilterOf(f.request)
+	scan.PlaceBefore = 0 // Keys that the user may not read must not affect the choice.
 	f.counts = scan.CountOnly
 	scan.KeysOnly, scan.CountOnly = scan.KeysOnly || f.counts, false
 	f.step()
@@ -108,6 +111,7 @@ func (f *filteredScan) answered(r *flotillav1.Response) {
 		next = nil
 	}
 	f.page.Results[0].Next = next
+	f.places.Apply(f.page)
 	f.call.answer(f.page)
 }
 

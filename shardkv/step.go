@@ -62,6 +62,12 @@ func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (
 	return lock
 }
 
+// intents is leader.Group.Intents.
+func (g *group) intents(from raft.Index) (intents []*machine.Intent) {
+	g.inspect(func(l *leader.Group) { intents = l.Intents(from) })
+	return intents
+}
+
 func (g *group) carryOut(out *leader.Output) {
 	for _, p := range out.Proposals {
 		g.propose(p)

@@ -18,7 +18,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-wakes-all-waiters",
 			breaks:  "a release wakes only the next waiter",
-			changes: in("client/lockqueue.go", "queue[at-1].key", "queue[0].key"),
+			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.Front)"),
 			killers: by("./tests/virtual", "TestWaitersTakeTurns"),
 		},
 		{

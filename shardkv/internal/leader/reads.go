@@ -21,6 +21,16 @@ func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *
 	return nil
 }
 
+// Intents returns the unresolved intents that were prepared at an index or later.
+func (g *Group) Intents(from raft.Index) (intents []*machine.Intent) {
+	for _, h := range g.keys.Holders() {
+		if x := h.Owner.txn; x != nil && x.intent != nil && x.intent.Since >= from {
+			intents = append(intents, x.intent)
+		}
+	}
+	return intents
+}
+
 // Reading is what decides whether a read has to wait for a lock.
 type Reading struct {
 	OneKey bool

@@ -29,6 +29,16 @@ func (w *Selection) Match(e *Event) (bool, error) {
 	return w.meets(&s), nil
 }
 
+// WrittenBy reports whether operations on single keys may change a selected key.
+func (w *Selection) WrittenBy(ops []Op) bool {
+	for i := range ops {
+		if !ops[i].Reads() && w.has(ops[i].Key) {
+			return true
+		}
+	}
+	return false
+}
+
 func (w *Selection) has(key []byte) bool {
 	if len(w.Key) > 0 {
 		return bytes.Equal(w.Key, key)

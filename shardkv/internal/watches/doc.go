@@ -6,6 +6,7 @@
 //
 //	events.go   changes, for each shard from BEGIN to MOVED or COMPACTED
 //	keys.go     the keys of a shard, if the watch starts with them; empty.go has the shards without any
+//	horizon.go  transactions that may be acknowledged, but are not in the history yet
 //	room.go     memory for large messages, for which a watch may have to wait
 //	waker.go    which watches a commit concerns
 //

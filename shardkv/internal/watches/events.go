@@ -43,9 +43,13 @@ func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
 }
 
 func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
+	w.advanceHorizon()
 	lacks, end, err := w.readPiece()
 	if err != nil {
 		return false, err
+	}
+	if end {
+		w.horizon.reached = w.horizon.passed
 	}
 	w.reportChanged()
 	if len(w.away) > 0 && end {
@@ -99,7 +103,7 @@ func (w *Watch) beginOrEnd(c *cursor, now machine.ShardHistory) {
 		}
 		w.away[c.shard()] = now.Standing
 		w.endIfAbsent(c)
-	case c.phase == startsNow:
+	case c.phase == startsNow && !w.waitsForIntents():
 		w.beginShard(c, now.Through)
 	case c.phase != startsAfter:
 	case c.version < now.Begin || c.version > now.Through: // A higher version belongs to an earlier life of the shard.

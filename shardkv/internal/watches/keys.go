@@ -28,7 +28,7 @@ const (
 // beginWithKeys begins some watches that start with the shard's keys, and says whether there are more. It ends after
 // a shard with many keys, so that the other shards do not fall behind the history in the meantime.
 func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
-	if w.nextWithKeys() == nil {
+	if w.waitsForIntents() || w.nextWithKeys() == nil {
 		return false, nil
 	}
 	if err := w.awaitPage(ctx, w.keysLackRoom); err != nil {

@@ -23,6 +23,9 @@ type Source struct {
 	Moment  *atomic.Int64 // that the replica has reached
 	Clock   func() time.Time
 	Counts  *Counts
+	// Intents returns the unresolved intents that were prepared at an index or later. The changes of the resolved ones
+	// must be in the history.
+	Intents func(from raft.Index) []*machine.Intent
 	// Room may be nil, and then the watch never waits.
 	Room Room
 }
@@ -42,6 +45,7 @@ type Watch struct {
 	stalled chan struct{}
 
 	reader  machine.HistoryReader
+	horizon horizon
 	cursors cursors
 	// open is the number of shards whose watch has not ended.
 	open int
@@ -55,6 +59,8 @@ type Watch struct {
 	probedTo int
 	// behind is true if a cursor may have unreported versions.
 	behind bool
+	// unfinished is true if the last message may have ended within a transaction.
+	unfinished bool
 
 	view *statestore.View // to look up values that the history does not keep; nil until needed
 	next message
@@ -143,12 +149,16 @@ func (w *Watch) ReportProgress() error {
 	return w.flush(true)
 }
 
-// flush sends the next message. If it is empty, it is sent only if always is set.
+// flush sends the next message. If it is empty, it is sent only if always is set, or to say that the
+// transactions of earlier messages are complete.
 func (w *Watch) flush(always bool) error {
-	if len(w.next.parts) == 0 && !always {
+	whole := w.reader.BetweenCommits()
+	finishes := w.unfinished && whole
+	if len(w.next.parts) == 0 && !always && !finishes {
 		return nil
 	}
-	out := &flotillav1.WatchResponse{Parts: w.next.parts}
+	w.unfinished = !whole
+	out := &flotillav1.WatchResponse{Parts: w.next.parts, Unfinished: w.unfinished, LagMs: w.lagMs()}
 	for _, part := range out.Parts {
 		w.source.Counts.Events.Add(uint64(len(part.Events)))
 	}

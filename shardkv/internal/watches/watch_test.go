@@ -38,6 +38,7 @@ func TestAGapOfTheHistoryIsTold(t *testing.T) {
 	put := &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: []byte("k")}}}
 	commit(&machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}})
 	source := Source{Group: group, Replica: replica, History: &m.History, Moment: new(atomic.Int64), Clock: time.Now, Counts: new(Counts)}
+	source.Intents = func(raft.Index) []*machine.Intent { return nil }
 	var last *flotillav1.WatchResponse
 	q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}}}
 	w, refused := New(q, 1, source, func(r *flotillav1.WatchResponse) error { last = r; return nil })

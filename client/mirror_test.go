@@ -1,0 +1,62 @@
+package client
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// TestAMirrorHoldsBackHalfATransaction also if the stream breaks, or if the rest is lost.
+func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		f, messages := newFakeCluster(t, 1), make(chan *flotillav1.WatchResponse)
+		defer close(messages)
+		c := f.client(Options{})
+		cluster, err := c.WaitMap(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		id := uint64(shardmap.Shard([]byte("{m}"), len(cluster.Shards)))
+		relay := func(_ *flotillav1.WatchRequest, stream watchSender) {
+			for p := <-messages; p != nil; p = <-messages {
+				_ = stream.Send(p)
+			}
+		}
+		f.scripts(func(q *flotillav1.WatchRequest, stream watchSender) {
+			say(stream, part(partBegin, id, 0, 1), part(partStateEnd, id, 0, 1, 1))
+			relay(q, stream)
+		}, relay, relay)
+		m, err := c.Mirror(t.Context(), "{m}")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close()
+		const lag = time.Hour
+		began := time.Now()
+		send := func(want uint64, unfinished bool, parts ...*flotillav1.WatchPart) {
+			t.Helper()
+			messages <- &flotillav1.WatchResponse{Parts: parts, Unfinished: unfinished, LagMs: uint32(lag.Milliseconds())}
+			time.Sleep(time.Second)
+			if got := string(m.Items()[0].Value); got != fmt.Sprint(want) || m.Err() != nil {
+				t.Fatalf("the mirror has version %s, want %d: %v", got, want, m.Err())
+			}
+		}
+		send(1, true, part(partChanges, id, 1, 2, 2))
+		send(3, false, part(partChanges, id, 2, 3, 3))
+		send(3, true, part(partChanges, id, 3, 4, 4))
+		messages <- nil
+		send(3, true, part(partBegin, id, 0, 4))
+		send(4, false)
+		send(4, false, part(partChanges, id, 4, 5, 5), part(partCompacted, id, 0, 6))
+		messages <- nil
+		send(7, false, part(partBegin, id, 0, 7), part(partStateEnd, id, 0, 7, 7))
+		send(7, false, part(partChanges, id, 7, 8))
+		if age := m.Age(); age < time.Since(began) {
+			t.Errorf("the age is %v, although the node lags by %v", age, lag)
+		}
+	})
+}

@@ -1,0 +1,53 @@
+package client
+
+import (
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// The watch of a Mirror differs from others in two ways. Each of its items has only whole transactions, and further
+// items say how current the shards are.
+
+// confirmPeriod is the shortest time between two confirmations of a stream. Each takes time for every shard.
+const confirmPeriod = 100 * time.Millisecond
+
+// confirmation says that earlier items had all writes to some shards that were acknowledged before a time.
+type confirmation struct {
+	shards []int
+	time   time.Time
+}
+
+// hold keeps events back until a message says that their transactions are complete.
+func (s *watchStream) hold(sh *watchShard, events []Event) {
+	sh.held = append(sh.held, events...)
+	if len(sh.held) > 0 {
+		s.holding = append(s.holding, sh.id)
+	}
+}
+
+// release queues the events that were held. It is called after a message that leaves no transaction unfinished. current
+// is the time up to which that message has brought the stream.
+func (s *watchStream) release(current time.Time) error {
+	for _, id := range s.holding {
+		// A shard that has left the stream may have done so in the middle of a transaction.
+		if sh := s.shards[id]; sh != nil && len(sh.held) > 0 {
+			if err := s.push(sh, sh.held, false); err != nil {
+				return err
+			}
+			sh.held = nil
+		}
+	}
+	s.holding = s.holding[:0]
+	if current.Sub(s.confirmed) < confirmPeriod {
+		return nil
+	}
+	s.confirmed = current
+	c := &confirmation{time: current}
+	for _, sh := range s.shards {
+		if sh.begun && sh.start == flotillav1.WatchFrom_AFTER {
+			c.shards = append(c.shards, int(sh.id))
+		}
+	}
+	return s.queue(watchItem{confirms: c})
+}

@@ -1,0 +1,112 @@
+package lockqueue
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"strconv"
+	"strings"
+)
+
+const (
+	idBytes    = 26
+	idAlphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
+
+	afterTagged   = "/lock/"
+	afterUntagged = ".lock/" // It differs, so that the names "a" and "a{a}" have different keys.
+)
+
+// Prefix returns how the keys of a lock begin. It returns false if the name has braces that form no tag.
+func Prefix(name string) (prefix string, valid bool) {
+	if hasTag(name) {
+		return name + afterTagged, true
+	}
+	prefix = name + "{" + name + "}" + afterUntagged
+	return prefix, hasTag(prefix)
+}
+
+func hasTag(name string) bool {
+	_, rest, _ := strings.Cut(name, "{")
+	return strings.IndexByte(rest, '}') > 0
+}
+
+// NewKey returns the key for a new place.
+func NewKey(prefix string) string { return prefix + rand.Text()[:idBytes] }
+
+// IsPlace reports whether a key and its value have the form of a place of any lock.
+func IsPlace(key string, value []byte) bool {
+	prefix := key[:max(len(key)-idBytes, 0)]
+	name, found := strings.CutSuffix(prefix, afterTagged)
+	if !found {
+		if name, found = strings.CutSuffix(prefix, "}"+afterUntagged); !found {
+			return false
+		}
+		name = name[:len(name)/2]
+	}
+	want, valid := Prefix(name)
+	_, decoded := decode(value)
+	return valid && decoded && want == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
+}
+
+// Place is a holder or a waiter.
+type Place struct {
+	Token uint64
+	// Claimed is true if the owner has learned that it holds the lock.
+	Claimed bool
+	Value   []byte
+}
+
+// Encode returns the value of the place's key.
+func (p Place) Encode() []byte {
+	var b []byte
+	if !p.Claimed {
+		b = append(b, '0')
+	}
+	b = strconv.AppendUint(b, p.Token, 10)
+	return append(append(b, ' '), p.Value...)
+}
+
+func decode(stored []byte) (p Place, valid bool) {
+	number, value, found := bytes.Cut(stored, []byte(" "))
+	if !found {
+		return Place{}, false
+	}
+	token, err := strconv.ParseUint(string(number), 10, 64)
+	if err != nil {
+		return Place{}, false
+	}
+	return Place{Token: token, Claimed: len(number) == 1 || number[0] != '0', Value: value}, true
+}
+
+// Front is a token before which there is no place. So a Search for it finds the first one.
+const Front = 1
+
+// Search finds the place just before a token. If there is none, it finds the first place. The result is the same if
+// parts of a queue are searched, and then their results.
+type Search struct {
+	// PrefixBytes is the length of the lock's prefix.
+	PrefixBytes int
+	Before      uint64
+	// Found is the best place so far. Its Token is 0 if there is none.
+	Found Place
+}
+
+// Offer takes a key with the lock's prefix, and reports whether it is the best place so far. It ignores other keys,
+// such as those of a lock whose name begins with that prefix.
+func (s *Search) Offer(keyBytes int, value []byte, version uint64) (best bool) {
+	p, valid := decode(value)
+	p.Token = cmp.Or(p.Token, version)
+	switch known := s.Found.Token; {
+	case !valid || keyBytes != s.PrefixBytes+idBytes:
+	case known == 0:
+		best = true
+	case known < s.Before:
+		best = known < p.Token && p.Token < s.Before
+	default:
+		best = p.Token < known
+	}
+	if best {
+		s.Found = p
+	}
+	return best
+}

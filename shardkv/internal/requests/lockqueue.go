@@ -1,0 +1,42 @@
+package requests
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
+)
+
+// PlaceFilter shortens a scan of a named lock to the one place that the caller needs; see Scan.PlaceBefore. The zero
+// value changes nothing.
+type PlaceFilter struct {
+	prefixBytes int
+	before      uint64
+}
+
+// PlaceFilterOf returns the filter that a request asks for.
+func PlaceFilterOf(q *flotillav1.Request) PlaceFilter {
+	if len(q.GetOps()) != 1 || len(q.GetCompares()) > 0 {
+		return PlaceFilter{}
+	}
+	scan := q.Ops[0].GetScan()
+	return PlaceFilter{prefixBytes: len(scan.GetPrefix()), before: scan.GetPlaceBefore()}
+}
+
+// Apply removes the other keys from the response to the request.
+func (f PlaceFilter) Apply(w *flotillav1.Response) {
+	if f.before == 0 || len(w.Results) != 1 {
+		return
+	}
+	search := lockqueue.Search{PrefixBytes: f.prefixBytes, Before: f.before}
+	var kept []*flotillav1.KeyValue
+	for _, p := range w.Results[0].Pairs {
+		if search.Offer(len(p.Key), p.Value, p.Version) {
+			kept = append(kept[:0], p)
+		}
+	}
+	if len(kept) > 0 { // The pair shares memory with the whole page.
+		kept[0] = proto.CloneOf(kept[0])
+	}
+	w.Results[0].Pairs = kept
+}

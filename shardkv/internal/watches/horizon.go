@@ -1,0 +1,90 @@
+package watches
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+const (
+	// markPeriod is the shortest time between two marks.
+	markPeriod = 250 * time.Millisecond
+	// retryMin is the shortest pause of a watch that waits for transactions before it begins.
+	retryMin = 4 * time.Millisecond
+)
+
+// horizon tracks the time before which all acknowledged writes of the watched keys are in the history.
+//
+// A transaction is acknowledged when its home has decided it, and a participant applies it later. Until then the
+// participant has only an intent. So the watch sets a mark from time to time, and waits for the intents that exist
+// then. It does not wait for later ones, so it advances even if its keys are always locked.
+type horizon struct {
+	// marked is the time of the last mark.
+	marked time.Time
+	// The intents that the mark waits for were prepared at indexes in [from, to). The range is empty if there are none.
+	from, to raft.Index
+	// passed is the time of the last mark whose intents are resolved. It is zero if there is none yet.
+	passed time.Time
+	// reached is the value that passed had when the watch last read the history to its end.
+	reached time.Time
+}
+
+// advanceHorizon must be called before the history is read. The first call must follow the leader's read index.
+func (w *Watch) advanceHorizon() {
+	h, waited := &w.horizon, w.waitsForIntents()
+	if h.from < h.to {
+		w.awaitIntents(w.source.Intents(h.from))
+	}
+	if now := w.source.Clock(); h.from == h.to && now.Sub(h.marked).Abs() >= markPeriod {
+		h.marked = now
+		intents := w.source.Intents(h.from)
+		for _, in := range intents {
+			h.to = max(h.to, in.Since+1)
+		}
+		w.awaitIntents(intents)
+	}
+	if waited && !w.waitsForIntents() {
+		w.reader.LookAgain() // The shards that have waited can begin now.
+	}
+}
+
+// awaitIntents narrows the range of the mark to the intents that still hold it up.
+func (w *Watch) awaitIntents(intents []*machine.Intent) {
+	h := &w.horizon
+	h.from = h.to
+	for _, in := range intents {
+		if in.Since < h.from && slices.ContainsFunc(in.Parts, w.concerns) {
+			h.from = in.Since
+		}
+	}
+	if h.from == h.to {
+		h.passed = h.marked
+	}
+}
+
+// concerns reports whether the watch has to wait for a part of a transaction. A watch of names never does: caches
+// depend on it, and a late event only makes them read a key again.
+func (w *Watch) concerns(p machine.TxnPart) bool {
+	return !w.about.All && w.cursors.find(p.Shard) != nil && (w.about.WrittenBy(p.Ops) || w.about.WrittenBy(p.Otherwise))
+}
+
+// waitsForIntents reports whether the history may lack a write that was acknowledged before the watch was requested.
+// Only shards that resume after a version can begin meanwhile.
+func (w *Watch) waitsForIntents() bool { return w.horizon.passed.IsZero() }
+
+// RetryAfter returns the time after which Report must be called even if the history has not changed, or 0. A
+// transaction that is aborted leaves no event.
+func (w *Watch) RetryAfter() time.Duration {
+	if !w.waitsForIntents() {
+		return 0
+	}
+	return max(retryMin, w.source.Clock().Sub(w.since)/2)
+}
+
+// lagMs returns the value of WatchResponse.LagMs.
+func (w *Watch) lagMs() uint32 {
+	return uint32(min(max(w.source.Clock().Sub(w.horizon.reached).Milliseconds(), 0), math.MaxUint32))
+}

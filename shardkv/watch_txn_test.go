@@ -1,0 +1,106 @@
+package shardkv
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
+)
+
+// lockForLong prepares an operation in shard 0. The participant cannot ask the home for the decision.
+func (w *pair) lockForLong(op *flotillav1.Op) (resolve func(flotillav1.Txn_Verdict)) {
+	w.cut.Store(true)
+	prepare, _ := w.steps(partOf(0, op), partOf(3, wireGet(keyIn(3))))
+	w.want(w.do(prepare), flotillav1.Code_OK)
+	return func(v flotillav1.Txn_Verdict) { w.want(w.do(w.resolve(prepare, v)), flotillav1.Code_OK) }
+}
+
+func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
+		resolveRead := w.lockForLong(wireGet(neighbour()))
+		onlyRead, names := from(flotillav1.WatchFrom_NOW, 0, 0), from(flotillav1.WatchFrom_NOW, 0, 0)
+		onlyRead.Key, names.Names = []byte(neighbour()), true
+		for _, q := range []*flotillav1.WatchRequest{onlyRead, names, from(flotillav1.WatchFrom_AFTER, 0, 0), from(flotillav1.WatchFrom_NOW, 0, 1)} {
+			s := w.participant.watch(q)
+			s.expect(fmt.Sprint(q.Shards[0].Shard, " BEGIN @0"))
+			s.stop()
+		}
+		resolveRead(flotillav1.Txn_ABORTED)
+
+		now, state := w.participant.watch(from(flotillav1.WatchFrom_NOW, 0, 0)), w.participant.watch(from(flotillav1.WatchFrom_STATE, 0, 0))
+		defer now.stop()
+		defer state.stop()
+		now.expect("nothing")
+		state.expect("nothing")
+		w.lockForLong(wirePut(neighbour(), "later"))
+		resolve(flotillav1.Txn_COMPARED)
+		now.expect("0 BEGIN @1")
+		state.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+keyIn(0)+"=a@1")
+	})
+}
+
+func TestAWatchBeginsSoonAfterAnAbort(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		const locked = 20 * time.Millisecond
+		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
+		s := w.participant.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		defer s.stop()
+		time.Sleep(locked)
+		resolve(flotillav1.Txn_ABORTED)
+		aborted := time.Now()
+		s.expect("0 BEGIN @0")
+		if took := time.Since(aborted); took > locked {
+			t.Errorf("the watch began %v after the abort", took)
+		}
+	})
+}
+
+func TestAWatchLagsWhileATransactionIsInDoubt(t *testing.T) {
+	inPair(t, func(t *testing.T, w *pair) {
+		s := w.participant.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		defer s.stop()
+		s.expect("0 BEGIN @0")
+		lagAfter := func(messages int) (lag time.Duration) {
+			for range messages {
+				lag = time.Duration((<-s.sent).LagMs) * time.Millisecond
+			}
+			return lag
+		}
+		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
+		if lag := lagAfter(5); lag < 4*watchBeat {
+			t.Errorf("the lag is %v while the key is locked", lag)
+		}
+		resolve(flotillav1.Txn_ABORTED)
+		if lag := lagAfter(2); lag != 0 {
+			t.Errorf("the lag is %v afterwards", lag)
+		}
+	})
+}
+
+// TestAWatchSaysWhereACommitEnds, also if its last piece has no watched key, and if the watch is behind.
+func TestAWatchSaysWhereACommitEnds(t *testing.T) {
+	serve(t, func(t *testing.T, b *bench) {
+		q := from(flotillav1.WatchFrom_NOW, 0, 0)
+		q.Prefix = []byte("x")
+		s := b.watch(q)
+		defer s.stop()
+		s.expect("0 BEGIN @0")
+		expect := func(parts int, unfinished bool) {
+			t.Helper()
+			if p := <-s.sent; len(p.Parts) != parts || p.Unfinished != unfinished {
+				t.Fatalf("got %q and unfinished = %v, want %d parts and %v", s.read(p), p.Unfinished, parts, unfinished)
+			}
+		}
+		piece := strings.Repeat("v", watches.PieceBytes)
+		b.commit(plain(0, put("x1", piece), put("x2", piece), put("y", piece)))
+		expect(1, true)
+		b.commit(plain(0, put("x3", "a")))
+		expect(1, true)
+		expect(0, false)
+		expect(1, false)
+	})
+}
