@@ -13,7 +13,7 @@ func allMutants() []*mutant {
 		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), fileMutants(), wrongCopyMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
-		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), libraryMutants(), rsmMutants(), rsmGuardMutants(),
+		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), libraryMutants(), promiseMutants(), rsmMutants(), rsmGuardMutants(),
 		standbyMutants(),
 	)
 }

@@ -6,7 +6,8 @@
 //
 //   - What the simulator lacks keeps its promises through kills, cuts and moves: ONCE, the expiry of
 //     hash fields, users, client-side caches and the etcd port. Each has a workload and a checker, which
-//     run through each of the faults in faults_test.go.
+//     run through each of the faults in faults_test.go. The files promises_*.go do the same for
+//     the doc comments of the Go client's Update, Mirror, Watch, Lock and Subscribe.
 //   - The limits on time that the docs give hold. Each limit is a constant that names its source.
 //     Where the docs give no figure, the comment says so, and derives one from the product's timeouts.
 //

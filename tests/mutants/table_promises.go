@@ -1,0 +1,121 @@
+package main
+
+// promiseMutants returns bugs that break what the doc comments of the Go client promise.
+func promiseMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "promise-new-mirror-ignores-intents",
+			breaks:  "a new mirror has all acknowledged writes",
+			changes: in("shardkv/internal/watches/keys.go", "w.waitsForIntents() || ", ""),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-new-watch-ignores-intents",
+			breaks:  "a watch reports no write that was acknowledged before it",
+			changes: in("shardkv/internal/watches/events.go", " && !w.waitsForIntents()", ""),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-reads-ignore-intents",
+			breaks:  "a scan sees an acknowledged transaction",
+			changes: in("shardkv/internal/machine/txn_lock.go", "if s.Contains(key) {", "if false {"),
+			killers: by("./tests/virtual", "TestEveryReaderSeesAnAcknowledgedTransaction"),
+		},
+		{
+			name:    "promise-watch-misses-an-abort",
+			breaks:  "a watch begins soon after the transaction that it waits for",
+			changes: in("shardkv/watch.go", "pause > 0 {", "pause < 0 {"),
+			killers: by("./shardkv", "TestAWatchBeginsSoonAfterAnAbort"),
+		},
+		{
+			name:    "promise-lag-ignores-intents",
+			breaks:  "a mirror ages while a transaction is in doubt",
+			changes: in("shardkv/internal/watches/events.go", "= w.horizon.passed", "= w.source.Clock()"),
+			killers: by("./shardkv", "TestAWatchLagsWhileATransactionIsInDoubt"),
+		},
+		{
+			name:    "promise-half-a-transaction",
+			breaks:  "a mirror shows whole transactions within a shard",
+			changes: in("client/watchstream.go", " && !p.GetUnfinished()", ""),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-held-events-outlive-a-reset",
+			breaks:  "a mirror never goes back",
+			changes: in("client/watchstream.go", "\t\tsh.held = nil\n", ""),
+			killers: by("./client", "TestAMirrorHoldsBackHalfATransaction"),
+		},
+		{
+			name:    "promise-mirror-never-ages",
+			breaks:  "a mirror is no older than its Age",
+			changes: in("client/mirror.go", "max(age, now.Sub", "min(age, now.Sub"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-mirror-changes-silently",
+			breaks:  "Changed tells of each change",
+			changes: in("client/mirror.go", "\t\treturn !loading\n", "\t\treturn false\n"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-mirror-shows-locks",
+			breaks:  "a mirror leaves out the keys of locks",
+			changes: in("client/mirror.go", "(e.Expires.IsZero() ||", "(true ||"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-token-skips-events",
+			breaks:  "a watch that resumes leaves no change out",
+			changes: in("client/watch.go", "at := delivered{e.Version,", "at := delivered{w.batch.through,"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-update-ignores-conflicts",
+			breaks:  "Updates are serializable",
+			changes: in("client/update.go", "slices.Concat(tx.conditions, unchanged), then", "tx.conditions, then"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-update-ignores-conditions",
+			breaks:  "a former holder cannot write",
+			changes: in("client/update.go", "slices.Concat(tx.conditions, unchanged), then", "unchanged, then"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-messages-come-twice",
+			breaks:  "a message arrives at most once",
+			changes: in("client/subscribe.go", "range p.GetMessages()", "range slices.Repeat(p.GetMessages(), 2)"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-node-hides-the-holder",
+			breaks:  "a lock has one holder",
+			changes: in("shardkv/internal/requests/lockqueue.go", "Before: f.before}", "Before: f.before + 1}"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-holder-misses-a-clear",
+			breaks:  "a holder learns at once that its key is gone",
+			changes: in("client/lockqueue.go", "c.background(l.watchPlace)", "_ = l.watchPlace"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-waiter-is-named",
+			breaks:  "only callers that get a lock are named as its holder",
+			changes: in("client/lockholder.go", "if !first.Claimed {", "if false {"),
+			killers: by("./tests/virtual", "TestOnlyHoldersAreNamed"),
+		},
+		{
+			name:    "promise-renewal-undoes-a-claim",
+			breaks:  "Holder names the holder",
+			changes: in("client/lock.go", "IfVersion(l.version)", "IfPresent()"),
+			killers: by("./tests/virtual", "TestALateRenewalLeavesTheClaim"),
+		},
+		{
+			name:    "promise-waiters-read-the-queue",
+			breaks:  "the bytes of a waiter do not grow with the queue",
+			changes: in("shardkv/read.go", "\tr.places.Apply(w)\n", ""),
+			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
+		},
+	}
+}

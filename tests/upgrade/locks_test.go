@@ -1,0 +1,62 @@
+//go:build process && long
+
+package upgrade
+
+import (
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+// TestReleasesShareALock lets an old and a new client count under one lock, at an old node and at a new one.
+func TestReleasesShareALock(t *testing.T) {
+	forEachRelease(t, func(t *testing.T, r releases.Release) {
+		if r.Level < 4 {
+			t.Skip("the release has no locks")
+		}
+		dir, now := filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks"), filepath.Join(t.TempDir(), "locks")
+		if out, err := exec.Command("go", "build", "-o", now, dir).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		programs := []string{r.Program(t, dir), now}
+		for _, b := range []build{released(t, r), present(t)} {
+			t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })
+		}
+	})
+}
+
+func shareALock(t *testing.T, b build, programs []string) {
+	const incrementsEach = 200
+	c := newCluster(t, []build{b, b, b}, cluster.Shape{Shards: 4, Groups: 2})
+	kv := c.Client()
+	m, err := kv.Mirror(t.Context(), "count")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	var running []*processes.Process
+	for _, program := range programs {
+		p := processes.Launch(t, program, filepath.Base(program), c.GRPC(0))
+		p.WaitLine("ready", wait.Deadline)
+		running = append(running, p)
+	}
+	if _, err := kv.Put(t.Context(), "count", []byte("0")); err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range running {
+		p.WaitLine("done", wait.Deadline)
+	}
+	wait.NoError(t, func() error {
+		want := fmt.Sprint(len(programs) * incrementsEach)
+		if item, _ := m.Get("count"); string(item.Value) != want {
+			return fmt.Errorf("the count is %s, want %s", item.Value, want)
+		}
+		return nil
+	})
+}

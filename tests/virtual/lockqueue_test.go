@@ -1,0 +1,174 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+func onOneNode(t *testing.T, test func(*testing.T, *nodetest.Cluster)) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		test(t, c)
+	})
+}
+
+// TestWaitersMoveFewBytes counts both directions while 200 callers queue up, and each gets the lock once.
+func TestWaitersMoveFewBytes(t *testing.T) {
+	const waiters, bytesEach, ip = 200, 4 << 10, "10.2.0.1"
+	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
+		kv := clientAt(t, c, ip, client.Options{})
+		var all sync.WaitGroup
+		for range waiters {
+			all.Go(func() {
+				lock, err := kv.Lock(t.Context(), "job", client.LockValue(make([]byte, 200)))
+				if err == nil {
+					err = lock.Unlock(t.Context())
+				}
+				if err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		all.Wait()
+		moved := c.Net.Sent(ip, c.Nodes[0].Host) + c.Net.Sent(c.Nodes[0].Host, ip)
+		t.Logf("%d waiters have moved %d bytes", waiters, moved)
+		if moved > waiters*bytesEach {
+			t.Errorf("the limit is %d bytes", waiters*bytesEach)
+		}
+	})
+}
+
+// TestOnlyHoldersAreNamed lets two callers become the first in the queue that never get the lock: one of TryLock, and
+// a waiter that has died. A lock that passes to the next waiter is not reported as free in between.
+func TestOnlyHoldersAreNamed(t *testing.T) {
+	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
+		kv, other, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
+		hold := func(value string, d time.Duration) {
+			lock, err := kv.Lock(ctx, "job", client.LockValue([]byte(value)))
+			noError(t, err)
+			time.AfterFunc(d, func() { _ = lock.Unlock(ctx) })
+		}
+		_, err := other.Put(ctx, "connected", nil)
+		noError(t, err)
+		c.Net.Delay(c.Nodes[0].Host, "10.2.0.1", pace)
+		hold("a", pace)
+		watching, stop := context.WithCancel(ctx)
+		defer stop()
+		var named []string
+		var running sync.WaitGroup
+		running.Go(func() {
+			for h, err := range kv.WatchHolder(watching, "job") {
+				if err == nil {
+					named = append(named, string(h.Value))
+				}
+			}
+		})
+
+		hold("b", pace*3/2) // It ends while the answer to the scan of TryLock is on its way.
+		if _, err := other.TryLock(ctx, "job", client.LockValue([]byte("refused"))); !errors.Is(err, client.ErrLocked) {
+			t.Errorf("TryLock: %v", err)
+		}
+
+		hold("c", 2*pace)
+		running.Go(func() { _, _ = other.Lock(ctx, "job", client.LockValue([]byte("dead"))) })
+		time.Sleep(pace * 3 / 2)
+		other.Close()
+		time.Sleep(pace)
+		if h, err := kv.Holder(ctx, "job"); !errors.Is(err, client.ErrNotFound) {
+			t.Errorf("the holder is %q, %v", h.Value, err)
+		}
+		stop()
+		running.Wait()
+		if want := []string{"a", "b", "", "c", ""}; !slices.Equal(named, want) {
+			t.Errorf("WatchHolder has named %q, want %q", named, want)
+		}
+	})
+}
+
+// TestAClearEndsALock also without a watch. The waiter queues up again.
+func TestAClearEndsALock(t *testing.T) {
+	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
+		for pause, kv := range map[time.Duration]*client.Client{
+			0:               c.Client(),
+			time.Second / 2: clientAt(t, c, "10.2.0.1", client.Options{}, refuseWatches()),
+		} {
+			lock, err := kv.Lock(t.Context(), "config/db", client.LockTTL(time.Hour))
+			noError(t, err)
+			next := make(chan error, 1)
+			go func() {
+				lock, err := kv.Lock(t.Context(), "config/db")
+				if err == nil {
+					err = lock.Unlock(t.Context())
+				}
+				next <- err
+			}()
+			time.Sleep(time.Second)
+			_, err = kv.Clear(t.Context(), client.Prefix("config/"))
+			noError(t, err)
+			if limit := pause + 20*time.Millisecond; !endsWithin(lock, limit) {
+				t.Errorf("the holder has not noticed the clear within %v", limit)
+			}
+			noError(t, <-next)
+		}
+	})
+}
+
+// putRecorder keeps a copy of the last Put that a client has sent.
+type putRecorder struct {
+	grpc.ClientStream
+	last *atomic.Pointer[flotillav1.Request]
+}
+
+func (s putRecorder) SendMsg(m any) error {
+	batch, _ := m.(*flotillav1.BatchRequest)
+	for _, q := range batch.GetRequests() {
+		if len(q.Ops) > 0 && q.Ops[0].GetPut() != nil {
+			s.last.Store(proto.CloneOf(q))
+		}
+	}
+	return s.ClientStream.SendMsg(m)
+}
+
+// TestALateRenewalLeavesTheClaim delivers the renewal of a waiter after that has got the lock. The lock is in database 1,
+// whose keys are longer at the node than at the client.
+func TestALateRenewalLeavesTheClaim(t *testing.T) {
+	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
+		var last, renewal atomic.Pointer[flotillav1.Request]
+		record := grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+			open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+			s, err := open(ctx, d, cc, method, options...)
+			return putRecorder{s, &last}, err
+		})
+		kv, ctx := c.Client().Database(1), t.Context()
+		first, err := kv.Lock(ctx, "job")
+		noError(t, err)
+		time.AfterFunc(3*time.Second, func() {
+			renewal.Store(last.Load())
+			_ = first.Unlock(ctx)
+		})
+		second, err := clientAt(t, c, "10.2.0.1", client.Options{}, record).Database(1).Lock(ctx, "job")
+		noError(t, err)
+		late := renewal.Load()
+		late.Session = nil
+		if r, err := flotillav1.NewKVClient(c.Conn(0)).Do(ctx, late); err != nil || r.Code != flotillav1.Code_OK {
+			t.Fatal(r, err)
+		}
+		if h, err := kv.Holder(ctx, "job"); h.Token != second.Token() {
+			t.Errorf("the holder is %d, %v, want %d", h.Token, err, second.Token())
+		}
+	})
+}
