@@ -87,6 +87,9 @@ func (r *streamReader) add(chunk []byte, visit func(key, value []byte) error) er
 		}
 		rest = rest[n:]
 	}
+	if len(rest) == len(r.pending) {
+		return nil // Otherwise each chunk of a large record would copy all earlier ones again.
+	}
 	_, _ = r.hash.Write(r.pending[:len(r.pending)-len(rest)])
 	r.pending = append(r.pending[:0], rest...)
 	return nil
