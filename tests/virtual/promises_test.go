@@ -16,7 +16,9 @@ import (
 // TestPromises checks the doc comments of Update, Mirror, Watch, Lock and Subscribe beside transactions over both groups.
 func TestPromises(t *testing.T) {
 	t.Parallel()
-	for _, f := range []fault{killedLeader, unpluggedLeader, movedShard} {
+	slowMove := movedShard
+	slowMove.delay = 10 * time.Millisecond // A client then reaches a participant before the decision does.
+	for _, f := range []fault{killedLeader, unpluggedLeader, slowMove} {
 		t.Run(f.name, func(t *testing.T) { checkPromises(t, f) })
 	}
 }
@@ -29,6 +31,7 @@ func checkPromises(t *testing.T, faults ...fault) {
 		l.calmUntil = s.strikeAt
 		checks := []func(){l.checkMirror(), l.checkWatch(), l.checkSubscribe(), l.checkLock(), l.checkUpdate()}
 		l.checkDeletedLock()
+		l.checkCutMirror()
 		s.suffer()
 		for i, f := range faults[1:] {
 			s.fault = f

@@ -65,7 +65,7 @@ func (l *ledger) checkMirror() (check func()) {
 		var announced <-chan struct{}
 		for l.ctx.Err() == nil && l.promise(m.Err() == nil, "a mirror outlasts faults", m.Err()) {
 			changed := m.Changed()
-			rounds := l.roundsIn(m, l.ackedAt(time.Now().Add(-m.Age()-ageMargin)), "a mirror is no older than its Age")
+			rounds := l.roundsByAge(m)
 			for shard, round := range rounds {
 				l.promise(round >= before[shard], "a mirror never goes back", before, rounds)
 			}
@@ -91,6 +91,19 @@ func (l *ledger) checkMirror() (check func()) {
 			return nil
 		})
 	}
+}
+
+// checkCutMirror checks the age of a mirror that loses its links early.
+func (l *ledger) checkCutMirror() {
+	const ip = "10.3.1.2"
+	m, err := l.clientAt(ip).Mirror(l.t.Context(), ledgerPrefix)
+	noError(l.t, err)
+	cutOff(l.Cluster, ip)
+	l.every(pace, func() { l.roundsByAge(m) })
+}
+
+func (l *ledger) roundsByAge(m *client.Mirror) map[shardmap.ShardID]int {
+	return l.roundsIn(m, l.ackedAt(time.Now().Add(-m.Age()-ageMargin)), "a mirror is no older than its Age")
 }
 
 // checkNewWatches checks where watches of a key begin, by default and with FromVersion.
