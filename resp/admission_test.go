@@ -526,3 +526,19 @@ func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {
 		second.expectReplies("*2")
 	})
 }
+
+func TestLargeWritesGoToAGroupFewAtATime(t *testing.T) {
+	runCrowded(t, func(t *testing.T, n *crowded) {
+		c, other := n.dial(), n.gate.Anonymous()
+		c.expect("+OK\r\n", "SET", "k", kib(300))
+		var leave func()
+		for _, window := range n.server.pool.windows.Range {
+			leave, _ = other.Enter(t.Context(), &window.(*writeWindow).Window, crowdedBytes)
+		}
+		c.send(array("SET", "k", kib(400)))
+		time.Sleep(2 * requestTimeoutDefault)
+		n.dial().expect(":307201\r\n", "APPEND", "k", "v")
+		leave()
+		c.expectReplies("+OK")
+	})
+}

@@ -29,7 +29,7 @@
 //	          sentinelchannels.go        Who may speak and listen on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
-//	          pipe.go, admission.go, reread.go   How do reader, writer and cluster work at once? What waits for memory?
+//	          pipe.go, admission.go, reread.go, windows.go   How do reader, writer and cluster work at once? What waits for memory?
 //	order     order.go, timeouts.go      Which operations travel in one request? When, and for how long?
 //	          wakeups.go                 Which commands wait until earlier ones have taken effect?
 //	          request.go, split.go       Which commands may share a request? What replaces one that was refused?

@@ -2,6 +2,7 @@ package resp
 
 import (
 	"errors"
+	"sync"
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
@@ -29,6 +30,8 @@ type pool struct {
 	messages atomic.Int64
 	// offered is the sum of the offers to the reads in progress.
 	offered atomic.Int64
+	// windows has a *writeWindow for the ID of each group that has got a large write.
+	windows sync.Map
 }
 
 func newPool(o *Options) *pool {

@@ -30,7 +30,7 @@ const (
 	// stayTime is how long slow readers wait before they read, and how long repeating clients repeat.
 	stayTime = 4 * time.Second
 	// patience is how long a client waits for an answer or a refusal.
-	patience = 3 * time.Minute
+	patience = 90 * time.Second
 )
 
 // crowd is one cell of the matrix.

@@ -42,7 +42,7 @@ func TestMirrors(t *testing.T) {
 
 // runMirrors mirrors a prefix with many clients. When written ends, it waits until all have newSetting.
 func runMirrors(written context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(written), 3*patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(written), 6*patience)
 	defer cancel()
 	mirrors := make([]*client.Mirror, mirrorsOfChild)
 	var starting errgroup.Group

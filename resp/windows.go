@@ -1,0 +1,90 @@
+package resp
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// largeWriteBytes is the size above which a write, together with its answer, waits for the window of its group. Its
+// time limit begins after that. So a crowd of such writes gets slower instead of timing out.
+const largeWriteBytes = 256 << 10
+
+// loggedBytes returns about how much a group has to store for a request and its answer.
+func (r *request) loggedBytes() int {
+	if !r.write {
+		return 0
+	}
+	if r.bytes <= largeWriteBytes {
+		return r.need
+	}
+	return r.need + min(r.bytes, r.req.SizeVT()) // r.bytes includes guesses for values.
+}
+
+// writeWindow is the window for the large writes of all connections to one group.
+type writeWindow struct {
+	admit.Window
+	// failures counts the writes that have used up their time.
+	failures atomic.Uint64
+}
+
+// windowOf returns the window of the group that has a request's first shard.
+func (p *pipe) windowOf(r *request) *writeWindow {
+	var group raft.GroupID
+	if m := p.cluster.backend.Map(); m != nil && int(r.shards[0]) < len(m.Shards) {
+		group = m.Shards[r.shards[0]].Group
+	}
+	window, _ := p.replies.pool.windows.LoadOrStore(group, new(writeWindow))
+	return window.(*writeWindow)
+}
+
+// startInWindow waits for the window, and starts a write. If another write fails meanwhile, the group may be down. The
+// wait then counts against the limit, so that a pipeline still fails in about the time of one command.
+func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
+	window, owner := p.windowOf(r), p.replies.owner
+	began, failures := time.Now(), window.failures.Load()
+	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
+	defer cancel()
+	leave, err := owner.Enter(ctx, &window.Window, bytes)
+	if err != nil && owner.Gone() {
+		leave, err = owner.Enter(ctx, &window.Window, bytes)
+	}
+	if err != nil {
+		r.answered(&flotillav1.Response{Code: flotillav1.Code_BUSY, Message: err.Error()}, nil)
+		return
+	}
+	left := limit
+	if window.failures.Load() != failures {
+		left -= time.Since(began)
+	}
+	if left < limit/leastPart {
+		leave()
+		r.answered(earlierCommandsFailed(), nil)
+		return
+	}
+	r.attempt.owner = &writeInWindow{request: r, window: window, leave: leave}
+	r.attempt.start(left)
+}
+
+// writeInWindow is a request that leaves its window when it is answered.
+type writeInWindow struct {
+	request *request
+	window  *writeWindow
+	leave   func()
+}
+
+func (w *writeInWindow) answered(resp *flotillav1.Response, err error) {
+	if code := answerCode(resp, err); gaveUp(code) && code != flotillav1.Code_BUSY {
+		w.window.failures.Add(1)
+	}
+	w.leave()
+	w.request.answered(resp, err)
+}
+
+func earlierCommandsFailed() *flotillav1.Response {
+	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "earlier commands got no answer in time"}
+}
