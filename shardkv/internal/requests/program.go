@@ -108,7 +108,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)
 	}
-	if s := q.Session; s != nil && s.Seq != 0 {
+	if s := q.Session; s.GetSeq() != 0 || namesSession(s) && !p.Reads {
 		var err error
 		p.Session, err = decodeSession(s)
 		if err != nil {

@@ -77,7 +77,7 @@ func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) 
 		return r, nil
 	}
 	r.Write = &machine.Write{Shard: r.Shard, Compares: compares, Ops: ops, Otherwise: otherwise}
-	if s := q.Session; s != nil && s.Seq != 0 {
+	if s := q.Session; namesSession(s) {
 		r.Write.Session, err = decodeSession(s)
 		if err != nil {
 			return Request{}, err
@@ -86,7 +86,15 @@ func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) 
 	return r, nil
 }
 
+// namesSession reports whether the client expects a retry of its write to be recognized.
+func namesSession(s *flotillav1.Session) bool {
+	return s.GetSeq() != 0 || s.GetClientId() != 0 || s.GetBirthMs() != 0
+}
+
 func decodeSession(s *flotillav1.Session) (machine.Session, error) {
+	if s.Seq == 0 { // In the log, 0 means that the write has no session.
+		return machine.Session{}, fmt.Errorf("invalid session: seq is 0: number the writes of a session from 1")
+	}
 	if s.Lowest > s.Seq || s.BirthMs <= 0 {
 		return machine.Session{}, fmt.Errorf("invalid session: number %d, lowest %d, birth %d: lowest must not exceed the number, and birth must be positive", s.Seq, s.Lowest, s.BirthMs)
 	}
