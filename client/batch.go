@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"go.opentelemetry.io/otel/trace"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
@@ -43,18 +46,21 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.batch(ctx, "batch", ops, nil)
 }
 
-func (c *Client) batch(ctx context.Context, what string, ops []Op, options []ReadOption) ([]OpResult, error) {
+func (c *Client) batch(ctx context.Context, what string, ops []Op, options []ReadOption) (results []OpResult, err error) {
+	if c.options.Tracer != nil {
+		var span trace.Span
+		ctx, span = c.startSpan(ctx, strings.ToUpper(what))
+		defer func() { endSpan(span, err) }()
+	}
 	if err := opsError(ops); err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
-	ctx, cancel := c.bounded(ctx)
-	defer cancel()
 	m, err := c.WaitMap(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
 	parts := splitBatch(ops, c.database, len(m.Shards))
-	results := make([]OpResult, len(ops))
+	results = make([]OpResult, len(ops))
 	requests, failures := c.runParts(ctx, parts, options, ops, results)
 	if len(failures) > 0 {
 		return results, fmt.Errorf("%s: %d of %d requests failed, the first with: %w", what, len(failures), requests, failures[0])
@@ -165,34 +171,34 @@ func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
 }
 
 // doAll sends requests and waits for all answers or the end of the context. Requests to the same
-// shard take effect in order. ctx must have a deadline.
+// shard take effect in order. They share the links, so the default deadline of each allows for the size of all.
 func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []answer {
 	answers := make([]answer, len(requests))
 	calls := make([]*pending, 0, len(requests))
-	deadline, _ := c.deadlineOf(ctx)
+	total := 0
+	for _, q := range requests {
+		total += requestBytes(q)
+	}
+	end := c.deadlineOf(ctx, total)
 	var lane routing.Lane
 	var left sync.WaitGroup
 	for i, q := range requests {
-		q, err := c.stored(q)
-		bytes := 0
+		q, bytes, err := c.prepare(ctx, q)
 		if err == nil {
-			bytes, err = checkRequest(q)
-		}
-		if err == nil {
-			err = c.gate.wait(ctx, bytes)
+			err = c.enter(ctx, bytes, end)
 		}
 		if err != nil {
 			answers[i].err = err
 			continue
 		}
 		left.Add(1)
-		p := &pending{bytes: bytes, done: func(r *flotillav1.Response, err error) {
+		p := &pending{done: func(r *flotillav1.Response, err error) {
 			answers[i] = answer{r, err}
 			left.Done()
 		}}
-		p.call = routing.Call{Request: q, Deadline: deadline, Lane: &lane, Owner: p}
+		p.call = routing.Call{Request: q, Lane: &lane}
 		calls = append(calls, p)
-		c.start(p)
+		c.start(p, bytes, end)
 	}
 	stop := context.AfterFunc(ctx, func() { c.cancelAll(ctx, calls) })
 	left.Wait()

@@ -1,13 +1,9 @@
 package client
 
 import (
-	"context"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"google.golang.org/grpc/credentials"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
@@ -21,6 +17,8 @@ const (
 // inflow delivers the messages of a connection. While a long one arrives, the node's signs of life would be stuck behind
 // it, so inflow delivers its own.
 type inflow struct {
+	// receiving is called before each of these signs, unless it is nil.
+	receiving func()
 	// bytes have arrived since the last delivery.
 	bytes atomic.Int64
 
@@ -56,34 +54,9 @@ func (f *inflow) count(bytes int) {
 		f.since = time.Now()
 	case f.to != nil && time.Since(f.since) >= inflowPeriod:
 		f.restart()
+		if f.receiving != nil {
+			f.receiving()
+		}
 		f.to(nil, nil)
 	}
-}
-
-// countingCredentials report the bytes of their connections to an inflow. A dialer could do that too, but the caller may
-// have set its own.
-type countingCredentials struct {
-	credentials.TransportCredentials
-	inflow *inflow
-}
-
-// ClientHandshake implements credentials.TransportCredentials.
-func (c countingCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, raw)
-	if err != nil {
-		return nil, nil, err
-	}
-	return countingConn{conn, c.inflow}, info, nil
-}
-
-type countingConn struct {
-	net.Conn
-	inflow *inflow
-}
-
-// Read implements net.Conn.
-func (c countingConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	c.inflow.count(n)
-	return n, err
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -45,8 +46,8 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 		receivers.Go(func() {
 			if err == nil {
 				x.receive(stream)
-			} else {
-				x.fail(err)
+			} else { // The status is dropped, because another cluster at the address says nothing about earlier requests.
+				x.fail(errors.New(readable(err).Error()))
 			}
 			cancel()
 			<-open

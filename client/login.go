@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/reach"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
@@ -42,7 +43,10 @@ func (o *Options) addLogin() error {
 // login implements credentials.PerRPCCredentials.
 type login struct{ user, password string }
 
-func (l login) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
+	if reach.IsProbe(ctx) { // The name stays, because a node accounts a connection to the user of its first call.
+		l.password = ""
+	}
 	return map[string]string{wire.LoginUser: l.user, wire.LoginPassword: l.password}, nil
 }
 

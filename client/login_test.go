@@ -5,15 +5,20 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestALoginNeedsNewNodes: without a map, the client sends no request that an old node would run as another user.
 func TestALoginNeedsNewNodes(t *testing.T) {
 	for level, want := range map[uint32]error{protocol.Level3: errNoLogins, protocol.Level4: nil} {
-		w := newMapWatch(Options{User: "app"})
+		w := testMapWatch(t, Options{User: "app"})
 		m := &shardmap.Map{ClusterID: "c", Revision: 1, Level: level, Shards: make([]shardmap.Assignment, 1)}
 		_, err := w.update(mapcodec.Version{}, mapcodec.Encode(m))
 		if !errors.Is(err, want) || (w.Current() == nil) != (want != nil) {
@@ -40,4 +45,23 @@ func TestALoginIsSentOrRefused(t *testing.T) {
 	if err := o.complete(); err != nil || len(shared.Options) > 0 {
 		t.Errorf("%v; the caller's dialer has %d options", err, len(shared.Options))
 	}
+}
+
+func TestAStrangerAtAnAdvertisedAddressGetsNoPassword(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		stranger := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
+			if got := metadata.ValueFromIncomingContext(s.Context(), wire.LoginPassword); len(got) > 0 && got[0] != "" {
+				t.Errorf("the stranger has got the password %q", got)
+			}
+			return errors.New("unknown call")
+		}))
+		l := loopback.Listen(t, loopback.Any)
+		go stranger.Serve(l)
+		defer stranger.Stop()
+		c := newFakeCluster(t, 1).client(Options{Password: "secret"})
+		to := Target{Addr: l.Addr().String(), ClusterID: "ours", Node: 2}
+		if _, err := c.options.Dialer.Dial(t.Context(), to, nil); err == nil {
+			t.Error("the client takes the stranger for its node")
+		}
+	})
 }

@@ -4,6 +4,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
 func fileText(t *testing.T, path string) string {
@@ -43,6 +45,15 @@ func TestTheExamplesAreShort(t *testing.T) {
 		}
 		if lines < 3 || lines > limit {
 			t.Errorf("%d lines, want at most %d:\n%s", lines, limit, code)
+		}
+	}
+}
+
+func TestTheManualHasEveryCode(t *testing.T) {
+	page := fileText(t, "../docs/client.md")
+	for name := range flotillav1.Code_value {
+		if name != "OK" && !strings.Contains(page, "`"+name+"`") {
+			t.Errorf("docs/client.md lacks the code %s", name)
 		}
 	}
 }

@@ -32,7 +32,7 @@ const (
 // date, it asks another node.
 type mapWatch struct {
 	servers []string
-	dialer  *GRPCDialer
+	dialer  *clusterDialer
 	// conns are those of the client's watches if they use the same dialer. That saves the node a connection.
 	conns   *watchConns
 	logsIn  bool
@@ -51,13 +51,9 @@ type mapWatch struct {
 	err     error  // of the last attempt
 }
 
-func newMapWatch(options Options) *mapWatch {
-	dialer, ok := options.Dialer.(*GRPCDialer)
-	if !ok {
-		dialer = &GRPCDialer{Credentials: options.Credentials}
-	}
+func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 	return &mapWatch{
-		servers: slices.Clone(options.Servers),
+		servers: options.Servers,
 		dialer:  dialer,
 		conns:   new(watchConns),
 		logsIn:  options.logsIn(),
@@ -156,7 +152,7 @@ func (w *mapWatch) run(ctx context.Context) {
 func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := w.conns.acquire(w.dialer, Target{Addr: addr})
+	conn, err := w.conns.acquire(w.dialer, w.target(addr))
 	if err != nil {
 		return false, err
 	}
@@ -216,10 +212,7 @@ func (w *mapWatch) refreshes(ctx context.Context) {
 func (w *mapWatch) get(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, w.refresh.now())
 	defer cancel()
-	cc, err := w.dialer.open(addr)
-	if err != nil {
-		return fmt.Errorf("%s: %w", addr, err)
-	}
+	cc := w.dialer.connector.Conn(w.target(addr).reach(), forMaps, nil)
 	defer cc.Close()
 	base := w.version()
 	request := &flotillav1.GetMapRequest{ChangesSince: new(base.Digest)}
@@ -296,6 +289,21 @@ func (w *mapWatch) known() []string {
 		}
 	}
 	return addrs
+}
+
+// target returns the node that one of the known addresses should lead to.
+func (w *mapWatch) target(addr string) Target {
+	to, m := Target{Addr: addr}, w.Current()
+	if m == nil || slices.Contains(w.servers, addr) {
+		return to
+	}
+	to.ClusterID = m.ClusterID
+	for _, n := range m.Nodes {
+		if n.Addr == addr && n.State != shardmap.NodeRemoved {
+			to.Node = n.ID
+		}
+	}
+	return to
 }
 
 // others returns the known addresses without that of the watched node, unless it is the only one.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -15,7 +16,7 @@ import (
 func TestAMapThatIsBehindIsAskedForElsewhere(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
-		w := newMapWatch(f.client(Options{}).options)
+		w := testMapWatch(t, Options{Servers: f.addrs(), Dialer: f.dialer()})
 		if err := w.get(t.Context(), f.nodes[0].addr); err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +58,7 @@ func TestTheWatchAndTheRefreshBringNewMaps(t *testing.T) {
 func TestAnotherClustersMapIsRefused(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		w := newMapWatch(f.client(Options{}).options)
+		w := testMapWatch(t, Options{Servers: f.addrs(), Dialer: f.dialer()})
 		if err := w.get(t.Context(), f.nodes[0].addr); err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +80,7 @@ func TestAMapOverASlowLink(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		f.slow = 150 * time.Millisecond
-		w := newMapWatch(f.client(Options{}).options)
+		w := testMapWatch(t, Options{Servers: f.addrs(), Dialer: f.dialer()})
 		w.first.least, w.refresh.least = 50*time.Millisecond, 50*time.Millisecond
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan struct{})
@@ -117,4 +118,11 @@ func TestAClientAtTheRedisPort(t *testing.T) {
 			t.Errorf("the error is %v", err)
 		}
 	})
+}
+
+func testMapWatch(t *testing.T, o Options) *mapWatch {
+	o.Logger = slog.New(slog.DiscardHandler)
+	dialer := newClusterDialer(o, nil)
+	t.Cleanup(dialer.connector.Close)
+	return newMapWatch(o, dialer)
 }

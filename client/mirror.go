@@ -95,9 +95,7 @@ func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bo
 // load returns when each shard of the watch has sent its keys.
 func (m *Mirror) load(ctx context.Context) error {
 	for len(m.shards) < len(m.watcher.delivered) {
-		next, cancel := m.watcher.client.bounded(ctx)
-		err := m.advance(next)
-		cancel()
+		err := m.watcher.client.whileReceiving(ctx, m.advance)
 		if errors.Is(err, context.DeadlineExceeded) {
 			return interrupted(err, "the keys could not be loaded"+m.watcher.lastTrouble(), ErrUnavailable)
 		}

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -219,8 +218,8 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 	if !able {
 		return false, errNoSubscriptions
 	}
-	silence := time.AfterFunc(watchSilence, func() { cancel(errSilent) })
-	defer silence.Stop()
+	silence := conn.newSilenceTimer(func() { cancel(errSilent) })
+	defer silence.stop()
 	q := &flotillav1.SubscribeRequest{ClusterId: to.ClusterID, Channels: s.channels, Patterns: s.patterns}
 	stream, err := flotillav1.NewChannelsClient(over.cc).Subscribe(ctx, q)
 	for err == nil {
@@ -228,7 +227,7 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 		if p, err = stream.Recv(); err != nil {
 			break
 		}
-		silence.Stop() // the code below waits for Next
+		silence.stop() // the code below waits for Next
 		if !served {
 			served = true
 			s.confirmed()
@@ -236,7 +235,7 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 		for _, m := range p.GetMessages() {
 			s.deliver(delivery{message: Message{string(m.Channel), thereIs(m.Payload), string(m.Pattern)}})
 		}
-		silence.Reset(watchSilence)
+		silence.start()
 	}
 	return served, cmp.Or(context.Cause(ctx), subscriptionError(err))
 }

@@ -17,30 +17,39 @@ const tracerName = "github.com/flotilla-kv/flotilla/client"
 
 // trace sends a call in a span. If the span is recorded, the answer says how long the parts took at the node, and
 // they become spans too. So nodes need no collector, and it does not matter whether the clocks agree.
-func (c *Client) trace(ctx context.Context, p *pending) (*flotillav1.Response, error) {
+func (c *Client) trace(ctx context.Context, p *pending) (r *flotillav1.Response, err error) {
 	q := p.call.Request
-	name := nameOf(q)
-	ctx, span := c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(
-		attribute.String("db.system.name", "flotilla"), attribute.String("db.operation.name", name), attribute.String("db.namespace", strconv.Itoa(c.database))))
-	defer span.End()
+	ctx, span := c.startSpan(ctx, nameOf(q))
+	defer func() { endSpan(span, err) }()
 	if !span.IsRecording() {
 		return c.call(ctx, p)
 	}
 	q.Times = true
 	began := time.Now()
-	r, err := c.call(ctx, p)
+	r, err = c.call(ctx, p)
 	for _, s := range p.call.Steps {
 		c.traceNode(c.tracePart(ctx, s.Name, s.Sent, s.Answered), s.Sent, s.Answered, s.Times)
 	}
 	if err != nil {
-		span.RecordError(err)
-		span.SetStatus(codes.Error, err.Error())
 		return r, err
 	}
 	if len(p.call.Steps) == 0 {
 		c.traceNode(ctx, began, time.Now(), r)
 	}
 	return r, nil
+}
+
+func (c *Client) startSpan(ctx context.Context, name string) (context.Context, trace.Span) {
+	return c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(
+		attribute.String("db.system.name", "flotilla"), attribute.String("db.operation.name", name), attribute.String("db.namespace", strconv.Itoa(c.database))))
+}
+
+func endSpan(span trace.Span, err error) {
+	if err != nil {
+		span.RecordError(err)
+		span.SetStatus(codes.Error, err.Error())
+	}
+	span.End()
 }
 
 // tracePart makes the span of a part that is over.

@@ -33,6 +33,8 @@ func TestTrace(t *testing.T) {
 		{func() error { _, err := c.Put(t.Context(), "traced", []byte("1")); return err }, []string{"PUT", "", "apply", "node", "log", "node", "node", "PUT"}},
 		{func() error { _, err := c.Get(t.Context(), "traced"); return err }, []string{"GET", "", "node", "GET"}},
 		{func() error { _, err := c.Do(t.Context(), "hset", "traced:hash", "a", "1"); return err }, []string{"HSET", "", "apply", "node", "log", "node", "node", "HSET"}},
+		{func() error { _, err := c.Batch(t.Context(), client.PutOp(one, nil)); return err }, []string{"BATCH", ""}},
+		{func() error { _, err := c.MultiGet(t.Context(), []string{one}); return err }, []string{"MULTIGET", ""}},
 		{func() error {
 			_, err := c.Txn().Then(client.PutOp(one, nil), client.PutOp(other, nil)).Commit(t.Context())
 			return err

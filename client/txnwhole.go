@@ -88,7 +88,7 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 	if _, err := (&Txn{then: t.then, otherwise: t.otherwise}).request(); err != nil { // whichever branch will run
 		return TxnResult{}, err
 	}
-	ctx, cancel := t.client.bounded(ctx)
+	retrying, cancel := t.client.bounded(ctx) // Each request has its own default deadline, which allows for its size.
 	defer cancel()
 	for tries := 0; ; tries++ {
 		keys, unchanged, err := t.readFirst(ctx)
@@ -116,7 +116,7 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 		if result.Succeeded {
 			return TxnResult{Succeeded: holds, Results: result.Results, Shards: t.shards()}, nil
 		}
-		if err := tick.Sleep(ctx, rand.N(conflictPauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(retrying, rand.N(conflictPauses.Wait(tries))); err != nil {
 			return TxnResult{}, errors.Join(errContended, err)
 		}
 	}

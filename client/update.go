@@ -28,7 +28,7 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 	if f == nil {
 		return fmt.Errorf("update: %w: the function is nil", ErrInvalid)
 	}
-	ctx, cancel := c.bounded(ctx)
+	retrying, cancel := c.bounded(ctx) // Each request has its own default deadline, which allows for its size.
 	defer cancel()
 	var expected []string
 	for tries := 0; ; tries++ {
@@ -42,7 +42,7 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 		default:
 			return err
 		}
-		if err := tick.Sleep(ctx, rand.N(conflictPauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(retrying, rand.N(conflictPauses.Wait(tries))); err != nil {
 			return fmt.Errorf("update: %w: %w", errContended, err)
 		}
 		expected = tx.readKeys()

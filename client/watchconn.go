@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/reach"
 )
 
 // WatchDialer is plumbing for nodes: a Dialer that supports watches.
@@ -56,6 +57,11 @@ func (s *watchConns) acquire(d WatchDialer, to Target) (*watchConn, error) {
 		}
 		conn = &watchConn{WatchConn: made, addr: to.Addr}
 		s.byAddr[to.Addr] = conn
+	}
+	if over, is := conn.WatchConn.(grpcWatchConn); is {
+		if cc, checks := over.cc.(*reach.Conn); checks { // It may have been made for a server, or for an earlier node.
+			cc.Expect(to.reach())
+		}
 	}
 	conn.users++
 	return conn, nil

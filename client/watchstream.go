@@ -298,17 +298,17 @@ func (s *watchStream) left(at routing.Target, last *flotillav1.WatchResponse) (w
 // receive processes messages until the stream ends. last is the message that says why, if there
 // is one.
 func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.WatchResponse, err error) {
-	silence := time.AfterFunc(watchSilence, func() { s.silent.Store(true); s.stop() })
-	defer silence.Stop()
+	silence := conn.newSilenceTimer(func() { s.silent.Store(true); s.stop() })
+	defer silence.stop()
 	stream, err := conn.Watch(s.ctx, s.request(to))
 	for err == nil {
-		silence.Reset(watchSilence)
+		silence.start()
 		var p *flotillav1.WatchResponse
 		p, err = stream.Recv()
 		if err != nil {
 			break
 		}
-		silence.Stop() // the code below may wait for Next
+		silence.stop() // the code below may wait for Next
 		switch p.GetCode() {
 		case flotillav1.Code_OK:
 		case flotillav1.Code_INVALID:

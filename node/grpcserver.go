@@ -33,13 +33,17 @@ func (n *Node) newGRPCServer(callers *gate) *admitrpc.Server {
 		Credentials:     n.security.credentials(),
 		MessageBytesMax: transport.ReceiveBytesMax,
 		PartsBytesMax:   wire.PartsBytesMax,
-		WindowBytes:     min(max(n.admission.Share(clientWindowShare), clientWindowBytesMin), wire.StreamWindowBytes),
+		WindowBytes:     n.clientWindowBytes(),
 		ReadBufferBytes: clientReadBufferBytes,
 		User:            d.guard.UserName,
 		MayBeNode:       n.mayBeNode,
 		IsNode:          d.guard.MayBeNode,
 		Logger:          n.logger,
 	}, append(more, grpc.ConnectionTimeout(handshakeTimeout))...)
+}
+
+func (n *Node) clientWindowBytes() int {
+	return min(max(n.admission.Share(clientWindowShare), clientWindowBytesMin), wire.StreamWindowBytes)
 }
 
 // mayBeNode reports whether a connection gets large windows. Nodes before 0.5.0 dial like Go clients, so those get

@@ -115,8 +115,7 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	in := &gated{Conn: c, gate: g}
-	if g.open < g.max || g.spare != nil && g.spare.TryAcquire(1) {
-		g.open++
+	if g.takeLocked() {
 		in.placed = true
 		return in
 	}
@@ -140,6 +139,35 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	return in
 }
 
+func (g *gate) takeLocked() bool {
+	if g.open < g.max || g.spare != nil && g.spare.TryAcquire(1) {
+		g.open++
+		return true
+	}
+	return false
+}
+
+func (g *gate) releaseLocked() {
+	g.open--
+	if g.open >= g.max {
+		g.spare.Release(1)
+	}
+}
+
+// takeSocket counts a socket that the node opens for a client like a connection of a client.
+func (g *gate) takeSocket() (release func(), ok bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.takeLocked() {
+		return nil, false
+	}
+	return func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.releaseLocked()
+	}, true
+}
+
 // prove removes the connection with a remote address from unproven. If c is not nil, it must be
 // that connection. prove returns false if there is no such connection.
 func (g *gate) prove(addr string, c *gated) bool {
@@ -158,10 +186,7 @@ func (c *gated) Close() error {
 	c.gate.mu.Lock()
 	if c.placed {
 		c.placed = false
-		c.gate.open--
-		if c.gate.open >= c.gate.max {
-			c.gate.spare.Release(1)
-		}
+		c.gate.releaseLocked()
 	}
 	c.gate.mu.Unlock()
 	return c.Conn.Close()

@@ -79,6 +79,8 @@ func rpcs(n testNode) []rpc {
 		{"KV/Watch", watch("other"), admins},
 		{"Channels/Subscribe", &v1.SubscribeRequest{Channels: [][]byte{[]byte("other")}}, admins},
 
+		{"Tunnels/Identify", nil, everybody},
+		{"Tunnels/Open", nil, everybody},
 		{"Cluster/GetMap", nil, everybody},
 		{"Cluster/GetMap", &v1.GetMapRequest{Linearizable: true}, everybody},
 		{"Cluster/WatchMap", nil, everybody},

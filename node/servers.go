@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
+	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/resp"
 )
 
@@ -66,6 +67,7 @@ func (n *Node) startServers(each clients) error {
 	n.kv.RegisterBackup(d.grpc, n.copies)
 	n.pubsub.RegisterWith(d.grpc)
 	n.reach.Register(d.grpc)
+	flotillav1.RegisterTunnelsServer(d.grpc, &relay.Tunnels{Relay: n.reach.Relay, WindowBytes: n.clientWindowBytes(), TakeSocket: callers.takeSocket})
 	healthv1.RegisterHealthServer(d.grpc, d.health)
 	reflection.Register(d.grpc)
 

@@ -26,6 +26,9 @@ func (c *Call) isFrame() bool { return c.cargo != nil }
 
 // carry adds a part to a frame, which has the latest of their deadlines.
 func (c *Call) carry(part *Call) {
+	if part.DeadlineMax.After(c.DeadlineMax) {
+		c.DeadlineMax = part.DeadlineMax
+	}
 	if part.Deadline.After(c.Deadline) {
 		c.Deadline = part.Deadline
 	}

@@ -34,6 +34,8 @@ type link struct {
 	smallBacklog, largeBacklog backlog
 	// signOfLife is when the node last said that it makes requests wait.
 	signOfLife time.Time
+	// transferred is when much data last arrived.
+	transferred time.Time
 }
 
 type linkState uint8

@@ -34,6 +34,8 @@ type history struct {
 	possible bool   // an attempt that has ended may have had an effect
 	// damage is the last message of a replica that has refused the call because of damaged data.
 	damage string
+	// extended is true if the deadline was moved because of a transfer.
+	extended bool
 
 	notLocal    bool // it must not be a local read, for example because one has failed
 	needsLeader bool // only the leader can run the commands, because they use keys of other groups
@@ -138,6 +140,7 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 		r.finish(now, c, nil, r.failure(c, reasonStep))
 		return
 	}
+	c.stopExtending()
 	var delay time.Duration
 	h := &c.history
 	if rule.busy {

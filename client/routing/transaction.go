@@ -199,16 +199,17 @@ func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 		q.ReplyBytes = p.txn.call.Request.GetReplyBytes()
 	}
 	c := &Call{
-		Request:  q,
-		Deadline: p.txn.call.Deadline,
-		Bytes:    p.txn.call.Bytes,
-		kind:     kind,
-		shard:    p.lead(),
-		number:   p.number,
-		numbered: kind == kindWrite,
-		internal: true,
-		party:    p,
-		history:  history{last: causeNone, notLocal: !p.txn.fetchesValues()},
+		Request:     q,
+		Deadline:    p.txn.call.Deadline,
+		DeadlineMax: p.txn.call.DeadlineMax,
+		Bytes:       p.txn.call.Bytes,
+		kind:        kind,
+		shard:       p.lead(),
+		number:      p.number,
+		numbered:    kind == kindWrite,
+		internal:    true,
+		party:       p,
+		history:     history{last: causeNone, notLocal: !p.txn.fetchesValues()},
 	}
 	r.timers.set(c, c.Deadline)
 	return c

@@ -32,7 +32,7 @@ type dataFlags struct {
 // when run returns. Commands that print a result add -o themselves.
 func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c *client.Client, out io.Writer, args []string) error) *cobra.Command {
 	d.keys.add(command.Flags())
-	command.Flags().DurationVar(&d.timeout, "timeout", dataTimeoutDefault, "give up after this time")
+	command.Flags().DurationVar(&d.timeout, "timeout", dataTimeoutDefault, "give up after this time; by default, large transfers get longer")
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		if d.timeout <= 0 {
 			return usagef("--timeout %s: want more than 0", d.timeout)
@@ -42,9 +42,13 @@ func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c 
 			return err
 		}
 		defer c.Close()
-		return d.whileReachable(cmd.Context(), c, cmd.Flags().Changed("timeout"), func(ctx context.Context) error {
-			ctx, cancel := context.WithTimeout(ctx, d.timeout)
-			defer cancel()
+		given := cmd.Flags().Changed("timeout")
+		return d.whileReachable(cmd.Context(), c, given, func(ctx context.Context) error {
+			if given { // Otherwise the client's timeout applies, which allows for large values.
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(ctx, d.timeout)
+				defer cancel()
+			}
 			return run(ctx, c, cmd.OutOrStdout(), args)
 		})
 	}

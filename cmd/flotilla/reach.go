@@ -17,6 +17,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/reach"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
@@ -37,7 +38,8 @@ func (d dialFunc) options() []grpc.DialOption {
 // connect returns a connection that is ready for calls. If the server cannot be reached, the
 // error is an *unreachable.
 func (g *globals) connect(ctx context.Context, server string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
-	options := append(wire.DialOptions(), g.dial.options()...)
+	options := append(wire.DialOptions(), grpc.WithContextDialer(reach.DialTCP))
+	options = append(options, g.dial.options()...)
 	if g.rescue {
 		options = append(options, wire.NodeDialOptions()...)
 	}

@@ -23,7 +23,7 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 			c.must("put " + key + " 1")
 		}
 		c.must("backup create " + dir)
-		other := operated{nodetest.Another(t), t}
+		other := operated{Cluster: nodetest.Another(t), t: t}
 		other.Found(1, cluster.Shape{Shards: smallShape.Shards, Groups: 2})
 		outcomes := make(map[bool]bool)
 		for offset := range time.Duration(9) {

@@ -20,6 +20,8 @@ import (
 type operated struct {
 	*nodetest.Cluster
 	t *testing.T
+	// If forward is set, commands dial with it, and know only nodetest.Forwarded.
+	forward nodetest.Dialer
 }
 
 // smallShape makes a cluster cheap to start.
@@ -30,12 +32,12 @@ func operate(t *testing.T, test func(*testing.T, operated)) {
 	// The first call starts goroutines that never end, so it must not be made in a bubble.
 	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
 	stop()
-	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) { test(t, operated{c, t}) })
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) { test(t, operated{Cluster: c, t: t}) })
 }
 
 // another starts a further cluster of one node.
 func (c operated) another() operated {
-	other := operated{nodetest.Another(c.t), c.t}
+	other := operated{Cluster: nodetest.Another(c.t), t: c.t}
 	other.Found(1, smallShape)
 	return other
 }
@@ -46,8 +48,12 @@ func (c operated) dial(ctx context.Context, addr string) (net.Conn, error) {
 
 // run runs a command line, and writes both of its outputs to out.
 func (c operated) run(ctx context.Context, line string, in io.Reader, out io.Writer) int {
-	args := append([]string{"--server=" + strings.Join(c.Servers(), ",")}, strings.Fields(line)...)
-	return execute(ctx, rootCommandOf(&globals{dial: c.dial}), args, in, out, out)
+	servers, dial := strings.Join(c.Servers(), ","), c.dial
+	if c.forward != nil {
+		servers, dial = nodetest.Forwarded, c.forward
+	}
+	args := append([]string{"--server=" + servers}, strings.Fields(line)...)
+	return execute(ctx, rootCommandOf(&globals{dial: dial}), args, in, out, out)
 }
 
 // expect runs a command line, which must exit with code and print want. It returns the output.

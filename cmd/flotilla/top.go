@@ -74,7 +74,7 @@ they are printed once.`,
 }
 
 func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
-	nodes, err := o.nodes(ctx, g)
+	cluster, nodes, err := o.nodes(ctx, g)
 	if err != nil {
 		return err
 	}
@@ -83,6 +83,7 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 		return err
 	}
 	defer conns.close()
+	conns.learn(cluster, nodes...)
 	for {
 		result, err := o.sample(ctx, conns, nodes)
 		switch {
@@ -106,13 +107,13 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 }
 
 // nodes returns the nodes to observe. Listing all of them needs no quorum.
-func (o topOptions) nodes(ctx context.Context, g *globals) ([]*flotillav1.Node, error) {
-	if o.node != "" {
-		n, err := nodeOf(ctx, g, o.node)
-		return []*flotillav1.Node{n}, err
-	}
+func (o topOptions) nodes(ctx context.Context, g *globals) (cluster string, nodes []*flotillav1.Node, err error) {
 	m, err := ask(ctx, g, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{})
-	return m.GetNodes(), err
+	if err != nil || o.node == "" {
+		return m.GetClusterId(), m.GetNodes(), err
+	}
+	n, err := nodeOf(ctx, g, o.node)
+	return m.ClusterId, []*flotillav1.Node{n}, err
 }
 
 // sample observes the nodes at the same time. It fails only if none of them answers.

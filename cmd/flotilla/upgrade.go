@@ -130,6 +130,10 @@ func askOthers(ctx context.Context, g *globals, question func(context.Context, *
 	_, err = others.eachServer(ctx, func(server string, conn *grpc.ClientConn) bool {
 		ctx, cancel := context.WithTimeout(ctx, askTimeout)
 		defer cancel()
+		// On this machine, the address may lead to another cluster.
+		if its, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest)); err == nil && its.ClusterId != m.ClusterId {
+			return false
+		}
 		err := question(ctx, conn)
 		old[server] = status.Code(err) == codes.Unimplemented
 		return err == nil

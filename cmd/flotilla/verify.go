@@ -123,6 +123,9 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust st
 		return nil, err
 	}
 	defer nodes.close()
+	for _, n := range s.Nodes {
+		nodes.learn(s.ClusterId, n.Node)
+	}
 	conns := make([]grpc.ClientConnInterface, len(addrs))
 	for i, addr := range addrs {
 		if conns[i], err = nodes.Conn(addr); err != nil {

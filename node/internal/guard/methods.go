@@ -45,6 +45,10 @@ var methods = map[string]need{
 	v1.Cluster_GetMap_FullMethodName:   needNothing,
 	v1.Cluster_WatchMap_FullMethodName: needNothing,
 
+	// The node at the far end of a tunnel checks the caller's certificate, password and rights itself.
+	v1.Tunnels_Identify_FullMethodName: needNothing,
+	v1.Tunnels_Open_FullMethodName:     needNothing,
+
 	v1.Cluster_GetStatus_FullMethodName:     needStatus,
 	v1.Cluster_GetNodeReport_FullMethodName: needStatus,
 	v1.Cluster_GetConfig_FullMethodName:     needStatus,

@@ -30,4 +30,9 @@
 // It connects only members of its cluster, to the address in its own shard map, and not if the pings say
 // that the node is silent. It always dials directly, so there are no chains or loops. It carries at most
 // carriedMax connections, and keeps at most windowBytes of each in each direction.
+//
+// # Clients
+//
+// [Tunnels] does the same for clients; package reach has their end. Tunnels count against the sockets and the memory of
+// clients, so they cannot use up what nodes need for each other.
 package relay

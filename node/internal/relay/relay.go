@@ -131,8 +131,9 @@ func (r *Relay) count(to raft.NodeID, n int) {
 }
 
 var (
-	errClosed = errors.New("the node is stopping")
-	errSilent = errors.New("it does not respond")
+	errClosed    = errors.New("the node is stopping")
+	errNoCluster = status.Error(codes.Unavailable, "the node belongs to no cluster yet")
+	errSilent    = errors.New("it does not respond")
 )
 
 // Connect carries a connection for another node; see flotillav1.Relay.
@@ -145,17 +146,28 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	if err != nil {
 		return err
 	}
-	if !r.enter() {
-		return status.Error(codes.Unavailable, errClosed.Error())
-	}
-	defer r.running.Done()
 	select {
 	case r.carried <- struct{}{}:
 		defer func() { <-r.carried }()
 	default:
 		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.carried))
 	}
-	ctx, cancel := context.WithCancel(s.Context())
+	return r.carry(s.Context(), to, func(ctx context.Context, socket net.Conn) error {
+		if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
+			return err
+		}
+		newPipe(s, socket).run(ctx)
+		return nil
+	})
+}
+
+// carry connects directly to a member, and lends the socket to use, which must return when its context ends.
+func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Context, net.Conn) error) error {
+	if !r.enter() {
+		return status.Error(codes.Unavailable, errClosed.Error())
+	}
+	defer r.running.Done()
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
 	dialing, connected := context.WithTimeout(ctx, r.dialTimeout())
@@ -174,11 +186,7 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	carried.Sent(1)                               // nobody knows here whether its ends wait for something
 	socket = carried.keep(to.ID, to.Addr, socket) // the caller dials again if it ends
 	defer socket.Close()
-	if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
-		return err
-	}
-	newPipe(s, socket).run(ctx)
-	return nil
+	return use(ctx, socket)
 }
 
 // mayCarry returns the node to connect to, or an error if this node must not or cannot connect it.
@@ -186,7 +194,7 @@ func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (to shardmap.Node, err er
 	cluster, self := r.options.Identity()
 	e, m, target := first.GetEnvelope(), r.options.Map(), raft.NodeID(first.GetNode())
 	if self == 0 || m == nil {
-		return to, status.Error(codes.Unavailable, "the node belongs to no cluster yet")
+		return to, errNoCluster
 	}
 	if e.GetClusterId() != cluster || e.GetToNode() != uint64(self) {
 		return to, status.Errorf(codes.FailedPrecondition, "this is node %d of cluster %q, not node %d of %.64q", self, cluster, e.GetToNode(), e.GetClusterId())

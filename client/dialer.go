@@ -1,0 +1,60 @@
+package client
+
+import (
+	"context"
+	"sync/atomic"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/reach"
+)
+
+// These are the kinds of connections that a client has to a node.
+const (
+	forCalls   reach.Purpose = "calls"
+	forWatches reach.Purpose = "watches"
+	forMaps    reach.Purpose = "maps"
+)
+
+// clusterDialer takes the place of a program's GRPCDialer. It also reaches nodes whose addresses do not work from here,
+// through Options.Servers.
+type clusterDialer struct {
+	connector *reach.Connector
+	// receiving is called now and then while a long message arrives from an address.
+	receiving func(addr string)
+	// longMessages grows while a long message arrives on any connection.
+	longMessages atomic.Int64
+}
+
+func newClusterDialer(o Options, receiving func(addr string)) *clusterDialer {
+	d, ok := o.Dialer.(*GRPCDialer)
+	if !ok {
+		d = &GRPCDialer{Credentials: o.Credentials}
+	}
+	options := reach.Options{Servers: o.Servers, Credentials: d.credentials(), DialOptions: d.dialOptions(), Patience: dialPatience}
+	return &clusterDialer{connector: reach.New(options), receiving: receiving}
+}
+
+func (t Target) reach() reach.Target {
+	return reach.Target{Addr: t.Addr, ClusterID: t.ClusterID, Node: uint64(t.Node)}
+}
+
+// Dial implements Dialer.
+func (d *clusterDialer) Dial(ctx context.Context, to Target, deliver func([]*flotillav1.Response, error)) (Conn, error) {
+	in := &inflow{to: deliver, receiving: func() {
+		d.longMessages.Add(1)
+		d.receiving(to.Addr)
+	}}
+	cc := d.connector.Conn(to.reach(), forCalls, in.count)
+	conn, err := openBatch(ctx, cc, to.ClusterID, in.deliver)
+	if err != nil {
+		cc.Close()
+		return nil, foreign(err)
+	}
+	return conn, nil
+}
+
+// DialWatches implements WatchDialer.
+func (d *clusterDialer) DialWatches(to Target) (WatchConn, error) {
+	in := newTraffic(func() { d.longMessages.Add(1) })
+	return grpcWatchConn{d.connector.Conn(to.reach(), forWatches, in.count), in}, nil
+}

@@ -1,0 +1,101 @@
+package client
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// traffic counts what has arrived on a connection for watches.
+type traffic struct {
+	bytes, messages atomic.Int64
+	inflow          inflow
+}
+
+// newTraffic returns counters that call receiving now and then while a long message arrives, unless it is nil.
+func newTraffic(receiving func()) *traffic {
+	return &traffic{inflow: inflow{receiving: receiving, to: func([]*flotillav1.Response, error) {}}}
+}
+
+func (t *traffic) count(bytes int) {
+	t.bytes.Add(int64(bytes))
+	t.inflow.count(bytes)
+}
+
+func (t *traffic) countMessage() {
+	t.messages.Add(1)
+	t.inflow.deliver(nil, nil)
+}
+
+// silenceTimer gives up a stream whose next message does not come within watchSilence. On a slow link a large message
+// takes longer than that. So the timer starts again while the connection receives large messages, up to transferFactor times.
+type silenceTimer struct {
+	traffic *traffic
+	giveUp  func()
+
+	mu    sync.Mutex // It guards the following fields.
+	timer *time.Timer
+	// periodsLeft is 0 while the timer is stopped.
+	periodsLeft int
+	// bytes and messages are the traffic at the beginning of the period.
+	bytes, messages int64
+}
+
+// newSilenceTimer returns a running timer for a stream of the connection.
+func (c *watchConn) newSilenceTimer(giveUp func()) *silenceTimer {
+	s := &silenceTimer{traffic: newTraffic(nil), giveUp: giveUp}
+	if over, is := c.WatchConn.(grpcWatchConn); is {
+		s.traffic = over.traffic
+	}
+	s.start()
+	return s
+}
+
+// start begins the wait for a message.
+func (s *silenceTimer) start() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.periodsLeft = transferFactor
+	s.beginPeriod()
+}
+
+// stop ends the wait, and counts a message.
+func (s *silenceTimer) stop() {
+	s.traffic.countMessage()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.periodsLeft = 0
+	s.timer.Stop()
+}
+
+func (s *silenceTimer) beginPeriod() {
+	s.bytes = s.traffic.bytes.Load()
+	s.messages = s.traffic.messages.Load()
+	if s.timer != nil {
+		s.timer.Reset(watchSilence)
+		return
+	}
+	s.timer = time.AfterFunc(watchSilence, func() {
+		if s.endPeriod() {
+			s.giveUp()
+		}
+	})
+}
+
+func (s *silenceTimer) endPeriod() (silent bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.periodsLeft == 0 {
+		return false
+	}
+	s.periodsLeft--
+	bytes := s.traffic.bytes.Load() - s.bytes
+	messages := s.traffic.messages.Load() - s.messages
+	if s.periodsLeft == 0 || bytes/(messages+1) < inflowBytes {
+		return true
+	}
+	s.beginPeriod()
+	return false
+}

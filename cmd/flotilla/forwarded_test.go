@@ -1,0 +1,43 @@
+package main
+
+import (
+	"context"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// The advertised addresses lead to another cluster, which no command may read or change.
+func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(3, cluster.Shape{Shards: 4, Groups: 3, Replicas: 1})
+		other, dir := c.another(), t.TempDir()
+		c.forward = c.Forward((c.LeaderOf("key")+1)%3, func(ctx context.Context, _ string) (net.Conn, error) {
+			return other.dial(ctx, other.GRPC(0))
+		})
+		c.must("put key mine", "status --check", "verify", "backup create "+dir, "del key", "backup restore "+dir)
+		c.expect("get key", exitOK, "mine")
+		c.expect("scan", exitOK, "key")
+		c.must("bench --keys 10 --clients 1 --duration 10ms", "freeze")
+		other.must("put key theirs")
+		c.must("freeze --undo")
+
+		c.forward = c.Forward(0, nodetest.Silent)
+		c.must("top --node n2", "user set default -set")
+		c.expect("put key again", exitFailed, "NOPERM")
+	})
+}
+
+func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.must("put key " + strings.Repeat("v", 900_000))
+		c.Net.Limit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
+		c.must("get key")
+		c.expect("get key --timeout 2s", exitFailed, "")
+	})
+}

@@ -1,0 +1,191 @@
+package reach
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// attemptTimeout limits an attempt to connect, with its look-ups and handshakes.
+	attemptTimeout = 20 * time.Second
+	// spareTime is how long a connection that came too late for its caller waits for another one.
+	spareTime = 30 * time.Second
+)
+
+// Target is a node to connect to.
+type Target struct {
+	Addr string
+	// ClusterID is empty for a server that the user has named. Any node may respond there.
+	ClusterID string
+	// Node is 0 if any member will do. There is no tunnel to such a target.
+	Node uint64
+}
+
+func (t Target) isServer() bool { return t.ClusterID == "" }
+
+// Options configure a Connector.
+type Options struct {
+	// Servers are the addresses that the user has named.
+	Servers []string
+	// Credentials are required.
+	Credentials credentials.TransportCredentials
+	// DialOptions apply to all connections. They may replace the dialer.
+	DialOptions []grpc.DialOption
+	// Patience is how long a call waits for a connection, or up to three times that after a slow one. If it is 0, the
+	// call waits for a whole attempt.
+	Patience time.Duration
+}
+
+// Connector makes the connections of one client. It is safe for concurrent use.
+type Connector struct {
+	options Options
+	network network
+	history history
+	// took is the duration of the last attempt that has succeeded.
+	took atomic.Int64
+
+	ctx     context.Context // It ends with Close.
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu sync.Mutex // It guards spares, and orders the start of goroutines with Close.
+	// spares has the oldest attempts whose callers have given up.
+	spares map[spareKey]*attempt
+}
+
+// Purpose names what a connection is for. Callers take over only attempts with their own purpose, so that a frequent
+// caller cannot starve the others.
+type Purpose string
+
+type spareKey struct {
+	target  Target
+	purpose Purpose
+}
+
+// New returns a Connector, which must be closed.
+func New(options Options) *Connector {
+	c := &Connector{options: options, network: systemNetwork(), spares: make(map[spareKey]*attempt)}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c
+}
+
+// Close ends all attempts to connect, and waits for them. Each Conn must be closed too.
+func (c *Connector) Close() {
+	c.mu.Lock()
+	c.cancel()
+	c.mu.Unlock()
+	c.running.Wait()
+}
+
+// background runs f in a goroutine for which Close waits. It does nothing after Close.
+func (c *Connector) background(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ctx.Err() == nil {
+		c.running.Go(f)
+	}
+}
+
+// attempt is a goroutine that connects, and then offers its line.
+type attempt struct {
+	// ctx ends when the attempt has nothing more to offer.
+	ctx    context.Context
+	cancel context.CancelFunc
+	line   chan *line
+	failed chan error
+}
+
+func (c *Connector) start(key spareKey) *attempt {
+	a := &attempt{line: make(chan *line), failed: make(chan error, 1)}
+	a.ctx, a.cancel = context.WithCancel(c.ctx)
+	c.background(func() {
+		defer c.end(key, a)
+		began := time.Now()
+		l, err := c.find(a.ctx, key.target, c.history.plan(key.target, c.options.Servers))
+		if err != nil {
+			a.failed <- err
+			return
+		}
+		c.took.Store(int64(time.Since(began)))
+		select {
+		case a.line <- l:
+		case <-time.After(spareTime):
+			l.Close()
+		case <-a.ctx.Done():
+			l.Close()
+		}
+	})
+	return a
+}
+
+func (c *Connector) end(key spareKey, a *attempt) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	a.cancel()
+	if c.spares[key] == a {
+		delete(c.spares, key)
+	}
+}
+
+// leave lets an attempt go on without its caller, unless an older one does.
+func (c *Connector) leave(key spareKey, a *attempt) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.spares[key] == nil && a.ctx.Err() == nil {
+		c.spares[key] = a
+	} else {
+		a.cancel()
+	}
+}
+
+// spare returns the channel on which an earlier attempt offers its line, or nil.
+func (c *Connector) spare(key spareKey) <-chan *line {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if a := c.spares[key]; a != nil {
+		return a.line
+	}
+	return nil
+}
+
+// patience grows if connections are known to be slow. Otherwise a caller that tries nodes in turn, and closes the
+// connections to the wrong ones, would time out at each of them again and again.
+func (c *Connector) patience() time.Duration {
+	usual := c.options.Patience
+	return min(max(usual, 2*time.Duration(c.took.Load())), 3*usual)
+}
+
+var errTimeout = status.Error(codes.Unavailable, "timed out while connecting")
+
+// connect returns the line of a new attempt or of an earlier one. It does not rely on the earlier one, because TCP
+// retries ever more rarely. ctx must end when the Connector is closed.
+func (c *Connector) connect(ctx context.Context, key spareKey) (*line, error) {
+	spare := c.spare(key)
+	own := c.start(key)
+	for {
+		select {
+		case l := <-own.line:
+			return l, nil
+		case l := <-spare:
+			if l.serves(key.target) {
+				own.cancel()
+				return l, nil
+			}
+			l.Close()
+		case err := <-own.failed:
+			c.history.failed(key.target.Addr)
+			return nil, err
+		case <-ctx.Done():
+			c.history.failed(key.target.Addr)
+			c.leave(key, own)
+			return nil, errTimeout
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package reach
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+
+	"google.golang.org/grpc/credentials"
+)
+
+// Counting returns credentials whose connections report the bytes that they receive. A dialer could do that too, but
+// the program may have set its own.
+func Counting(c credentials.TransportCredentials, received func(bytes int)) credentials.TransportCredentials {
+	return countingCredentials{c, received}
+}
+
+type countingCredentials struct {
+	credentials.TransportCredentials
+	received func(bytes int)
+}
+
+// ClientHandshake implements credentials.TransportCredentials.
+func (c countingCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, raw)
+	if err != nil {
+		return nil, nil, err
+	}
+	return countingConn{conn, c.received}, info, nil
+}
+
+type countingConn struct {
+	net.Conn
+	received func(bytes int)
+}
+
+// Read implements net.Conn.
+func (c countingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.received(n)
+	return n, err
+}
+
+// sealable credentials can keep gRPC from connecting again by itself, which might lead it to another node.
+type sealable struct {
+	credentials.TransportCredentials
+	sealed atomic.Bool
+}
+
+var errLost = errors.New("the connection was lost")
+
+// ClientHandshake implements credentials.TransportCredentials.
+func (s *sealable) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	if s.sealed.Load() {
+		return nil, nil, errLost
+	}
+	return s.TransportCredentials.ClientHandshake(ctx, authority, raw)
+}
+
+type probeKey struct{}
+
+// IsProbe reports whether a call only finds out who is at an address. Such a call must not carry a password.
+func IsProbe(ctx context.Context) bool { return ctx.Value(probeKey{}) != nil }

@@ -1,0 +1,116 @@
+package reach
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// line is one established connection. It never reconnects.
+type line struct {
+	cc *grpc.ClientConn
+	// tunnel carries the connection, or is nil.
+	tunnel *tunnel
+	// identity is what the node has said about itself. It is nil for a node before 0.5.0.
+	identity *flotillav1.NodeIdentity
+	// target is the node for which the line was chosen.
+	target Target
+	// detour is true if the line was made through a server, and not through the target's address.
+	detour bool
+	// owner is told about the bytes that arrive.
+	owner atomic.Pointer[Conn]
+}
+
+// open connects to an address, through a tunnel unless that is nil, and asks who is there. It takes over the tunnel.
+func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*line, error) {
+	l := &line{tunnel: through}
+	creds := &sealable{TransportCredentials: Counting(c.options.Credentials, l.received)}
+	skip := c.history.failures(addr) // An address may accept connections and then say nothing.
+	options := slices.Concat([]grpc.DialOption{
+		grpc.WithTransportCredentials(creds),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: attemptTimeout}),
+		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return c.network.dial(ctx, addr, skip) }),
+	}, c.options.DialOptions)
+	if through != nil {
+		options = append(options, grpc.WithContextDialer(through.dial))
+	}
+	var err error
+	l.cc, err = grpc.NewClient("passthrough:///"+addr, options...)
+	if err == nil {
+		l.identity, err = flotillav1.NewTunnelsClient(l.cc).Identify(probing(ctx), new(flotillav1.IdentifyRequest), grpc.WaitForReady(false))
+	}
+	if err != nil && status.Code(err) != codes.Unimplemented {
+		l.Close()
+		return nil, status.Error(codes.Unavailable, status.Convert(err).Message())
+	}
+	creds.sealed.Store(true)
+	return l, nil
+}
+
+func probing(ctx context.Context) context.Context { return context.WithValue(ctx, probeKey{}, true) }
+
+var (
+	errOtherCluster = status.Error(codes.FailedPrecondition, "the address leads to a node of another cluster")
+	errOtherNode    = status.Error(codes.Unavailable, "the address leads to another node")
+)
+
+// check returns an error unless the line leads to a target. An old node can only name its cluster.
+func (l *line) check(ctx context.Context, to Target) error {
+	if l.is(to) {
+		return nil
+	}
+	cluster := l.identity.GetClusterId()
+	if l.identity == nil {
+		m, err := flotillav1.NewClusterClient(l.cc).GetMap(probing(ctx), new(flotillav1.GetMapRequest))
+		if err != nil {
+			return status.Error(codes.Unavailable, status.Convert(err).Message())
+		}
+		if cluster = m.ClusterId; cluster == to.ClusterID {
+			return nil
+		}
+	}
+	if cluster != "" && cluster != to.ClusterID {
+		return errOtherCluster
+	}
+	return errOtherNode
+}
+
+// is reports whether the node has identified itself as a target.
+func (l *line) is(to Target) bool {
+	return to.isServer() || l.identity.GetClusterId() == to.ClusterID && (to.Node == 0 || l.identity.GetNode() == to.Node)
+}
+
+// serves reports whether the line still works, and can be used for a target.
+func (l *line) serves(to Target) bool {
+	oldServer := l.identity == nil && l.target.isServer()
+	return l.cc.GetState() == connectivity.Ready && (l.target == to || l.is(to) || oldServer)
+}
+
+func (l *line) received(bytes int) {
+	if c := l.owner.Load(); c != nil && c.received != nil {
+		c.received(bytes)
+	}
+}
+
+// Close ends the connection and its calls. It does nothing if l is nil or closed.
+func (l *line) Close() error {
+	if l == nil {
+		return nil
+	}
+	if l.tunnel != nil {
+		l.tunnel.close()
+	}
+	if l.cc != nil {
+		l.cc.Close()
+	}
+	return nil
+}

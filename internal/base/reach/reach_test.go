@@ -1,0 +1,142 @@
+package reach
+
+import (
+	"context"
+	"net"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+)
+
+const clientIP, firstIP, secondIP = "10.0.0.9", "10.0.0.1", "10.0.0.2"
+
+// fakeNode is node 1 of a cluster. Its maps have its IP address in place of a node's name.
+type fakeNode struct {
+	flotillav1.UnimplementedTunnelsServer
+	flotillav1.UnimplementedClusterServer
+	ip, cluster string
+	old         bool
+}
+
+func (n fakeNode) Identify(context.Context, *flotillav1.IdentifyRequest) (*flotillav1.NodeIdentity, error) {
+	return &flotillav1.NodeIdentity{ClusterId: n.cluster, Node: 1}, nil
+}
+
+func (n fakeNode) GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
+	return &flotillav1.ShardMap{ClusterId: n.cluster, Nodes: []*flotillav1.Node{{Name: n.ip}}}, nil
+}
+
+func listen(t *testing.T, in *memnet.Network, ip string) net.Listener {
+	l, err := in.Host(ip).Listen(t.Context(), "tcp", ip+":7000")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+func (n fakeNode) serve(t *testing.T, in *memnet.Network) (stop func()) {
+	server := grpc.NewServer()
+	flotillav1.RegisterClusterServer(server, n)
+	if !n.old {
+		flotillav1.RegisterTunnelsServer(server, n)
+	}
+	go server.Serve(listen(t, in, n.ip))
+	t.Cleanup(server.Stop)
+	return server.Stop
+}
+
+// connTo returns a connection to node 1 of the cluster "ours". The name "both" has two addresses.
+func connTo(t *testing.T, in *memnet.Network, host string, lookUpTime time.Duration, servers ...string) *Conn {
+	c := New(Options{Servers: servers, Credentials: insecure.NewCredentials(), Patience: time.Second})
+	c.network.open = in.Host(clientIP).DialContext
+	c.network.lookUp = func(ctx context.Context, host string) ([]string, error) {
+		if host == "both" {
+			return []string{firstIP, secondIP}, tick.Sleep(ctx, lookUpTime)
+		}
+		return []string{host}, nil
+	}
+	conn := c.Conn(Target{Addr: host + ":7000", ClusterID: "ours", Node: 1}, "tests", nil)
+	t.Cleanup(c.Close)
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// call returns the IP address that responds to one of so many calls.
+func call(t *testing.T, conn *Conn, calls int) (ip string, err error) {
+	for range calls {
+		var m *flotillav1.ShardMap
+		if m, err = flotillav1.NewClusterClient(conn).GetMap(t.Context(), new(flotillav1.GetMapRequest)); err == nil {
+			return m.Nodes[0].Name, nil
+		}
+	}
+	return "", err
+}
+
+func TestANameWithABadFirstAddress(t *testing.T) {
+	for name, test := range map[string]struct {
+		accepts    bool
+		lookUpTime time.Duration
+		calls      int
+	}{
+		"silent":                   {calls: 1},
+		"accepts and says nothing": {accepts: true, calls: 2},
+		"slow look-up":             {lookUpTime: 1200 * time.Millisecond, calls: 2},
+		"very slow look-up":        {lookUpTime: 5 * time.Second, calls: 6},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			in := memnet.New()
+			listen(t, in, firstIP)
+			if !test.accepts {
+				in.Cut(clientIP, firstIP)
+			}
+			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, in)
+			if _, err := call(t, connTo(t, in, "both", test.lookUpTime), test.calls); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+}
+
+func TestNoCallReachesAnotherCluster(t *testing.T) {
+	for _, old := range []bool{false, true} {
+		bubble.Test(t, func(t *testing.T) {
+			in := memnet.New()
+			stop := fakeNode{ip: firstIP, cluster: "ours", old: old}.serve(t, in)
+			conn := connTo(t, in, firstIP, 0)
+			if _, err := call(t, conn, 1); err != nil {
+				t.Fatal(err)
+			}
+			stop()
+			fakeNode{ip: firstIP, cluster: "theirs", old: old}.serve(t, in)
+			if _, err := call(t, conn, 3); status.Code(err) != codes.FailedPrecondition {
+				t.Errorf("old=%v: got %v, want FailedPrecondition", old, err)
+			}
+		})
+	}
+}
+
+func TestADetourEndsWhenTheAddressWorks(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		in := memnet.New()
+		fakeNode{ip: secondIP, cluster: "ours"}.serve(t, in)
+		conn := connTo(t, in, firstIP, 0, secondIP+":7000")
+		if ip, err := call(t, conn, 1); ip != secondIP {
+			t.Fatalf("%q responds, want the server: %v", ip, err)
+		}
+		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+		time.Sleep(directPeriod + time.Second)
+		if ip, err := call(t, conn, 1); ip != firstIP {
+			t.Errorf("%q responds, want the node's own address: %v", ip, err)
+		}
+	})
+}

@@ -1,0 +1,39 @@
+package nodetest
+
+import (
+	"context"
+	"net"
+	"syscall"
+)
+
+// Forwarded is an address on a caller's own machine that no node advertises. It exists only for the dialer of Forward.
+const Forwarded = "127.0.0.1:17000"
+
+// Dialer connects to an address.
+type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
+
+// Forward returns the dialer of a machine on which Forwarded leads to the gRPC port of node i, as with kubectl
+// port-forward. All other addresses go to elsewhere.
+func (c *Cluster) Forward(i int, elsewhere Dialer) Dialer {
+	target := c.GRPC(i)
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		if addr == Forwarded {
+			return c.Dial(ctx, "tcp", target)
+		}
+		return elsewhere(ctx, addr)
+	}
+}
+
+// Direct is the Dialer that reaches all nodes.
+func (c *Cluster) Direct(ctx context.Context, addr string) (net.Conn, error) {
+	return c.Dial(ctx, "tcp", addr)
+}
+
+// Refusing is a Dialer whose addresses refuse connections.
+func Refusing(context.Context, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }
+
+// Silent is a Dialer whose addresses never respond.
+func Silent(ctx context.Context, _ string) (net.Conn, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}

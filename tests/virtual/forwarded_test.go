@@ -1,0 +1,168 @@
+package virtual
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+var threeGroups = cluster.Shape{Shards: 4, Groups: 3}
+
+// forwardedClient returns a client that knows only nodetest.Forwarded.
+func forwardedClient(t *testing.T, dial nodetest.Dialer, o client.Options) *client.Client {
+	o.Servers = []string{nodetest.Forwarded}
+	o.Dialer = &client.GRPCDialer{Credentials: o.Credentials, Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
+	kv, err := client.New(o)
+	noError(t, err)
+	t.Cleanup(func() { kv.Close() })
+	return kv
+}
+
+// useEveryFeature needs the leaders of all groups, and each kind of connection.
+func useEveryFeature(t *testing.T, kv *client.Client) {
+	t.Helper()
+	const keys = 12
+	ctx := t.Context()
+	w, err := kv.WatchPrefix(ctx, "key")
+	noError(t, err)
+	defer w.Close()
+	txn := kv.Txn()
+	for i := range keys {
+		txn.Then(client.PutOp(fmt.Sprint("key", i), make([]byte, 70_000)))
+	}
+	_, err = txn.Commit(ctx)
+	noError(t, err)
+	found := 0
+	for item, err := range kv.Scan(ctx, client.Prefix("key")) {
+		noError(t, err)
+		_, err = w.Next(ctx)
+		noError(t, err)
+		_, err = kv.Get(ctx, item.Key, client.Follower())
+		noError(t, err)
+		found++
+	}
+	if found != keys {
+		t.Errorf("the scan has found %d of %d keys", found, keys)
+	}
+	lock, err := kv.Lock(ctx, "job")
+	noError(t, err)
+	noError(t, lock.Unlock(ctx))
+	s, err := kv.Subscribe(ctx, "news")
+	noError(t, err)
+	defer s.Close()
+	_, err = kv.Publish(ctx, "news", []byte("hello"))
+	noError(t, err)
+	_, err = s.Next(ctx)
+	noError(t, err)
+}
+
+func TestOneForwardedPortIsEnough(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, threeGroups)
+		other := nodetest.Another(t)
+		other.Found(1, cluster.Shape{Shards: 4, Groups: 1})
+		for name, elsewhere := range map[string]nodetest.Dialer{
+			"nothing":         nodetest.Refusing,
+			"silence":         nodetest.Silent,
+			"another cluster": func(ctx context.Context, _ string) (net.Conn, error) { return other.Direct(ctx, other.GRPC(0)) },
+			"the same node":   func(ctx context.Context, _ string) (net.Conn, error) { return c.Direct(ctx, c.GRPC(0)) },
+		} {
+			t.Log("the advertised addresses lead to", name)
+			kv := forwardedClient(t, c.Forward(0, elsewhere), client.Options{})
+			useEveryFeature(t, kv)
+			kv.Close()
+		}
+	})
+}
+
+func TestAForwardedClientSurvivesFailures(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, threeGroups)
+		kv := forwardedClient(t, c.Forward(0, nodetest.Refusing), client.Options{})
+		useEveryFeature(t, kv)
+		c.Stop(0)
+		c.Start(0)
+		c.WaitReady(0)
+		useEveryFeature(t, kv)
+		c.Kill(1)
+		useEveryFeature(t, kv)
+	})
+}
+
+func TestEveryConnectionMayTakeLong(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, threeGroups)
+		for _, elsewhere := range []nodetest.Dialer{c.Direct, nodetest.Silent} {
+			dial := c.Forward(0, elsewhere)
+			useEveryFeature(t, forwardedClient(t, func(ctx context.Context, addr string) (net.Conn, error) {
+				if err := tick.Sleep(ctx, 1200*time.Millisecond); err != nil {
+					return nil, err
+				}
+				return dial(ctx, addr)
+			}, client.Options{}))
+		}
+	})
+}
+
+func TestAClientThatReachesAllNodesOpensNoTunnel(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Found(3, threeGroups)
+		var tunnels atomic.Int64
+		kv := clientAt(t, c, "10.9.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc,
+			cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+			if strings.Contains(method, "Tunnels") {
+				tunnels.Add(1)
+			}
+			return open(ctx, d, cc, method, options...)
+		}))
+		useEveryFeature(t, kv)
+		leader := c.LeaderOf("key0")
+		c.Kill(leader)
+		_, err := kv.Get(t.Context(), "key0")
+		if n := tunnels.Load(); n > 0 || err != nil {
+			t.Errorf("the client has asked for %d tunnels: %v", n, err)
+		}
+	})
+}
+
+func TestATunnelKeepsTheRightsOfTheCaller(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		ca := tlstest.NewCA(t, "ca")
+		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+		c.Adjust = func(i int, o *node.Options) {
+			files := tlstest.FilesIn(t.TempDir())
+			files.Write(t, ca.Node(t, c.Nodes[i].Host, "127.0.0.1"), ca)
+			o.TLS = tlsfiles.Paths(files)
+		}
+		c.Found(3, threeGroups)
+		dial := c.Forward((c.LeaderOf("key0")+1)%3, nodetest.Refusing)
+		o := client.Options{Credentials: credentials.NewTLS(c.TLS)}
+		useEveryFeature(t, forwardedClient(t, dial, o))
+		o.User = "nobody"
+		if _, err := forwardedClient(t, dial, o).Get(t.Context(), "key0"); !errors.Is(err, client.ErrDenied) {
+			t.Errorf("an unknown user gets %v, want ErrDenied", err)
+		}
+	})
+}
