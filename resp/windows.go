@@ -10,19 +10,26 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// largeWriteBytes is the size above which a write, together with its answer, waits for the window of its group. Its
-// time limit begins after that. So a crowd of such writes gets slower instead of timing out.
-const largeWriteBytes = 256 << 10
+// A large write waits for the window of its group, and its time limit begins after that. So a crowd of such writes gets
+// slower instead of timing out.
+const (
+	// A request is large if its commands have more than largeCommandBytes each, or largeRequestBytes together.
+	largeCommandBytes = 16 << 10
+	largeRequestBytes = 256 << 10
+	// windowPartMax is the most that a request takes of a window, so that smaller ones can pass a huge one.
+	windowPartMax = admit.WindowBytes * 3 / 4
+)
 
-// loggedBytes returns about how much a group has to store for a request and its answer.
-func (r *request) loggedBytes() int {
-	if !r.write {
+// windowBytes returns how much of the window a request and its answer take, or zero if they do not wait for it.
+func (r *request) windowBytes() int {
+	large := min(largeCommandBytes*len(r.items), largeRequestBytes)
+	if !r.write || r.need+r.bytes <= large {
 		return 0
 	}
-	if r.bytes <= largeWriteBytes {
-		return r.need
+	if bytes := r.need + min(r.bytes, r.req.SizeVT()); bytes > large { // r.bytes includes guesses for values.
+		return min(bytes, windowPartMax)
 	}
-	return r.need + min(r.bytes, r.req.SizeVT()) // r.bytes includes guesses for values.
+	return 0
 }
 
 // writeWindow is the window for the large writes of all connections to one group.

@@ -17,8 +17,8 @@ type Window struct {
 	used  int
 }
 
-// windowBytes is the size of a Window. A leader sends as much to a follower without waiting for an answer.
-const windowBytes = 4 << 20
+// WindowBytes is the size of a Window. A leader sends as much to a follower without waiting for an answer.
+const WindowBytes = 4 << 20
 
 // Enter waits until a write fits into the window, or the window is empty. The caller may hold a promise, but must not
 // wait for one before it calls leave. The error is ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
@@ -68,7 +68,7 @@ func (w *Window) flowOf(o *Owner) *flow {
 func (w *Window) grant() {
 	for w.queue.length > 0 {
 		next := w.queue.head()
-		if w.used > 0 && w.used+next.cost > windowBytes {
+		if w.used > 0 && w.used+next.cost > WindowBytes {
 			return
 		}
 		w.queue.serve(next)

@@ -15,7 +15,7 @@ func TestAWindowAdmitsWhatFitsOrOneWrite(t *testing.T) {
 			defer cancel()
 			return n.connect("").Enter(ctx, &window, bytes)
 		}
-		leave, err := enter(2 * windowBytes)
+		leave, err := enter(2 * WindowBytes)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -24,7 +24,7 @@ func TestAWindowAdmitsWhatFitsOrOneWrite(t *testing.T) {
 		}
 		time.AfterFunc(time.Second/2, leave)
 		for i, want := range []error{nil, nil, ErrBusy} {
-			if _, err := enter(windowBytes / 2); !errors.Is(err, want) {
+			if _, err := enter(WindowBytes / 2); !errors.Is(err, want) {
 				t.Errorf("half %d: %v, want %v", i, err, want)
 			}
 		}
