@@ -56,6 +56,23 @@ func (r *Router) link(to Target) *link {
 	return l
 }
 
+// retarget chooses the node that the next connection must lead to, because an address can pass to another node. While
+// the map has several nodes at the address, they take turns after each failure.
+func (r *Router) retarget(l *link) {
+	nodes := r.routes.nodesAt(l.target.Addr)
+	if i := slices.Index(nodes, l.target.Node); len(nodes) > 0 && (i < 0 || l.delay > 0) {
+		l.target.Node = nodes[(i+1)%len(nodes)]
+	}
+}
+
+// endIfDisplaced ends a connection whose address has passed to another node. A tunnel would still lead to the old one.
+func (r *Router) endIfDisplaced(l *link) {
+	if l.state == linkUp && !l.ending && r.routes.displaced(l.target) {
+		l.ending = true
+		r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
+	}
+}
+
 // usable reports whether a node can be tried now: it is connected, or it is time to
 // connect.
 func (r *Router) usable(now time.Time) func(addr string) bool {
@@ -73,6 +90,7 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 	}
 	l.state = linkUp
 	l.received, l.silence, l.missed, l.ending = now, time.Time{}, false, false
+	r.endIfDisplaced(l)
 	waiting := l.waiting
 	l.waiting = nil
 	for _, c := range waiting {
@@ -178,11 +196,14 @@ func (r *Router) sentOver(l *link) []*Call {
 }
 
 // dropLinks closes connections to nodes that are no longer in the map, unless a call
-// still uses them.
+// still uses them. It also closes those whose address has passed to another node.
 func (r *Router) dropLinks() {
 	wanted := make(map[string]bool, len(r.routes.current.Nodes))
 	for _, n := range r.routes.current.Nodes {
 		wanted[n.Addr] = true
+		if l := r.links[n.Addr]; l != nil {
+			r.endIfDisplaced(l)
+		}
 	}
 	for _, c := range r.inFlight {
 		wanted[c.attempt.link.target.Addr] = true
