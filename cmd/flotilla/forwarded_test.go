@@ -6,6 +6,10 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -39,5 +43,25 @@ func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 		c.Net.Limit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
 		c.must("get key")
 		c.expect("get key --timeout 2s", exitFailed, "")
+	})
+}
+
+// The advertised addresses lead to a server that does not say which cluster it belongs to.
+func TestAskOthersAsksAllMembersAndNobodyElse(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(3, smallShape)
+		stranger, port := grpc.NewServer(), bufconn.Listen(1<<16)
+		go stranger.Serve(port)
+		defer stranger.Stop()
+		dial := c.Forward(0, func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) })
+		asked := make(map[uint64]bool)
+		_, _, err := askOthers(t.Context(), &globals{server: nodetest.Forwarded, dial: dial}, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+			who, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
+			asked[who.GetNode()] = true
+			return errUnknownCall
+		})
+		if err != nil || len(asked) != 3 || asked[0] {
+			t.Errorf("asked the nodes %v, want the three members: %v", asked, err)
+		}
 	})
 }

@@ -98,7 +98,7 @@ func askUpgrade(ctx context.Context, g *globals, finish bool) (*flotillav1.Upgra
 		return s, err
 	}
 	var found *flotillav1.UpgradeStatus
-	m, old, mapErr := askOthers(ctx, g, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+	m, old, mapErr := askOthers(ctx, g, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 		found, err = question(ctx, flotillav1.NewUpgradesClient(conn))
 		return err
 	})
@@ -120,25 +120,55 @@ func askUpgrade(ctx context.Context, g *globals, finish bool) (*flotillav1.Upgra
 
 // askOthers asks the nodes in the shard map in turn until one can answer. old has the addresses of the nodes that do
 // not know the question.
-func askOthers(ctx context.Context, g *globals, question func(context.Context, *grpc.ClientConn) error) (m *flotillav1.ShardMap, old map[string]bool, err error) {
+func askOthers(ctx context.Context, g *globals, question func(context.Context, grpc.ClientConnInterface) error) (m *flotillav1.ShardMap, old map[string]bool, err error) {
 	m, err = ask(ctx, g, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
 	if err != nil {
 		return nil, nil, err
 	}
-	others, old := *g, make(map[string]bool)
-	others.server = strings.Join(report.Each(m.Nodes, (*flotillav1.Node).GetAddr), ",")
-	_, err = others.eachServer(ctx, func(server string, conn *grpc.ClientConn) bool {
-		ctx, cancel := context.WithTimeout(ctx, askTimeout)
-		defer cancel()
-		// On this machine, the address may lead to another cluster.
-		if its, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest)); err == nil && its.ClusterId != m.ClusterId {
-			return false
+	nodes, err := newClusterNodes(g)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer nodes.close()
+	nodes.learn(m.ClusterId, m.Nodes...)
+	type member struct {
+		addr string
+		conn grpc.ClientConnInterface
+	}
+	// All nodes are dialed at once, so that dead ones do not delay the others. These calls end with nodes.close.
+	members := make(chan member, len(m.Nodes))
+	for _, n := range m.Nodes {
+		conn, err := nodes.Conn(n.Addr)
+		go func() {
+			if err != nil || !leadsToCluster(ctx, conn, m.ClusterId) {
+				conn = nil
+			}
+			members <- member{n.Addr, conn}
+		}()
+	}
+	old = make(map[string]bool)
+	for range m.Nodes {
+		next := <-members
+		if next.conn == nil {
+			continue
 		}
-		err := question(ctx, conn)
-		old[server] = status.Code(err) == codes.Unimplemented
-		return err == nil
-	})
-	return m, old, err
+		asking, cancel := context.WithTimeout(ctx, askTimeout)
+		err := question(asking, next.conn)
+		cancel()
+		if err == nil {
+			return m, old, nil
+		}
+		old[next.addr] = status.Code(err) == codes.Unimplemented
+	}
+	return m, old, ctx.Err()
+}
+
+// leadsToCluster reports whether a node confirms within connectTimeout that it belongs to a cluster.
+func leadsToCluster(ctx context.Context, conn grpc.ClientConnInterface, cluster string) bool {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	return err == nil && m.ClusterId == cluster
 }
 
 // getVersions asks for the status with the versions of all nodes. The first release does not collect them.
@@ -147,7 +177,7 @@ func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.Clust
 	if err != nil || s.Level != 0 {
 		return s, err
 	}
-	_, _, err = askOthers(ctx, g, func(ctx context.Context, conn *grpc.ClientConn) error {
+	_, _, err = askOthers(ctx, g, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		newer, err := flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 		if err == nil && newer.Level == 0 {
 			return status.Error(codes.Unimplemented, "the node does not collect versions")
