@@ -88,12 +88,16 @@ func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) 
 
 // namesSession reports whether the client expects a retry of its write to be recognized.
 func namesSession(s *flotillav1.Session) bool {
-	return s.GetSeq() != 0 || s.GetClientId() != 0 || s.GetBirthMs() != 0
+	return s.GetSeq() != 0 || s.GetBirthMs() > 0
 }
 
+// seqZeroMask turns a client's ID into that of the session that records its write with seq 0. The value is arbitrary,
+// but all nodes must agree on it.
+const seqZeroMask = 0x9e3779b97f4a7c15
+
 func decodeSession(s *flotillav1.Session) (machine.Session, error) {
-	if s.Seq == 0 { // In the log, 0 means that the write has no session.
-		return machine.Session{}, fmt.Errorf("invalid session: seq is 0: number the writes of a session from 1")
+	if s.Seq == 0 { // In the log, 0 means that a write has no session. So this write gets a session of its own.
+		s = &flotillav1.Session{ClientId: s.ClientId ^ seqZeroMask, BirthMs: s.BirthMs, Seq: 1, Lowest: 1}
 	}
 	if s.Lowest > s.Seq || s.BirthMs <= 0 {
 		return machine.Session{}, fmt.Errorf("invalid session: number %d, lowest %d, birth %d: lowest must not exceed the number, and birth must be positive", s.Seq, s.Lowest, s.BirthMs)

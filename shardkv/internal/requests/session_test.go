@@ -2,30 +2,36 @@ package requests
 
 import (
 	"bytes"
-	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A write with seq 0 has no record, so a retry would apply it again.
-func TestASessionCountsFromOne(t *testing.T) {
-	run := func(line string, reads bool) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: bytes.Fields([]byte(line)), Keys: []uint32{1}, Reads: reads}}}
-	}
-	for op, writes := range map[*flotillav1.Op]bool{
-		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}: true,
-		{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("k")}}}: false,
-		run("INCR k", false): true,
-		run("GET k", true):   false,
+func TestASessionMayCountFromZero(t *testing.T) {
+	for _, op := range []*flotillav1.Op{
+		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}},
+		{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: bytes.Fields([]byte("INCR k")), Keys: []uint32{1}}}},
 	} {
-		q := &flotillav1.Request{Ops: []*flotillav1.Op{op}, Session: new(flotillav1.Session)}
-		if _, err := Decode(q, 1, nil); err != nil {
-			t.Errorf("%v with an empty session: %v", op, err)
+		recordedAs := func(client uint64, birth int64, seq uint64) machine.Session {
+			r, err := Decode(&flotillav1.Request{Ops: []*flotillav1.Op{op}, Session: &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq}}, 1, nil)
+			if err != nil {
+				t.Fatalf("%v: %v", op, err)
+			}
+			if r.Program != nil {
+				return r.Program.Session
+			}
+			return r.Write.Session
 		}
-		q.Session = &flotillav1.Session{ClientId: 7, BirthMs: 1}
-		if _, err := Decode(q, 1, nil); (err != nil) != writes || writes && !strings.Contains(err.Error(), "from 1") {
-			t.Errorf("%v with seq 0: %v", op, err)
+		if s := recordedAs(7, 0, 0); s.Seq != 0 {
+			t.Errorf("%v without a birth and a seq has the session %v", op, s)
+		}
+		first := recordedAs(7, 1, 0)
+		if first.Seq == 0 || first != recordedAs(7, 1, 0) {
+			t.Errorf("%v with seq 0: a retry of %v is not recognized", op, first)
+		}
+		if first.ID == recordedAs(7, 1, 1).ID || first.ID == recordedAs(8, 1, 0).ID {
+			t.Errorf("%v with seq 0 shares the record %v with another write", op, first)
 		}
 	}
 }
