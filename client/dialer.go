@@ -31,6 +31,7 @@ func newClusterDialer(o Options, receiving func(addr string)) *clusterDialer {
 		d = &GRPCDialer{Credentials: o.Credentials}
 	}
 	options := reach.Options{Servers: o.Servers, Credentials: d.credentials(), DialOptions: d.dialOptions(), Patience: dialPatience}
+	options.Resumable = []string{flotillav1.KV_Batch_FullMethodName, flotillav1.KV_Watch_FullMethodName, flotillav1.Cluster_WatchMap_FullMethodName}
 	return &clusterDialer{connector: reach.New(options), receiving: receiving}
 }
 

@@ -75,7 +75,7 @@ var arrows = map[string][]string{
 	"internal/base/wire":           {"internal/base/frame", "api/flotilla/v1"},
 	"internal/base/protocol":       {},
 	"internal/redis/pubsub":        {"internal/base/admit", "internal/base/limits", "api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick", "internal/base/wire"},
-	"internal/base/reach":          {"api/flotilla/v1", "internal/base/tick"},
+	"internal/base/reach":          {"api/flotilla/v1", "internal/base/backoff", "internal/base/tick"},
 	"node/internal/relay":          {"internal/base/admit", "internal/base/reach", "api/flotilla/v1", "raft", "shardctrler/shardmap"},
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
 	"internal/base/zones":          {},

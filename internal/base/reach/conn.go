@@ -2,6 +2,7 @@ package reach
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 const (
 	// directPeriod is how often a Conn on a detour tries the node's own address.
 	directPeriod = 30 * time.Second
-	// drainTime is how long calls may stay on a detour that is no longer needed.
+	// drainTime is how often a line that has been replaced is checked for calls. It is closed when it has none.
 	drainTime = time.Minute
 )
 
@@ -65,6 +66,8 @@ func (c *Conn) Invoke(ctx context.Context, method string, request, response any,
 	if err != nil {
 		return err
 	}
+	l.calls.Add(1)
+	defer l.calls.Add(-1)
 	return l.cc.Invoke(ctx, method, request, response, options...)
 }
 
@@ -74,7 +77,12 @@ func (c *Conn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string,
 	if err != nil {
 		return nil, err
 	}
-	return l.cc.NewStream(ctx, d, method, options...)
+	stream, err := l.cc.NewStream(ctx, d, method, options...)
+	if err == nil && !slices.Contains(c.connector.options.Resumable, method) {
+		l.calls.Add(1)
+		context.AfterFunc(stream.Context(), func() { l.calls.Add(-1) })
+	}
+	return stream, err
 }
 
 // Close ends the connection and its calls.
@@ -132,21 +140,22 @@ func (c *Conn) dial(d *dialing, to Target) {
 		defer cancel()
 	}
 	d.line, d.err = c.connector.connect(ctx, spareKey{to, c.purpose})
-	unused := c.use(d.line)
+	var unused *line
 	c.mu.Lock()
+	if d.err == nil || !c.line.works() { // A line to another node at this address may still be needed.
+		unused = c.use(d.line)
+	}
 	c.dialing = nil
 	c.mu.Unlock()
 	close(d.done)
-	unused.Close()
 	if d.err == nil && d.line.detour {
-		c.leaveDetour(d.line)
+		c.connector.background(func() { c.leaveDetour(d.line) })
 	}
+	c.drain(unused)
 }
 
-// use makes later calls use a line, which may be nil. It returns the line that the caller must close.
+// use makes later calls use a line, which may be nil. It returns the line that the caller must close. It needs the lock.
 func (c *Conn) use(l *line) (unused *line) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	if c.ctx.Err() != nil {
 		return l
 	}
@@ -158,13 +167,33 @@ func (c *Conn) use(l *line) (unused *line) {
 	return unused
 }
 
+// replace is use, but only if old is still the current line.
+func (c *Conn) replace(old, l *line) (unused *line) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.line != old {
+		return l
+	}
+	return c.use(l)
+}
+
+// drain closes a line, which may be nil, when its calls have ended or the Conn is closed.
+func (c *Conn) drain(l *line) {
+	defer l.Close()
+	for l.works() && l.calls.Load() > 0 {
+		if tick.Sleep(c.ctx, drainTime) != nil {
+			return
+		}
+	}
+}
+
 // leaveDetour replaces a detour when the node's own address works. Otherwise a short fault would burden a server for good.
 func (c *Conn) leaveDetour(detour *line) {
-	for tick.Sleep(c.ctx, directPeriod) == nil && detour.serves(detour.target) {
+	for tick.Sleep(c.ctx, directPeriod) == nil && detour.works() {
 		if direct, err := c.connector.find(c.ctx, detour.target, plan{}); err == nil {
-			unused := c.use(direct)
-			_ = tick.Sleep(c.ctx, drainTime)
-			unused.Close()
+			unused := c.replace(detour, direct)
+			_ = tick.Sleep(c.ctx, drainTime) // A call may have chosen the detour without being counted yet.
+			c.drain(unused)
 			return
 		}
 	}

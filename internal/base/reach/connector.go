@@ -41,6 +41,9 @@ type Options struct {
 	// Patience is how long a call waits for a connection, or up to three times that after a slow one. If it is 0, the
 	// call waits for a whole attempt.
 	Patience time.Duration
+	// Resumable lists the methods whose streams never end by themselves, and which the caller resumes without loss.
+	// Only these are cut to leave a detour.
+	Resumable []string
 }
 
 // Connector makes the connections of one client. It is safe for concurrent use.
@@ -180,10 +183,10 @@ func (c *Connector) connect(ctx context.Context, key spareKey) (*line, error) {
 			}
 			l.Close()
 		case err := <-own.failed:
-			c.history.failed(key.target.Addr)
+			c.history.failed(key.target)
 			return nil, err
 		case <-ctx.Done():
-			c.history.failed(key.target.Addr)
+			c.history.failed(key.target)
 			c.leave(key, own)
 			return nil, errTimeout
 		}

@@ -1,10 +1,12 @@
 package reach
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -14,28 +16,84 @@ import (
 func (c *Connector) find(ctx context.Context, to Target, p plan) (*line, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
+	direct, directFailed := context.WithCancel(context.Background())
+	defer directFailed()
 	var detourErr error
 	l, err := race(ctx, 1+min(len(p.servers), 1), p.headStart, func(ctx context.Context, way int) (l *line, err error) {
-		if way == 0 {
-			return c.openChecked(ctx, to, nil)
+		if way == 1 {
+			l, detourErr = c.askServers(ctx, direct, to, p.servers)
+			return l, detourErr
 		}
-		l, detourErr = race(ctx, len(p.servers), headStart, func(ctx context.Context, i int) (*line, error) {
-			return c.detour(ctx, to, p.servers[i])
-		})
-		return l, detourErr
+		if l, err = c.openChecked(ctx, to, nil); err != nil {
+			directFailed()
+		}
+		return l, err
 	})
 	switch {
 	case err == nil && to.isServer():
-		c.history.responded(to.Addr)
+		c.history.prefer(to.Addr)
 	case err == nil:
-		c.history.reached(to.Addr, l.detour)
-	case detourErr != nil && p.remote: // It does not matter what the node's address leads to on this machine.
+		c.history.reached(to, l.detour)
+	case detourErr != nil && c.history.isRemote(to): // It does not matter what the node's address leads to on this machine.
 		return nil, status.Error(codes.Unavailable, detourErr.Error())
 	default:
 		return nil, err
 	}
 	l.target = to
 	return l, nil
+}
+
+// askServers connects to a node through one of the servers. direct ends when the node's own address has failed.
+func (c *Connector) askServers(ctx, direct context.Context, to Target, servers []string) (*line, error) {
+	before, err := c.awaitPause(ctx, direct, to)
+	if err != nil {
+		return nil, err
+	}
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
+	l, err := race(ctx, len(servers), headStart, func(ctx context.Context, i int) (*line, error) {
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		l, err := c.detour(ctx, to, servers[i])
+		if err == nil {
+			return l, nil
+		}
+		why := fmt.Errorf("through %s: %s", servers[i], status.Convert(err).Message())
+		if status.Code(err) == Unreachable {
+			// One member's report is enough if the node's address fails too, or has failed before. That member may be
+			// cut off itself, so the next attempt begins at a random one.
+			c.history.prefer("")
+			if direct.Err() != nil || before.pauses > 0 {
+				giveUp(why)
+			} else {
+				context.AfterFunc(direct, func() { giveUp(why) })
+			}
+		}
+		return nil, why
+	})
+	if err != nil {
+		err = cmp.Or(context.Cause(ctx), err)
+		c.history.detourFailed(to, before.round, err)
+	}
+	return l, err
+}
+
+// awaitPause waits until the servers may be asked for a tunnel, but only as long as the node's own address may still work.
+func (c *Connector) awaitPause(ctx, direct context.Context, to Target) (targetHistory, error) {
+	for {
+		t := c.history.of(to)
+		if !time.Now().Before(t.detourAt) {
+			return t, nil
+		}
+		select {
+		case <-time.After(time.Until(t.detourAt)):
+			continue
+		case <-direct.Done():
+		case <-ctx.Done():
+		}
+		return t, cmp.Or(t.detourErr, errLost)
+	}
 }
 
 // openChecked is open, but fails unless the target is at the other end.
@@ -61,9 +119,9 @@ func (c *Connector) detour(ctx context.Context, to Target, server string) (*line
 		l, err = c.tunnelTo(ctx, to, l)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("through %s: %s", server, status.Convert(err).Message())
+		return nil, err
 	}
-	c.history.responded(server)
+	c.history.prefer(server)
 	l.detour = l.tunnel != nil || server != to.Addr
 	return l, nil
 }

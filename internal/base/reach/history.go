@@ -5,36 +5,54 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 )
 
 const (
-	// detourPause is the time between two requests for a tunnel to a node that is probably down. Without it, all clients
-	// of a failed node would keep the servers busy with handshakes.
-	detourPause = 10 * time.Second
+	// The pause between two requests for a tunnel to one node doubles from pauseMin to pauseMax, and up to half of it
+	// is taken off at random. Without it, the clients of a failed node would keep the servers busy with handshakes.
+	// pauseMax is below the default timeout of a call.
+	pauseMin = 250 * time.Millisecond
+	pauseMax = 8 * time.Second
+	// pausesSkipped makes the first pause 4 seconds if the node's own address has worked before. Such a node is
+	// probably down, and its groups have other leaders by then.
+	pausesSkipped = 4
 	// serversMax is how many servers one attempt asks for a tunnel.
 	serversMax = 3
-	// addressesMax limits the history. At the limit, it starts anew.
-	addressesMax = 4096
+	// targetsMax limits the history. At the limit, it starts anew.
+	targetsMax = 4096
 )
 
 // history remembers which ways have worked, and decides which ones to try.
 type history struct {
-	mu        sync.Mutex // It guards the following fields.
-	addresses map[string]addressHistory
-	// server is the server that has responded last.
+	mu      sync.Mutex // It guards the following fields.
+	targets map[Target]targetHistory
+	// server is the server to ask first, or empty.
 	server string
-	// detours counts the addresses whose last connection was a detour.
-	detours int
 }
 
-type addressHistory struct {
+type targetHistory struct {
 	// direct is true if the address has led to its node, and has not failed since.
 	direct bool
 	// detour is true if the last connection was made through a server.
 	detour bool
 	// detourAt is the earliest time for the next request for a tunnel.
 	detourAt time.Time
+	// detourErr is why the last request for a tunnel has failed, or nil.
+	detourErr error
+	// pauses counts the pauses since the last connection.
+	pauses int
+	// round grows with each connection and each pause, so that attempts that fail together count once.
+	round int
+	// failures counts the callers that got no connection. It is kept under the target that has only the address.
 	failures int
+}
+
+func (t *targetHistory) pause() {
+	t.detourAt = time.Now().Add(backoff.Backoff{First: pauseMin, Most: pauseMax}.Jittered(t.pauses, rand.Uint64()))
+	t.pauses++
+	t.round++
 }
 
 // plan says how an attempt tries to reach a node.
@@ -42,19 +60,17 @@ type plan struct {
 	// servers are asked for a tunnel, after the node's own address has had its headStart.
 	servers   []string
 	headStart time.Duration
-	// remote is true if the caller is known to need detours.
-	remote bool
 }
 
 func (h *history) plan(to Target, servers []string) plan {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	a := h.addresses[to.Addr]
-	p := plan{headStart: headStart, remote: h.detours > 0}
-	if to.isServer() || to.Node == 0 || a.direct || !p.remote && time.Now().Before(a.detourAt) {
+	t := h.targets[to]
+	p := plan{headStart: headStart}
+	if to.isServer() || to.Node == 0 || t.direct {
 		return p
 	}
-	if a.detour {
+	if t.detour {
 		p.headStart = 0
 	}
 	for _, i := range rand.Perm(len(servers)) {
@@ -68,60 +84,66 @@ func (h *history) plan(to Target, servers []string) plan {
 	return p
 }
 
-func (h *history) reached(addr string, detour bool) {
-	h.update(addr, func(a *addressHistory) {
-		switch {
-		case detour && !a.detour:
-			h.detours++
-		case !detour && a.detour:
-			h.detours--
-		}
-		a.detour = detour
-		a.direct = !detour
+// isRemote reports whether the caller is known to need a detour to a target, or has reached nodes only that way.
+func (h *history) isRemote(to Target) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	anyDetour, anyDirect := false, false
+	for _, t := range h.targets {
+		anyDetour = anyDetour || t.detour
+		anyDirect = anyDirect || t.direct
+	}
+	return h.targets[to].detour || anyDetour && !anyDirect
+}
+
+func (h *history) reached(to Target, detour bool) {
+	h.update(to, func(t *targetHistory) {
+		*t = targetHistory{direct: !detour, detour: detour, round: t.round + 1}
 	})
 }
 
-// failed records that a caller got no connection. A node is probably down if its address has worked before, or if the
-// caller reaches other nodes directly.
-func (h *history) failed(addr string) {
-	h.update(addr, func(a *addressHistory) {
-		if now := time.Now(); a.direct || !now.Before(a.detourAt) && h.anyDirect() {
-			a.detourAt = now.Add(detourPause)
+// failed records that a caller got no connection.
+func (h *history) failed(to Target) {
+	h.update(Target{Addr: to.Addr}, func(t *targetHistory) { t.failures++ })
+	h.update(to, func(t *targetHistory) {
+		if t.direct {
+			t.direct = false
+			t.pauses = pausesSkipped
+			t.pause()
 		}
-		a.direct = false
-		a.failures++
 	})
 }
 
-// anyDirect needs the lock.
-func (h *history) anyDirect() bool {
-	for _, a := range h.addresses {
-		if a.direct {
-			return true
+// detourFailed begins a pause, unless the round in which the servers were asked is over.
+func (h *history) detourFailed(to Target, round int, err error) {
+	h.update(to, func(t *targetHistory) {
+		if t.round == round {
+			t.detourErr = err
+			t.pause()
 		}
-	}
-	return false
+	})
 }
 
-func (h *history) update(addr string, change func(*addressHistory)) {
+func (h *history) update(to Target, change func(*targetHistory)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.addresses == nil || len(h.addresses) >= addressesMax {
-		h.addresses = make(map[string]addressHistory)
-		h.detours = 0
+	if h.targets == nil || len(h.targets) >= targetsMax {
+		h.targets = make(map[Target]targetHistory)
 	}
-	a := h.addresses[addr]
-	change(&a)
-	h.addresses[addr] = a
+	t := h.targets[to]
+	change(&t)
+	h.targets[to] = t
 }
 
-func (h *history) failures(addr string) int {
+func (h *history) of(to Target) targetHistory {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.addresses[addr].failures
+	return h.targets[to]
 }
 
-func (h *history) responded(server string) {
+func (h *history) failures(addr string) int { return h.of(Target{Addr: addr}).failures }
+
+func (h *history) prefer(server string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.server = server

@@ -26,6 +26,8 @@ type line struct {
 	target Target
 	// detour is true if the line was made through a server, and not through the target's address.
 	detour bool
+	// calls counts the calls in progress, except for resumable streams.
+	calls atomic.Int64
 	// owner is told about the bytes that arrive.
 	owner atomic.Pointer[Conn]
 }
@@ -89,10 +91,12 @@ func (l *line) is(to Target) bool {
 	return to.isServer() || l.identity.GetClusterId() == to.ClusterID && (to.Node == 0 || l.identity.GetNode() == to.Node)
 }
 
+func (l *line) works() bool { return l != nil && l.cc.GetState() == connectivity.Ready }
+
 // serves reports whether the line still works, and can be used for a target.
 func (l *line) serves(to Target) bool {
 	oldServer := l.identity == nil && l.target.isServer()
-	return l.cc.GetState() == connectivity.Ready && (l.target == to || l.is(to) || oldServer)
+	return l.works() && (l.target == to || l.is(to) || oldServer)
 }
 
 func (l *line) received(bytes int) {

@@ -1,8 +1,10 @@
 package reach
 
 import (
+	"cmp"
 	"context"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,20 +21,40 @@ import (
 
 const clientIP, firstIP, secondIP = "10.0.0.9", "10.0.0.1", "10.0.0.2"
 
-// fakeNode is node 1 of a cluster. Its maps have its IP address in place of a node's name.
+// fakeNode is a node of a cluster, by default node 1. Its maps have its IP address in place of a node's name.
 type fakeNode struct {
 	flotillav1.UnimplementedTunnelsServer
 	flotillav1.UnimplementedClusterServer
 	ip, cluster string
 	old         bool
+	id          uint64
+	// refusals counts the requests for tunnels, unless it is nil.
+	refusals *atomic.Int64
 }
 
 func (n fakeNode) Identify(context.Context, *flotillav1.IdentifyRequest) (*flotillav1.NodeIdentity, error) {
-	return &flotillav1.NodeIdentity{ClusterId: n.cluster, Node: 1}, nil
+	return &flotillav1.NodeIdentity{ClusterId: n.cluster, Node: cmp.Or(n.id, 1)}, nil
 }
 
 func (n fakeNode) GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	return &flotillav1.ShardMap{ClusterId: n.cluster, Nodes: []*flotillav1.Node{{Name: n.ip}}}, nil
+}
+
+func (n fakeNode) Open(flotillav1.Tunnels_OpenServer) error {
+	if n.refusals != nil {
+		n.refusals.Add(1)
+	}
+	return status.Error(Unreachable, "the node is down")
+}
+
+// WatchMap sends five maps, one in each drainTime.
+func (n fakeNode) WatchMap(_ *flotillav1.WatchMapRequest, s flotillav1.Cluster_WatchMapServer) error {
+	for range 5 {
+		if err := cmp.Or(tick.Sleep(s.Context(), drainTime), s.Send(new(flotillav1.ShardMap))); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func listen(t *testing.T, in *memnet.Network, ip string) net.Listener {

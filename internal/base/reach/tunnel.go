@@ -7,11 +7,16 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"google.golang.org/grpc/codes"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
 // PieceBytes is the most data that a message of a tunnel carries.
 const PieceBytes = 32 << 10
+
+// Unreachable is the code with which a member refuses a tunnel because it cannot connect to the target.
+const Unreachable = codes.NotFound
 
 // Stream is either end of a call of Tunnels.Open.
 type Stream interface {

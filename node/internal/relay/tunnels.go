@@ -61,7 +61,9 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 		return status.Error(codes.Unavailable, "the node has too many connections")
 	}
 	defer release()
-	return t.Relay.carry(s.Context(), to, func(ctx context.Context, socket net.Conn) error {
+	connected := false
+	err = t.Relay.carry(s.Context(), to, func(ctx context.Context, socket net.Conn) error {
+		connected = true
 		if err := s.Send(new(flotillav1.TunnelPiece)); err != nil {
 			return err
 		}
@@ -79,6 +81,10 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 			return status.Error(codes.Unavailable, errClosed.Error())
 		}
 	})
+	if !connected && t.Relay.ctx.Err() == nil {
+		return status.Error(reach.Unreachable, status.Convert(err).Message())
+	}
+	return err
 }
 
 // destination returns the member that a client asks for. The address comes from this node's own map.

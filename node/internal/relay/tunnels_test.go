@@ -14,6 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/reach"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -62,6 +63,8 @@ func TestTunnelsLeadOnlyToMembersAndWithinLimits(t *testing.T) {
 		} {
 			expect(what, to, codes.FailedPrecondition)
 		}
+		w.shards.Nodes[1].Addr = "no port"
+		expect("a member that cannot be dialed", peer, reach.Unreachable)
 		hasSocket = false
 		expect("without a socket", peer, codes.Unavailable)
 		hasSocket = true

@@ -1,0 +1,132 @@
+package reach
+
+import (
+	"errors"
+	"io"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+)
+
+const thirdIP = "10.0.0.3"
+
+func TestADeadNodeCausesFewRequestsForTunnels(t *testing.T) {
+	for _, silent := range []bool{false, true} {
+		bubble.Test(t, func(t *testing.T) {
+			in := memnet.New()
+			in.Host(firstIP)
+			if silent {
+				in.Cut(clientIP, firstIP)
+			}
+			var refusals atomic.Int64
+			fakeNode{ip: secondIP, cluster: "ours", id: 2, refusals: &refusals}.serve(t, in)
+			fakeNode{ip: thirdIP, cluster: "ours", id: 3, refusals: &refusals}.serve(t, in)
+			dead := connTo(t, in, firstIP, 0, secondIP+":7000", thirdIP+":7000")
+			dead.connector.history.prefer(secondIP + ":7000")
+			relayed := dead.connector.Conn(Target{Addr: firstIP + ":7002", ClusterID: "ours", Node: 2}, "tests", nil)
+			defer relayed.Close()
+			if _, err := call(t, relayed, 1); err != nil {
+				t.Fatal(err)
+			}
+			for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(500 * time.Millisecond) {
+				_, _ = call(t, dead, 1)
+			}
+			if n := refusals.Load(); n < 6 || n > 40 {
+				t.Errorf("silent=%v: %d requests in a minute, want 6 to 40", silent, n)
+			}
+		})
+	}
+}
+
+func TestASilentServerDoesNotDelayARefusal(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		in := memnet.New()
+		in.Host(firstIP)
+		fakeNode{ip: secondIP, cluster: "ours", id: 2}.serve(t, in)
+		listen(t, in, thirdIP)
+		for _, first := range []string{secondIP, thirdIP} {
+			conn := connTo(t, in, firstIP, 0, secondIP+":7000", thirdIP+":7000")
+			conn.connector.history.prefer(first + ":7000")
+			if _, err := call(t, conn, 1); err == nil || errors.Is(err, errTimeout) {
+				t.Errorf("%s is asked first: got %v, want a refusal", first, err)
+			}
+		}
+	})
+}
+
+func TestPausesAreRandomAndGrow(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var h history
+		to := Target{Addr: firstIP, ClusterID: "ours", Node: 1}
+		seen := make(map[time.Duration]bool)
+		for range 10 {
+			h.reached(to, false)
+			h.failed(to)
+			first := time.Until(h.of(to).detourAt)
+			h.detourFailed(to, h.of(to).round, errLost)
+			second := time.Until(h.of(to).detourAt)
+			if first < 2*time.Second || first > 4*time.Second || second < 4*time.Second || second > 8*time.Second {
+				t.Errorf("the pauses are %v and %v, want 2 to 4 and 4 to 8 seconds", first, second)
+			}
+			seen[first] = true
+		}
+		if len(seen) == 1 {
+			t.Error("the pause is always the same")
+		}
+	})
+}
+
+// watch begins a stream. The function that it returns reads the stream, and reports whether it was cut.
+func watch(t *testing.T, conn *Conn) (wasCut func() bool) {
+	stream, err := flotillav1.NewClusterClient(conn).WatchMap(t.Context(), new(flotillav1.WatchMapRequest))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func() bool {
+		for err == nil {
+			_, err = stream.Recv()
+		}
+		return !errors.Is(err, io.EOF)
+	}
+}
+
+func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
+	for _, resumable := range [][]string{nil, {flotillav1.Cluster_WatchMap_FullMethodName}} {
+		bubble.Test(t, func(t *testing.T) {
+			in := memnet.New()
+			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, in)
+			conn := connTo(t, in, firstIP, 0, secondIP+":7000")
+			conn.connector.options.Resumable = resumable
+			wasCut := watch(t, conn)
+			detour, _, _ := conn.lineOrDialing()
+			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+			if cut := wasCut(); cut != (resumable != nil) {
+				t.Errorf("resumable=%v: cut=%v", resumable, cut)
+			}
+			time.Sleep(2 * drainTime)
+			if detour.works() {
+				t.Error("the detour is still open after its last stream")
+			}
+		})
+	}
+}
+
+func TestACallForAnEarlierNodeLeavesStreamsAlone(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		in := memnet.New()
+		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+		conn := connTo(t, in, firstIP, 0)
+		wasCut := watch(t, conn)
+		conn.Expect(Target{Addr: firstIP + ":7000", ClusterID: "ours", Node: 2})
+		if _, err := call(t, conn, 1); err == nil {
+			t.Error("the call has reached the wrong node")
+		}
+		if wasCut() {
+			t.Error("the stream was cut")
+		}
+	})
+}
