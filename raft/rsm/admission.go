@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// startWait is how long a starting host waits for nodes that neither answer nor refuse the connection.
+// startWait is how long a starting host waits for nodes that do not answer. That includes those that refuse the
+// connection, because they may be starting too.
 const startWait = time.Second
 
 var errNotAdmitted = errors.New("the two nodes have not admitted each other")
@@ -26,6 +27,9 @@ type standing struct {
 	trouble error
 }
 
+// isRefused reports whether the latest greeting has shown that the two nodes must not work together.
+func (s standing) isRefused() bool { return errors.As(s.trouble, new(refusal)) }
+
 // starting reports whether the host still asks the other nodes about its directory. It serves nobody meanwhile.
 func (ps *peers) starting() bool {
 	select {
@@ -36,7 +40,7 @@ func (ps *peers) starting() bool {
 	}
 }
 
-// finishStart lets the host serve as soon as every node that it can reach has had the chance to object.
+// finishStart lets the host serve as soon as every node has had the chance to object, or startWait is over.
 func (ps *peers) finishStart() {
 	timer := time.NewTimer(startWait)
 	defer timer.Stop()
@@ -59,7 +63,8 @@ func (ps *peers) awaitsAnswers(patient bool) bool {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
 	for _, p := range ps.known {
-		if patient && !p.asked || errors.Is(p.trouble, errIsTwin) {
+		answered := p.asked && !errors.As(p.trouble, new(absence))
+		if patient && !answered || errors.Is(p.trouble, errIsTwin) {
 			return true
 		}
 	}
@@ -72,7 +77,7 @@ func (ps *peers) noteGreeting(p *peer, err error) {
 	defer ps.mu.Unlock()
 	p.asked = true
 	p.trouble = err
-	if err == nil || errors.As(err, new(refusal)) {
+	if err == nil || p.isRefused() {
 		p.trusted = err == nil
 	}
 	signal(ps.answered)

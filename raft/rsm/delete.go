@@ -28,6 +28,13 @@ func (g *Group) Delete(ctx context.Context) error {
 	return nil
 }
 
+// hasDeletedID reports whether a deletion forbids opening the group. If two lists of founders have made two groups with one
+// id, the deletion of one leaves the existing replicas of the other alone.
+func (g *Group) hasDeletedID() bool {
+	h := g.host
+	return g.fate().deleted || h.ledger.hasDeleted(g.id) && !g.founders.owns(h.recorded[g.id], h.options.Self)
+}
+
 // committed is called by a replica's machine when its changes are visible, and after a start.
 func (g *Group) committed(replica raft.ReplicaID, p phase) {
 	g.applied.fire()

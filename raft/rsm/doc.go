@@ -69,7 +69,8 @@
 // has a random ID, and a roster with those of all nodes that it has heard of. Two processes exchange
 // their rosters in a greeting, before any message or request. If they know a node with different
 // directories, they refuse each other. Otherwise both merge the rosters durably. Any two majorities of a
-// group share a node ID, so two histories of that group cannot mix.
+// group share a node ID, so two histories of that group cannot mix. Options.Banned takes a node out of
+// this comparison.
 //
 // A directory also issues growing stamps: one at each start, which is the boot number, and one every two
 // seconds while it applies entries. It remembers the gap before each start. If another node has seen a

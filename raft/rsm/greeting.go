@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,6 +35,8 @@ type greeting struct {
 	Version, Has uint64
 	// Brief is true if the roster has only the sender and the recipient.
 	Brief bool
+	// Connected lists the nodes to which the sender has a stream. It is empty in a brief greeting.
+	Connected []raft.NodeID `json:",omitempty"`
 	// Starting is true while the sender only asks. Nobody records it then, because its directory may be wrong.
 	Starting bool
 	// Twin is true in an answer if the sender hears another process of the recipient.
@@ -45,6 +48,9 @@ type versions struct{ ours, theirs uint64 }
 
 // refusal is why two nodes must not work together, until an operator has corrected a mistake.
 type refusal struct{ error }
+
+// absence is why a greeting has got no answer.
+type absence struct{ error }
 
 var (
 	// errTwin puts a process off while this host hears another one of its node. errIsTwin is what that process gets.
@@ -76,21 +82,30 @@ func (h *Host) newGreeting(to raft.NodeID, has uint64) *greeting {
 	g := &greeting{Cluster: []byte(h.options.Cluster), To: to, Starting: h.peers.starting()}
 	g.Roster, g.Version = h.stores.identity.copyFor(to, has)
 	g.Brief = g.Version == has
+	if !g.Brief {
+		g.Connected = h.peers.connected()
+	}
 	return g
 }
 
-// decodeGreeting refuses a greeting that is malformed, or meant for another node.
+// decodeGreeting refuses a greeting that is malformed, or meant for another node. It drops the records of banned nodes.
 func (h *Host) decodeGreeting(b []byte) (*greeting, error) {
 	g := new(greeting)
 	if len(b) > greetingBytesMax || json.Unmarshal(b, g) != nil {
 		return nil, errors.New("cannot decode the greeting")
 	}
-	return g, errors.Join(h.checkAddressee(string(g.Cluster), g.Roster.Self, g.To), g.Roster.check())
+	err := errors.Join(h.checkParties(string(g.Cluster), g.Roster.Self, g.To), g.Roster.check())
+	g.Roster.drop(h.options.Banned)
+	return g, err
 }
 
-func (h *Host) checkAddressee(cluster string, from, to raft.NodeID) error {
+// checkParties refuses a call that is meant for another node, or comes from a banned one.
+func (h *Host) checkParties(cluster string, from, to raft.NodeID) error {
 	if o := &h.options; cluster != o.Cluster || to != o.Self || from == o.Self {
 		return fmt.Errorf("node %d of cluster %q listens at this address", o.Self, o.Cluster)
+	}
+	if slices.Contains(h.options.Banned, from) {
+		return fmt.Errorf("node %d has node %d in its option Banned", to, from)
 	}
 	return nil
 }
@@ -141,13 +156,14 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, known *versions, opt
 	case codes.DeadlineExceeded:
 		return fmt.Errorf("%w: %s", errGreetingLate, s.Message())
 	default:
-		return errors.New(s.Message())
+		return absence{errors.New(s.Message())}
 	}
 	theirs, err := h.decodeGreeting(answer.Value)
 	switch {
 	case err != nil:
 		return h.peers.refuse(node, 0, err)
 	case theirs.Twin:
+		h.transport.Ask(node) // The transport ends this process only if its pings are refused.
 		return errIsTwin
 	}
 	*known = versions{ours: ours.Version, theirs: theirs.Version}
@@ -163,7 +179,7 @@ func (h *Host) hear(g *greeting) error {
 	if g.Brief && h.peers.admits(node, sender.Boot) != nil {
 		return errNotAdmitted
 	}
-	if h.hearsTwin(node, sender.Boot) && h.stores.identity.mayHave(node, sender.Dir) {
+	if h.stores.identity.mayHave(node, sender.Dir) && (h.probeTwin(node, sender.Boot) || h.hearsTwin(node, sender.Boot)) {
 		return errTwin
 	}
 	accept := !g.Starting && !h.peers.starting()
@@ -185,6 +201,10 @@ func (h *Host) hear(g *greeting) error {
 		return errStarting
 	}
 	h.peers.admit(node, sender.Addr, sender.Boot)
+	for _, alive := range g.Connected { // This host may have forgotten them during a partition.
+		n := g.Roster.Nodes[alive]
+		h.peers.learn(alive, n.Addr, n.Boot)
+	}
 	if news {
 		h.peers.spread()
 	}
@@ -195,6 +215,17 @@ func (h *Host) hear(g *greeting) error {
 func (h *Host) hearsTwin(node raft.NodeID, boot uint64) bool {
 	l, _ := h.transport.Liveness(node)
 	return l.Up && l.Boot != boot && !h.transport.Leaving(node)
+}
+
+// probeTwin reports whether a stream to another process of a node is open. The stream may have outlived a crash, so
+// probeTwin has that process pinged, and no longer counts it once it is silent.
+func (h *Host) probeTwin(node raft.NodeID, boot uint64) bool {
+	s, _ := h.peers.standingOf(node)
+	if s.admitted == 0 || s.admitted == boot || h.peers.stream(node) == nil {
+		return false
+	}
+	h.transport.Ask(node)
+	return !h.transport.Silent(node) && !h.transport.Leaving(node)
 }
 
 // admitUngreeted admits a process of release 0.4.0. Nothing is known about its directory.

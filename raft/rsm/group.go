@@ -60,7 +60,7 @@ func (h *Host) openGroup(id raft.GroupID, nodes []raft.NodeID, apply ApplyFunc) 
 		return nil, errors.New("the ApplyFunc is nil")
 	}
 	g := &Group{host: h, id: id, founders: founders, apply: apply, slots: slots{taken: make(chan struct{}, slotsMax)}}
-	if g.fate().deleted {
+	if g.hasDeletedID() {
 		return nil, ErrDeleted
 	}
 	g.local.Store(&local{changed: make(chan struct{})})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -26,6 +27,7 @@ type health struct {
 var (
 	errDamaged  = errors.New("its replica here is damaged or differs from the others, and waits for a repair")
 	errDisputed = errors.New("its replicas differ, and no majority says which is right: remove the wrong members, and add them again")
+	errReusedID = errors.New("a group with this id was deleted: a new group needs a new id")
 	errSuspect  = errors.New("this node has lost log entries, and does not vote until a leader has caught it up")
 )
 
@@ -35,6 +37,7 @@ var (
 //   - a replica that has halted at [ErrUnknownCommand], or whose ApplyFunc has not returned for five seconds;
 //   - a replica that waits for a repair and, at the leader, replicas that differ without a majority;
 //   - a mistake that may keep the group from electing a leader, such as other founders or nodes of another cluster;
+//   - a running member that this node cannot work with, even if the others have a leader;
 //   - a replica that a recovery has excluded, and a group that was deleted;
 //   - the error of [Host.Err].
 //
@@ -55,9 +58,22 @@ func (g *Group) Err() error {
 		err = errDisputed
 	case l.replica != 0 && !g.reachesLeader(), g.health.unconfirmed.Load():
 		err = g.mistake()
+	case l.replica != 0:
+		err = g.refusedMember()
 	}
 	if err != nil {
 		return fmt.Errorf("rsm: group %d: %w", g.id, err)
+	}
+	return nil
+}
+
+// refusedMember returns why this node cannot work with a member, or nil. That member may be the one with the right data.
+func (g *Group) refusedMember() error {
+	for _, node := range g.host.raft.Partners() {
+		// Status comes last, because it waits for the group's worker.
+		if s, _ := g.host.peers.standingOf(node); s.isRefused() && slices.Contains(g.Status().Members, node) {
+			return fmt.Errorf("node %d: %w", node, s.trouble)
+		}
 	}
 	return nil
 }
@@ -74,12 +90,15 @@ func (g *Group) mistake() error {
 		return *reason
 	}
 	for node := range g.candidates() {
-		if s, _ := g.host.peers.standingOf(node); errors.As(s.trouble, new(refusal)) || errors.Is(s.trouble, errIsTwin) {
+		if s, _ := g.host.peers.standingOf(node); s.isRefused() || errors.Is(s.trouble, errIsTwin) {
 			return fmt.Errorf("node %d: %w", node, s.trouble)
 		}
 	}
 	if g.health.suspect.Load() {
 		return errSuspect
+	}
+	if g.host.ledger.hasDeleted(g.id) {
+		return errReusedID
 	}
 	return nil
 }

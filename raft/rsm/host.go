@@ -80,7 +80,7 @@ func (h *Host) open() error {
 	if err := h.openRaft(secured); err != nil {
 		return err
 	}
-	if err := h.ledger.open(h.options.fs, h.options.Dir); err != nil {
+	if err := h.ledger.open(h.options.fs, h.options.Dir, &h.stores.identity); err != nil {
 		return err
 	}
 	h.hearing.began = time.Now()
@@ -101,6 +101,7 @@ func (h *Host) open() error {
 	})
 	h.life.spawn(h.enforce)
 	h.life.spawn(h.peers.finishStart)
+	h.life.spawn(h.peers.recall)
 	h.life.spawn(h.follow)
 	h.life.spawn(h.stampProgress)
 	h.life.spawn(h.checkFiles)

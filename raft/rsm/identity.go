@@ -14,6 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
+// decidedMark follows the stamp in logstore.Identity.LastNodes once the directory has a decision. Release 0.4.0 would
+// ignore decisions, and let fenced replicas serve. It refuses a directory in which that field is longer than a stamp.
+const decidedMark = "decided"
+
 // identity keeps a host's roster in the log store, so that the roster is lost or copied together with the votes.
 type identity struct {
 	log *logstore.Store
@@ -28,6 +32,8 @@ type identity struct {
 	// suspect is true if this process has turned out to run on an older copy. It still tells its gaps, so that witnesses
 	// refuse it, but no longer stores them.
 	suspect bool
+	// decided is true if the directory has decidedMark.
+	decided bool
 }
 
 // diskLock is a mutex that may be held while the disk hangs. Unlike with sync.Mutex, virtual time passes meanwhile.
@@ -55,7 +61,8 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 		return nodeRecord{}, fmt.Errorf("%s belongs to node %d of cluster %q, not to node %d of cluster %q",
 			o.Dir, id.Node, id.ClusterID, o.Self, o.Cluster)
 	}
-	if len(id.LastNodes) != 8 {
+	i.decided = len(id.LastNodes) > 8 && string(id.LastNodes[8:]) == decidedMark
+	if len(id.LastNodes) != 8 && !i.decided {
 		return nodeRecord{}, fmt.Errorf("%s belongs to another kind of program", o.Dir)
 	}
 	r := roster{Self: o.Self, Nodes: make(map[raft.NodeID]nodeRecord)}
@@ -64,6 +71,7 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 			return nodeRecord{}, fmt.Errorf("%s is damaged: %w", o.Dir, err)
 		}
 	}
+	r.drop(o.Banned)
 	last := binary.BigEndian.Uint64(id.LastNodes)
 	boot := nextStamp(last)
 	r.Nodes[o.Self] = nodeRecord{Dir: id.RandomID, Addr: o.Addr, Boot: boot, Stamp: boot}
@@ -81,6 +89,9 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 // saveWith stores the roster in id. LastNodes has the latest stamp, because release 0.4.0 continues from there.
 func (i *identity) saveWith(id logstore.Identity) (err error) {
 	id.LastNodes = binary.BigEndian.AppendUint64(nil, i.roster.own().Stamp)
+	if i.decided {
+		id.LastNodes = append(id.LastNodes, decidedMark...)
+	}
 	stored := i.roster
 	if i.suspect {
 		stored.Gaps = nil
@@ -96,6 +107,19 @@ func (i *identity) saveWith(id logstore.Identity) (err error) {
 func (i *identity) saveLocked() error {
 	id, _ := i.log.Identity()
 	return i.saveWith(id)
+}
+
+// markDecided durably makes release 0.4.0 refuse the directory.
+func (i *identity) markDecided() error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.decided {
+		return nil
+	}
+	i.decided = true
+	err := i.saveLocked()
+	i.decided = err == nil
+	return err
 }
 
 // changedLocked saves the roster if it has news, and otherwise leaves that to flush.
@@ -222,4 +246,16 @@ func (i *identity) forgetAddr(node raft.NodeID) {
 		i.roster.Nodes[node] = n
 		i.unsaved = true
 	}
+}
+
+// lacksAddrs reports whether the address of any node was forgotten.
+func (i *identity) lacksAddrs() bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	for _, n := range i.roster.Nodes {
+		if n.Addr == "" {
+			return true
+		}
+	}
+	return false
 }

@@ -89,11 +89,14 @@ func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
 		w.start(3)
 		w.wantNoService(3, "belong to different clusters")
 		w.wantAdd(2, 2)
+		w.wantProblem(1, callMax, "belong to different clusters")
+		w.wantProblem(2, callMax, "belong to different clusters")
 
 		w.kill(3) // The stranger has left no trace, so the ID is still free.
 		w.swapDisk(3, vfs.NewCrashableMem())
 		w.start(3)
 		w.wantRead(3, 2)
+		wait.Promised(t, callMax, w.at(1).Err)
 	})
 }
 
@@ -252,7 +255,7 @@ func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
 		for _, wrong := range [][]raft.NodeID{{1, 2, 3, 4}, {3}, {1, 3}, {3}, {2, 3}, {1, 2}} {
 			w.founders = wrong
 			w.start(3)
-			_, err := add(w.within(time.Second), w.at(3), "k")
+			_, err := add(w.within(startWait+time.Second), w.at(3), "k") // The start waits for node 4, if that is listed.
 			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrong))
 			w.kill(3)
 		}

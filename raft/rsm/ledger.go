@@ -106,9 +106,10 @@ func fateOf(decisions []decision) (f fate) {
 
 // ledger has all decisions that this node knows of. They are durable before they are visible.
 type ledger struct {
-	fs    vfs.FS
-	path  string
-	grown event
+	fs       vfs.FS
+	path     string
+	identity *identity
+	grown    event
 
 	// writing is held while the file is replaced. Its holder may read the fields below without mu.
 	writing sync.Mutex
@@ -117,13 +118,17 @@ type ledger struct {
 	// all only grows. Nodes pass it on in order, so a decision comes after those that its maker knew of.
 	all     []decision
 	byGroup map[groupName][]decision
+	// names has the keys of byGroup for each id.
+	names map[raft.GroupID][]groupName
 }
 
 // open reads the file, which exists only after the first decision.
-func (l *ledger) open(fs vfs.FS, dir string) error {
+func (l *ledger) open(fs vfs.FS, dir string, identity *identity) error {
+	l.identity = identity
 	l.fs = fs
 	l.path = fs.PathJoin(dir, ledgerName)
 	l.byGroup = make(map[groupName][]decision)
+	l.names = make(map[raft.GroupID][]groupName)
 	f, err := fs.Open(l.path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -140,7 +145,7 @@ func (l *ledger) open(fs vfs.FS, dir string) error {
 		return fmt.Errorf("%s: %w", l.path, err)
 	}
 	l.publish(decisions)
-	return nil
+	return identity.markDecided() // The file may have been copied from another node.
 }
 
 // add stores those of the decisions that are new.
@@ -152,6 +157,9 @@ func (l *ledger) add(decisions ...decision) error {
 	})
 	if len(fresh) == 0 {
 		return nil
+	}
+	if err := l.identity.markDecided(); err != nil {
+		return err
 	}
 	if err := disk.WriteFile(l.fs, l.path, encodeDecisions(slices.Concat(l.all, fresh))); err != nil {
 		return err
@@ -166,6 +174,9 @@ func (l *ledger) publish(decisions []decision) {
 	defer l.mu.Unlock()
 	l.all = append(l.all, decisions...)
 	for _, d := range decisions {
+		if l.byGroup[d.group] == nil {
+			l.names[d.group.id] = append(l.names[d.group.id], d.group)
+		}
 		l.byGroup[d.group] = append(l.byGroup[d.group], d)
 	}
 }
@@ -182,4 +193,11 @@ func (l *ledger) fate(group groupName) fate {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return fateOf(l.byGroup[group])
+}
+
+// hasDeleted reports whether a group with this id was deleted, whatever its founders were.
+func (l *ledger) hasDeleted(id raft.GroupID) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return slices.ContainsFunc(l.names[id], func(group groupName) bool { return fateOf(l.byGroup[group]).deleted })
 }

@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -39,6 +40,9 @@ type Options struct {
 	// Cluster is a name of up to 48 bytes. Nodes with different names refuse each other. Set it if
 	// several clusters share a network. It cannot change later.
 	Cluster string
+	// Banned lists nodes that this host refuses, and whose directories it forgets. Set it only if an error
+	// says that two nodes disagree about a third one; see docs/raft-faults.md.
+	Banned []raft.NodeID
 
 	// GossipListen turns gossip on, at this HOST:PORT with TCP and UDP. Nodes then find each other
 	// without Peers, also after their addresses have changed.
@@ -79,6 +83,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.Cluster = cmp.Or(o.Cluster, clusterDefault)
 	o.Logger = cmp.Or(o.Logger, slog.New(warningsOnly{slog.Default().Handler()}))
 	o.Logger = slog.New(impatient{o.Logger.Handler(), new(atomic.Int64)})
+	o.Banned = slices.Clone(o.Banned)
 	o.forgetAfter = cmp.Or(o.forgetAfter, forgetAfter)
 	if o.fs == nil {
 		o.fs = disk.Private(vfs.Default)
@@ -100,6 +105,8 @@ func (o Options) check() error {
 		return errors.New("option TLS needs RootCAs, or any public certificate would be admitted")
 	case o.TLS != nil && o.TLS.GetConfigForClient != nil:
 		return errors.New("option TLS cannot have GetConfigForClient: reload certificates with GetCertificate")
+	case slices.Contains(o.Banned, o.Self):
+		return fmt.Errorf("node %d is in option Banned: start it with an empty directory and a new ID", o.Self)
 	case o.Dir == "":
 		return errors.New("option Dir is required")
 	case o.Addr == "":
@@ -125,6 +132,11 @@ func (o Options) check() error {
 		owners[addr] = node
 	}
 	return nil
+}
+
+// mayConnect reports whether a node is neither this one nor banned.
+func (o Options) mayConnect(node raft.NodeID) bool {
+	return node != o.Self && !slices.Contains(o.Banned, node)
 }
 
 func checkNode(node raft.NodeID) error {

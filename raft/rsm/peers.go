@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync"
@@ -24,6 +25,8 @@ const (
 	peersMax = 1024
 	// forgetAfter is how long a host tries to reach a node that is neither in Options.Peers nor in one of its groups.
 	forgetAfter = time.Hour
+	// recallEvery is how often a host asks whether the nodes that it has forgotten are back.
+	recallEvery = time.Minute
 	// regreetPause lets the news of many nodes share a greeting.
 	regreetPause = 100 * time.Millisecond
 )
@@ -57,7 +60,7 @@ func (ps *peers) open(h *Host) error {
 	ps.started = make(chan struct{})
 	ps.answered = make(chan struct{}, 1)
 	for node, addr := range h.options.Peers {
-		if node == h.options.Self {
+		if !h.options.mayConnect(node) {
 			continue
 		}
 		if err := ps.setLocked(node, addr); err != nil {
@@ -107,7 +110,7 @@ func (ps *peers) regreet(nodes []raft.NodeID) {
 
 // moveLocked sets the address of a node, unless it is invalid, or Options.Peers has one.
 func (ps *peers) moveLocked(node raft.NodeID, addr string, boot uint64) {
-	if node == ps.host.options.Self || checkNode(node) != nil || checkAddr(addr) != nil {
+	if !ps.host.options.mayConnect(node) || checkNode(node) != nil || checkAddr(addr) != nil {
 		return
 	}
 	if p := ps.known[node]; p == nil && len(ps.known) >= peersMax || p != nil && p.fixed {
@@ -144,6 +147,22 @@ func (ps *peers) forget(node raft.NodeID) bool {
 		h.stores.identity.forgetAddr(node)
 	}
 	return !needed
+}
+
+// recall exchanges a whole greeting with a random node now and then, while the host has forgotten others. The answer names
+// those that are alive. Without it, two nodes that have forgotten each other might never meet again.
+func (ps *peers) recall() {
+	h := ps.host
+	for tick.Sleep(h.life.ctx, min(recallEvery, h.options.forgetAfter)) == nil {
+		if nodes := ps.connected(); len(nodes) > 0 && h.stores.identity.lacksAddrs() {
+			_ = h.greet(h.life.ctx, nodes[rand.IntN(len(nodes))], new(versions)) // The next round tries again.
+		}
+	}
+}
+
+// connected returns the nodes that have a stream, ascending.
+func (ps *peers) connected() []raft.NodeID {
+	return slices.DeleteFunc(ps.nodes(), func(node raft.NodeID) bool { return ps.stream(node) == nil })
 }
 
 // nodes returns the known nodes, ascending.
@@ -212,7 +231,8 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	var known versions
 	before, _ := ps.standingOf(node)
 	// After a failure, the next attempt waits for a connection. Others fail at once, so that the failure is known.
-	wait := before.trouble != nil && !errors.Is(before.trouble, errIsTwin)
+	// An objection must not be reported for long after its node has stopped.
+	wait := before.trouble != nil && !before.isRefused() && !errors.Is(before.trouble, errIsTwin)
 	err := ps.host.greet(ctx, node, &known, grpc.WaitForReady(wait))
 	ps.noteGreeting(p, err)
 	if err != nil {

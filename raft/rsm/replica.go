@@ -111,7 +111,7 @@ func (h *Host) replicaRemoved(key raft.ReplicaKey) {
 // resume starts the replica that the directory has, or the first one of a founder. The caller holds
 // replacing.
 func (g *Group) resume() error {
-	if g.fate().deleted { // The decision has arrived while the group was being opened.
+	if g.hasDeletedID() { // The decision has arrived while the group was being opened.
 		return ErrDeleted
 	}
 	self := g.host.options.Self

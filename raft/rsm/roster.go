@@ -81,13 +81,26 @@ func (r *roster) disagrees(other *roster, node raft.NodeID) bool {
 
 // conflict returns an error if two rosters cannot belong to one cluster.
 func (r *roster) conflict(other *roster) error {
-	for _, node := range slices.Sorted(maps.Keys(other.Nodes)) {
-		if r.disagrees(other, node) {
-			return fmt.Errorf("nodes %d and %d belong to different clusters, or node %d has lost its data: "+
-				"they know that node with different directories", r.Self, other.Self, node)
-		}
+	disputed := slices.DeleteFunc(slices.Sorted(maps.Keys(other.Nodes)), func(node raft.NodeID) bool {
+		return !r.disagrees(other, node)
+	})
+	if len(disputed) == 0 {
+		return nil
 	}
-	return nil
+	remedy := fmt.Sprintf("If both belong to one cluster, put %v into option Banned at all nodes, "+
+		"as docs/raft-faults.md describes", disputed)
+	if r.disagrees(other, r.Self) || r.disagrees(other, other.Self) {
+		remedy = "Stop the one that is wrong. It can come back with an empty directory and a new ID"
+	}
+	return fmt.Errorf("nodes %d and %d belong to different clusters, or a node has lost its data: "+
+		"they know the nodes %v with different directories. %s", r.Self, other.Self, disputed, remedy)
+}
+
+// drop deletes the records of some nodes.
+func (r *roster) drop(nodes []raft.NodeID) {
+	for _, node := range nodes {
+		delete(r.Nodes, node)
+	}
 }
 
 // hasSkipped reports whether a witness has seen this directory in a state that it has never had.

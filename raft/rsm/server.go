@@ -97,7 +97,7 @@ func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err er
 		return n
 	}
 	from, boot = raft.NodeID(number(keyFrom)), number(keyBoot)
-	err = h.checkAddressee(text(keyCluster), from, raft.NodeID(number(keyTo)))
+	err = h.checkParties(text(keyCluster), from, raft.NodeID(number(keyTo)))
 	if err == nil && text(keyGreets) == "" {
 		err = h.admitUngreeted(ctx, from, text(keyAddr), boot)
 	}

@@ -15,6 +15,9 @@ const (
 	upkeepEvery = 2 * time.Second
 	stampEvery  = 2 * time.Second
 	upkeepWait  = 500 * time.Millisecond // for an answer
+
+	// extraWitnesses is how many nodes get a host's stamps although they share no group with it.
+	extraWitnesses = 3
 )
 
 // upkeep looks at the replicas now and then, until the host ends. It wakes no group that is in order.
@@ -63,7 +66,7 @@ func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 	}
 }
 
-// stampProgress gives the directory a new stamp whenever its replicas have moved on, and tells their partners. These can
+// stampProgress gives the directory a new stamp whenever its replicas have moved on, and tells its witnesses. These can
 // then recognize an earlier copy of it.
 func (h *Host) stampProgress() {
 	var stamped uint64
@@ -74,8 +77,18 @@ func (h *Host) stampProgress() {
 			return // The log store has ended the host.
 		}
 		if progressed {
-			h.peers.regreet(h.raft.Partners())
+			h.peers.regreet(h.witnesses())
 		}
 		stamped = applied
 	}
+}
+
+// witnesses returns the partners and some other connected nodes, because a host may be the only member of its groups. It
+// takes the IDs that follow its own, so that all nodes share the work.
+func (h *Host) witnesses() []raft.NodeID {
+	partners := h.raft.Partners()
+	others := slices.DeleteFunc(h.peers.connected(), func(node raft.NodeID) bool { return slices.Contains(partners, node) })
+	next, _ := slices.BinarySearch(others, h.options.Self)
+	others = slices.Concat(others[next:], others[:next])
+	return append(partners, others[:min(len(others), extraWitnesses)]...)
 }

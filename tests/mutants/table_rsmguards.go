@@ -25,7 +25,7 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-tells-no-progress",
 			breaks:  "a copy of a running directory is recognized later",
-			changes: in("raft/rsm/upkeep.go", "h.peers.regreet(h.raft.Partners())", "h.peers.regreet(nil)"),
+			changes: in("raft/rsm/upkeep.go", "h.peers.regreet(h.witnesses())", "h.peers.regreet(nil)"),
 			killers: by(rsm, "TestANodeThatHasLostCommandsDoesNotVote"),
 		},
 		{
@@ -37,7 +37,7 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-admits-a-twin",
 			breaks:  "a copy of a running node does not take its place",
-			changes: in("raft/rsm/greeting.go", "return l.Up && ", "return false && "),
+			changes: in("raft/rsm/greeting.go", "if h.stores.identity.mayHave(", "if false && h.stores.identity.mayHave("),
 			killers: by(rsm, "TestACopyOfARunningNodeStops"),
 		},
 		{
