@@ -44,12 +44,18 @@ func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
 
 func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 	w.advanceHorizon()
+	passed := w.horizon.passed
+	if w.reader.BetweenCommits() {
+		w.horizon.aimed = passed
+	}
 	lacks, end, err := w.readPiece()
 	if err != nil {
 		return false, err
 	}
 	if end {
-		w.horizon.reached = w.horizon.passed
+		w.horizon.reached = passed
+	} else if w.reader.BetweenCommits() && len(w.away) == 0 { // A shard that has left may have writes elsewhere.
+		w.horizon.reached = w.horizon.aimed
 	}
 	w.reportChanged()
 	if len(w.away) > 0 && end {

@@ -28,7 +28,9 @@ type horizon struct {
 	from, to raft.Index
 	// passed is the time of the last mark whose intents are resolved. It is zero if there is none yet.
 	passed time.Time
-	// reached is the value that passed had when the watch last read the history to its end.
+	// aimed is the value that passed had when the reader chose the commit at which it stops next.
+	aimed time.Time
+	// reached is the last value of passed whose writes the watch has read.
 	reached time.Time
 }
 

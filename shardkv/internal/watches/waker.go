@@ -32,11 +32,13 @@ type sleepers struct {
 
 // NewWaker returns a waker without watches.
 func NewWaker(history *machine.History) *Waker {
-	return &Waker{
+	k := &Waker{
 		reader:   machine.HistoryReader{History: history},
 		byPrefix: make(map[string]*sleepers),
 		lengths:  make(map[int]int),
 	}
+	k.reader.SkipToEnd() // A new watch reads earlier events without being woken.
+	return k
 }
 
 // prefix returns what all keys that the watch reports begin with.

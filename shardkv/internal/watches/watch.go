@@ -118,6 +118,9 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.open > 1 || shardmap.Shard(key, shards) != w.cursors[0].shard()):
 		return nil, invalid("a watch of one key must name only that key's shard, and no prefix")
 	}
+	if !slices.ContainsFunc(w.cursors, func(c cursor) bool { return c.phase == startsAfter }) {
+		w.reader.SkipToEnd()
+	}
 	return w, nil
 }
 

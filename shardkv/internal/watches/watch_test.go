@@ -1,6 +1,7 @@
 package watches
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestAGapOfTheHistoryIsTold checks that a missing change is reported as an error.
-func TestAGapOfTheHistoryIsTold(t *testing.T) {
+// newSource returns a replica with one shard, and a function that commits a value of some size.
+func newSource(t *testing.T) (source Source, put func(bytes int)) {
 	const group raft.GroupID = 7
 	replica := statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: group, Replica: 1})
 	m := machine.New(group)
@@ -35,23 +36,75 @@ func TestAGapOfTheHistoryIsTold(t *testing.T) {
 		}
 		m.Committed(index)
 	}
-	put := &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: []byte("k")}}}
 	commit(&machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}})
-	source := Source{Group: group, Replica: replica, History: &m.History, Moment: new(atomic.Int64), Clock: time.Now, Counts: new(Counts)}
+	source = Source{Group: group, Replica: replica, History: &m.History, Moment: new(atomic.Int64), Clock: time.Now, Counts: new(Counts)}
 	source.Intents = func(raft.Index) []*machine.Intent { return nil }
+	return source, func(bytes int) {
+		commit(&machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: []byte("k"), Value: make([]byte, bytes)}}})
+	}
+}
+
+// TestAGapOfTheHistoryIsTold checks that a missing change is reported as an error.
+func TestAGapOfTheHistoryIsTold(t *testing.T) {
+	source, put := newSource(t)
 	var last *flotillav1.WatchResponse
 	q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}}}
 	w, refused := New(q, 1, source, func(r *flotillav1.WatchResponse) error { last = r; return nil })
 	if refused != nil {
 		t.Fatal(refused)
 	}
-	commit(put)
+	put(0)
 	if _, ended, err := w.Report(t.Context()); ended || err != nil || last.GetCode() != flotillav1.Code_OK {
 		t.Fatalf("the watch says %v, ended %v: %v", last, ended, err)
 	}
-	commit(put)
+	put(0)
 	w.cursors[0].version-- // as if the history had lost a change
 	if _, ended, err := w.Report(t.Context()); !ended || err != nil || last.GetCode() != flotillav1.Code_INTERNAL {
 		t.Errorf("the watch says %v, ended %v: %v", last, ended, err)
+	}
+}
+
+func TestANewWatchSkipsTheHistory(t *testing.T) {
+	source, put := newSource(t)
+	put(PieceBytes)
+	put(PieceBytes)
+	for _, start := range []flotillav1.WatchFrom_Start{flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE, flotillav1.WatchFrom_AFTER} {
+		q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: start}}}
+		w, _ := New(q, 1, source, func(*flotillav1.WatchResponse) error { return nil })
+		if more, _, err := w.Report(t.Context()); err != nil || more != (start == flotillav1.WatchFrom_AFTER) {
+			t.Errorf("%v: more = %v, %v", start, more, err)
+		}
+	}
+	if NewWaker(source.History).Wake() {
+		t.Error("a new waker reads old events")
+	}
+}
+
+// TestTheLagOfAWatchThatStaysBehind writes and reports one event a second.
+func TestTheLagOfAWatchThatStaysBehind(t *testing.T) {
+	const behind = 3
+	source, put := newSource(t)
+	now := time.Now()
+	source.Clock = func() time.Time { return now }
+	var lags []uint32
+	w, _ := New(&flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_AFTER}}}, 1, source,
+		func(r *flotillav1.WatchResponse) error {
+			if !r.Unfinished {
+				lags = append(lags, r.LagMs)
+			}
+			return nil
+		})
+	for i := range 20 {
+		now = now.Add(time.Second)
+		put(PieceBytes)
+		if i < behind {
+			continue
+		}
+		if more, _, err := w.Report(t.Context()); !more || err != nil {
+			t.Fatalf("more = %v, %v", more, err)
+		}
+	}
+	if want := slices.Repeat([]uint32{behind * 1000}, 4); !slices.Equal(lags, want) {
+		t.Errorf("the lags are %v ms, want %v", lags, want)
 	}
 }
