@@ -84,6 +84,10 @@ var (
 // through outages. The lock then lasts until Unlock, or until it cannot be renewed; see Lock.Context. After
 // Client.Close it expires.
 //
+// If ctx ends just as the caller's turn comes, Lock may still succeed up to a second later. So look at the error, not at
+// ctx, to decide whether to call Unlock. A failure may come up to two seconds after ctx has ended, because Lock first
+// tries to leave the queue.
+//
 // To elect a leader, let all candidates call Lock. The holder leads, and the others find it with Client.Holder.
 //
 // Each holder or waiter has a key that begins with name, and is in the shard of the key name. That key itself is not
@@ -159,8 +163,10 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 // TTL before the lock can expire. context.Cause then tells the same as Err. It has the values of the context that was
 // given to Client.Lock, but does not end with that one.
 //
-// It also ends if the lock's key is deleted, for example by Clear. The client watches the key, so that normally takes
-// milliseconds, or half a second if it has to poll. Another caller may get the lock in that time.
+// It also ends if the lock's key is deleted, for example by Clear. The client watches the key once it has held the lock
+// for 50 ms, so that normally takes milliseconds. It takes half a second if the client polls: below feature level 5,
+// beyond 256 held locks, or if it gets no watch. A watch that gets no answer adds 4 s. Another caller may get the lock
+// in that time.
 //
 // Its methods Err and Done look at the clock. So a process that was paused learns at once that it has lost the lock.
 // A context that is derived from it learns that a moment later.

@@ -12,7 +12,7 @@ import (
 
 // Holder describes who holds a lock.
 type Holder struct {
-	Token uint64 // see Lock.Token; 0 if the lock is free
+	Token uint64 // see Lock.Token; 0 if nobody holds the lock
 	Value []byte // see LockValue
 }
 
@@ -28,8 +28,9 @@ func holderAt(first lockqueue.Place) (h Holder, handover bool) {
 	return Holder{Token: first.Token, Value: first.Value}, false
 }
 
-// Holder returns who holds a lock, and so who has won an election. The error matches ErrNotFound if the lock is free.
-// While the lock passes to the next caller, Holder waits for up to a second.
+// Holder returns who holds a lock, and so who has won an election. The error matches ErrNotFound if nobody holds it.
+// While the lock passes to the next caller, Holder waits for up to a second. If that caller has died, nobody holds the
+// lock, but nobody can get it either until the caller's TTL is over: Holder says ErrNotFound, and TryLock ErrLocked.
 //
 // It does not name a caller whose TryLock fails with ErrLocked, or one that has given up or died while it waited, unless
 // that is a client of 0.4.0. A holder that has died counts until its lock expires. So may a caller that was cut off
@@ -59,7 +60,7 @@ func (c *Client) holder(ctx context.Context, name string) (Holder, error) {
 	}
 }
 
-// WatchHolder yields what Holder would return, at first and after each change. The Token is 0 while the lock is free. If
+// WatchHolder yields what Holder would return, at first and after each change. The Token is 0 while nobody holds it. If
 // the loop is slow, it skips to the latest holder. It yields an error and ends when ctx does, or as a Mirror would.
 func (c *Client) WatchHolder(ctx context.Context, name string) iter.Seq2[Holder, error] {
 	return func(yield func(Holder, error) bool) {

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
@@ -16,6 +18,13 @@ import (
 
 // lockNameBytesMax leaves room in a key for the name twice.
 const lockNameBytesMax = 1 << 10
+
+const (
+	// holderWatchDelay is how long a lock is held before its key is watched. Most locks are released sooner.
+	holderWatchDelay = 50 * time.Millisecond
+	// holderWatchesMax limits the watches for the locks that a client holds. Further holders poll.
+	holderWatchesMax = 256
+)
 
 // queuePrefix returns how the keys of a lock begin.
 func queuePrefix(name string) (string, error) {
@@ -126,7 +135,7 @@ func (l *Lock) step(ctx context.Context) (claimed bool, err error) {
 	case !l.spec.waits:
 		return false, ErrLocked
 	default:
-		return false, l.client.awaitGone(ctx, key)
+		return false, l.client.awaitGone(ctx, key, l.client.watchUntilGone)
 	}
 }
 
@@ -163,8 +172,11 @@ func (l *Lock) writePlace(ctx context.Context, claimed bool, condition PutOption
 
 // watchPlace ends the lock as soon as its key is gone. After a lasting error it leaves that to the next renewal.
 func (l *Lock) watchPlace() {
+	if tick.Sleep(l.ctx, holderWatchDelay) != nil {
+		return
+	}
 	for tries := 0; ; tries++ {
-		err := l.client.awaitGone(l.ctx, l.key)
+		err := l.client.awaitGone(l.ctx, l.key, l.client.watchAsHolder)
 		if err == nil {
 			l.end(errLockDeleted)
 			return
@@ -176,13 +188,24 @@ func (l *Lock) watchPlace() {
 }
 
 // awaitGone waits until a key was deleted, has expired, or was in the range of a clear.
-func (c *Client) awaitGone(ctx context.Context, key string) error {
-	return c.watchOrPoll(ctx, func() error { return c.watchUntilGone(ctx, key) }, func() (gone bool, err error) {
+func (c *Client) awaitGone(ctx context.Context, key string, watch func(context.Context, string) error) error {
+	return c.watchOrPoll(ctx, func() error { return watch(ctx, key) }, func() (gone bool, err error) {
 		if _, err = c.Get(ctx, key); errors.Is(err, ErrNotFound) {
 			return true, nil
 		}
 		return false, err
 	})
+}
+
+// watchAsHolder is like watchUntilGone, but leaves scarce watches to waiters. A node of 0.4.0 has only 1,024, and a
+// waiter of that version cannot poll.
+func (c *Client) watchAsHolder(ctx context.Context, key string) error {
+	watches := c.holderWatches.Add(1)
+	defer c.holderWatches.Add(-1)
+	if watches > holderWatchesMax || c.Map().Level < protocol.Level5 {
+		return errNoWatch
+	}
+	return c.watchUntilGone(ctx, key)
 }
 
 func (c *Client) watchUntilGone(ctx context.Context, key string) error {

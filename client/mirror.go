@@ -232,6 +232,9 @@ func (m *Mirror) Changed() <-chan struct{} {
 //
 // Age normally stays below 3 s, even if no key changes. It grows while any shard is out of reach, is loading, or waits
 // for the decision of a transaction, and after the mirror has ended. A health check might fail above 10 s.
+//
+// A node of 0.4.0 does not say how far it lags, so each of its messages counts as a confirmation. Age is then too low
+// while the mirror is behind or a transaction is undecided.
 func (m *Mirror) Age() (age time.Duration) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -72,7 +72,7 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 
 func nothingCame(ctx context.Context) error { return interrupted(ctx.Err(), errNull.Error()) }
 
-// follow signals whenever a key may have changed. If the watch ends, it tells why. It sets polls if it got no watch.
+// follow signals whenever a key may have changed. If the watch ends, it tells why. It sets polls once it has polled.
 func (c *Client) follow(ctx context.Context, key string, changed chan<- error, polls *atomic.Bool) {
 	signal := func() {
 		select {
@@ -80,15 +80,13 @@ func (c *Client) follow(ctx context.Context, key string, changed chan<- error, p
 		default: // the command will run anyway
 		}
 	}
-	watch := func() error {
-		err := c.watchChanges(ctx, key, signal)
-		if errors.Is(err, errNoWatch) {
-			polls.Store(true)
-		}
-		return err
-	}
+	watch := func() error { return c.watchChanges(ctx, key, signal) }
 	err := c.watchOrPoll(ctx, watch, func() (done bool, err error) {
-		signal()
+		// The watch may have failed because of an outage. The command would then fail too, so a read goes first.
+		if _, err := c.Get(ctx, key); ctx.Err() == nil && !errors.Is(err, ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded) {
+			polls.Store(true)
+			signal()
+		}
 		return false, nil
 	})
 	select {

@@ -77,7 +77,8 @@ type watchSpec struct {
 	token       []byte
 	tokenGiven  bool
 	names       bool // see WatchNames
-	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it. Otherwise it keeps trying.
+	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it, or if its streams do not begin.
+	// Otherwise it keeps trying.
 	endsIfBusy bool
 	// whole is true for the watch of a Mirror, which takes items instead of calling Next.
 	whole bool
@@ -162,8 +163,10 @@ type watchItem struct {
 // Watch watches a key. It returns when the watch has begun. ctx is for the whole watch, not
 // only for its start.
 //
-// A write that was acknowledged before the call is not reported as a change, and is among the keys of WithState. For
-// that, the watch first waits for transactions that are writing its keys, as a read does.
+// With FromVersion or FromToken, the watch reports the changes after that position, even if they precede the call.
+// Otherwise a write that was acknowledged before the call is not reported as a change, and is among the keys of
+// WithState. For that, the watch first waits for transactions that are writing its keys, as a read does. A node of 0.4.0
+// does not wait, so it may report an acknowledged transaction over several groups as a change.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
@@ -250,16 +253,19 @@ func (c *Client) runWatcher(w *Watcher, shards []*watchShard) bool {
 }
 
 func (w *Watcher) waitReady(ctx context.Context) error {
-	ctx, cancel := w.client.bounded(ctx)
+	bounded, cancel := w.client.bounded(ctx)
 	defer cancel()
 	select {
 	case <-w.ready:
 		return nil
 	case <-w.ended:
 		return w.why()
-	case <-ctx.Done():
+	case <-bounded.Done():
 		w.Close()
-		return interrupted(ctx.Err(), "the watch could not begin"+w.lastTrouble(), ErrUnavailable)
+		if w.about.endsIfBusy && ctx.Err() == nil {
+			return errNoWatch
+		}
+		return interrupted(bounded.Err(), "the watch could not begin"+w.lastTrouble(), ErrUnavailable)
 	}
 }
 

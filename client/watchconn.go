@@ -2,7 +2,9 @@ package client
 
 import (
 	"context"
+	"slices"
 	"sync"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/reach"
@@ -31,32 +33,42 @@ type WatchStream interface {
 
 var _ WatchDialer = (*GRPCDialer)(nil)
 
-// watchConns are the connections that watches share, one for each node.
+const (
+	// watchConnUsersMax is the number of streams from which the next one gets another connection. A node lets a
+	// connection have 1,024, and gRPC makes further ones wait.
+	watchConnUsersMax = 1000
+	// watchConnIdleMax is how long a connection without streams stays open for the next watch.
+	watchConnIdleMax = 10 * time.Second
+)
+
+// watchConns are the connections that watches share, usually one for each node.
 type watchConns struct {
-	mu     sync.Mutex // guards byAddr and the users of each connection
-	byAddr map[string]*watchConn
+	mu     sync.Mutex // guards byAddr and the fields users and idle of each connection
+	byAddr map[string][]*watchConn
 }
 
 type watchConn struct {
 	WatchConn
 	addr  string
 	users int
+	// idle closes the connection. It is nil while there are users.
+	idle *time.Timer
 }
 
 func (s *watchConns) acquire(d WatchDialer, to Target) (*watchConn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	conn := s.byAddr[to.Addr]
+	conn := s.reuse(to.Addr)
 	if conn == nil {
 		made, err := d.DialWatches(to)
 		if err != nil {
 			return nil, err
 		}
 		if s.byAddr == nil {
-			s.byAddr = make(map[string]*watchConn)
+			s.byAddr = make(map[string][]*watchConn)
 		}
 		conn = &watchConn{WatchConn: made, addr: to.Addr}
-		s.byAddr[to.Addr] = conn
+		s.byAddr[to.Addr] = append(s.byAddr[to.Addr], conn)
 	}
 	if over, is := conn.WatchConn.(grpcWatchConn); is {
 		if cc, checks := over.cc.(*reach.Conn); checks { // It may have been made for a server, or for an earlier node.
@@ -67,15 +79,76 @@ func (s *watchConns) acquire(d WatchDialer, to Target) (*watchConn, error) {
 	return conn, nil
 }
 
-// give returns a connection. If the node was silent on it, no later watch uses it.
+// reuse returns a connection that has room for a stream, or nil. The lock must be held.
+func (s *watchConns) reuse(addr string) *watchConn {
+	for _, conn := range s.byAddr[addr] {
+		if conn.users < watchConnUsersMax {
+			conn.stopIdling()
+			return conn
+		}
+	}
+	return nil
+}
+
+func (c *watchConn) stopIdling() {
+	if c.idle != nil {
+		c.idle.Stop()
+		c.idle = nil
+	}
+}
+
+// give returns a connection, and closes it if it has no other user. If the node was silent on it, no later watch uses it.
 func (s *watchConns) give(conn *watchConn, silent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	conn.users--
-	if (silent || conn.users == 0) && s.byAddr[conn.addr] == conn {
+	if silent || conn.users == 0 {
+		s.retire(conn)
+	}
+}
+
+// giveWorking returns a connection that has not failed. It stays open for a while even without users.
+func (s *watchConns) giveWorking(conn *watchConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	conn.users--
+	if conn.users > 0 {
+		return
+	}
+	if !slices.Contains(s.byAddr[conn.addr], conn) {
+		conn.Close()
+		return
+	}
+	var idle *time.Timer
+	idle = time.AfterFunc(watchConnIdleMax, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if conn.idle == idle {
+			s.retire(conn)
+		}
+	})
+	conn.idle = idle
+}
+
+// retire keeps later watches from using a connection, and closes it if it has no users. The lock must be held.
+func (s *watchConns) retire(conn *watchConn) {
+	s.byAddr[conn.addr] = slices.DeleteFunc(s.byAddr[conn.addr], func(c *watchConn) bool { return c == conn })
+	if len(s.byAddr[conn.addr]) == 0 {
 		delete(s.byAddr, conn.addr)
 	}
 	if conn.users == 0 {
+		conn.stopIdling()
 		conn.Close()
+	}
+}
+
+// close retires all connections.
+func (s *watchConns) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, conns := range s.byAddr {
+		for _, conn := range slices.Clone(conns) {
+			s.retire(conn)
+		}
 	}
 }

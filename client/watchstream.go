@@ -202,6 +202,9 @@ func (s *watchStream) run() {
 		if s.watcher.about.names && !stopped {
 			s.interrupt(sh)
 		}
+		if s.watcher.about.endsIfBusy && !stopped && !sh.begun && (s.silent.Load() || sh.tries >= retriesBeforePolling) {
+			s.watcher.fail(errNoWatch)
+		}
 	}
 	s.watcher.back <- b
 }
@@ -224,8 +227,12 @@ func (s *watchStream) read() (wait, stopped bool) {
 		s.left(to, &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE})
 		return true, false
 	}
-	defer func() { w.client.watchConns.give(conn, s.silent.Load()) }()
 	last, err := s.receive(conn, target)
+	if silent := s.silent.Load(); !silent && (last != nil || s.ctx.Err() != nil) {
+		w.client.watchConns.giveWorking(conn)
+	} else {
+		w.client.watchConns.give(conn, silent)
+	}
 	s.note(target, last, err)
 	switch {
 	case s.ctx.Err() != nil && !s.silent.Load():

@@ -1,0 +1,170 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+)
+
+// stubWatches is a dialer whose requests work, and whose watches go no further than a function.
+type stubWatches struct {
+	Dialer
+	watch                  func(context.Context) (WatchStream, error)
+	dials, closes, streams atomic.Int64
+}
+
+func (d *stubWatches) DialWatches(Target) (WatchConn, error) {
+	d.dials.Add(1)
+	return d, nil
+}
+
+func (d *stubWatches) Watch(ctx context.Context, _ *flotillav1.WatchRequest) (WatchStream, error) {
+	d.streams.Add(1)
+	return d.watch(ctx)
+}
+
+func (d *stubWatches) Close() error {
+	d.closes.Add(1)
+	return nil
+}
+
+func brokenWatch(context.Context) (WatchStream, error) { return nil, errors.New("too many open files") }
+
+func silentWatch(ctx context.Context) (WatchStream, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func withStubWatches(t *testing.T, level uint32, watch func(context.Context) (WatchStream, error)) (*fakeCluster, *Client, *stubWatches) {
+	f := newFakeCluster(t, 1)
+	f.change(func() { f.level = level })
+	d := &stubWatches{Dialer: f.dialer(), watch: watch}
+	return f, f.client(Options{Dialer: d, Maps: f.client(Options{}).maps, Timeout: 2 * time.Second}), d
+}
+
+func mustLock(t *testing.T, c *Client, name string) *Lock {
+	t.Helper()
+	l, err := c.Lock(within(t, 10*time.Second), name, LockTTL(time.Hour))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+func expectLossWithin(t *testing.T, l *Lock, limit time.Duration) {
+	t.Helper()
+	if _, err := l.client.Delete(t.Context(), l.key); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(limit)
+	if l.Err() == nil {
+		t.Errorf("the holder has not noticed the deletion within %v", limit)
+	}
+}
+
+func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
+	for level, want := range map[uint32]int64{4: 0, 5: holderWatchesMax} {
+		loopback.Virtual(t, func(t *testing.T) {
+			_, c, d := withStubWatches(t, level, silentWatch)
+			for i := range want {
+				mustLock(t, c, fmt.Sprint("job", i))
+			}
+			time.Sleep(2 * holderWatchDelay)
+			expectLossWithin(t, mustLock(t, c, "last"), pollPauses.Most)
+			if got := d.streams.Load(); got != want {
+				t.Errorf("holders have %d watches at level %d, want %d", got, level, want)
+			}
+		})
+	}
+}
+
+func TestShortLocksOpenFewConnections(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		_, c, d := withStubWatches(t, 5, silentWatch)
+		hold := func(duration time.Duration, dials, closes int64) {
+			t.Helper()
+			l := mustLock(t, c, "job")
+			time.Sleep(duration)
+			if err := l.Unlock(t.Context()); err != nil || d.dials.Load() != dials || d.closes.Load() != closes {
+				t.Fatalf("%d dials and %d closes, want %d and %d: %v", d.dials.Load(), d.closes.Load(), dials, closes, err)
+			}
+		}
+		hold(holderWatchDelay/2, 0, 0)
+		for range 2 * watchConnIdleMax / time.Second {
+			hold(time.Second, 1, 0)
+		}
+		time.Sleep(2 * watchConnIdleMax)
+		hold(time.Second, 2, 1)
+		c.Close()
+		if d.closes.Load() != 2 {
+			t.Error("Close has left a connection open")
+		}
+	})
+}
+
+func TestCallersPollIfWatchesFail(t *testing.T) {
+	for _, watch := range []func(context.Context) (WatchStream, error){brokenWatch, silentWatch} {
+		loopback.Virtual(t, func(t *testing.T) {
+			_, c, d := withStubWatches(t, 5, watch)
+			first := mustLock(t, c, "job")
+			time.AfterFunc(time.Second, func() { _ = first.Unlock(t.Context()) })
+			second := mustLock(t, c, "job")
+			time.Sleep(20 * time.Second)
+			d.dials.Store(0)
+			time.Sleep(time.Minute)
+			if dials := d.dials.Load(); dials > 80 {
+				t.Errorf("a holder has dialed %d times in a minute", dials)
+			}
+			expectLossWithin(t, second, watchSilence+time.Second)
+		})
+	}
+}
+
+func TestAPopWithoutAWatchOutlastsAnOutage(t *testing.T) {
+	for _, watch := range []func(context.Context) (WatchStream, error){brokenWatch, silentWatch} {
+		loopback.Virtual(t, func(t *testing.T) {
+			f, c, d := withStubWatches(t, 2, watch)
+			outageEnds := time.Now().Add(20 * time.Second)
+			f.change(func() {
+				f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
+					return nil, d.streams.Load() > 0 && time.Now().Before(outageEnds)
+				}
+			})
+			queue := c.List(keyOf(0, "queue"))
+			ctx, cancel := context.WithCancel(t.Context()) // A deadline would replace Options.Timeout.
+			defer time.AfterFunc(time.Minute, cancel).Stop()
+			defer time.AfterFunc(30*time.Second, func() { _, _ = queue.PushRight(ctx, []byte("job")) }).Stop()
+			if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
+				t.Errorf("popped %q, %v", got, err)
+			}
+		})
+	}
+}
+
+func TestAFullConnectionGetsNoFurtherWatch(t *testing.T) {
+	const nodeStreamsMax = 1024
+	var conns watchConns
+	var taken []*watchConn
+	d := new(stubWatches)
+	for range 2*nodeStreamsMax + 1 {
+		conn, err := conns.acquire(d, Target{Addr: "node"})
+		if err != nil || conn.users > nodeStreamsMax {
+			t.Fatalf("got %+v, %v", conn, err)
+		}
+		taken = append(taken, conn)
+	}
+	conns.give(taken[0], true)
+	for _, conn := range taken[1:] {
+		conns.giveWorking(conn)
+	}
+	conns.close()
+	if d.dials.Load() != 3 || d.closes.Load() != 3 {
+		t.Errorf("%d dials and %d closes, want 3 of each", d.dials.Load(), d.closes.Load())
+	}
+}
