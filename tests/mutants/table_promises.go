@@ -117,5 +117,41 @@ func promiseMutants() []*mutant {
 			changes: in("shardkv/read.go", "\tr.places.Apply(w)\n", ""),
 			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
 		},
+		{
+			name:    "promise-context-ends-late",
+			breaks:  "Context ends a fifth of the TTL before the lock expires",
+			changes: in("client/lock.go", "l.spec.ttl - l.spec.ttl/5 - age", "l.spec.ttl - age"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-release-wakes-all",
+			breaks:  "a release wakes only the next waiter",
+			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.Front)"),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-mirror-keeps-deleted-keys",
+			breaks:  "a mirror follows deletions",
+			changes: in("client/mirror.go", "\t\tdelete(items, e.Key)\n", ""),
+			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-holders-take-old-watches",
+			breaks:  "waiters of 0.4.0 get watches",
+			changes: in("client/lockqueue.go", "protocol.Level5", "protocol.Level4"),
+			killers: by("./client", "TestHoldersLeaveWatchesToWaiters"),
+		},
+		{
+			name:    "promise-lock-needs-a-watch",
+			breaks:  "a lock is granted even if no watch can begin",
+			changes: in("client/watchstream.go", "s.watcher.about.endsIfBusy && ", "false && "),
+			killers: by("./client", "TestCallersPollIfWatchesFail"),
+		},
+		{
+			name:    "promise-slow-mirror-only-ages",
+			breaks:  "the age of a mirror that keeps pace is bounded",
+			changes: in("shardkv/internal/watches/events.go", "w.horizon.reached = w.horizon.aimed", "_ = w.horizon.aimed"),
+			killers: by("./shardkv/internal/watches", "TestTheLagOfAWatchThatStaysBehind"),
+		},
 	}
 }

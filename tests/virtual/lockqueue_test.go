@@ -91,6 +91,9 @@ func TestOnlyHoldersAreNamed(t *testing.T) {
 		if h, err := kv.Holder(ctx, "job"); !errors.Is(err, client.ErrNotFound) {
 			t.Errorf("the holder is %q, %v", h.Value, err)
 		}
+		if _, err := kv.TryLock(ctx, "job"); !errors.Is(err, client.ErrLocked) {
+			t.Errorf("TryLock behind a dead waiter: %v", err)
+		}
 		stop()
 		running.Wait()
 		if want := []string{"a", "b", "", "c", ""}; !slices.Equal(named, want) {

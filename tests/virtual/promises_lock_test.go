@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
@@ -109,10 +110,10 @@ func (k *contest) addHolder(lock *client.Lock, calledAt time.Time) (former *clie
 }
 
 // writeIfHeld runs a fenced transaction over both groups.
-func (k *contest) writeIfHeld(c *client.Client, lock *client.Lock) error {
-	return c.Update(k.t.Context(), func(tx *client.Tx) error {
+func (l *ledger) writeIfHeld(c *client.Client, lock *client.Lock) error {
+	return c.Update(l.t.Context(), func(tx *client.Tx) error {
 		tx.Require(lock.Held())
-		for _, tag := range k.tags {
+		for _, tag := range l.tags {
 			tx.Put("fenced"+tag, nil)
 		}
 		return nil
@@ -137,6 +138,65 @@ func (l *ledger) checkDeletedLock() {
 		err = lock.Unlock(ctx)
 		l.promise(errors.Is(err, client.ErrNotHeld), "Unlock tells of a loss", err)
 	})
+}
+
+// checkLapse acquires a lock. run cuts its holder off, and lets another caller take over.
+func (l *ledger) checkLapse(ip string, ttl time.Duration) (run func()) {
+	c, name := l.clientAt(ip+"0"), ip+l.key
+	old, err := l.clientAt(ip).Lock(l.t.Context(), name, client.LockTTL(ttl))
+	noError(l.t, err)
+	ended := make(chan time.Time, 1)
+	context.AfterFunc(old.Context(), func() { ended <- time.Now() })
+	return func() {
+		cutOff(l.Cluster, ip)
+		ctx, cancel := context.WithTimeout(l.t.Context(), 2*recoveryMax)
+		defer cancel()
+		next, err := c.Lock(ctx, name, client.LockTTL(time.Hour))
+		if !l.promise(err == nil, "a lock that is not renewed expires", err) ||
+			!l.promise(len(ended) > 0, "a lock has one holder", old.Token(), next.Token()) {
+			return
+		}
+		margin := time.Since(<-ended)
+		l.promise(margin >= ttl/5, "Context ends a fifth of the TTL before the lock expires", margin, ttl)
+		l.promise(errors.Is(old.Err(), client.ErrNotHeld), "Err tells of a lapse", old.Err())
+		l.promise(old.Token() < next.Token(), "tokens grow", old.Token(), next.Token())
+		err = l.writeIfHeld(c, old)
+		l.promise(errors.Is(err, client.ErrConditionFailed), "Held is false after a lapse", err)
+		err = errors.Join(l.writeIfHeld(c, next), next.Unlock(ctx))
+		l.promise(err == nil, "Held is true for the holder", err)
+	}
+}
+
+// checkWakeUps queues callers up. run passes the lock on, before and during the first fault. The last caller must not
+// look at the queue until its turn has come.
+func (l *ledger) checkWakeUps() (run func()) {
+	var scans atomic.Int64
+	c, last := l.clientAt("10.3.7.1"), clientAt(l.t, l.Cluster, "10.3.7.2", client.Options{}, countScans(&scans))
+	callers := []*client.Client{c, c, c, last}
+	holders := make(chan *client.Lock, len(callers))
+	for _, c := range callers {
+		l.clients.Go(func() {
+			ctx, cancel := context.WithTimeout(l.t.Context(), 4*recoveryMax)
+			defer cancel()
+			lock, err := c.Lock(ctx, "queue"+l.key, client.LockTTL(time.Hour))
+			l.promise(err == nil, "a release wakes the next waiter", err)
+			holders <- lock
+		})
+		time.Sleep(2*pace + 5*l.roundTrip)
+	}
+	scans.Store(0)
+	return func() {
+		for _, c := range callers {
+			lock := <-holders
+			if lock == nil {
+				return
+			}
+			time.Sleep(6*pace + 20*l.delay)
+			l.promise((scans.Load() > 0) == (c == last), "a release wakes only the next waiter", scans.Load())
+			err := lock.Unlock(l.t.Context())
+			l.promise(err == nil, "a lock outlasts an outage of half its TTL", err)
+		}
+	}
 }
 
 func endsWithin(lock *client.Lock, limit time.Duration) bool {

@@ -27,10 +27,18 @@ func TestPromises(t *testing.T) {
 func checkPromises(t *testing.T, faults ...fault) {
 	play(t, faults[0], "{app}", func(s *scene) {
 		l := newLedger(s)
+		handOver := l.checkWakeUps()
+		lapseInCalm := l.checkLapse("10.3.6.1", 5*pace+10*s.delay)
+		lapseInFault := l.checkLapse("10.3.6.2", 2*time.Second+40*s.delay)
+		deleteKeys := l.checkDeletedKeys()
 		s.plan(time.Second + 40*s.delay)
 		l.calmUntil = s.strikeAt
+		s.clients.Go(lapseInCalm)
+		s.clients.Go(lapseInFault)
 		checks := []func(){l.checkMirror(), l.checkWatch(), l.checkSubscribe(), l.checkLock(), l.checkUpdate()}
 		l.checkDeletedLock()
+		s.clients.Go(handOver)
+		s.clients.Go(deleteKeys)
 		l.checkCutMirror()
 		s.suffer()
 		for i, f := range faults[1:] {

@@ -1,0 +1,108 @@
+package virtual
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+const deletedPrefix = "d/"
+
+// deletions follows keys that come and go, with a mirror and a watch.
+type deletions struct {
+	*ledger
+	kv     *client.Client
+	mirror *client.Mirror
+	watch  *client.Watcher
+	// watched has the shard of each key that exists according to the watch.
+	watched map[string]int
+}
+
+// checkDeletedKeys begins to follow a prefix. run creates keys in both groups, and removes them in each way in turn.
+func (l *ledger) checkDeletedKeys() (run func()) {
+	d := &deletions{ledger: l, kv: l.clientAt("10.3.8.1"), watched: make(map[string]int)}
+	var err error
+	d.mirror, err = d.kv.Mirror(l.t.Context(), deletedPrefix)
+	noError(l.t, err)
+	d.watch, err = d.kv.WatchPrefix(l.t.Context(), deletedPrefix)
+	noError(l.t, err)
+	return func() {
+		ways := []client.EventKind{client.EventDelete, client.EventClear, client.EventExpired}
+		for i := 0; i < len(ways) || l.ctx.Err() == nil; i++ {
+			way := ways[i%len(ways)]
+			err := d.createAndRemove(fmt.Sprint(deletedPrefix, i, "/"), way)
+			if !l.promise(err == nil, "mirrors and watches follow deletions", way, err) {
+				return
+			}
+			time.Sleep(3 * pace)
+		}
+	}
+}
+
+func (d *deletions) createAndRemove(prefix string, way client.EventKind) error {
+	ctx, cancel := context.WithTimeout(d.t.Context(), 2*recoveryMax)
+	defer cancel()
+	update := func(write func(tx *client.Tx, key string)) error {
+		return d.kv.Update(ctx, func(tx *client.Tx) error {
+			for _, tag := range d.tags {
+				write(tx, prefix+tag)
+			}
+			return nil
+		})
+	}
+	err := update(func(tx *client.Tx, key string) { tx.Put(key, nil) })
+	if err = errors.Join(err, d.awaitKeys(ctx, len(d.tags), way)); err != nil {
+		return err
+	}
+	switch way {
+	case client.EventDelete:
+		err = update(func(tx *client.Tx, key string) { tx.Delete(key) })
+	case client.EventExpired:
+		err = update(func(tx *client.Tx, key string) { tx.Put(key, nil, client.TTL(pace)) })
+	default:
+		for again := true; again; again = err != nil && ctx.Err() == nil {
+			time.Sleep(pace)
+			_, err = d.kv.Clear(ctx, client.Prefix(prefix))
+		}
+	}
+	return errors.Join(err, d.awaitKeys(ctx, 0, way))
+}
+
+// awaitKeys waits until the watch and the mirror have n keys. way is how keys are expected to go.
+func (d *deletions) awaitKeys(ctx context.Context, n int, way client.EventKind) error {
+	for loading := make(map[int]bool); len(d.watched) != n || len(loading) > 0; {
+		e, err := d.watch.Next(ctx)
+		if err != nil {
+			return fmt.Errorf("the watch has %v, want %d keys: %w", d.watched, n, err)
+		}
+		switch e.Kind {
+		case client.EventPut:
+			d.watched[e.Key] = e.Shard
+		case client.EventReset:
+			loading[e.Shard] = true
+			maps.DeleteFunc(d.watched, func(_ string, shard int) bool { return shard == e.Shard })
+		case client.EventComplete:
+			delete(loading, e.Shard)
+		case client.EventClear:
+			maps.DeleteFunc(d.watched, func(key string, shard int) bool { return shard == e.Shard && strings.HasPrefix(key, e.Prefix) })
+		default:
+			// The keys after a reset leave out those whose time is over, even if their events are still to come.
+			_, existed := d.watched[e.Key]
+			d.promise(existed && e.Kind == way || !existed && e.Kind == client.EventExpired, "a watch says how a key has gone", e, way)
+			delete(d.watched, e.Key)
+		}
+	}
+	for changed := d.mirror.Changed(); len(d.mirror.Items()) != n; changed = d.mirror.Changed() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fmt.Errorf("the mirror has %v, want %d keys", d.mirror.Items(), n)
+		}
+	}
+	return nil
+}
