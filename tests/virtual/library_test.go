@@ -219,3 +219,19 @@ func TestAMirrorSurvivesAReset(t *testing.T) {
 		}
 	})
 }
+
+// TestALossyClientLosesOnlyAnswersToWrites, whichever group of a transaction writes.
+func TestALossyClientLosesOnlyAnswersToWrites(t *testing.T) {
+	play(t, fault{}, "{app}", func(s *scene) {
+		kv := clientAt(s.t, s.Cluster, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return true }))
+		keys := keyOfEachGroup(s.Cluster)
+		for i, key := range keys {
+			other := client.Absent("nothing" + keys[1-i])
+			_, err := kv.Txn().If(other).Then(client.GetOp(key)).Commit(s.ctx)
+			noError(s.t, err)
+			if _, err := kv.Txn().If(other).Then(client.PutOp(key, nil)).Commit(s.ctx); !errors.Is(err, client.ErrUnknownOutcome) {
+				s.t.Errorf("a write of %s: %v", key, err)
+			}
+		}
+	})
+}

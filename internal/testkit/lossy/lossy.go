@@ -13,12 +13,13 @@ import (
 )
 
 // DialOption returns an option for client.GRPCDialer. It calls lose for each answer to a write or to the decision of a
-// transaction, from any goroutine. If lose returns true, the call fails at once with client.ErrUnknownOutcome.
+// transaction that writes, from any goroutine. If lose returns true, the call fails at once with
+// client.ErrUnknownOutcome.
 //
 // Dropping the answer would not do that: the client would send the write again, and get the recorded answer. So the
 // answer is replaced by one after which the client gives up.
 func DialOption(lose func() bool) grpc.DialOption {
-	losses := &losses{lose: lose, lost: make(map[number]bool)}
+	losses := &losses{lose: lose, lost: make(map[number]bool), prepared: make(map[number]bool)}
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
 		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 		inner, err := open(ctx, desc, cc, method, options...)
@@ -37,8 +38,10 @@ type number struct{ client, seq uint64 }
 type losses struct {
 	lose func() bool
 
-	mu   sync.Mutex // guards lost
+	mu   sync.Mutex // guards lost and prepared
 	lost map[number]bool
+	// prepared has the decisions for which a participant was asked to prepare a write.
+	prepared map[number]bool
 }
 
 func (l *losses) has(write number) bool {
@@ -63,7 +66,7 @@ type stream struct {
 func (s *stream) SendMsg(m any) error {
 	s.mu.Lock()
 	for _, q := range m.(*flotillav1.BatchRequest).GetRequests() {
-		if q.GetSession() != nil && decides(q) {
+		if q.GetSession() != nil && s.losses.decides(q) {
 			s.writes[q.GetId()] = number{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
 		}
 	}
@@ -72,9 +75,25 @@ func (s *stream) SendMsg(m any) error {
 }
 
 // decides reports whether a request is the one with which a write takes effect.
-func decides(q *flotillav1.Request) bool {
+// A read over several groups may have a decision too, but its outcome is never unknown.
+func (l *losses) decides(q *flotillav1.Request) bool {
 	ops := slices.Concat(q.GetOps(), q.GetOtherwise())
-	return q.GetTxn().GetStep() == flotillav1.Txn_DECIDE || slices.ContainsFunc(ops, wire.Writes)
+	for _, p := range q.GetTxn().GetParts() {
+		ops = append(ops, slices.Concat(p.GetOps(), p.GetOtherwise())...)
+	}
+	writes := slices.ContainsFunc(ops, wire.Writes)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch txn := q.GetTxn(); txn.GetStep() {
+	case flotillav1.Txn_PREPARE:
+		if writes {
+			l.prepared[number{txn.GetHome().GetClientId(), txn.GetHome().GetSeq()}] = true
+		}
+		return false
+	case flotillav1.Txn_DECIDE:
+		return writes || l.prepared[number{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
+	}
+	return writes
 }
 
 // RecvMsg implements grpc.ClientStream.
