@@ -62,7 +62,7 @@ func withClient(f func(*member, *client.Client) error) func(*member) error {
 			return refusal{err}
 		}
 		err = f(m, kv)
-		if errors.Is(err, client.ErrBusy) {
+		if errors.Is(err, client.ErrBusy) && !errors.Is(err, client.ErrUnknownOutcome) {
 			return refusal{err}
 		}
 		return err
