@@ -75,11 +75,11 @@ func TestTheLastNumbers(t *testing.T) {
 		if r := b.do(born); r.Code != flotillav1.Code_SESSION_EXPIRED {
 			t.Errorf("a session born at the end of time: %v %s", r.Code, r.Message)
 		}
-		born.Session.Seq, born.Session.Lowest = 0, last // without a number a retry would write again
-		if r := b.do(born); r.Code != flotillav1.Code_OK && r.Code != flotillav1.Code_INVALID {
-			t.Errorf("without a number: %v %s", r.Code, r.Message)
+		born.Session.Seq, born.Session.Lowest = 0, last // The number 0 belongs to the session too.
+		if r := b.do(born); r.Code != flotillav1.Code_SESSION_EXPIRED {
+			t.Errorf("with the number 0: %v %s", r.Code, r.Message)
 		}
-		if r := b.do(ask(wireGet(key))); string(r.Results[0].Value) != "2" && string(r.Results[0].Value) != "3" {
+		if r := b.do(ask(wireGet(key))); string(r.Results[0].Value) != "2" {
 			t.Errorf("in the end it stands at %s", r.Results[0].Value)
 		}
 	})

@@ -105,7 +105,11 @@ func (c *Connector) openChecked(ctx context.Context, to Target, through *tunnel)
 	if l.identity == nil && slices.Contains(c.options.Servers, to.Addr) { // The user has named this old node.
 		return l, nil
 	}
-	if err := l.check(ctx, to); err != nil {
+	err = l.check(ctx, to)
+	if errors.Is(err, errNoMaps) && len(c.options.Servers) == 0 { // A program with its own maps needs only the KV service.
+		return l, nil
+	}
+	if err != nil {
 		l.Close()
 		return nil, err
 	}

@@ -62,6 +62,7 @@ func probing(ctx context.Context) context.Context { return context.WithValue(ctx
 
 var (
 	errOtherCluster = status.Error(codes.FailedPrecondition, "the address leads to a node of another cluster")
+	errNoMaps       = status.Error(codes.Unavailable, "the address leads to a server that has no shard map")
 	errOtherNode    = status.Error(codes.Unavailable, "the address leads to another node")
 )
 
@@ -73,6 +74,9 @@ func (l *line) check(ctx context.Context, to Target) error {
 	cluster := l.identity.GetClusterId()
 	if l.identity == nil {
 		m, err := flotillav1.NewClusterClient(l.cc).GetMap(probing(ctx), new(flotillav1.GetMapRequest))
+		if status.Code(err) == codes.Unimplemented {
+			return errNoMaps
+		}
 		if err != nil {
 			return status.Error(codes.Unavailable, status.Convert(err).Message())
 		}
