@@ -76,10 +76,18 @@ func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 		frames = append(frames, at)
 		at += 16 + length
 	}
-	if len(frames) < 2 {
-		t.Fatalf("%s has %d frames", path, len(frames))
-	}
 	return path, append(frames, at)
+}
+
+// endsWithinAFile reports whether the last file of a node's log has several frames, and room for some more.
+func endsWithinAFile(t *testing.T, dataDir string) bool {
+	t.Helper()
+	path, frames := logEnd(t, dataDir)
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return len(frames) > 16 && info.Size()-frames[len(frames)-1] > 64<<10
 }
 
 // remembered waits until a node's evidence file covers most of the last file of its log, so that
@@ -131,6 +139,9 @@ func TestCutLog(t *testing.T) {
 		c.Kill(behind)
 		r.seed++
 		r.load(t, c.RESP(keeper)) // on the disks of keeper and cut
+		for !endsWithinAFile(t, c.Nodes[cut].DataDir) {
+			r.load(t, c.RESP(keeper))
+		}
 		remembered(t, c.Nodes[cut].DataDir)
 		d.stop(cut)
 		c.Kill(keeper)
