@@ -71,9 +71,16 @@ func (r *Router) SignOfLife(now time.Time, addr string) {
 	}
 }
 
-// waitedInVain reports whether a large write was refused after a wait that is longer than the time it has left. Another
-// attempt would probably be under way at the deadline, and then the caller would not know that it had no effect.
+// waitedInVain reports whether a large write that was refused has too little time left for another attempt. That would
+// probably be under way at the deadline, and then the caller would not know that it had no effect.
+//
+// An attempt needs as long as the last one has waited, or else the time to commit its bytes. The latter counts only as
+// far as the call has been refused, so that a short overload does not end a call with a short timeout.
 func (c *Call) waitedInVain(now time.Time) bool {
 	refused := c.kind == kindWrite && c.history.last == Cause(flotillav1.Code_BUSY) && c.attempt.id != 0
-	return refused && c.Bytes > frame.CommandBytesMax && now.Sub(c.attempt.sent) > c.Deadline.Sub(now)
+	if !refused || c.Bytes <= frame.CommandBytesMax {
+		return false
+	}
+	commit := min(time.Second+limits.ExtraTime(c.Bytes), now.Sub(c.history.busySince))
+	return max(now.Sub(c.attempt.sent), commit) > c.Deadline.Sub(now)
 }

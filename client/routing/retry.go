@@ -43,6 +43,9 @@ type history struct {
 
 	waited time.Duration // for a local read that failed; the next attempt gets so much less time
 
+	// busySince is when the first of the latest refusals in a row arrived.
+	busySince time.Time
+
 	redirects int // attempts without a wait since the last wait
 	failures  int // waits after failures
 	busies    int // waits after "busy" in a row
@@ -144,6 +147,9 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 	var delay time.Duration
 	h := &c.history
 	if rule.busy {
+		if h.busies == 0 {
+			h.busySince = now
+		}
 		delay = r.jitter(busyWaitMin, busyWaitMax, h.busies)
 		h.busies++
 	} else {

@@ -55,7 +55,7 @@ func (m *memoryFlag) add(flags *pflag.FlagSet) {
 func (m *memoryFlag) Set(text string) error {
 	bytes, err := bytesize.Parse(text)
 	if err != nil || bytes != 0 && bytes < admit.BytesMin {
-		return fmt.Errorf("want a size such as 2GiB, and at least %s", bytesize.Exact(admit.BytesMin))
+		return fmt.Errorf("want %s", wanted(m.Type()))
 	}
 	*m = memoryFlag(bytes)
 	return nil

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
@@ -103,6 +105,8 @@ func wanted(flagType string) string {
 		return "a whole number"
 	case "revisions":
 		return fmt.Sprintf("a number from 1 to %d", int64(store.RaiseMax))
+	case "size":
+		return "a size such as 2GiB, and at least " + bytesize.Exact(admit.BytesMin)
 	case "bool":
 		return "true or false"
 	}

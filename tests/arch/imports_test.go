@@ -22,7 +22,7 @@ var arrows = map[string][]string{
 	"examples/hello":               {"client"},
 	"examples/jobs":                {},
 	"api/flotilla/v1":              {},
-	"internal/base/admit":          {"internal/base/bytesize"},
+	"internal/base/admit":          {"internal/base/bytesize", "internal/base/limits"},
 	"internal/base/backoff":        {},
 	"internal/base/bytesize":       {},
 	"internal/keys/access":         {"internal/base/keyname", "internal/base/limits", "internal/keys/catalog", "internal/keys/glob", "shardctrler/shardmap", "internal/keys/syntax"},

@@ -46,5 +46,6 @@ func TestLimits(t *testing.T) {
 		multi.Set(ctx, fmt.Sprint("key:", i), "v", 0)
 	}
 	check("the most operations", errorOf(multi.Exec(ctx)))
+	check("a count, which waits until the transaction is applied", errorOf(w.kv.Count(ctx)))
 	check("KEYS", redis.Keys(ctx, "*").Err())
 }

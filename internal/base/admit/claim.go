@@ -78,7 +78,7 @@ func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 		o = g.Anonymous()
 	}
 	if need > g.largestClaim() {
-		return o.refuseSize(need, g.options.Budget.peak())
+		return o.refuseSize(need)
 	}
 	w := newWaiter(o, max(need, claimGrowth*min(need, g.largestClaim()/claimGrowth)))
 	w.least = need

@@ -51,8 +51,8 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 		return nil, nil
 	}
 	g := o.gate
-	if err := o.checkSize(bytes, g.options.Budget.peak()); err != nil {
-		return nil, err
+	if bytes > largestPromise(g.options.Budget.peak()) {
+		return nil, o.refuseSize(bytes)
 	}
 	g.mu.Lock()
 	if p := o.tryTake(bytes); p != nil {
@@ -91,10 +91,12 @@ func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error)
 // CheckRequest returns ErrTooLarge if a request of the given length is too large for some node of the cluster.
 // A follower cannot refuse what is in the log, so the smallest node counts.
 func (o *Owner) CheckRequest(length int) error {
-	if o == nil || length <= 1<<20 {
+	if length <= 1<<20 || length <= o.LargestRequest() {
 		return nil
 	}
-	return o.checkSize(min(length, math.MaxInt/RequestCopies)*RequestCopies, o.gate.smallestPeak())
+	o.CountRefusal()
+	return fmt.Errorf("%w: it has %s, and a node with %s accepts %s; raise --memory",
+		ErrTooLarge, bytesize.Text(length), bytesize.Text(o.gate.smallestPeak()), bytesize.Text(o.LargestRequest()))
 }
 
 // LargestRequest returns the greatest length that CheckRequest accepts.
@@ -116,17 +118,10 @@ func (g *Gate) smallestPeak() int {
 	return smallest
 }
 
-func (o *Owner) checkSize(bytes, memory int) error {
-	if bytes <= largestPromise(memory) {
-		return nil
-	}
-	return o.refuseSize(bytes, memory)
-}
-
-func (o *Owner) refuseSize(bytes, memory int) error {
+func (o *Owner) refuseSize(bytes int) error {
 	o.CountRefusal()
 	return fmt.Errorf("%w: it needs %s, and a node has %s in all; raise --memory",
-		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(memory))
+		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(o.gate.options.Budget.peak()))
 }
 
 // TryTake is Take without waiting. It always grants zero bytes, which can then Grow.

@@ -62,7 +62,6 @@ type account struct {
 	name                                 string
 	promised, reserved                   int
 	memoryFlow, claimFlow, processorFlow flow
-	evicted                              bool
 }
 
 // owners are the connections that a gate knows.
@@ -88,7 +87,8 @@ func (g *Gate) newOwner(tag Tag) *Owner {
 }
 
 // Connect returns the owner for a new connection from address. The caller must Close it. The gate calls disconnect,
-// which must not block, if the client stalls while it holds memory that others wait for; see AddPending.
+// which must not block, if the client stalls while it holds memory that others wait for; see AddPending. It calls
+// it again after each StallTime in which that goes on.
 func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 	if g == nil {
 		return nil

@@ -102,7 +102,7 @@ func (g *Gate) observeHolders(before map[*Owner]progress) map[*Owner]progress {
 	now := time.Now()
 	holders := make(map[*Owner]progress, len(before))
 	for _, o := range g.owners.connected {
-		if o.evicted || o.pending.Load() <= g.allowance.Load() {
+		if o.pending.Load() <= g.allowance.Load() {
 			continue
 		}
 		transferred := o.counters.received.Load() + o.counters.sent.Load()
@@ -135,17 +135,17 @@ func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
 		if missing <= 0 {
 			return stalled[:i]
 		}
-		o.evicted = true
+		delete(holders, o)
 		missing -= max(int(o.pending.Load()), o.promised)
 	}
 	return stalled
 }
 
-// evict closes the connection of a stalled client. Only some evictions are logged, because a crowd causes thousands.
+// evict tells the port to give up a stalled client. Only some evictions are logged, because a crowd causes thousands.
 func (o *Owner) evict() {
 	if n := o.gate.evictions.Add(1); n <= 10 || n%100 == 0 {
-		o.gate.options.Logger.Warn("closing a stalled connection that holds memory for which others wait",
-			"port", o.port, "client", o.address, "bytes", o.pending.Load(), "closed_so_far", n)
+		o.gate.options.Logger.Warn("evicting a stalled client that holds memory for which others wait",
+			"port", o.port, "client", o.address, "bytes", o.pending.Load(), "evicted_so_far", n)
 	}
 	o.disconnect()
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
 // Window limits the bytes of large writes that are on their way through one group. Memory alone would admit more than
@@ -77,15 +79,17 @@ func (w *Window) grant() {
 	}
 }
 
-// marginMax is the longest time by which a wait ends before the deadline of its call.
+// marginMax is the longest time by which the wait of a small request ends before the deadline of its call.
 const marginMax = 2 * time.Second
 
-// BeforeDeadline returns a context for a wait that ends somewhat earlier than ctx. A client that times out cannot know
-// that its request had no effect, but one that is refused does.
-func BeforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+// BeforeDeadline returns a context for a wait that ends earlier than ctx. A client that times out cannot know that its
+// request had no effect, but one that is refused does. The margin leaves time to commit a request of the given length.
+func BeforeDeadline(ctx context.Context, length int) (context.Context, context.CancelFunc) {
 	deadline, has := ctx.Deadline()
 	if !has {
 		return ctx, func() {}
 	}
-	return context.WithDeadline(ctx, deadline.Add(-min(time.Until(deadline)/4, marginMax)))
+	quarter := time.Until(deadline) / 4
+	margin := min(quarter, marginMax) + min(quarter, limits.ExtraTime(length))
+	return context.WithDeadline(ctx, deadline.Add(-margin))
 }

@@ -60,7 +60,7 @@ func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, expected, by
 }
 
 func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err error) {
-	ctx, cancel := admit.BeforeDeadline(ctx)
+	ctx, cancel := admit.BeforeDeadline(ctx, bytes)
 	defer cancel()
 	ctx, cancel = context.WithTimeout(ctx, windowWaitMax)
 	defer cancel()

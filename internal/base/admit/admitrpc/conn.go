@@ -109,7 +109,8 @@ type Conn struct {
 	// unasked is the part of the allowance that requests in progress use.
 	unasked atomic.Int64
 	// unsent is the size of the replies that the client has not read.
-	unsent atomic.Int64
+	unsent  atomic.Int64
+	uploads uploads
 }
 
 // register gives the connection an owner, if the node has memory for it.
@@ -119,7 +120,7 @@ func (c *Conn) register() error {
 	if info, _ := c.auth.(credentials.TLSInfo); info.State.HandshakeComplete {
 		bytes += tlsBytes
 	}
-	owner := o.Gate.Connect(o.Port, c.RemoteAddr().String(), c.disconnect)
+	owner := o.Gate.Connect(o.Port, c.RemoteAddr().String(), c.evict)
 	if err := owner.ReserveConnection(bytes); err != nil {
 		owner.Close()
 		c.server.refusalLog.Do(func() { o.Logger.Warn("closing new connections of clients", "port", o.Port, "error", err) })
@@ -130,6 +131,14 @@ func (c *Conn) register() error {
 		owner.Close()
 	}
 	return nil
+}
+
+// evict frees what a stalled client holds. It refuses incomplete requests if that is enough, so that the client learns
+// that they had no effect.
+func (c *Conn) evict() {
+	if c.unsent.Load() > admit.Small || !c.uploads.abort() {
+		c.disconnect()
+	}
 }
 
 // disconnect closes the connection without blocking. Closing a TLS connection may wait for a write.

@@ -95,14 +95,24 @@ func (c *Call) readBody(from transportStream, length int) (mem.BufferSlice, erro
 		c.conn.owner.AddPending(length + unaryLength)
 		defer c.conn.owner.AddPending(-length - unaryLength)
 	}
+	if !asked || length < uploadBytesMin {
+		return readMessage(from, length, c.single, c.header[:])
+	}
+	return c.conn.uploads.read(func() (mem.BufferSlice, error) {
+		return readMessage(from, length, c.single, c.header[:])
+	})
+}
+
+// readMessage reads the body of a message. If last is true, it also reads the end of the stream, into header.
+func readMessage(from transportStream, length int, last bool, header []byte) (mem.BufferSlice, error) {
 	body, err := from.Read(length)
 	if err != nil {
 		return nil, readError(err)
 	}
-	if !c.single {
+	if !last {
 		return body, nil
 	}
-	err = from.ReadMessageHeader(c.header[:])
+	err = from.ReadMessageHeader(header)
 	if errors.Is(err, io.EOF) {
 		return body, nil
 	}

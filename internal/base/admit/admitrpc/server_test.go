@@ -185,28 +185,39 @@ func TestAReplyThatGRPCDropsIsNotUnsent(t *testing.T) {
 }
 
 func TestAStalledClientIsDisconnectedIfOthersWait(t *testing.T) {
-	for _, stalls := range []string{"reading", "sending"} {
-		withServer(t, func(w *world) {
-			near, far := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
-			_, other := w.open(w.dial())
-			if stalls == "reading" {
-				w.must(far.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, large)}}}))
-			} else {
-				w.must(near.Send(batch(large)))
-				settle()
-				w.network.Cut(clientIP, serverIP)
-				startReceiving(far)
-			}
-			time.Sleep(2 * admit.StallTime)
-			w.must(far.Context().Err())
-			w.heap.Store(fullHeap)
-			go Take(other.Context(), large)
-			time.Sleep(2 * admit.StallTime)
-			if far.Context().Err() == nil || other.Context().Err() != nil {
-				w.Errorf("the client that has stopped %s: %v; the other: %v", stalls, far.Context().Err(), other.Context().Err())
-			}
-		})
-	}
+	withServer(t, func(w *world) {
+		_, far := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
+		_, other := w.open(w.dial())
+		w.must(far.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, large)}}}))
+		time.Sleep(2 * admit.StallTime)
+		w.must(far.Context().Err())
+		w.heap.Store(fullHeap)
+		go Take(other.Context(), large)
+		time.Sleep(2 * admit.StallTime)
+		if far.Context().Err() == nil || other.Context().Err() != nil {
+			w.Errorf("the client that has stopped reading: %v; the other: %v", far.Context().Err(), other.Context().Err())
+		}
+	})
+}
+
+func TestAStalledRequestIsRefusedIfOthersWait(t *testing.T) {
+	withServer(t, func(w *world) {
+		near, far := w.open(w.dial())
+		_, other := w.open(w.dial())
+		w.must(near.Send(batch(large)))
+		settle()
+		w.network.Cut(clientIP, serverIP)
+		received := startReceiving(far)
+		time.Sleep(2 * admit.StallTime)
+		if len(received) > 0 {
+			w.Fatalf("the request has ended although nobody waits: %v", <-received)
+		}
+		w.heap.Store(fullHeap)
+		go Take(other.Context(), large)
+		if err := <-received; !errors.Is(err, errStalled) || far.Context().Err() != nil {
+			w.Errorf("the request has ended with %v, and its stream with %v", err, far.Context().Err())
+		}
+	})
 }
 
 func TestOnlyNodesGetIntoAnExhaustedNode(t *testing.T) {

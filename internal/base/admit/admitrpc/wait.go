@@ -29,7 +29,7 @@ func take(ctx context.Context, owner *admit.Owner, bytes, buffered int) (*admit.
 		return nil, Refusal(errTooManyWaiters)
 	}
 	defer owner.Release(callBytes + buffered)
-	ctx, cancel := admit.BeforeDeadline(ctx)
+	ctx, cancel := admit.BeforeDeadline(ctx, bytes/admit.RequestCopies)
 	defer cancel()
 	promise, err := owner.Take(ctx, bytes)
 	return promise, Refusal(err)
