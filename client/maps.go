@@ -22,10 +22,14 @@ import (
 const (
 	mapRetryMin     = 20 * time.Millisecond
 	mapRetryMax     = time.Second
-	mapFirstTimeout = 3 * time.Second        // for the first map of a watch, at first
-	refreshTimeout  = time.Second            // for one GetMap, at first
-	mapLongest      = 8                      // times these limits at most
-	refreshPause    = 100 * time.Millisecond // between two GetMap
+	mapFirstTimeout = 3 * time.Second // for the first map of a watch, at first
+	refreshTimeout  = time.Second     // for one GetMap, at first
+	mapLongest      = 8               // times these limits at most
+
+	// The pause between two GetMap grows from refreshPauseMin to refreshPauseMax while the map stays the same. Each
+	// needs a connection, and all clients of an overloaded node ask at once.
+	refreshPauseMin = 100 * time.Millisecond
+	refreshPauseMax = 4 * time.Second
 )
 
 // mapWatch is a MapSource that watches the map at one node. If that map turns out to be out of
@@ -188,11 +192,18 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 
 // refreshes asks for a newer map after calls of Refresh.
 func (w *mapWatch) refreshes(ctx context.Context) {
+	pauses := backoff.Backoff{First: refreshPauseMin, Most: refreshPauseMax, Factor: 1.5}
+	fruitless := 0
 	for turn := 0; ; turn++ {
+		idleSince := time.Now()
 		select {
 		case <-ctx.Done():
 			return
 		case <-w.behind:
+		}
+		before := w.Current()
+		if time.Since(idleSince) > refreshPauseMax {
+			fruitless = 0
 		}
 		if w.isWanted() {
 			began := time.Now()
@@ -202,9 +213,13 @@ func (w *mapWatch) refreshes(ctx context.Context) {
 				w.failed(err)
 			}
 		}
-		if tick.Sleep(ctx, refreshPause) != nil {
+		if w.Current() != before {
+			fruitless = 0
+		}
+		if tick.Sleep(ctx, pauses.Wait(fruitless)) != nil {
 			return
 		}
+		fruitless++
 	}
 }
 

@@ -4,6 +4,42 @@ package main
 func promiseMutants() []*mutant {
 	return []*mutant{
 		{
+			name:    "promise-silent-first-address",
+			breaks:  "a client connects although the first address of a name is silent",
+			changes: in("internal/base/reach/network.go", "race(ctx, len(ips), headStart,", "race(ctx, len(ips), time.Hour,"),
+			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
+		},
+		{
+			name:    "promise-slow-look-up",
+			breaks:  "a client connects although each look-up takes longer than a call waits",
+			changes: in("internal/base/reach/connector.go", "c.leave(key, own)", "own.cancel()"),
+			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
+		},
+		{
+			name:    "promise-no-tunnels",
+			breaks:  "one forwarded port is enough",
+			changes: in("internal/base/reach/history.go", "serversMax = 3", "serversMax = 0"),
+			killers: by("./tests/virtual", "TestOneForwardedPortIsEnough"),
+		},
+		{
+			name:    "promise-storm-of-connections",
+			breaks:  "a client does not add to the overload of a node",
+			changes: in("internal/base/reach/pacer.go", "unansweredFree = 3", "unansweredFree = 3000"),
+			killers: by("./internal/base/reach", "TestAnOverloadedNodeGetsFewConnections"),
+		},
+		{
+			name:    "promise-batch-ignores-its-size",
+			breaks:  "a large batch passes a slow link",
+			changes: in("client/batch.go", "c.start(p, bytes, end)", "c.start(p, 0, c.deadlineOf(ctx, 0))"),
+			killers: by("./tests/virtual", "TestLargeWritesPassASlowLink"),
+		},
+		{
+			name:    "promise-seq-zero-twice",
+			breaks:  "the write with seq 0 takes effect once",
+			changes: in("shardkv/internal/requests/request.go", " || s.GetBirthMs() > 0", ""),
+			killers: by("./shardkv/internal/requests", "TestASessionMayCountFromZero"),
+		},
+		{
 			name:    "promise-new-mirror-ignores-intents",
 			breaks:  "a new mirror has all acknowledged writes",
 			changes: in("shardkv/internal/watches/keys.go", "w.waitsForIntents() || ", ""),

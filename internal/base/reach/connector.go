@@ -51,6 +51,7 @@ type Connector struct {
 	options Options
 	network network
 	history history
+	pacer   pacer
 	// took is the duration of the last attempt that has succeeded.
 	took atomic.Int64
 
@@ -111,7 +112,7 @@ func (c *Connector) start(key spareKey) *attempt {
 	c.background(func() {
 		defer c.end(key, a)
 		began := time.Now()
-		l, err := c.find(a.ctx, key.target, c.history.plan(key.target, c.options.Servers))
+		l, err := c.find(a.ctx, key.target, c.history.plan(key.target, c.options.Servers, c.pacer.headStart()))
 		if err != nil {
 			a.failed <- err
 			return

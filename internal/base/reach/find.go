@@ -51,7 +51,7 @@ func (c *Connector) askServers(ctx, direct context.Context, to Target, servers [
 	}
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
-	l, err := race(ctx, len(servers), headStart, func(ctx context.Context, i int) (*line, error) {
+	l, err := race(ctx, len(servers), c.pacer.headStart(), func(ctx context.Context, i int) (*line, error) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}

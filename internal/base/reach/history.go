@@ -62,7 +62,7 @@ type plan struct {
 	headStart time.Duration
 }
 
-func (h *history) plan(to Target, servers []string) plan {
+func (h *history) plan(to Target, servers []string, headStart time.Duration) plan {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := h.targets[to]

@@ -5,6 +5,7 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
@@ -34,8 +35,30 @@ type line struct {
 
 // open connects to an address, through a tunnel unless that is nil, and asks who is there. It takes over the tunnel.
 func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*line, error) {
+	if through != nil { // Tunnels have their own pauses.
+		return c.identify(ctx, addr, through, func() {})
+	}
+	if err := c.pacer.check(addr); err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	var dialTime atomic.Int64
+	l, err := c.identify(ctx, addr, nil, func() {
+		dialTime.Store(int64(time.Since(began)))
+		c.pacer.accepted(addr)
+	})
+	if err == nil {
+		c.pacer.answered(addr, time.Since(began)-time.Duration(dialTime.Load()))
+	} else if ctx.Err() == nil {
+		c.pacer.failed(addr, err)
+	}
+	return l, err
+}
+
+// identify is open without pauses. It calls accepted when the socket is connected.
+func (c *Connector) identify(ctx context.Context, addr string, through *tunnel, accepted func()) (*line, error) {
 	l := &line{tunnel: through}
-	creds := &sealable{TransportCredentials: Counting(c.options.Credentials, l.received)}
+	creds := &sealable{accepted: accepted, TransportCredentials: Counting(c.options.Credentials, l.received)}
 	skip := c.history.failures(addr) // An address may accept connections and then say nothing.
 	options := slices.Concat([]grpc.DialOption{
 		grpc.WithTransportCredentials(creds),

@@ -1,0 +1,96 @@
+package reach
+
+import (
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+)
+
+const (
+	// unansweredFree is how many connections in a row an address may leave unanswered before the pauses begin.
+	unansweredFree = 3
+	// headStartMax limits how long the address of a slow node is tried alone.
+	headStartMax = 5 * time.Second
+)
+
+var errUnanswered = status.Error(codes.Unavailable, "the node accepts connections, but does not respond")
+
+// pacer slows down connections to an address that accepts them, but closes them or does not respond. An overloaded node
+// does that, and each further handshake adds to its load. An address that refuses connections is not slowed down: trying
+// it is cheap, and a node that has restarted should be found at once.
+type pacer struct {
+	// mu guards the following fields.
+	mu sync.Mutex
+	// addrs has the addresses whose last connection was not answered. It is cleared when it reaches targetsMax.
+	addrs map[string]*unanswered
+	// latency is the time from the last successful connection to its first response.
+	latency time.Duration
+}
+
+// unanswered describes the connections to one address since its last response.
+type unanswered struct {
+	count int
+	// retryAt is the earliest time for the next connection.
+	retryAt time.Time
+	// err is the error that callers get until then.
+	err error
+}
+
+// check returns an error if it is too early for another connection to the address.
+func (p *pacer) check(addr string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if u := p.addrs[addr]; u != nil && time.Now().Before(u.retryAt) {
+		return u.err
+	}
+	return nil
+}
+
+// accepted records that the address has accepted a connection.
+func (p *pacer) accepted(addr string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.addrs == nil || len(p.addrs) >= targetsMax {
+		p.addrs = make(map[string]*unanswered)
+	}
+	u := p.addrs[addr]
+	if u == nil {
+		u = &unanswered{err: errUnanswered}
+		p.addrs[addr] = u
+	}
+	u.count++
+	if u.count > unansweredFree {
+		pauses := backoff.Backoff{First: pauseMin, Most: pauseMax}
+		u.retryAt = time.Now().Add(pauses.Jittered(u.count-unansweredFree, rand.Uint64()))
+	}
+}
+
+// failed records why a connection has failed, for example because of a wrong certificate.
+func (p *pacer) failed(addr string, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if u := p.addrs[addr]; u != nil {
+		u.err = err
+	}
+}
+
+// answered ends the pauses of an address.
+func (p *pacer) answered(addr string, latency time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.addrs, addr)
+	p.latency = latency
+}
+
+// headStart returns how long a node's own address is tried before servers are asked for a tunnel. It grows if nodes
+// respond slowly, because tunnels would multiply the connections of a cluster that is merely busy.
+func (p *pacer) headStart() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return min(max(headStart, 3*p.latency), headStartMax)
+}

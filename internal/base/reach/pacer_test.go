@@ -1,0 +1,57 @@
+package reach
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
+)
+
+func callForAMinute(t *testing.T, conn *Conn) {
+	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(100 * time.Millisecond) {
+		if _, err := call(t, conn, 1); err == nil {
+			t.Fatal("a call has succeeded without a node")
+		}
+	}
+}
+
+func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
+	for _, closes := range []bool{false, true} {
+		bubble.Test(t, func(t *testing.T) {
+			in := memnet.New()
+			overloaded := listen(t, in, firstIP)
+			if closes {
+				go func() {
+					for c, err := overloaded.Accept(); err == nil; c, err = overloaded.Accept() {
+						c.Close()
+					}
+				}()
+			}
+			conn := connTo(t, in, firstIP, 0)
+			callForAMinute(t, conn)
+			if n := in.Connections(firstIP + ":7000"); n > 25 {
+				t.Errorf("closes=%v: %d connections in a minute", closes, n)
+			}
+			overloaded.Close()
+			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+			time.Sleep(pauseMax)
+			if _, err := call(t, conn, 1); err != nil {
+				t.Errorf("closes=%v: after the overload: %v", closes, err)
+			}
+		})
+	}
+}
+
+func TestARestartedNodeIsFoundAtOnce(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		in := memnet.New()
+		listen(t, in, firstIP).Close()
+		conn := connTo(t, in, firstIP, 0)
+		callForAMinute(t, conn)
+		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+		if _, err := call(t, conn, 1); err != nil {
+			t.Error(err)
+		}
+	})
+}
