@@ -37,9 +37,10 @@ type Mirror struct {
 	loading  map[int]shardItems // shards between an EventReset and its EventComplete. Only advance uses it
 	ended    chan struct{}      // closed when follow has returned
 
-	mu      sync.RWMutex       // guards what follows
-	shards  map[int]shardItems // those that have been loaded
-	current map[int]time.Time  // each shard has the writes that were acknowledged before its time
+	mu     sync.RWMutex       // guards what follows
+	shards map[int]shardItems // those that have been loaded
+	// current has the set in which each shard was last confirmed.
+	current map[int]*shardSet
 	changed chan struct{}
 	err     error
 }
@@ -67,7 +68,7 @@ func isOrdinary(e Event) bool {
 }
 
 func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bool) (*Mirror, error) {
-	began := time.Now()
+	began := &shardSet{confirmed: time.Now()}
 	if _, err := c.WaitMap(ctx); err != nil { // the watch would not heed ctx
 		return nil, err
 	}
@@ -77,7 +78,7 @@ func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bo
 	}
 	m := &Mirror{
 		watcher: w, database: c.database, keeps: keeps, loading: make(map[int]shardItems), ended: make(chan struct{}),
-		shards: make(map[int]shardItems), current: make(map[int]time.Time), changed: make(chan struct{}),
+		shards: make(map[int]shardItems), current: make(map[int]*shardSet), changed: make(chan struct{}),
 	}
 	for shard := range w.delivered {
 		m.current[int(shard)] = began
@@ -137,11 +138,12 @@ func (m *Mirror) advance(ctx context.Context) error {
 func (m *Mirror) confirm(c *confirmation) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, shard := range c.shards {
-		if c.time.After(m.current[shard]) {
-			m.current[shard] = c.time
+	if c.shards.confirmed.IsZero() {
+		for _, shard := range c.shards.ids {
+			m.current[shard] = c.shards
 		}
 	}
+	c.shards.confirmed = c.time
 }
 
 func (m *Mirror) applyAll(events []Event) {
@@ -240,7 +242,7 @@ func (m *Mirror) Age() (age time.Duration) {
 	defer m.mu.RUnlock()
 	now := time.Now()
 	for _, current := range m.current {
-		age = max(age, now.Sub(current))
+		age = max(age, now.Sub(current.confirmed))
 	}
 	return age
 }

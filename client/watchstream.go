@@ -190,6 +190,8 @@ type watchStream struct {
 	holding []shardmap.ShardID
 	// confirmed is the time in the last confirmation.
 	confirmed time.Time
+	// followed has the shards of the last confirmation. It is nil if they may have changed since.
+	followed *shardSet
 }
 
 // run reads the stream until it ends, and returns the shards.
@@ -367,6 +369,9 @@ func (s *watchStream) part(to Target, p *flotillav1.WatchPart) error {
 	sh := s.shards[shardmap.ShardID(p.GetShard())]
 	if sh == nil {
 		return fmt.Errorf("%w: the node sent events of shard %d, which is not in this watch", ErrInternal, p.GetShard())
+	}
+	if p.GetKind() != flotillav1.WatchPart_CHANGES {
+		s.followed = nil
 	}
 	switch p.GetKind() {
 	case flotillav1.WatchPart_BEGIN:

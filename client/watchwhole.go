@@ -9,13 +9,21 @@ import (
 // The watch of a Mirror differs from others in two ways. Each of its items has only whole transactions, and further
 // items say how current the shards are.
 
-// confirmPeriod is the shortest time between two confirmations of a stream. Each takes time for every shard.
+// confirmPeriod is the shortest time between two confirmations of a stream.
 const confirmPeriod = 100 * time.Millisecond
 
 // confirmation says that earlier items had all writes to some shards that were acknowledged before a time.
 type confirmation struct {
-	shards []int
+	shards *shardSet
 	time   time.Time
+}
+
+// shardSet lists the shards that a stream follows. Confirmations share it until a shard begins or ends, so that the
+// cost of a heartbeat does not depend on the number of shards.
+type shardSet struct {
+	ids []int
+	// confirmed is the latest confirmation that the mirror has processed, or zero. The mirror's lock guards it.
+	confirmed time.Time
 }
 
 // hold keeps events back until a message says that their transactions are complete.
@@ -43,11 +51,13 @@ func (s *watchStream) release(current time.Time) error {
 		return nil
 	}
 	s.confirmed = current
-	c := &confirmation{time: current}
-	for _, sh := range s.shards {
-		if sh.begun && sh.start == flotillav1.WatchFrom_AFTER {
-			c.shards = append(c.shards, int(sh.id))
+	if s.followed == nil {
+		s.followed = new(shardSet)
+		for _, sh := range s.shards {
+			if sh.begun && sh.start == flotillav1.WatchFrom_AFTER {
+				s.followed.ids = append(s.followed.ids, int(sh.id))
+			}
 		}
 	}
-	return s.queue(watchItem{confirms: c})
+	return s.queue(watchItem{confirms: &confirmation{shards: s.followed, time: current}})
 }
