@@ -1,0 +1,123 @@
+package client
+
+import (
+	"container/heap"
+	"context"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Any shard may have the first key of a scan, so all must be asked. A scan with a limit asks them in three waves. Once
+// it has as many keys as the limit, no later key matters. So the last of these ends the range for the next wave, and
+// most shards return nothing. That costs two more round trips.
+
+// waveShardsMin is the number of shards below which waves are not worth their round trips.
+const waveShardsMin = 64
+
+// readFirstPages reads the first page of every shard. Only shards with keys get a cursor.
+func (s *merge) readFirstPages(ctx context.Context, m *shardmap.Map, shards []uint32) error {
+	n, limit := len(shards), s.spec.limit
+	if n == 1 {
+		return s.readWave(ctx, m, shards, s.clamp(scanPageMax))
+	}
+	size := s.clamp(scanFirstPage)
+	if n < waveShardsMin || limit <= 0 || limit > n/4*size {
+		return s.readWave(ctx, m, shards, size)
+	}
+	for _, wave := range [][]uint32{shards[:n/16], shards[n/16 : n/4], shards[n/4:]} {
+		if err := s.readWave(ctx, m, wave, min(size, 2+limit/len(wave))); err != nil {
+			return err
+		}
+		s.narrow()
+	}
+	return nil
+}
+
+// narrow lowers the end of the range if the cursors have enough keys for the limit. No request may be in progress.
+func (s *merge) narrow() {
+	var keys []string
+	for _, cur := range s.heap {
+		for _, item := range cur.items {
+			keys = append(keys, item.Key)
+		}
+	}
+	if len(keys) < s.spec.limit {
+		return
+	}
+	slices.Sort(keys)
+	last := keys[s.spec.limit-1]
+	s.spec.end = []byte(last) // The end is exclusive, but a cursor has this key already.
+	for _, cur := range s.heap {
+		if string(cur.next) >= last {
+			cur.next = nil
+		}
+	}
+}
+
+// readWave reads first pages of up to size keys from some shards, and adds their cursors to the heap.
+func (s *merge) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, size int) error {
+	var all []chan firstPages
+	for len(shards) > 0 {
+		run, rest := shardscan.Cut(m, shards)
+		read := make(chan firstPages, 1)
+		all = append(all, read)
+		shards = rest
+		s.wait.Go(func() {
+			select {
+			case s.slots <- struct{}{}:
+				defer func() { <-s.slots }()
+				read <- s.readRun(ctx, run, size)
+			case <-ctx.Done():
+				read <- firstPages{err: ctx.Err()}
+			}
+		})
+	}
+	for _, read := range all {
+		first := <-read
+		if first.err != nil {
+			return first.err
+		}
+		for _, cur := range first.cursors {
+			if err := s.fill(ctx, cur); err != nil {
+				return err
+			}
+			if len(cur.items) > 0 {
+				s.heap = append(s.heap, cur)
+			}
+		}
+	}
+	heap.Init(&s.heap)
+	return nil
+}
+
+// firstPages has the cursors of the shards in a run that may have keys.
+type firstPages struct {
+	cursors []*cursor
+	err     error
+}
+
+// readRun reads the first pages of some shards of a group.
+func (s *merge) readRun(ctx context.Context, run []uint32, size int) (first firstPages) {
+	for len(run) > 0 {
+		q := shardscan.Ask(s.spec.request(0, s.spec.start, size), run, 0)
+		response, err := s.client.do(ctx, q)
+		pages, done, err := pagesOf(run, answer{response, err})
+		if err != nil {
+			return firstPages{err: err}
+		}
+		for _, result := range pages {
+			p := s.client.completePage(ctx, q, result.Result)
+			if p.err != nil {
+				return firstPages{err: p.err}
+			}
+			if len(p.items) > 0 || p.next != nil {
+				shard, size := shardmap.ShardID(run[result.Index]), s.clamp(min(size*4, scanPageMax))
+				first.cursors = append(first.cursors, &cursor{shard: shard, items: p.items, next: p.next, size: size})
+			}
+		}
+		run = run[done:]
+	}
+	return first
+}

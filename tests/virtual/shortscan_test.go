@@ -1,0 +1,50 @@
+package virtual
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+// TestAShortScanFetchesLittle checks the keys of scans with a limit, and counts the bytes that the node sends for them.
+func TestAShortScanFetchesLittle(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const ip, valueBytes = "10.2.0.1", 1000
+		c.Found(1, cluster.Shape{Shards: 1024, Groups: 2})
+		kv := clientAt(t, c, ip, client.Options{})
+		var keys []string
+		var puts []client.Op
+		for i := range 6000 {
+			key := fmt.Sprintf("k%04d", i)
+			if i/100 == 30 { // These keys share a shard.
+				key += "{tag}"
+			}
+			keys = append(keys, key)
+			puts = append(puts, client.PutOp(key, make([]byte, valueBytes)))
+		}
+		_, err := kv.Batch(t.Context(), puts...)
+		noError(t, err)
+
+		for _, first := range []int{0, 2990, 3000, 5980} {
+			for _, limit := range []int{1, 2, 50, 700} {
+				before := c.Net.Sent(c.Nodes[0].Host, ip)
+				var got []string
+				for item, err := range kv.Scan(t.Context(), client.Range(keys[first], ""), client.Limit(limit)) {
+					noError(t, err)
+					got = append(got, item.Key)
+				}
+				if want := keys[first:min(first+limit, len(keys))]; !slices.Equal(got, want) {
+					t.Errorf("%d keys from %s: got %v", limit, keys[first], got)
+				}
+				if ratio := (c.Net.Sent(c.Nodes[0].Host, ip) - before) / (limit * valueBytes); limit >= 50 && ratio > 20 {
+					t.Errorf("%d keys from %s: fetched %d bytes for each byte of the result", limit, keys[first], ratio)
+				}
+			}
+		}
+	})
+}
