@@ -134,7 +134,7 @@ func (c *localConn) Close() error {
 type backend struct{ node *Node }
 
 // NewLane returns the lane for a connection; see resp.Backend.
-func (b *backend) NewLane() resp.Lane { return b.node.servers.client.NewLane().SkipVersions() }
+func (b *backend) NewLane() resp.Lane { return b.node.servers.pool.next().NewLane().SkipVersions() }
 
 // Map returns the shard map with which the node routes requests.
 func (b *backend) Map() *shardmap.Map { return b.node.ctrl.Maps().Current() }

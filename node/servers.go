@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
@@ -22,16 +21,14 @@ import (
 	"github.com/flotilla-kv/flotilla/resp"
 )
 
-// callsMax limits the calls in progress from the Redis port, over all its connections. Beyond it commands wait, and are
-// refused in the end.
-const callsMax = 1 << 18
-
 // servers are the node's servers: gRPC for nodes and clients, RESP and HTTP.
 type servers struct {
 	grpc   *admitrpc.Server
 	guard  *guard.Guard
 	health *healthService
-	client *client.Client // runs the commands of the Redis port
+	// pool runs the commands of the Redis port. client is its first client, which also does all other work.
+	pool   clientPool
+	client *client.Client
 	// own is the same client, for the replica groups' server, which may need it before it is there.
 	own  atomic.Pointer[client.Client]
 	resp *resp.Server
@@ -72,22 +69,10 @@ func (n *Node) startServers(each clients) error {
 	reflection.Register(d.grpc)
 
 	clusterClock := &clusterTime{clock: n.clusterClock}
-	var err error
-	d.client, err = client.New(client.Options{
-		Dialer:   &dialer{node: n, far: farDialer{n}},
-		Maps:     n.ctrl.Maps(),
-		CallsMax: callsMax,
-		BytesMax: math.MaxInt, // The ports have asked for the memory of their requests.
-		Logger:   n.logger,
-
-		PreferZone:   n.options.Zone,
-		Clock:        n.around.clock,
-		ClusterClock: clusterClock.At,
-	})
-	if err != nil {
+	if err := n.openClients(clusterClock); err != nil {
 		return err
 	}
-	d.own.Store(d.client)
+	var err error
 	d.resp, err = resp.New(resp.Options{
 		Listener:         n.security.respListener(n.held(n.listeners.resp), n.options.RespPassword),
 		Backend:          &backend{node: n},
@@ -163,8 +148,8 @@ func (d *servers) closeToClients(ctx context.Context) error {
 	if d.http != nil {
 		d.http.stop()
 	}
-	if d.client != nil {
-		errs = append(errs, d.client.Close())
+	for _, c := range d.pool.clients {
+		errs = append(errs, c.Close())
 	}
 	return errors.Join(errs...)
 }

@@ -1,0 +1,54 @@
+package node
+
+import (
+	"cmp"
+	"math"
+	"runtime"
+	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+const (
+	// callsMax limits the calls in progress of each of the node's own clients. Beyond it commands wait, and are refused
+	// in the end.
+	callsMax = 1 << 18
+	// coresPerClient is how many cores share a client. A client routes all its calls under one mutex, but only calls of
+	// the same client share frames, and each client has its own connection to every other node.
+	coresPerClient = 6
+)
+
+// clientPool has the node's own clients. Each Redis connection keeps one of them, which preserves its order.
+type clientPool struct {
+	clients []*client.Client
+	turn    atomic.Uint64
+}
+
+// next returns the client for a new connection.
+func (p *clientPool) next() *client.Client { return p.clients[p.turn.Add(1)%uint64(len(p.clients))] }
+
+// openClients fills the pool. The caller must close its clients, even after an error.
+func (n *Node) openClients(clock *clusterTime) error {
+	d := &n.servers
+	cores := cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)) / max(n.options.SharedBy, 1)
+	for range 1 + (cores-1)/coresPerClient {
+		c, err := client.New(client.Options{
+			Dialer:   &dialer{node: n, far: farDialer{n}},
+			Maps:     n.ctrl.Maps(),
+			CallsMax: callsMax,
+			BytesMax: math.MaxInt, // The ports have asked for the memory of their requests.
+			Logger:   n.logger,
+
+			PreferZone:   n.options.Zone,
+			Clock:        n.around.clock,
+			ClusterClock: clock.At,
+		})
+		if err != nil {
+			return err
+		}
+		d.pool.clients = append(d.pool.clients, c)
+	}
+	d.client = d.pool.clients[0]
+	d.own.Store(d.client)
+	return nil
+}
