@@ -35,6 +35,60 @@ func TestLongRows(t *testing.T) {
 			w.startThenSync(func() error { <-released; return nil })
 			w.wantAddWithin(1, 20*time.Second, 2)
 		},
+		"a slow disk": func(_ *testing.T, w *world) {
+			w.startThenSync(func() error {
+				time.Sleep(500 * time.Millisecond)
+				return nil
+			})
+			for i := range 10 {
+				w.wantAdd(1, 2+i)
+			}
+		},
+		"a directory of another user": func(_ *testing.T, w *world) {
+			o := w.options(1)
+			o.fs = errorfs.Wrap(o.fs, errorfs.InjectorFunc(func(errorfs.Op) error { return syscall.EACCES }))
+			w.wantStop(o, "permission denied")
+		},
+		"a leader that returns with a waiting read": func(t *testing.T, w *world) {
+			w.startAndMeet()
+			w.isolate(2)
+			w.wantAdd(1, 2)
+			time.AfterFunc(100*time.Millisecond, w.net.HealAll)
+			w.wantRead(2, 2)
+		},
+		"gossip loses packets": func(_ *testing.T, w *world) {
+			w.tune = func(node raft.NodeID, o *Options) {
+				o.Peers = nil
+				o.Addr = addrOf(node)
+				o.GossipListen = ipOf(node) + ":7001"
+				o.Join = []string{ipOf(1) + ":7001"}
+			}
+			w.startAndMeet()
+			for _, from := range w.founders {
+				for _, to := range w.founders {
+					w.net.Lose(ipOf(from), ipOf(to), 0.9)
+				}
+			}
+			for i := range 60 {
+				time.Sleep(time.Second)
+				w.wantAddWithin(3, 100*time.Millisecond, 2+i)
+			}
+		},
+		"an interrupted snapshot": func(t *testing.T, w *world) {
+			w.tune = trimEarly
+			w.startWithBlobs()
+			time.Sleep(3 * time.Second)
+			w.net.Limit(ipOf(2), ipOf(4), 16<<10)
+			w.start(4)
+			if err := w.at(1).AddMember(w.within(2*time.Second), 4); err == nil {
+				t.Fatal("the copy has ended too early for this test")
+			}
+			w.kill(4)
+			w.net.Limit(ipOf(2), ipOf(4), 1<<30)
+			w.start(4)
+			w.must(w.at(1).AddMember(w.within(time.Minute), 4))
+			w.must(w.readBlob(4, "c"))
+		},
 		"a full disk": func(t *testing.T, w *world) {
 			w.startThenSync(func() error { return syscall.ENOSPC })
 			w.wantAdd(1, 2)

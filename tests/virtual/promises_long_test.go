@@ -3,10 +3,15 @@
 package virtual
 
 import (
+	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
 	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
 )
 
 var promiseSeeds = flag.Uint64("promise-seeds", 24, "the number of series of faults in TestLongPromises")
@@ -25,4 +30,44 @@ func TestLongPromises(t *testing.T) {
 			checkPromises(t, faults...)
 		})
 	}
+}
+
+// TestLongASlowSubscriberBesideTransactions lets one subscription fall behind. It must learn of its loss, and the
+// checkers beside it must notice nothing.
+func TestLongASlowSubscriberBesideTransactions(t *testing.T) {
+	t.Parallel()
+	play(t, movedShard, "{app}", func(s *scene) {
+		l := newLedger(s)
+		s.plan(3 * time.Second)
+		l.calmUntil = s.strikeAt
+		checks := []func(){l.checkSubscribe(), l.checkUpdate()}
+		s.clients.Go(l.checkSlowSubscriber)
+		s.suffer()
+		s.finish()
+		for _, check := range checks {
+			check()
+		}
+	})
+}
+
+func (l *ledger) checkSlowSubscriber() {
+	const published = 100
+	c := l.clientAt("10.3.3.2")
+	ctx, cancel := context.WithTimeout(l.t.Context(), time.Minute)
+	defer cancel()
+	slow, err := c.Subscribe(ctx, "bulk")
+	for i := 0; i < published && err == nil; i++ {
+		_, err = c.Publish(ctx, "bulk", fmt.Appendf(nil, "%-*d", 512<<10, i))
+	}
+	for i := 0; i < published && err == nil; i++ {
+		var m client.Message
+		m, err = slow.Next(ctx)
+		l.promise(err != nil || roundOf(m.Payload) == i, "a slow subscriber loses no message without notice", i)
+	}
+	if !l.promise(errors.Is(err, client.ErrMissed), "a subscriber that is too far behind gets ErrMissed", err) {
+		return
+	}
+	_, err = c.Publish(ctx, "bulk", []byte("again"))
+	m, nextErr := slow.Next(ctx)
+	l.promise(string(m.Payload) == "again", "a slow subscriber subscribes again", err, nextErr)
 }
