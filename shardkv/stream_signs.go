@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
@@ -27,4 +28,13 @@ func (s *signsOfLife) run(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// waitOfReleasedClient returns how long a message may wait for memory on a stream without a deadline.
+//
+// Clients up to 0.4.0 repeat a request after 2 s plus limits.ExtraTime despite signs of life, and ignore the response to
+// the earlier attempt. In a longer queue, the node would only ever run attempts that have been given up. So it ends the
+// stream after half of that time, and the client sends the request again. Later clients give large messages a deadline.
+func waitOfReleasedClient(length int) (limit time.Duration, limited bool) {
+	return time.Second + limits.ExtraTime(length)/2, length >= 2<<20
 }

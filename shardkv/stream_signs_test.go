@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
@@ -54,6 +58,35 @@ func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
 		puts.Wait()
 		if _, err := kv.Get(t.Context(), "k"); !errors.Is(err, client.ErrNotFound) {
 			t.Errorf("after the refusals: %v", err)
+		}
+	})
+}
+
+// TestAReleasedClientIsRefusedBeforeItRepeats sends a large put as 0.4.0 does, on a stream without a deadline.
+func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		const valueBytes, repeatsAfter = 2 << 20, 3 * time.Second
+		b.goClient(client.Options{})
+		host := b.network.Host(clientIP)
+		dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
+		dialer := client.GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
+		ended := make(chan error, 1)
+		conn, err := dialer.Dial(t.Context(), client.Target{Addr: nodeIP + ":1"}, func(_ []*flotillav1.Response, err error) {
+			if err != nil {
+				ended <- err
+			}
+		})
+		b.must(err)
+		defer conn.Close()
+		defer b.fill()()
+		b.must(conn.Send([]*flotillav1.Request{ask(wirePut(keyIn(0), strings.Repeat("x", valueBytes)))}))
+		select {
+		case err := <-ended:
+			if !strings.Contains(err.Error(), "waited too long") {
+				t.Errorf("the stream has ended with %v", err)
+			}
+		case <-time.After(repeatsAfter):
+			t.Error("the request still waits")
 		}
 	})
 }

@@ -21,9 +21,11 @@ const mirrorsOfChild = 250
 func TestMirrors(t *testing.T) {
 	w := newWorld(t)
 	stopBystander := w.startChild(t, "bystander")
+	first := time.Now()
 	var children []func() string
 	for range 5000 * *memoryMiB / 2048 / mirrorsOfChild {
 		children = append(children, w.startChild(t, "mirrors"))
+		t.Logf("%d mirrors after %.0f s: peak %d MiB", len(children)*mirrorsOfChild, time.Since(first).Seconds(), w.peakMiB(t))
 	}
 	latencies := stopBystander()
 	if _, err := w.Client().Lock(w.ctx, "free"); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
@@ -22,6 +23,8 @@ type Call struct {
 	// single is true if the client sends only one request.
 	single bool
 	urgent bool
+	// waitMax is set by LimitWaits, or nil.
+	waitMax func(length int) (time.Duration, bool)
 	// header receives the prefix of a message. A local variable would be allocated for each message.
 	header  [5]byte
 	waiting atomic.Bool
@@ -93,6 +96,14 @@ func Keep(ctx context.Context) (end func()) {
 	}
 }
 
+// LimitWaits makes a stream refuse a request that has waited for longer than waitMax allows for its length. waitMax
+// returns false if there is no limit. LimitWaits must precede the first RecvMsg.
+func LimitWaits(ctx context.Context, waitMax func(length int) (time.Duration, bool)) {
+	if c := callOf(ctx); c != nil {
+		c.waitMax = waitMax
+	}
+}
+
 // Waiting reports whether a stream waits for admission, or is still receiving a request beyond the allowance.
 func Waiting(ctx context.Context) bool {
 	c := callOf(ctx)
@@ -131,7 +142,16 @@ func (c *Call) ask(length, parts, buffered int) error {
 		return Refusal(err)
 	}
 	c.waiting.Store(true)
-	promise, err := take(c, c.conn.owner, length*admit.RequestCopies+parts, buffered)
+	ctx := context.Context(c)
+	if c.waitMax != nil {
+		if limit, limited := c.waitMax(length); limited {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithCancel(ctx) // With a deadline, take would subtract a margin.
+			defer cancel()
+			defer time.AfterFunc(limit, cancel).Stop()
+		}
+	}
+	promise, err := take(ctx, c.conn.owner, length*admit.RequestCopies+parts, buffered)
 	c.hold(grant{promise: promise})
 	return err
 }
