@@ -35,7 +35,6 @@ func TestLongPromises(t *testing.T) {
 // TestLongASlowSubscriberBesideTransactions lets one subscription fall behind. It must learn of its loss, and the
 // checkers beside it must notice nothing.
 func TestLongASlowSubscriberBesideTransactions(t *testing.T) {
-	t.Parallel()
 	play(t, movedShard, "{app}", func(s *scene) {
 		l := newLedger(s)
 		s.plan(3 * time.Second)
